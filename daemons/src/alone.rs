@@ -2,7 +2,7 @@
 
 use crate::fail::Fail;
 use crate::nodes::{self, MasterPlan};
-use mooseng::master::{self, AloneError};
+use mooseng_master::AloneError;
 
 /// Makes the master the only one of its group. If no lost regions are named, asks for them on the standard input.
 pub fn go(plan: &MasterPlan, mut lost: Vec<String>) -> Result<(), Fail> {
@@ -37,5 +37,9 @@ pub fn go(plan: &MasterPlan, mut lost: Vec<String>) -> Result<(), Fail> {
 fn attempt(plan: &MasterPlan, lost: &[String]) -> Result<Result<Option<String>, AloneError>, Fail> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let disk = nodes::open(&plan.dir)?;
-    Ok(runtime.map_err(Fail::runtime)?.block_on(master::go_alone(&plan.config, &disk, lost)))
+    Ok(runtime.map_err(Fail::runtime)?.block_on(mooseng_master::go_alone(
+        &plan.config,
+        &disk,
+        lost,
+    )))
 }

@@ -6,8 +6,8 @@ use crate::metrics::chunkserver::{METRICS, Sample};
 use crate::signals::{self, Stop};
 use crate::{credentials, files, logging, metrics, nodes};
 use clap::Parser;
-use mooseng::chunkserver::ChunkserverConfig;
-use mooseng::ids::Uuid;
+use mooseng_chunkserver::ChunkserverConfig;
+use mooseng_core::ids::Uuid;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -93,7 +93,7 @@ fn run(cli: Cli) -> Result<(), Fail> {
         None => nodes::metrics_address(config.node.metrics.as_deref(), address::METRICS_PORT)?,
         own => nodes::metrics_address(own, address::CHUNKSERVER_METRICS_PORT)?,
     };
-    mooseng::seam::reuse_buffers();
+    mooseng_core::seam::reuse_buffers();
     // The network gets half of the cores, because the threads of the disks need the others. Fewer network threads also
     // pass fewer requests to each other; each such request waits for a core to wake up.
     let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get());
@@ -114,7 +114,7 @@ fn run(cli: Cli) -> Result<(), Fail> {
 fn has_credential(dirs: &[PathBuf]) -> bool {
     let ((found, answer), dirs) = (std::sync::mpsc::channel(), dirs.to_vec());
     std::thread::spawn(move || {
-        found.send(dirs.iter().any(|dir| dir.join(mooseng::trust::credential::FILE).exists()))
+        found.send(dirs.iter().any(|dir| dir.join(mooseng_core::trust::credential::FILE).exists()))
     });
     answer.recv_timeout(std::time::Duration::from_secs(2)).unwrap_or(true)
 }
@@ -124,7 +124,7 @@ fn kinds(typed: &[String], dirs: &[PathBuf]) -> Result<Vec<(PathBuf, String)>, F
     let one = |text: &String| {
         let (dir, word) = text.rsplit_once('=').unwrap_or(("", text));
         let bad = |what: &str| Fail::usage(format!("disk kind `{text}`: {what}"));
-        let kind = mooseng::pb::disk_kind(word)
+        let kind = mooseng_core::pb::disk_kind(word)
             .filter(|kind| kind != "any")
             .ok_or_else(|| bad("give a word such as ssd, or DIR=ssd"))?;
         let dir = PathBuf::from(dir.trim());

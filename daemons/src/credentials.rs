@@ -2,10 +2,10 @@
 
 use crate::config::{Config, address};
 use crate::fail::Fail;
-use mooseng::admission::{Admission, Shelf, waiting_line};
-use mooseng::pb::{Credential, JoinToken, NodeRole};
-use mooseng::trust::credential::Place;
-use mooseng::trust::token::is_token;
+use mooseng_admission::{Admission, Shelf, waiting_line};
+use mooseng_core::pb::{Credential, JoinToken, NodeRole};
+use mooseng_core::trust::credential::Place;
+use mooseng_core::trust::token::is_token;
 use std::path::Path;
 use std::sync::Arc;
 

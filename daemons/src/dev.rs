@@ -12,15 +12,15 @@ use crate::signals::Stop;
 use crate::ui::Pages;
 use crate::{config, files, logging};
 use clap::Args;
-use mooseng::admission::Admission;
-use mooseng::chunkserver::{Chunkserver, ChunkserverConfig};
-use mooseng::client::{ClientConfig, SetAttr};
-use mooseng::erasure::Layout;
-use mooseng::ids::Uuid;
-use mooseng::limits::Limits;
-use mooseng::master::MasterConfig;
-use mooseng::seam;
+use mooseng_admission::Admission;
+use mooseng_chunkserver::{Chunkserver, ChunkserverConfig};
+use mooseng_client::{ClientConfig, SetAttr};
+use mooseng_core::erasure::Layout;
+use mooseng_core::ids::Uuid;
+use mooseng_core::limits::Limits;
+use mooseng_core::seam;
 use mooseng_fuse::{MountConfig, Mounted};
+use mooseng_master::MasterConfig;
 use rustix::process::{
     Pid, Resource, Rlimit, Signal, getegid, geteuid, getrlimit, kill_process, setrlimit,
 };
@@ -246,7 +246,9 @@ async fn serve(
         wait_for_chunkservers(&plan).await?;
         let locator = Locator { masters: plan.addresses(), ..Locator::default() };
         if !plan.ready {
-            let all = mooseng::pb::snapshot_cmd::Kind::History(mooseng::pb::History::All.into());
+            let all = mooseng_core::pb::snapshot_cmd::Kind::History(
+                mooseng_core::pb::History::All.into(),
+            );
             locator.at_root(Path::new("/"))?.snapshots(Some(all)).await?;
         }
         save(&Plan { ready: true, ..plan.clone() }, data)?;
@@ -422,10 +424,10 @@ async fn wait_for_chunkservers(plan: &Plan) -> Result<(), Fail> {
 async fn mount_cluster(
     plan: &Plan,
     dir: PathBuf,
-) -> Result<(Mounted, Arc<mooseng::client::Client>), Fail> {
+) -> Result<(Mounted, Arc<mooseng_client::Client>), Fail> {
     let limits = Arc::new(Limits::production());
     let masters = plan.addresses();
-    let client = mooseng::client::Client::connect(ClientConfig {
+    let client = mooseng_client::Client::connect(ClientConfig {
         masters: masters.clone(),
         cluster: Uuid::parse(&plan.cluster),
         host: "dev".into(),

@@ -54,8 +54,8 @@ impl From<Fail> for tonic::Status {
     }
 }
 
-impl From<mooseng::trees::Fail> for Fail {
-    fn from(fail: mooseng::trees::Fail) -> Fail {
+impl From<mooseng_trees::Fail> for Fail {
+    fn from(fail: mooseng_trees::Fail) -> Fail {
         if fail.is_usage { Fail::usage(fail.line) } else { Fail::new(fail.line) }
     }
 }

@@ -28,7 +28,7 @@ pub(crate) fn raise_limit(wanted: usize) {
 
 /// Files that a chunkserver with this number of disks may have open. It opens the file of a replica twice, because
 /// direct writes need a descriptor of their own.
-pub(crate) fn needed_by_chunkserver(limits: &mooseng::limits::Limits, disks: usize) -> usize {
+pub(crate) fn needed_by_chunkserver(limits: &mooseng_core::limits::Limits, disks: usize) -> usize {
     disks * 2 * limits.open_replicas_max + limits.connections_max
 }
 
@@ -45,7 +45,7 @@ mod tests {
 
     #[test]
     fn each_disk_of_a_chunkserver_adds_open_files() {
-        let limits = mooseng::limits::Limits::production();
+        let limits = mooseng_core::limits::Limits::production();
         let one = needed_by_chunkserver(&limits, 1);
         assert_eq!(needed_by_chunkserver(&limits, 3) - one, 4 * limits.open_replicas_max);
         assert!(one > limits.connections_max);

@@ -2,7 +2,8 @@
 
 use crate::config::{Log, LogFormat};
 use crate::fail::Fail;
-use mooseng::seam::Mutex;
+use mooseng_core::moved::former_path;
+use mooseng_core::seam::Mutex;
 use rustix::fs::Stat;
 use std::fmt::Display;
 use std::fs::{File, OpenOptions};
@@ -10,10 +11,11 @@ use std::io::{self, Write};
 use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
 use std::sync::OnceLock;
+use tracing::subscriber::Interest;
 use tracing::{Level, Metadata};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
-use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry, fmt, reload};
 
@@ -34,11 +36,11 @@ struct Sink {
 
 static SINK: Mutex<Sink> = Mutex::new(Sink { file: None, syslog: None });
 /// Changes the level. Also the directory in which the program has started, from which a relative file is found.
-static STARTED: OnceLock<(reload::Handle<Targets, Registry>, PathBuf)> = OnceLock::new();
+static STARTED: OnceLock<(reload::Handle<Levels, Registry>, PathBuf)> = OnceLock::new();
 
 /// Starts logging for the whole process. A second call opens the file anew and sets the level; the format stays.
 pub fn start(log: &Log) -> Result<(), Fail> {
-    let targets = targets(log)?;
+    let levels = levels(log)?;
     let open = |path: &PathBuf| {
         let found = STARTED.get().map_or(path.clone(), |(_, dir)| dir.join(path));
         let file = OpenOptions::new().append(true).create(true).open(found);
@@ -46,9 +48,9 @@ pub fn start(log: &Log) -> Result<(), Fail> {
     };
     SINK.lock().file = log.file.as_ref().map(open).transpose()?;
     if let Some((level, _)) = STARTED.get() {
-        return level.reload(targets).map_err(Fail::new);
+        return level.reload(levels).map_err(Fail::new);
     }
-    let (filter, level) = reload::Layer::new(targets);
+    let (filter, level) = reload::Layer::new(levels);
     let layer = fmt::layer().with_writer(Lines).with_ansi(false);
     let layer = match log.format {
         LogFormat::Text => layer.with_timer(Time { is_journal: is_journal() }).boxed(),
@@ -66,7 +68,7 @@ pub fn use_syslog() {
     SINK.lock().syslog = socket.ok();
 }
 
-fn targets(log: &Log) -> Result<Targets, Fail> {
+fn levels(log: &Log) -> Result<Levels, Fail> {
     let wrong =
         |level: &str, why: &dyn Display| Fail::usage(format!("[log] level `{level}`: {why}"));
     let level = match log.level.as_deref() {
@@ -79,7 +81,41 @@ fn targets(log: &Log) -> Result<Targets, Fail> {
         Some(level) => format!("{DEFAULT_LEVEL},{level}"),
         None => DEFAULT_LEVEL.to_owned(),
     };
-    level.parse().map_err(|e| wrong(log.level.as_deref().unwrap_or_default(), &e))
+    level.parse().map(Levels).map_err(|e| wrong(log.level.as_deref().unwrap_or_default(), &e))
+}
+
+/// The level of each target. A setting may name a module as its lines do, such as `mooseng_raft`, or by its path in
+/// version 0.4.0, such as `mooseng::raft`.
+struct Levels(Targets);
+
+impl Levels {
+    fn allow(&self, target: &str, level: &Level) -> bool {
+        let is_named = |former: &String| {
+            self.0
+                .iter()
+                .any(|(named, _)| named.starts_with("mooseng::") && former.starts_with(named))
+        };
+        let former = former_path(target).filter(is_named);
+        self.0.would_enable(former.as_deref().unwrap_or(target), level)
+    }
+}
+
+impl Layer<Registry> for Levels {
+    fn register_callsite(&self, about: &'static Metadata<'static>) -> Interest {
+        if self.allow(about.target(), about.level()) {
+            Interest::always()
+        } else {
+            Interest::never()
+        }
+    }
+
+    fn enabled(&self, about: &Metadata<'_>, _: Context<'_, Registry>) -> bool {
+        self.allow(about.target(), about.level())
+    }
+
+    fn max_level_hint(&self) -> Option<LevelFilter> {
+        Layer::<Registry>::max_level_hint(&self.0)
+    }
 }
 
 /// Whether standard error leads to the journal. A program may have inherited the variable without the stream.
@@ -151,5 +187,21 @@ mod tests {
     fn a_wrong_level_is_refused() {
         let log = Log { level: Some("loud".into()), ..Log::default() };
         assert_eq!(start(&log).unwrap_err().code(), 2);
+    }
+
+    #[test]
+    fn the_targets_of_version_0_4_0_keep_their_effect() {
+        let debugs = |setting: &str, target: &str| {
+            let log = Log { level: Some(setting.into()), ..Log::default() };
+            levels(&log).unwrap().allow(target, &Level::DEBUG)
+        };
+        assert!(debugs("mooseng::raft=debug", "mooseng_raft::log"));
+        assert!(debugs("mooseng_raft=debug", "mooseng_raft::log"));
+        assert!(debugs("mooseng=debug", "mooseng_raft::log"));
+        assert!(debugs("mooseng::seam=debug", "mooseng_core::seam::real"));
+        assert!(debugs("mooseng::client=debug", "mooseng_chunks::replicas"));
+        assert!(!debugs("mooseng::client=debug", "mooseng_chunkserver::link"));
+        assert!(!debugs("mooseng::raft=debug", "mooseng_master"));
+        assert!(!debugs("mooseng=debug,mooseng::wire=warn", "mooseng_wire::pool"));
     }
 }

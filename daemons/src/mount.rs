@@ -14,8 +14,8 @@ use crate::metrics::mount::{METRICS, Sample};
 use crate::signals::{self, Stop};
 use crate::{credentials, files, logging, metrics, nodes};
 use clap::Parser;
-use mooseng::admission::Admission;
-use mooseng::client::{Client, ClientConfig};
+use mooseng_admission::Admission;
+use mooseng_client::{Client, ClientConfig};
 use mooseng_fuse::{MountConfig, MountError, Mounted};
 use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;
@@ -117,7 +117,7 @@ fn run(cli: &Cli) -> Result<u8, Fail> {
     let running = cli.takeover.then(|| Predecessor::at(&mut plan.mount));
     let predecessor = running.or_else(|| cli.after_crash.then(Predecessor::crashed)).transpose()?;
     files::raise_limit(0);
-    mooseng::seam::reuse_buffers();
+    mooseng_core::seam::reuse_buffers();
     // The other half of the cores answers the kernel.
     let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get());
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -339,7 +339,7 @@ async fn connect(
     config: &Config,
     admission: Admission,
     masters: &[String],
-    predecessor: Option<mooseng::pb::Greeting>,
+    predecessor: Option<mooseng_core::pb::Greeting>,
 ) -> Result<Arc<Client>, Fail> {
     let (admission, report) = waiting::watched(admission, masters);
     let settings = ClientConfig {
@@ -428,7 +428,7 @@ async fn serve_until_unmounted(
 
 /// Identifies this mount in the masters' list of sessions.
 fn host_name() -> String {
-    format!("{}:{}", mooseng::seam::host_name(), std::process::id())
+    format!("{}:{}", mooseng_core::seam::host_name(), std::process::id())
 }
 
 /// Starts this program again in the background, and waits until the new process has mounted or ended. Returns the exit

@@ -2,14 +2,14 @@
 
 use crate::config::{Config, address};
 use crate::fail::Fail;
-use mooseng::chunkserver::{Chunkserver, ChunkserverConfig, Opener};
-use mooseng::erasure::Layout;
-use mooseng::ids::Uuid;
-use mooseng::limits::Limits;
-use mooseng::master::admin::AdminServer;
-use mooseng::master::{self, Master, MasterConfig};
-use mooseng::seam::Disk;
-use mooseng::seam::real::RealDisk;
+use mooseng_chunkserver::{Chunkserver, ChunkserverConfig, Opener};
+use mooseng_core::erasure::Layout;
+use mooseng_core::ids::Uuid;
+use mooseng_core::limits::Limits;
+use mooseng_core::seam::Disk;
+use mooseng_core::seam::real::RealDisk;
+use mooseng_master::admin::AdminServer;
+use mooseng_master::{Master, MasterConfig};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -28,9 +28,11 @@ pub fn format_master(
 ) -> Result<Option<String>, Fail> {
     let disk = create(dir)?;
     if !has_identity {
-        return master::format(&disk, cluster, layout, limits).map_err(Fail::new).map(|()| None);
+        return mooseng_master::format(&disk, cluster, layout, limits)
+            .map_err(Fail::new)
+            .map(|()| None);
     }
-    let administrator = master::found(&disk, cluster, layout, limits).map_err(Fail::new)?;
+    let administrator = mooseng_master::found(&disk, cluster, layout, limits).map_err(Fail::new)?;
     let warn = |why: &Fail| {
         eprintln!(
             "note: the administrator's credential is not kept ({why}); on a master's machine its \
@@ -76,7 +78,7 @@ struct MoverThread {
 }
 
 impl MoverThread {
-    fn start(link: master::MoverLink) -> io::Result<MoverThread> {
+    fn start(link: mooseng_master::MoverLink) -> io::Result<MoverThread> {
         let ((stop, stopped), (alive, ended)) = (oneshot::channel(), oneshot::channel());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         std::thread::Builder::new().name("mover".to_owned()).spawn(move || {
@@ -84,7 +86,7 @@ impl MoverThread {
                 tokio::select! {
                     biased;
                     _ = stopped => {}
-                    () = mooseng::mover::run(link) => {}
+                    () = mooseng_mover::run(link) => {}
                 }
             });
             drop((runtime, alive));
@@ -98,7 +100,7 @@ impl RunningMaster {
     pub async fn start(plan: MasterPlan) -> Result<RunningMaster, Fail> {
         let disk = if plan.config.join.is_empty() { open(&plan.dir)? } else { create(&plan.dir)? };
         let master = Master::start(plan.config, disk).await.map_err(Fail::new)?;
-        let grpc = mooseng::wire::address::to_bind(&plan.grpc, master.trust());
+        let grpc = mooseng_wire::address::to_bind(&plan.grpc, master.trust());
         let admin = AdminServer::start(master.admin(), &grpc).await;
         let admin =
             admin.map_err(|e| Fail::new(format!("{e}; choose another with --grpc-listen")))?;
@@ -137,7 +139,7 @@ pub async fn start_chunkserver(
     dirs: &[PathBuf],
 ) -> Result<Chunkserver, Fail> {
     let opener = Some(Opener(Arc::new(|dir| open(dir).map_err(|fail| fail.to_string()))));
-    let (dirs, machine) = (dirs.to_vec(), mooseng::seam::real::boot_id());
+    let (dirs, machine) = (dirs.to_vec(), mooseng_core::seam::real::boot_id());
     Chunkserver::start(
         ChunkserverConfig { dirs, opener, unfit: Some(unfit), machine, ..config },
         Vec::new(),
@@ -161,10 +163,10 @@ fn unfit(dir: &Path) -> Option<String> {
 }
 
 /// Logs one line if strangers can use the cluster.
-pub fn warn_if_open(trust: &mooseng::trust::Trust) {
+pub fn warn_if_open(trust: &mooseng_core::trust::Trust) {
     let (state, command) = match trust.stage() {
         _ if trust.is_enforced() => return,
-        mooseng::trust::Stage::Member => ("still takes calls in clear", "enforce"),
+        mooseng_core::trust::Stage::Member => ("still takes calls in clear", "enforce"),
         _ => ("has no identity yet", "create"),
     };
     tracing::warn!(
@@ -176,7 +178,7 @@ pub fn warn_if_open(trust: &mooseng::trust::Trust) {
 /// The address to listen at, from the flag or the configuration. By default it is this port of all addresses, or of
 /// loopback while the cluster does not refuse strangers.
 pub fn listen_address(flag: Option<String>, config: &Config, port: u16) -> Result<String, Fail> {
-    let default = || Ok(format!("{}:{port}", mooseng::wire::address::DEFAULT_HOST));
+    let default = || Ok(format!("{}:{port}", mooseng_wire::address::DEFAULT_HOST));
     flag.or(config.node.listen.clone()).map_or_else(default, |typed| address::parse(&typed, port))
 }
 

@@ -1,7 +1,7 @@
 //! Reads times and sizes as people type them.
 
 use crate::fail::Fail;
-use mooseng::pb::Owner;
+use mooseng_core::pb::Owner;
 
 /// The number at the beginning of a text, and the word after it in lower case.
 fn split(text: &str) -> Option<(f64, String)> {
@@ -50,7 +50,7 @@ pub(crate) fn bytes(text: &str) -> Option<u64> {
 
 /// Nanoseconds since 1970 of a time that is not in the future: `90m` for so long ago, or as for `date -d`, such as `yesterday 14:00`.
 pub(crate) fn moment_ns(text: &str) -> Option<u64> {
-    let now_ns = mooseng::seam::wall_ns();
+    let now_ns = mooseng_core::seam::wall_ns();
     if let Some(ms) = time_ms(text.trim().trim_end_matches("ago")) {
         return Some(now_ns.saturating_sub(ms.saturating_mul(1_000_000)));
     }
@@ -71,7 +71,8 @@ pub(crate) fn moment_ns(text: &str) -> Option<u64> {
     // Names such as CST and IST stand for several zones, so only that of the user's own zone counts.
     let zone = at.strftime("%Z").to_string().to_lowercase();
     let ns = u64::try_from(at.timestamp().as_nanosecond()).ok()?;
-    (ns <= mooseng::seam::wall_ns() && others.iter().all(|nth| words[*nth] == zone)).then_some(ns)
+    (ns <= mooseng_core::seam::wall_ns() && others.iter().all(|nth| words[*nth] == zone))
+        .then_some(ns)
 }
 
 /// Whether a word of a time has one meaning. `date` also takes letters for time zones, and bare numbers for hours or years.
@@ -199,7 +200,10 @@ mod tests {
     #[test]
     fn moments_are_read_as_people_type_them() {
         let hours_ago = |text| {
-            Some((mooseng::seam::wall_ns() + 60_000_000_000 - moment_ns(text)?) / 3_600_000_000_000)
+            Some(
+                (mooseng_core::seam::wall_ns() + 60_000_000_000 - moment_ns(text)?)
+                    / 3_600_000_000_000,
+            )
         };
         assert_eq!(
             ["90m", "2 hours ago", "1 week ago"].map(|text| hours_ago(text).map(|h| h.min(167))),
@@ -254,7 +258,7 @@ mod tests {
         let mut draw = SplitMix(1);
         for _ in 0..2000 {
             let ns = draw.below(1_700_000_000) * 1_000_000_000;
-            let mut text = mooseng::trees::date(ns.cast_signed());
+            let mut text = mooseng_trees::date(ns.cast_signed());
             assert_eq!(moment_ns(&text), Some(ns), "{text}");
             text.insert(
                 draw.below(text.len() as u64 + 1) as usize,

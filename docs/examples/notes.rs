@@ -33,5 +33,5 @@ pub async fn note(credential: &str, text: &str) -> std::io::Result<()> {
 
 #[cfg(feature = "sim")]
 fn main() -> std::process::ExitCode {
-    mooseng::seam::refuse_simulated_build()
+    mooseng_core::seam::refuse_simulated_build()
 }

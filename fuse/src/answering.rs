@@ -6,11 +6,11 @@
 use crate::callers;
 use crate::filesystem::MooseFilesystem;
 use crate::shared::Shared;
-use mooseng::client::Handle;
-use mooseng::client::kernel::{Call, Request as Kind};
-use mooseng::errno::Errno;
-use mooseng::ids::InodeId;
-use mooseng::seam;
+use mooseng_client::Handle;
+use mooseng_client::kernel::{Call, Request as Kind};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::seam;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};

@@ -5,10 +5,10 @@ use crate::convert::errno;
 use crate::filesystem::MooseFilesystem;
 use crate::shared::attr;
 use fuser::*;
-use mooseng::client::kernel::{Cacheable, Call};
-use mooseng::client::{Handle, SetAttr};
-use mooseng::limits::NAME_BYTES_MAX;
-use mooseng::pb::StatfsResult;
+use mooseng_client::kernel::{Cacheable, Call};
+use mooseng_client::{Handle, SetAttr};
+use mooseng_core::limits::NAME_BYTES_MAX;
+use mooseng_core::pb::StatfsResult;
 
 /// Unit of the block counts in statfs(2), bytes.
 const STATFS_BLOCK: u32 = 4096;
@@ -20,7 +20,7 @@ impl MooseFilesystem {
         handle: Option<FileHandle>,
         (reply, send): (
             R,
-            impl FnOnce(R, Result<Cacheable, mooseng::errno::Errno>) + Send + 'static,
+            impl FnOnce(R, Result<Cacheable, mooseng_core::errno::Errno>) + Send + 'static,
         ),
     ) {
         let call = call.through(handle.map(|handle| Handle(handle.0)));
@@ -38,7 +38,7 @@ impl MooseFilesystem {
             // The kernel lets an owner give a file the group that it has, and a virtual `.snapshots` has root's.
             let is_virtual = shared.frontend.holder_of(call.ino).is_some();
             if is_virtual && set.gid == Some(0) && call.caller.user != 0 && group != 0 {
-                return Err(mooseng::errno::Errno::EPERM);
+                return Err(mooseng_core::errno::Errno::EPERM);
             }
             let call = shared.changing(call, group).await?;
             shared.root.shown(shared.frontend.setattr(call, set).await)
@@ -55,7 +55,7 @@ impl MooseFilesystem {
 
 impl Outcome for StatfsResult {}
 
-fn send_space(reply: ReplyStatfs, outcome: Result<StatfsResult, mooseng::errno::Errno>) {
+fn send_space(reply: ReplyStatfs, outcome: Result<StatfsResult, mooseng_core::errno::Errno>) {
     let space = match outcome {
         Ok(space) => space,
         Err(error) => return reply.error(errno(error)),

@@ -1,7 +1,7 @@
 //! What `/proc` tells about the thread that makes a system call, and the kernel's request does not.
 
-use mooseng::client::kernel::Caller;
-use mooseng::posix::rights::UNSEEN_GROUPS;
+use mooseng_client::kernel::Caller;
+use mooseng_core::posix::rights::UNSEEN_GROUPS;
 use std::sync::LazyLock;
 
 /// Numbers from capabilities(7). A file keeps setuid and setgid when a process with CAP_FSETID changes it. Only

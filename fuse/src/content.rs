@@ -5,8 +5,8 @@ use crate::filesystem::MooseFilesystem;
 use crate::shared::{pieces, written};
 use bytes::Bytes;
 use fuser::*;
-use mooseng::client::Handle;
-use mooseng::client::kernel::{Call, ReadRequest, Route, WriteRequest};
+use mooseng_client::Handle;
+use mooseng_client::kernel::{Call, ReadRequest, Route, WriteRequest};
 
 impl MooseFilesystem {
     pub(crate) fn read_file(&self, call: Call, read: ReadRequest, reply: ReplyData) {

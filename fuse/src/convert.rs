@@ -1,11 +1,11 @@
 //! Converts between types of the client and types of fuser.
 
 use fuser::{FileAttr, FileType, FopenFlags, INodeNo, StatxAttr, TimeOrNow};
-use mooseng::client::SetTime;
-use mooseng::client::kernel::{Cacheable, Opened};
-use mooseng::errno::Errno;
-use mooseng::ids::InodeId;
-use mooseng::pb::{Attr, FileKind};
+use mooseng_client::SetTime;
+use mooseng_client::kernel::{Cacheable, Opened};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{Attr, FileKind};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Preferred I/O size in stat(2): the largest kernel request.

@@ -9,10 +9,10 @@ use crate::locks::KernelLock;
 use crate::shared::{Shared, attr, attr_with_birth, created, done, entry, opened, pieces, written};
 use bytes::Bytes;
 use fuser::*;
-use mooseng::client::kernel::{Call, Caller, ReadRequest, Request as Kind, is_always_asked};
-use mooseng::client::{Handle, NewFile, NewNode, SetAttr, with_umask};
-use mooseng::pb::FileKind;
-use mooseng::posix::SNAPSHOTS_DIR;
+use mooseng_client::kernel::{Call, Caller, ReadRequest, Request as Kind, is_always_asked};
+use mooseng_client::{Handle, NewFile, NewNode, SetAttr, with_umask};
+use mooseng_core::pb::FileKind;
+use mooseng_core::posix::SNAPSHOTS_DIR;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -265,7 +265,7 @@ impl Filesystem for MooseFilesystem {
     ) {
         let (call, _turn) = self.begin(request, parent, Kind::Rename);
         let whiteout = match (flags.contains(RenameFlags::RENAME_WHITEOUT), owner) {
-            (true, Some(Owner { uid, gid })) => Some(mooseng::pb::Owner { uid, gid }),
+            (true, Some(Owner { uid, gid })) => Some(mooseng_core::pb::Owner { uid, gid }),
             (true, None) => return reply.error(Errno::EINVAL),
             (false, _) => None,
         };

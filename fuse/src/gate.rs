@@ -5,7 +5,7 @@
 
 use crate::shared::Shared;
 use fuser::InitFlags;
-use mooseng::client::kernel::Requests;
+use mooseng_client::kernel::Requests;
 use rustix::fs::{AtFlags, StatxFlags, statx};
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};

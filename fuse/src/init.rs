@@ -64,7 +64,7 @@ pub(crate) fn negotiate(
     let (kernel_flags, kernel_minor) =
         ((granted | config.capabilities() & facts).bits(), config.kernel_abi().1);
     Granted {
-        greeting: mooseng::pb::Greeting { kernel_flags, kernel_minor, ..Default::default() },
+        greeting: mooseng_core::pb::Greeting { kernel_flags, kernel_minor, ..Default::default() },
         flags: granted.iter_names().map(|(name, _)| name).collect(),
         max_write: MAX_WRITE,
         max_background: MAX_BACKGROUND,

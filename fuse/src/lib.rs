@@ -31,7 +31,7 @@ mod xattrs;
 pub mod mountinfo;
 
 pub use attach::receive_descriptor;
-pub use mooseng::client::kernel::xattrs::{
+pub use mooseng_core::posix::xattrs::{
     CLASS, CLASSES, CONVERT, DROP_CACHES, EXTENTS, MOUNT, STATS, SYNC,
 };
 pub use mount::{KIND, MountConfig, MountError, Mounted, mount, remount};

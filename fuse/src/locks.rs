@@ -5,10 +5,10 @@ use crate::convert::errno;
 use crate::filesystem::MooseFilesystem;
 use crate::shared::done;
 use fuser::*;
-use mooseng::client::Handle;
-use mooseng::client::kernel::{Call, LockFound, LockRequest};
-use mooseng::pb::{LockFamily, LockKind};
-use mooseng::seam::Mutex;
+use mooseng_client::Handle;
+use mooseng_client::kernel::{Call, LockFound, LockRequest};
+use mooseng_core::pb::{LockFamily, LockKind};
+use mooseng_core::seam::Mutex;
 use std::collections::BTreeMap;
 use tokio::sync::oneshot;
 

@@ -7,8 +7,8 @@ use crate::options::{Options, split_options};
 use crate::point::{check_mount_point, clear_dead, open_mooseng};
 use crate::shared::Shared;
 use fuser::{Config, Session, SessionACL};
-use mooseng::client::Client;
-use mooseng::client::kernel::Frontend;
+use mooseng_client::Client;
+use mooseng_client::kernel::Frontend;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
@@ -120,7 +120,7 @@ impl Mounted {
     /// Returns a function that lists the kinds of the kernel's requests so far, each with its count and its waits.
     pub fn requests(
         &self,
-    ) -> impl Fn() -> Vec<(&'static str, u64, mooseng::latency::Histogram)> + use<> {
+    ) -> impl Fn() -> Vec<(&'static str, u64, mooseng_core::latency::Histogram)> + use<> {
         let shared = self.shared.clone();
         move || {
             shared.upgrade().map(|shared| shared.frontend.counters.with_waits()).unwrap_or_default()

@@ -4,7 +4,7 @@ use crate::attach;
 use crate::mount::{KIND, MountError};
 use crate::mountinfo::{self, MountEntry};
 use crate::syncing::{self, Synced};
-use mooseng::client::kernel::xattrs::REFUSED;
+use mooseng_core::posix::xattrs::REFUSED;
 use rustix::io::Errno;
 use rustix::mount::{OpenTreeFlags, UnmountFlags};
 use std::fs::OpenOptions;

@@ -9,11 +9,11 @@ use crate::syncing::Refusal;
 use bytes::Bytes;
 use fuser::{FileHandle, Generation, ReplyAttr, ReplyCreate, ReplyData, ReplyEmpty};
 use fuser::{ReplyEntry, ReplyOpen, ReplyStatx, ReplyWrite, ReplyXattr};
-use mooseng::client::Client;
-use mooseng::client::kernel::{Cacheable, Call, Frontend, Opened};
-use mooseng::errno::Errno;
-use mooseng::ids::InodeId;
-use mooseng::seam::Mutex;
+use mooseng_client::Client;
+use mooseng_client::kernel::{Cacheable, Call, Frontend, Opened};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::seam::Mutex;
 use std::sync::{Arc, OnceLock};
 
 /// Inode ids are never reused, so one generation is enough.
@@ -47,7 +47,7 @@ pub(crate) struct Granted {
     pub(crate) max_background: u16,
     pub(crate) protocol: String,
     /// Has the fields that describe the kernel.
-    pub(crate) greeting: mooseng::pb::Greeting,
+    pub(crate) greeting: mooseng_core::pb::Greeting,
 }
 
 impl Shared {

@@ -7,10 +7,10 @@
 
 use crate::callers;
 use crate::shared::Shared;
-use mooseng::client::kernel::Caller;
-use mooseng::client::kernel::xattrs::SYNC;
-use mooseng::errno::Errno;
-use mooseng::seam;
+use mooseng_client::kernel::Caller;
+use mooseng_core::errno::Errno;
+use mooseng_core::posix::xattrs::SYNC;
+use mooseng_core::seam;
 use rustix::io::Errno as OsErrno;
 use std::io;
 use std::os::fd::OwnedFd;

@@ -7,8 +7,8 @@ use crate::mount::{MountConfig, MountError, Mounted, session, shared};
 use crate::options::Options;
 use crate::shared::Shared;
 use fuser::Session;
-use mooseng::client::Client;
-use mooseng::pb::{Greeting, Handover};
+use mooseng_client::Client;
+use mooseng_core::pb::{Greeting, Handover};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixDatagram;
@@ -105,7 +105,7 @@ impl Successor {
         init[10..15].copy_from_slice(&[7, greeting.kernel_minor, 128 << 10, low, high]);
         ours.send(&words(&init)).map_err(failed)?;
         let session = session(&shared, runtime, theirs.into(), config).map_err(failed)?;
-        mooseng::seam::real::replace_descriptor(session.as_fd(), device).map_err(failed)?;
+        mooseng_core::seam::real::replace_descriptor(session.as_fd(), device).map_err(failed)?;
         Ok(Successor { session, shared, place: Place::at(&config.dir).map_err(failed)? })
     }
 

@@ -6,11 +6,11 @@ use crate::filesystem::{MooseFilesystem, bytes};
 use crate::shared::{done, xattr};
 use bytes::Bytes;
 use fuser::*;
-use mooseng::client::VolumeQuestion;
-use mooseng::client::kernel::Call;
-use mooseng::client::kernel::xattrs::{self, Get, Set};
-use mooseng::pb::FileKind;
-use mooseng::posix::rights::UNSEEN_GROUPS;
+use mooseng_client::VolumeQuestion;
+use mooseng_client::kernel::Call;
+use mooseng_core::pb::FileKind;
+use mooseng_core::posix::rights::UNSEEN_GROUPS;
+use mooseng_core::posix::xattrs::{self, Get, Set};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
@@ -37,7 +37,7 @@ impl MooseFilesystem {
             Ok(Set::Convert) => {
                 let class = str::from_utf8(value).ok().and_then(|text| text.trim().parse().ok());
                 let Some(class) = class else {
-                    return done(reply, Err(mooseng::errno::Errno::EINVAL));
+                    return done(reply, Err(mooseng_core::errno::Errno::EINVAL));
                 };
                 return self.spawn_for(call, (reply, done), move |shared| async move {
                     shared.frontend.settle(call, shared.client.convert(call.ino, class).await)
@@ -126,7 +126,7 @@ impl MooseFilesystem {
                 Some(from) => {
                     shared
                         .client
-                        .file_info(call.ino, from, mooseng::limits::XATTR_VALUE_BYTES_MAX)
+                        .file_info(call.ino, from, mooseng_core::limits::XATTR_VALUE_BYTES_MAX)
                         .await
                 }
                 None => shared.client.list_classes().await,

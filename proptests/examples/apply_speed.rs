@@ -14,15 +14,15 @@ fn main() {
 
 #[cfg(not(feature = "sim"))]
 mod real {
-    use mooseng::ids::{LogIndex, Term};
-    use mooseng::limits::{Limits, RULES};
-    use mooseng::namespace::Namespace;
-    use mooseng::pb::op::Op;
-    use mooseng::pb::outcome::Kind as Answer;
-    use mooseng::pb::proposal::Kind;
-    use mooseng::pb::{self, FileKind};
-    use mooseng::seam;
-    use mooseng::tables::Db;
+    use mooseng_core::ids::{LogIndex, Term};
+    use mooseng_core::limits::{Limits, RULES};
+    use mooseng_core::pb::op::Op;
+    use mooseng_core::pb::outcome::Kind as Answer;
+    use mooseng_core::pb::proposal::Kind;
+    use mooseng_core::pb::{self, FileKind};
+    use mooseng_core::seam;
+    use mooseng_namespace::Namespace;
+    use mooseng_tables::Db;
     use std::sync::Arc;
 
     const DIRS: u64 = 100;

@@ -2,10 +2,10 @@
 
 use crate::{FsOp, FsOut, Ino, ModelFs, Stat};
 use bytes::Bytes;
-use mooseng::client::{Client, Handle, NewFile, NewNode, SetAttr, SetTime};
-use mooseng::errno::Errno;
-use mooseng::ids::InodeId;
-use mooseng::pb::{self, FileKind};
+use mooseng_client::{Client, Handle, NewFile, NewNode, SetAttr, SetTime};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{self, FileKind};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -4,7 +4,7 @@
 //! Durability is not checked here, because that needs a power loss. The simulator's tests check it.
 
 use bytes::Bytes;
-use mooseng::seam::{DIRECT_ALIGN, Disk, DiskFile, OpenMode};
+use mooseng_core::seam::{DIRECT_ALIGN, Disk, DiskFile, OpenMode};
 use std::io::ErrorKind;
 use std::sync::Arc;
 

@@ -9,18 +9,18 @@ mod upkeep;
 
 use crate::{Draw, FsOp, FsOut, Ino, ModelFs, OpGen, SplitMix, Stat, Weights};
 use bytes::Bytes;
-use mooseng::errno::Errno;
-use mooseng::ids::{InodeId, LogIndex, SessionId, Term};
-use mooseng::limits::Limits;
-use mooseng::namespace::{self, Namespace, tables};
-use mooseng::pb::extent::Source;
-use mooseng::pb::op::Op;
-use mooseng::pb::outcome::Kind as Answer;
-use mooseng::pb::proposal::Kind as Proposal;
-use mooseng::pb::query::Query;
-use mooseng::pb::query_result::Result as Found;
-use mooseng::pb::{self, Extent, FileKind};
-use mooseng::tables::{Db, Read};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{InodeId, LogIndex, SessionId, Term};
+use mooseng_core::limits::Limits;
+use mooseng_core::pb::extent::Source;
+use mooseng_core::pb::op::Op;
+use mooseng_core::pb::outcome::Kind as Answer;
+use mooseng_core::pb::proposal::Kind as Proposal;
+use mooseng_core::pb::query::Query;
+use mooseng_core::pb::query_result::Result as Found;
+use mooseng_core::pb::{self, Extent, FileKind};
+use mooseng_namespace::{Namespace, tables};
+use mooseng_tables::{Db, Read};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -140,7 +140,7 @@ impl Machine {
 
     /// Checks all invariants of the state machine.
     pub fn check(&self) {
-        if let Err(violation) = namespace::check(self.ns.db()) {
+        if let Err(violation) = mooseng_namespace::check(self.ns.db()) {
             panic!("after command {}: {violation}", self.log.len());
         }
     }
@@ -615,7 +615,9 @@ impl Machine {
     /// Ends a client's session, as if it had expired. The client opens a new one.
     pub fn end_client(&mut self, client: usize) {
         let session = self.clients[client].session;
-        if mooseng::posix::Feature::Leases.is_in(self.rules) && self.log.len().is_multiple_of(2) {
+        if mooseng_core::posix::Feature::Leases.is_in(self.rules)
+            && self.log.len().is_multiple_of(2)
+        {
             self.break_promise(client);
         }
         // One command removes only a limited number of pins. The last one returns 0.

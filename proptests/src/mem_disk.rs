@@ -2,8 +2,8 @@
 //! simulator.
 
 use bytes::Bytes;
-use mooseng::seam::disk::{DiskLock, Space, check_path};
-use mooseng::seam::{Disk, DiskFile, Mutex, OpenMode};
+use mooseng_core::seam::disk::{DiskLock, Space, check_path};
+use mooseng_core::seam::{Disk, DiskFile, Mutex, OpenMode};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 //! the state machine that is compared with the model.
 
 use crate::ops::{FsOp, FsOut, Ino, Kind, Stat};
-use mooseng::errno::Errno;
+use mooseng_core::errno::Errno;
 use std::collections::BTreeMap;
 
 /// The root directory's number.

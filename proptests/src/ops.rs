@@ -1,7 +1,7 @@
 //! The operations of applications on a filesystem, and their results.
 
-use mooseng::pb::Attr;
-pub use mooseng::pb::FileKind as Kind;
+use mooseng_core::pb::Attr;
+pub use mooseng_core::pb::FileKind as Kind;
 
 /// An inode number of the model. A test of a real filesystem maps it to that filesystem's number.
 pub type Ino = u64;

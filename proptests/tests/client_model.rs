@@ -2,12 +2,12 @@
 //! server restarts.
 
 use crate::cluster::{Cluster, holding, limits, seeds};
-use mooseng::client::Client;
-use mooseng::erasure::Layout;
-use mooseng::errno::Errno;
-use mooseng::ids::{InodeId, ROOT};
-use mooseng::limits::{Limits, RULES};
-use mooseng::pb::FileKind;
+use mooseng_client::Client;
+use mooseng_core::erasure::Layout;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{InodeId, ROOT};
+use mooseng_core::limits::{Limits, RULES};
+use mooseng_core::pb::FileKind;
 use mooseng_proptests::{
     App, Draw, FsOp, FsOut, ModelFs, OpGen, SplitMix, Weights, kernel_answers,
 };

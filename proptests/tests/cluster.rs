@@ -1,14 +1,14 @@
 //! A real cluster in this process: a master and chunkservers with files in a temporary directory, and connections over
 //! loopback.
 
-use mooseng::chunkserver::{Chunkserver, ChunkserverConfig};
-use mooseng::client::{Client, ClientConfig};
-use mooseng::erasure::Layout;
-use mooseng::ids::Uuid;
-use mooseng::limits::Limits;
-use mooseng::master::{self, Master, MasterConfig};
-use mooseng::seam::real::RealDisk;
-use mooseng::seam::{Disk, Mutex};
+use mooseng_chunkserver::{Chunkserver, ChunkserverConfig};
+use mooseng_client::{Client, ClientConfig};
+use mooseng_core::erasure::Layout;
+use mooseng_core::ids::Uuid;
+use mooseng_core::limits::Limits;
+use mooseng_core::seam::real::RealDisk;
+use mooseng_core::seam::{Disk, Mutex};
+use mooseng_master::{Master, MasterConfig};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,7 +46,7 @@ impl Cluster {
         remove(&path);
         let limits = Arc::new(limits);
         let disk = RealDisk::create(path.join("master")).expect("a directory");
-        master::format(&(disk as Arc<dyn Disk>), CLUSTER, layout, &limits).expect("format");
+        mooseng_master::format(&(disk as Arc<dyn Disk>), CLUSTER, layout, &limits).expect("format");
         let mut cluster = Cluster {
             path,
             limits,

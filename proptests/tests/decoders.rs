@@ -8,15 +8,15 @@
 #![cfg(not(feature = "sim"))]
 #![expect(clippy::disallowed_methods, reason = "the test reads the corpus and its directory")]
 
-use mooseng::codec::{decode_record, encode_record, kind};
-use mooseng::ids::InodeId;
-use mooseng::limits::Limits;
-use mooseng::namespace::tables::Dentries;
-use mooseng::pb;
-use mooseng::seam::{Disk, OpenMode};
-use mooseng::tables::{Db, Read};
+use mooseng_core::codec::{decode_record, encode_record, kind};
+use mooseng_core::ids::InodeId;
+use mooseng_core::limits::Limits;
+use mooseng_core::pb;
+use mooseng_core::seam::{Disk, OpenMode};
+use mooseng_namespace::tables::Dentries;
 use mooseng_proptests::MemDisk;
 use mooseng_proptests::decoders::{ALL, Decoder, find, frame_count};
+use mooseng_tables::{Db, Read};
 use proptest::prelude::*;
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;

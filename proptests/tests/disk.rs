@@ -3,8 +3,8 @@
 #[cfg(not(feature = "sim"))]
 #[expect(clippy::disallowed_methods, reason = "the tests make and remove directories")]
 mod real {
-    use mooseng::seam::real::RealDisk;
-    use mooseng::seam::{Disk, OpenMode};
+    use mooseng_core::seam::real::RealDisk;
+    use mooseng_core::seam::{Disk, OpenMode};
     use std::io::ErrorKind;
     use std::path::PathBuf;
     use std::sync::Arc;
@@ -63,7 +63,7 @@ mod real {
 
 #[test]
 fn the_disk_in_memory_conforms() {
-    use mooseng::seam::Disk;
+    use mooseng_core::seam::Disk;
     let disk: std::sync::Arc<dyn Disk> = std::sync::Arc::new(mooseng_proptests::MemDisk::default());
     mooseng_proptests::disk_conformance::conformance(&disk);
 }
@@ -71,7 +71,7 @@ fn the_disk_in_memory_conforms() {
 #[cfg(feature = "sim")]
 #[test]
 fn the_simulated_disk_conforms() {
-    use mooseng::seam::Disk;
+    use mooseng_core::seam::Disk;
     for seed in 1..=10 {
         let sim = mooseng_sim::disk::SimDisk::new("conformance", 64 << 20, seed);
         let disk: std::sync::Arc<dyn Disk> = sim.handle(1);

@@ -1,30 +1,15 @@
-//! Rules for sources and docs that the compiler does not check: imports between modules, sizes of files and folders,
+//! Rules for sources and docs that the compiler does not check: imports inside the client and the master, sizes of files and folders,
 //! marks of open work, vague words, references to the protocol's rules, and the form of the manual.
 #![expect(clippy::disallowed_methods, reason = "these tests read the repository")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// Modules of `src/`, floor by floor. A module imports only from lower floors, and from the modules before it on its
-/// own floor.
-const FLOORS: [&[&str]; 7] = [
-    &["errno", "ids", "limits", "marks", "pb"],
-    &["checksum", "seam", "latency", "codec", "erasure", "posix", "trust"],
-    &["tables", "namespace", "placement", "backup"],
-    &["wal", "wire", "admission"],
-    &["raft", "store"],
-    &["master", "client", "chunkserver", "mover", "trees"],
-    &["fs", "objects"],
-];
-
-/// The one import against the floors: the client's unit tests start real chunkservers.
-const TEST_CLUSTER: (&str, &str) = ("src/client/tests/cluster.rs", "chunkserver");
-
-/// The parts of `src/client` and `src/master`. A part imports only from the parts before it, and from `mod.rs`.
+/// The parts of `src/client` and `src/master`. A part imports only from the parts before it, and from `lib.rs`.
 const PARTS: [(&str, &str); 2] = [
     (
         "client",
-        "types attempts operations masters cache session chunks handles loader writeback early ops kernel",
+        "types attempts operations masters cache session chunks handles loader writeback early ops kernel connection",
     ),
     ("master", "cursor leadership node chunks access chunkservers mounts jobs admin rpc"),
 ];
@@ -58,7 +43,7 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("a workspace").to_path_buf()
 }
 
-/// Every source file of the repository with its text, by path relative to the root.
+/// Every source file of the repository that is not generated, with its text, by path relative to the root.
 fn sources() -> BTreeMap<String, String> {
     files(&["rs"])
 }
@@ -71,7 +56,8 @@ fn files(extensions: &[&str]) -> BTreeMap<String, String> {
         for entry in std::fs::read_dir(&dir).expect("readable directory") {
             let path = entry.expect("entry").path();
             let name = path.file_name().expect("name").to_string_lossy().into_owned();
-            if path.is_dir() && name != "target" && !name.starts_with('.') {
+            if path.is_dir() && !matches!(&*name, "target" | "generated") && !name.starts_with('.')
+            {
                 dirs.push(path);
             } else if name.rsplit_once('.').is_some_and(|(_, ext)| extensions.contains(&ext)) {
                 let relative = path.strip_prefix(root()).expect("below the root");
@@ -91,18 +77,6 @@ fn lines_that(files: &BTreeMap<String, String>, breaks: impl Fn(&str) -> bool) -
     });
     let broken = lines.filter(|(_, _, line)| breaks(line));
     broken.map(|(path, number, line)| format!("{path}:{number}: {}", line.trim())).collect()
-}
-
-/// The module of `src/` that a file belongs to.
-fn module_of(path: &str) -> Option<&str> {
-    let inside = path.strip_prefix("src/")?;
-    let module = inside.split('/').next()?;
-    Some(module.strip_suffix(".rs").unwrap_or(module)).filter(|module| *module != "lib")
-}
-
-/// The names right after `crate::` in a line of code, also in `crate::{a, b::c}`.
-fn crate_names(line: &str) -> BTreeSet<String> {
-    names_after("crate::", line)
 }
 
 /// The names right after a path that ends with `::`.
@@ -160,32 +134,10 @@ fn statements(text: &str) -> Vec<String> {
     lines
 }
 
-#[test]
-fn modules_import_downwards_only() {
-    let order: Vec<&str> = FLOORS.concat();
-    let rank = |module: &str| order.iter().position(|known| *known == module);
-    let mut wrong = Vec::new();
-    for (path, text) in sources() {
-        let Some(module) = module_of(&path) else { continue };
-        let Some(own) = rank(module) else {
-            wrong.push(format!("{path}: module {module} has no floor"));
-            continue;
-        };
-        for line in statements(&text) {
-            for used in crate_names(&line) {
-                if rank(&used).is_some_and(|used| used > own) && (&*path, &*used) != TEST_CLUSTER {
-                    wrong.push(format!("{path}: {module} must not use {used}: {}", line.trim()));
-                }
-            }
-        }
-    }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-}
-
-/// The parts of `module` that a line of the file `inside` it names, by an absolute path or through `super`.
-fn parts_named(module: &str, inside: &str, line: &str) -> BTreeSet<String> {
+/// The parts of a crate that a line of the file `inside` it names, by an absolute path or through `super`.
+fn parts_named(inside: &str, line: &str) -> BTreeSet<String> {
     let depth = inside.split('/').count() - usize::from(inside.ends_with("/mod.rs"));
-    let mut names = names_after(&format!("crate::{module}::"), line);
+    let mut names = names_after("crate::", line);
     names.extend(names_after(&"super::".repeat(depth), line));
     names
 }
@@ -198,7 +150,7 @@ fn parts_of_client_and_master_import_downwards_only() {
         for (path, text) in sources() {
             let Some(inside) = path.strip_prefix(&format!("src/{module}/")) else { continue };
             let part = inside.split(['/', '.']).next().unwrap_or(inside);
-            if matches!(part, "mod" | "tests" | "testing") {
+            if matches!(part, "lib" | "tests" | "testing") {
                 continue;
             }
             let Some(own) = rank(part) else {
@@ -206,7 +158,7 @@ fn parts_of_client_and_master_import_downwards_only() {
                 continue;
             };
             for line in statements(&text) {
-                let used = parts_named(module, inside, &line);
+                let used = parts_named(inside, &line);
                 for used in used.iter().filter(|used| rank(used).is_some_and(|used| used > own)) {
                     wrong.push(format!("{path}: {part} must not use {used}: {}", line.trim()));
                 }
@@ -220,7 +172,7 @@ fn parts_of_client_and_master_import_downwards_only() {
 fn only_the_operations_extend_the_client() {
     let mut files = sources();
     files.retain(|path, _| {
-        let is_allowed = path == "src/client/mod.rs" || path.starts_with("src/client/ops/");
+        let is_allowed = path == "src/client/lib.rs" || path.starts_with("src/client/ops/");
         path.starts_with("src/") && !is_allowed
     });
     let found = lines_that(&files, |line| line.starts_with("impl Client "));
@@ -228,20 +180,12 @@ fn only_the_operations_extend_the_client() {
 }
 
 #[test]
-fn the_client_does_not_know_the_namespace() {
-    let mut files = sources();
-    files.retain(|path, _| path.starts_with("src/client/") && !path.contains("/tests/"));
-    let found = lines_that(&files, |line| crate_names(line).contains("namespace"));
-    assert!(found.is_empty(), "{}", found.join("\n"));
-}
-
-#[test]
 fn every_form_of_import_is_read() {
-    let parts = |inside, line| Vec::from_iter(parts_named("client", inside, line)).join(" ");
-    assert_eq!(parts("cache/dirs.rs", "use crate::client::{ops::A, early};"), "early ops");
+    let parts = |inside, line| Vec::from_iter(parts_named(inside, line)).join(" ");
+    assert_eq!(parts("cache/dirs.rs", "use crate::{ops::A, early};"), "early ops");
     assert_eq!(parts("cache/dirs.rs", "use super::super::ops::A; use super::inode;"), "ops");
     assert_eq!(parts("cache/mod.rs", "use super::ops::A;"), "ops");
-    let seen = |line: &str| crate_names(line).into_iter().collect::<Vec<_>>().join(" ");
+    let seen = |line: &str| names_after("crate::", line).into_iter().collect::<Vec<_>>().join(" ");
     assert_eq!(seen("use crate::wal::Wal;"), "wal");
     assert_eq!(
         seen("    let x = crate::raft::start(crate::limits::Limits::tiny());"),

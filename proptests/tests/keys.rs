@@ -1,8 +1,8 @@
 //! Compares the listings of a bucket with those of a sorted set, for any prefix, delimiter, start and size of a page.
 
 use crate::cluster::{Cluster, holding, seeds};
-use mooseng::erasure::Layout;
-use mooseng::objects::{Bucket, Error, Listing, Store};
+use mooseng_core::erasure::Layout;
+use mooseng_objects::{Bucket, Error, Listing, Store};
 use mooseng_proptests::{Draw, SplitMix};
 use std::collections::BTreeSet;
 

@@ -1,6 +1,6 @@
 //! Labels as administrators type them.
 
-use mooseng::placement::labels::{is_misread, settle};
+use mooseng_core::labels::{is_misread, settle};
 use proptest::prelude::*;
 
 proptest! {

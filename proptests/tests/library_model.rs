@@ -2,10 +2,10 @@
 
 use crate::cluster::{Cluster, holding, seeds};
 use crate::local_directory::comparable;
-use mooseng::erasure::Layout;
-use mooseng::errno::Errno;
 use mooseng::fs::{Caller, File, FileType, Filesystem, Metadata, OpenOptions};
-use mooseng::limits::RULES;
+use mooseng_core::erasure::Layout;
+use mooseng_core::errno::Errno;
+use mooseng_core::limits::RULES;
 use mooseng_proptests::{FsOp, FsOut, Ino, Kind, ModelFs, OpGen, SplitMix, Stat, Weights};
 use std::collections::BTreeMap;
 use std::ffi::OsStr;

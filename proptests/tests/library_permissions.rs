@@ -6,8 +6,8 @@
 )]
 
 use crate::cluster::{Cluster, holding, seeds};
-use mooseng::erasure::Layout;
 use mooseng::fs::{Caller, Filesystem, OpenOptions};
+use mooseng_core::erasure::Layout;
 use mooseng_proptests::{Draw, SplitMix};
 use rustix::fs::{Gid, Mode, Uid, XattrFlags};
 use std::fs::{self, Permissions};

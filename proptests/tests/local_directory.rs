@@ -4,7 +4,7 @@
 //! Not compared: operations on removed inodes, calls that the kernel answers by itself, and what differs between local
 //! file systems (sizes of directories, xattrs of special files, xattrs outside `user.`).
 
-use mooseng::errno::Errno;
+use mooseng_core::errno::Errno;
 use mooseng_proptests::{FsOp, FsOut, Ino, Kind, ModelFs, OpGen, SplitMix, Stat, Weights};
 use rustix::fd::{AsFd, AsRawFd, OwnedFd};
 use rustix::fs::{self, AtFlags, CWD, FileType, Mode, OFlags, RenameFlags, Timespec, XattrFlags};

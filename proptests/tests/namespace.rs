@@ -1,11 +1,11 @@
 //! Runs random operations on the state machine and on the model. Every operation must have the same result on both, and
 //! all invariants of the state machine must hold after it.
 
-use mooseng::limits::Limits;
-use mooseng::namespace::Namespace;
-use mooseng::tables::Db;
+use mooseng_core::limits::Limits;
+use mooseng_namespace::Namespace;
 use mooseng_proptests::machine::{Machine, run_seed, step};
 use mooseng_proptests::{ModelFs, OpGen, Tape};
+use mooseng_tables::Db;
 use proptest::collection::vec;
 use proptest::prelude::{ProptestConfig, any};
 use proptest::proptest;
@@ -55,7 +55,7 @@ fn accounts_sums_and_the_trash_agree_with_the_rows() {
 proptest::proptest! {
     #[test]
     fn an_entry_of_the_trash_gives_back_its_time_and_name(time_ns: u64, is_routine: bool, name: Vec<u8>, at in 0..31_usize, byte: u8) {
-        use mooseng::posix::trash::Entry;
+        use mooseng_core::posix::trash::Entry;
         let entry = Entry { time_ns, is_routine, name: &name };
         let mut text = entry.text();
         assert_eq!(Entry::parse(&text), Some(entry));
@@ -73,7 +73,7 @@ fn production_limits_agree_with_the_model() {
 
 #[test]
 fn limits_in_the_log_override_those_of_the_master() {
-    use mooseng::pb::{self, proposal::Kind};
+    use mooseng_core::pb::{self, proposal::Kind};
     let limits = pb::ApplyLimits {
         batch_ops_max: 10,
         replies_kept: 10,
@@ -100,7 +100,8 @@ fn limits_in_the_log_override_those_of_the_master() {
     };
     let hash = |config: Limits| {
         let mut ns = Namespace::new(Db::memory(), Arc::new(config));
-        ns.apply(mooseng::ids::Term(1), mooseng::ids::LogIndex(1), &command).expect("tables");
+        ns.apply(mooseng_core::ids::Term(1), mooseng_core::ids::LogIndex(1), &command)
+            .expect("tables");
         ns.db().hash()
     };
     assert_eq!(hash(Limits::tiny()), hash(Limits::production()));
@@ -110,15 +111,15 @@ fn limits_in_the_log_override_those_of_the_master() {
 #[cfg(not(feature = "sim"))]
 #[expect(clippy::disallowed_methods, reason = "the test makes and removes a directory")]
 mod on_disk {
-    use mooseng::ids::{LogIndex, Term};
-    use mooseng::limits::Limits;
-    use mooseng::namespace::{Namespace, check};
-    use mooseng::pb::{CheckpointMeta, RaftLogId};
-    use mooseng::seam::Disk;
-    use mooseng::seam::real::RealDisk;
-    use mooseng::tables::Db;
+    use mooseng_core::ids::{LogIndex, Term};
+    use mooseng_core::limits::Limits;
+    use mooseng_core::pb::{CheckpointMeta, RaftLogId};
+    use mooseng_core::seam::Disk;
+    use mooseng_core::seam::real::RealDisk;
+    use mooseng_namespace::{Namespace, check};
     use mooseng_proptests::machine::run_seed;
     use mooseng_proptests::{Draw, SplitMix};
+    use mooseng_tables::Db;
     use std::sync::Arc;
 
     /// Opens the state machine from its last checkpoint. Also returns the last log index in it.

@@ -3,9 +3,9 @@
 //!
 //! All of this is one test, because a planted bug affects the whole process.
 
-use mooseng::limits::Limits;
-use mooseng::marks;
-use mooseng::seam::clock::{ClockSource, install};
+use mooseng_core::limits::Limits;
+use mooseng_core::marks;
+use mooseng_core::seam::clock::{ClockSource, install};
 use mooseng_proptests::machine::run_seed;
 use std::panic::catch_unwind;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -2,7 +2,7 @@
 
 mod timing;
 
-use mooseng::erasure::{Codec, Layout};
+use mooseng_core::erasure::{Codec, Layout};
 use mooseng_sim::rng::Rng;
 use std::hint::black_box;
 use timing::measure;

@@ -6,9 +6,9 @@
 #![expect(clippy::disallowed_methods, reason = "it starts processes and measures their real costs")]
 
 use madsim::runtime::Runtime;
-use mooseng::client::{Client, NewFile};
-use mooseng::errno::Errno;
-use mooseng::ids::{InodeId, ROOT};
+use mooseng_client::{Client, NewFile};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{InodeId, ROOT};
 use mooseng_sim::cluster::full::{Cluster, connect, errand};
 use mooseng_sim::kernel::{Kernel, O_CREAT, O_RDWR, Process};
 use mooseng_sim::rng::Rng;

@@ -3,7 +3,7 @@
 
 mod timing;
 
-use mooseng::errno::Errno;
+use mooseng_core::errno::Errno;
 use mooseng_proptests::{FsOp, FsOut, Kind, ModelFs};
 use mooseng_sim::oracles::linear::{Call, Effect, Fate, History, check};
 use mooseng_sim::rng::Rng;

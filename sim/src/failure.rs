@@ -1,6 +1,6 @@
 //! How a run fails: at once, with the oracle whose property was violated and the kind of the failure.
 
-use mooseng::seam::Mutex;
+use mooseng_core::seam::Mutex;
 use serde::{Deserialize, Serialize};
 
 /// Kinds of failure. Each has its own exit code.

@@ -1,7 +1,7 @@
 //! Counters of this run: operations completed, fsyncs acknowledged, faults injected. A sweep adds them up
 //! over its seeds and fails if a counter that the scenario requires is zero.
 
-use mooseng::seam::Mutex;
+use mooseng_core::seam::Mutex;
 use std::collections::BTreeMap;
 
 static COUNTS: Mutex<BTreeMap<String, u64>> = Mutex::new(BTreeMap::new());

@@ -5,8 +5,8 @@
 //!
 //! One process runs one seed, so this state is global to the process.
 
-use mooseng::checksum::crc32c;
-use mooseng::seam::Mutex;
+use mooseng_core::checksum::crc32c;
+use mooseng_core::seam::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::fmt;

@@ -1,7 +1,7 @@
 //! Compares the checker of O1 (linearizability) with exhaustive search, on small histories of the model filesystem.
 //! Half of them are linearizable, the others are corrupted on purpose.
 
-use mooseng::errno::Errno;
+use mooseng_core::errno::Errno;
 use mooseng_proptests::{FsOp, FsOut, ModelFs};
 use mooseng_sim::oracles::linear::{Call, Effect, Fate, History, check};
 use mooseng_sim::rng::Rng;

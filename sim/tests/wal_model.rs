@@ -2,7 +2,7 @@
 //! the model must find.
 
 use crate::store::alone;
-use mooseng::marks;
+use mooseng_core::marks;
 use mooseng_sim::models::wal::{crash_everywhere, failing_disk, rot_everywhere, small_world};
 
 /// The seeds from 0: as many as `MOOSENG_SEEDS` says, or else `many`.

@@ -1,11 +1,11 @@
 //! The newcomer's side of an admission (rule H3).
 
 use super::{Keeper, NotAdmitted, master_credential, refresh};
-use crate::pb::{self, Credential, NodeRole};
-use crate::trust::credential::Place;
-use crate::trust::{self, Proof, Stage, Trust};
-use crate::wire::{CallError, Identity, Peer, Pool, RefusalCode, Role, calls};
 use bytes::Bytes;
+use mooseng_core::pb::{self, Credential, NodeRole};
+use mooseng_core::trust::credential::Place;
+use mooseng_core::trust::{self, Proof, Stage, Trust};
+use mooseng_wire::{CallError, Identity, Peer, Pool, RefusalCode, Role, calls};
 use std::sync::Arc;
 
 impl From<CallError> for NotAdmitted {
@@ -226,7 +226,7 @@ impl Keeper {
 
 fn is_here(peer: &Peer) -> bool {
     peer.is_own_user
-        || crate::wire::address::ip_of(&peer.address).is_some_and(|ip| ip.is_loopback())
+        || mooseng_wire::address::ip_of(&peer.address).is_some_and(|ip| ip.is_loopback())
 }
 
 fn request_for(credential: &Credential) -> pb::EnrolRequest {

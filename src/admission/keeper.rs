@@ -1,15 +1,15 @@
 //! Keeps the credential of a process up to date.
 
 use super::{Admission, NotAdmitted};
-use crate::ids::Uuid;
-use crate::limits::Limits;
-use crate::pb::{self, Credential, NodeRole};
-use crate::seam;
-use crate::trust::credential::Place;
-use crate::trust::{self, Stage, Trust, vouch};
-use crate::wire::{CallError, Identity, Pool, address};
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use mooseng_core::ids::Uuid;
+use mooseng_core::limits::Limits;
+use mooseng_core::pb::{self, Credential, NodeRole};
+use mooseng_core::trust::credential::Place;
+use mooseng_core::trust::{self, Stage, Trust, vouch};
+use mooseng_core::{guard, mark, seam};
+use mooseng_wire::{CallError, Identity, Pool, address};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -261,7 +261,7 @@ impl Keeper {
                 .map_err(|error| NotAdmitted::Unreachable(error.to_string()));
         }
         vouched?;
-        if crate::guard!(DISCARDED_DISK_KEY_KEPT, !self.has_all_copies(&own)) {
+        if guard!(DISCARDED_DISK_KEY_KEPT, !self.has_all_copies(&own)) {
             return self.replace_key().await;
         }
         if !own.issuer.is_empty() && own.issuer != own.roster().root {
@@ -280,7 +280,7 @@ impl Keeper {
     async fn successor(&mut self) -> Result<Credential, NotAdmitted> {
         let mut own = (*self.trust().credential()).clone();
         if let Some(stored) = own.successor.take().filter(|it| self.has_all_copies(it)) {
-            crate::mark!("new key asked for again");
+            mark!("new key asked for again");
             return Ok(*stored);
         }
         let disks = self.process.disks.iter().map(Uuid::bytes).collect();
@@ -433,7 +433,7 @@ pub async fn refresh(
     }
     if let Some((key, roster)) = vouch::by_survivor(vouched.roster(), &answers) {
         let key = trust::short(key);
-        if crate::guard!(CLAIMED_EPOCH_BELIEVED, !trust.is_usable() && key != survivor) {
+        if guard!(CLAIMED_EPOCH_BELIEVED, !trust.is_usable() && key != survivor) {
             return Err(NotAdmitted::Unreachable(format!(
                 "the master with the key {key} has gone on alone: if an administrator has done that, \
                  start this program with MOOSENG_CLUSTER__SURVIVOR={key}"

@@ -1,9 +1,9 @@
 //! The directory in which a user keeps credentials of administrators and mounts, for any number of clusters.
 
-use crate::pb::{Credential, NodeRole};
-use crate::seam::Disk;
-use crate::trust::credential::Place;
-use crate::trust::{self, Proof};
+use mooseng_core::pb::{Credential, NodeRole};
+use mooseng_core::seam::Disk;
+use mooseng_core::trust::credential::Place;
+use mooseng_core::trust::{self, Proof};
 use std::sync::Arc;
 
 /// A directory of credentials.
@@ -25,7 +25,7 @@ impl Shelf {
     /// Opens the directory at [`Shelf::path`], and creates it if it is missing. `None` if that fails.
     #[cfg(not(feature = "sim"))]
     pub fn of_user() -> Option<Shelf> {
-        Some(Shelf(crate::seam::real::RealDisk::create(Shelf::path()?).ok()?))
+        Some(Shelf(mooseng_core::seam::real::RealDisk::create(Shelf::path()?).ok()?))
     }
 
     /// Where a credential belongs.
@@ -76,7 +76,7 @@ impl Shelf {
 pub fn master_credential(directory: &[u8]) -> Option<Credential> {
     use std::os::unix::ffi::OsStrExt;
     let disk: Arc<dyn Disk> =
-        crate::seam::real::RealDisk::open(std::ffi::OsStr::from_bytes(directory)).ok()?;
+        mooseng_core::seam::real::RealDisk::open(std::ffi::OsStr::from_bytes(directory)).ok()?;
     Place::on(&disk).load().ok()?.filter(|found| found.role() == NodeRole::Master)
 }
 

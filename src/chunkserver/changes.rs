@@ -3,12 +3,12 @@
 use super::drives::{Drive, Drives};
 use super::starting::{self, Opening};
 use super::{Shared, probing, scrub, until};
-use crate::ids::{ServerId, Uuid};
-use crate::limits::DISKS_MAX;
-use crate::pb::{self, change_disk_request::Change};
-use crate::seam;
-use crate::store::{Claimed, DiskList};
-use crate::trust::credential::{self, Place};
+use mooseng_core::ids::{ServerId, Uuid};
+use mooseng_core::limits::DISKS_MAX;
+use mooseng_core::pb::{self, change_disk_request::Change};
+use mooseng_core::trust::credential::{self, Place};
+use mooseng_core::{guard, mark, seam};
+use mooseng_store::{Claimed, DiskList};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -226,7 +226,7 @@ fn close_to_replicas(
     let coming =
         placing.values().filter(|it| Arc::ptr_eq(it, drive)).count() + drive.store().builds();
     let left = coming as u64 + drive.store().load().replicas;
-    if force || !crate::guard!(DISK_REMOVED_WITH_REPLICAS, left > 0) {
+    if force || !guard!(DISK_REMOVED_WITH_REPLICAS, left > 0) {
         return Ok(());
     }
     let remedy = match (status.failed, status.draining) {
@@ -282,7 +282,7 @@ pub(super) async fn look_for(shared: Arc<Shared>, path: String) {
         }
         if let Some(disk) = opener.clone().claim(path.clone().into()).await.ok().filter(is_missing)
         {
-            crate::mark!("missing disk has returned");
+            mark!("missing disk has returned");
             let opening = starting::opening(&shared.config, &*shared.list.lock().await, disk);
             await_opening(shared.clone(), opening).await;
         }

@@ -2,11 +2,12 @@
 
 use super::Shared;
 use super::spreading::Giving;
-use crate::ids::Uuid;
-use crate::pb::{self, DiskWish};
-use crate::placement::Fill;
-use crate::seam::{self, Mutex, rng};
-use crate::store::{MissingDisk, ReplicaId, Store, StoreError, Writer};
+use mooseng_core::fill::Fill;
+use mooseng_core::guard;
+use mooseng_core::ids::Uuid;
+use mooseng_core::pb::{self, DiskWish};
+use mooseng_core::seam::{self, Mutex, rng};
+use mooseng_store::{MissingDisk, ReplicaId, Store, StoreError, Writer};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -139,7 +140,7 @@ impl Drives {
         let others = self.open.iter().filter(|it| from.is_none_or(|from| !Arc::ptr_eq(from, it)));
         let all = Vec::from_iter(others.map(|it| (it, it.free())).filter(|(_, free)| *free > 0));
         let is_kind = |drive: &Drive| {
-            !crate::guard!(REPLICA_ON_ANY_KIND, !wish.kind.is_empty())
+            !guard!(REPLICA_ON_ANY_KIND, !wish.kind.is_empty())
                 || drive.state.lock().kind == wish.kind
         };
         let choices = [
@@ -229,7 +230,7 @@ impl Shared {
         // A build ends only after its replica is listed, so the builds are searched first.
         let builds = drives.open.iter().find(|drive| drive.store().is_building(id));
         let coming = placing.get(&id).or(builds);
-        let coming = coming.filter(|_| crate::guard!(REPEAT_TAKES_SECOND_DISK, true));
+        let coming = coming.filter(|_| guard!(REPEAT_TAKES_SECOND_DISK, true));
         if let Some(drive) = coming.or_else(|| drives.of(id)) {
             return Ok((drive.writer.clone(), None));
         }

@@ -1,15 +1,13 @@
 //! Answers the calls of clients, masters and other chunkservers.
 
 use super::{Shared, add, changes, rebuild};
-use crate::ids::Term;
-use crate::namespace::HOLES_MAX;
-use crate::pb;
-use crate::seam;
-use crate::store::{Append, Blocks, ReplicaId, Status, StoreError, Writer};
-use crate::trust::Trust;
-use crate::trust::ticket::Right;
-use crate::wire::{Call, Handler, Incoming, Outgoing, Peer, Refusal, RefusalCode, calls};
-use crate::{guard, mark};
+use mooseng_core::ids::Term;
+use mooseng_core::limits::HOLES_MAX;
+use mooseng_core::trust::Trust;
+use mooseng_core::trust::ticket::Right;
+use mooseng_core::{guard, mark, pb, seam, shrunk};
+use mooseng_store::{Append, Blocks, ReplicaId, Status, StoreError, Writer};
+use mooseng_wire::{Call, Handler, Incoming, Outgoing, Peer, Refusal, RefusalCode, calls};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -75,21 +73,19 @@ impl Handler for Answers {
 }
 
 /// Each error of the store has its refusal code on the wire.
-impl From<StoreError> for Refusal {
-    fn from(error: StoreError) -> Refusal {
-        let code = match &error {
-            StoreError::Bad(_) => RefusalCode::BadRequest,
-            StoreError::NoSuchReplica(_) => RefusalCode::NoSuchReplica,
-            StoreError::WrongOffset { .. } => RefusalCode::WrongOffset,
-            StoreError::NotDurable { .. } => RefusalCode::NotDurable,
-            StoreError::Corrupt(_) | StoreError::Read(_) => RefusalCode::Corrupt,
-            StoreError::DiskFailed(_) => RefusalCode::DiskFailed,
-            StoreError::NoSpace(_) => RefusalCode::NoSpace,
-            StoreError::Busy(_) => RefusalCode::Busy,
-            StoreError::Closed => RefusalCode::ShuttingDown,
-        };
-        Refusal::new(code, error.to_string())
-    }
+pub(super) fn refusal(error: StoreError) -> Refusal {
+    let code = match &error {
+        StoreError::Bad(_) => RefusalCode::BadRequest,
+        StoreError::NoSuchReplica(_) => RefusalCode::NoSuchReplica,
+        StoreError::WrongOffset { .. } => RefusalCode::WrongOffset,
+        StoreError::NotDurable { .. } => RefusalCode::NotDurable,
+        StoreError::Corrupt(_) | StoreError::Read(_) => RefusalCode::Corrupt,
+        StoreError::DiskFailed(_) => RefusalCode::DiskFailed,
+        StoreError::NoSpace(_) => RefusalCode::NoSpace,
+        StoreError::Busy(_) => RefusalCode::Busy,
+        StoreError::Closed => RefusalCode::ShuttingDown,
+    };
+    Refusal::new(code, error.to_string())
 }
 
 /// The replica id in a request.
@@ -155,9 +151,11 @@ async fn append(shared: &Shared, peer: &Peer, request: Incoming) -> Result<Outgo
     drop(body);
     let bytes = payload.len();
     let (offset, create) = (question.offset, question.create);
-    let append = Append::checked(id, offset, payload, question.crcs, create)?;
-    let length =
-        shared.append((append, question.wish.unwrap_or_default()), question.sync, &memory).await?;
+    let append = Append::checked(id, offset, payload, question.crcs, create).map_err(refusal)?;
+    let length = shared
+        .append((append, question.wish.unwrap_or_default()), question.sync, &memory)
+        .await
+        .map_err(refusal)?;
     add(&shared.counters.appends, 1);
     add(&shared.counters.appended_bytes, bytes);
     let reply = pb::AppendReply { length, incarnation: shared.incarnation.0 };
@@ -175,25 +173,26 @@ async fn sync(shared: &Shared, peer: &Peer, request: &Incoming) -> Result<Outgoi
         let what = "this chunkserver has restarted since it acknowledged the bytes";
         return Err(Refusal::new(RefusalCode::WrongIncarnation, what));
     }
-    let durable = shared.found(id)?.sync(id, question.up_to).await?;
+    let durable =
+        shared.found(id).map_err(refusal)?.sync(id, question.up_to).await.map_err(refusal)?;
     Ok(Outgoing::new::<calls::Sync>(&pb::SyncReply { durable }))
 }
 
 async fn read(shared: &Shared, peer: &Peer, request: &Incoming) -> Result<Outgoing, Refusal> {
     let question = request.decode::<calls::Read>()?;
     check_ticket(shared, peer, &question.ticket, question.replica, Right::Read)?;
-    if !crate::trust::ticket::opens(&question.ticket, question.offset, question.len) {
+    if !mooseng_core::trust::ticket::opens(&question.ticket, question.offset, question.len) {
         return Err(Refusal::new(RefusalCode::Unproven, "the ticket is for other bytes"));
     }
     let id = replica(question.replica.as_ref())?;
     let (offset, len) = (question.offset, question.len);
-    let writer = shared.found(id)?;
+    let writer = shared.found(id).map_err(refusal)?;
     let store = writer.store();
-    let mut blocks = read_blocks(shared, &writer, id, offset, len).await?;
+    let mut blocks = read_blocks(shared, &writer, id, offset, len).await.map_err(refusal)?;
     if blocks.length < offset.saturating_add(len) && store.status(id).is_some_and(|s| s.corrupt) {
         // The end of a damaged replica may be readable by now. If it is not, the reply holds only the blocks before it.
         let _ = writer.review(id).await;
-        blocks = read_blocks(shared, &writer, id, offset, len).await?;
+        blocks = read_blocks(shared, &writer, id, offset, len).await.map_err(refusal)?;
     }
     let Blocks { offset, length, crcs, data } = blocks;
     add(&shared.counters.reads, 1);
@@ -210,7 +209,7 @@ async fn read_blocks(
     offset: u64,
     len: u64,
 ) -> Result<Blocks, StoreError> {
-    if len <= crate::shrunk!(INLINE_READ_BYTES, 8 << 10) {
+    if len <= shrunk!(INLINE_READ_BYTES, 8 << 10) {
         let found = writer.store().read_resident(id, offset, len)?;
         seam::settle().await;
         if let Some(blocks) = found {
@@ -235,7 +234,7 @@ async fn seal(shared: &Shared, request: &Incoming) -> Result<Outgoing, Refusal> 
         Ok(length) => length,
         Err(StoreError::NotDurable { length, .. }) => length,
         Err(StoreError::NoSuchReplica(_)) => 0,
-        Err(error) => return Err(error.into()),
+        Err(error) => return Err(refusal(error)),
     };
     Ok(Outgoing::new::<calls::Seal>(&pb::SealReply { length }))
 }
@@ -258,14 +257,14 @@ async fn delete(shared: &Shared, request: &Incoming) -> Result<Outgoing, Refusal
     for drive in &drives.open {
         // Up to 0.3.0 a repeated rebuild could leave the replica on two disks.
         if is_absent || drive.store().status(id).is_some() {
-            drive.writer.delete(id).await?;
+            drive.writer.delete(id).await.map_err(refusal)?;
             drive.state.lock().giving.is_deleted(id);
         }
     }
     if let Some(missing) =
         drives.missing.first().filter(|_| guard!(MISSING_DISK_KEEPS_DELETED, is_absent))
     {
-        return Err(StoreError::DiskFailed(missing.path.clone()).into());
+        return Err(refusal(StoreError::DiskFailed(missing.path.clone())));
     }
     Ok(Outgoing::new::<calls::Delete>(&pb::DeleteReply {}))
 }
@@ -274,7 +273,7 @@ async fn change_disk(shared: &Arc<Shared>, request: &Incoming) -> Result<Outgoin
     let question = request.decode::<calls::ChangeDisk>()?;
     // A change must not stop half-way when the leader gives up waiting.
     let done = seam::spawn(changes::carry_out(shared.clone(), question)).await;
-    let refusal = done.map_err(|_| StoreError::Closed)?.err().unwrap_or_default();
+    let refusal = done.map_err(|_| refusal(StoreError::Closed))?.err().unwrap_or_default();
     Ok(Outgoing::new::<calls::ChangeDisk>(&pb::ChangeDiskReply { refusal }))
 }
 
@@ -285,7 +284,7 @@ async fn punch(shared: &Shared, request: &Incoming) -> Result<Outgoing, Refusal>
     if question.holes.len() > HOLES_MAX {
         return Err(Refusal::new(RefusalCode::BadRequest, "too many holes at once"));
     }
-    shared.found(id)?.punch(id, question.holes).await?;
+    shared.found(id).map_err(refusal)?.punch(id, question.holes).await.map_err(refusal)?;
     Ok(Outgoing::new::<calls::Punch>(&pb::PunchReply {}))
 }
 
@@ -306,7 +305,8 @@ async fn copy(shared: &Shared, request: &Incoming) -> Result<Outgoing, Refusal> 
         named.filter(|it| it.server == own.get()).for_each(|it| it.address = listens.to_string());
     }
     let rests_at = seam::now() + seam::now().until(request.deadline) / 4;
-    let reply = crate::client::copy((&shared.pool, &shared.limits), &question, rests_at).await;
+    let reply =
+        mooseng_chunks::copier::copy((&shared.pool, &shared.limits), &question, rests_at).await;
     let bad =
         || Refusal::new(RefusalCode::BadRequest, "the runs of a copy do not fit their chunks");
     Ok(Outgoing::new::<calls::CopyRuns>(&reply.ok_or_else(bad)?))

@@ -4,13 +4,12 @@
 use super::masters::Masters;
 use super::report::Report;
 use super::{Known, Shared};
-use crate::errno::Errno;
-use crate::ids::{ServerId, Term, Uuid};
-use crate::pb;
-use crate::seam::{self, Mono};
-use crate::store::{DiskError, ReplicaId};
-use crate::wire::{Server, address, calls};
-use crate::{fault, mark};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{ServerId, Term, Uuid};
+use mooseng_core::seam::{self, Mono};
+use mooseng_core::{fault, mark, pb};
+use mooseng_store::{DiskError, ReplicaId};
+use mooseng_wire::{Server, address, calls};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -246,7 +245,7 @@ impl Link {
             roster_version: self.shared.pool.trust().credential().roster().version,
             ticket_epoch: self.shared.tickets.epoch(),
             addresses: self.addresses.clone(),
-            version: crate::limits::VERSION.to_owned(),
+            version: mooseng_core::limits::VERSION.to_owned(),
             host: seam::host_name(),
             clock_ms: seam::wall_ns() / 1_000_000,
         };

@@ -2,12 +2,11 @@
 
 use super::ChunkserverConfig;
 use super::outage::{LoggedRefusal, Outage};
-use crate::ids::{Incarnation, ServerId};
-use crate::limits::Limits;
-use crate::mark;
-use crate::pb;
-use crate::seam::{self, Mono, Pulse};
-use crate::wire::{Call, CallError, Pool, RefusalCode, calls};
+use mooseng_core::ids::{Incarnation, ServerId};
+use mooseng_core::limits::Limits;
+use mooseng_core::seam::{self, Mono, Pulse};
+use mooseng_core::{mark, pb};
+use mooseng_wire::{Call, CallError, Pool, RefusalCode, calls};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! Decides when to log that no master answers, or that the masters refuse this server. Short outages are not logged,
 //! because an election takes about a second.
 
-use crate::seam::Mono;
-use crate::wire::{CallError, RefusalCode};
+use mooseng_core::seam::Mono;
+use mooseng_wire::{CallError, RefusalCode};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -85,7 +85,7 @@ fn reason(master: &str, error: &CallError) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::Refusal;
+    use mooseng_wire::Refusal;
 
     fn at(seconds: u64) -> Mono {
         Mono(0) + Duration::from_secs(seconds)

@@ -1,7 +1,7 @@
 //! Rebuilds that rest between two slices. They are kept in memory only: after a restart a rebuild begins anew.
 
-use crate::seam::{self, Mutex};
-use crate::store::{Build, ReplicaId, Store};
+use mooseng_core::seam::{self, Mutex};
+use mooseng_store::{Build, ReplicaId, Store};
 use std::collections::VecDeque;
 
 /// Most rebuilds that rest. Beyond that the oldest is given up.

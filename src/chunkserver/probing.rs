@@ -1,10 +1,10 @@
 //! Opens a disk for a chunkserver, and probes it regularly (rule D2).
 
 use super::drives::{Drive, State};
-use crate::limits::Limits;
-use crate::pb;
-use crate::seam::{self, Mutex};
-use crate::store::{Claimed, DiskError, ReplicaId, Store, Writer};
+use mooseng_core::limits::Limits;
+use mooseng_core::pb;
+use mooseng_core::seam::{self, Mutex};
+use mooseng_store::{Claimed, DiskError, ReplicaId, Store, Writer};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;

@@ -6,18 +6,18 @@
 //! region it rests only if a slow link has used up most of the command's time.
 
 use super::drives::{Drive, New};
+use super::handler::refusal;
 use super::handler::replica;
 use super::{Shared, add};
-use crate::checksum::{Block, judge};
-use crate::erasure::{Codec, Combination, Layout};
-use crate::limits::BLOCK_BYTES;
-use crate::mark;
-use crate::pb;
-use crate::seam::{self, Mono};
-use crate::store::{Build, ReplicaId, StoreError};
-use crate::wire::{CallError, Direction, Refusal, RefusalCode, calls};
 use bytes::Bytes;
 use futures_util::future::join_all;
+use mooseng_core::checksum::{Block, judge};
+use mooseng_core::erasure::{Codec, Combination, Layout};
+use mooseng_core::limits::BLOCK_BYTES;
+use mooseng_core::seam::{self, Mono};
+use mooseng_core::{mark, maybe, pb};
+use mooseng_store::{Build, ReplicaId, StoreError};
+use mooseng_wire::{CallError, Direction, Refusal, RefusalCode, calls};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -111,7 +111,8 @@ fn check<'a>(
     let fits = |id: ReplicaId| {
         usize::from(id.data_shards) == layout.data() && usize::from(id.shard) < layout.shards()
     };
-    let length = layout.shard_len(request.sealed_len.min(crate::limits::CHUNK_BYTES_MAX as u64));
+    let length =
+        layout.shard_len(request.sealed_len.min(mooseng_core::limits::CHUNK_BYTES_MAX as u64));
     if !fits(target) || length > target.len_max() || request.sealed_len > u64::MAX / 2 {
         return Err(bad("the target is not a shard of this layout"));
     }
@@ -187,9 +188,9 @@ impl Rebuild<'_> {
         let (target, length) = (self.target, self.length);
         let from = self.replaced().map(|(_, drive)| drive);
         let new = New { bytes: length, wish: self.wish.clone(), from: from.as_ref() };
-        let (writer, _placed) = self.shared.place(target, Some(new))?;
+        let (writer, _placed) = self.shared.place(target, Some(new)).map_err(refusal)?;
         let store = writer.store().clone();
-        Ok(seam::blocking(move || store.build(target, length)).await?)
+        seam::blocking(move || store.build(target, length)).await.map_err(refusal)
     }
 
     /// Returns the length of the finished replica; `None` if the rebuild rests.
@@ -216,7 +217,7 @@ impl Rebuild<'_> {
             let combine = chosen.combination.clone();
             let writing = seam::blocking(move || write(build, &combine, &pieces));
             let (written, fetched) = tokio::join!(writing, self.fetch(&mut chosen, after));
-            build = written?;
+            build = written.map_err(refusal)?;
             next = fetched;
             at = after;
         }
@@ -225,7 +226,7 @@ impl Rebuild<'_> {
             self.shared.paused.keep(self.target, build).await;
             return Ok(None);
         }
-        Ok(Some(seam::blocking(move || build.finish()).await?))
+        Ok(Some(seam::blocking(move || build.finish()).await.map_err(refusal)?))
     }
 
     /// Length of the piece that begins at `at`. It suits the slowest link to a chosen source (rule N2).
@@ -373,7 +374,7 @@ fn write(
     combination.apply(&sources, &mut out);
     let hole = |block| pieces.iter().any(|piece| piece.holes.get(block) == Some(&true));
     let holes: Vec<bool> = (0..out.len() / BLOCK_BYTES).map(hole).collect();
-    crate::maybe!(holes.contains(&true), "chunkserver: rebuild kept holes");
+    maybe!(holes.contains(&true), "chunkserver: rebuild kept holes");
     build.write(&out, &holes)?;
     Ok(build)
 }

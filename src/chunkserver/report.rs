@@ -2,10 +2,11 @@
 //! the server's own, and then lists the replicas in these (rule A13).
 
 use super::{Shared, handler};
-use crate::checksum::{DIGEST_LEVELS, REPORT_RANGES_MAX, replica_digest};
-use crate::ids::{ChunkId, Generation};
-use crate::pb::{self, ChunkIds};
-use crate::store::{ReplicaId, Status, Store};
+use mooseng_core::checksum::{DIGEST_LEVELS, REPORT_RANGES_MAX, replica_digest};
+use mooseng_core::ids::{ChunkId, Generation};
+use mooseng_core::pb::{self, ChunkIds};
+use mooseng_core::{guard, shrunk};
+use mooseng_store::{ReplicaId, Status, Store};
 use std::collections::BTreeMap;
 
 /// Replicas that are read while a store's list is locked.
@@ -54,7 +55,7 @@ impl Report {
         let mut sums = BTreeMap::from_iter(ranges.into_iter().zip(sums));
         for found in shared.drives().stores().flat_map(|store| self.replicas(store, None)) {
             // Every length is a multiple of the block size, so the leader's digest differs for these replicas.
-            let is_doubtful = crate::guard!(DIGEST_HIDES_DAMAGE, found.corrupt || !found.sealed);
+            let is_doubtful = guard!(DIGEST_HIDES_DAMAGE, found.corrupt || !found.sealed);
             let (id, length) = (found.id, found.length + u64::from(is_doubtful));
             let sum = sums.entry(id.chunk.get() >> bits).or_default();
             *sum = sum.wrapping_sub(replica_digest(id.chunk, id.to_pb().key(), length));
@@ -65,7 +66,7 @@ impl Report {
         let before = std::mem::take(&mut self.ranges).into_iter();
         let uncompared = before.filter(|ids| ids.end > end).map(|ids| (ids.from.max(end), ids.end));
         for (from, end) in differing.chain(uncompared) {
-            let is_full = self.ranges.len() >= crate::shrunk!(REPORT_RANGES_MAX);
+            let is_full = self.ranges.len() >= shrunk!(REPORT_RANGES_MAX);
             match self.ranges.last_mut().filter(|last| is_full || last.end >= from) {
                 Some(last) => last.end = end,
                 None => self.ranges.push(ChunkIds { from, end }),
@@ -84,7 +85,7 @@ impl Report {
             let mut after =
                 after.max(Some(ReplicaId { chunk, generation, shard: 0, data_shards: 0 }));
             let lists = std::iter::from_fn(move || {
-                let listed = store.list(after, crate::shrunk!(LISTED_AT_ONCE));
+                let listed = store.list(after, shrunk!(LISTED_AT_ONCE));
                 after = Some(listed.last()?.id);
                 Some(listed)
             });

@@ -2,8 +2,8 @@
 
 use super::Shared;
 use super::drives::Drive;
-use crate::seam;
-use crate::store::{ReplicaId, Store, StoreError};
+use mooseng_core::{guard, seam, shrunk};
+use mooseng_store::{ReplicaId, Store, StoreError};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ const PAGE: usize = 256;
 /// pass to the next. It goes on where the disk's record says that the last process has stopped.
 pub(super) async fn run(shared: Arc<Shared>, drive: Arc<Drive>) {
     let (period, record) = (shared.limits.scrub_period, drive.state.lock().record);
-    let resumes = crate::guard!(SCRUB_STARTS_OVER, record.scrubbed_last.is_some());
+    let resumes = guard!(SCRUB_STARTS_OVER, record.scrubbed_last.is_some());
     let since = Duration::from_nanos(seam::wall_ns().saturating_sub(record.scrub_began_ns));
     let mut rest = if resumes || record.scrub_ended_ns == 0 {
         Duration::ZERO
@@ -46,7 +46,7 @@ async fn pass(shared: &Shared, drive: &Drive, mut after: Option<ReplicaId>) {
         let record = &mut drive.state.lock().record;
         (record.scrubbed_last, record.scrubbed, record.scrub_began_ns) = (None, 0, seam::wall_ns());
     }
-    while let page @ [.., last] = &store.list(after, crate::shrunk!(PAGE))[..] {
+    while let page @ [.., last] = &store.list(after, shrunk!(PAGE))[..] {
         after = Some(last.id);
         // Open replicas are read too: a client may keep a chunk open for weeks.
         for status in page.iter().filter(|status| !status.corrupt && !store.failed()) {

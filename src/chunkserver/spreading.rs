@@ -3,9 +3,10 @@
 
 use super::Shared;
 use super::drives::Drive;
-use crate::placement::{BEGIN_PPM, END_PPM, Fill};
-use crate::store::ReplicaId;
 use bytes::Bytes;
+use mooseng_core::fill::{BEGIN_PPM, END_PPM, Fill};
+use mooseng_core::{guard, shrunk};
+use mooseng_store::ReplicaId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -52,10 +53,10 @@ impl Drive {
             return Default::default();
         }
         let bytes = own.used.saturating_sub(own.share_of(Fill::sum([own, emptiest].into_iter())));
-        let page = self.store().list(giving.after.take(), crate::shrunk!(PAGE));
+        let page = self.store().list(giving.after.take(), shrunk!(PAGE));
         let (mut named, mut sum) = (Vec::new(), 0);
         for found in &page {
-            giving.after = Some(found.id).filter(|_| page.len() == crate::shrunk!(PAGE));
+            giving.after = Some(found.id).filter(|_| page.len() == shrunk!(PAGE));
             let may_move = found.sealed && !found.corrupt && !giving.moved.contains_key(&found.id);
             if may_move && (1..=bytes).contains(&(sum + found.length * (builds as u64 + 1))) {
                 sum += found.length;
@@ -84,8 +85,8 @@ impl Shared {
         let mut all = Vec::new();
         for drive in &self.drives().open {
             let Some(after) = &mut drive.state.lock().draining else { continue };
-            let page = drive.store().list(*after, crate::shrunk!(PAGE));
-            *after = page.last().filter(|_| page.len() == crate::shrunk!(PAGE)).map(|last| last.id);
+            let page = drive.store().list(*after, shrunk!(PAGE));
+            *after = page.last().filter(|_| page.len() == shrunk!(PAGE)).map(|last| last.id);
             all.extend(page.iter().map(|status| status.id));
         }
         all
@@ -94,7 +95,7 @@ impl Shared {
     /// Some replicas of the fullest disk of each kind that has a much emptier neighbour, and the bytes of all that should move.
     pub(super) fn surplus(&self) -> (Vec<ReplicaId>, u64) {
         let (drives, mut kinds) = (self.drives(), BTreeMap::<_, Vec<&Arc<Drive>>>::new());
-        if !crate::guard!(NEW_DISK_STAYS_EMPTY, drives.open.len() > 1) {
+        if !guard!(NEW_DISK_STAYS_EMPTY, drives.open.len() > 1) {
             return Default::default();
         }
         // A disk without inodes looks full, and would look empty again after its first move.

@@ -2,10 +2,10 @@
 
 use super::ChunkserverConfig;
 use super::drives::Drive;
-use crate::limits::Limits;
-use crate::seam::{self, BoxFuture, Disk};
-use crate::store::{self, Assembled, Claimed, DiskError, DiskList, MissingDisk, Unclaimed};
 use futures_util::future::{self, join_all};
+use mooseng_core::limits::Limits;
+use mooseng_core::seam::{self, BoxFuture, Disk};
+use mooseng_store::{Assembled, Claimed, DiskError, DiskList, MissingDisk, Unclaimed};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -25,7 +25,9 @@ impl Opener {
     pub(super) async fn claim(self, dir: PathBuf) -> Result<Claimed, Unclaimed> {
         seam::blocking(move || {
             let disk = (self.0)(&dir);
-            store::claim(disk.map_err(|line| Unclaimed::unopened(dir.display().to_string(), line))?)
+            mooseng_store::claim(
+                disk.map_err(|line| Unclaimed::unopened(dir.display().to_string(), line))?,
+            )
         })
         .await
     }
@@ -57,8 +59,8 @@ pub(super) async fn claim(
     let knows_masters = has_token || !config.masters.is_empty();
     let Some(opener) = config.opener.clone().filter(|_| disks.is_empty()) else {
         let assemble = move || {
-            store::adopt(&disks, cluster, &moved, knows_masters)?;
-            store::assemble(disks, cluster, &forget)
+            mooseng_store::adopt(&disks, cluster, &moved, knows_masters)?;
+            mooseng_store::assemble(disks, cluster, &forget)
         };
         return seam::blocking(assemble).await;
     };
@@ -66,7 +68,7 @@ pub(super) async fn claim(
         let (opener, dirs) = (opener.clone(), config.dirs.clone());
         let adopt = move || {
             let disks = Vec::from_iter(dirs.iter().filter_map(|dir| (opener.0)(dir).ok()));
-            store::adopt(&disks, cluster, &moved, knows_masters)
+            mooseng_store::adopt(&disks, cluster, &moved, knows_masters)
         };
         seam::blocking(adopt).await?;
     }
@@ -81,7 +83,7 @@ pub(super) async fn claim(
         added.map(|(_, path)| opener.claim_in_time(Path::new(path), &config.limits)),
     );
     claims.extend(join_all(added).await);
-    seam::blocking(move || store::assemble_claims(claims, cluster, &forget)).await
+    seam::blocking(move || mooseng_store::assemble_claims(claims, cluster, &forget)).await
 }
 
 /// The end of the opening of a disk.
@@ -104,7 +106,7 @@ pub(super) async fn open(
 ) -> Result<(Vec<Arc<Drive>>, Vec<(MissingDisk, Opening)>), DiskError> {
     let order = Vec::from_iter(disks.iter().map(Claimed::uuid));
     let mut waiting = Vec::from_iter(disks.iter().map(|disk| {
-        let why = crate::pb::HANGS.to_owned();
+        let why = mooseng_core::pb::HANGS.to_owned();
         (MissingDisk { id: disk.uuid(), path: disk.describe(), why }, disk.pulse().clone())
     }));
     let mut all = Vec::from_iter(disks.into_iter().map(|disk| opening(config, list, disk)));

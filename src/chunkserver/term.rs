@@ -2,12 +2,12 @@
 //! so that a deposed leader cannot delete or cut replicas that its successor has just created.
 
 use super::drives::Drives;
-use crate::codec::{self, kind};
-use crate::ids::Term;
-use crate::pb;
-use crate::seam::Mutex;
-use crate::seam::{self, work::JoinHandle};
-use crate::store::Store;
+use mooseng_core::codec::{self, kind};
+use mooseng_core::ids::Term;
+use mooseng_core::pb;
+use mooseng_core::seam::Mutex;
+use mooseng_core::seam::{self, work::JoinHandle};
+use mooseng_store::Store;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 

@@ -1,12 +1,11 @@
 //! The ticket keys of this server, and the check of tickets (rule H5). The keys come with the leader's answers and are
 //! never stored.
 
-use crate::guard;
-use crate::limits::Limits;
-use crate::pb;
-use crate::seam::{self, Mono, RwLock};
-use crate::trust::ticket::{self, Right};
-use crate::wire::{Peer, Refusal, RefusalCode};
+use mooseng_core::limits::Limits;
+use mooseng_core::seam::{self, Mono, RwLock};
+use mooseng_core::trust::ticket::{self, Right};
+use mooseng_core::{guard, pb};
+use mooseng_wire::{Peer, Refusal, RefusalCode};
 
 /// The keys, newest last, each with the time at which it ends unless the leader names it again.
 #[derive(Default)]

@@ -5,7 +5,8 @@
 //! repeats the call once. So the mount answers the first attempt with ESTALE, and the second one with the error that
 //! a local filesystem gives in such a race. Programs never see ESTALE.
 
-use crate::errno::Errno;
+use mooseng_core::errno::Errno;
+use mooseng_core::guard;
 
 /// Which attempt of a system call a request belongs to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,13 +39,11 @@ impl Attempt {
             // The masters answer ENOENT for every operation in a removed directory, and for a removed name. The
             // kernel still has both in its cache, and ESTALE makes it look them up again.
             (Way::Name, Attempt::First)
-                if gone || crate::guard!(REMADE_DIR_GIVES_ENOENT, errno == Errno::ENOENT) =>
+                if gone || guard!(REMADE_DIR_GIVES_ENOENT, errno == Errno::ENOENT) =>
             {
                 Errno::ESTALE
             }
-            (Way::Inode, Attempt::First) if crate::guard!(REMOVED_FILE_NOT_RETRIED, gone) => {
-                Errno::ESTALE
-            }
+            (Way::Inode, Attempt::First) if guard!(REMOVED_FILE_NOT_RETRIED, gone) => Errno::ESTALE,
             (Way::Descriptor, _) if gone => Errno::EIO,
             _ if gone => Errno::ENOENT,
             _ => errno,

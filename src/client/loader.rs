@@ -3,18 +3,18 @@
 //! Queries do not travel in the session's stream. So [`Loader::ask`] first waits for the operations on the inode that
 //! were answered early: their effects must be in the answer.
 
-use crate::client::cache::Cache;
-use crate::client::cache::inode::Inode;
-use crate::client::chunks::fetch::Fetcher;
-use crate::client::masters::query::{Answer, Queries};
-use crate::client::session::Session;
-use crate::errno::Errno;
-use crate::ids::InodeId;
-use crate::limits::Limits;
-use crate::pb::query::Query;
-use crate::pb::query_result::Result as Found;
-use crate::posix::{clip, rights::subject};
-use crate::{pb, seam};
+use crate::cache::Cache;
+use crate::cache::inode::Inode;
+use crate::chunks::fetch::Fetcher;
+use crate::masters::query::{Answer, Queries};
+use crate::session::Session;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::limits::Limits;
+use mooseng_core::pb::query::Query;
+use mooseng_core::pb::query_result::Result as Found;
+use mooseng_core::posix::{clip, rights::subject};
+use mooseng_core::{guard, mark, pb, seam, shrunk};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -67,10 +67,9 @@ impl Loader {
         if let Some(answer) = self.queries.ask_near(&query, age).await {
             let counts = match Errno::check(answer.result.errno) {
                 Ok(()) | Err(Errno::ENODATA) => true,
-                Err(Errno::ENOENT) => !crate::guard!(
-                    FOLLOWER_LOOKUP_PROVES_ABSENCE,
-                    answer.age > followers.open_age()
-                ),
+                Err(Errno::ENOENT) => {
+                    !guard!(FOLLOWER_LOOKUP_PROVES_ABSENCE, answer.age > followers.open_age())
+                }
                 Err(_) => false,
             };
             if counts {
@@ -87,7 +86,7 @@ impl Loader {
     pub async fn catch_up(&self, query: &Query) -> Result<(), Errno> {
         let ahead = subject(query).and_then(|id| self.cache.table.get(id));
         let ahead = ahead.map(|inode| inode.lock().ahead).unwrap_or_default();
-        if crate::guard!(QUERY_OVERTAKES_OWN_CHANGES, ahead.early > 0) {
+        if guard!(QUERY_OVERTAKES_OWN_CHANGES, ahead.early > 0) {
             self.session.passed(ahead.place).await?;
         }
         Ok(())
@@ -101,7 +100,7 @@ impl Loader {
         from: u64,
         age: Duration,
     ) -> Result<pb::Attr, Errno> {
-        self.load(inode, (from, 0), crate::shrunk!(EXTENTS_ASKED), age).await
+        self.load(inode, (from, 0), shrunk!(EXTENTS_ASKED), age).await
     }
 
     /// [`Loader::load_extents`] for a read that lacks the extent at `from`. Asks for none that are cached. With `is_short`
@@ -116,8 +115,7 @@ impl Loader {
             let mut state = inode.lock();
             (state.file().extents.next_known(from), state.file().extents.has_evicted())
         };
-        let limit =
-            if is_short && is_full { EXTENTS_ASKED_FEW } else { crate::shrunk!(EXTENTS_ASKED) };
+        let limit = if is_short && is_full { EXTENTS_ASKED_FEW } else { shrunk!(EXTENTS_ASKED) };
         self.load(inode, (from, to.filter(|_| is_short).unwrap_or(0)), limit, age).await
     }
 
@@ -128,7 +126,7 @@ impl Loader {
         (from, to): (u64, u64),
     ) -> Result<(Vec<pb::Extent>, bool), Errno> {
         let query =
-            pb::ExtentsQuery { inode: inode.get(), from, to, limit: crate::shrunk!(EXTENTS_ASKED) };
+            pb::ExtentsQuery { inode: inode.get(), from, to, limit: shrunk!(EXTENTS_ASKED) };
         let answer = self.ask(Query::Extents(query)).await?;
         let Some(Found::Extents(found)) = answer.result.result else { return Err(Errno::EIO) };
         self.fetcher.learn(&found.chunks);
@@ -161,7 +159,7 @@ impl Loader {
         let (version, known) = (attr.change, file.extents.change);
         tracing::trace!(inode = %inode.id, from, known_to, version, known, used, "extents loaded");
         if !used {
-            crate::mark!("extents changed while asked for");
+            mark!("extents changed while asked for");
         }
         Ok(attr)
     }

@@ -1,10 +1,10 @@
 //! Builds the operations that the masters get for the parameters of a call.
 
-use crate::client::types::{NewNode, SetAttr, SetTime, UMASKED_SHIFT};
-use crate::ids::InodeId;
-use crate::pb;
-use crate::pb::op::Op;
+use crate::types::{NewNode, SetAttr, SetTime, UMASKED_SHIFT};
 use bytes::Bytes;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb;
+use mooseng_core::pb::op::Op;
 
 /// The operation that creates an inode. With `pin` the masters also pin it.
 pub fn create_op(

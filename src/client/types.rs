@@ -1,9 +1,9 @@
 //! Parameters and results of the client's methods.
 
-use crate::ids::{InodeId, Uuid};
-use crate::limits::Limits;
-use crate::pb;
 use bytes::Bytes;
+use mooseng_core::ids::{InodeId, Uuid};
+use mooseng_core::limits::Limits;
+use mooseng_core::pb;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;

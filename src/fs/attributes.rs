@@ -5,13 +5,13 @@
 )]
 
 use super::Filesystem;
-use crate::client::{SetAttr, SetTime};
-use crate::errno::{Errno, refuse_if};
-use crate::ids::InodeId;
-use crate::pb::{Attr, FileKind};
-use crate::posix::acl::{DEFAULT, is_acl};
-use crate::posix::effects::without_privileges;
-use crate::posix::rights::{READ, WRITE};
+use mooseng_client::{SetAttr, SetTime};
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{Attr, FileKind};
+use mooseng_core::posix::acl::{DEFAULT, is_acl};
+use mooseng_core::posix::effects::without_privileges;
+use mooseng_core::posix::rights::{READ, WRITE};
 use std::ffi::{OsStr, OsString};
 use std::fs::Permissions;
 use std::io;
@@ -154,7 +154,7 @@ impl Filesystem {
         value: impl AsRef<[u8]>,
     ) -> io::Result<()> {
         let (path, name, value) = (path.as_ref(), name.as_ref().as_bytes(), value.as_ref());
-        refuse_if(value.len() > crate::limits::XATTR_VALUE_BYTES_MAX, Errno::E2BIG)?;
+        refuse_if(value.len() > mooseng_core::limits::XATTR_VALUE_BYTES_MAX, Errno::E2BIG)?;
         self.call(|| async {
             let Attr { inode, gid, .. } = self.with_xattr(path, name, WRITE).await?;
             match is_acl(name) {

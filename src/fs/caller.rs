@@ -1,9 +1,9 @@
 //! The user for whom calls are made, and what modes and ACLs allow that user. On a mount the kernel decides this.
 
 use super::Filesystem;
-use crate::errno::{Errno, refuse_if};
-use crate::pb::{Attr, FileKind, Grant, Owner};
-use crate::posix::rights::{SEARCH, UNSEEN_GROUPS, User, WRITE, groups_of};
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::pb::{Attr, FileKind, Grant, Owner};
+use mooseng_core::posix::rights::{SEARCH, UNSEEN_GROUPS, User, WRITE, groups_of};
 use std::sync::Arc;
 
 /// A user with its groups and its umask.
@@ -62,7 +62,7 @@ impl Caller {
     pub(super) fn mode_in(&self, dir: &Attr, mode: u32) -> u32 {
         let gets_foreign_group = dir.mode & libc::S_ISGID != 0 && !self.is_in(dir.gid);
         let kept = if gets_foreign_group && mode & 0o010 != 0 { !libc::S_ISGID } else { !0 };
-        crate::client::with_umask(mode & kept, self.umask)
+        mooseng_client::with_umask(mode & kept, self.umask)
     }
 
     /// Whether the caller is a member of the group, or root.
@@ -81,7 +81,7 @@ impl Caller {
         calls: F,
     ) -> impl Future<Output = F::Output> + use<F> {
         let known =
-            crate::client::Caller { thread: 0, user: if self.was_root { 0 } else { self.uid } };
+            mooseng_client::Caller { thread: 0, user: if self.was_root { 0 } else { self.uid } };
         CALLER.scope(
             self.clone(),
             known.runs(|_| CALLER.try_with(|it| it.groups.clone()).ok(), calls),

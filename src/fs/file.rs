@@ -1,11 +1,11 @@
 //! An open file with a position.
 
-use super::connection::{Opened, PIECE_BYTES};
 use super::{Caller, Metadata};
-use crate::client::{Manner, SetAttr};
-use crate::errno::{Errno, refuse_if};
-use crate::seam::{BoxFuture, Mutex};
 use bytes::Bytes;
+use mooseng_client::connection::{Opened, PIECE_BYTES};
+use mooseng_client::{Manner, SetAttr};
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::seam::{BoxFuture, Mutex};
 use std::io::{self, SeekFrom};
 use std::pin::Pin;
 use std::sync::Arc;

@@ -5,11 +5,11 @@
 )]
 
 use super::Filesystem;
-use crate::client::{ListedEntry, OpenDir};
-use crate::errno::{Errno, refuse_if};
-use crate::ids::InodeId;
-use crate::pb::{Attr, FileKind};
-use crate::posix::rights::{READ, SEARCH};
+use mooseng_client::{ListedEntry, OpenDir};
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{Attr, FileKind};
+use mooseng_core::posix::rights::{READ, SEARCH};
 use std::ffi::OsStr;
 use std::fs::Permissions;
 use std::io;

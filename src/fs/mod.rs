@@ -6,7 +6,6 @@
 
 mod attributes;
 mod caller;
-pub(crate) mod connection;
 mod file;
 mod metadata;
 mod names;
@@ -18,9 +17,9 @@ pub use file::File;
 pub use metadata::{DirEntry, FileType, Metadata, ReadDir};
 pub use opening::OpenOptions;
 
-use crate::client::Client;
-use crate::errno::Errno;
-use connection::Connection;
+use mooseng_client::Client;
+use mooseng_client::connection::Connection;
+use mooseng_core::errno::Errno;
 use std::io;
 use std::sync::Arc;
 
@@ -42,8 +41,11 @@ impl Filesystem {
     /// `PermissionDenied` if the masters refuse the credential.
     #[cfg(not(feature = "sim"))]
     pub async fn connect(credential: impl AsRef<std::path::Path>) -> io::Result<Filesystem> {
-        let client =
-            connection::connect(credential.as_ref(), crate::limits::Limits::production()).await?;
+        let client = mooseng_client::connection::connect(
+            credential.as_ref(),
+            mooseng_core::limits::Limits::production(),
+        )
+        .await?;
         Ok(Filesystem::over(client, Caller::current()?))
     }
 

@@ -2,12 +2,12 @@
 
 use super::paths::End;
 use super::{FileType, Filesystem};
-use crate::client::NewNode;
-use crate::errno::{Errno, refuse_if};
-use crate::ids::InodeId;
-use crate::pb::FileKind;
-use crate::posix::effects::without_privileges;
-use crate::posix::rights::{READ, SEARCH, WRITE};
+use mooseng_client::NewNode;
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::FileKind;
+use mooseng_core::posix::effects::without_privileges;
+use mooseng_core::posix::rights::{READ, SEARCH, WRITE};
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;

@@ -1,11 +1,11 @@
 //! Opens files, and reads, writes and copies whole ones.
 
 use super::{File, Filesystem};
-use crate::client::{Attempt, NewFile};
-use crate::errno::{Errno, refuse_if};
-use crate::ids::InodeId;
-use crate::pb::FileKind;
-use crate::posix::rights::{READ, SEARCH, WRITE};
+use mooseng_client::{Attempt, NewFile};
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::FileKind;
+use mooseng_core::posix::rights::{READ, SEARCH, WRITE};
 use std::io;
 use std::path::Path;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

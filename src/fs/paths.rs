@@ -1,12 +1,12 @@
 //! Follows paths as Linux does.
 
 use super::Filesystem;
-use crate::errno::{Errno, refuse_if};
-use crate::ids::InodeId;
-use crate::limits::TARGET_BYTES_MAX;
-use crate::pb::{Attr, FileKind};
-use crate::posix::rights::SEARCH;
 use bytes::Bytes;
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::InodeId;
+use mooseng_core::limits::TARGET_BYTES_MAX;
+use mooseng_core::pb::{Attr, FileKind};
+use mooseng_core::posix::rights::SEARCH;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 

@@ -1,12 +1,12 @@
 //! What calls and jobs check before they act as the leader: that this master leads, and that it has not stood still.
 
-use crate::master::Shared;
-use crate::namespace::tables::Upkeep;
-use crate::pb;
-use crate::raft::ProposeError;
-use crate::seam::{self, Mono};
-use crate::tables::Read;
-use crate::wire::{Outgoing, Refusal, RefusalCode};
+use crate::Shared;
+use mooseng_core::seam::{self, Mono};
+use mooseng_core::{guard, mark, pb};
+use mooseng_namespace::tables::Upkeep;
+use mooseng_raft::ProposeError;
+use mooseng_tables::Read;
+use mooseng_wire::{Outgoing, Refusal, RefusalCode};
 
 /// When this leader last knew that it runs, and that a majority follows it. After a gap in either, the silence of
 /// servers and sessions proves nothing.
@@ -59,7 +59,7 @@ pub(crate) const RESTORING_WATCH: std::time::Duration = std::time::Duration::fro
 /// Whether the cluster is being restored. Then no byte on a chunkserver may change, because the administrator may yet
 /// choose another backup (rule U2).
 pub(super) fn is_restoring(shared: &Shared) -> bool {
-    crate::guard!(RESTORE_DELETES_AT_ONCE, upkeep(shared).restoring)
+    guard!(RESTORE_DELETES_AT_ONCE, upkeep(shared).restoring)
 }
 
 /// Confirms that a majority follows this leader.
@@ -78,7 +78,7 @@ pub(super) fn noticed_stall(shared: &Shared) -> bool {
     let last = std::mem::replace(&mut shared.leader_state().stalls.watched, now);
     let stalled = now.since(last) > shared.limits.server_suspect;
     if stalled {
-        crate::mark!("leader noticed its own stall");
+        mark!("leader noticed its own stall");
         restart_clocks(shared);
     }
     stalled

@@ -1,17 +1,17 @@
 //! Dispatches the calls of clients, chunkservers and other masters.
 
-use crate::errno::Errno;
-use crate::master::Shared;
-use crate::master::access::gate;
-use crate::master::admin;
-use crate::master::chunkservers::{self, digests, reports};
-use crate::master::leadership::Answer;
-use crate::master::mounts::batch::submit;
-use crate::master::mounts::{open_chunk, queries, recall, sessions, settle, watch};
-use crate::master::node::{moves, succession};
-use crate::pb;
-use crate::trust::Trust;
-use crate::wire::{Call, Handler, Incoming, Outgoing, Peer, Refusal, RefusalCode, calls};
+use crate::Shared;
+use crate::access::gate;
+use crate::admin;
+use crate::chunkservers::{self, digests, reports};
+use crate::leadership::Answer;
+use crate::mounts::batch::submit;
+use crate::mounts::{open_chunk, queries, recall, sessions, settle, watch};
+use crate::node::{moves, succession};
+use mooseng_core::errno::Errno;
+use mooseng_core::pb;
+use mooseng_core::trust::Trust;
+use mooseng_wire::{Call, Handler, Incoming, Outgoing, Peer, Refusal, RefusalCode, calls};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
@@ -110,7 +110,7 @@ async fn of_mount(shared: &Arc<Shared>, peer: &Peer, incoming: Incoming) -> Answ
             submit(shared, batch).await
         }
         calls::Query::METHOD => {
-            let (began, request) = (crate::seam::now(), incoming.decode::<calls::Query>()?);
+            let (began, request) = (mooseng_core::seam::now(), incoming.decode::<calls::Query>()?);
             queries::query(shared, peer, request)
                 .await
                 .inspect(|_| shared.latencies.queries.ended(began))
@@ -138,7 +138,8 @@ async fn of_mount(shared: &Arc<Shared>, peer: &Peer, incoming: Incoming) -> Answ
             let pass = pass(request.session).await?;
             match request.refused.filter(|lock| pass.sees(shared, lock.inode) == Ok(true)) {
                 Some(lock) => {
-                    settle::closed(shared, crate::ids::SessionId(request.session), lock).await
+                    settle::closed(shared, mooseng_core::ids::SessionId(request.session), lock)
+                        .await
                 }
                 None => settle::settled(shared, request).await,
             }

@@ -2,11 +2,11 @@
 
 use super::admin::AdminServer;
 use super::{Master, MasterConfig, format};
-use crate::erasure::Layout;
-use crate::ids::Uuid;
-use crate::limits::Limits;
-use crate::seam::real::RealDisk;
-use crate::seam::{self, Disk};
+use mooseng_core::erasure::Layout;
+use mooseng_core::ids::Uuid;
+use mooseng_core::limits::Limits;
+use mooseng_core::seam::real::RealDisk;
+use mooseng_core::seam::{self, Disk};
 use std::path::PathBuf;
 use std::sync::Arc;
 

@@ -1,12 +1,13 @@
 //! One job of the mover: a chunkserver copies runs into the chunks of a donor, and the masters redirect their references (rule U5).
 
 use super::{Stop, plan};
-use crate::client::{Client, Destination, Donor};
-use crate::errno::Errno;
-use crate::ids::{ChunkId, ServerId, Term};
-use crate::master::MoverLink;
-use crate::pb::{self, MovedRun};
-use crate::seam::{self, Mutex};
+use mooseng_client::{Client, Destination, Donor};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{ChunkId, ServerId, Term};
+use mooseng_core::pb::{self, MovedRun};
+use mooseng_core::seam::{self, Mutex};
+use mooseng_core::{guard, mark, maybe, shrunk};
+use mooseng_master::MoverLink;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -75,7 +76,7 @@ impl Jobs<'_> {
                 Err(Stop::Failed(errno))
                     if errno != Errno::ECANCELED && failures < FAILURES_MAX =>
                 {
-                    crate::mark!("move goes on in another chunk");
+                    mark!("move goes on in another chunk");
                     tokio::time::sleep(backoff.pause()).await;
                 }
                 filled => filled?,
@@ -125,24 +126,22 @@ impl Jobs<'_> {
         let limits = self.link.limits();
         let (give_up, mut backoff) = (seam::now() + limits.copy_seal * 20, limits.backoff());
         for id in &donor.chunks {
-            while crate::guard!(MOVE_BEFORE_COPIES, !self.link.is_safe(ChunkId(*id))?) {
+            while guard!(MOVE_BEFORE_COPIES, !self.link.is_safe(ChunkId(*id))?) {
                 self.link.pace(self.term, 0).await?;
                 (seam::now() < give_up).then_some(()).ok_or(Errno::ETIMEDOUT)?;
                 tokio::time::sleep(backoff.pause()).await;
             }
         }
-        crate::maybe!(!gone.is_empty(), "bytes were freed before the mover read them");
+        maybe!(!gone.is_empty(), "bytes were freed before the mover read them");
         let kept = runs.iter().enumerate().filter(|(nth, _)| !gone.contains(nth));
-        for some in
-            Vec::from_iter(kept.map(|(_, run)| *run)).chunks(crate::shrunk!(RUNS_IN_COMMAND))
-        {
+        for some in Vec::from_iter(kept.map(|(_, run)| *run)).chunks(shrunk!(RUNS_IN_COMMAND)) {
             let command = pb::MoveCmd {
                 donor: donor.id.get(),
                 runs: some.to_vec(),
                 class: Some(donor.to.class),
             };
             while self.link.commit(pb::proposal::Kind::Move(command.clone())).await? > 0 {
-                crate::mark!("references moved");
+                mark!("references moved");
             }
         }
         Ok(())

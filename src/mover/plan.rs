@@ -1,15 +1,16 @@
 //! Finds the bytes that should move: those that waste space in their chunk, and those of another class or layout than
 //! they should have (rule U6). It only reads the tables.
 
-use crate::client::Destination;
-use crate::erasure::Layout;
-use crate::ids::{ChunkId, InodeId, ServerId};
-use crate::limits::{BLOCK_BYTES, Limits};
-use crate::namespace::tables::{Classes, Garbage, Holes, Inodes, Refs, Servers, Volumes};
-use crate::namespace::{hole_unit, loans_of, next_holes};
-use crate::pb::{self, MovedRun};
-use crate::placement::{Conversion, conversion};
-use crate::tables::{Read, TableError, View};
+use mooseng_client::Destination;
+use mooseng_core::erasure::Layout;
+use mooseng_core::ids::{ChunkId, InodeId, ServerId};
+use mooseng_core::limits::{BLOCK_BYTES, Limits};
+use mooseng_core::pb::{self, MovedRun};
+use mooseng_core::{guard, maybe};
+use mooseng_namespace::tables::{Classes, Garbage, Holes, Inodes, Refs, Servers, Volumes};
+use mooseng_namespace::{hole_unit, loans_of, next_holes};
+use mooseng_placement::{Conversion, conversion};
+use mooseng_tables::{Read, TableError, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -219,8 +220,8 @@ impl Search<'_> {
         }
         if has_donor {
             // The chunk has just been filled, and its donor is about to go. A request for conversion stays open until then.
-            crate::maybe!(found.is_asked, "conversion waits for a donor");
-            let is_asked = crate::guard!(DONOR_ENDS_CONVERSION, found.is_asked);
+            maybe!(found.is_asked, "conversion waits for a donor");
+            let is_asked = guard!(DONOR_ENDS_CONVERSION, found.is_asked);
             *found = Finding { is_asked, ..Finding::default() };
         }
         Ok(())

@@ -3,26 +3,16 @@
 
 use super::state::{Outcome, State};
 use super::tables::{Authority, Cluster, Exports, Gate, Masters, Parties, Servers, Sessions};
-use crate::errno::{Errno, refuse_if};
-use crate::guard;
-use crate::ids::{NodeId, ServerId, SessionId};
-use crate::pb::{self, NodeRole, access_cmd::Kind};
-use crate::posix::Feature;
-use crate::tables::Read;
 use bytes::Bytes;
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::guard;
+use mooseng_core::ids::{NodeId, ServerId, SessionId};
+use mooseng_core::pb::{self, NodeRole, access_cmd::Kind};
+use mooseng_core::posix::Feature;
+use mooseng_tables::Read;
 
 /// Most valid tokens; beyond that the oldest ends.
 const TOKENS_MAX: usize = 256;
-
-impl pb::ExportRow {
-    /// Whether the export may be a copy that `mooseng admit --like` has made under rules 3. Such a row does not
-    /// name its original. It is named after its key, and unlike that of a plain `mooseng admit` it has a grant.
-    pub fn is_copy(&self) -> bool {
-        !self.key.is_empty()
-            && self.grant.is_some()
-            && self.name.ends_with(&format!("-{}", crate::trust::short(&self.key)))
-    }
-}
 
 impl State<'_> {
     pub fn access(&mut self, cmd: &pb::AccessCmd) -> Outcome<()> {

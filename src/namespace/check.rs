@@ -11,8 +11,8 @@ mod tally;
 mod tree;
 mod usage;
 
-use crate::pb::IdRow;
-use crate::tables::{Read, Scan, Table, TableError, View};
+use mooseng_core::pb::IdRow;
+use mooseng_tables::{Read, Scan, Table, TableError, View};
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::hash::Hash;
@@ -38,7 +38,7 @@ type Verdict = Result<(), Violation>;
 macro_rules! hold {
     ($cond:expr, $($message:tt)*) => {
         if !$cond {
-            return Err($crate::namespace::Violation(format!($($message)*)));
+            return Err($crate::Violation(format!($($message)*)));
         }
     };
 }
@@ -106,7 +106,7 @@ fn all<T: Table<Key: Ord>>(read: &impl Read) -> Result<BTreeMap<T::Key, T::Row>,
 
 /// The smallest key of a table: the shortest run of zero bytes that decodes to a key.
 fn first_key<T: Table>() -> Result<T::Key, Violation> {
-    use crate::tables::Key;
+    use mooseng_tables::Key;
     (0..=40)
         .find_map(|len| T::Key::decode(&vec![0; len]))
         .ok_or_else(|| Violation(format!("table {} has no smallest key", T::NAME)))

@@ -16,15 +16,16 @@ use super::tables::{
     ServerChunks, Servers, Sessions,
 };
 use super::{CHUNK_REQUESTS_KEPT, PENDING_REPLICAS_MAX};
-use crate::errno::{Errno, refuse_if};
-use crate::guard;
-use crate::ids::{ChunkId, Generation, ServerId, SessionId};
-use crate::limits::{DATA_SHARDS_MAX, SHARDS_MAX};
-use crate::pb::{
+use crate::Covers;
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::{ChunkId, Generation, ServerId, SessionId};
+use mooseng_core::limits::{DATA_SHARDS_MAX, SHARDS_MAX};
+use mooseng_core::pb::{
     self, Chunk, ChunkState, EmptyRow, Layout, OpResult, PendingReplicaRow, Replica, ServerState,
 };
-use crate::posix::{Feature, OPEN_CHUNKS_MAX};
-use crate::tables::Read;
+use mooseng_core::posix::{Feature, OPEN_CHUNKS_MAX};
+use mooseng_core::{guard, mark};
+use mooseng_tables::Read;
 
 /// The number of shards of a layout; EINVAL if the layout is missing or not possible.
 pub(super) fn vet_layout(layout: Option<&Layout>) -> Result<usize, Errno> {
@@ -84,7 +85,7 @@ impl State<'_> {
         let mut session = self.db.get::<Sessions>(&id)?.ok_or(Errno::ESTALE)?;
         refuse_if(session.ended, Errno::ESTALE)?;
         if let Some(known) = self.db.get::<ChunkRequests>(&(id, cmd.request))? {
-            crate::mark!("chunk opened again by request");
+            mark!("chunk opened again by request");
             return self.chunk(known.id);
         }
         let floor = session.last_chunk_request.saturating_sub(CHUNK_REQUESTS_KEPT);
@@ -201,7 +202,7 @@ impl State<'_> {
             _ => return Err(Errno::EBUSY.into()),
         }
         if guard!(REFERENCED_CHUNK_DELETED, self.is_referenced(id)?) {
-            crate::mark!("deletion of a referenced chunk refused");
+            mark!("deletion of a referenced chunk refused");
             return Err(Errno::EBUSY.into());
         }
         chunk.set_state(ChunkState::Deleting);
@@ -329,7 +330,7 @@ impl State<'_> {
         let new = cmd.replica.ok_or(Errno::EINVAL)?;
         refuse_if(chunk.state() != ChunkState::Sealed, Errno::EBUSY)?;
         if chunk.epoch != cmd.epoch {
-            crate::mark!("replacement refused by epoch");
+            mark!("replacement refused by epoch");
             return Err(Errno::ESTALE.into());
         }
         let pending = (id, Generation(new.r#gen));

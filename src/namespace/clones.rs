@@ -8,13 +8,13 @@ use super::files::{Displaced, vet_regular};
 use super::history::{Then, inode_then};
 use super::state::{Inode, Outcome, State};
 use super::tables::Chunks;
-use crate::errno::{Errno, refuse_if};
-use crate::guard;
-use crate::ids::{ChunkId, InodeId};
-use crate::limits::FILE_BYTES_MAX;
-use crate::pb::{Amount, CloneOp, CommitOp, Extent, OpResult, extent::Source};
-use crate::posix::clip;
-use crate::tables::Read;
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::{ChunkId, InodeId};
+use mooseng_core::limits::FILE_BYTES_MAX;
+use mooseng_core::pb::{Amount, CloneOp, CommitOp, Extent, OpResult, extent::Source};
+use mooseng_core::posix::clip;
+use mooseng_core::{guard, maybe};
+use mooseng_tables::Read;
 
 impl State<'_> {
     /// Carries out as much of the operation as one command may (rule A9).
@@ -33,7 +33,7 @@ impl State<'_> {
         let replaced = overlapping(self.db, file.id(), (op.off, end), most + 1)?;
         let end = replaced.get(most).map_or(end, |next| next.file_off);
         let covered = end - op.off;
-        crate::maybe!(covered < len, "clone stops at the bound of replaced extents");
+        maybe!(covered < len, "clone stops at the bound of replaced extents");
         let source_end = op.source_off.saturating_add(covered);
         let moved = |extent: &Extent| {
             let part = clip(extent, op.source_off, source_end);

@@ -6,11 +6,12 @@ use super::sessions::note_used;
 use super::state::{Inode, Outcome, State, vet_name};
 use super::tables::{Cookies, Dentries, Volumes};
 use super::usage::Charge;
-use crate::errno::{Errno, refuse_if};
-use crate::ids::SessionId;
-use crate::limits::LINKS_MAX;
-use crate::pb::{self, Amount, Attr, CreateOp, DentryRow, FileKind, OpResult, SessionRow};
-use crate::posix::{Feature, effects};
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::guard;
+use mooseng_core::ids::SessionId;
+use mooseng_core::limits::LINKS_MAX;
+use mooseng_core::pb::{self, Amount, Attr, CreateOp, DentryRow, FileKind, OpResult, SessionRow};
+use mooseng_core::posix::{Feature, effects};
 
 impl State<'_> {
     // ---- entries: each is a row in `Dentries` and one in `Cookies` ----
@@ -42,7 +43,7 @@ impl State<'_> {
         cookie: u64,
     ) -> Outcome<()> {
         self.name_gained(to, (dir.id(), name))?;
-        if crate::guard!(COOKIE_KEEPS_OLD_INODE, self.has(Feature::CookieTargets)) {
+        if guard!(COOKIE_KEEPS_OLD_INODE, self.has(Feature::CookieTargets)) {
             self.put_row::<Cookies>(
                 self.scope(dir),
                 &(dir.id(), cookie),

@@ -8,11 +8,12 @@ use super::history::{Stamped, Version};
 use super::state::{Inode, Outcome, State};
 use super::tables::{Cuts, Deletable, Extents, Inodes, Orphans, Refs, Xattrs};
 use super::usage::Charge;
-use crate::errno::Errno;
-use crate::ids::{ChunkId, InodeId};
-use crate::pb::{self, Attr, ChunkRange, Extent, extent::Source};
-use crate::posix::clip;
-use crate::tables::Read;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{ChunkId, InodeId};
+use mooseng_core::pb::{self, Attr, ChunkRange, Extent, extent::Source};
+use mooseng_core::posix::clip;
+use mooseng_core::{guard, mark};
+use mooseng_tables::Read;
 
 pub(super) fn end_of(extent: &Extent) -> u64 {
     extent.file_off + extent.len
@@ -250,7 +251,7 @@ impl State<'_> {
         // Extents may be left under an earlier cut that reaches beyond the present size.
         let end = self.drop_cuts_from(inode, from)?.max(size);
         if !done {
-            crate::mark!("truncation left to the purge");
+            mark!("truncation left to the purge");
             self.put_cut(inode, (from, end))?;
             self.db.put::<Orphans>(&inode.id(), &pb::EmptyRow {})?;
         }
@@ -370,7 +371,7 @@ impl State<'_> {
         if self.remove_if_empty(&inode, listed)? {
             return Ok(attr);
         }
-        crate::mark!("inode left to the purge");
+        mark!("inode left to the purge");
         self.db.put::<Orphans>(&inode.id(), &pb::EmptyRow {})?;
         self.save(inode)?;
         Ok(attr)
@@ -379,7 +380,7 @@ impl State<'_> {
     /// Ends the lingering of an inode that has just got a pin.
     pub fn end_lingering(&mut self, inode: &mut Inode) -> Outcome<()> {
         if std::mem::take(&mut inode.row.lingers) {
-            crate::mark!("lingering inode pinned");
+            mark!("lingering inode pinned");
             self.unlist_if_clean(inode)?;
         }
         Ok(())
@@ -441,9 +442,7 @@ impl State<'_> {
             inode.row.lingers = false;
             self.free_locks(id)?;
         }
-        if inode.is_gone()
-            && (inode.row.trashed == 0 || !crate::guard!(TRASHED_FILE_IS_PURGED, true))
-        {
+        if inode.is_gone() && (inode.row.trashed == 0 || !guard!(TRASHED_FILE_IS_PURGED, true)) {
             let freed = self.free_all(&mut inode, max)?;
             if !self.remove_if_empty(&inode, true)? {
                 self.save(inode)?;

@@ -3,17 +3,17 @@
 use super::extents::{end_of, live_extents, overlapping};
 use super::state::{Inode, Outcome, State};
 use super::tables::{Chunks, Deletable, Xattrs};
-use crate::errno::{Errno, refuse_if};
-use crate::guard;
-use crate::ids::{ChunkId, SessionId};
-use crate::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX, FILE_BYTES_MAX};
-use crate::pb::{
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::{ChunkId, SessionId};
+use mooseng_core::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX, FILE_BYTES_MAX};
+use mooseng_core::pb::{
     self, Amount, ChunkEpoch, ChunkRange, ChunkState, CommitOp, Extent, FileKind, OpResult,
     RewriteOp, SetattrOp, extent::Source,
 };
-use crate::posix::rewrites::{LOGGED_FACTOR, REWRITTEN_MAX, fingerprint};
-use crate::posix::{CAPABILITY, Feature, clip, effects};
-use crate::tables::Read;
+use mooseng_core::posix::rewrites::{LOGGED_FACTOR, REWRITTEN_MAX, fingerprint};
+use mooseng_core::posix::{CAPABILITY, Feature, clip, effects};
+use mooseng_core::{guard, mark, maybe};
+use mooseng_tables::Read;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
@@ -162,11 +162,11 @@ impl State<'_> {
         };
         let (sealed, id) = (chunk.state() == ChunkState::Sealed, ChunkId(chunk.id));
         if chunk.session != session.get() || !held {
-            crate::mark!("commit refused by rule A3");
+            mark!("commit refused by rule A3");
             return Err(Errno::ECANCELED.into());
         }
         if sealed && self.overlaps_hole(id, (range.off, end))? {
-            crate::mark!("commit into a hole refused");
+            mark!("commit into a hole refused");
             return Err(Errno::ECANCELED.into());
         }
         Ok(())
@@ -312,7 +312,7 @@ impl State<'_> {
         if effects::setattr(&mut inode.attr, op, self.at) {
             let _before = inode.row.xattrs;
             self.drop_capabilities(&mut inode)?;
-            crate::maybe!(op.size.is_some() && inode.row.xattrs < _before, "cut ends capabilities");
+            maybe!(op.size.is_some() && inode.row.xattrs < _before, "cut ends capabilities");
         }
         let attr = Some(self.save(inode)?);
         Ok(OpResult { attr, ..OpResult::default() })

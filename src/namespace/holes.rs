@@ -8,16 +8,16 @@
 //! too: the client still has the bytes, because it keeps them until they are committed, and writes them to another
 //! chunk.
 
-use super::HOLES_MAX;
 use super::state::{Outcome, State};
 use super::tables::{Chunks, Garbage, Holes, Punching, Refs};
-use crate::erasure::Layout;
-use crate::errno::{Errno, refuse_if};
-use crate::guard;
-use crate::ids::{ChunkId, InodeId};
-use crate::pb::{self, ChunkState, Hole};
-use crate::posix::Feature;
-use crate::tables::{Read, TableError};
+use mooseng_core::erasure::Layout;
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::{ChunkId, InodeId};
+use mooseng_core::limits::HOLES_MAX;
+use mooseng_core::pb::{self, ChunkState, Hole};
+use mooseng_core::posix::Feature;
+use mooseng_core::{guard, mark};
+use mooseng_tables::{Read, TableError};
 
 /// Holes of this chunk begin and end at multiples of this, bytes: one block for copies, one stripe for k+m. Because
 /// whole stripes are freed, no remaining parity cell was computed from freed bytes.
@@ -97,7 +97,7 @@ impl State<'_> {
     /// Must be called when a sealed chunk gets a new reference. It raises the version of the map of holes, so that
     /// `punch_chunk` refuses maps that were computed before: a range that was dead then may be in use now.
     pub fn outdate_hole_maps(&mut self, id: ChunkId) -> Outcome<()> {
-        crate::mark!("reference to a sealed chunk");
+        mark!("reference to a sealed chunk");
         let mut row = self.holes(id)?;
         row.version += 1;
         Ok(self.db.put::<Holes>(&id, &row)?)
@@ -129,7 +129,7 @@ impl State<'_> {
         refuse_if(chunk.state() != ChunkState::Sealed, Errno::EBUSY)?;
         let mut row = self.holes(id)?;
         if row.version != cmd.version {
-            crate::mark!("holes refused by version");
+            mark!("holes refused by version");
             return Err(Errno::ESTALE.into());
         }
         vet_map(&chunk, &row.holes, &cmd.holes)?;
@@ -146,7 +146,7 @@ impl State<'_> {
             bytes => self.db.put::<Garbage>(&id, &pb::GarbageRow { bytes })?,
         }
         if row.holes != cmd.holes {
-            crate::mark!("holes punched");
+            mark!("holes punched");
             row.holes.clone_from(&cmd.holes);
             row.version += 1;
             self.db.put::<Holes>(&id, &row)?;

@@ -6,12 +6,12 @@
 
 use super::state::{Fault, Inode, Outcome, State};
 use super::tables::{Inodes, Sessions};
-use crate::errno::{Errno, refuse_if};
-use crate::guard;
-use crate::ids::{InodeId, SessionId};
-use crate::pb::{self, FileKind, OpResult};
-use crate::posix::Feature;
-use crate::tables::{Read, TableError};
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::{InodeId, SessionId};
+use mooseng_core::pb::{self, FileKind, OpResult};
+use mooseng_core::posix::Feature;
+use mooseng_core::{guard, mark};
+use mooseng_tables::{Read, TableError};
 
 /// Most inodes that one operation gives back.
 const RELEASED_MAX: usize = 1024;
@@ -35,7 +35,7 @@ pub(super) fn is_held(read: &impl Read, holder: u64, asker: SessionId) -> Result
 /// Fails with `Fault::Held` if a session other than `asker` holds the inode.
 pub(super) fn vet_holder(read: &impl Read, inode: &Inode, asker: SessionId) -> Outcome<()> {
     if is_held(read, inode.row.holder, asker)? {
-        crate::mark!("held inode refused to another session");
+        mark!("held inode refused to another session");
         return Err(Fault::Held(inode.id()));
     }
     Ok(())

@@ -6,12 +6,13 @@ pub mod claims;
 
 use super::state::{Outcome, State, inode};
 use super::tables::{LockWaits, Locks, Pins, SessionLocks, Sessions};
-use crate::errno::{Errno, refuse_if};
-use crate::ids::{InodeId, SessionId};
-use crate::pb::{self, FileKind, Lock, LockFamily, LockGrant, LockKind, OpResult};
-use crate::posix::Feature;
-use crate::tables::{Read, TableError};
 use claims::{Claim, FileLocks};
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::{InodeId, SessionId};
+use mooseng_core::pb::{self, FileKind, Lock, LockFamily, LockGrant, LockKind, OpResult};
+use mooseng_core::posix::Feature;
+use mooseng_core::{guard, mark, maybe};
+use mooseng_tables::{Read, TableError};
 use std::collections::BTreeSet;
 
 /// Most locks and requests of one file.
@@ -112,7 +113,7 @@ impl State<'_> {
     /// so that the client can repeat it.
     pub fn lock(&mut self, session: SessionId, op: &pb::LockOp) -> Outcome<OpResult> {
         self.write_dir()?;
-        if crate::guard!(HELD_FILE_LOCKED_BY_OTHERS, self.has(Feature::LocalLocks)) {
+        if guard!(HELD_FILE_LOCKED_BY_OTHERS, self.has(Feature::LocalLocks)) {
             self.unheld(op.lock.ok_or(Errno::EINVAL)?.inode)?;
         }
         let mut wanted = Claim { request: op.request, ..new_claim(self.db, session, op.lock)? };
@@ -135,7 +136,7 @@ impl State<'_> {
         }
         refuse_if(op.request == 0, Errno::EAGAIN)?;
         if self.closes_circle(&file, &wanted)? {
-            crate::mark!("lock refused because its program would wait for itself");
+            mark!("lock refused because its program would wait for itself");
             return Err(Errno::EDEADLK.into());
         }
         file.add(Claim { waits: true, ..wanted });
@@ -192,7 +193,7 @@ impl State<'_> {
             }
         }
         let is_locked = file_locks(self.db, id)?.all().any(|claim| claim.session != self.session);
-        Ok(crate::guard!(LOCKED_FILE_HELD_BY_ANOTHER, is_locked))
+        Ok(guard!(LOCKED_FILE_HELD_BY_ANOTHER, is_locked))
     }
 
     /// Cancels a waiting request. EALREADY if the request does not wait any more: then it was granted, even if its
@@ -217,7 +218,7 @@ impl State<'_> {
         let (mut rows, mut from) = (0, InodeId(0));
         while let Some(id) = self.first_locked_by(session, from)? {
             if rows >= most {
-                crate::mark!("locks of an ended session left to the next step");
+                mark!("locks of an ended session left to the next step");
                 break;
             }
             // A search from the beginning would skip the deleted rows again for each file.
@@ -246,7 +247,7 @@ impl State<'_> {
             return Ok(());
         }
         let mut file = file_locks(self.db, id)?;
-        crate::maybe!(file.count() > 0, "locked file purged");
+        maybe!(file.count() > 0, "locked file purged");
         self.granted.extend(file.waiting.iter().map(grant));
         file.remove(|_| true);
         self.write_locks(id, &file)?;
@@ -259,7 +260,7 @@ impl State<'_> {
     /// Grants the requests that are no longer blocked, and writes all changes of the file's locks.
     fn settle_locks(&mut self, id: InodeId, mut file: FileLocks) -> Outcome<()> {
         let granted = file.settle();
-        crate::maybe!(!granted.is_empty(), "waiting request granted");
+        maybe!(!granted.is_empty(), "waiting request granted");
         self.granted.extend(granted.iter().map(grant));
         self.write_locks(id, &file)
     }

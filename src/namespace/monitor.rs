@@ -2,10 +2,10 @@
 
 use super::state::{Outcome, State};
 use super::tables::{Events, Samples, Servers};
-use crate::errno::Errno;
-use crate::ids::ServerId;
-use crate::pb;
-use crate::tables::Read;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::ServerId;
+use mooseng_core::pb;
+use mooseng_tables::Read;
 
 /// Number of events that are kept.
 pub const EVENTS_KEPT: u64 = 4096;

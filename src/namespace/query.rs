@@ -10,15 +10,16 @@ use super::tables::{
 };
 use super::usage::{statfs, sum_below};
 use super::xattrs::vet_xattr_name;
-use crate::errno::{Errno, refuse_if};
-use crate::ids::{ChunkId, InodeId, ServerId, SessionId};
-use crate::pb::{
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::{ChunkId, InodeId, ServerId, SessionId};
+use mooseng_core::pb::{
     self, ChunkInfo, ChunksResult, ClassesResult, DirEntry, Extent, ExtentsResult, FileKind,
     NamesResult, QueryResult, ReaddirResult, ServerAddr, ServerState, extent::Source, query,
     query_result,
 };
-use crate::posix::{Feature, SUMS, acl, rights::User};
-use crate::tables::{Read, TableError};
+use mooseng_core::posix::{Feature, SUMS, acl, rights::User};
+use mooseng_core::{fault, guard};
+use mooseng_tables::{Read, TableError};
 use std::collections::BTreeMap;
 
 /// Most entries, extents or chunks in one answer, even if the query asks for more.
@@ -193,7 +194,7 @@ fn lookup(
         b"." => parent.id(),
         // A removed directory has no parent. Like the root, it counts as its own.
         b".." => InodeId(if parent.row.parent == 0 { q.parent } else { parent.row.parent }),
-        name if name.len() > crate::limits::NAME_BYTES_MAX => {
+        name if name.len() > mooseng_core::limits::NAME_BYTES_MAX => {
             return Err(Errno::ENAMETOOLONG.into());
         }
         name => {
@@ -215,7 +216,7 @@ fn readdir(
     asker.vet(read, &dir)?;
     result.dir = Some(dir.attr);
     let limit = (q.limit as usize).clamp(1, ROWS_MAX);
-    let limit = if crate::fault!("namespace: page of a directory cut short") { 1 } else { limit };
+    let limit = if fault!("namespace: page of a directory cut short") { 1 } else { limit };
     let next = q.cookie.saturating_add(1);
     let (from, to) = ((dir.id(), next), (dir.id(), dir.row.next_cookie.max(next)));
     let reads_end = read.levels().disk_reads() + u64::from(q.reads_max);
@@ -230,7 +231,7 @@ fn readdir(
             result.also_held.push(entry.inode);
         }
         entries.push(entry);
-        if crate::guard!(PREFETCH_READS_ANY_PAGES, q.reads_max > 0)
+        if guard!(PREFETCH_READS_ANY_PAGES, q.reads_max > 0)
             && read.levels().disk_reads() >= reads_end
         {
             break;

@@ -2,11 +2,11 @@
 
 use super::state::{Outcome, State};
 use super::tables::{Cluster, Gate, Masters, RegionSettings};
-use crate::errno::{Errno, refuse_if};
-use crate::guard;
-use crate::ids::{EPOCH_SHIFT, NodeId};
-use crate::pb::{self, regions_cmd::Kind};
-use crate::tables::Read;
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::guard;
+use mooseng_core::ids::{EPOCH_SHIFT, NodeId};
+use mooseng_core::pb::{self, regions_cmd::Kind};
+use mooseng_tables::Read;
 
 /// The bits of an id from this one on are the cluster's epoch, and those of a class's number from the second one on.
 const ID_SHIFT: u32 = 40;

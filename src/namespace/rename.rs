@@ -3,12 +3,12 @@
 use super::sessions::note_used;
 use super::state::{Inode, Outcome, State, vet_name};
 use super::usage::Charge;
-use crate::errno::{Errno, refuse_if};
-use crate::guard;
-use crate::ids::{ROOT, SessionId};
-use crate::limits::LINKS_MAX;
-use crate::pb::{Amount, Attr, DentryRow, FileKind, OpResult, RenameOp, SessionRow};
-use crate::posix::effects;
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::{ROOT, SessionId};
+use mooseng_core::limits::LINKS_MAX;
+use mooseng_core::pb::{Amount, Attr, DentryRow, FileKind, OpResult, RenameOp, SessionRow};
+use mooseng_core::posix::effects;
+use mooseng_core::{guard, mark};
 
 const NOREPLACE: u32 = 1;
 const EXCHANGE: u32 = 2;
@@ -51,7 +51,7 @@ impl State<'_> {
         if let Some(target) = &target
             && target.entry.inode == source.entry.inode
         {
-            crate::mark!("rename onto another name of the same inode");
+            mark!("rename onto another name of the same inode");
             // As in Linux, both names stay. The directories do not change, so the reply has no attributes of them.
             return Ok(OpResult { attr: Some(source.inode.attr), ..OpResult::default() });
         }

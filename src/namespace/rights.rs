@@ -1,4 +1,4 @@
-//! Checks operations and queries against the grant of their export (rule H4), by the permissions of [`crate::posix::rights`].
+//! Checks operations and queries against the grant of their export (rule H4), by the permissions of [`mooseng_core::posix::rights`].
 
 mod acls;
 
@@ -6,15 +6,16 @@ use super::leases::is_held;
 use super::query::{query_as, query_by};
 use super::state::{Outcome, State, inode, settle};
 use super::tables::{Loans, Refs};
-use crate::errno::{Errno, refuse_if};
-use crate::guard;
-use crate::ids::{ChunkId, InodeId, SessionId};
-use crate::pb::{self, Grant, op::Op, query::Query, query_result};
-use crate::posix::acl::is_acl;
-use crate::posix::rights::{Guarded, READ, SEARCH, User, WRITE, subject};
-use crate::posix::{Feature, Target, Touch, touched};
-use crate::tables::{Read, TableError};
+use crate::Covers;
 use bytes::Bytes;
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::guard;
+use mooseng_core::ids::{ChunkId, InodeId, SessionId};
+use mooseng_core::pb::{self, Grant, op::Op, query::Query, query_result};
+use mooseng_core::posix::acl::is_acl;
+use mooseng_core::posix::rights::{Guarded, READ, SEARCH, User, WRITE, subject};
+use mooseng_core::posix::{Feature, Target, Touch, touched};
+use mooseng_tables::{Read, TableError};
 
 /// Most references to chunks that one query searches for readable files. A client that misses a chunk in the answer
 /// asks for the extents of its file again, and gets the tickets with them.
@@ -206,16 +207,12 @@ fn conceal(found: &mut pb::ExtentsResult) {
     }
 }
 
-impl pb::ChunkInfo {
-    /// Restricts the tickets to these ranges. A client reads ahead as far as the chunk seems committed.
-    fn lend(&mut self, ranges: Vec<pb::Hole>) {
-        let open_to = ranges.first().filter(|first| first.from == 0).map_or(0, |first| first.end);
-        self.chunk
-            .iter_mut()
-            .for_each(|chunk| chunk.committed_len = chunk.committed_len.min(open_to));
-        if guard!(CLONE_OPENS_WHOLE_CHUNK, true) {
-            self.lent = ranges;
-        }
+/// Restricts the tickets to these ranges. A client reads ahead as far as the chunk seems committed.
+fn lend(info: &mut pb::ChunkInfo, ranges: Vec<pb::Hole>) {
+    let open_to = ranges.first().filter(|first| first.from == 0).map_or(0, |first| first.end);
+    info.chunk.iter_mut().for_each(|chunk| chunk.committed_len = chunk.committed_len.min(open_to));
+    if guard!(CLONE_OPENS_WHOLE_CHUNK, true) {
+        info.lent = ranges;
     }
 }
 
@@ -229,7 +226,8 @@ fn narrow(
     for info in &mut found.chunks {
         let Some(pb::Chunk { id, volume, .. }) = info.chunk else { continue };
         if volume != own && !grant.covers(read, volume)? {
-            info.lend(
+            lend(
+                info,
                 read.get::<Loans>(&(ChunkId(id), own))?
                     .map_or(vec![pb::Hole::default()], |loan| loan.ranges),
             );
@@ -251,7 +249,7 @@ fn may_read_chunk(
         && let ranges = super::lent_to(grant, read, id)?
         && !ranges.is_empty()
     {
-        info.lend(ranges);
+        lend(info, ranges);
         is_covered = true;
     }
     let Some(user) = grant.caller(false).filter(|_| guard!(TICKET_FOR_UNREADABLE_FILE, is_covered))

@@ -6,14 +6,15 @@ use super::tables::{
     ClassNames, Classes, Cluster, MasterIncarnations, Masters, ServerChunks, ServerUuids, Servers,
 };
 use super::usage::Charge;
-use crate::errno::{Errno, refuse_if};
-use crate::ids::{ChunkId, NodeId, ROOT, ServerId, Uuid};
-use crate::pb::{
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::{ChunkId, NodeId, ROOT, ServerId, Uuid};
+use mooseng_core::mark;
+use mooseng_core::pb::{
     self, Attr, ClusterRow, FileKind, IdRow, InodeRow, MasterRow, ServerRow, ServerState,
     StorageClass,
 };
-use crate::posix::{FIRST_COOKIE, Feature};
-use crate::tables::Read;
+use mooseng_core::posix::{FIRST_COOKIE, Feature};
+use mooseng_tables::Read;
 
 /// Number of the master that founded the cluster.
 const FOUNDER: u64 = 1;
@@ -91,7 +92,7 @@ impl State<'_> {
             // Id 1 belongs to the founder, even if another master joins before the founder has registered.
             None if cmd.node == 0 => self.counters.next_node.max(FOUNDER + 1),
             None if self.db.contains::<Masters>(&NodeId(cmd.node))? => {
-                crate::mark!("empty directory under a known master id refused");
+                mark!("empty directory under a known master id refused");
                 return Err(Errno::EEXIST.into());
             }
             None => cmd.node,
@@ -242,7 +243,7 @@ impl State<'_> {
     /// own.
     pub fn put_class(&mut self, cmd: &pb::PutClassCmd) -> Outcome<u64> {
         vet_layout(cmd.layout.as_ref())?;
-        if cmd.name.is_empty() || cmd.name.len() > crate::limits::NAME_BYTES_MAX {
+        if cmd.name.is_empty() || cmd.name.len() > mooseng_core::limits::NAME_BYTES_MAX {
             return Err(Errno::EINVAL.into());
         }
         if let Some(after) = cmd.after.filter(|after| after.ms > 0) {

@@ -7,20 +7,20 @@ use super::tables::{
     Sessions, Tombstones,
 };
 use super::{INODE_RANGES_MAX, TOMBSTONES_MAX};
-use crate::errno::Errno;
-use crate::guard;
-use crate::ids::{ChunkId, InodeId, Seq, SessionId};
-use crate::pb::{self, BatchReply, OpResult, SessionRow, op};
-use crate::posix::Feature;
-use crate::posix::effects::Moment;
-use crate::tables::Read;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{ChunkId, InodeId, Seq, SessionId};
+use mooseng_core::pb::{self, BatchReply, OpResult, SessionRow, op};
+use mooseng_core::posix::Feature;
+use mooseng_core::posix::effects::Moment;
+use mooseng_core::{guard, mark, maybe};
+use mooseng_tables::Read;
 
 impl State<'_> {
     /// Opens a session, or finds the one that an earlier request with the same nonce opened. ESTALE if that session has
     /// ended.
     pub fn open_session(&mut self, cmd: &pb::OpenSessionCmd) -> Outcome<pb::OpenSessionReply> {
         if let Some(known) = self.db.get::<SessionNonces>(&cmd.client_nonce)? {
-            crate::mark!("session opened again by nonce");
+            mark!("session opened again by nonce");
             let session = self.db.get::<Sessions>(&SessionId(known.id))?.ok_or(Errno::ESTALE)?;
             // A mount also asks for the session of a dead one, which may be from before the cluster had an identity.
             let is_foreign = !session.export.is_empty() && session.export != cmd.export;
@@ -85,7 +85,7 @@ impl State<'_> {
             return Ok(0);
         }
         if !session.ended {
-            crate::maybe!(cmd.expired, "session expired");
+            maybe!(cmd.expired, "session expired");
             self.close_session(id, session)?;
         }
         self.drop_claims(id, self.limits.purge_extents.max(1) as usize)
@@ -115,7 +115,7 @@ impl State<'_> {
         if !self.pinned_by(id, 1)?.is_empty()
             || guard!(ENDED_SESSION_KEEPS_LOCKS, self.has_locks(id)?)
         {
-            crate::mark!("pins of an ended session left to the next step");
+            mark!("pins of an ended session left to the next step");
             return Ok(());
         }
         self.db.put::<Tombstones>(&id, &pb::EmptyRow {})?;
@@ -179,7 +179,7 @@ impl State<'_> {
         let too_many = batch.ops.len() > self.limits.batch_ops_max as usize;
         let gap = guard!(BATCH_APPLIED_OUT_OF_ORDER, batch.first_seq > session.last_seq + 1);
         if batch.first_seq == 0 || gap || too_many {
-            crate::mark!("batch out of order refused");
+            mark!("batch out of order refused");
             return Ok(self.refuse_batch(Errno::EPROTO, session.last_seq));
         }
         let acked = batch.acked_seq.min(session.last_seq);
@@ -239,7 +239,7 @@ impl State<'_> {
         mut reply: BatchReply,
         failed: OpResult,
     ) -> Outcome<BatchReply> {
-        crate::mark!("session ended by an operation that was answered early");
+        mark!("session ended by an operation that was answered early");
         let (id, last_seq) = (SessionId(session.id), session.last_seq);
         self.close_session(id, session)?;
         // The leader's background work drops its pins and locks.
@@ -250,8 +250,8 @@ impl State<'_> {
 
     fn remembered(&self, session: SessionId, seq: u64) -> Outcome<Option<pb::ReplyRow>> {
         let row = self.db.get::<Replies>(&(session, Seq(seq)))?;
-        crate::maybe!(row.is_some(), "retry answered from the reply table");
-        crate::maybe!(row.is_none(), "reply forgotten");
+        maybe!(row.is_some(), "retry answered from the reply table");
+        maybe!(row.is_none(), "reply forgotten");
         Ok(row)
     }
 

@@ -4,14 +4,15 @@ use super::history::{Scope, Stamped, Version};
 use super::leases::open_sessions;
 use super::tables::{Classes, Cluster, Counters, Dentries, Inodes};
 use super::usage::{Ledger, Weight};
-use crate::errno::{Errno, refuse_if};
-use crate::ids::{InodeId, LogIndex, SessionId, Term};
-use crate::limits::{Limits, NAME_BYTES_MAX};
-use crate::pb::{self, ApplyLimits, Attr, FileKind, InodeRow};
-use crate::posix::Feature;
-use crate::posix::effects::Moment;
-use crate::posix::rights::Guarded;
-use crate::tables::{Db, Read, TableError};
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::{InodeId, LogIndex, SessionId, Term};
+use mooseng_core::limits::{Limits, NAME_BYTES_MAX};
+use mooseng_core::maybe;
+use mooseng_core::pb::{self, ApplyLimits, Attr, FileKind, InodeRow};
+use mooseng_core::posix::Feature;
+use mooseng_core::posix::effects::Moment;
+use mooseng_core::posix::rights::Guarded;
+use mooseng_tables::{Db, Read, TableError};
 
 /// Why an operation failed.
 #[derive(Debug)]
@@ -143,7 +144,7 @@ fn advance_time(
         }
         let named = command.time_ns.saturating_add_signed(command.skew_ns.saturating_neg());
         let skew_ns = counters.time_ns.wrapping_sub(steady_ns.max(named)).cast_signed();
-        if skew_ns.abs_diff(counters.skew_ns) > crate::posix::SET_BACK_NS.unsigned_abs() {
+        if skew_ns.abs_diff(counters.skew_ns) > mooseng_core::posix::SET_BACK_NS.unsigned_abs() {
             counters.jumped_ns = steady_ns.max(named);
         }
         counters.skew_ns = skew_ns;
@@ -220,7 +221,7 @@ impl<'a> State<'a> {
             return Err(TableError::Rules(rules, limits.rules_known));
         }
         // Not the command's own number: a restore by version 0.3.0 names 7 there, over tables that follow 14.
-        crate::posix::vet_released(rules).map_err(TableError::Unreleased)?;
+        mooseng_core::posix::vet_released(rules).map_err(TableError::Unreleased)?;
         if !Feature::Leases.is_in(counters.rules) && Feature::Leases.is_in(rules) {
             counters.old_sessions = open_sessions(db)?;
         }
@@ -229,7 +230,7 @@ impl<'a> State<'a> {
         let ready = cluster.is_some();
         let session_ttl_ms = u64::try_from(limits.session_ttl.as_millis()).unwrap_or(u64::MAX);
         let limits = cluster.and_then(|c| c.limits).unwrap_or_else(|| apply_limits(limits));
-        crate::maybe!(command.time_ns < counters.time_ns, "command time clamped");
+        maybe!(command.time_ns < counters.time_ns, "command time clamped");
         advance_time(db, &mut counters, command)?;
         let now = i64::try_from(counters.time_ns).unwrap_or(i64::MAX);
         let purge_budget = limits.purge_extents;

@@ -1,9 +1,9 @@
 //! The tables of the state machine, with the key and the row of each. They hold everything that the masters agree on.
 //! Indexes are tables too. Thanks to them, no command has to scan a whole table.
 
-use crate::ids::{ChunkId, Generation, InodeId, NodeId, Seq, ServerId, SessionId};
-use crate::pb;
-use crate::tables::Table;
+use mooseng_core::ids::{ChunkId, Generation, InodeId, NodeId, Seq, ServerId, SessionId};
+use mooseng_core::pb;
+use mooseng_tables::Table;
 
 macro_rules! tables {
     ($($(#[$doc:meta])* $name:ident = $id:literal: $key:ty => $row:ty;)*) => {

@@ -20,15 +20,17 @@ mod upkeep;
 
 use super::tables::*;
 use super::*;
-use crate::errno::Errno;
-use crate::ids::InodeId;
-use crate::pb::op::Op;
-use crate::pb::proposal::Kind;
-use crate::pb::query::Query;
-use crate::pb::query_result::Result as Answer;
-use crate::pb::{Attr, CreateOp, Extent, FileKind, Layout, OpResult, QueryResult, extent::Source};
-use crate::posix::{RULES_0_2, RULES_0_3, RULES_0_4};
-use crate::tables::Read;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::op::Op;
+use mooseng_core::pb::proposal::Kind;
+use mooseng_core::pb::query::Query;
+use mooseng_core::pb::query_result::Result as Answer;
+use mooseng_core::pb::{
+    Attr, CreateOp, Extent, FileKind, Layout, OpResult, QueryResult, extent::Source,
+};
+use mooseng_core::posix::{RULES_0_2, RULES_0_3, RULES_0_4};
+use mooseng_tables::Read;
 
 const ROOT: u64 = 1;
 
@@ -256,7 +258,7 @@ impl Rig {
         entries.iter().map(|e| String::from_utf8(e.name.to_vec()).unwrap()).collect()
     }
 
-    pub fn rows<T: crate::tables::Table>(&self) -> usize
+    pub fn rows<T: mooseng_tables::Table>(&self) -> usize
     where
         T::Key: Default,
     {

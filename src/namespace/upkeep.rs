@@ -3,11 +3,11 @@
 use super::first_id;
 use super::state::{Outcome, State};
 use super::tables::{Cluster, Doomed, PendingReplicas, ServerChunks, Servers, Upkeep};
-use crate::errno::Errno;
-use crate::ids::{ChunkId, Generation, ServerId};
-use crate::pb::{self, upkeep_cmd::Kind};
-use crate::posix::Feature;
-use crate::tables::Read;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{ChunkId, Generation, ServerId};
+use mooseng_core::pb::{self, upkeep_cmd::Kind};
+use mooseng_core::posix::Feature;
+use mooseng_tables::Read;
 
 impl State<'_> {
     pub fn upkeep(&mut self, cmd: &pb::UpkeepCmd) -> Outcome<()> {

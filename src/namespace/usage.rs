@@ -10,12 +10,12 @@ pub use accounts::{account, is_limited, quotas};
 pub(super) use sums::{is_counted, sum_below};
 
 use super::state::{Inode, Outcome, State};
-use crate::errno::Errno;
-use crate::guard;
-use crate::ids::InodeId;
-use crate::pb::{self, usage_cmd::Kind};
-use crate::posix::Feature;
-use crate::tables::TableError;
+use mooseng_core::errno::Errno;
+use mooseng_core::guard;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{self, usage_cmd::Kind};
+use mooseng_core::posix::Feature;
+use mooseng_tables::TableError;
 use std::collections::BTreeMap;
 
 /// A change of what the tables hold.

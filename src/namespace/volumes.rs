@@ -4,10 +4,10 @@
 use super::history::past_key;
 use super::state::{Outcome, State, settle};
 use super::tables::{Exports, Past, Schedules, Unready, Volumes};
-use crate::errno::{Errno, refuse_if};
-use crate::ids::{InodeId, ROOT};
-use crate::pb::{self, History, OpResult, VolumeStage, snapshot_cmd};
-use crate::tables::{Read, TableError, decode_row};
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::{InodeId, ROOT};
+use mooseng_core::pb::{self, History, OpResult, VolumeStage, snapshot_cmd};
+use mooseng_tables::{Read, TableError, decode_row};
 
 /// Most volumes inside each other.
 const DEPTH_MAX: usize = 16;
@@ -32,9 +32,14 @@ fn parent_of(read: &impl Read, volume: InodeId) -> Result<u64, TableError> {
     removed.map_or(Ok(0), |(key, past)| Ok(decode_row::<Volumes>(&key, &past.row)?.parent))
 }
 
-impl pb::Grant {
+/// Tells which volumes a grant reaches. Only the tables know that.
+pub trait Covers {
     /// Whether the volume is that of this grant or lies inside it.
-    pub fn covers(&self, read: &impl Read, volume: u64) -> Result<bool, TableError> {
+    fn covers(&self, read: &impl Read, volume: u64) -> Result<bool, TableError>;
+}
+
+impl Covers for pb::Grant {
+    fn covers(&self, read: &impl Read, volume: u64) -> Result<bool, TableError> {
         Ok(self.volume == 0
             || self.volume == volume
             || outwards(read, volume)?.contains(&self.volume))

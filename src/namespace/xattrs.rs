@@ -3,11 +3,11 @@
 use super::XATTRS_MAX;
 use super::state::{Inode, Outcome, State};
 use super::tables::Xattrs;
-use crate::errno::{Errno, refuse_if};
-use crate::limits::{XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
-use crate::pb::{Amount, OpResult, RemovexattrOp, SetxattrOp, XattrRow};
-use crate::posix::Feature;
-use crate::tables::Read;
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::limits::{XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
+use mooseng_core::pb::{Amount, OpResult, RemovexattrOp, SetxattrOp, XattrRow};
+use mooseng_core::posix::Feature;
+use mooseng_tables::Read;
 
 const CREATE: u32 = 1;
 const REPLACE: u32 = 2;
@@ -16,13 +16,6 @@ const REPLACE: u32 = 2;
 pub(super) fn vet_xattr_name(name: &[u8]) -> Result<(), Errno> {
     let good = (1..=XATTR_NAME_BYTES_MAX).contains(&name.len()) && !name.contains(&0);
     if good { Ok(()) } else { Err(Errno::ERANGE) }
-}
-
-impl XattrRow {
-    /// What the attribute counts in a quota. One from before rules 15 counts nothing.
-    pub(super) fn counted_bytes(&self, name: &[u8]) -> u64 {
-        if self.counted { (name.len() + self.value.len()) as u64 } else { 0 }
-    }
 }
 
 impl State<'_> {

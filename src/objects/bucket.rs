@@ -1,14 +1,14 @@
 //! Finds and lists the keys of a bucket, and describes the bucket itself.
 
 use super::{Error, Result, Store, as_gateway};
-use crate::errno::{Errno, refuse_if};
-use crate::fs::connection::Opened;
-use crate::ids::InodeId;
-use crate::limits::NAME_BYTES_MAX;
-use crate::pb::{self, About, Attr, ObjectResult};
-use crate::posix::PAST_DIRS;
-use crate::posix::objects::{ABOUT, KEY_BYTES_MAX, PAGE_KEYS_MAX, UPLOADS, after};
 use bytes::Bytes;
+use mooseng_client::connection::Opened;
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::InodeId;
+use mooseng_core::limits::NAME_BYTES_MAX;
+use mooseng_core::pb::{self, About, Attr, ObjectResult};
+use mooseng_core::posix::PAST_DIRS;
+use mooseng_core::posix::objects::{ABOUT, KEY_BYTES_MAX, PAGE_KEYS_MAX, UPLOADS, after};
 use prost::Message;
 
 /// A directory whose files are objects. Each call follows its path anew.

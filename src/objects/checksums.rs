@@ -1,10 +1,10 @@
 //! The checksums of S3.
 
-use crate::pb::{Checksum, Part};
+use aws_lc_rs::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY, SHA256, SHA512};
 use bytes::Bytes;
 use crc_fast::CrcAlgorithm;
 use md5::Digest;
-use aws_lc_rs::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY, SHA256, SHA512};
+use mooseng_core::pb::{Checksum, Part};
 use xxhash_rust::{xxh3::Xxh3, xxh64::Xxh64};
 
 /// A checksum under way.
@@ -116,7 +116,7 @@ mod tests {
             [("crc32", "cbf43926"), ("crc32c", "e3069283"), ("crc64nvme", "ae8b14860a799888")]
         {
             let whole = of(algorithm, b"123456789");
-            assert_eq!(crate::trust::hex(&whole.value), check);
+            assert_eq!(mooseng_core::trust::hex(&whole.value), check);
             let part = |text: &str| Part {
                 size: text.len() as u64,
                 checksum: of(algorithm, text.as_bytes()).value,

@@ -1,6 +1,6 @@
 //! Why an operation on objects has failed.
 
-use crate::errno::Errno;
+use mooseng_core::errno::Errno;
 
 /// The outcome of an operation on objects.
 pub type Result<T> = std::result::Result<T, Error>;

@@ -3,12 +3,13 @@
 use super::bucket::{about, vet_key};
 use super::checksums::Hasher;
 use super::{Bucket, Error, Result, as_gateway};
-use crate::errno::{Errno, refuse_if};
-use crate::fs::connection::Opened;
-use crate::pb::{self, About, Attr};
-use crate::posix::objects::ABOUT;
-use crate::seam::BoxFuture;
 use bytes::Bytes;
+use mooseng_client::connection::Opened;
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::pb::{self, About, Attr};
+use mooseng_core::posix::objects::ABOUT;
+use mooseng_core::seam::BoxFuture;
+use mooseng_core::{guard, shrunk};
 use prost::Message;
 use std::ops::Range;
 
@@ -54,11 +55,11 @@ impl Object {
     pub fn read<'a>(&'a mut self, range: &'a mut Range<u64>) -> BoxFuture<'a, Result<Vec<Bytes>>> {
         as_gateway(async move {
             let open = self.open.as_ref().ok_or(Errno::EISDIR)?;
-            let len = (range.end - range.start).min(crate::shrunk!(READ_BYTES, 4096) as u64);
+            let len = (range.end - range.start).min(shrunk!(READ_BYTES, 4096) as u64);
             let pieces = open.client().read(open.handle, range.start, len as usize).await?;
             // The client reads by the extents of the attributes that it knows.
             let known = open.client().known_attr(open.inode).map(|attr| attr.change);
-            if crate::guard!(READ_MIXES_CONTENTS, known != Some(self.attr.change)) {
+            if guard!(READ_MIXES_CONTENTS, known != Some(self.attr.change)) {
                 self.vet().await?;
             }
             refuse_if(

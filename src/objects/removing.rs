@@ -3,10 +3,10 @@
 use super::bucket::vet_key;
 use super::writing::operation;
 use super::{ATTEMPTS_MAX, Bucket, Error, Listing, Result, Store, as_gateway};
-use crate::errno::Errno;
-use crate::ids::InodeId;
-use crate::pb::{self, Condition, ObjectAction};
-use crate::posix::objects::UPLOADS;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{self, Condition, ObjectAction};
+use mooseng_core::posix::objects::UPLOADS;
 
 /// A directory's parent, name and inode.
 type Dir = (u64, String, u64);
@@ -143,7 +143,7 @@ impl Store {
             return Err(Error::BucketNotEmpty);
         }
         let (attr, _) = bucket.head().await?;
-        crate::errno::refuse_if(attr.volume == attr.inode, Errno::EBUSY)?;
+        mooseng_core::errno::refuse_if(attr.volume == attr.inode, Errno::EBUSY)?;
         let dirs = bucket.empty_tree("").await?.ok_or(Error::BucketNotEmpty)?;
         for (id, _) in bucket.upload_dirs().await? {
             bucket.remove_upload(&id).await?;

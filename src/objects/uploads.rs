@@ -8,13 +8,13 @@ use super::writing::operation;
 use super::{
     ATTEMPTS_MAX, Bucket, Error, Listing, Object, Result, Store, Stored, Writer, as_gateway,
 };
-use crate::errno::Errno;
-use crate::ids::InodeId;
-use crate::pb::{self, About, Attr, Checksum, Condition, ObjectAction, Origin};
-use crate::posix::objects::{EMPTY_ETAG, UPLOADS};
-use crate::seam::{self, BoxFuture};
-use crate::trust::hex;
 use futures_util::future::{join_all, try_join_all};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{self, About, Attr, Checksum, Condition, ObjectAction, Origin};
+use mooseng_core::posix::objects::{EMPTY_ETAG, UPLOADS};
+use mooseng_core::seam::{self, BoxFuture};
+use mooseng_core::trust::hex;
 use prost::Message;
 use std::ops::Range;
 use std::time::Duration;
@@ -381,7 +381,7 @@ impl Upload {
                 }
             }
             if !refused.is_empty() {
-                crate::errno::refuse_if(joined.is_empty(), Errno::EDQUOT)?;
+                mooseng_core::errno::refuse_if(joined.is_empty(), Errno::EDQUOT)?;
                 for name in std::mem::take(&mut joined) {
                     self.parts.delete(&name, Condition::default()).await.map_err(of_upload)?;
                 }

@@ -3,15 +3,16 @@
 
 use super::bucket::vet_new_key;
 use super::{ATTEMPTS_MAX, Bucket, Error, Object, Result, UMASK, as_gateway};
-use crate::client::{Manner, NewFile, with_umask};
-use crate::errno::Errno;
-use crate::fs::connection::Opened;
-use crate::ids::InodeId;
-use crate::limits::Backoff;
-use crate::pb::{self, About, Condition, FileKind, ObjectAction, ObjectResult};
-use crate::posix::objects::{EMPTY_ETAG, derived_etag};
-use crate::seam::BoxFuture;
 use bytes::Bytes;
+use mooseng_client::connection::Opened;
+use mooseng_client::{Manner, NewFile, with_umask};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::limits::Backoff;
+use mooseng_core::pb::{self, About, Condition, FileKind, ObjectAction, ObjectResult};
+use mooseng_core::posix::objects::{EMPTY_ETAG, derived_etag};
+use mooseng_core::seam::BoxFuture;
+use mooseng_core::{guard, mark};
 use prost::Message;
 use std::ops::Range;
 use std::time::Duration;
@@ -115,7 +116,7 @@ impl Bucket {
                 }
                 // A writer repeats each step, or tells why it fails.
                 Err(_) => {
-                    crate::mark!("small object stored step by step");
+                    mark!("small object stored step by step");
                 }
             }
         }
@@ -198,7 +199,7 @@ impl Writer {
     ) -> Result<()> {
         let Some(from) = source.open.as_ref().filter(|_| !range.is_empty()) else { return Ok(()) };
         as_gateway(self.file()?.copy_from(from, range, to)).await?;
-        if crate::guard!(COPY_MIXES_CONTENTS, true) { source.vet().await } else { Ok(()) }
+        if guard!(COPY_MIXES_CONTENTS, true) { source.vet().await } else { Ok(()) }
     }
 
     /// Gives the object its key, with the ETag in `about`. Every gateway and mount finds it afterwards.
@@ -226,7 +227,7 @@ impl Writer {
         for _ in 0..ATTEMPTS_MAX {
             match self.name(about).await {
                 Err(error) if error.is_stale() => {
-                    crate::mark!("directory of a new key was pruned");
+                    mark!("directory of a new key was pruned");
                 }
                 named => return named,
             }

@@ -1,8 +1,8 @@
 //! Chooses the servers for the shards of a chunk.
 
 use super::domains::Domains;
-use crate::guard;
-use crate::ids::ServerId;
+use mooseng_core::guard;
+use mooseng_core::ids::ServerId;
 
 /// A chunkserver as placement sees it.
 #[derive(Clone, Debug)]

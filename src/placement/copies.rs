@@ -4,10 +4,10 @@
 use super::choose::choose_one;
 use super::regions::{Regions, servers_of};
 use super::repair::{Bad, Repair, distinct, is_good, plan};
-use crate::erasure::Layout;
-use crate::guard;
-use crate::ids::{Generation, ServerId};
-use crate::pb::{self, ChunkState, Replica, ServerState};
+use mooseng_core::erasure::Layout;
+use mooseng_core::guard;
+use mooseng_core::ids::{Generation, ServerId};
+use mooseng_core::pb::{self, ChunkState, Replica, ServerState};
 
 fn data_shards(chunk: &pb::Chunk) -> usize {
     chunk.layout.unwrap_or_default().data as usize

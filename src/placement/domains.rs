@@ -4,8 +4,9 @@
 //!
 //! That number falls with every move, so moves come to an end, and the shards then lie as evenly as the servers allow.
 
-use crate::ids::ServerId;
-use crate::pb::{self, region_of};
+use mooseng_core::guard;
+use mooseng_core::ids::ServerId;
+use mooseng_core::pb::{self, region_of};
 use std::collections::BTreeMap;
 
 /// What two shards on one server share. It is more than all labels that a shard can share with all others.
@@ -44,10 +45,7 @@ pub fn domain_labels(rows: &[pb::ServerRow]) -> Vec<Vec<String>> {
     rows.iter().flat_map(machine).for_each(|name| *sharers.entry(name).or_default() += 1);
     let labels = |row| {
         let is_shared = |it: &(&str, &str)| {
-            crate::guard!(
-                MACHINE_IS_NO_DOMAIN,
-                !it.1.is_empty() && (2..rows.len()).contains(&sharers[it])
-            )
+            guard!(MACHINE_IS_NO_DOMAIN, !it.1.is_empty() && (2..rows.len()).contains(&sharers[it]))
         };
         let shared = machine(row).into_iter().filter(is_shared);
         row.labels

@@ -1,6 +1,7 @@
 //! Which layout the bytes of a chunk should have by now (rule U6).
 
-use crate::pb::{Chunk, Layout, StorageClass};
+use mooseng_core::guard;
+use mooseng_core::pb::{Chunk, Layout, StorageClass};
 use std::time::Duration;
 
 /// Why bytes should go into a chunk of another class or layout.
@@ -32,7 +33,7 @@ pub fn conversion(
     let is_aged = class.after.is_some_and(|after| age >= Duration::from_millis(after.ms));
     let wanted @ Layout { data, parity } = if is_aged { later? } else { class.layout? };
     // A converted chunk is young, and must not go back to the class's first layout.
-    let is_converted = |layout| crate::guard!(AGED_BYTES_GO_BACK, Some(layout) == later);
+    let is_converted = |layout| guard!(AGED_BYTES_GO_BACK, Some(layout) == later);
     if chunk.class != class.id {
         Some(Conversion::Due(data, parity))
     } else if has == wanted || is_converted(has) {

@@ -5,10 +5,10 @@ use super::choose::{Candidate, NoRoom, choose, choose_one};
 use super::domains::Domains;
 use super::repair::{Bad, Repair, ServerView, Shards, distinct, plan_on};
 use super::tiers::Wish;
-use crate::erasure::Layout;
-use crate::guard;
-use crate::ids::{Generation, ServerId};
-use crate::pb::{self, Policy, region_of};
+use mooseng_core::erasure::Layout;
+use mooseng_core::guard;
+use mooseng_core::ids::{Generation, ServerId};
+use mooseng_core::pb::{self, Policy, region_of};
 use std::collections::BTreeMap;
 
 /// The policy of a class, applied to the servers of the cluster.

@@ -1,10 +1,9 @@
 //! Decides the next step that brings a chunk to full redundancy.
 
 use super::choose::{Candidate, choose_one};
-use crate::erasure::Layout;
-use crate::guard;
-use crate::ids::{Generation, ReplicaKey, ServerId};
-use crate::pb;
+use mooseng_core::erasure::Layout;
+use mooseng_core::ids::{Generation, ReplicaKey, ServerId};
+use mooseng_core::{guard, pb};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The replicas of a chunk that were found damaged or too short and are not replaced yet.

@@ -1,6 +1,7 @@
 //! On which kind of disk a chunk should lie (rule D4).
 
-use crate::pb::{DiskWish, Layout, StorageClass};
+use mooseng_core::guard;
+use mooseng_core::pb::{DiskWish, Layout, StorageClass};
 use std::time::Duration;
 
 /// Longest time for which aged bytes stay on their disks, so that their conversion can take them along.
@@ -21,8 +22,7 @@ impl<'a> Wish<'a> {
         let Some(tiers) = &class.tiers else { return Wish::default() };
         let is_later = class.after.is_some_and(|after| {
             let is_converted = layout == after.layout && layout != class.layout;
-            is_converted
-                || crate::guard!(AGED_BYTES_KEEP_KIND, age >= Duration::from_millis(after.ms))
+            is_converted || guard!(AGED_BYTES_KEEP_KIND, age >= Duration::from_millis(after.ms))
         });
         let kind = if is_later { &tiers.later_kind } else { &tiers.kind };
         Wish { kind, is_strict: tiers.strict && !kind.is_empty() }
@@ -58,7 +58,7 @@ pub fn awaits_conversion(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pb::{Aging, Tiers};
+    use mooseng_core::pb::{Aging, Tiers};
 
     #[test]
     fn a_chunk_gets_the_later_kind_by_its_age_or_its_layout() {

@@ -4,8 +4,8 @@
 //! followers, so that a new leader can judge its own clock at once. Readings are kept for a while: this node's
 //! monotonic clock tells how much later it is now. So a change of its own wall clock shows in the next comparison.
 
-use crate::seam::Mutex;
-use crate::seam::{self, Mono};
+use mooseng_core::seam::Mutex;
+use mooseng_core::seam::{self, Mono};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -2,8 +2,8 @@
 //! elections (rule L2) follow from that.
 
 use super::types::{Members, Vote};
-use crate::guard;
-use crate::seam::{self, Mono, Mutex};
+use mooseng_core::guard;
+use mooseng_core::seam::{self, Mono, Mutex};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::Notify;

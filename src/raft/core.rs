@@ -14,11 +14,10 @@ use super::reads::Reader;
 use super::receive::Receiving;
 use super::space::{Space, SpaceNeeds, SpaceState};
 use super::types::Types;
-use crate::ids::{LogIndex, NodeId, Term, Uuid};
-use crate::limits::Limits;
-use crate::pb;
-use crate::wire::Pool;
-use crate::{fault, mark};
+use mooseng_core::ids::{LogIndex, NodeId, Term, Uuid};
+use mooseng_core::limits::Limits;
+use mooseng_core::{fault, guard, mark, pb};
+use mooseng_wire::Pool;
 use openraft::error::Fatal;
 use openraft::{Raft, ServerState};
 use std::sync::Arc;
@@ -47,7 +46,7 @@ pub struct Core {
     pub(super) peers: Arc<Peers>,
     /// Wall clocks of the other masters.
     pub(super) clocks: Arc<Clocks>,
-    pub(super) steady: crate::seam::Mutex<super::steady::Steady>,
+    pub(super) steady: mooseng_core::seam::Mutex<super::steady::Steady>,
     /// What the leader has confirmed to this node.
     pub(super) following: Following,
     /// How many regions may elect a leader before this node stands.
@@ -182,7 +181,7 @@ impl Core {
     pub(super) fn overlaps_entries(&self) -> bool {
         let is_near = |id| {
             self.peers.contact.round_trip(id).is_none_or(|time| {
-                !crate::guard!(TWO_IN_FLIGHT_TO_FAR_MAJORITY, time > self.limits.heartbeat / 10)
+                !guard!(TWO_IN_FLIGHT_TO_FAR_MAJORITY, time > self.limits.heartbeat / 10)
             })
         };
         let members = self.raft.metrics().borrow().membership_config.clone();
@@ -284,7 +283,7 @@ pub async fn maintain(core: Arc<Core>, mut space: Space) {
         let log_is_long = since >= log_bytes_max || log_is_low && (since > 0 || overlay > 0);
         // With a full overlay proposals wait, so the log would never become long.
         let is_stuck =
-            crate::guard!(FULL_OVERLAY_WAITS_FOR_SPACE, overlay >= core.limits.overlay_bytes_max);
+            guard!(FULL_OVERLAY_WAITS_FOR_SPACE, overlay >= core.limits.overlay_bytes_max);
         core.shared.pressed.store(low && (log_is_long || is_stuck), Ordering::Relaxed);
 
         let due = log_is_long

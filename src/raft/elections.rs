@@ -4,10 +4,10 @@
 use super::contact::is_majority;
 use super::core::Core;
 use super::types::{LogId, Master, Members, Vote, id_from_wal, id_to_pb};
-use crate::limits::Limits;
-use crate::wire::{RefusalCode, calls};
-use crate::{guard, mark, pb, seam};
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use mooseng_core::limits::Limits;
+use mooseng_core::{guard, mark, pb, seam};
+use mooseng_wire::{RefusalCode, calls};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

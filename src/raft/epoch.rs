@@ -3,11 +3,11 @@
 
 use super::RaftConfig;
 use super::types::{LogCommand, Master, entry_bytes};
-use crate::ids::{EPOCH_SHIFT, LogIndex, Term};
-use crate::posix::Feature;
-use crate::wal::{self, Wal, WalError};
-use crate::wire::{CallError, Refusal, RefusalCode};
-use crate::{guard, pb};
+use mooseng_core::ids::{EPOCH_SHIFT, LogIndex, Term};
+use mooseng_core::posix::Feature;
+use mooseng_core::{guard, pb};
+use mooseng_wal::{Wal, WalError};
+use mooseng_wire::{CallError, Refusal, RefusalCode};
 use openraft::{EntryPayload, Membership};
 use std::cmp::Ordering as Is;
 use std::collections::BTreeMap;
@@ -83,10 +83,10 @@ pub fn begin(config: &RaftConfig, wal: &mut Wal) -> Result<(), WalError> {
         if last.is_some_and(|last| last.term >= term) {
             continue;
         }
-        wal.save_vote(wal::Vote { term, node, committed: true })?;
+        wal.save_vote(mooseng_wal::Vote { term, node, committed: true })?;
         let index = LogIndex(last.map_or(0, |last| last.index.0) + 1);
-        let id = wal::LogId { term, node, index };
-        wal.append(&[wal::Entry { id, payload: entry_bytes(&payload) }])?;
+        let id = mooseng_wal::LogId { term, node, index };
+        wal.append(&[mooseng_wal::Entry { id, payload: entry_bytes(&payload) }])?;
         wal.sync()?;
     }
     Ok(())

@@ -3,11 +3,11 @@
 
 use super::ProposeError;
 use super::core::Core;
-use crate::ids::LogIndex;
-use crate::seam::{self, Mono, Mutex};
-use crate::wire::calls;
-use crate::{guard, pb};
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use mooseng_core::ids::LogIndex;
+use mooseng_core::seam::{self, Mono, Mutex};
+use mooseng_core::{guard, pb};
+use mooseng_wire::calls;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;

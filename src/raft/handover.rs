@@ -7,9 +7,9 @@
 use super::core::Core;
 use super::propose::IN_FLIGHT_MAX;
 use super::types::{LogId, id_to_pb};
-use crate::ids::Term;
-use crate::wire::{CallError, calls};
-use crate::{guard, mark, pb, seam};
+use mooseng_core::ids::Term;
+use mooseng_core::{guard, mark, maybe, pb, seam};
+use mooseng_wire::{CallError, calls};
 use std::sync::Arc;
 
 /// Heartbeat intervals in a round. Each round compares the leader's clock with the median once.
@@ -75,7 +75,7 @@ impl Rounds {
             mark!("raft: a wrong clock leads on");
             return;
         };
-        crate::maybe!(_done, "raft: a wrong clock hands over");
+        maybe!(_done, "raft: a wrong clock hands over");
         // Also after a successful attempt: if many clocks disagree, the leadership must not change all the time.
         self.rest = REST_ROUNDS;
     }

@@ -1,4 +1,4 @@
-//! openraft's log storage over [`crate::wal`]. Entries and votes are written on the calling thread and are durable
+//! openraft's log storage over [`mooseng_wal`]. Entries and votes are written on the calling thread and are durable
 //! before openraft gets its answer. While mounts send queries, another thread syncs the entries. Recent entries stay
 //! decoded in memory.
 //!
@@ -9,12 +9,11 @@ use super::types::{
     Entry, LogId, Types, Vote, entry_bytes, entry_from_bytes, id_from_wal, id_to_wal,
     vote_from_wal, vote_to_wal,
 };
-use crate::ids::LogIndex;
-use crate::limits::Limits;
-use crate::pb;
-use crate::seam::{Mono, Mutex, MutexGuard};
-use crate::wal::{self, Wal, WalError};
-use crate::{mark, seam};
+use mooseng_core::ids::LogIndex;
+use mooseng_core::limits::Limits;
+use mooseng_core::seam::{Mono, Mutex, MutexGuard};
+use mooseng_core::{mark, pb, seam, shrunk};
+use mooseng_wal::{Wal, WalError};
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{
     AnyError, EntryPayload, LogState, OptionalSend, RaftLogReader, StorageError, StorageIOError,
@@ -46,7 +45,7 @@ pub struct Log {
     pub steps_down: bool,
 }
 
-/// The last entry that the durable checkpoint covers, as an index of [`crate::wal`]. `None` means that no further
+/// The last entry that the durable checkpoint covers, as an index of [`mooseng_wal`]. `None` means that no further
 /// checkpoint will become durable.
 pub type Checkpointed = Option<u64>;
 
@@ -162,9 +161,9 @@ impl State {
     }
 
     fn append(&mut self, entries: Vec<Entry>) -> Result<(), WalError> {
-        let records: Vec<wal::Entry> = entries
+        let records: Vec<mooseng_wal::Entry> = entries
             .iter()
-            .map(|entry| wal::Entry {
+            .map(|entry| mooseng_wal::Entry {
                 id: id_to_wal(&entry.log_id),
                 payload: entry_bytes(&entry.payload),
             })
@@ -271,7 +270,7 @@ impl RaftLogReader<Types> for Log {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, StorageError<u64>> {
-        let entries = self.state().read(start, end, crate::shrunk!(REPLICATE_BYTES_MAX, 1024));
+        let entries = self.state().read(start, end, shrunk!(REPLICATE_BYTES_MAX, 1024));
         seam::settle().await;
         entries.map_err(read_error)
     }

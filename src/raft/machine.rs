@@ -12,13 +12,12 @@ use super::log::{Checkpointed, Log};
 use super::types::{Entry, LogId, Members, Types, id_from_pb, id_to_pb, membership_from_pb};
 use super::types::{Master, members_to_pb};
 use super::work::DiskWork;
-use crate::ids::{LogIndex, NodeId, Term};
-use crate::limits::Limits;
-use crate::namespace::Namespace;
-use crate::pb;
-use crate::seam::{Mutex, MutexGuard};
-use crate::tables::{Checkpoint, Finished, Garbage, Read, Received, TableError, View};
-use crate::{mark, seam};
+use mooseng_core::ids::{LogIndex, NodeId, Term};
+use mooseng_core::limits::Limits;
+use mooseng_core::seam::{Mutex, MutexGuard};
+use mooseng_core::{fault, mark, pb, seam};
+use mooseng_namespace::Namespace;
+use mooseng_tables::{Checkpoint, Finished, Garbage, Read, Received, TableError, View};
 use openraft::entry::EntryPayload;
 use openraft::storage::RaftStateMachine;
 use openraft::{
@@ -125,7 +124,8 @@ impl Shared {
         if rules > limits.rules_known {
             return Err(TableError::Rules(rules, limits.rules_known).to_string());
         }
-        crate::posix::vet_released(rules).map_err(|why| TableError::Unreleased(why).to_string())?;
+        mooseng_core::posix::vet_released(rules)
+            .map_err(|why| TableError::Unreleased(why).to_string())?;
         let (checkpointed, watching) = watch::channel(Some(reached));
         let inner = Inner { machine, last, members: members.unwrap_or_default(), durable };
         let shared = Shared {
@@ -411,7 +411,7 @@ impl RaftStateMachine<Types> for Applier {
         I::IntoIter: OptionalSend,
     {
         let entries = Vec::from_iter(entries);
-        if crate::fault!("raft: entries applied late") {
+        if fault!("raft: entries applied late") {
             tokio::time::sleep(Duration::from_millis(30)).await;
         }
         let rehearsed = self.rehearsal.run(&self.shared, &entries).await;

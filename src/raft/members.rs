@@ -8,16 +8,15 @@
 use super::ProposeError;
 use super::core::Core;
 use super::types::{Master, Types};
-use crate::errno::Errno;
-use crate::ids::{LogIndex, NodeId, Uuid};
-use crate::limits::Limits;
-use crate::namespace::tables::Masters;
-use crate::posix::Feature;
-use crate::tables::Read;
-use crate::trust::Stage;
-use crate::wire::{CallError, Pool, RefusalCode, calls};
-use crate::{fault, guard, mark};
-use crate::{namespace, pb, seam};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{LogIndex, NodeId, Uuid};
+use mooseng_core::limits::Limits;
+use mooseng_core::posix::Feature;
+use mooseng_core::trust::Stage;
+use mooseng_core::{fault, guard, mark, pb, seam};
+use mooseng_namespace::tables::Masters;
+use mooseng_tables::Read;
+use mooseng_wire::{CallError, Pool, RefusalCode, calls};
 use openraft::error::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::raft::ClientWriteResponse;
 use openraft::{ChangeMembers, ServerState};
@@ -179,7 +178,8 @@ pub async fn add(
 
 fn is_founded(core: &Core) -> Result<bool, ProposeError> {
     let view = core.shared.lock().machine.db().view();
-    let founded = namespace::cluster(&view).map_err(|e| ProposeError::Refused(e.to_string()))?;
+    let founded =
+        mooseng_namespace::cluster(&view).map_err(|e| ProposeError::Refused(e.to_string()))?;
     Ok(founded.is_some())
 }
 
@@ -385,8 +385,7 @@ fn learner_to_promote(core: &Core) -> Option<NodeId> {
 
 /// Observers, and the learners that wait for `mooseng master add`. One that takes the place of a voter does not wait.
 fn waiting_learners(core: &Core, members: &[Member]) -> Vec<NodeId> {
-    let has_identity =
-        crate::guard!(UNAPPROVED_MASTER_VOTES, core.pool.trust().stage() == Stage::Member);
+    let has_identity = guard!(UNAPPROVED_MASTER_VOTES, core.pool.trust().stage() == Stage::Member);
     let waits = |member: &&Member| {
         let view = core.shared.lock().machine.db().view();
         let Ok(row) = view.get::<Masters>(&member.node) else { return true };

@@ -1,4 +1,4 @@
-//! openraft's network over [`crate::wire`], and the sending of snapshots.
+//! openraft's network over [`mooseng_wire`], and the sending of snapshots.
 
 use super::RaftConfig;
 use super::clocks::Clocks;
@@ -12,16 +12,15 @@ use super::types::{
     Entry, LogId, Master, Types, Vote, entry_bytes, id_from_pb, id_to_pb, members_to_pb,
     opt_id_from_pb, vote_from_pb, vote_to_pb,
 };
-use crate::ids::{NodeId, Term, Uuid};
-use crate::limits::Limits;
-use crate::pb;
-use crate::pb::raft_append_reply::Result as Appended;
-use crate::seam::{self, Mutex};
-use crate::tables::View;
-use crate::wire::{CallError, Direction, FIRST_PIECE_BYTES, Pool, calls};
-use crate::{fault, mark};
 use bytes::Bytes;
 use futures_util::stream::{FuturesOrdered, StreamExt};
+use mooseng_core::ids::{NodeId, Term, Uuid};
+use mooseng_core::limits::Limits;
+use mooseng_core::pb::raft_append_reply::Result as Appended;
+use mooseng_core::seam::{self, Mutex};
+use mooseng_core::{fault, mark, maybe, pb};
+use mooseng_tables::View;
+use mooseng_wire::{CallError, Direction, FIRST_PIECE_BYTES, Pool, calls};
 use openraft::entry::EntryPayload;
 use openraft::error::{
     Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
@@ -364,7 +363,7 @@ impl Link {
             // The majority may need this follower, so a lost piece is soon sent again. Its disk may be slow, though.
             let limits = &self.peers.limits;
             let deadline = (limits.election_max * (1 << retries)).min(limits.append_deadline * 10);
-            crate::maybe!(retries > 0, "raft: snapshot piece sent again");
+            maybe!(retries > 0, "raft: snapshot piece sent again");
             let address =
                 self.peers.pool.trust().routes().for_raft(self.target.0, &self.master.address);
             let address = address.map_err(CallError::NotSent)?;
@@ -426,7 +425,7 @@ impl Link {
             let bytes = self.peers.limits.snapshot_piece_bytes.min(link);
             // Pieces that wait for a lost one must leave it a call.
             let most = SNAPSHOT_PIECES_MAX.min(self.peers.limits.requests_in_flight_max - 1);
-            let most = if crate::fault!("raft: snapshot pieces go one by one") { 1 } else { most };
+            let most = if fault!("raft: snapshot pieces go one by one") { 1 } else { most };
             let fits = (sent.is_empty()
                 || (received > 0 && sent.len() < most && confirmed.is_closed()))
                 && (request.offset - received) as usize + bytes <= link;

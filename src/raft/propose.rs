@@ -3,9 +3,8 @@
 use super::ProposeError;
 use super::core::{Core, PROPOSE_DEADLINE};
 use super::types::{LogCommand, Types};
-use crate::ids::{LogIndex, Term};
-use crate::pb;
-use crate::{fault, invariant, mark, maybe, seam};
+use mooseng_core::ids::{LogIndex, Term};
+use mooseng_core::{fault, invariant, mark, maybe, pb, seam};
 use openraft::error::ClientWriteError;
 use openraft::raft::ClientWriteResult;
 use prost::Message;

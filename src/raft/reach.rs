@@ -4,10 +4,11 @@
 
 use super::contact::is_majority;
 use super::core::Core;
-use crate::limits::Limits;
-use crate::seam::{self, Mono, Mutex};
 use bytes::Bytes;
 use futures_util::future::join_all;
+use mooseng_core::limits::Limits;
+use mooseng_core::mark;
+use mooseng_core::seam::{self, Mono, Mutex};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -114,7 +115,7 @@ pub async fn run(core: Arc<Core>) {
         }
         reach.0.lock().is_unfit = true;
         if core.is_leader() && now >= rested_at {
-            crate::mark!("raft: a leader whose large packets vanish gives way");
+            mark!("raft: a leader whose large packets vanish gives way");
             tracing::warn!("large packets reach no majority; this master lets another one lead");
             // A handover would need a follower with the whole log, and the last entries may not reach any.
             reach.0.lock().silent = (term.0, now + election_time(&core.limits));

@@ -11,14 +11,13 @@ use super::types::{
     opt_id_from_pb, vote_from_pb, vote_to_pb,
 };
 use super::{ProposeError, clocks, members, rules};
-use crate::errno::Errno;
-use crate::ids::Uuid;
-use crate::pb;
-use crate::seam::Mutex;
-use crate::tables::{Install, TableError};
-use crate::wire::{Call, Incoming, Outgoing, Peer, Refusal, RefusalCode, calls};
-use crate::{guard, mark, seam};
 use bytes::Bytes;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::Uuid;
+use mooseng_core::seam::Mutex;
+use mooseng_core::{guard, mark, pb, seam};
+use mooseng_tables::{Install, TableError};
+use mooseng_wire::{Call, Incoming, Outgoing, Peer, Refusal, RefusalCode, calls};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
 use openraft::{Raft, Snapshot};
 use std::sync::Arc;
@@ -252,7 +251,7 @@ impl Core {
         let mut receiving = self.turn(&meta.id, request.offset).await;
         if request.offset == 0 && receiving.id != meta.id {
             self.begin_receiving(&mut receiving, &meta.id).await?;
-        } else if crate::guard!(SNAPSHOT_BEGINS_ANEW, receiving.id.is_empty()) {
+        } else if guard!(SNAPSHOT_BEGINS_ANEW, receiving.id.is_empty()) {
             self.resume_receiving(&mut receiving, &meta.id).await;
         }
         // The sender repeats a piece if the answer was lost. Its rows are here already.
@@ -504,7 +503,7 @@ fn push_rows(
     unsaved: u64,
 ) -> Result<Box<Install>, Refusal> {
     let is_due = install.offset() % unsaved + rows.len() as u64 >= unsaved;
-    let pushed = crate::namespace::vet_piece(rows).and_then(|()| install.push_piece(rows));
+    let pushed = mooseng_namespace::vet_piece(rows).and_then(|()| install.push_piece(rows));
     let pushed = pushed.and_then(|()| if is_due { install.save(id) } else { Ok(()) });
     pushed.map_err(|error| snapshot_refusal(&error))?;
     Ok(install)

@@ -3,9 +3,9 @@
 
 use super::machine::Shared;
 use super::types::{Entry, LogId};
-use crate::ids::{LogIndex, Term};
-use crate::tables::{Read, TableError};
-use crate::{pb, seam};
+use mooseng_core::ids::{LogIndex, Term};
+use mooseng_core::{fault, guard, pb, seam};
+use mooseng_tables::{Read, TableError};
 use openraft::entry::EntryPayload;
 
 /// So many calls of `apply` are rehearsed after a slow read. With warm tables a rehearsal would only double the work.
@@ -33,8 +33,7 @@ impl Rehearsal {
         let is_cold = std::mem::replace(&mut self.slow_reads, slow) < slow;
         self.left = if is_cold { AFTER_SLOW_READ } else { self.left.saturating_sub(1) };
         let pays = self.left > 0 && shared.cache_bytes >= CACHE_BYTES_MIN;
-        if !crate::guard!(APPLY_READS_COLD_PAGES, pays || crate::fault!("raft: needless rehearsal"))
-        {
+        if !guard!(APPLY_READS_COLD_PAGES, pays || fault!("raft: needless rehearsal")) {
             return Ok(());
         }
         let (machine, mut parts) = (shared.lock().machine.scratch(), Vec::new());

@@ -6,10 +6,9 @@
 //! no entries and no snapshots, and their votes and entries are refused.
 
 use super::core::Core;
-use crate::mark;
-use crate::pb;
-use crate::posix::vet_released;
-use crate::wire::{Peer, Refusal, RefusalCode};
+use mooseng_core::posix::vet_released;
+use mooseng_core::{mark, pb};
+use mooseng_wire::{Peer, Refusal, RefusalCode};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 

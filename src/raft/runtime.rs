@@ -1,7 +1,7 @@
 //! The async runtime for openraft: tokio's tasks and timers (madsim's with the feature `sim`), and clock and random
-//! numbers of [`crate::seam`].
+//! numbers of [`mooseng_core::seam`].
 
-use crate::seam::{self, Mono};
+use mooseng_core::seam::{self, Mono};
 use openraft::async_runtime::TokioOneShotSender;
 use std::future::Future;
 use std::ops::{Add, AddAssign, Sub, SubAssign};

@@ -17,8 +17,8 @@
 //! always reuse its old segments.
 
 use super::work::DiskWork;
-use crate::limits::{BLOCK_BYTES, Limits};
-use crate::seam::{Disk, DiskFile, OpenMode};
+use mooseng_core::limits::{BLOCK_BYTES, Limits};
+use mooseng_core::seam::{Disk, DiskFile, OpenMode};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,11 +1,12 @@
 //! Rule B3: the leader's steady time, which is its wall clock without the jumps. Delays count in it.
 
 use super::core::Core;
-use crate::ids::Term;
-use crate::namespace::tables::Counters;
-use crate::posix::{Feature, SET_BACK_NS};
-use crate::seam::{self, Mono};
-use crate::tables::Read;
+use mooseng_core::guard;
+use mooseng_core::ids::Term;
+use mooseng_core::posix::{Feature, SET_BACK_NS};
+use mooseng_core::seam::{self, Mono};
+use mooseng_namespace::tables::Counters;
+use mooseng_tables::Read;
 
 /// The time at one moment.
 #[derive(Clone, Copy, Default)]
@@ -56,8 +57,7 @@ impl Core {
             let is_current =
                 last.is_some_and(|id| id.leader_id.term == term.0) && !self.is_replaying();
             let from_ns = if row.time_ns == 0 { wall_ns } else { row.time_ns };
-            let jumped_ns =
-                if crate::guard!(NEXT_LEADER_TRUSTS_JUMP, true) { row.jumped_ns } else { 0 };
+            let jumped_ns = if guard!(NEXT_LEADER_TRUSTS_JUMP, true) { row.jumped_ns } else { 0 };
             let last = Time { wall_ns: from_ns, skew_ns: row.skew_ns, jumped_ns };
             *steady =
                 Steady { term: is_current.then_some(term), last, at: now, stamped_ns: row.time_ns };
@@ -66,7 +66,7 @@ impl Core {
         let expected_ns =
             steady.last.wall_ns.saturating_add(now.since(steady.at).as_nanos() as u64);
         let jump_ns = wall_ns.wrapping_sub(expected_ns).cast_signed();
-        if crate::guard!(JUMP_COUNTS_AS_TIME, jump_ns.unsigned_abs() > tolerance_ns) {
+        if guard!(JUMP_COUNTS_AS_TIME, jump_ns.unsigned_abs() > tolerance_ns) {
             steady.last.skew_ns = steady.last.skew_ns.saturating_add(jump_ns);
             steady.last.jumped_ns = Time { wall_ns, ..steady.last }.steady_ns();
         }
@@ -80,7 +80,7 @@ impl Core {
         let (time, stamped_ns) = (self.time(), &mut self.steady.lock().stamped_ns);
         let is_set_back = Feature::Clocks.is_in(rules)
             && time.wall_ns.saturating_add_signed(SET_BACK_NS) < *stamped_ns;
-        let is_set_back = crate::guard!(TIME_STAYS_AHEAD, is_set_back);
+        let is_set_back = guard!(TIME_STAYS_AHEAD, is_set_back);
         *stamped_ns = if is_set_back { time.wall_ns } else { time.wall_ns.max(*stamped_ns) };
         (time, is_set_back)
     }

@@ -1,10 +1,10 @@
 //! Nodes with real disks that talk over loopback. The simulator tests everything else.
 
 use super::*;
-use crate::pb::proposal::Kind;
-use crate::seam::real::RealDisk;
-use crate::seam::testing::eventually;
-use crate::wire::{Handler, Identity, Role, Server};
+use mooseng_core::pb::proposal::Kind;
+use mooseng_core::seam::real::RealDisk;
+use mooseng_core::seam::testing::eventually;
+use mooseng_wire::{Handler, Identity, Role, Server};
 use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -27,7 +27,7 @@ impl Handler for NodeHandler {
         Box::pin(async move {
             match self.0.get() {
                 Some(node) => node.handle(peer, request).await,
-                None => Err(Refusal::new(crate::wire::RefusalCode::Busy, "starting")),
+                None => Err(Refusal::new(mooseng_wire::RefusalCode::Busy, "starting")),
             }
         })
     }
@@ -183,7 +183,7 @@ async fn a_single_master_keeps_its_state_and_does_not_start_without_its_log() {
     let hash = running.node.with_namespace(|namespace| namespace.db().hash());
     running.stop().await;
     // So many entries cause checkpoints, after which the log is purged.
-    assert!(wal::inspect(&*place.disk()).expect("readable").purged.is_some());
+    assert!(mooseng_wal::inspect(&*place.disk()).expect("readable").purged.is_some());
 
     let again = place.start(true).await.expect("starts again");
     wait_until_leading(&again).await;
@@ -314,7 +314,7 @@ async fn masters_join_fail_over_and_leave() {
     let refused = leader.node.handle(
         Arc::new(Peer {
             identity: wiped.identity(),
-            rules: crate::limits::RULES,
+            rules: mooseng_core::limits::RULES,
             packs: false,
             address: String::new(),
             proof: None,
@@ -324,7 +324,7 @@ async fn masters_join_fail_over_and_leave() {
         vote_request(&wiped, leader),
     );
     let refused = refused.await.expect_err("refused");
-    assert_eq!(refused.code, crate::wire::RefusalCode::WrongIncarnation);
+    assert_eq!(refused.code, mooseng_wire::RefusalCode::WrongIncarnation);
     for running in others.into_iter().chain([first]) {
         running.stop().await;
     }
@@ -372,7 +372,7 @@ async fn a_complete_snapshot_is_installed_even_if_its_handler_is_dropped() {
         let request = snapshot_request(&first, &second, id, done);
         let peer = Arc::new(Peer {
             identity: places[0].identity(),
-            rules: crate::limits::RULES,
+            rules: mooseng_core::limits::RULES,
             packs: false,
             address: String::new(),
             proof: None,
@@ -419,7 +419,7 @@ async fn a_complete_snapshot_is_installed_even_if_its_handler_is_dropped() {
 
 /// A snapshot of all rows of `from` in two pieces: the first has the rows, the last one (`done`) is empty.
 fn snapshot_request(from: &Running, to: &Running, id: &str, done: bool) -> Incoming {
-    use crate::wire::{Call, calls};
+    use mooseng_wire::{Call, calls};
     use prost::Message;
     let (last, members, view) = {
         let inner = from.node.core.shared.lock();
@@ -453,7 +453,7 @@ fn snapshot_request(from: &Running, to: &Running, id: &str, done: bool) -> Incom
 }
 
 fn vote_request(from: &Place, to: &Running) -> Incoming {
-    use crate::wire::{Call, calls};
+    use mooseng_wire::{Call, calls};
     use prost::Message;
     let request = pb::RaftVoteRequest {
         vote: Some(pb::RaftVote { term: 1000, node: from.node, committed: false }),

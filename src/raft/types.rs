@@ -4,10 +4,9 @@
 
 use super::machine::SnapshotBody;
 use super::runtime::Runtime;
-use crate::ids::{LogIndex, NodeId, Term, Uuid};
-use crate::pb;
-use crate::wal;
 use bytes::Bytes;
+use mooseng_core::ids::{LogIndex, NodeId, Term, Uuid};
+use mooseng_core::pb;
 use openraft::entry::EntryPayload;
 use openraft::raft::responder::OneshotResponder;
 use openraft::{CommittedLeaderId, LeaderId, Membership, StoredMembership};
@@ -112,25 +111,25 @@ pub fn entry_from_bytes(log_id: LogId, tagged: Bytes) -> Result<Entry, String> {
     Ok(Entry { log_id, payload })
 }
 
-pub fn vote_to_wal(vote: &Vote) -> wal::Vote {
+pub fn vote_to_wal(vote: &Vote) -> mooseng_wal::Vote {
     let (term, node) = (Term(vote.leader_id.term), NodeId(vote.leader_id.node_id));
-    wal::Vote { term, node, committed: vote.committed }
+    mooseng_wal::Vote { term, node, committed: vote.committed }
 }
 
-pub fn vote_from_wal(vote: wal::Vote) -> Vote {
+pub fn vote_from_wal(vote: mooseng_wal::Vote) -> Vote {
     let leader_id = LeaderId::new(vote.term.0, vote.node.0);
     Vote { leader_id, committed: vote.committed }
 }
 
-pub fn id_to_wal(id: &LogId) -> wal::LogId {
-    wal::LogId {
+pub fn id_to_wal(id: &LogId) -> mooseng_wal::LogId {
+    mooseng_wal::LogId {
         term: Term(id.leader_id.term),
         node: NodeId(id.leader_id.node_id),
         index: LogIndex(id.index + 1),
     }
 }
 
-pub fn id_from_wal(id: wal::LogId) -> LogId {
+pub fn id_from_wal(id: mooseng_wal::LogId) -> LogId {
     LogId::new(CommittedLeaderId::new(id.term.0, id.node.0), id.index.0.saturating_sub(1))
 }
 

@@ -1,6 +1,6 @@
 //! Long work on a node's disk. It runs to its end even if its caller is dropped, and a stopping node waits for it.
 
-use crate::seam;
+use mooseng_core::seam;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
@@ -42,7 +42,7 @@ impl DiskWork {
     }
 }
 
-#[cfg(all(test, not(feature = "sim")))]
+#[cfg(test)]
 #[allow(clippy::disallowed_methods)]
 mod tests {
     use super::*;

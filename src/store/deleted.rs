@@ -1,7 +1,7 @@
 //! Remembers which replicas the masters have deleted, so that a late append or rebuild does not create them again.
 
 use super::format::ReplicaId;
-use crate::ids::Generation;
+use mooseng_core::ids::Generation;
 use std::collections::{BTreeSet, VecDeque};
 
 /// Number of ids that are remembered: more than a disk's queue has requests.
@@ -43,7 +43,7 @@ impl Deleted {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::ChunkId;
+    use mooseng_core::ids::ChunkId;
 
     #[test]
     fn deleted_replicas_stay_deleted() {

@@ -7,11 +7,11 @@
 //! 4096 + table   data
 //! ```
 
-use crate::codec::{self, CodecError, kind};
-use crate::erasure::Layout;
-use crate::ids::{ChunkId, Generation};
-use crate::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX, SHARDS_MAX};
-use crate::pb;
+use mooseng_core::codec::{self, CodecError, kind};
+use mooseng_core::erasure::Layout;
+use mooseng_core::ids::{ChunkId, Generation};
+use mooseng_core::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX, SHARDS_MAX};
+use mooseng_core::pb;
 use prost::Message;
 use std::fmt;
 

@@ -1,8 +1,8 @@
 //! A disk that neither answers nor fails: after `disk_silence_max` its replicas count as lost, until it answers again.
 
 use super::Store;
-use crate::mark;
-use crate::seam::{self, Mono};
+use mooseng_core::mark;
+use mooseng_core::seam::{self, Mono};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -2,7 +2,7 @@
 
 use super::format::{CHUNKS, ReplicaId};
 use super::open::{ExamineError, examine};
-use crate::seam::Disk;
+use mooseng_core::seam::Disk;
 use std::io;
 
 /// Every replica on `disk` with the length that recovery would give it. If `disk` is an image of the durable bytes,

@@ -1,8 +1,9 @@
 //! The list of a chunkserver's disks, of which each superblock has a copy, and which of them are missing at a start (rule D1).
 
 use super::superblock::{Claimed, DiskError, SUPERBLOCK, Unclaimed};
-use crate::ids::Uuid;
-use crate::pb::{self, DiskPlace};
+use mooseng_core::guard;
+use mooseng_core::ids::Uuid;
+use mooseng_core::pb::{self, DiskPlace};
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -124,7 +125,7 @@ impl DiskList {
                 disks.iter().any(|it| !it.is_fresh() && is_same(&it.describe(), &place.path));
             let fits = |path: &str| place.path.is_empty() || is_taken || is_same(path, &place.path);
             let is_empty = |disk: &Claimed| {
-                crate::guard!(MOUNT_POINT_BECOMES_DISK, disk.is_fresh() && fits(&disk.describe()))
+                guard!(MOUNT_POINT_BECOMES_DISK, disk.is_fresh() && fits(&disk.describe()))
             };
             if let Some(other) = unusable.extract_if(.., |it| fits(&it.path)).next() {
                 let line = other.error.to_string();
@@ -133,7 +134,7 @@ impl DiskList {
             } else if let Some(at) = disks.iter().position(is_empty) {
                 let why = "its directory is empty".to_owned();
                 missing.push(MissingDisk { id, path: disks.remove(at).describe(), why });
-            } else if crate::guard!(MOUNT_POINT_BECOMES_DISK, true) {
+            } else if guard!(MOUNT_POINT_BECOMES_DISK, true) {
                 // A mistyped directory is the likely cause.
                 return Err(unusable.pop().map_or_else(|| not_named(id, disks), |it| it.error));
             }

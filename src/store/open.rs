@@ -8,12 +8,12 @@ use super::hang::Calls;
 use super::replica::{Fault, Progress, Replica};
 use super::superblock::{Claimed, DiskError};
 use super::{Load, Status, StoreError};
-use crate::checksum::{Block, judge};
-use crate::ids::Uuid;
-use crate::limits::{DIRS_EXAMINED_AT_ONCE, INODES_FREE_MIN, Limits};
-use crate::mark;
-use crate::seam::{self, Disk, DiskFile, OpenMode, Space};
-use crate::seam::{Mutex, MutexGuard};
+use mooseng_core::checksum::{Block, judge};
+use mooseng_core::ids::Uuid;
+use mooseng_core::limits::{DIRS_EXAMINED_AT_ONCE, INODES_FREE_MIN, Limits};
+use mooseng_core::mark;
+use mooseng_core::seam::{self, Disk, DiskFile, OpenMode, Space};
+use mooseng_core::seam::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::ops::Bound;
@@ -284,7 +284,9 @@ impl Store {
 
     /// Why the disk is out of use; empty if it is not.
     pub fn fault(&self) -> &str {
-        self.failure.get().map_or(if self.hangs() { crate::pb::HANGS } else { "" }, |why| why)
+        self.failure
+            .get()
+            .map_or(if self.hangs() { mooseng_core::pb::HANGS } else { "" }, |why| why)
     }
 
     /// Failed calls and damaged replicas since the start.

@@ -4,9 +4,9 @@ use super::Store;
 use super::format::{CHUNKS, ReplicaId};
 use super::replica::Fault;
 use super::superblock::SUPERBLOCK;
-use crate::codec::{self, kind};
-use crate::pb;
-use crate::seam::{self, OpenMode};
+use mooseng_core::codec::{self, kind};
+use mooseng_core::seam::{self, OpenMode};
+use mooseng_core::{guard, pb};
 use prost::Message;
 use std::io;
 use std::sync::atomic::Ordering;
@@ -38,7 +38,7 @@ impl Store {
                 return None;
             }
         }
-        if crate::guard!(IDLE_DISK_NOT_WRITTEN, !self.failed())
+        if guard!(IDLE_DISK_NOT_WRITTEN, !self.failed())
             && let Err(error) = self.write_record(record)
             && !(seam::is_full(&error) || seam::is_out_of_files(&error))
         {
@@ -62,7 +62,7 @@ impl Store {
     }
 
     fn lacks(&self, path: &str) -> bool {
-        crate::guard!(WIPED_DISK_LOOKS_FINE, matches!(self.disk().exists(path), Ok(false)))
+        guard!(WIPED_DISK_LOOKS_FINE, matches!(self.disk().exists(path), Ok(false)))
     }
 
     /// Whether a replica's file is gone. The replica then counts as damaged.

@@ -2,10 +2,10 @@
 
 use super::format::{self, BLOCK, ReplicaId};
 use super::{Store, StoreError};
-use crate::checksum::hole_crc;
-use crate::mark;
-use crate::pb::Hole;
-use crate::seam::DiskFile;
+use mooseng_core::checksum::hole_crc;
+use mooseng_core::mark;
+use mooseng_core::pb::Hole;
+use mooseng_core::seam::DiskFile;
 use std::ops::Range;
 
 impl Store {

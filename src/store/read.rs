@@ -5,11 +5,11 @@ use super::format::{self, BLOCK, ReplicaId};
 use super::open::PIECE_BYTES;
 use super::replica::{Fault, Replica};
 use super::{Store, StoreError};
-use crate::checksum::{Block, judge};
-use crate::limits::FRAME_PAYLOAD_BYTES_MAX;
-use crate::mark;
-use crate::seam::DiskFile;
 use bytes::Bytes;
+use mooseng_core::checksum::{Block, judge};
+use mooseng_core::limits::FRAME_PAYLOAD_BYTES_MAX;
+use mooseng_core::seam::DiskFile;
+use mooseng_core::{mark, shrunk};
 use std::io;
 use std::sync::Arc;
 
@@ -57,7 +57,7 @@ impl Span {
 /// already says so.
 fn read_span(file: &dyn DiskFile, id: ReplicaId, span: &Span) -> io::Result<(Vec<u8>, Bytes)> {
     let start = id.data_start() + span.from;
-    let data = if span.sealed && span.bytes() >= crate::shrunk!(MAP_BYTES, 8 << 10) {
+    let data = if span.sealed && span.bytes() >= shrunk!(MAP_BYTES, 8 << 10) {
         file.map(start, span.bytes())?
     } else {
         let mut data = vec![0; span.bytes()];

@@ -2,8 +2,9 @@
 
 use super::format::ReplicaId;
 use super::{Status, Store, StoreError};
-use crate::seam::Mutex;
-use crate::seam::{DiskFile, OpenMode};
+use mooseng_core::invariant;
+use mooseng_core::seam::Mutex;
+use mooseng_core::seam::{DiskFile, OpenMode};
 use std::io;
 use std::sync::Arc;
 
@@ -81,8 +82,8 @@ impl Replica {
     pub fn update(&self, change: impl FnOnce(&mut Progress)) {
         let mut progress = self.progress.lock();
         change(&mut progress);
-        crate::invariant!(progress.recorded <= progress.durable, "recorded bytes are durable");
-        crate::invariant!(progress.durable <= progress.length, "durable bytes were appended");
+        invariant!(progress.recorded <= progress.durable, "recorded bytes are durable");
+        invariant!(progress.durable <= progress.length, "durable bytes were appended");
     }
 
     pub fn status(&self) -> Status {

@@ -2,11 +2,11 @@
 //! unmounted or foreign disk never looks like an empty one (rule A2).
 
 use super::list::{DiskList, MissingDisk};
-use crate::codec::{self, CodecError, kind};
-use crate::ids::{NodeId, ServerId, Uuid};
-use crate::pb;
-use crate::seam::{self, Disk, DiskLock, Mutex, Pulse, rng};
-use crate::trust::credential;
+use mooseng_core::codec::{self, CodecError, kind};
+use mooseng_core::ids::{NodeId, ServerId, Uuid};
+use mooseng_core::pb;
+use mooseng_core::seam::{self, Disk, DiskLock, Mutex, Pulse, rng};
+use mooseng_core::trust::credential;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
@@ -17,8 +17,6 @@ const LOCK: &str = "LOCK";
 const IGNORED_NAMES: [&str; 6] =
     [LOCK, "lost+found", "superblock.new", "term", super::probe::FILE, super::format::CHUNKS];
 
-/// Stands in the masters' refusals. The chunkserver puts the ids of its disks in the place of `ID`.
-pub const ADOPT_FLAG: &str = "--adopt-disk ID";
 /// The remedy for a disk that cannot be used. The program cannot know whether other servers have its data.
 const SET_ASIDE: &str =
     "start without this disk, and keep it until `mooseng status` shows no unreadable chunks";

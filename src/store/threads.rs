@@ -3,14 +3,14 @@
 #![expect(clippy::disallowed_methods, reason = "the test makes threads and a directory")]
 
 use super::*;
-use crate::checksum::{block_crcs, hole_crc};
-use crate::ids::{ChunkId, Generation};
-use crate::limits::{BLOCK_BYTES, Limits};
-use crate::pb::Hole;
-use crate::seam::Disk;
-use crate::seam::real::RealDisk;
-use crate::seam::rng;
 use bytes::Bytes;
+use mooseng_core::checksum::{block_crcs, hole_crc};
+use mooseng_core::ids::{ChunkId, Generation};
+use mooseng_core::limits::{BLOCK_BYTES, Limits};
+use mooseng_core::pb::Hole;
+use mooseng_core::seam::Disk;
+use mooseng_core::seam::real::RealDisk;
+use mooseng_core::seam::rng;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 

@@ -3,12 +3,12 @@
 use super::format::{self, BLOCK, CHUNKS, Recorded, ReplicaId};
 use super::replica::{Progress, Replica};
 use super::{Store, StoreError};
-use crate::checksum::block_crc;
-use crate::limits::BLOCK_BYTES;
-use crate::mark;
-use crate::seam::MutexGuard;
-use crate::seam::{DiskFile, OpenMode};
 use bytes::Bytes;
+use mooseng_core::checksum::block_crc;
+use mooseng_core::limits::BLOCK_BYTES;
+use mooseng_core::seam::MutexGuard;
+use mooseng_core::seam::{DiskFile, OpenMode};
+use mooseng_core::{mark, maybe, shrunk};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
@@ -159,7 +159,7 @@ impl Store {
     fn write_blocks(&self, file: &dyn DiskFile, append: &Append) -> io::Result<()> {
         let start = append.id.data_start() + append.offset;
         let padding = append.padded() as usize - append.data.len();
-        if padding == 0 && append.data.len() >= crate::shrunk!(DIRECT_BYTES, 8 << 10) {
+        if padding == 0 && append.data.len() >= shrunk!(DIRECT_BYTES, 8 << 10) {
             file.write_direct_at(start, &append.data)?;
         } else if padding == 0 {
             file.write_at(start, &append.data)?;
@@ -168,7 +168,7 @@ impl Store {
             file.write_vectored_at(start, &[&append.data, &ZEROS[..padding]])?;
         }
         file.write_at(append.id.crc_at(append.offset), &format::encode_crcs(&append.crcs))?;
-        if append.data.len() >= crate::shrunk!(WRITEBACK_BYTES, 8 << 10) {
+        if append.data.len() >= shrunk!(WRITEBACK_BYTES, 8 << 10) {
             file.writeback_hint(start, append.padded());
         }
         Ok(())
@@ -395,7 +395,7 @@ impl Store {
                 ..*progress
             };
         });
-        crate::maybe!(asked < now.length, "store: seal cut off an uncommitted tail");
+        maybe!(asked < now.length, "store: seal cut off an uncommitted tail");
         if asked < now.length.max(now.prewritten) {
             file.set_len(id.data_start() + asked).map_err(|e| self.fence("seal", &e))?;
         }

@@ -3,9 +3,9 @@
 //! another's sync. Deletes make one batch together, because they share the syncs of directories.
 
 use super::{Append, Blocks, ReplicaId, Store, StoreError};
-use crate::pb::Hole;
-use crate::seam;
-use crate::seam::Mutex;
+use mooseng_core::pb::Hole;
+use mooseng_core::seam::Mutex;
+use mooseng_core::{fault, guard, mark, seam};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -77,12 +77,12 @@ struct Queue {
 impl Queue {
     /// Begins the batch of the oldest request that need not wait. No request overtakes another one for its replica.
     fn take(&mut self) -> Option<Vec<Pending>> {
-        let has_room = crate::guard!(DISK_SYNCS_IN_TURN, self.running.len() < BATCHES_MAX);
+        let has_room = guard!(DISK_SYNCS_IN_TURN, self.running.len() < BATCHES_MAX);
         if !has_room && !self.running.is_empty() {
             return None;
         }
         let (mut batch, mut passed) = (Vec::<Pending>::new(), BTreeSet::new());
-        let is_short = self.waiting.len() > 1 && crate::fault!("store: batch cut short");
+        let is_short = self.waiting.len() > 1 && fault!("store: batch cut short");
         for _ in 0..self.waiting.len() {
             let next = self.waiting.pop_front()?;
             let (key, id) = (next.job.key(), next.job.replica());
@@ -164,7 +164,7 @@ impl Writer {
     }
 
     fn full(&self) -> StoreError {
-        crate::mark!("store: queue full");
+        mark!("store: queue full");
         StoreError::Busy(self.store.describe())
     }
 
@@ -208,7 +208,7 @@ impl Writer {
             if !early || left.is_zero() {
                 return answer;
             }
-            crate::mark!("store: append waits for its predecessor");
+            mark!("store: append waits for its predecessor");
             // The predecessor may be in any of the next batches. If it is not carried out in time, the last refusal is
             // the answer.
             if tokio::time::timeout(left, progress.changed()).await.is_err() {
@@ -277,7 +277,7 @@ impl Writer {
                 return Err(StoreError::Closed);
             }
             let full = queue.waiting.len() >= limits.store_queue_max;
-            if full || crate::fault!("store: queue full") {
+            if full || fault!("store: queue full") {
                 return Err(self.full());
             }
             queue.waiting.push_back(Pending { job, answer });

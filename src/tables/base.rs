@@ -4,9 +4,9 @@ use super::TableError;
 use super::blocks::Blocks;
 use super::fault::Fault;
 use super::view::{Level, Raw, bounds};
-use crate::pb;
-use crate::seam::Mutex;
-use crate::seam::{Disk, OpenMode};
+use mooseng_core::pb;
+use mooseng_core::seam::Mutex;
+use mooseng_core::seam::{Disk, OpenMode};
 use prost::Message;
 use redb::{AccessGuard, Database, Range, ReadOnlyTable, ReadableDatabase, StorageError};
 use redb::{TableDefinition, WriteTransaction};
@@ -37,7 +37,7 @@ impl Store {
         // The file is not truncated, because another store may still have it open and write to it while closing.
         disk.remove_if_present(path).map_err(|error| fault.error(StorageError::Io(error)))?;
         let file = fault.note(disk.open(path, OpenMode::Create));
-        let id = crate::seam::rng::random_u64();
+        let id = mooseng_core::seam::rng::random_u64();
         let blocks = file.and_then(|file| Blocks::create(file, id, fault.clone()));
         Store::start(blocks, fault, cache_bytes)
     }

@@ -22,11 +22,11 @@
 
 use super::fault::Fault;
 use super::layout::*;
-use crate::codec::{self, kind};
-use crate::limits::BLOCK_BYTES;
-use crate::pb;
-use crate::seam::Mutex;
-use crate::seam::{self, DiskFile};
+use mooseng_core::codec::{self, kind};
+use mooseng_core::limits::BLOCK_BYTES;
+use mooseng_core::seam::Mutex;
+use mooseng_core::seam::{self, DiskFile};
+use mooseng_core::{mark, pb};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
@@ -157,7 +157,7 @@ impl Blocks {
     fn note_write(&self, outcome: io::Result<()>) -> io::Result<bool> {
         match outcome {
             Err(error) if self.is_tolerated(&error) => {
-                crate::mark!("table file spoiled by a full disk");
+                mark!("table file spoiled by a full disk");
                 self.state.lock().set_aside.get_or_insert_default();
                 Ok(false)
             }
@@ -205,7 +205,7 @@ impl Blocks {
             match self.file.write_at(place.slot_offset(*copy), slot) {
                 Err(error) if self.is_tolerated(&error) => {
                     // The commit is durable all the same. The next transaction writes the second slot.
-                    crate::mark!("table slot without a twin on a full disk");
+                    mark!("table slot without a twin on a full disk");
                     self.state.lock().dirty.insert(*place);
                 }
                 outcome => self.fault.note(outcome)?,
@@ -247,7 +247,7 @@ impl Blocks {
         state.generation = state.generation.max(generation);
         state.current.insert(place, newest);
         if generations[0] != generations[1] {
-            crate::mark!("table slots differ at open");
+            mark!("table slots differ at open");
             state.dirty.insert(place);
         }
         state.fill(place, payload);
@@ -274,7 +274,7 @@ impl Blocks {
         let expected = self.state.lock().crcs[first as usize..][..count].to_vec();
         for ((data, expected), block) in data.chunks(BLOCK_BYTES).zip(expected).zip(first..) {
             if expected != block_crc(self.id, block, data) {
-                crate::mark!("table block refused");
+                mark!("table block refused");
                 let what = if expected == 0 { "was never written" } else { "fails its CRC" };
                 let detail = format!("block {block} (at byte {}) {what}", block_offset(block));
                 return Err(self.fault.corrupt(detail));

@@ -13,10 +13,10 @@
 use super::TableError;
 use super::base::{Base, Store};
 use super::view::{Level, View};
-use crate::limits::{BLOCK_BYTES, Limits};
-use crate::pb;
-use crate::seam::Disk;
-use crate::seam::Mutex;
+use mooseng_core::limits::{BLOCK_BYTES, Limits};
+use mooseng_core::seam::Disk;
+use mooseng_core::seam::Mutex;
+use mooseng_core::{mark, maybe, pb};
 use std::io;
 use std::sync::{Arc, Weak};
 
@@ -98,7 +98,7 @@ impl Files {
     pub(super) fn begin_install(self: &Arc<Files>) -> Result<InstallLock, TableError> {
         let mut installing = self.installing.lock();
         if *installing {
-            crate::mark!("snapshot refused while another one is being installed");
+            mark!("snapshot refused while another one is being installed");
             return Err(TableError::Snapshot("another one is being installed"));
         }
         (*installing, *self.may_have_leftover.lock()) = (true, false);
@@ -256,7 +256,7 @@ impl Checkpoint {
         let shown = if *epoch == self.epoch {
             Some(self.write_alone()?)
         } else {
-            crate::mark!("checkpoint void after install");
+            mark!("checkpoint void after install");
             None
         };
         Ok(Finished { epoch: self.epoch, shown, frozen: self.frozen.clone() })
@@ -271,7 +271,7 @@ impl Checkpoint {
             }
             _ => self.rewrite().inspect_err(|error| {
                 if error.is_full() {
-                    crate::mark!("table file not written anew, the disk is full");
+                    mark!("table file not written anew, the disk is full");
                     // The unfinished file may have taken the last free blocks of the disk. If it cannot be removed, the
                     // next start removes it.
                     let _ = self.files.disk.remove(&self.files.temporary("new"));
@@ -297,10 +297,10 @@ impl Checkpoint {
         let older = self.files.other_readers(base);
         if !older.is_empty() {
             if self.files.has_room(self.files.rewrite_bytes(self.meta.row_bytes)) {
-                crate::mark!("table file left to older readers");
+                mark!("table file left to older readers");
                 return Ok(None);
             }
-            crate::mark!("table checkpoint waits for older readers");
+            mark!("table checkpoint waits for older readers");
             older.iter().for_each(|older| older.set_in_the_way());
             return Err(self.files.io_error(io::ErrorKind::StorageFull.into()));
         }
@@ -312,7 +312,7 @@ impl Checkpoint {
 
     /// Writes all rows to a new file, which replaces the table file.
     fn rewrite(&self) -> Result<Arc<Store>, TableError> {
-        crate::maybe!(self.store.is_some(), "table file written anew");
+        maybe!(self.store.is_some(), "table file written anew");
         let store = self.files.create("new")?;
         let fill = store.fill()?;
         let view = View::of_frozen(self.frozen.clone(), self.base.clone());
@@ -343,12 +343,14 @@ impl Checkpoint {
 /// In tests and simulations: checks that the rows on disk are those of the checkpoint.
 #[cfg(any(feature = "sim", test))]
 fn verify(base: &Arc<Base>, meta: &pb::CheckpointMeta) -> Result<(), TableError> {
+    use mooseng_core::invariant;
+
     // Only runs that measure time have more rows.
     if meta.rows > 200_000 {
         return Ok(());
     }
     let hash = View::new(Some(base.clone()), 0).hash_of_rows()?;
-    crate::invariant!(hash == meta.state_hash, "the rows on disk match the state hash");
-    crate::invariant!(base.meta()? == *meta, "the checkpoint record on disk is as written");
+    invariant!(hash == meta.state_hash, "the rows on disk match the state hash");
+    invariant!(base.meta()? == *meta, "the checkpoint record on disk is as written");
     Ok(())
 }

@@ -6,10 +6,10 @@ use super::install::{Install, Installed};
 use super::key::KeyBytes;
 use super::view::{Level, Slot, View};
 use super::{Key, KeyRow, Read, Table, TableError, raw_key, row_hash};
-use crate::limits::Limits;
-use crate::pb;
-use crate::seam::Disk;
 use bytes::Bytes;
+use mooseng_core::limits::Limits;
+use mooseng_core::seam::Disk;
+use mooseng_core::{mark, pb};
 use std::io;
 use std::sync::Arc;
 
@@ -190,7 +190,7 @@ impl Db {
         let files = self.files.clone()?;
         files.drop_leftover();
         if !pressed && !files.has_room(self.checkpoint_bytes(self.view.overlay.len())) {
-            crate::mark!("checkpoint waits for space");
+            mark!("checkpoint waits for space");
             return None;
         }
         (meta.state_hash, meta.rows, meta.row_bytes) = (self.view.hash, self.rows, self.row_bytes);
@@ -274,7 +274,7 @@ impl Db {
 
     /// Puts the raw key into the buffer.
     fn set_key<T: Table>(&mut self, key: &T::Key) {
-        crate::seam::cost::charge(crate::seam::cost::Cost::Change);
+        mooseng_core::seam::cost::charge(mooseng_core::seam::cost::Cost::Change);
         self.key.clear();
         self.key.push(T::ID);
         key.encode(&mut self.key);

@@ -2,13 +2,13 @@
 
 use super::tests::{Names, dentry};
 use super::*;
-use crate::ids::InodeId;
-use crate::limits::Limits;
-use crate::pb;
-use crate::seam::Disk;
-use crate::seam::real::RealDisk;
-use crate::seam::testing::Dice;
 use bytes::Bytes;
+use mooseng_core::ids::InodeId;
+use mooseng_core::limits::Limits;
+use mooseng_core::pb;
+use mooseng_core::seam::Disk;
+use mooseng_core::seam::real::RealDisk;
+use mooseng_core::seam::testing::Dice;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -331,7 +331,7 @@ fn the_size_of_the_file_is_bounded() {
     assert!(rows > 3900);
     let bound = 4 * rows * 60 + (1 << 20) + (1 << 20);
     assert!(most < bound, "{most} bytes for {rows} rows, bound {bound}");
-    assert!(crate::marks::hits().contains_key("table file written anew"));
+    assert!(mooseng_core::marks::hits().contains_key("table file written anew"));
 }
 
 #[test]

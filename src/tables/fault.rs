@@ -2,7 +2,7 @@
 //! trusted.
 
 use super::TableError;
-use crate::seam::Mutex;
+use mooseng_core::seam::Mutex;
 use std::io;
 
 /// Shared by all readers and writers of one file.

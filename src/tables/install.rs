@@ -8,7 +8,7 @@ use super::checkpoint::{Files, InstallLock};
 use super::key::KeyBytes;
 use super::view::{Level, Slot};
 use super::{TableError, row_hash};
-use crate::pb;
+use mooseng_core::{pb, shrunk};
 use std::sync::Arc;
 
 /// Bytes of rows that are passed to redb together.
@@ -110,7 +110,7 @@ impl Install {
         self.meta.state_hash = self.meta.state_hash.wrapping_add(row_hash(key, row));
         self.batch_bytes += key.len() + row.len();
         self.batch.push((KeyBytes::new(key), row.into()));
-        if self.batch_bytes >= crate::shrunk!(BATCH_BYTES, 4096) { self.spill() } else { Ok(()) }
+        if self.batch_bytes >= shrunk!(BATCH_BYTES, 4096) { self.spill() } else { Ok(()) }
     }
 
     /// Adds the rows of a [piece](super::View::piece).

@@ -1,7 +1,7 @@
 //! Keys: tuples that are encoded so that the order of the bytes is the order of the tuples.
 
-use crate::ids::{ChunkId, Generation, InodeId, LogIndex, NodeId, Seq, ServerId, SessionId};
 use bytes::Bytes;
+use mooseng_core::ids::{ChunkId, Generation, InodeId, LogIndex, NodeId, Seq, ServerId, SessionId};
 use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::fmt;

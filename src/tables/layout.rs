@@ -17,8 +17,8 @@
 //! A CRC of 0 means that the block was never written. Integers are little-endian. A slot of zeros is intact and has
 //! generation 0.
 
-use crate::checksum::crc32c_parts;
-use crate::limits::BLOCK_BYTES;
+use mooseng_core::checksum::crc32c_parts;
+use mooseng_core::limits::BLOCK_BYTES;
 
 /// Bytes of a block, as a u64.
 pub(super) const BLOCK: u64 = BLOCK_BYTES as u64;
@@ -115,7 +115,7 @@ pub(super) fn block_crc(file_id: u64, block: u64, data: &[u8]) -> u32 {
     place[..8].copy_from_slice(&file_id.to_le_bytes());
     place[8..].copy_from_slice(&block.to_le_bytes());
     // CRCs are linear, so XOR with the CRC of the position is as good as one CRC over position and data.
-    let crc = crate::checksum::crc32c(data) ^ crate::checksum::crc32c(&place);
+    let crc = mooseng_core::checksum::crc32c(data) ^ mooseng_core::checksum::crc32c(&place);
     if crc == 0 { u32::MAX } else { crc }
 }
 

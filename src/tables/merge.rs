@@ -56,7 +56,7 @@ impl<'a> Rows<'a> {
     /// The next key with its row; `None` at the end. An error ends the sequence.
     pub(super) fn next_raw(&mut self) -> Result<Option<(Raw<'a>, Raw<'a>)>, TableError> {
         loop {
-            crate::seam::cost::charge(crate::seam::cost::Cost::Step);
+            mooseng_core::seam::cost::charge(mooseng_core::seam::cost::Cost::Step);
             self.fill_base_head()
                 .inspect_err(|_| (self.memory, self.base) = ([None, None], None))?;
             let Some(level) = self.first_level() else { return Ok(None) };

@@ -1,9 +1,9 @@
 //! The tables in memory: rows, ranges, keys and the state hash.
 
 use super::*;
-use crate::ids::InodeId;
-use crate::pb;
 use bytes::Bytes;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb;
 
 struct Inodes;
 impl Table for Inodes {

@@ -4,8 +4,8 @@ use super::base::{Base, Guard};
 use super::key::KeyBytes;
 use super::merge::Rows;
 use super::{Read, TableError};
-use crate::seam::cost::{Cost, charge};
 use imbl::OrdMap;
+use mooseng_core::seam::cost::{Cost, charge};
 use std::ops::{Bound, Deref};
 use std::sync::Arc;
 

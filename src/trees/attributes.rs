@@ -1,7 +1,7 @@
 //! Gives a copy the attributes of its source, and no user more access than the source gave.
 
-use crate::posix::acl::{self, Acl};
-use crate::seam::paths::{Stat, system};
+use mooseng_core::posix::acl::{self, Acl};
+use mooseng_core::seam::paths::{Stat, system};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::Path;

@@ -3,8 +3,8 @@
 use super::Report;
 use super::copy::{self, Job};
 use super::paths::{directory_of, is_on_mount, present, short, stat};
-use crate::seam::paths::system;
-use crate::trees::Fail;
+use crate::Fail;
+use mooseng_core::seam::paths::system;
 use std::io;
 use std::path::Path;
 

@@ -2,8 +2,8 @@
 
 use super::attributes::{Found, xattrs};
 use super::files::open;
-use crate::ids::InodeId;
-use crate::seam::paths::{Stat, system};
+use mooseng_core::ids::InodeId;
+use mooseng_core::seam::paths::{Stat, system};
 use std::io;
 use std::path::Path;
 

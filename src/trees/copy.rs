@@ -4,7 +4,8 @@ use super::attributes::{self, Found, is_more_open, open_to_owner};
 use super::compare::{Version, is_equal, is_unchanged, version};
 use super::paths::{self, directory_of, present, short, stat};
 use super::{Report, What, files, journals};
-use crate::seam::paths::{Entered, Stat, system};
+use mooseng_core::guard;
+use mooseng_core::seam::paths::{Entered, Stat, system};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::io::{self, ErrorKind};
@@ -157,7 +158,7 @@ impl<'a> Copier<'a> {
             copier
         };
         let parts = pairs.chunks(pairs.len().div_ceil(system().threads().clamp(1, THREADS)));
-        let mut done = crate::seam::concurrently(THREADS, parts.collect(), work);
+        let mut done = mooseng_core::seam::concurrently(THREADS, parts.collect(), work);
         done.sort_by_key(|part| part.has_stopped);
         self.steps.extend(done.iter_mut().rev().flat_map(|part| part.steps.drain(..).rev()));
         for part in done {
@@ -199,7 +200,7 @@ impl<'a> Copier<'a> {
             Some(old) if self.keeps((&source, &found), (&short(&pair.1)?, &old)) => {}
             Some(old) => self.replace((&source, &found), (&pair.1, &old))?,
         }
-        if crate::guard!(CLONE_SPLITS_HARD_LINKS, found.nlink > 1) {
+        if guard!(CLONE_SPLITS_HARD_LINKS, found.nlink > 1) {
             self.linked.entry(version(&found)).or_insert_with(|| pair.1.clone());
         }
         Ok(())
@@ -228,9 +229,7 @@ impl<'a> Copier<'a> {
                 let is_past = self.job.existing != Existing::Refused;
                 let is_half =
                     |name: &OsString| name.as_encoded_bytes().starts_with(UNFINISHED.as_bytes());
-                names.retain(|name| {
-                    !crate::guard!(UNDO_RESTORES_HALF_FILE, is_past && is_half(name))
-                });
+                names.retain(|name| !guard!(UNDO_RESTORES_HALF_FILE, is_past && is_half(name)));
                 Ok(names.into_iter().map(|name| (name.clone(), name)).collect())
             }
         }
@@ -315,7 +314,7 @@ impl<'a> Copier<'a> {
         let mut any_stay = false;
         for name in names.into_iter().filter(|name| !dir.entries.contains_key(name)) {
             let (path, mut stays) = (dir.target.join(&name), true);
-            if crate::guard!(UNDO_KEEPS_NEWER_NAMES, self.job.existing == Existing::Deleted) {
+            if guard!(UNDO_KEEPS_NEWER_NAMES, self.job.existing == Existing::Deleted) {
                 self.attempt(&path, |it| it.delete(&path).map(|()| stays = false));
             } else {
                 self.report.note(&path, What::Newer);

@@ -3,7 +3,8 @@
 use super::attributes::{self, Found, open_to_owner};
 use super::copy::UNFINISHED;
 use super::paths::{names, present, short};
-use crate::seam::paths::{OpenFile, Purpose, system};
+use mooseng_core::guard;
+use mooseng_core::seam::paths::{OpenFile, Purpose, system};
 use std::io;
 use std::path::Path;
 
@@ -55,7 +56,7 @@ fn content(from: &dyn OpenFile, to: Box<dyn OpenFile>) -> io::Result<u64> {
     if at < size {
         to.set_len(size)?;
     }
-    if crate::guard!(COPY_IGNORES_CLOSE, true) { to.close().map(|()| bytes) } else { Ok(bytes) }
+    if guard!(COPY_IGNORES_CLOSE, true) { to.close().map(|()| bytes) } else { Ok(bytes) }
 }
 
 /// Removes a name with all below it, but nothing of another mount.

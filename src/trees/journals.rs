@@ -2,7 +2,7 @@
 
 use super::files;
 use super::paths::{short, stat};
-use crate::trees::Fail;
+use crate::Fail;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -32,7 +32,7 @@ pub(super) fn sides_of(database: &OsStr) -> impl Iterator<Item = OsString> {
     let sides = SIDES
         .into_iter()
         .map(move |side| [database, side.as_ref()].into_iter().collect::<OsString>());
-    sides.filter(|name| name.len() <= crate::limits::NAME_BYTES_MAX)
+    sides.filter(|name| name.len() <= mooseng_core::limits::NAME_BYTES_MAX)
 }
 
 /// Whether the side file takes the last transaction back.

@@ -1,17 +1,15 @@
 //! Paths of any length, and the way from a directory into its past.
 
-use crate::client::kernel::xattrs::{MOUNT, SYNC};
-use crate::ids::InodeId;
-use crate::posix::{HISTORY_DIR, SNAPSHOTS_DIR};
-use crate::seam::paths::{Entered, Stat, system};
-use crate::trees::Fail;
+use crate::Fail;
+use mooseng_core::ids::InodeId;
+use mooseng_core::posix::xattrs::{MOUNT, SYNC};
+use mooseng_core::posix::{HISTORY_DIR, SNAPSHOTS_DIR};
+pub(super) use mooseng_core::seam::paths::below;
+use mooseng_core::seam::paths::{Entered, Stat, system};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io::{self, ErrorKind};
 use std::path::{Component, Path, PathBuf};
-
-/// A directory gets a descriptor when its path has so many names.
-const NAMES_MAX: usize = 8;
 
 /// A path that Linux takes, in place of one of any length.
 pub(super) fn short(path: &Path) -> io::Result<Entered> {
@@ -50,11 +48,6 @@ pub(super) fn names(dir: &Path) -> io::Result<BTreeSet<OsString>> {
 
 pub(super) fn directory_of(path: &Path) -> &Path {
     path.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."))
-}
-
-/// `join` that adds no slash for an empty rest, because with a slash a link would be followed.
-pub(super) fn below(top: &Path, rest: &Path) -> PathBuf {
-    if rest.as_os_str().is_empty() { top.to_owned() } else { top.join(rest) }
 }
 
 /// The path with another beginning, if it begins with `from`.
@@ -136,23 +129,5 @@ pub fn sync(dir: &Path) -> io::Result<()> {
     match xattr_of(dir, SYNC)? {
         report if report.is_empty() => Ok(()),
         report => Err(io::Error::other(String::from_utf8_lossy(&report))),
-    }
-}
-
-/// In the past the kernel asks the mount about each directory of a path, and the mount checks the caller each time a path passes
-/// `.snapshots`. So long paths begin at a descriptor.
-impl Entered {
-    pub(super) fn below(&self, rest: &Path) -> Entered {
-        Entered { path: below(&self.path, rest), held: self.held.clone() }
-    }
-
-    /// This directory by a descriptor of its own, if the process can spare one.
-    pub(super) fn enter(self) -> Entered {
-        system().enter(&self.path).unwrap_or(self)
-    }
-
-    /// [`Entered::enter`] if the path has grown long.
-    pub(super) fn descend(self) -> Entered {
-        if self.path.iter().nth(NAMES_MAX).is_some() { self.enter() } else { self }
     }
 }

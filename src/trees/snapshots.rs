@@ -4,9 +4,10 @@ use super::compare::is_equal;
 use super::copy::{self, Existing, Job};
 use super::paths::{self, dirs_on_mount, look, past_of, present, short};
 use super::{Report, What, files, journals};
-use crate::posix::{SNAPSHOT_BEFORE, SNAPSHOTS_DIR, trash};
-use crate::seam::paths::{Entered, Stat, system};
-use crate::trees::Fail;
+use crate::Fail;
+use mooseng_core::guard;
+use mooseng_core::posix::{SNAPSHOT_BEFORE, SNAPSHOTS_DIR, trash};
+use mooseng_core::seam::paths::{Entered, Stat, system};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io;
@@ -166,7 +167,7 @@ pub fn diff(
         // A snapshot that is deleted meanwhile seems to lack every name, so only its listings say which ones it lacks.
         let found = |nth: usize| match &both[nth].path {
             at if nth == 1 && to.is_none() => present(at),
-            at if crate::guard!(DIFF_OUTLIVES_SNAPSHOT, listed[nth]) => paths::stat(at).map(Some),
+            at if guard!(DIFF_OUTLIVES_SNAPSHOT, listed[nth]) => paths::stat(at).map(Some),
             at => look(at),
         };
         match compare(&both, &found, |change| report(change, &shown)) {

@@ -12,8 +12,8 @@
 //! - `durable` is the watermark: the highest sequence that was known to be durable when this record was written.
 
 use super::{LogId, Vote};
-use crate::checksum::crc32c_parts;
-use crate::ids::{LogIndex, NodeId, Term};
+use mooseng_core::checksum::crc32c_parts;
+use mooseng_core::ids::{LogIndex, NodeId, Term};
 
 /// Bytes before the body.
 pub const HEADER_BYTES: usize = 48;

@@ -5,8 +5,8 @@
 
 use super::record::{self, Head, Header, Kind, Parsed, SECTOR_BYTES};
 use super::{LogId, Vote, WalError, vote_file};
-use crate::guard;
-use crate::seam::{Disk, OpenMode};
+use mooseng_core::guard;
+use mooseng_core::seam::{Disk, OpenMode};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 

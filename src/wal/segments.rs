@@ -7,8 +7,8 @@
 
 use super::WalError;
 use super::recover::{DIR, Recovered, slot_path};
-use crate::mark;
-use crate::seam::{Disk, DiskFile, OpenMode};
+use mooseng_core::mark;
+use mooseng_core::seam::{Disk, DiskFile, OpenMode};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -103,7 +103,7 @@ impl Segments {
             // The first generation is random. A client that writes the bytes of a log record into a file does not know
             // it, so recovery does not take these bytes for the next record of the log.
             generation_seen: match found.generation_seen {
-                0 => crate::seam::rng::random_range(1, 1 << 40),
+                0 => mooseng_core::seam::rng::random_range(1, 1 << 40),
                 seen => seen,
             },
             segment_bytes: segment_bytes.next_multiple_of(super::SECTOR_BYTES as u64),

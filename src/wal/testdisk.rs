@@ -1,9 +1,9 @@
 //! A disk in memory for the tests of the log. It keeps written and durable content apart, can fail from a chosen change
 //! on, and shows what a power loss leaves of the content that was not durable: nothing, everything or a random part.
 
-use crate::seam::Mutex;
-use crate::seam::{Disk, DiskFile, DiskLock, OpenMode, Space};
 use bytes::Bytes;
+use mooseng_core::seam::Mutex;
+use mooseng_core::seam::{Disk, DiskFile, DiskLock, OpenMode, Space};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;

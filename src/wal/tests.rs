@@ -2,8 +2,8 @@
 
 use super::testdisk::{Keep, TestDisk};
 use super::*;
-use crate::seam::OpenMode;
-use crate::seam::{Mutex, MutexGuard};
+use mooseng_core::seam::OpenMode;
+use mooseng_core::seam::{Mutex, MutexGuard};
 
 /// Held by every test of this module, because one of them plants a bug, which the whole process then has.
 static ALONE: Mutex<()> = Mutex::new(());
@@ -303,9 +303,9 @@ fn a_damaged_entry_below_the_watermark_is_refused_and_its_file_is_named() {
         let error = open(&disk).err().expect("refused");
         assert!(matches!(error, WalError::Corrupt { .. }), "{error}");
         assert!(error.to_string().contains(&path), "{error}");
-        crate::marks::plant(Some("DAMAGED_LOG_CUT_AS_TORN"));
+        mooseng_core::marks::plant(Some("DAMAGED_LOG_CUT_AS_TORN"));
         let with_bug = inspect(&disk);
-        crate::marks::plant(None);
+        mooseng_core::marks::plant(None);
         assert!(
             with_bug.is_ok(),
             "with the planted bug DAMAGED_LOG_CUT_AS_TORN the damage counts as a torn tail"

@@ -7,7 +7,7 @@
 use super::record::{self, Header, Kind};
 use super::recover::DIR;
 use super::{Vote, WalError};
-use crate::seam::{Disk, DiskFile, OpenMode};
+use mooseng_core::seam::{Disk, DiskFile, OpenMode};
 use std::io;
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
 //! The addresses at which a daemon listens, and those that it advertises.
 
 use super::transport;
-use crate::seam::{self, Mono};
-use crate::trust::Trust;
+use mooseng_core::seam::{self, Mono};
+use mooseng_core::trust::Trust;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! Every remote call: its number, name and message types. The numbers are part of the protocol.
 
-use crate::pb;
+use mooseng_core::pb;
 
 /// One kind of remote call.
 pub trait Call: Send + std::marker::Sync + 'static {

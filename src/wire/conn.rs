@@ -8,9 +8,10 @@ use super::out::{OutFrame, OutQueue};
 use super::pace::{Direction, Pace};
 use super::transport::{self, ReadHalf, WriteHalf};
 use super::{CallError, Identity, Peer, Refusal, RefusalCode};
-use crate::limits::Limits;
-use crate::seam::{self, Mono, Mutex};
 use futures_util::task::AtomicWaker;
+use mooseng_core::limits::Limits;
+use mooseng_core::mark;
+use mooseng_core::seam::{self, Mono, Mutex};
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
 use std::io;
@@ -150,7 +151,7 @@ impl Conn {
         match self.permits.try_acquire() {
             Ok(permit) => permit,
             Err(_) => {
-                crate::mark!("calls wait for room on a connection");
+                mark!("calls wait for room on a connection");
                 self.permits.acquire().await.expect("the semaphore is never closed")
             }
         }
@@ -348,7 +349,7 @@ impl Waiting<'_> {
                 answer
             }
             None => {
-                crate::mark!("call passed its deadline");
+                mark!("call passed its deadline");
                 if self.give_up() {
                     Err(CallError::NotSent("the connection is stalled".into()))
                 } else {
@@ -372,7 +373,7 @@ impl Waiting<'_> {
             }
             let moved_at = self.conn.calls.lock().waiting.get(&self.id)?.moved_at;
             left = rest(moved_at, patience)?;
-            crate::mark!("call goes on because its request moves");
+            mark!("call goes on because its request moves");
         }
     }
 
@@ -391,7 +392,7 @@ impl Waiting<'_> {
             let (asked, mut pong) = (seam::now(), conn.expect(ping).ok()?);
             self.asked = true;
             conn.signal(Kind::Ping, ping);
-            crate::mark!("call goes on because replies move");
+            mark!("call goes on because replies move");
             loop {
                 tokio::select! {
                     biased;
@@ -400,7 +401,7 @@ impl Waiting<'_> {
                 }
                 // After a lost pong the replies of other calls would keep this one waiting for ever.
                 if seam::now().since(asked) >= patience {
-                    crate::mark!("ping for a reply repeated");
+                    mark!("ping for a reply repeated");
                     conn.signal(Kind::Ping, ping);
                 }
             }
@@ -416,7 +417,7 @@ impl Waiting<'_> {
             return false;
         }
         if self.conn.out.lock().queue.remove(self.id) {
-            crate::mark!("unsent call taken back");
+            mark!("unsent call taken back");
             return true;
         }
         self.conn.signal(Kind::Cancel, self.id);
@@ -602,7 +603,7 @@ impl Task {
         let silent = now.since(Mono(self.conn.alive_at.load(Ordering::Relaxed)));
         match self.pinged {
             Some(at) if silent > self.silence_max && now.since(at) >= self.ping_after => {
-                crate::mark!("silent peer given up");
+                mark!("silent peer given up");
                 Err(format!("the peer has been silent for {} ms", silent.as_millis()))
             }
             Some(_) => Ok(()),

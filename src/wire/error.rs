@@ -145,3 +145,6 @@ impl CallError {
         matches!(self, CallError::NotSent(why) if why.contains(RefusalCode::WrongCluster.text()))
     }
 }
+
+/// Stands in the masters' refusals. The chunkserver puts the ids of its disks in the place of `ID`.
+pub const ADOPT_FLAG: &str = "--adopt-disk ID";

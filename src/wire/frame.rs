@@ -4,14 +4,15 @@
 //! integers are little-endian. docs/internals/protocol.md shows the layout under "Frames".
 
 use super::calls;
-use crate::checksum::{crc32c, crc32c_parts};
-use crate::limits::{
+use bytes::buf::Limit;
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use mooseng_core::checksum::{crc32c, crc32c_parts};
+use mooseng_core::limits::{
     FRAME_BODY_BYTES_MAX, FRAME_PAYLOAD_BYTES_MAX, REQUEST_BODY_BYTES_MAX,
     REQUEST_PAYLOAD_BYTES_MAX,
 };
-use crate::seam::DIRECT_ALIGN;
-use bytes::buf::Limit;
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use mooseng_core::mark;
+use mooseng_core::seam::DIRECT_ALIGN;
 
 /// First bytes of every frame.
 pub const MAGIC: [u8; 4] = *b"MNGw";
@@ -295,7 +296,7 @@ pub fn pack(head: &mut Bytes, payload: &mut Vec<Bytes>) {
         packed.extend([ZSTD_PADDING, lacking as u32].map(u32::to_le_bytes).as_flattened());
         packed.resize(packed.len() + lacking, 0);
     }
-    crate::mark!("payload compressed");
+    mark!("payload compressed");
     let mut changed = head.to_vec();
     changed[FLAGS_AT] |= FLAG_PACKED;
     changed[PAYLOAD_LEN_AT..][..4].copy_from_slice(&(packed.len() as u32).to_le_bytes());

@@ -1,6 +1,6 @@
 //! Counts long requests against the memory that a server has for them.
 
-use crate::seam::Mutex;
+use mooseng_core::seam::Mutex;
 use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -11,7 +11,7 @@ use tokio::sync::OwnedSemaphorePermit;
 /// a peer could exceed the limit by short deadlines. A handler that passes the bytes on to a queue with a limit of its
 /// own calls [`Memory::pass_on`].
 ///
-/// [`Limits::receive_bytes_max`]: crate::limits::Limits::receive_bytes_max
+/// [`Limits::receive_bytes_max`]: mooseng_core::limits::Limits::receive_bytes_max
 #[derive(Clone, Debug, Default)]
 pub struct Memory(Option<Arc<Mutex<Option<OwnedSemaphorePermit>>>>);
 

@@ -2,8 +2,9 @@
 
 use super::Role;
 use super::hello::Expect;
-use crate::trust::Trust;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use mooseng_core::mark;
+use mooseng_core::trust::Trust;
 use std::time::Duration;
 
 /// If a peer's first address has not answered within this time, its other addresses are dialled too.
@@ -55,7 +56,7 @@ impl Others {
             Ok(Some(Err(why))) => failures.push(why),
             Ok(None) | Err(_) => {}
         }
-        crate::mark!("a peer's other addresses dialled");
+        mark!("a peer's other addresses dialled");
         dials.extend(self.addresses.iter().map(|address| attempt(address, self.expect)));
         while let Some(dialled) = dials.next().await {
             match dialled {

@@ -4,8 +4,8 @@
 //! is as long as the link carries in a short time. So the link's queue stays short, and heartbeats, handshakes and
 //! other calls pass. If several streams share a link, each piece takes longer, and all pieces shrink.
 
-use crate::limits::FRAME_PAYLOAD_BYTES_MAX;
-use crate::seam::{self, Mono, Mutex};
+use mooseng_core::limits::FRAME_PAYLOAD_BYTES_MAX;
+use mooseng_core::seam::{self, Mono, Mutex};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -9,12 +9,13 @@ use super::others::Others;
 use super::out::OutFrame;
 use super::pace::{Direction, FIRST_PIECE_BYTES, Pace, PatientClock};
 use super::{Call, CallError, Identity, Link, Peer, Role, calls, check_lengths, transport};
-use crate::limits::{Backoff, Limits};
-use crate::seam::{self, Mono};
-use crate::seam::{Mutex, MutexGuard};
-use crate::trust::{Stage, Trust};
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use mooseng_core::limits::{Backoff, Limits};
+use mooseng_core::seam::{self, Mono};
+use mooseng_core::seam::{Mutex, MutexGuard};
+use mooseng_core::trust::{Stage, Trust};
+use mooseng_core::{guard, mark};
 use prost::Message;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -272,7 +273,7 @@ impl Pool {
         self: &Arc<Pool>,
         address: &str,
         deadline: Duration,
-    ) -> Result<(Bytes, crate::pb::VouchReply), CallError> {
+    ) -> Result<(Bytes, mooseng_core::pb::VouchReply), CallError> {
         let (method, body) = (calls::Vouch::METHOD, frame::body_buffer(0));
         let (frame, conn) = self.exchange((address, 0), method, body, Vec::new(), deadline).await?;
         let reply = Message::decode(&frame.body[..]);
@@ -291,7 +292,7 @@ impl Pool {
         } else {
             method == calls::Vouch::METHOD || self.trust.is_master(proof, None)
         };
-        if !crate::guard!(UNLISTED_MASTER_CALLED, !is_known) {
+        if !guard!(UNLISTED_MASTER_CALLED, !is_known) {
             return Ok(());
         }
         if !self.trust.is_usable() {
@@ -325,7 +326,7 @@ impl Pool {
         }
         self.check_callee(conn.peer(), method)?;
         if conn.peer().rules < rules {
-            crate::mark!("call kept from a master that does not know its rules");
+            mark!("call kept from a master that does not know its rules");
             let known = conn.peer().rules;
             let why = format!("{address} knows rules up to {known}, not {rules}: update it");
             return Err(CallError::NotSent(why));
@@ -410,7 +411,7 @@ impl Pool {
                 return Begun::Dialling(dialling.clone());
             }
             Slot::Failed { until, why, .. } if seam::now() < *until => {
-                crate::mark!("dial refused by the pause after a failure");
+                mark!("dial refused by the pause after a failure");
                 return Begun::Failed(why.clone());
             }
             Slot::Failed { backoff, .. } => *backoff,
@@ -546,7 +547,7 @@ impl Dial {
                     }
                 };
             } else if let Ok(conn) = &dialled {
-                crate::mark!("identity or expectation changed during a dial");
+                mark!("identity or expectation changed during a dial");
                 conn.retire();
                 dialled = Err(format!("{}: dialled under another identity", self.address).into());
             }
@@ -563,7 +564,7 @@ impl Dial {
                 biased;
                 Some(answer) = attempts.next() => return answer,
                 () = tokio::time::sleep(DIAL_AGAIN) => {
-                    crate::mark!("dialled once more");
+                    mark!("dialled once more");
                 }
             }
         }

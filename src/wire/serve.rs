@@ -8,9 +8,10 @@ use super::out::{OutFrame, OutQueue};
 use super::server::{Answer, Shared};
 use super::transport;
 use super::{Identity, Incoming, Memory, Outgoing, Peer, Refusal, RefusalCode, calls};
-use crate::seam::{self, Mono};
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, Stream};
+use mooseng_core::seam::{self, Mono};
+use mooseng_core::{fault, mark};
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
@@ -144,7 +145,7 @@ impl Serving {
         let Serving { mut pending, io, .. } = self;
         drop(io);
         if !pending.is_empty() {
-            crate::mark!("handlers outlive their connection");
+            mark!("handlers outlive their connection");
             let mut stop_signal = stopped;
             tokio::select! {
                 biased;
@@ -187,7 +188,7 @@ impl Serving {
     /// Whether the request that is arriving may be read. A short one always may. A long one waits for its share of
     /// [`Limits::receive_bytes_max`], the memory that all connections together may use for long requests.
     ///
-    /// [`Limits::receive_bytes_max`]: crate::limits::Limits::receive_bytes_max
+    /// [`Limits::receive_bytes_max`]: mooseng_core::limits::Limits::receive_bytes_max
     fn has_memory(&mut self, cx: &mut Context<'_>) -> bool {
         let bytes = self.decoder.unfinished();
         if bytes <= LONG_BYTES {
@@ -202,7 +203,7 @@ impl Serving {
         }
         if let Receiving::Waiting(turn) = &mut self.receiving {
             let Poll::Ready(share) = turn.as_mut().poll(cx) else {
-                crate::mark!("long request waits for memory");
+                mark!("long request waits for memory");
                 return false;
             };
             self.received_at = seam::now();
@@ -234,7 +235,7 @@ impl Serving {
         if !self.has_room() {
             // This connection cannot read now. It must not take memory that other connections could use.
             if let Receiving::Waiting(_) = self.receiving {
-                crate::mark!("long request gives up its turn");
+                mark!("long request gives up its turn");
                 self.receiving = Receiving::Nothing;
             }
             return Ok(false);
@@ -298,7 +299,7 @@ impl Serving {
         if let Some(at) = self.stopping_at
             && now.since(at) >= self.shared.limits.drain_max
         {
-            crate::mark!("handlers dropped at stop");
+            mark!("handlers dropped at stop");
             return Err("the server stops".into());
         }
         self.check_peer(now)?;
@@ -306,7 +307,7 @@ impl Serving {
         if waiting && self.stopping_at.is_none() && self.out.is_empty() {
             // The peer's pings are still in the socket, behind requests that are not read yet. Without a pong the peer
             // would take this server for dead, so one is sent unasked.
-            crate::mark!("sign of life for a peer that is held back");
+            mark!("sign of life for a peer that is held back");
             self.written_at = now;
             self.sign_of_life(Head::bare(Kind::Pong, 0), Vec::new())?;
         }
@@ -317,7 +318,7 @@ impl Serving {
     fn check_peer(&self, now: Mono) -> Result<(), String> {
         let limits = &self.shared.limits;
         if !self.out.is_empty() && now.since(self.written_at) > limits.write_stall_max {
-            crate::mark!("peer that does not read cut off");
+            mark!("peer that does not read cut off");
             return Err("the peer does not read its replies".into());
         }
         // The semaphore gives all free bytes to the first request that waits.
@@ -326,19 +327,19 @@ impl Serving {
         if matches!(self.receiving, Receiving::Granted { until, .. } if overdue(until)) {
             // This also ends the connection if this server has stopped reading because the peer does not read its
             // replies: other connections wait for the memory.
-            crate::mark!("request that takes too long to arrive cut off");
+            mark!("request that takes too long to arrive cut off");
             return Err("a long request took too long to arrive".into());
         }
         let silent = now.since(self.received_at);
         let reading = matches!(self.receiving, Receiving::Granted { .. }) && self.has_room();
         if reading && silent > limits.silence_max {
-            crate::mark!("peer that stops in the middle of a request cut off");
+            mark!("peer that stops in the middle of a request cut off");
             return Err("the peer stopped in the middle of a long request".into());
         }
         let waiting = matches!(self.receiving, Receiving::Waiting(_));
         let is_idle = self.calls.is_empty() && self.out.is_empty() && !waiting;
         if is_idle && silent > limits.connection_idle_max {
-            crate::mark!("silent client cut off");
+            mark!("silent client cut off");
             return Err("the peer is silent".into());
         }
         Ok(())
@@ -360,7 +361,7 @@ impl Serving {
                 Kind::Request => self.arrived(frame, memory, cx)?,
                 Kind::Cancel => {
                     if let Some(call) = self.calls.get_mut(&frame.id) {
-                        crate::mark!("call cancelled");
+                        mark!("call cancelled");
                         call.wanted = false;
                     }
                 }
@@ -498,7 +499,7 @@ impl Serving {
             payload: &payload,
             ..self.bare(if code.is_some() { Kind::Refusal } else { Kind::Reply }, id)
         });
-        if self.calls.is_empty() && crate::fault!("wire: connection closed after a reply") {
+        if self.calls.is_empty() && fault!("wire: connection closed after a reply") {
             self.silent_until = Some(Box::pin(tokio::time::sleep(Duration::ZERO)));
         }
         let mut out = OutFrame { id, head, payload };
@@ -578,7 +579,7 @@ async fn run_handler(
     let mut left = polls.map(|polls| polls.saturating_sub(1));
     let counted = poll_fn(move |cx| {
         if left == Some(0) {
-            crate::mark!("handler dropped at an await");
+            mark!("handler dropped at an await");
             let refusal = Refusal::new(RefusalCode::Internal, "the handler was dropped");
             return Poll::Ready(Err(refusal));
         }
@@ -588,7 +589,7 @@ async fn run_handler(
     match tokio::time::timeout(patience, counted).await {
         Ok(answer) => answer,
         Err(_) => {
-            crate::mark!("handler dropped after its deadline");
+            mark!("handler dropped after its deadline");
             Err(Refusal::new(RefusalCode::Internal, "the handler was dropped after its deadline"))
         }
     }

@@ -3,10 +3,10 @@
 use super::hello::{self, Greeter, HelloError};
 use super::serve::Serving;
 use super::{Handshakes, Identity, Incoming, Outgoing, Peer, Refusal, transport};
-use crate::limits::Limits;
-use crate::seam;
-use crate::seam::Mutex;
-use crate::trust::Trust;
+use mooseng_core::limits::Limits;
+use mooseng_core::seam;
+use mooseng_core::seam::Mutex;
+use mooseng_core::trust::Trust;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;

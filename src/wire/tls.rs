@@ -3,8 +3,8 @@
 //! The handshake proves that the peer has the secret of the certificate that it shows, and accepts any such peer. The
 //! caller must decide by the [`Proof`] what the peer may do (rule H1).
 
-use crate::pb::Credential;
-use crate::trust::{Proof, keys};
+use mooseng_core::pb::Credential;
+use mooseng_core::trust::{Proof, keys};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};

@@ -2,10 +2,10 @@
 //! while a cluster has no identity.
 
 use super::{Link, local, tls};
-use crate::limits::Limits;
-use crate::pb::Credential;
-use crate::trust::{Proof, Stage, Trust};
 use bytes::Bytes;
+use mooseng_core::limits::Limits;
+use mooseng_core::pb::Credential;
+use mooseng_core::trust::{Proof, Stage, Trust};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -72,7 +72,7 @@ fn link(stream: tls::Stream, socket: Option<UnixStream>, proof: Proof) -> io::Re
             is_own_user: false,
         });
     };
-    let is_own_user = crate::seam::real::is_own_user(socket.peer_cred()?.uid());
+    let is_own_user = mooseng_core::seam::real::is_own_user(socket.peer_cred()?.uid());
     let (read, write) = socket.into_split();
     Ok(Link { stream: join(Box::new(read), Box::new(write)), proof, is_own_user })
 }
@@ -95,7 +95,7 @@ pub fn all_addresses() -> &'static str {
     if only_v6 == Ok(false) { "[::]" } else { "0.0.0.0" }
 }
 
-pub use crate::seam::real::interfaces;
+pub use mooseng_core::seam::real::interfaces;
 
 /// The address from which this machine reaches `target`; `None` if it has no route there.
 #[expect(clippy::disallowed_types, reason = "the socket only asks the kernel for a route")]

@@ -1,10 +1,10 @@
 //! The transport of simulations: TCP in clear. The hellos carry the certificates that TLS would show.
 
 use super::Link;
-use crate::limits::Limits;
-use crate::pb::Credential;
-use crate::trust::{Proof, Stage, Trust, keys};
 use bytes::Bytes;
+use mooseng_core::limits::Limits;
+use mooseng_core::pb::Credential;
+use mooseng_core::trust::{Proof, Stage, Trust, keys};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::OnceLock;

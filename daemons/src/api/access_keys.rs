@@ -2,9 +2,9 @@
 
 use super::{Done, Masters};
 use crate::fail::Fail;
-use mooseng::pb::{self, access_request::Kind};
-use mooseng::seam::rng::random_bytes;
-use mooseng::trust::hex;
+use mooseng_core::pb::{self, access_request::Kind};
+use mooseng_core::seam::rng::random_bytes;
+use mooseng_core::trust::hex;
 use serde::{Deserialize, Serialize};
 
 /// A key that a call has made. No later call tells its secret.

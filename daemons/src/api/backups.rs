@@ -2,7 +2,7 @@
 
 use super::Masters;
 use crate::fail::Fail;
-use mooseng::pb::{self, upkeep_cmd::Kind};
+use mooseng_core::pb::{self, upkeep_cmd::Kind};
 use serde::Serialize;
 
 /// Backups, and bytes that wait. [`pb::UpkeepStatus`] explains the fields.

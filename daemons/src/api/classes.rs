@@ -3,8 +3,8 @@
 use super::files::{FileInfo, Source};
 use super::{Masters, Target};
 use crate::fail::Fail;
-use mooseng::erasure::Layout;
-use mooseng::pb;
+use mooseng_core::erasure::Layout;
+use mooseng_core::pb;
 use serde::Serialize;
 use std::collections::BTreeMap;
 

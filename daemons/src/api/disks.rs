@@ -5,8 +5,8 @@ use super::status::Disk;
 use super::{Masters, Target};
 use crate::fail::Fail;
 use bytes::Bytes;
-use mooseng::ids::Uuid;
-use mooseng::pb::{self, change_disk_request::Change};
+use mooseng_core::ids::Uuid;
+use mooseng_core::pb::{self, change_disk_request::Change};
 use serde::Serialize;
 use std::path::Path;
 

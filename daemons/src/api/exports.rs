@@ -2,8 +2,8 @@
 
 use super::{Masters, Target};
 use crate::fail::Fail;
-use mooseng::pb::{self, Credential, NodeRole, Owner, access_request::Kind};
-use mooseng::trust::credential::Place;
+use mooseng_core::pb::{self, Credential, NodeRole, Owner, access_request::Kind};
+use mooseng_core::trust::credential::Place;
 use serde::Serialize;
 
 /// A directory that can be exported by itself.

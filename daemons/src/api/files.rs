@@ -2,7 +2,7 @@
 
 use super::Target;
 use crate::fail::Fail;
-use mooseng::pb;
+use mooseng_core::pb;
 use serde::Serialize;
 
 /// The attributes of a file, which [`pb::Attr`] explains, with its extents and their chunks.

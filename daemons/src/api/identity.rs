@@ -4,9 +4,9 @@ use super::exports::Export;
 use super::{Done, Masters};
 use crate::credentials;
 use crate::fail::Fail;
-use mooseng::ids::Uuid;
-use mooseng::pb::{self, Credential, EmptyRow, NodeRole, access_request::Kind};
-use mooseng::trust::short;
+use mooseng_core::ids::Uuid;
+use mooseng_core::pb::{self, Credential, EmptyRow, NodeRole, access_request::Kind};
+use mooseng_core::trust::short;
 use serde::Serialize;
 
 /// The identity that a call has given to the cluster.

@@ -2,7 +2,7 @@
 
 use super::Masters;
 use crate::fail::Fail;
-use mooseng::pb;
+use mooseng_core::pb;
 use serde::Serialize;
 
 /// The master that a call has changed.

@@ -38,10 +38,10 @@ fn with_user<T>(message: T) -> tonic::Request<T> {
     let named =
         ["SUDO_USER", "USER", "LOGNAME"].into_iter().find_map(|name| std::env::var(name).ok());
     let user = named.unwrap_or_else(|| format!("uid {}", rustix::process::getuid().as_raw()));
-    let text = mooseng::pb::clip(&format!("{user}@{}", mooseng::seam::host_name()), 64);
+    let text = mooseng_core::pb::clip(&format!("{user}@{}", mooseng_core::seam::host_name()), 64);
     let mut request = tonic::Request::new(message);
     let value = tonic::metadata::MetadataValue::from_bytes(text.as_bytes());
-    request.metadata_mut().insert_bin(mooseng::master::admin::USER_HEADER, value);
+    request.metadata_mut().insert_bin(mooseng_master::admin::USER_HEADER, value);
     request
 }
 

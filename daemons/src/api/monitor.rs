@@ -4,7 +4,7 @@ use super::status::{Status, severity_name};
 use super::{Masters, Target};
 use crate::fail::Fail;
 use bytes::Bytes;
-use mooseng::pb::{self, region_of};
+use mooseng_core::pb::{self, region_of};
 use serde::{Serialize, Serializer};
 use std::collections::BTreeSet;
 

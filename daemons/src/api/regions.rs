@@ -3,7 +3,7 @@
 use super::Masters;
 use super::status::Status;
 use crate::fail::Fail;
-use mooseng::pb::{self, region_of};
+use mooseng_core::pb::{self, region_of};
 use serde::Serialize;
 use std::collections::BTreeMap;
 

@@ -2,7 +2,7 @@
 
 use super::Target;
 use crate::fail::Fail;
-use mooseng::pb::{self, admin_answer::Answer, snapshot_cmd::Kind};
+use mooseng_core::pb::{self, admin_answer::Answer, snapshot_cmd::Kind};
 use serde::Serialize;
 
 #[derive(Serialize)]
@@ -49,7 +49,7 @@ impl Target {
         loop {
             let name = format!(
                 "{}{}",
-                mooseng::client::SNAPSHOTS_AFTER,
+                mooseng_client::SNAPSHOTS_AFTER,
                 all.last().map_or(0, |last| last.id)
             );
             let Some(Answer::Snapshots(part)) = self.ask_about_volume(&name)? else {

@@ -4,7 +4,7 @@ use super::Masters;
 use super::backups::Upkeep;
 use super::monitor::Mount;
 use crate::fail::Fail;
-use mooseng::pb;
+use mooseng_core::pb;
 use serde::Serialize;
 use std::collections::BTreeMap;
 

@@ -4,7 +4,7 @@
 use super::{Locator, Masters};
 use crate::fail::Fail;
 use bytes::Bytes;
-use mooseng::pb::{self, admin_answer::Answer};
+use mooseng_core::pb::{self, admin_answer::Answer};
 use mooseng_fuse::mountinfo;
 use prost::Message;
 use rustix::io::Errno;

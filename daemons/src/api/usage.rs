@@ -2,8 +2,8 @@
 
 use super::Target;
 use crate::fail::Fail;
-use mooseng::pb::{self, admin_answer::Answer};
-use mooseng::posix::owners::Who;
+use mooseng_core::pb::{self, admin_answer::Answer};
+use mooseng_core::posix::owners::Who;
 use rustix::io::Errno;
 use serde::Serialize;
 use std::path::Path;
@@ -111,7 +111,7 @@ impl Target {
         inodes: Option<u64>,
     ) -> Result<Quota, Fail> {
         if bytes.or(inodes).is_none()
-            && let Some(Answer::Quota(quota)) = self.ask_about_volume(mooseng::client::QUOTA)?
+            && let Some(Answer::Quota(quota)) = self.ask_about_volume(mooseng_client::QUOTA)?
         {
             return Ok(quota.into());
         }
@@ -132,7 +132,7 @@ impl Target {
             Vec::from_iter(Some(limit.who).filter(|who| *who != Who::ANY_USER.0)),
         );
         if owner.is_none()
-            && let Some(Answer::Quota(mut quota)) = self.ask_about_volume(mooseng::client::QUOTA)?
+            && let Some(Answer::Quota(mut quota)) = self.ask_about_volume(mooseng_client::QUOTA)?
         {
             quota.owners.retain(|it| it.who == limit.who);
             if quota.owners.len() == shown.len() || quota.user_limit.is_none() {
@@ -170,7 +170,7 @@ pub(crate) struct Sum {
 /// Asks the mount that has this path.
 pub(crate) fn sum(path: &Path) -> Result<Sum, Fail> {
     let mut text = [0; 64];
-    let len = rustix::fs::lgetxattr(path, mooseng::posix::SUMS, &mut text).map_err(|errno| match errno {
+    let len = rustix::fs::lgetxattr(path, mooseng_core::posix::SUMS, &mut text).map_err(|errno| match errno {
         Errno::BUSY => Fail::at(path, "the leader is still counting the files from before the upgrade: try again in a minute"),
         Errno::NODATA | Errno::OPNOTSUPP => Fail::at(path, "not in the present files of a MooseNG mount of this version: use `du`"),
         other => Fail::at(path, std::io::Error::from(other)),

@@ -3,8 +3,8 @@
 use super::exports::Volume;
 use super::{Masters, Target};
 use crate::fail::Fail;
-use mooseng::errno::Errno;
-use mooseng::pb::{self, VolumeInfo, volume_request::Kind};
+use mooseng_core::errno::Errno;
+use mooseng_core::pb::{self, VolumeInfo, volume_request::Kind};
 use serde::Serialize;
 
 /// How long one call waits for the leader's work on a volume, milliseconds.

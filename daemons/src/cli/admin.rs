@@ -201,7 +201,7 @@ async fn maintain(common: &Common, words: &[String], time: &str) -> Result<(), F
         0 => format!("not in maintenance any more: {names}"),
         _ => format!(
             "in maintenance for {}: {names}; `mooseng file at-risk --without {}` shows what cannot be read while they are off",
-            mooseng::master::admin::span(for_ms),
+            mooseng_master::admin::span(for_ms),
             words.join(",")
         ),
     };

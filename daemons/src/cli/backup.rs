@@ -5,11 +5,11 @@ use crate::api::Masters;
 use crate::fail::Fail;
 use crate::units;
 use clap::{Args, Subcommand};
-use mooseng::backup::{self, Backup, BackupError};
-use mooseng::master::admin::span;
-use mooseng::pb::{self, upkeep_cmd::Kind};
-use mooseng::seam::real::RealDisk;
-use mooseng::seam::{Disk, OpenMode};
+use mooseng_core::pb::{self, upkeep_cmd::Kind};
+use mooseng_core::seam::real::RealDisk;
+use mooseng_core::seam::{Disk, OpenMode};
+use mooseng_master::admin::span;
+use mooseng_namespace::backup::{self, Backup, BackupError};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -123,7 +123,7 @@ async fn back_up(common: &Common, path: &Path, last: Option<u32>) -> Result<(), 
     let keep_ms = masters.set_upkeep(Kind::BackupNs(head.time_ns)).await?;
     if let Some(last) = last {
         place(&file)
-            .and_then(|(disk, _)| head.prune(&*disk, last as usize))
+            .and_then(|(disk, _)| backup::prune(&head, &*disk, last as usize))
             .map_err(|error| Fail::at(path, error))?;
     }
     let mut text = format!("{}: {}, {}", file.display(), describe(&head), out::size(bytes));
@@ -149,7 +149,7 @@ pub(super) async fn fetch(
     let (head, first) = masters.begin_backup().await?;
     let mut file = path.to_owned();
     if path.is_dir() {
-        file.push(head.file_name());
+        file.push(backup::file_name(&head));
     }
     let place = place(&file).map_err(|error| Fail::at(&file, error))?;
     let written = backup::write(place, first, |request| masters.backup_piece(request)).await?;
@@ -177,8 +177,8 @@ pub(super) fn open(file: &Path) -> Result<Backup, Fail> {
 
 /// What a backup holds, for people.
 pub(super) fn describe(head: &pb::BackupHead) -> String {
-    let (date, (hour, minute, second)) = (head.time().date(), head.time().as_hms());
-    let (cluster, inodes) = (head.cluster_text(), head.inodes);
+    let (date, (hour, minute, second)) = (backup::time(head).date(), backup::time(head).as_hms());
+    let (cluster, inodes) = (backup::cluster_text(head), head.inodes);
     format!("cluster {cluster} at {date} {hour:02}:{minute:02}:{second:02} UTC, {inodes} inodes")
 }
 
@@ -186,7 +186,7 @@ pub(super) fn describe(head: &pb::BackupHead) -> String {
 pub(super) fn about(head: &pb::BackupHead) -> serde_json::Value {
     let pb::BackupHead { index, epoch, inodes, bytes, time_ns, .. } = head;
     json!({
-        "cluster": head.cluster_text(), "time": time_ns / 1_000_000_000, "index": index, "epoch": epoch,
+        "cluster": backup::cluster_text(head), "time": time_ns / 1_000_000_000, "index": index, "epoch": epoch,
         "inodes": inodes, "file_bytes": bytes,
     })
 }

@@ -4,8 +4,8 @@ use super::{Common, export, out};
 use crate::credentials;
 use crate::fail::Fail;
 use clap::{Args, Subcommand, ValueEnum};
-use mooseng::ids::Uuid;
-use mooseng::pb::NodeRole;
+use mooseng_core::ids::Uuid;
+use mooseng_core::pb::NodeRole;
 
 #[derive(Args)]
 pub(super) struct Consent {

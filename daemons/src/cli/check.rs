@@ -4,10 +4,10 @@ use super::{Common, backup, out};
 use crate::cli::out::say;
 use crate::fail::Fail;
 use crate::nodes;
-use mooseng::backup::BackupError;
-use mooseng::namespace::{self, VIOLATIONS_MAX};
-use mooseng::pb;
-use mooseng::tables::{Db, Read};
+use mooseng_core::pb;
+use mooseng_namespace::VIOLATIONS_MAX;
+use mooseng_namespace::backup::BackupError;
+use mooseng_tables::{Db, Read};
 use serde_json::json;
 use std::path::Path;
 
@@ -38,10 +38,10 @@ async fn check(common: &Common, file: Option<&Path>, dir: std::path::PathBuf) ->
     let (found, disk, limits) =
         (backup::open(&file)?, nodes::open(&dir)?, nodes::limits(&common.load()?)?);
     let head = found.head.clone();
-    let violations = mooseng::seam::blocking(move || -> Result<_, BackupError> {
-        let (mut db, _) = Db::open(disk, mooseng::raft::TABLES, &limits)?;
+    let violations = mooseng_core::seam::blocking(move || -> Result<_, BackupError> {
+        let (mut db, _) = Db::open(disk, mooseng_raft::TABLES, &limits)?;
         found.install(&mut db, pb::RaftLogId::default())?;
-        Ok(Vec::from_iter(namespace::violations(db.levels()).into_iter().map(|it| it.0)))
+        Ok(Vec::from_iter(mooseng_namespace::violations(db.levels()).into_iter().map(|it| it.0)))
     });
     let violations = violations.await.map_err(|error| Fail::at(&file, error))?;
     let mut result = json!({ "backup": backup::about(&head), "violations": violations });

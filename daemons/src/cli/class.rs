@@ -4,7 +4,7 @@ use super::{Common, out};
 use crate::api::classes::{Class, ClassOfPath, Stored, parse_layout};
 use crate::fail::Fail;
 use clap::Subcommand;
-use mooseng::pb;
+use mooseng_core::pb;
 use std::path::{Path, PathBuf};
 
 #[derive(Subcommand)]

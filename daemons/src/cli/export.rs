@@ -6,7 +6,7 @@ use crate::credentials;
 use crate::fail::Fail;
 use crate::units::owner;
 use clap::{Args, Subcommand};
-use mooseng::trust::credential::Place;
+use mooseng_core::trust::credential::Place;
 use std::path::{Path, PathBuf};
 
 /// The help of `export set --all-as`, which can do less than the same flag of `export create`.

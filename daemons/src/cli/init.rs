@@ -5,9 +5,9 @@ use crate::api::classes;
 use crate::cli::out::say;
 use crate::fail::Fail;
 use clap::Args;
-use mooseng::erasure::Layout;
-use mooseng::ids::Uuid;
-use mooseng::seam;
+use mooseng_core::erasure::Layout;
+use mooseng_core::ids::Uuid;
+use mooseng_core::seam;
 use std::path::PathBuf;
 
 #[derive(Args)]

@@ -7,7 +7,7 @@ use crate::cli::out::say;
 use crate::fail::Fail;
 use crate::nodes;
 use clap::{Args, Subcommand};
-use mooseng::master::{self, RestoreError, RestorePlan};
+use mooseng_master::{RestoreError, RestorePlan};
 use serde_json::json;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
@@ -64,8 +64,9 @@ async fn restore(common: &Common, file: &Path, args: &RestoreArgs) -> Result<(),
         RestoreError::Backup(error) => Fail::at(file, error),
         other => Fail::new(other),
     };
-    master::vet_restore(&found, &plan, &limits).await.map_err(failed)?;
-    let done = master::restore(&found, &nodes::create(&dir)?, &plan, &limits).map_err(failed)?;
+    mooseng_master::vet_restore(&found, &plan, &limits).await.map_err(failed)?;
+    let done =
+        mooseng_master::restore(&found, &nodes::create(&dir)?, &plan, &limits).map_err(failed)?;
     let (keys, dir) = (Key::list(done.parties), dir.to_string_lossy());
     if common.json {
         let (backup, epoch, survivor) = (backup::about(&found.head), done.epoch, done.survivor);

@@ -5,7 +5,7 @@ use super::out::{self, say};
 use crate::api::snapshots::{Schedule, Snapshots};
 use crate::fail::Fail;
 use clap::Subcommand;
-use mooseng::pb::{self, snapshot_cmd::Kind};
+use mooseng_core::pb::{self, snapshot_cmd::Kind};
 use std::path::PathBuf;
 use time::UtcDateTime;
 
@@ -59,10 +59,11 @@ pub(super) async fn run(common: &Common, command: SnapshotCommand) -> Result<(),
     let (dir, kind) = match command {
         SnapshotCommand::Create { dir, name } => {
             let now = || {
-                shown(at(mooseng::seam::wall_ns().into())).replace(' ', "T").replace(':', ".") + "Z"
+                shown(at(mooseng_core::seam::wall_ns().into())).replace(' ', "T").replace(':', ".")
+                    + "Z"
             };
             let (name, nonce) =
-                (name.unwrap_or_else(now).into(), mooseng::seam::rng::random_u64() | 1);
+                (name.unwrap_or_else(now).into(), mooseng_core::seam::rng::random_u64() | 1);
             (dir, Some(Kind::Take(pb::SnapshotRow { name, nonce, ..Default::default() })))
         }
         SnapshotCommand::List { dir } => (dir, None),

@@ -4,7 +4,7 @@ use super::{Common, out};
 use crate::api::status::{Behind, Disk, Problem, Server, Status};
 use crate::cli::out::{plain, say};
 use crate::fail::Fail;
-use mooseng::master::admin::span;
+use mooseng_master::admin::span;
 use serde_json::json;
 
 /// Most findings of one check that are printed for people.
@@ -89,7 +89,7 @@ fn full_owners(quota: &crate::api::usage::Quota) {
 
 /// Prints the age of the newest backup, and the bytes that wait.
 fn upkeep(upkeep: &crate::api::backups::Upkeep) {
-    let span = |seconds: u64| mooseng::master::admin::span(seconds.saturating_mul(1000));
+    let span = |seconds: u64| mooseng_master::admin::span(seconds.saturating_mul(1000));
     let backup = upkeep.backup_age_seconds.map(|age| format!("newest backup {} old", span(age)));
     let kept = match upkeep.keep_seconds {
         0 => "freed at once".to_owned(),

@@ -4,8 +4,8 @@ use super::Common;
 use super::out::{self, say};
 use crate::fail::Fail;
 use crate::units::moment_ns;
-use mooseng::trees::snapshots::{self, Change, Wanted};
-use mooseng::trees::{Note, Report, What, clone, date, trash};
+use mooseng_trees::snapshots::{self, Change, Wanted};
+use mooseng_trees::{Note, Report, What, clone, date, trash};
 use std::collections::BTreeSet;
 use std::mem::discriminant;
 use std::os::unix::ffi::OsStrExt;
@@ -143,7 +143,7 @@ impl UndoArgs {
     /// Undoes one path. Returns it as the user should see it, and the end of its last line.
     fn undo(&self, path: &Path, since_ns: Option<u64>) -> Result<(PathBuf, Report, String), Fail> {
         let Some(word) = &self.to else {
-            let (now_ns, all, is_dry) = (mooseng::seam::wall_ns(), self.all, self.dry_run);
+            let (now_ns, all, is_dry) = (mooseng_core::seam::wall_ns(), self.all, self.dry_run);
             let (path, report) = trash::undo(path, trash::Asked { since_ns, now_ns, all, is_dry })?;
             return Ok((path, report, "back".to_owned()));
         };

@@ -5,7 +5,7 @@ use super::out;
 use crate::api::usage::{self, Quota, Use};
 use crate::fail::Fail;
 use crate::units;
-use mooseng::posix::owners::Who;
+use mooseng_core::posix::owners::Who;
 use std::path::PathBuf;
 
 #[derive(clap::Args)]
@@ -66,7 +66,7 @@ pub(super) async fn quota(common: &Common, args: QuotaArgs) -> Result<(), Fail> 
             let volume = common.locator().resolve_volume(dir)?;
             vec![match who {
                 Some(Who(who)) => {
-                    volume.owner_quota(mooseng::pb::OwnerLimit { who, bytes, inodes }).await?
+                    volume.owner_quota(mooseng_core::pb::OwnerLimit { who, bytes, inodes }).await?
                 }
                 None => volume.quota(bytes, inodes).await?,
             }]

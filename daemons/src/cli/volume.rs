@@ -6,7 +6,7 @@ use crate::api::volumes::Details;
 use crate::fail::Fail;
 use crate::units::owner;
 use clap::Subcommand;
-use mooseng::pb::{EmptyRow, volume_request::Kind};
+use mooseng_core::pb::{EmptyRow, volume_request::Kind};
 use std::path::{Path, PathBuf};
 
 /// How long `remove --recursive` waits for a small volume to go, milliseconds.

@@ -2,7 +2,7 @@
 //! default port of the program that it is for.
 
 use crate::fail::Fail;
-use mooseng::wire::address::{ADDRESS_BYTES_MAX, ADDRESSES_MAX, are_bounded, ip_of};
+use mooseng_wire::address::{ADDRESS_BYTES_MAX, ADDRESSES_MAX, are_bounded, ip_of};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 /// Default port of a master for clients, chunkservers and other masters.

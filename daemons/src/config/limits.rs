@@ -1,7 +1,7 @@
 //! `[limits]`: the bounds that a configuration may change.
 
 use crate::fail::Fail;
-use mooseng::limits::Limits;
+use mooseng_core::limits::Limits;
 use serde::Deserialize;
 use std::time::Duration;
 

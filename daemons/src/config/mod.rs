@@ -119,7 +119,7 @@ impl Config {
             }
         }?;
         if config.cluster.readable_credentials {
-            mooseng::trust::credential::allow_readable();
+            mooseng_core::trust::credential::allow_readable();
         }
         Ok(config)
     }
@@ -158,10 +158,10 @@ impl Config {
     }
 
     /// The configured cluster id.
-    pub fn cluster_id(&self) -> Result<Option<mooseng::ids::Uuid>, Fail> {
+    pub fn cluster_id(&self) -> Result<Option<mooseng_core::ids::Uuid>, Fail> {
         let Some(text) = &self.cluster.id else { return Ok(None) };
         let bad = || Fail::usage(format!("[cluster] id: `{text}` is not 32 hexadecimal digits"));
-        mooseng::ids::Uuid::parse(text).map(Some).ok_or_else(bad)
+        mooseng_core::ids::Uuid::parse(text).map(Some).ok_or_else(bad)
     }
 }
 
@@ -230,7 +230,7 @@ mod tests {
         assert_eq!(config.node.advertise.as_deref(), Some("b:1"));
         assert_eq!(config.masters_or(&[]).unwrap(), ["x:1", "y:2"]);
         assert_eq!(config.masters_or(&["z:3,w:4".into()]).unwrap(), ["z:3", "w:4"]);
-        let mut limits = mooseng::limits::Limits::production();
+        let mut limits = mooseng_core::limits::Limits::production();
         config.limits.apply(&mut limits).unwrap();
         assert_eq!(limits.server_dead.as_millis(), 7000);
     }

@@ -5,8 +5,8 @@
 
 use super::{Result, given, if_found};
 use crate::api::{Locator, Masters, Target};
-use mooseng::pb::{self, VolumeInfo, VolumeStage, access_request::Kind};
-use mooseng::trust::{fingerprint, hex};
+use mooseng_core::pb::{self, VolumeInfo, VolumeStage, access_request::Kind};
+use mooseng_core::trust::{fingerprint, hex};
 use tonic::Status;
 
 /// Stands between the volume and the name in the id of a snapshot.

@@ -5,7 +5,7 @@ use super::pb::{self, *};
 use super::{Result, capabilities, given, if_found};
 use crate::api::volumes::{Details, WAIT_MS};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as TOKEN, Engine};
-use mooseng::pb::{self as masters, History, VolumeStage, volume_request::Kind};
+use mooseng_core::pb::{self as masters, History, VolumeStage, volume_request::Kind};
 use tonic::{Code, Status};
 
 pub struct Controller(pub Cluster);

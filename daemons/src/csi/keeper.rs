@@ -3,7 +3,7 @@
 
 use super::staged::Shelf;
 use crate::mount::socket::{self, Greeted};
-use mooseng::seam::Mutex;
+use mooseng_core::seam::Mutex;
 use mooseng_fuse::mountinfo;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -27,7 +27,7 @@ mod staged;
 /// The messages and services of `proto/csi.proto`.
 #[allow(missing_docs, clippy::all, clippy::pedantic)]
 pub mod pb {
-    tonic::include_proto!("csi.v1");
+    include!("generated/csi.rs");
 }
 
 use crate::api::Locator;
@@ -203,7 +203,10 @@ service! { pb::identity_server::Identity, Identity:
 
 impl Identity {
     async fn get_plugin_info(&self, _: pb::Empty) -> Result<pb::PluginInfo> {
-        Ok(pb::PluginInfo { name: self.name.clone(), version: mooseng::limits::VERSION.to_owned() })
+        Ok(pb::PluginInfo {
+            name: self.name.clone(),
+            version: mooseng_core::limits::VERSION.to_owned(),
+        })
     }
 
     /// The driver has a controller, and expands volumes that are in use.

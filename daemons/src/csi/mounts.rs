@@ -5,7 +5,7 @@ use super::staged::{Shelf, outcome};
 use crate::fail::Fail;
 use crate::mount::socket;
 use crate::signals::Stop;
-use mooseng::seam::{Mutex, blocking};
+use mooseng_core::seam::{Mutex, blocking};
 use mooseng_fuse::mountinfo;
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, BufReader, Write};

@@ -10,7 +10,7 @@ use super::{Result, capabilities, given};
 use crate::api::exports::RightsChange;
 use crate::credentials;
 use crate::mount::unmounting;
-use mooseng::posix::HISTORY_DIR;
+use mooseng_core::posix::HISTORY_DIR;
 use mooseng_fuse::mountinfo::{self, MountEntry};
 use mooseng_fuse::{KIND, is_dead, split_options};
 use rustix::fs::CWD;

@@ -4,7 +4,7 @@ use super::cluster::{Claims, SNAPSHOTS, file_name};
 use super::controller::Controller;
 use super::pb::*;
 use super::{Result, given, if_found};
-use mooseng::pb::{Page, SnapshotRow, VolumeInfo, snapshot_cmd::Kind};
+use mooseng_core::pb::{Page, SnapshotRow, VolumeInfo, snapshot_cmd::Kind};
 use tonic::Status;
 
 fn shown(volume: &str, row: &SnapshotRow) -> OneSnapshot {

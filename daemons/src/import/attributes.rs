@@ -1,9 +1,9 @@
 //! Copies and compares all of an inode but its bytes. Unlike `clone`, an import fails where it cannot keep an attribute.
 
 use super::tally::changed;
-use mooseng::posix::{CAPABILITY, acl};
-use mooseng::seam::paths::{Stat, system};
-use mooseng::trees::{self, Xattrs};
+use mooseng_core::posix::{CAPABILITY, acl};
+use mooseng_core::seam::paths::{Stat, system};
+use mooseng_trees::Xattrs;
 use rustix::fs::{AtFlags, CWD, StatxFlags, fgetxattr, flistxattr, statx};
 use rustix::io::Errno;
 use std::fs::File;
@@ -40,7 +40,7 @@ pub fn has_no_xattrs(file: &File) -> bool {
 }
 
 pub fn xattrs(path: &Path, found: &Stat) -> io::Result<Xattrs> {
-    let mut all = match trees::xattrs(path) {
+    let mut all = match mooseng_trees::xattrs(path) {
         Err(error) if error.kind() == io::ErrorKind::Unsupported => Xattrs::new(),
         all => all?,
     };

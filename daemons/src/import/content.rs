@@ -5,7 +5,7 @@ use super::moosefs::CHUNK_BYTES;
 use super::pass::Pass;
 use super::tally::changed;
 use super::walk::Entry;
-use mooseng::seam::paths::{OpenFile, Stat, system};
+use mooseng_core::seam::paths::{OpenFile, Stat, system};
 use rustix::fs::{Advice, Mode, OFlags};
 use std::ffi::OsStr;
 use std::fs::File;

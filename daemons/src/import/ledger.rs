@@ -2,7 +2,7 @@
 //!
 //! **Invariant:** the ledger only saves work. Without a record a pass compares the bytes, and replaces nothing in a moved tree.
 
-use mooseng::seam::Mutex;
+use mooseng_core::seam::Mutex;
 use redb::{Database, ReadOnlyTable, ReadableDatabase, TableDefinition};
 use std::collections::BTreeMap;
 use std::io;
@@ -113,7 +113,7 @@ impl Ledger {
     /// Makes all that was done so far durable: first on the mount of this directory, and then here.
     pub fn commit(&self, target: &Path) -> io::Result<()> {
         let (file, new) = (self.file.lock(), self.known.lock().0.clone());
-        mooseng::trees::sync(target)?;
+        mooseng_trees::sync(target)?;
         if !new.is_empty() {
             let stored = write(&file, &new).map_err(|e| {
                 io::Error::other(format!("cannot write the import's state: {e}; see --state"))

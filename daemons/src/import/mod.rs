@@ -21,9 +21,9 @@ use crate::cli::out::{self, say};
 use crate::cli::wait;
 use crate::fail::Fail;
 use ledger::{Key, Ledger, Record};
-use mooseng::seam::paths::{Stat, system};
-use mooseng::seam::{Mutex, wall_ns};
-use mooseng::trust::{fingerprint, hex};
+use mooseng_core::seam::paths::{Stat, system};
+use mooseng_core::seam::{Mutex, wall_ns};
+use mooseng_core::trust::{fingerprint, hex};
 use pace::{Clock, Rate};
 use pass::Pass;
 use plan::Plan;
@@ -138,7 +138,7 @@ fn vet_target(args: &Args, source: &Source) -> io::Result<(PathBuf, bool)> {
     let dirs = Vec::from_iter(
         real.ancestors()
             .skip((!real.exists() && !args.verify).into())
-            .take_while(|it| mooseng::trees::is_on_mount(it)),
+            .take_while(|it| mooseng_trees::is_on_mount(it)),
     );
     let is_moved =
         dirs.iter().try_fold(false, |any, dir| attributes::is_moved(dir).map(|is| is || any))?;

@@ -1,7 +1,7 @@
 //! What the threads of a pass wait for: the source's clock, the limit of the rate, room on the target, and each other.
 
 use super::ledger::Key;
-use mooseng::seam::{Mutex, wall_ns};
+use mooseng_core::seam::{Mutex, wall_ns};
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;

@@ -8,10 +8,10 @@ use super::pace::{Clock, Rate, Room, Turns};
 use super::plan::Plan;
 use super::tally::Tally;
 use super::walk::{Dir, Entry, Opened, Visitor};
-use mooseng::client::kernel::xattrs::CLASS;
-use mooseng::posix::acl;
-use mooseng::seam::paths::{Stat, system};
-use mooseng::trees::present;
+use mooseng_core::posix::acl;
+use mooseng_core::posix::xattrs::CLASS;
+use mooseng_core::seam::paths::{Stat, system};
+use mooseng_trees::present;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
@@ -70,7 +70,7 @@ impl Pass<'_> {
     fn is_mine(&self, name: &[u8]) -> bool {
         let (nth, of) = self.args.part;
         of == 1
-            || mooseng::trust::fingerprint(name)
+            || mooseng_core::trust::fingerprint(name)
                 .iter()
                 .fold(0, |rest, byte| (rest << 8 | u32::from(*byte)) % of)
                 == nth - 1

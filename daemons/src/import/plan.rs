@@ -6,8 +6,8 @@ use crate::api::exports::RightsChange;
 use crate::cli::out::{self, plain, say};
 use crate::credentials;
 use crate::fail::Fail;
-use mooseng::pb::{self, snapshot_cmd::Kind};
-use mooseng::seam::{paths::Stat, wall_ns};
+use mooseng_core::pb::{self, snapshot_cmd::Kind};
+use mooseng_core::seam::{paths::Stat, wall_ns};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::os::unix::fs::DirBuilderExt;
@@ -175,7 +175,7 @@ impl Plan {
                 .mode(0o700)
                 .create(&dir)
                 .map_err(|e| Fail::at(&dir, e))?;
-            mooseng::trees::sync(&dir).map_err(|e| Fail::at(&dir, e))?;
+            mooseng_trees::sync(&dir).map_err(|e| Fail::at(&dir, e))?;
             let new = locator.resolve_directory(&dir)?;
             new.create_volume(None).await?;
             if (new.snapshots(None).await?.history != "off") != volume.has_trash {

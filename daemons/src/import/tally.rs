@@ -2,8 +2,8 @@
 
 use crate::cli::out;
 use indicatif::{ProgressBar, ProgressStyle};
-use mooseng::seam::Mutex;
-use mooseng::seam::paths::Stat;
+use mooseng_core::seam::Mutex;
+use mooseng_core::seam::paths::Stat;
 use std::fmt::Display;
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;

@@ -1,7 +1,7 @@
 //! Walks a tree with many threads, which take their work from all its directories at once. The newest work comes first, and names
 //! are read in batches, so memory and descriptors grow only with the tree's depth.
 
-use mooseng::seam::paths::{Stat, system};
+use mooseng_core::seam::paths::{Stat, system};
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatxFlags, statx};
 use std::ffi::OsString;
 use std::os::fd::{AsRawFd, OwnedFd};

@@ -1,9 +1,9 @@
 //! The metrics of a chunkserver.
 
 use super::{Metric, Series, Value, by, metrics, one};
-use mooseng::chunkserver::{Chunkserver, Metrics};
-use mooseng::limits::VERSION;
-use mooseng::pb::DiskStatus;
+use mooseng_chunkserver::{Chunkserver, Metrics};
+use mooseng_core::limits::VERSION;
+use mooseng_core::pb::DiskStatus;
 
 /// A chunkserver at one moment.
 pub(crate) struct Sample(Metrics, Vec<DiskStatus>);

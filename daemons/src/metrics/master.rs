@@ -2,12 +2,12 @@
 
 use super::{Metric, Series, Value, by, metrics, one};
 use crate::api::status::{severity_name, state};
-use mooseng::latency::Histogram;
-use mooseng::limits::VERSION;
-use mooseng::master::Master;
-use mooseng::master::admin::CHECKS;
-use mooseng::pb::{self, StatusReply};
-use mooseng::raft::RaftCounters;
+use mooseng_core::latency::Histogram;
+use mooseng_core::limits::VERSION;
+use mooseng_core::pb::{self, StatusReply};
+use mooseng_master::Master;
+use mooseng_master::admin::CHECKS;
+use mooseng_raft::RaftCounters;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -115,7 +115,7 @@ fn owner_quotas(
     let mut all = Vec::new();
     for quota in status.quotas.iter().filter(|it| !it.is_counting) {
         for (one, nth) in quota.owners.iter().flat_map(|it| [(it, 0), (it, 1)]) {
-            let who = mooseng::posix::owners::Who(one.who);
+            let who = mooseng_core::posix::owners::Who(one.who);
             let labels = [
                 &String::from_utf8_lossy(&quota.volume),
                 who.kind(),

@@ -8,7 +8,7 @@ pub(crate) mod s3;
 use crate::fail::Fail;
 use crate::http;
 use axum::http::header::CONTENT_TYPE;
-use mooseng::latency::{BOUNDS_US, Histogram};
+use mooseng_core::latency::{BOUNDS_US, Histogram};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, text};
 use prometheus_client::metrics::MetricType;

@@ -1,9 +1,9 @@
 //! The metrics of a mount.
 
 use super::{Metric, Value, by, metrics, one};
-use mooseng::client::Stats;
-use mooseng::latency::Histogram;
-use mooseng::limits::VERSION;
+use mooseng_client::Stats;
+use mooseng_core::latency::Histogram;
+use mooseng_core::limits::VERSION;
 
 /// A mount at one moment.
 pub(crate) struct Sample {

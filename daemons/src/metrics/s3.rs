@@ -1,9 +1,9 @@
 //! The metrics of a gateway of S3.
 
 use super::{Metric, Series, Value, by, metrics, one};
-use mooseng::latency::Latency;
-use mooseng::limits::VERSION;
-use mooseng::seam::{Mono, Mutex};
+use mooseng_core::latency::Latency;
+use mooseng_core::limits::VERSION;
+use mooseng_core::seam::{Mono, Mutex};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

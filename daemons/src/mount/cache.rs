@@ -2,8 +2,8 @@
 
 use crate::fail::Fail;
 use crate::units;
-use mooseng::client::Client;
-use mooseng::seam::real::RealDisk;
+use mooseng_client::Client;
+use mooseng_core::seam::real::RealDisk;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 

@@ -1,7 +1,7 @@
 //! Each running mount of this machine keeps a lock file that names its session. If the process dies, the kernel drops
 //! the lock, and the next mount to start ends the session. Other mounts would otherwise wait until the session expires.
 
-use mooseng::client::Client;
+use mooseng_client::Client;
 use std::fs::{DirBuilder, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::DirBuilderExt;

@@ -2,7 +2,7 @@
 //! containers. `proto/takeover.proto` has its messages, each of which follows its length.
 
 use super::predecessors;
-use mooseng::pb::Greeting;
+use mooseng_core::pb::Greeting;
 use prost::Message;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use std::io::{self, IoSlice, Read, Write};
@@ -76,7 +76,7 @@ impl Greeted {
 
     /// The receiver gets a descriptor of its own, so that the requests which a process has read end with that process.
     pub(crate) fn send(&self, stream: &UnixStream) -> io::Result<()> {
-        let device = mooseng::seam::real::clone_fuse_device(self.device.as_fd())?;
+        let device = mooseng_core::seam::real::clone_fuse_device(self.device.as_fd())?;
         let (mut space, rights) =
             ([MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))], [device.as_fd()]);
         let mut control = SendAncillaryBuffer::new(&mut space);

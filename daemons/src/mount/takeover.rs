@@ -2,9 +2,9 @@
 
 use super::socket::{self, Greeted};
 use crate::fail::Fail;
-use mooseng::client::Client;
-use mooseng::pb::{Greeting, TakeoverReply, TakeoverRequest};
-use mooseng::seam::blocking;
+use mooseng_client::Client;
+use mooseng_core::pb::{Greeting, TakeoverReply, TakeoverRequest};
+use mooseng_core::seam::blocking;
 use mooseng_fuse::{KIND, MountConfig, Mounted, Successor, mountinfo};
 use rustix::net::RecvFlags;
 use std::ffi::OsStr;

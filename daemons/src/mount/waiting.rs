@@ -1,13 +1,13 @@
 //! Tells the user why a mount waits for its masters.
 
-use mooseng::admission::Admission;
+use mooseng_admission::Admission;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
-/// The mount gives up after this time: the limit of [`mooseng::client::Client::connect`].
+/// The mount gives up after this time: the limit of [`mooseng_client::Client::connect`].
 const CONNECT: Duration = Duration::from_secs(30);
 /// The mount waits silently for this time before it prints why it waits.
 const SILENCE: Duration = Duration::from_secs(5);

@@ -3,7 +3,7 @@
 use super::{Page, in_repository};
 use crate::config::DEFAULT_FILE;
 use crate::config::limits::{KEYS, Key};
-use mooseng::limits::{CHUNK_BYTES_MAX, Limits};
+use mooseng_core::limits::{CHUNK_BYTES_MAX, Limits};
 
 /// A value above the range of every limit.
 const TOO_MUCH: u64 = 1 << 50;
@@ -121,7 +121,7 @@ fn limit(key: &Key, field: &Field) -> String {
 
 /// The conditions between settings, in the words with which a program refuses to start.
 fn conditions() -> Vec<String> {
-    let source = source("src/limits/checks.rs");
+    let source = source("src/core/limits/checks.rs");
     let texts = source.split('"').skip(1).step_by(2);
     let conditions = texts.filter(|text| KEYS.iter().any(|key| text.starts_with(key.name)));
     conditions.map(|text| format!("`{text}`")).collect()
@@ -137,7 +137,7 @@ fn limits(page: &mut Page) {
          of its range is moved to the nearest one that works, and the program says so when it starts. A \
          deadline of 0 is refused.",
     );
-    let fields = fields(&source("src/limits.rs"), "Limits");
+    let fields = fields(&source("src/core/limits.rs"), "Limits");
     let mut listed = 0;
     for group in fields.chunk_by(|a, b| a.group == b.group) {
         let item =

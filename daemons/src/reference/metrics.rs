@@ -3,7 +3,7 @@
 use super::Page;
 use crate::api::status::severity_name;
 use crate::metrics::{Kind, Metric, chunkserver, master, mount, s3};
-use mooseng::master::admin::CHECKS;
+use mooseng_master::admin::CHECKS;
 
 fn item<T>(metric: &Metric<T>) -> String {
     let labels = match metric.labels {
@@ -67,7 +67,7 @@ fn each_check_that_finds_a_problem_has_an_alert() {
         "# Generated from the code by: {}\ngroups:\n  - name: mooseng\n    rules:\n",
         super::REWRITE
     );
-    for check in CHECKS.iter().filter(|check| check.severity > mooseng::pb::Severity::Note) {
+    for check in CHECKS.iter().filter(|check| check.severity > mooseng_core::pb::Severity::Note) {
         let words = check.name.split('_').map(|word| word[..1].to_uppercase() + &word[1..]);
         let (name, severity) = (words.collect::<String>(), severity_name(check.severity));
         // Repair ends these problems by itself, and a new leader needs a while to count a large cluster.

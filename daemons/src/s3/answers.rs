@@ -2,8 +2,8 @@
 
 use hyper::StatusCode;
 use hyper::header::{CONTENT_RANGE, HeaderName, HeaderValue};
-use mooseng::errno::Errno;
-use mooseng::objects::Error;
+use mooseng_core::errno::Errno;
+use mooseng_objects::Error;
 use s3s::dto::{ETag, Owner, Timestamp};
 use s3s::{HttpResponse, S3Error, S3ErrorCode, S3Result};
 use std::fmt::Write;
@@ -110,7 +110,7 @@ pub fn standard<T: From<String>>() -> Option<T> {
 /// Gives a response its id, logs it, and mends what s3s writes in another way than S3.
 pub fn polish(response: &mut HttpResponse, operation: &str, path: &str) {
     let (id, status) =
-        (format!("{:016X}", mooseng::seam::rng::random_u64()), response.status().as_u16());
+        (format!("{:016X}", mooseng_core::seam::rng::random_u64()), response.status().as_u16());
     if status == 200 && response.headers().contains_key(CONTENT_RANGE) {
         *response.status_mut() = StatusCode::PARTIAL_CONTENT;
     }

@@ -9,11 +9,11 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use hyper::HeaderMap;
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
-use mooseng::objects::checksums::Hasher;
-use mooseng::objects::{Error, Writer};
-use mooseng::pb::Checksum;
-use mooseng::seam::Mutex;
-use mooseng::trust::hex;
+use mooseng_core::pb::Checksum;
+use mooseng_core::seam::Mutex;
+use mooseng_core::trust::hex;
+use mooseng_objects::checksums::Hasher;
+use mooseng_objects::{Error, Writer};
 use s3s::dto::StreamingBlob;
 use s3s::{Body, S3Request, S3Result, StdError, TrailingHeaders, s3_error};
 use std::pin::Pin;
@@ -91,7 +91,7 @@ impl Exchange {
     pub fn drain(&self) {
         let mut body = std::mem::take(&mut self.0.lock().body);
         if !body.is_end_stream() {
-            mooseng::seam::spawn(timeout(DRAINED_FOR, async move {
+            mooseng_core::seam::spawn(timeout(DRAINED_FOR, async move {
                 while let Some(Ok(_)) = body.next().await {}
             }));
         }

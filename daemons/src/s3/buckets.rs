@@ -5,7 +5,6 @@ use super::gate::Caller;
 use super::headers::{self, text};
 use super::service::{Reply, reply};
 use hyper::HeaderMap;
-use mooseng::objects;
 use s3s::dto::*;
 use s3s::{S3Request, S3Result, s3_error};
 
@@ -34,7 +33,7 @@ fn wants_public(headers: &HeaderMap) -> S3Result<Option<bool>> {
 
 /// Refuses an ACL for an object, unless the object has it anyway.
 pub async fn vet_acl(
-    bucket: &objects::Bucket,
+    bucket: &mooseng_objects::Bucket,
     headers: &HeaderMap,
     policy: Option<&AccessControlPolicy>,
 ) -> S3Result {
@@ -45,7 +44,7 @@ pub async fn vet_acl(
 }
 
 /// The ACL of a bucket, or of an object in it, with this owner.
-pub async fn grants(bucket: &objects::Bucket, uid: u32) -> S3Result<Option<Vec<Grant>>> {
+pub async fn grants(bucket: &mooseng_objects::Bucket, uid: u32) -> S3Result<Option<Vec<Grant>>> {
     let grant = |kind, id: Option<String>, uri, permission| Grant {
         grantee: Some(Grantee {
             display_name: id.clone(),

@@ -6,8 +6,8 @@ use super::headers::{self, query, text};
 use super::service::Service;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, Uri};
-use mooseng::errno::Errno;
-use mooseng::objects::{Bucket, Error, Store};
+use mooseng_core::errno::Errno;
+use mooseng_objects::{Bucket, Error, Store};
 use s3s::access::{S3Access, S3AccessContext};
 use s3s::auth::{S3Auth, SecretKey};
 use s3s::config::{S3Config, StaticConfigProvider};
@@ -117,7 +117,7 @@ pub fn vet_head(Parts { method, uri, headers, .. }: &Parts) -> S3Result {
     ) {
         (None, None, None) => return Ok(()),
         (None, None, Some(_)) => {
-            let now = (mooseng::seam::wall_ns() / 1_000_000_000) as i64;
+            let now = (mooseng_core::seam::wall_ns() / 1_000_000_000) as i64;
             return vet_life(seconds("Expires").saturating_sub(now + SKEW_SECONDS_MAX).max(1));
         }
         (None, Some(_), None) => {

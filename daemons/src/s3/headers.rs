@@ -5,9 +5,9 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use hyper::header::{HeaderName, HeaderValue};
 use hyper::{HeaderMap, Uri};
-use mooseng::objects::{Error, Object};
-use mooseng::pb::{About, Checksum, Condition, Pair};
-use mooseng::posix::objects::lists;
+use mooseng_core::pb::{About, Checksum, Condition, Pair};
+use mooseng_core::posix::objects::lists;
+use mooseng_objects::{Error, Object};
 use s3s::dto::{ChecksumType, Tag, Timestamp, TimestampFormat};
 use s3s::{S3Result, s3_error};
 
@@ -32,7 +32,7 @@ pub const TAGS_MAX: usize = 10;
 /// Sets the fields `checksum_…` that many types of s3s have.
 macro_rules! with_checksum {
     ($kind:ident, $checksum:expr, $parts:expr) => {{
-        let checksum: Option<&mooseng::pb::Checksum> = $checksum;
+        let checksum: Option<&mooseng_core::pb::Checksum> = $checksum;
         let field = |name| {
             checksum.filter(|it| it.algorithm == name).map(|it| super::headers::shown(it, $parts))
         };

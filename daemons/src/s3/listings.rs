@@ -4,9 +4,9 @@ use super::answers::{Answer, etag, owner, standard, time};
 use super::gate::Caller;
 use super::service::{Reply, reply};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as TOKEN, Engine};
-use mooseng::objects::Listing;
-use mooseng::pb::KeyEntry;
-use mooseng::posix::objects::{PAGE_KEYS_MAX, common_prefix};
+use mooseng_core::pb::KeyEntry;
+use mooseng_core::posix::objects::{PAGE_KEYS_MAX, common_prefix};
+use mooseng_objects::Listing;
 use s3s::dto::*;
 use s3s::{S3Request, S3Result, s3_error};
 
@@ -212,7 +212,7 @@ pub async fn list_multipart_uploads(
     entries.retain(|it| it.0 > &key[..] || (it.0 == key && !id.is_empty() && it.1 > &id[..]));
     let is_truncated = Some(entries.len() > asked.limit && asked.limit > 0);
     entries.truncate(asked.limit);
-    let upload = |(key, id, attr): &(&str, &str, mooseng::pb::Attr)| MultipartUpload {
+    let upload = |(key, id, attr): &(&str, &str, mooseng_core::pb::Attr)| MultipartUpload {
         key: asked.shown(key),
         upload_id: Some((*id).to_owned()),
         initiated: time(attr.btime_ns),

@@ -1,5 +1,5 @@
 //! `mooseng s3 serve`: the gateway of S3. The crate s3s parses requests and checks their signatures, and
-//! [`mooseng::objects`] gives them their meaning. The files here translate between the two.
+//! [`mooseng_objects`] gives them their meaning. The files here translate between the two.
 
 mod answers;
 mod bodies;
@@ -20,8 +20,8 @@ use crate::metrics::s3::{Counts, METRICS};
 use crate::signals::{self, Stop};
 use crate::{files, logging, metrics, nodes, units};
 use clap::Args;
-use mooseng::limits::Limits;
-use mooseng::objects::{Store, Sweeper};
+use mooseng_core::limits::Limits;
+use mooseng_objects::{Store, Sweeper};
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -70,7 +70,7 @@ pub(crate) fn run(config_file: Option<&Path>, args: &ServeArgs) -> Result<(), Fa
     let config = Config::load(config_file)?;
     logging::start(&config.log)?;
     files::raise_limit(2 * server::CONNECTIONS_MAX);
-    mooseng::seam::reuse_buffers();
+    mooseng_core::seam::reuse_buffers();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     runtime.map_err(Fail::runtime)?.block_on(async {
         let gateway = Gateway::open(args, &config.limits.limits()?).await?;
@@ -142,7 +142,7 @@ impl Gateway {
             (metrics::listen(metrics.as_deref(), "--metrics").await?, Vec::new());
         for file in &args.exports {
             let role = crate::credentials::load(file)?.1.role();
-            if role != mooseng::pb::NodeRole::Client {
+            if role != mooseng_core::pb::NodeRole::Client {
                 return Err(Fail::at(
                     file,
                     "this is no credential of an export; `mooseng export create` writes one",

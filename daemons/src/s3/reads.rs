@@ -7,15 +7,15 @@ use super::service::{Reply, reply};
 use super::{buckets, listings};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use hyper::{HeaderMap, Uri};
-use mooseng::objects::{self, Error};
-use mooseng::pb;
-use mooseng::seam::Mutex;
+use mooseng_core::pb;
+use mooseng_core::seam::Mutex;
+use mooseng_objects::Error;
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 
 /// The bytes that a GET asks for, or that a HEAD describes.
 struct Selection {
-    object: objects::Object,
+    object: mooseng_objects::Object,
     range: std::ops::Range<u64>,
     /// Those of the response.
     headers: HeaderMap,
@@ -23,7 +23,7 @@ struct Selection {
 
 impl Selection {
     /// The whole object, if it meets the conditions of the request.
-    fn new(object: objects::Object, asked: &HeaderMap, uri: &Uri) -> S3Result<Selection> {
+    fn new(object: mooseng_objects::Object, asked: &HeaderMap, uri: &Uri) -> S3Result<Selection> {
         let (mut headers, mut modified) = (HeaderMap::new(), Vec::new());
         time(object.attr.mtime_ns)
             .map(|time| time.format(TimestampFormat::HttpDate, &mut modified));

@@ -50,7 +50,7 @@ impl Tls {
         chain.first().ok_or_else(|| wrong("--cert", cert, &"the file has no certificate"))?;
         let secret = PrivateKeyDer::from_pem_file(key).map_err(|why| wrong("--key", key, &why))?;
         let builder =
-            rustls::ServerConfig::builder_with_provider(mooseng::wire::tls::PROVIDER.clone());
+            rustls::ServerConfig::builder_with_provider(mooseng_wire::tls::PROVIDER.clone());
         let config = builder
             .with_safe_default_protocol_versions()
             .and_then(|it| it.with_no_client_auth().with_single_cert(chain, secret));
@@ -112,7 +112,7 @@ impl Server {
         let connection =
             Connection { service: self.service.clone(), counts: self.counts.clone(), stops };
         if self.counts.connections.fetch_add(1, Relaxed) < CONNECTIONS_MAX as u64 {
-            mooseng::seam::spawn(
+            mooseng_core::seam::spawn(
                 Arc::new(connection).serve(stream, self.tls.as_ref().map(|tls| tls.0.clone())),
             );
             return;
@@ -156,7 +156,7 @@ impl Connection {
         self: Arc<Connection>,
         request: HttpRequest<Incoming>,
     ) -> s3s::S3Result<HttpResponse> {
-        let (began, (mut head, body)) = (mooseng::seam::now(), request.into_parts());
+        let (began, (mut head, body)) = (mooseng_core::seam::now(), request.into_parts());
         let (uri, waits) = (head.uri.clone(), head.headers.contains_key(EXPECT));
         let exchange = Exchange::new(&head.headers, body);
         head.extensions.insert(exchange.clone());

@@ -7,8 +7,8 @@ use super::gate::Caller;
 use super::headers::{self, with_checksum};
 use super::service::{Reply, reply};
 use super::{listings, writes};
-use mooseng::objects::{self, Completion, PARTS_MAX};
-use mooseng::pb;
+use mooseng_core::pb;
+use mooseng_objects::{Completion, PARTS_MAX};
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 
@@ -120,7 +120,7 @@ pub async fn list_parts(
     let (after, most) =
         (input.part_number_marker.unwrap_or(0).max(0), listings::limit(input.max_parts)?);
     let (parts, is_truncated) = upload.parts(after.cast_unsigned(), most).await.answer()?;
-    let part = |part: objects::Part| Part {
+    let part = |part: mooseng_objects::Part| Part {
         part_number: Some(part.number.cast_signed()),
         e_tag: etag(part.etag),
         size: Some(part.size.cast_signed()),
@@ -148,7 +148,7 @@ pub async fn list_parts(
     })
 }
 
-fn named_part(part: CompletedPart) -> S3Result<objects::Part> {
+fn named_part(part: CompletedPart) -> S3Result<mooseng_objects::Part> {
     let checksums = [
         ("crc32", part.checksum_crc32),
         ("crc32c", part.checksum_crc32c),
@@ -156,7 +156,7 @@ fn named_part(part: CompletedPart) -> S3Result<objects::Part> {
         ("sha1", part.checksum_sha1),
         ("sha256", part.checksum_sha256),
     ];
-    Ok(objects::Part {
+    Ok(mooseng_objects::Part {
         number: number(part.part_number.unwrap_or(0))?,
         etag: part.e_tag.map(ETag::into_value).unwrap_or_default(),
         checksum: checksums.into_iter().find_map(|(name, text)| {

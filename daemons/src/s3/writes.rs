@@ -8,8 +8,8 @@ use super::headers::{self, text, with_checksum};
 use super::service::{Reply, reply};
 use futures_util::future::join_all;
 use hyper::HeaderMap;
-use mooseng::objects::{self, checksums::Hasher};
-use mooseng::pb::{About, Condition};
+use mooseng_core::pb::{About, Condition};
+use mooseng_objects::checksums::Hasher;
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 
@@ -43,14 +43,14 @@ pub async fn source(
     caller: &Caller,
     named: &CopySource,
     headers: &HeaderMap,
-) -> S3Result<objects::Object> {
+) -> S3Result<mooseng_objects::Object> {
     let CopySource::Bucket { bucket, key, version_id } = named else {
         return Err(s3_error!(NotImplemented, "the source of a copy is BUCKET/KEY"));
     };
     vet_version(version_id.as_deref())?;
     let object = caller.bucket(bucket).await?.get(key).await.answer()?;
     match headers::is_unmodified(headers, "x-amz-copy-source-", &object)? {
-        true => Err(objects::Error::PreconditionFailed).answer(),
+        true => Err(mooseng_objects::Error::PreconditionFailed).answer(),
         false => Ok(object),
     }
 }
@@ -122,12 +122,12 @@ pub async fn delete_object(
     reply(Default::default())
 }
 
-async fn delete_one(bucket: &objects::Bucket, named: &ObjectIdentifier) -> S3Result {
+async fn delete_one(bucket: &mooseng_objects::Bucket, named: &ObjectIdentifier) -> S3Result {
     vet_version(named.version_id.as_deref().filter(|id| !id.is_empty()))?;
     if named.size.is_some() || named.last_modified_time.is_some() {
         return Err(s3_error!(NotImplemented, "the only condition of a deletion is the ETag"));
     }
-    let if_match = named.e_tag.as_ref().map(|etag| mooseng::pb::clip(etag.value(), 128));
+    let if_match = named.e_tag.as_ref().map(|etag| mooseng_core::pb::clip(etag.value(), 128));
     bucket.delete(&named.key, Condition { if_match, if_none_match: None }).await.answer()
 }
 

@@ -52,7 +52,7 @@ impl Pages {
             Fail::new(format!("cannot listen on 127.0.0.1:{port}: {e}; choose another with --port"))
         };
         let listener = TcpListener::bind(("127.0.0.1", port)).await.map_err(failed)?;
-        let secret = mooseng::seam::rng::random_uuid().to_string();
+        let secret = mooseng_core::seam::rng::random_uuid().to_string();
         let url = format!("http://{}/{secret}/", listener.local_addr().map_err(failed)?);
         let site = Site { secret, masters: locator.connect()?, for_lists: locator.connect()? };
         Ok(Pages { listener, site: Arc::new(site), url })

@@ -3,8 +3,8 @@
 
 use crate::common::cluster::{Cluster, Options};
 use crate::common::{knob, need_fuse, turn};
-use mooseng::errno::Errno;
-use mooseng::seam::Mutex;
+use mooseng_core::errno::Errno;
+use mooseng_core::seam::Mutex;
 use mooseng_proptests::conformance::{
     Answer, CREATION_MODE, Call, Entry, Flags, O_ACCMODE, O_APPEND, O_CREAT, O_DIRECTORY, O_EXCL,
     O_NOFOLLOW, O_RDONLY, O_TRUNC, O_WRONLY, PROCESSES, Position, Program, WAIT, expected_hash,

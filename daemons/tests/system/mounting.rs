@@ -3,7 +3,7 @@
 
 use crate::common::cluster::{Cluster, Mount, Options, mounted};
 use crate::common::{self, Daemon, TempDir, need_fuse, one_line, program, text, turn, until};
-use mooseng::client::{Client, ClientConfig};
+use mooseng_client::{Client, ClientConfig};
 use rustix::mount::MountFlags;
 use rustix::process::Signal;
 use std::fs::{self, File};
@@ -119,7 +119,7 @@ fn the_next_mount_stays_when_the_old_one_is_given_up(cluster: &Cluster) {
         threads: 1,
     };
     let mut old = runtime.block_on(async {
-        let limits = mooseng::limits::Limits::production().into();
+        let limits = mooseng_core::limits::Limits::production().into();
         let host = "test".to_owned();
         let client = Client::connect(ClientConfig { masters, cluster: None, host, limits }).await;
         mooseng_fuse::mount(client.unwrap(), &config, tokio::runtime::Handle::current()).unwrap()

@@ -145,7 +145,7 @@ fn start_daemon(temp: &TempDir, name: &str, port: u16) -> Daemon {
 /// Starts the daemons of a stored group, and waits until they serve and follow the newest rules.
 fn start_group(temp: &TempDir) -> Vec<Daemon> {
     let daemons = DAEMONS.map(|(name, port)| start_daemon(temp, name, port));
-    let raised = format!("all masters know rules {}", mooseng::limits::RULES);
+    let raised = format!("all masters know rules {}", mooseng_core::limits::RULES);
     until(&raised, 30, || daemons.iter().find(|daemon| daemon.log().contains(&raised)));
     until("the chunkservers serve", 30, || {
         (count(&admin(temp, "status")["servers"], |server| server["alive"] == true) == 2)
@@ -166,7 +166,7 @@ fn gets_sums_and_snapshots(mount: &Path, tool: impl Fn(&str) -> serde_json::Valu
     let du = text(&Command::new("du").arg("-sb").arg(mount).output().unwrap().stdout);
     until("the files are counted", 20, || {
         let mut sums = [0; 64];
-        let len = rustix::fs::getxattr(mount, mooseng::posix::SUMS, &mut sums).ok()?;
+        let len = rustix::fs::getxattr(mount, mooseng_core::posix::SUMS, &mut sums).ok()?;
         (text(&sums[..len]).split(' ').next() == du.split('\t').next()).then_some(())
     });
     assert_eq!(tool(&format!("snapshot create {} old", mount.display()))["history"], "off");

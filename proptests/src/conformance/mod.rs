@@ -24,7 +24,7 @@ pub use call::{O_RDONLY, O_RDWR, O_WRONLY, RENAME_EXCHANGE, RENAME_NOREPLACE};
 
 use crate::draw::{Draw, SplitMix};
 use crate::ops::Kind;
-use mooseng::errno::Errno;
+use mooseng_core::errno::Errno;
 use names::Names;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

@@ -2,7 +2,7 @@
 
 use super::call::{Answer, Call, Entry};
 use crate::ops::{Ino, Kind, Stat};
-use mooseng::errno::Errno;
+use mooseng_core::errno::Errno;
 use std::fmt::Write;
 
 /// A time after this, in nanoseconds since 1970, was not set by a program but comes from a clock. Traces show it as

@@ -1,6 +1,6 @@
 //! Parses an ACL, and changes its mode.
 
-use mooseng::posix::acl::Acl;
+use mooseng_core::posix::acl::Acl;
 
 pub(super) fn run(input: &[u8]) {
     let Ok(Some(acl)) = Acl::parse(input) else { return };

@@ -4,10 +4,10 @@
 
 use super::{machine, split, with_first};
 use crate::mem_disk::MemDisk;
-use mooseng::backup::{self, Backup};
-use mooseng::pb;
-use mooseng::seam::{Disk, OpenMode, poll_once};
-use mooseng::tables::{Db, row_hash, rows_of};
+use mooseng_core::pb;
+use mooseng_core::seam::{Disk, OpenMode, poll_once};
+use mooseng_namespace::backup::{self, Backup};
+use mooseng_tables::{Db, row_hash, rows_of};
 use std::sync::Arc;
 use std::task::Poll;
 
@@ -42,7 +42,7 @@ pub(super) fn run(input: &[u8]) {
     let (Ok(backup), mut db) = (opened, Db::memory()) else { return };
     if backup.install(&mut db, pb::RaftLogId::default()).is_ok() {
         assert_eq!(db.hash(), backup.head.state_hash);
-        mooseng::namespace::violations(mooseng::tables::Read::levels(&db));
+        mooseng_namespace::violations(mooseng_tables::Read::levels(&db));
     }
 }
 

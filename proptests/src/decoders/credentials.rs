@@ -1,6 +1,6 @@
 //! Decodes credential files and tokens. What is decoded must stay the same when it is written and read again.
 
-use mooseng::pb::{Credential, JoinToken, Roster};
+use mooseng_core::pb::{Credential, JoinToken, Roster};
 
 pub(super) fn run(input: &[u8]) {
     if let Ok(credential) = Credential::from_text(input) {

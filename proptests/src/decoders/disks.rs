@@ -9,14 +9,14 @@ use super::messages::{correct_record, disk_superblock};
 use super::{Reader, split, with_first};
 use crate::mem_disk::MemDisk;
 use bytes::Bytes;
-use mooseng::checksum::{block_crcs, crc32c_parts};
-use mooseng::codec::{self, kind};
-use mooseng::ids::{ChunkId, Generation, LogIndex, NodeId, Term};
-use mooseng::limits::{BLOCK_BYTES, Limits};
-use mooseng::pb;
-use mooseng::seam::Disk;
-use mooseng::store::{Append, ReplicaId, Status, Store, assemble, inspect};
-use mooseng::wal::{self, Entry, LogId, Vote, Wal};
+use mooseng_core::checksum::{block_crcs, crc32c_parts};
+use mooseng_core::codec::{self, kind};
+use mooseng_core::ids::{ChunkId, Generation, LogIndex, NodeId, Term};
+use mooseng_core::limits::{BLOCK_BYTES, Limits};
+use mooseng_core::pb;
+use mooseng_core::seam::Disk;
+use mooseng_store::{Append, ReplicaId, Status, Store, assemble, inspect};
+use mooseng_wal::{Entry, LogId, Vote, Wal};
 use std::sync::Arc;
 
 /// Largest file that an input can create.
@@ -117,7 +117,7 @@ fn content_of(log: &Wal) -> (Option<Vote>, Option<LogId>, Option<LogId>, Vec<Ent
 pub(super) fn run_log(input: &[u8]) {
     let corrected = split(input).0;
     let disk = disk(input, &log_names(), correct_log);
-    let _ = wal::inspect(&disk);
+    let _ = mooseng_wal::inspect(&disk);
     let Ok(mut log) = Wal::open(Arc::new(disk.clone()), &Limits::tiny()) else { return };
     let before = content_of(&log);
     log.sync().expect("a disk without faults");

@@ -3,11 +3,11 @@
 use super::bytes::{set_u32, u32_at};
 use super::{messages, split, with_first};
 use bytes::{BufMut, Bytes};
-use mooseng::checksum::crc32c;
-use mooseng::wire::frame::{
+use mooseng_core::checksum::crc32c;
+use mooseng_wire::frame::{
     Decoder, FrameLimits, HEADER_BYTES, Head, Kind, MAGIC, body_buffer, encode, finish, pack,
 };
-use mooseng::wire::{Call, calls};
+use mooseng_wire::{Call, calls};
 use prost::Message;
 
 /// The first byte of an input chooses one of these.
@@ -77,14 +77,14 @@ fn correct_checksums(bytes: &mut [u8]) {
 }
 
 pub(super) fn seeds() -> Vec<Vec<u8>> {
-    let hello = mooseng::pb::Hello {
+    let hello = mooseng_core::pb::Hello {
         cluster: vec![7; 16].into(),
         role: 3,
         node: 4,
         incarnation: 5,
         expect_role: 1,
         expect_node: 2,
-        rules: mooseng::posix::RULES_0_2,
+        rules: mooseng_core::posix::RULES_0_2,
         ..Default::default()
     };
     let hello = encode(Head::bare(Kind::Hello, 0), &hello.encode_to_vec());

@@ -4,11 +4,11 @@
 use super::Reader;
 use super::bytes::put_number;
 use crate::machine::run_seed;
-use mooseng::ids::{LogIndex, Term};
-use mooseng::limits::Limits;
-use mooseng::namespace::{self, Namespace};
-use mooseng::pb::{self, query::Query};
-use mooseng::tables::Db;
+use mooseng_core::ids::{LogIndex, Term};
+use mooseng_core::limits::Limits;
+use mooseng_core::pb::{self, query::Query};
+use mooseng_namespace::Namespace;
+use mooseng_tables::Db;
 use prost::Message;
 use std::sync::{Arc, OnceLock};
 
@@ -52,7 +52,7 @@ pub(super) fn run_commands(input: &[u8]) {
         let outcomes = namespace.apply(Term(2), LogIndex(index), &command);
         let outcomes = outcomes.expect("tables in memory");
         assert_eq!(outcomes.len(), command.proposals.len(), "each proposal is answered");
-        if let Err(broken) = namespace::check(namespace.db()) {
+        if let Err(broken) = mooseng_namespace::check(namespace.db()) {
             panic!("{broken} after {command:?}");
         }
     }
@@ -118,7 +118,7 @@ pub(super) fn run_queries(input: &[u8]) {
     let Ok(request) = pb::QueryRequest::decode(input) else { return };
     let base = BASE.get_or_init(base);
     for query in &request.queries {
-        let result = namespace::query(base.db(), query);
+        let result = mooseng_namespace::query(base.db(), query);
         drop(result.expect("tables in memory"));
     }
 }

@@ -3,11 +3,11 @@
 
 use super::bytes::{set_u32, u32_at};
 use super::{split, with_first};
-use mooseng::checksum::crc32c_parts;
-use mooseng::codec::{HEADER_BYTES, decode_record, encode_record, kind};
-use mooseng::pb;
-use mooseng::wire::calls::{self, Call};
-use mooseng::wire::frame::Kind;
+use mooseng_core::checksum::crc32c_parts;
+use mooseng_core::codec::{HEADER_BYTES, decode_record, encode_record, kind};
+use mooseng_core::pb;
+use mooseng_wire::calls::{self, Call};
+use mooseng_wire::frame::Kind;
 use prost::Message;
 
 /// Decodes a message. If that succeeds, encodes it and decodes it again.

@@ -1,8 +1,8 @@
 //! Decodes keys and rows of the tables. A decoded key must be encoded to the same bytes again, because the tables find
 //! and sort their rows by these bytes.
 
-use mooseng::namespace::tables;
-use mooseng::tables::{Key, Table};
+use mooseng_namespace::tables;
+use mooseng_tables::{Key, Table};
 use prost::Message;
 
 /// Decodes a key and a row of one table.

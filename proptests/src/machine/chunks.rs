@@ -1,9 +1,9 @@
 //! Opens chunks as the leader does: chooses their servers, then proposes the command. Makes commits.
 
 use super::{Answer, Machine, Proposal, SERVERS};
-use mooseng::errno::Errno;
-use mooseng::pb;
-use mooseng::posix::Feature;
+use mooseng_core::errno::Errno;
+use mooseng_core::pb;
+use mooseng_core::posix::Feature;
 
 impl Machine {
     /// The commit of one extent. If it lies at the end of the file, in half of the cases the masters must find its place.

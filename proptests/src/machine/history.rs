@@ -3,17 +3,17 @@
 
 use super::{Answer, Machine, Proposal, leases, step};
 use crate::{Draw, ModelFs, OpGen, SplitMix};
-use mooseng::errno::Errno;
-use mooseng::limits::Limits;
-use mooseng::namespace::{self, tables};
-use mooseng::pb::{self, snapshot_cmd::Kind};
-use mooseng::tables::{Read, TableError};
+use mooseng_core::errno::Errno;
+use mooseng_core::limits::Limits;
+use mooseng_core::pb::{self, snapshot_cmd::Kind};
+use mooseng_namespace::tables;
+use mooseng_tables::{Read, TableError};
 
 impl Machine {
     pub(super) fn answer(&self, query: &pb::Query) -> Result<pb::QueryResult, TableError> {
         match query.snapshot {
-            None => namespace::query(self.ns.db(), query),
-            Some(_) => namespace::query_past(&pb::Grant::default(), self.ns.db(), query),
+            None => mooseng_namespace::query(self.ns.db(), query),
+            Some(_) => mooseng_namespace::query_past(&pb::Grant::default(), self.ns.db(), query),
         }
     }
 

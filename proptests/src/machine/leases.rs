@@ -3,11 +3,11 @@
 
 use super::{CLIENTS, Machine, Op, Proposal, batch_reply};
 use crate::{Draw, ModelFs};
-use mooseng::errno::Errno;
-use mooseng::ids::InodeId;
-use mooseng::limits::RULES;
-use mooseng::namespace::{self, tables};
-use mooseng::pb;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::limits::RULES;
+use mooseng_core::pb;
+use mooseng_namespace::tables;
 
 /// From now on commands name the newest rules. The clients open new sessions, because the masters assume that sessions
 /// opened under the old rules do not support leases.
@@ -23,7 +23,7 @@ pub(super) fn raise_rules(machine: &mut Machine, model: &mut ModelFs) {
 impl Machine {
     /// Makes the holder of the inode give its lease back.
     pub(super) fn recall(&mut self, inode: u64) {
-        let holder = namespace::holder(self.ns.db(), InodeId(inode)).expect("tables");
+        let holder = mooseng_namespace::holder(self.ns.db(), InodeId(inode)).expect("tables");
         let holder = holder.expect("an inode that was refused as held has a holder").get();
         let client = self.clients.iter().position(|client| client.session == holder);
         let client = client.expect("the session of the holder has not ended");
@@ -56,7 +56,7 @@ impl Machine {
     fn release_late(&mut self, holder: usize, inode: u64) {
         let release = Op::Release(pb::ReleaseOp { inodes: vec![inode] });
         self.submit((holder + 1) % CLIENTS, release).expect("an inode can always be given back");
-        let found = namespace::holder(self.ns.db(), InodeId(inode)).expect("tables");
+        let found = mooseng_namespace::holder(self.ns.db(), InodeId(inode)).expect("tables");
         assert_eq!(found.map(|session| session.get()), Some(self.clients[holder].session));
     }
 

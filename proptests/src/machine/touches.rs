@@ -1,11 +1,11 @@
 //! Checks that an operation changes inodes only as [`touched`] declares.
 
 use super::{Found, Machine, Op, Query};
-use mooseng::ids::InodeId;
-use mooseng::namespace::tables;
-use mooseng::pb::{self, Attr, InodeRow};
-use mooseng::posix::{Target, Touch, touched};
-use mooseng::tables::Read;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{self, Attr, InodeRow};
+use mooseng_core::posix::{Target, Touch, touched};
+use mooseng_namespace::tables;
+use mooseng_tables::Read;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The rows of all inodes before an operation, and how the operation may touch each inode that it names.

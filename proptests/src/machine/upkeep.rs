@@ -2,10 +2,10 @@
 
 use super::{Answer, Machine, Proposal, SERVERS};
 use crate::Draw;
-use mooseng::ids::InodeId;
-use mooseng::namespace::{dead_ranges, tables};
-use mooseng::pb::{self, ChunkState};
-use mooseng::tables::Read;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{self, ChunkState};
+use mooseng_namespace::{dead_ranges, tables};
+use mooseng_tables::Read;
 
 /// The bytes of holes are replaced by this value. No file may have them, so the comparison with the model would fail if
 /// one did.
@@ -13,7 +13,7 @@ const PUNCHED: u8 = 0xee;
 
 impl Machine {
     /// The keys of a table, each converted by `read`.
-    pub(super) fn keys<T: mooseng::tables::Table, R>(&self, read: impl Fn(&T::Key) -> R) -> Vec<R>
+    pub(super) fn keys<T: mooseng_tables::Table, R>(&self, read: impl Fn(&T::Key) -> R) -> Vec<R>
     where
         T::Key: Default,
     {

@@ -14,21 +14,18 @@ use crate::world::absence::Why;
 use crate::world::newcomers::Identified;
 use crate::world::processor::on_own_thread;
 use crate::world::{NodeContext, NodeSpec, Options, Power, Role, World};
-use mooseng::admission::Admission;
-use mooseng::client::{Client, ClientConfig};
-use mooseng::erasure::Layout;
-use mooseng::ids::{ChunkId, NodeId, ServerId};
-use mooseng::limits::Limits;
-use mooseng::master::admin::Admin;
-use mooseng::master::{self, Master, MasterConfig};
-use mooseng::namespace::{
-    self,
-    tables::{Chunks, Degraded, Deleting, ServerChunks, Servers},
-};
-use mooseng::pb::{self, ServerState, admin_call::Call};
-use mooseng::raft::RaftNode;
-use mooseng::seam::{self, Mutex};
-use mooseng::tables::Read;
+use mooseng_admission::Admission;
+use mooseng_client::{Client, ClientConfig};
+use mooseng_core::erasure::Layout;
+use mooseng_core::ids::{ChunkId, NodeId, ServerId};
+use mooseng_core::limits::Limits;
+use mooseng_core::pb::{self, ServerState, admin_call::Call};
+use mooseng_core::seam::{self, Mutex};
+use mooseng_master::admin::Admin;
+use mooseng_master::{Master, MasterConfig};
+use mooseng_namespace::tables::{Chunks, Degraded, Deleting, ServerChunks, Servers};
+use mooseng_raft::RaftNode;
+use mooseng_tables::Read;
 use std::collections::BTreeMap;
 use std::future::{Future, pending};
 use std::pin::Pin;
@@ -192,9 +189,9 @@ impl Cluster {
             let identified =
                 context.world.upgrade().and_then(|world| world.newcomers.identified.get().copied());
             if identified == Some(Identified::FromTheStart) {
-                master::found(&disk, CLUSTER, layout, &limits).map_err(|e| text(&e))?;
+                mooseng_master::found(&disk, CLUSTER, layout, &limits).map_err(|e| text(&e))?;
             } else {
-                master::format(&disk, CLUSTER, layout, &limits).map_err(|e| text(&e))?;
+                mooseng_master::format(&disk, CLUSTER, layout, &limits).map_err(|e| text(&e))?;
             }
         }
         let (name, appliers, survivors) =
@@ -220,7 +217,7 @@ impl Cluster {
         let master = Master::start(config, disk).await.map_err(|e| text(&e))?;
         let raft = master.raft().clone();
         if self.has_movers.load(Ordering::Relaxed) {
-            seam::spawn(on_own_thread(mooseng::mover::run(master.mover_link())));
+            seam::spawn(on_own_thread(mooseng_mover::run(master.mover_link())));
         }
         let running = Running { raft: raft.clone(), admin: master.admin() };
         self.masters.lock().insert(context.name.clone(), running);
@@ -443,7 +440,7 @@ impl Cluster {
     ) -> Result<(), String> {
         let copies = copies.iter().map(|region| (*region).to_owned()).collect();
         let request = pb::CreateClassRequest {
-            name: namespace::DEFAULT_CLASS.to_owned(),
+            name: mooseng_namespace::DEFAULT_CLASS.to_owned(),
             layout: Some(pb::Layout { data: world.options.data, parity: world.options.parity }),
             policy: Some(pb::Policy { home: home.to_owned(), survive_region, copies }),
             ..Default::default()
@@ -543,7 +540,7 @@ impl Cluster {
             let Some(master) = self.get(&name).filter(|_| world.runs(&name)) else {
                 continue;
             };
-            if let Err(broken) = namespace::check(&master.view()) {
+            if let Err(broken) = mooseng_namespace::check(&master.view()) {
                 violation("O10", format!("{name}: {broken}"));
             }
         }

@@ -3,10 +3,10 @@
 use super::full::Cluster;
 use crate::world::World;
 use crate::world::damage::Operator;
-use mooseng::ids::{ChunkId, ServerId};
-use mooseng::namespace::tables::{Chunks, Servers};
-use mooseng::tables::Read;
-use mooseng::{pb, seam};
+use mooseng_core::ids::{ChunkId, ServerId};
+use mooseng_core::{pb, seam};
+use mooseng_namespace::tables::{Chunks, Servers};
+use mooseng_tables::Read;
 use std::sync::Arc;
 
 /// The operator that `world::damage` asks to change the cluster. It tells the oracles which masters lost data.

@@ -11,7 +11,7 @@ pub mod rows;
 pub mod servers;
 pub mod survivors;
 
-use mooseng::ids::Uuid;
+use mooseng_core::ids::Uuid;
 use std::net::Ipv4Addr;
 
 /// The id of every simulated cluster.

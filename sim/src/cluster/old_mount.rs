@@ -2,14 +2,14 @@
 //! keeps its session alive with Keepalive, and neither holds inodes nor understands that another session holds one.
 
 use super::{CLUSTER, master_addresses};
-use mooseng::errno::Errno;
-use mooseng::ids::ROOT;
-use mooseng::limits::Limits;
-use mooseng::pb::query_result::Result as Found;
-use mooseng::pb::{self, FileKind, op::Op, query::Query as Question};
-use mooseng::seam;
-use mooseng::wire::calls::{CloseSession, Keepalive, OpenSession, Query, SubmitBatch};
-use mooseng::wire::{Call, Identity, Pool, Role};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::ROOT;
+use mooseng_core::limits::Limits;
+use mooseng_core::pb::query_result::Result as Found;
+use mooseng_core::pb::{self, FileKind, op::Op, query::Query as Question};
+use mooseng_core::seam;
+use mooseng_wire::calls::{CloseSession, Keepalive, OpenSession, Query, SubmitBatch};
+use mooseng_wire::{Call, Identity, Pool, Role};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;

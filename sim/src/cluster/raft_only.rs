@@ -7,13 +7,13 @@ use crate::failure::stuck;
 use crate::oracles::{Appliers, Applies};
 use crate::trace;
 use crate::world::{NodeContext, NodeSpec, Role, World};
-use mooseng::ids::{NodeId, Uuid};
-use mooseng::pb;
-use mooseng::raft::{self, ProposeError, RaftConfig, RaftNode};
-use mooseng::seam::Mutex;
-use mooseng::seam::{self, Disk, OpenMode};
-use mooseng::wire::calls::{OpenSession, SubmitBatch};
-use mooseng::wire::{
+use mooseng_core::ids::{NodeId, Uuid};
+use mooseng_core::pb;
+use mooseng_core::seam::Mutex;
+use mooseng_core::seam::{self, Disk, OpenMode};
+use mooseng_raft::{ProposeError, RaftConfig, RaftNode};
+use mooseng_wire::calls::{OpenSession, SubmitBatch};
+use mooseng_wire::{
     Call, Handler, Identity, Incoming, Outgoing, Peer, Pool, Refusal, RefusalCode,
     Role as WireRole, Server,
 };
@@ -109,7 +109,7 @@ impl Masters {
         let aborts = context.aborts();
         let (name, appliers) = (context.name.clone(), self.appliers.clone());
         if founds_cluster {
-            raft::prepare(&disk, &config.limits).map_err(|error| error.to_string())?;
+            mooseng_raft::prepare(&disk, &config.limits).map_err(|error| error.to_string())?;
         }
         let started = RaftNode::start(
             RaftConfig {
@@ -184,7 +184,7 @@ struct Config {
     number: u32,
     /// How many masters there are.
     count: u32,
-    limits: Arc<mooseng::limits::Limits>,
+    limits: Arc<mooseng_core::limits::Limits>,
 }
 
 /// Writes the node's changes of role and term into the timeline, until its process ends.
@@ -210,7 +210,7 @@ async fn join(
     incarnation: Uuid,
     address: &str,
 ) -> Result<u64, String> {
-    raft::prepare(disk, &config.limits).map_err(|error| error.to_string())?;
+    mooseng_raft::prepare(disk, &config.limits).map_err(|error| error.to_string())?;
     seam::settle().await;
     let pool = Pool::new(me, config.limits.clone());
     let masters = master_addresses(config.count);
@@ -221,7 +221,7 @@ async fn join(
         ..Default::default()
     };
     loop {
-        match raft::join(&pool, &masters, &mut request, &config.limits).await {
+        match mooseng_raft::join(&pool, &masters, &mut request, &config.limits).await {
             Ok(joined) => return Ok(joined.node.get()),
             Err(error) => tracing::debug!("cannot join the masters yet: {error}"),
         }

@@ -2,7 +2,7 @@
 
 use super::full::Cluster;
 use crate::world::World;
-use mooseng::pb::{self, admin_call::Call};
+use mooseng_core::pb::{self, admin_call::Call};
 
 impl Cluster {
     /// `mooseng status`.

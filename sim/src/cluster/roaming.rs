@@ -4,7 +4,7 @@
 use super::full::Cluster;
 use super::{MASTER_PORT, master_addresses};
 use crate::world::{NodeContext, World};
-use mooseng::seam::Mutex;
+use mooseng_core::seam::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

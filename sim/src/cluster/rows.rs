@@ -6,10 +6,10 @@ use crate::failure::violation;
 use crate::oracles::liveness::{CONVERGED, within};
 use crate::trace;
 use crate::world::World;
-use mooseng::ids::{ChunkId, ServerId};
-use mooseng::namespace::tables::{Chunks, Servers};
-use mooseng::pb::{Chunk, ServerState};
-use mooseng::tables::Read;
+use mooseng_core::ids::{ChunkId, ServerId};
+use mooseng_core::pb::{Chunk, ServerState};
+use mooseng_namespace::tables::{Chunks, Servers};
+use mooseng_tables::Read;
 use std::collections::BTreeMap;
 
 impl Cluster {
@@ -31,7 +31,7 @@ impl Cluster {
             let mut chunks = view.range::<Chunks>(&ChunkId(0), None).flatten();
             // A deleted chunk needs no repair. Its row names the replica until the server is back (rule A2).
             let has_replicas = chunks.any(|(_, chunk)| {
-                chunk.state() != mooseng::pb::ChunkState::Deleting
+                chunk.state() != mooseng_core::pb::ChunkState::Deleting
                     && homes(&chunk).any(|home| home == server)
             });
             if row.state() == ServerState::Dead && !has_replicas {

@@ -3,10 +3,10 @@
 
 use crate::oracles::Appliers;
 use crate::world::World;
-use mooseng::backup::Backup;
-use mooseng::limits::Limits;
-use mooseng::master::{self, AloneError, MasterConfig, RestoreError, RestorePlan, Restored};
-use mooseng::seam::{Disk, Mutex};
+use mooseng_core::limits::Limits;
+use mooseng_core::seam::{Disk, Mutex};
+use mooseng_master::{AloneError, MasterConfig, RestoreError, RestorePlan, Restored};
+use mooseng_namespace::backup::Backup;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::oneshot;
@@ -51,8 +51,9 @@ impl Survivors {
         plan: RestorePlan,
     ) -> Result<(), RestoreError> {
         let limits = world.limits();
-        let vetted =
-            world.run_on(name, async move { master::vet_restore(&backup, &plan, &limits).await });
+        let vetted = world.run_on(name, async move {
+            mooseng_master::vet_restore(&backup, &plan, &limits).await
+        });
         vetted.await.expect("no fault strikes the machine")
     }
 
@@ -77,7 +78,7 @@ impl Survivors {
     /// Restores a backup, if one waits for this start.
     pub(super) fn obey_restore(&self, name: &str, disk: &Arc<dyn Disk>, limits: &Limits) {
         let Some((backup, plan, done)) = self.restores.lock().remove(name) else { return };
-        let _ = done.send(master::restore(&backup, disk, &plan, limits));
+        let _ = done.send(mooseng_master::restore(&backup, disk, &plan, limits));
     }
 
     /// The master of this machine belongs to the new epoch from now on.
@@ -93,7 +94,7 @@ impl Survivors {
     /// Does what the flag does, if this start has it.
     pub(super) async fn obey(&self, name: &str, config: &MasterConfig, disk: &Arc<dyn Disk>) {
         let Some((lost, done)) = self.orders.lock().remove(name) else { return };
-        let outcome = master::go_alone(config, disk, &lost).await;
+        let outcome = mooseng_master::go_alone(config, disk, &lost).await;
         if outcome.is_ok() {
             self.add(name);
         }

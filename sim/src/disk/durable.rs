@@ -4,7 +4,7 @@
 use super::SimDisk;
 use super::names::Node;
 use bytes::Bytes;
-use mooseng::seam::disk::{Disk, DiskFile, DiskLock, OpenMode, Space, check_path};
+use mooseng_core::seam::disk::{Disk, DiskFile, DiskLock, OpenMode, Space, check_path};
 use std::io;
 use std::sync::Arc;
 

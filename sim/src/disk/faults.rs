@@ -213,7 +213,7 @@ impl State {
     /// Adds the time to find the name of an existing file on the disk.
     pub(super) fn seek(&self, path: &str) {
         if self.faults.opens_ms > 0 && self.aimed(Of::Name(path)) {
-            mooseng::seam::owe(Duration::from_millis(self.faults.opens_ms));
+            mooseng_core::seam::owe(Duration::from_millis(self.faults.opens_ms));
         }
     }
 
@@ -222,7 +222,7 @@ impl State {
     pub(super) fn hang(&mut self) {
         if self.faults.hangs_ms > 0 {
             let hangs = Duration::from_millis(self.faults.hangs_ms);
-            mooseng::seam::owe(hangs.saturating_sub(mooseng::seam::owed()));
+            mooseng_core::seam::owe(hangs.saturating_sub(mooseng_core::seam::owed()));
         }
     }
 
@@ -239,14 +239,14 @@ impl State {
             self.counters.slow += 1;
             let most = self.faults.slow_ms_max.max(2) * 1000;
             let slow = self.rng.range(1, self.faults.slow_ms_max.max(2)) * 1000;
-            let owed = u64::try_from(mooseng::seam::owed().as_micros()).unwrap_or(u64::MAX);
+            let owed = u64::try_from(mooseng_core::seam::owed().as_micros()).unwrap_or(u64::MAX);
             micros += slow.min(most.saturating_sub(owed));
         }
         if micros > 0 {
-            mooseng::seam::owe(Duration::from_micros(micros));
+            mooseng_core::seam::owe(Duration::from_micros(micros));
         }
         if is_slow {
-            let owed = u64::try_from(mooseng::seam::owed().as_nanos()).unwrap_or(u64::MAX);
+            let owed = u64::try_from(mooseng_core::seam::owed().as_nanos()).unwrap_or(u64::MAX);
             self.slow_until_ns = trace::now_ns().saturating_add(owed);
         }
     }

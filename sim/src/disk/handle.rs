@@ -4,8 +4,8 @@ use super::faults::{Fault, Of, elsewhere};
 use super::names::{Node, parent};
 use super::{Event, File, SimDisk, State, gone, no_such_file};
 use bytes::Bytes;
-use mooseng::seam::MutexGuard;
-use mooseng::seam::disk::{Device, Disk, DiskFile, DiskLock, OpenMode, Space, check_path};
+use mooseng_core::seam::MutexGuard;
+use mooseng_core::seam::disk::{Device, Disk, DiskFile, DiskLock, OpenMode, Space, check_path};
 use std::io;
 use std::sync::Arc;
 

@@ -4,7 +4,7 @@
 //! A handle belongs to one incarnation, that is, one start of a process. After [`SimDisk::fence`] the handles
 //! of older incarnations fail, so that destructors of a killed process change nothing.
 //!
-//! Calls return at once and only tell `mooseng::seam::owe` how much simulated time they take. So the disk also works
+//! Calls return at once and only tell `mooseng_core::seam::owe` how much simulated time they take. So the disk also works
 //! where no simulation runs.
 
 mod content;
@@ -23,8 +23,8 @@ pub use faults::{Counters, Event, Faults};
 use crate::plan::{self, FaultClass};
 use crate::rng::Rng;
 use content::Content;
-use mooseng::seam::Disk;
-use mooseng::seam::{Mutex, MutexGuard};
+use mooseng_core::seam::Disk;
+use mooseng_core::seam::{Mutex, MutexGuard};
 use names::{Names, Node};
 use recent::Recent;
 use std::collections::BTreeMap;

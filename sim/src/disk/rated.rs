@@ -3,7 +3,7 @@
 
 use crate::{stats, trace};
 use bytes::Bytes;
-use mooseng::seam::{self, Disk, DiskFile, DiskLock, Mutex, OpenMode, Space};
+use mooseng_core::seam::{self, Disk, DiskFile, DiskLock, Mutex, OpenMode, Space};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,5 +1,5 @@
 use super::*;
-use mooseng::seam::{DiskFile, OpenMode};
+use mooseng_core::seam::{DiskFile, OpenMode};
 use std::collections::BTreeSet;
 
 /// A simulated disk, and the same disk as the first incarnation of a process uses it.

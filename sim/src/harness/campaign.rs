@@ -8,7 +8,7 @@ use super::{Job, Scenario, files, former_names, pool};
 use crate::failure::{Failure, PROCESS};
 use crate::plan::FaultClass;
 use indicatif::{ProgressBar, ProgressStyle};
-use mooseng::seam::Mutex;
+use mooseng_core::seam::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;

@@ -13,7 +13,7 @@
 use super::kept::Kept;
 use super::{Job, Mutant, Report, pool};
 use crate::plan::FaultClass;
-use mooseng::seam::Mutex;
+use mooseng_core::seam::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;

@@ -20,7 +20,7 @@ const SCENARIOS: &str = "sim/src/scenarios";
 pub struct Due {
     /// The words in and near changed lines of the library and of the tables of planted bugs.
     words: BTreeSet<String>,
-    /// The names of the scenarios whose files have changed, and of the library's modules that have.
+    /// The names of the scenarios whose files have changed, and of the library's crates that have.
     scenarios: BTreeSet<String>,
     /// Tells the tenth.
     turn: u64,
@@ -82,7 +82,7 @@ impl Due {
 
 /// A number below [`TURNS`] that is the same for a text in every build.
 fn number_of(text: &str) -> u64 {
-    u64::from(mooseng::checksum::crc32c(text.as_bytes())) % TURNS
+    u64::from(mooseng_core::checksum::crc32c(text.as_bytes())) % TURNS
 }
 
 /// The words of a diff. The head of a hunk quotes an earlier line, which may be far away.

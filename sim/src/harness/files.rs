@@ -83,5 +83,5 @@ pub fn write_if_changed(path: &Path, bytes: &[u8]) -> Result<(), String> {
 pub fn build() -> Result<String, String> {
     let read = std::env::current_exe().and_then(fs::read);
     let bytes = read.map_err(|error| format!("own executable: {error}"))?;
-    Ok(format!("{:08x}-{}", mooseng::checksum::crc32c(&bytes), bytes.len()))
+    Ok(format!("{:08x}-{}", mooseng_core::checksum::crc32c(&bytes), bytes.len()))
 }

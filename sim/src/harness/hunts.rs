@@ -9,7 +9,7 @@ use super::kept::Kept;
 use super::{Job, Report, patched, pool};
 use crate::failure::Failure;
 use indicatif::{ProgressBar, ProgressStyle};
-use mooseng::seam::Mutex;
+use mooseng_core::seam::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

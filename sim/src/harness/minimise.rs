@@ -6,7 +6,7 @@ use super::recipe::Recipe;
 use super::{Job, Report, pool};
 use crate::failure::Failure;
 use crate::plan::{Plan, Planned, Strike};
-use mooseng::seam::Mutex;
+use mooseng_core::seam::Mutex;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -2,7 +2,7 @@
 //! crate that it uses, or the simulator.
 
 use crate::failure::{OWN_ASSERTION, PANIC};
-use mooseng::seam::Mutex;
+use mooseng_core::seam::Mutex;
 use std::any::Any;
 use std::panic;
 

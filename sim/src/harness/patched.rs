@@ -17,7 +17,8 @@ const CHANGES: &str = "sim/changes";
 /// The directory of the patched copy and its build, relative to the root of the sources.
 const COPY: &str = "target/planted";
 /// Directories at the root that cargo needs to build the simulator.
-const COPIED: [&str; 7] = [".cargo", "daemons", "fuse", "proptests", "proto", "sim", "src"];
+const COPIED: [&str; 8] =
+    [".cargo", "daemons", "docs/examples", "fuse", "proptests", "proto", "sim", "src"];
 
 /// The workspace from which this program was built.
 pub fn root() -> &'static Path {
@@ -59,7 +60,7 @@ fn patches() -> Result<&'static [PatchFile], String> {
 /// Identifies the texts of all patches. Results with other patches do not hold for these.
 pub fn identity() -> Result<String, String> {
     let texts: Vec<&str> = patches()?.iter().map(|patch| &*patch.text).collect();
-    Ok(format!("{:08x}", mooseng::checksum::crc32c(texts.concat().as_bytes())))
+    Ok(format!("{:08x}", mooseng_core::checksum::crc32c(texts.concat().as_bytes())))
 }
 
 /// A mechanical change of the sources.

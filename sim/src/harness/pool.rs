@@ -2,7 +2,7 @@
 
 use super::child::{Outcome, spawn, spawn_in};
 use super::job::Job;
-use mooseng::seam::{Condvar, Mutex};
+use mooseng_core::seam::{Condvar, Mutex};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 

@@ -5,7 +5,7 @@ use super::child::Outcome;
 use super::recipe::Recipe;
 use super::{Job, Scenario, pool};
 use crate::failure::Failure;
-use mooseng::seam::Mutex;
+use mooseng_core::seam::Mutex;
 use std::path::Path;
 use std::time::Duration;
 

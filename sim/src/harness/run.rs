@@ -71,8 +71,8 @@ impl Report {
 /// process.
 pub fn run_here(scenario: &Scenario, job: &Job) -> Report {
     panics::watch();
-    mooseng::marks::plant(job.bug.as_deref());
-    mooseng::marks::assert_invariants(!job.no_asserts);
+    mooseng_core::marks::plant(job.bug.as_deref());
+    mooseng_core::marks::assert_invariants(!job.no_asserts);
     plan::leave_out(job.off.clone());
     if let Some(plan) = &job.plan {
         plan::give(plan.clone());
@@ -91,13 +91,16 @@ pub fn run_here(scenario: &Scenario, job: &Job) -> Report {
     let failure = finished.err().map(|panic| failure_of(panic.as_ref()));
     let (hash, events) = trace::hash();
     let report = Report {
-        bug_reached: mooseng::marks::bug_reached(),
-        sites: mooseng::marks::sites().into_iter().map(str::to_owned).collect(),
+        bug_reached: mooseng_core::marks::bug_reached(),
+        sites: mooseng_core::marks::sites().into_iter().map(str::to_owned).collect(),
         hash,
         events,
         simulated_ms: trace::last_ns() / 1_000_000,
         counts: stats::all(),
-        marks: mooseng::marks::hits().into_iter().map(|(name, n)| (name.to_owned(), n)).collect(),
+        marks: mooseng_core::marks::hits()
+            .into_iter()
+            .map(|(name, n)| (name.to_owned(), n))
+            .collect(),
         classes: plan::struck(),
         plan: failure.is_some().then(plan::recorded),
         failure,

@@ -2,7 +2,7 @@
 
 use super::child::Outcome;
 use super::{Job, Mutant, Scenario, Share, pool, reproduce, table};
-use mooseng::seam::Mutex;
+use mooseng_core::seam::Mutex;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -4,11 +4,11 @@ use super::Kernel;
 use super::inode::{Group, Inode};
 use super::walk::{LastLink, Try};
 use bytes::Bytes;
-use mooseng::client::{Handle, SetAttr};
-use mooseng::errno::Errno;
-use mooseng::ids::InodeId;
-use mooseng::pb::{Attr, FileKind};
-use mooseng::posix::acl::is_acl;
+use mooseng_client::{Handle, SetAttr};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{Attr, FileKind};
+use mooseng_core::posix::acl::is_acl;
 
 impl Kernel {
     pub(super) async fn stat(

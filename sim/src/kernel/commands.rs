@@ -8,10 +8,10 @@ use super::{
     Fd, O_CREAT, O_EXCL, O_NOFOLLOW, O_RDONLY, O_TRUNC, O_WRONLY, Process, RENAME_NOREPLACE,
 };
 use futures_util::future::LocalBoxFuture;
-use mooseng::client::{SetAttr, SetTime};
-use mooseng::errno::Errno;
-use mooseng::pb::{Attr, FileKind};
-use mooseng::seam::paths::{Entered, OpenFile, Purpose, SIMULATED, Stat, System};
+use mooseng_client::{SetAttr, SetTime};
+use mooseng_core::errno::Errno;
+use mooseng_core::pb::{Attr, FileKind};
+use mooseng_core::seam::paths::{Entered, OpenFile, Purpose, SIMULATED, Stat, System};
 use std::any::Any;
 use std::cell::OnceCell;
 use std::ffi::OsString;

@@ -3,11 +3,11 @@
 use super::Kernel;
 use super::cache::Cache;
 use crate::{stats, trace};
-use mooseng::client::kernel::{Call, Caller, Frontend, Request, Requests};
-use mooseng::client::{Client, Stats};
-use mooseng::errno::Errno;
-use mooseng::ids::InodeId;
-use mooseng::seam::Mutex;
+use mooseng_client::kernel::{Call, Caller, Frontend, Request, Requests};
+use mooseng_client::{Client, Stats};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::seam::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;

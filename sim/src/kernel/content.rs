@@ -8,10 +8,10 @@ use super::opening::{OpenFile, Target};
 use super::requests::Reading;
 use super::{Fault, Kernel, O_APPEND, O_DIRECT, O_DSYNC, O_RDONLY, O_WRONLY};
 use bytes::Bytes;
-use mooseng::client::Handle;
-use mooseng::client::kernel::{Opened, Route};
-use mooseng::errno::Errno;
-use mooseng::seam;
+use mooseng_client::Handle;
+use mooseng_client::kernel::{Opened, Route};
+use mooseng_core::errno::Errno;
+use mooseng_core::seam;
 use std::sync::Arc;
 
 /// Pages that the kernel reads ahead at a time.

@@ -6,9 +6,9 @@ use super::opening::{OpenFile, Target};
 use super::requests::Reading;
 use super::{Fd, Kernel, O_APPEND, O_DIRECT, O_RDONLY, O_WRONLY, Process};
 use futures_util::future::join_all;
-use mooseng::client::kernel::Route;
-use mooseng::client::{Handle, SetAttr};
-use mooseng::errno::Errno;
+use mooseng_client::kernel::Route;
+use mooseng_client::{Handle, SetAttr};
+use mooseng_core::errno::Errno;
 use std::time::Duration;
 
 /// How a write fails.

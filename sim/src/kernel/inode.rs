@@ -6,10 +6,10 @@
 use super::listing::CachedListing;
 use super::mappings::Mapper;
 use bytes::Bytes;
-use mooseng::client::kernel::Cacheable;
-use mooseng::ids::InodeId;
-use mooseng::pb::{Attr, FileKind};
-use mooseng::seam::{Mono, Mutex, MutexGuard, now};
+use mooseng_client::kernel::Cacheable;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{Attr, FileKind};
+use mooseng_core::seam::{Mono, Mutex, MutexGuard, now};
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::Arc;

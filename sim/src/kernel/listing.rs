@@ -4,11 +4,11 @@
 use super::Kernel;
 use super::inode::{Group, Inode};
 use super::opening::{OpenFile, Target};
-use mooseng::client::ListedEntry;
-use mooseng::client::kernel::Cacheable;
-use mooseng::errno::Errno;
-use mooseng::ids::InodeId;
-use mooseng::pb::FileKind;
+use mooseng_client::ListedEntry;
+use mooseng_client::kernel::Cacheable;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::FileKind;
 use std::time::Duration;
 
 /// An entry of a directory, as getdents(2) returns it.

@@ -11,11 +11,11 @@
 use super::opening::{OpenFile, Target};
 use super::process::{Fd, Process};
 use super::{Kernel, O_ACCMODE, O_RDONLY, O_WRONLY};
-use mooseng::client::Handle;
-use mooseng::client::kernel::{LockFound, LockRequest, Request};
-use mooseng::errno::Errno;
-use mooseng::pb::{LockFamily, LockKind};
-use mooseng::seam::Mutex;
+use mooseng_client::Handle;
+use mooseng_client::kernel::{LockFound, LockRequest, Request};
+use mooseng_core::errno::Errno;
+use mooseng_core::pb::{LockFamily, LockKind};
+use mooseng_core::seam::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::Notify;
@@ -57,7 +57,7 @@ impl Process {
     }
 
     /// The inode of an open file. Unlike fstat(2) this sends no request.
-    pub fn inode(&self, fd: Fd) -> Result<mooseng::ids::InodeId, Errno> {
+    pub fn inode(&self, fd: Fd) -> Result<mooseng_core::ids::InodeId, Errno> {
         Ok(self.file(fd)?.inode.ino)
     }
 

@@ -4,10 +4,10 @@
 use super::inode::PAGE;
 use super::{Fd, Kernel, O_RDONLY, O_WRONLY, Process};
 use bytes::Bytes;
-use mooseng::client::Handle;
-use mooseng::client::kernel::{Opened, Route};
-use mooseng::errno::Errno;
-use mooseng::ids::InodeId;
+use mooseng_client::Handle;
+use mooseng_client::kernel::{Opened, Route};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
 use std::sync::{Arc, Weak};
 
 /// The open file through which the kernel writes pages back.

@@ -4,8 +4,8 @@ use super::cache::ALWAYS;
 use super::inode::{Group, Inode};
 use super::walk::{LastLink, Try};
 use super::{Kernel, RENAME_EXCHANGE, RENAME_NOREPLACE};
-use mooseng::client::kernel::Cacheable;
-use mooseng::errno::Errno;
+use mooseng_client::kernel::Cacheable;
+use mooseng_core::errno::Errno;
 use std::sync::Arc;
 use tokio::sync::OwnedRwLockWriteGuard;
 

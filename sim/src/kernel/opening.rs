@@ -7,11 +7,11 @@ use super::{
     Kernel, O_ACCMODE, O_APPEND, O_CREAT, O_DIRECT, O_DIRECTORY, O_EXCL, O_NOFOLLOW, O_RDONLY,
     O_TRUNC, O_WRONLY,
 };
-use mooseng::client::SetAttr;
-use mooseng::client::kernel::{Opened, OpenedDir};
-use mooseng::errno::Errno;
-use mooseng::pb::FileKind;
-use mooseng::seam;
+use mooseng_client::SetAttr;
+use mooseng_client::kernel::{Opened, OpenedDir};
+use mooseng_core::errno::Errno;
+use mooseng_core::pb::FileKind;
+use mooseng_core::seam;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering};
 

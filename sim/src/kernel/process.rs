@@ -6,9 +6,9 @@ use super::opening::{OpenFile, Target};
 use super::walk::{LastLink, Try};
 use super::{Kernel, O_DIRECTORY, O_RDONLY};
 use bytes::Bytes;
-use mooseng::client::{SetAttr, SetTime};
-use mooseng::errno::Errno;
-use mooseng::pb::{Attr, FileKind};
+use mooseng_client::{SetAttr, SetTime};
+use mooseng_core::errno::Errno;
+use mooseng_core::pb::{Attr, FileKind};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -3,8 +3,8 @@
 
 use super::inode::PAGE;
 use super::{Fd, O_APPEND, O_RDONLY, O_WRONLY, Process};
-use mooseng::client::kernel::Request;
-use mooseng::errno::Errno;
+use mooseng_client::kernel::Request;
+use mooseng_core::errno::Errno;
 
 impl Process {
     /// The bytes that sendfile(2) or splice(2) takes from a file.

@@ -6,10 +6,10 @@
 use super::Kernel;
 use super::inode::{Group, Inode};
 use crate::stats;
-use mooseng::errno::Errno;
-use mooseng::ids::InodeId;
-use mooseng::pb::FileKind;
-use mooseng::seam::now;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::FileKind;
+use mooseng_core::seam::now;
 use std::sync::Arc;
 
 /// Most symbolic links that a path may lead through.

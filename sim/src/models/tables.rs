@@ -19,10 +19,10 @@ use crate::disk::{Chosen, Faults, Outcome, SimDisk};
 use crate::failure::violation;
 use crate::plan::{self, FaultClass};
 use crate::rng::{Ratio, Rng};
-use mooseng::limits::{BLOCK_BYTES, Limits};
-use mooseng::pb;
-use mooseng::seam::Disk;
-use mooseng::tables::{Db, Read, Table, TableError, View};
+use mooseng_core::limits::{BLOCK_BYTES, Limits};
+use mooseng_core::pb;
+use mooseng_core::seam::Disk;
+use mooseng_tables::{Db, Read, Table, TableError, View};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -22,9 +22,9 @@ pub use intact::{damage_after_stop, fill_disk, keep_files, read_everywhere};
 use crate::disk::{Chosen, Outcome, SimDisk};
 use crate::plan::{self, FaultClass};
 use crate::rng::{Ratio, Rng};
-use mooseng::ids::{LogIndex, NodeId, Term};
-use mooseng::limits::Limits;
-use mooseng::wal::{self, Entry, LogId, Vote, Wal, WalError};
+use mooseng_core::ids::{LogIndex, NodeId, Term};
+use mooseng_core::limits::Limits;
+use mooseng_wal::{Entry, LogId, Vote, Wal, WalError};
 use std::sync::Arc;
 
 /// What a run did.
@@ -83,7 +83,7 @@ impl std::fmt::Debug for Model {
         write!(f, "{{vote {vote:?}, term {term}, purged {purged:?}, committed {committed:?}, ")?;
         write!(f, "installing {installing:?}, entries")?;
         for Entry { id, payload } in &self.entries {
-            let crc = mooseng::checksum::crc32c(payload);
+            let crc = mooseng_core::checksum::crc32c(payload);
             write!(f, " {}{}{}:{crc:08x}", id.term, id.node, id.index)?;
         }
         f.write_str("}")
@@ -493,7 +493,7 @@ pub fn rot_everywhere(seed: u64, steps: usize, stride: usize) -> Result<Report, 
             if !plan::strikes(FaultClass::Rot) || !copy.rot(&path, at as u64, 0x10) {
                 continue;
             }
-            let Ok(found) = wal::inspect(copy.handle(5).as_ref()) else {
+            let Ok(found) = mooseng_wal::inspect(copy.handle(5).as_ref()) else {
                 report.refused += 1;
                 continue;
             };

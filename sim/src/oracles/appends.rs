@@ -8,7 +8,7 @@
 
 use crate::failure::violation;
 use crate::stats;
-use mooseng::seam::Mutex;
+use mooseng_core::seam::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

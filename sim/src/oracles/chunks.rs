@@ -26,16 +26,16 @@ use crate::failure::{stuck, violation};
 use crate::oracles::garbage::{self, Disks};
 use crate::stats;
 use crate::world::{Role, World};
-use mooseng::checksum::block_crc;
-use mooseng::codec;
-use mooseng::erasure::{Codec, Layout};
-use mooseng::ids::{ChunkId, InodeId, ServerId};
-use mooseng::namespace::tables::{
+use mooseng_core::checksum::block_crc;
+use mooseng_core::codec;
+use mooseng_core::erasure::{Codec, Layout};
+use mooseng_core::ids::{ChunkId, InodeId, ServerId};
+use mooseng_core::pb::{self, ChunkState, Hole, ServerState, extent::Source};
+use mooseng_namespace::tables::{
     Chunks, Extents, Garbage, Holes, PendingReplicas, Punching, Servers,
 };
-use mooseng::pb::{self, ChunkState, Hole, ServerState, extent::Source};
-use mooseng::raft::RaftNode;
-use mooseng::tables::Read;
+use mooseng_raft::RaftNode;
+use mooseng_tables::Read;
 use prost::Message;
 use std::collections::BTreeMap;
 use std::ops::Range;

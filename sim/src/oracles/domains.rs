@@ -7,10 +7,10 @@
 use crate::cluster::rows::machine;
 use crate::stats;
 use crate::world::World;
-use mooseng::ids::{ChunkId, ServerId};
-use mooseng::namespace::tables::{Chunks, Classes, Servers};
-use mooseng::pb::{self, ChunkState, ServerState, region_of};
-use mooseng::tables::Read;
+use mooseng_core::ids::{ChunkId, ServerId};
+use mooseng_core::pb::{self, ChunkState, ServerState, region_of};
+use mooseng_namespace::tables::{Chunks, Classes, Servers};
+use mooseng_tables::Read;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The chunks that lie unevenly, each in a line.

@@ -20,8 +20,8 @@
 use crate::failure::violation;
 use crate::world::World;
 use crate::{stats, trace};
-use mooseng::client::Client;
-use mooseng::errno::Errno;
+use mooseng_client::Client;
+use mooseng_core::errno::Errno;
 use std::time::Duration;
 
 /// When an operation began, and how many sessions its mount had lost by then.

@@ -13,12 +13,12 @@
 
 use crate::disk::SimDisk;
 use crate::stats;
-use mooseng::ids::{ChunkId, Generation, InodeId, ServerId, SessionId};
-use mooseng::namespace::tables::{
+use mooseng_core::ids::{ChunkId, Generation, InodeId, ServerId, SessionId};
+use mooseng_core::pb;
+use mooseng_namespace::tables::{
     Chunks, Deletable, Deleting, Doomed, Orphans, SessionPins, Sessions,
 };
-use mooseng::pb;
-use mooseng::tables::Read;
+use mooseng_tables::Read;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -7,7 +7,7 @@
 use crate::failure::violation;
 use crate::{stats, trace};
 use bytes::Bytes;
-use mooseng::seam::Mutex;
+use mooseng_core::seam::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

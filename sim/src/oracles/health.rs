@@ -8,9 +8,9 @@ use crate::cluster::full::Cluster;
 use crate::failure::{stuck, violation};
 use crate::world::World;
 use crate::{stats, trace};
-use mooseng::namespace::tables::Events;
-use mooseng::pb::{EventKind, Problem, Severity, StatusReply};
-use mooseng::tables::Read;
+use mooseng_core::pb::{EventKind, Problem, Severity, StatusReply};
+use mooseng_namespace::tables::Events;
+use mooseng_tables::Read;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

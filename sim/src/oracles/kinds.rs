@@ -10,11 +10,11 @@ use crate::cluster::rows::machine;
 use crate::disk::SimDisk;
 use crate::world::World;
 use crate::{stats, trace};
-use mooseng::ids::{ChunkId, Generation, ServerId};
-use mooseng::namespace::tables::{Chunks, Classes, Servers};
-use mooseng::pb::{self, ChunkState, ServerState, region_of};
-use mooseng::store::ReplicaId;
-use mooseng::tables::Read;
+use mooseng_core::ids::{ChunkId, Generation, ServerId};
+use mooseng_core::pb::{self, ChunkState, ServerState, region_of};
+use mooseng_namespace::tables::{Chunks, Classes, Servers};
+use mooseng_store::ReplicaId;
+use mooseng_tables::Read;
 use std::sync::Arc;
 use std::time::Duration;
 

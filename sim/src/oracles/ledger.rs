@@ -37,11 +37,11 @@
 use super::Applies;
 use crate::failure::violation;
 use crate::trace;
-use mooseng::errno::Errno;
-use mooseng::pb::proposal::Kind as Proposal;
-use mooseng::pb::{self, outcome};
-use mooseng::raft::{Applied, Taken};
-use mooseng::seam::{Mutex, MutexGuard};
+use mooseng_core::errno::Errno;
+use mooseng_core::pb::proposal::Kind as Proposal;
+use mooseng_core::pb::{self, outcome};
+use mooseng_core::seam::{Mutex, MutexGuard};
+use mooseng_raft::{Applied, Taken};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

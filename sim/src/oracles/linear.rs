@@ -12,7 +12,7 @@
 //! Not checked: whether the object itself is the right one, which depends on the model; liveness.
 //! `sim/tests/linear.rs` compares this checker with exhaustive search on small histories, good and corrupted.
 
-use mooseng::errno::Errno;
+use mooseng_core::errno::Errno;
 use mooseng_proptests::{FsOp, FsOut, ModelFs};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -9,7 +9,7 @@
 use crate::failure::stuck;
 use crate::stats;
 use crate::trace;
-use mooseng::seam::Mutex;
+use mooseng_core::seam::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};

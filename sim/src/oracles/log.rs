@@ -10,10 +10,10 @@ use crate::cluster::hands::Hands;
 use crate::stats;
 use crate::world::World;
 use crate::world::frames::Watcher;
-use mooseng::ids::NodeId;
-use mooseng::seam::Mutex;
-use mooseng::wire::Role;
-use mooseng::wire::hook::FrameInfo;
+use mooseng_core::ids::NodeId;
+use mooseng_core::seam::Mutex;
+use mooseng_wire::Role;
+use mooseng_wire::hook::FrameInfo;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -84,8 +84,8 @@ pub mod traffic;
 pub mod truth;
 pub mod waits;
 
-use mooseng::raft::Applied;
-use mooseng::seam::Mutex;
+use mooseng_core::seam::Mutex;
+use mooseng_raft::Applied;
 use std::sync::Arc;
 
 /// An oracle that sees every entry and snapshot that a state machine applies.

@@ -24,17 +24,17 @@ use crate::failure::violation;
 use crate::stats;
 use crate::world::frames::Watcher;
 use crate::world::{Role, World};
-use mooseng::limits::Limits;
-use mooseng::pb;
-use mooseng::raft::TABLES;
-use mooseng::seam::Mutex;
-use mooseng::tables::Db;
-use mooseng::wal::{self, LogId, Recovered, Vote};
-use mooseng::wire::calls::{RaftAppend, RaftVote, SubmitBatch};
-use mooseng::wire::frame::Kind;
-use mooseng::wire::hook::FrameInfo;
-use mooseng::wire::{Call, Role as WireRole};
+use mooseng_core::limits::Limits;
+use mooseng_core::pb;
+use mooseng_core::seam::Mutex;
 use mooseng_proptests::MemDisk;
+use mooseng_raft::TABLES;
+use mooseng_tables::Db;
+use mooseng_wal::{LogId, Recovered, Vote};
+use mooseng_wire::calls::{RaftAppend, RaftVote, SubmitBatch};
+use mooseng_wire::frame::Kind;
+use mooseng_wire::hook::FrameInfo;
+use mooseng_wire::{Call, Role as WireRole};
 use prost::Message;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -44,7 +44,7 @@ use std::sync::{Arc, Weak};
 pub struct Accepted(Arc<Mutex<BTreeMap<String, LogId>>>);
 
 impl Accepted {
-    fn all(&self) -> mooseng::seam::MutexGuard<'_, BTreeMap<String, LogId>> {
+    fn all(&self) -> mooseng_core::seam::MutexGuard<'_, BTreeMap<String, LogId>> {
         self.0.lock()
     }
 
@@ -147,7 +147,7 @@ impl Persist {
         self.lost.clone()
     }
 
-    fn appends(&self) -> mooseng::seam::MutexGuard<'_, BTreeMap<(String, u64), LogId>> {
+    fn appends(&self) -> mooseng_core::seam::MutexGuard<'_, BTreeMap<(String, u64), LogId>> {
         self.appends.lock()
     }
 
@@ -300,7 +300,7 @@ impl Persist {
 
 /// The durable log on this disk.
 fn log_of(node: &str, disk: &Arc<SimDisk>) -> Recovered {
-    match wal::inspect(disk.durable().as_ref()) {
+    match mooseng_wal::inspect(disk.durable().as_ref()) {
         Ok(log) => log,
         Err(error) => {
             violation("O13", format!("a power loss now would corrupt the log of {node}: {error}"))
@@ -364,7 +364,7 @@ mod tests {
     use super::*;
     use crate::rng::Rng;
     use bytes::Bytes;
-    use mooseng::wal::{Entry, Wal};
+    use mooseng_wal::{Entry, Wal};
 
     fn id(term: u64, index: u64) -> LogId {
         LogId { term: term.into(), node: 1.into(), index: index.into() }

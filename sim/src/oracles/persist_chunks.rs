@@ -11,13 +11,13 @@ use crate::failure::violation;
 use crate::stats;
 use crate::world::World;
 use crate::world::frames::Watcher;
-use mooseng::pb;
-use mooseng::seam::Mutex;
-use mooseng::store::{ReplicaId, inspect_replica};
-use mooseng::wire::calls::{Append, Delete, Seal, Sync};
-use mooseng::wire::frame::Kind;
-use mooseng::wire::hook::FrameInfo;
-use mooseng::wire::{Call, Role};
+use mooseng_core::pb;
+use mooseng_core::seam::Mutex;
+use mooseng_store::{ReplicaId, inspect_replica};
+use mooseng_wire::calls::{Append, Delete, Seal, Sync};
+use mooseng_wire::frame::Kind;
+use mooseng_wire::hook::FrameInfo;
+use mooseng_wire::{Call, Role};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -63,7 +63,7 @@ impl PersistChunks {
         ReplicaId::from_pb(replica.as_ref()?)
     }
 
-    fn cut(&self) -> mooseng::seam::MutexGuard<'_, BTreeSet<(String, ReplicaId)>> {
+    fn cut(&self) -> mooseng_core::seam::MutexGuard<'_, BTreeSet<(String, ReplicaId)>> {
         self.cut.lock()
     }
 

@@ -11,7 +11,7 @@
 
 use crate::failure::violation;
 use crate::stats;
-use mooseng::errno::Errno;
+use mooseng_core::errno::Errno;
 
 /// One open file description.
 pub struct Description {

@@ -8,8 +8,8 @@
 use super::Applies;
 use crate::failure::violation;
 use crate::stats;
-use mooseng::raft::Applied;
-use mooseng::seam::Mutex;
+use mooseng_core::seam::Mutex;
+use mooseng_raft::Applied;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -7,7 +7,7 @@
 use crate::failure::violation;
 use crate::world::World;
 use crate::{stats, trace};
-use mooseng::wire::Direction;
+use mooseng_wire::Direction;
 
 /// Counter of the checks.
 pub const CHECKED: &str = "O18 transfers checked";

@@ -12,8 +12,8 @@
 
 use crate::failure::stuck;
 use crate::{stats, trace};
-use mooseng::limits::Limits;
-use mooseng::seam::{Mutex, MutexGuard};
+use mooseng_core::limits::Limits;
+use mooseng_core::seam::{Mutex, MutexGuard};
 use std::time::Duration;
 
 /// A call that meets no fault ends within this time, even if a living mount must first give back what it holds.

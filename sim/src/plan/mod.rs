@@ -16,7 +16,7 @@ pub use strikes::{Planned, Strike};
 
 use crate::rng::Ratio;
 use crate::world::Options;
-use mooseng::seam::{Mutex, MutexGuard};
+use mooseng_core::seam::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

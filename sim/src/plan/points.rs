@@ -8,6 +8,7 @@
 use super::{FaultClass, State, lock};
 use crate::rng::{Ratio, Rng};
 use crate::{stats, trace};
+use mooseng_core::moved::former_path;
 use std::collections::BTreeMap;
 
 /// The beginning of the names of sizes.
@@ -55,7 +56,7 @@ impl Point {
 /// Switches fault points on or off for a new world. They are off in any case when the world has healed.
 pub fn begin_points(seed: u64, on: bool) {
     lock().state().points = Points { on, seed, ..Points::default() };
-    mooseng::marks::watch_faults(fires);
+    mooseng_core::marks::watch_faults(fires);
 }
 
 /// Sets how often this point fires from now on, for a scenario that tests it. Call after the world has begun.
@@ -95,6 +96,9 @@ impl State {
             return self.points.chosen.contains_key(name);
         };
         *sizes.entry(name).or_insert_with(|| {
+            // A seed shrinks the same sizes after their module has moved.
+            let former = former_path(&name[SIZE.len()..]).map(|path| format!("{SIZE}{path}"));
+            let name = former.as_deref().unwrap_or(name);
             let is_drawn = Rng::new(self.points.seed).fork(name).chance(1, 3);
             let is_small =
                 self.given.as_ref().map_or(is_drawn, |given| given.points.contains_key(name));

@@ -4,7 +4,7 @@
 //! Not recorded: single frames that are lost; slow links.
 
 use crate::trace;
-use mooseng::seam::{Mutex, MutexGuard};
+use mooseng_core::seam::{Mutex, MutexGuard};
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -4,7 +4,7 @@ use super::World;
 use crate::trace::{self, Kind};
 use madsim::net::NetSim;
 use madsim::task::NodeId;
-use mooseng::seam::Mutex;
+use mooseng_core::seam::Mutex;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -13,7 +13,7 @@ static SHOWN: Mutex<BTreeMap<NodeId, Ipv4Addr>> = Mutex::new(BTreeMap::new());
 
 /// From now on the process of this machine finds this address on its network interface.
 pub(super) fn show(machine: NodeId, ip: Ipv4Addr) {
-    mooseng::wire::address::INTERFACE.get_or_init(|| of_running_task);
+    mooseng_wire::address::INTERFACE.get_or_init(|| of_running_task);
     SHOWN.lock().insert(machine, ip);
 }
 

@@ -2,8 +2,8 @@
 
 use crate::trace;
 use madsim::task::NodeId;
-use mooseng::seam::Mutex;
-use mooseng::seam::clock::{self, ClockSource};
+use mooseng_core::seam::Mutex;
+use mooseng_core::seam::clock::{self, ClockSource};
 use std::collections::BTreeMap;
 
 /// What a wall clock without an offset shows when the run begins: the first of January 2026.

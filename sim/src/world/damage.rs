@@ -15,7 +15,7 @@ use crate::disk::{DISK_BYTES, SimDisk};
 use crate::plan::FaultClass;
 use crate::rng::{Ratio, Rng};
 use crate::{plan, stats, trace};
-use mooseng::chunkserver::REFUSED_PAUSE;
+use mooseng_chunkserver::REFUSED_PAUSE;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
@@ -220,7 +220,7 @@ pub async fn damage(world: Arc<World>, operator: Arc<dyn Operator>, time: Durati
         if victims.len() > 1
             && let Some(alone) = injector.operator.store_alone(&victims)
         {
-            mooseng::maybe!(alone, "damage spares a chunk with few copies");
+            mooseng_core::maybe!(alone, "damage spares a chunk with few copies");
             injector.victims = victims[..if alone { 1 } else { victims.len() }].to_vec();
         }
         let kind = *injector.rng.pick(&options.kinds);

@@ -7,7 +7,7 @@ use crate::plan::{FaultClass, Planned, Strike};
 use crate::rng::{Ratio, Rng};
 use crate::trace::Kind;
 use crate::{plan, stats, trace};
-use mooseng::seam;
+use mooseng_core::seam;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -358,7 +358,10 @@ pub(super) fn restart_later(world: &Arc<World>, name: String, ms: u64) {
     let (world, struck) = (world.clone(), world.incarnation(&name));
     later(ms, async move {
         let is_healed = world.frames.is_quiet() && world.incarnation(&name) != struck;
-        mooseng::maybe!(is_healed && world.power(&name) == Power::Off, "late restart left out");
+        mooseng_core::maybe!(
+            is_healed && world.power(&name) == Power::Off,
+            "late restart left out"
+        );
         if !is_healed {
             world.restart(&name).await;
         }

@@ -30,7 +30,7 @@ use crate::{plan, stats, trace};
 use absence::{Absences, Why};
 use madsim::net::NetSim;
 use madsim::runtime::Handle;
-use mooseng::seam::{self, Mutex, MutexGuard};
+use mooseng_core::seam::{self, Mutex, MutexGuard};
 use mounts::Mounts;
 use node::Node;
 use std::collections::BTreeMap;
@@ -102,7 +102,7 @@ impl World {
     }
 
     /// The options' limits.
-    pub fn limits(&self) -> Arc<mooseng::limits::Limits> {
+    pub fn limits(&self) -> Arc<mooseng_core::limits::Limits> {
         self.options.limits()
     }
 
@@ -194,7 +194,10 @@ impl World {
         F: Future<Output: Send> + Send + 'static,
     {
         let machine = self.handle.get_node(self.node(name).id())?;
-        machine.spawn(Box::pin(work) as mooseng::seam::BoxFuture<'static, F::Output>).await.ok()
+        machine
+            .spawn(Box::pin(work) as mooseng_core::seam::BoxFuture<'static, F::Output>)
+            .await
+            .ok()
     }
 
     /// How often the machine's process has started.

@@ -1,7 +1,7 @@
 //! Records the session of each mount, as `daemons/src/mount/predecessors.rs` does in files. A new mount uses the
 //! records to end the sessions of mounts on its machine whose process has died.
 
-use mooseng::seam::Mutex;
+use mooseng_core::seam::Mutex;
 use std::collections::BTreeMap;
 
 /// A mount: the name of its machine, the number of the process, and the nonce of its first session.

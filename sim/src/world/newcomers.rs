@@ -1,8 +1,8 @@
 //! Whether the processes of a run ask for credentials, and the codes of those that wait for an administrator.
 
 use crate::disk::SimDisk;
-use mooseng::admission::{Admission, Shelf};
-use mooseng::seam::Mutex;
+use mooseng_admission::{Admission, Shelf};
+use mooseng_core::seam::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 

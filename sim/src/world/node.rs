@@ -6,9 +6,9 @@ use crate::plan;
 use crate::trace::{self, Kind};
 use madsim::runtime::Handle;
 use madsim::task::NodeId;
-use mooseng::checksum::crc32c;
-use mooseng::seam::Disk;
-use mooseng::seam::{Mutex, MutexGuard};
+use mooseng_core::checksum::crc32c;
+use mooseng_core::seam::Disk;
+use mooseng_core::seam::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::net::{IpAddr, Ipv4Addr};
@@ -74,7 +74,7 @@ pub struct NodeContext {
 
 impl NodeContext {
     /// How this process gets into its cluster; `None` in runs without identities.
-    pub fn admission(&self) -> Option<mooseng::admission::Admission> {
+    pub fn admission(&self) -> Option<mooseng_admission::Admission> {
         self.world.upgrade()?.newcomers.admission(&self.name)
     }
 

@@ -3,7 +3,7 @@
 use super::damage::DamageOptions;
 use crate::plan::FaultClass;
 use crate::rng::{Ratio, Rng};
-use mooseng::limits::Limits;
+use mooseng_core::limits::Limits;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -7,7 +7,7 @@ use crate::plan::{self, FaultClass};
 use crate::rng::Rng;
 use crate::trace::Kind;
 use crate::{stats, trace};
-use mooseng::seam::Mutex;
+use mooseng_core::seam::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::IpAddr;

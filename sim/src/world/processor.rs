@@ -5,8 +5,8 @@
 use super::{Power, Role, World};
 use crate::trace;
 use madsim::task::NodeId;
-use mooseng::seam::cost::{self, Cost};
-use mooseng::seam::{self, Mutex};
+use mooseng_core::seam::cost::{self, Cost};
+use mooseng_core::seam::{self, Mutex};
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

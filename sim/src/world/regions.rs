@@ -5,7 +5,7 @@ use super::World;
 use crate::cluster::client_ip;
 use crate::rng::Rng;
 use crate::trace;
-use mooseng::seam::Mutex;
+use mooseng_core::seam::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::IpAddr;

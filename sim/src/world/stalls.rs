@@ -8,7 +8,7 @@ use super::{Power, Role, World};
 use crate::trace::Kind;
 use crate::{stats, trace};
 use madsim::task::NodeId;
-use mooseng::seam;
+use mooseng_core::seam;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::mpsc;

@@ -5,8 +5,8 @@
 //! Does not check: that unsynced bytes survive (they need not), and rot (see `disks`).
 
 use super::*;
-use mooseng::store::inspect;
 use mooseng_sim::disk::Outcome;
+use mooseng_store::inspect;
 use std::collections::BTreeMap;
 
 /// What the store has acknowledged about a replica.

@@ -1,12 +1,12 @@
 //! Full, failing, damaged and foreign disks.
 
 use super::*;
-use mooseng::ids::{ServerId, Uuid};
-use mooseng::pb::Hole;
-use mooseng::seam::OpenMode;
-use mooseng::store::Assembled;
+use mooseng_core::ids::{ServerId, Uuid};
+use mooseng_core::pb::Hole;
+use mooseng_core::seam::OpenMode;
 use mooseng_sim::disk::Outcome;
 use mooseng_sim::rng::Ratio;
+use mooseng_store::Assembled;
 
 /// The offset of one byte in each of the two copies of a replica's header.
 const IN_HEADERS: [u64; 2] = [20, 2048 + 20];
@@ -419,7 +419,7 @@ fn damaged_and_newer_superblocks_are_refused() {
     }
     let mut newer = whole.clone();
     newer[6] += 1;
-    let crc = mooseng::checksum::crc32c_parts(&[&newer[..12], &newer[16..]]);
+    let crc = mooseng_core::checksum::crc32c_parts(&[&newer[..12], &newer[16..]]);
     newer[12..16].copy_from_slice(&crc.to_le_bytes());
     write(&newer);
     refused(claim(&[&disk], None), "disk-a/superblock", "version");

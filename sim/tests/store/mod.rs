@@ -7,13 +7,13 @@ mod rules;
 mod small;
 
 use bytes::Bytes;
-use mooseng::checksum::{block_crcs, hole_crc};
-use mooseng::ids::{ChunkId, Generation};
-use mooseng::limits::{BLOCK_BYTES, Limits};
-use mooseng::seam::Disk;
-use mooseng::seam::{Mutex, MutexGuard};
-use mooseng::store::{Append, DiskError, ReplicaId, Store, StoreError, assemble};
+use mooseng_core::checksum::{block_crcs, hole_crc};
+use mooseng_core::ids::{ChunkId, Generation};
+use mooseng_core::limits::{BLOCK_BYTES, Limits};
+use mooseng_core::seam::Disk;
+use mooseng_core::seam::{Mutex, MutexGuard};
 use mooseng_sim::disk::SimDisk;
+use mooseng_store::{Append, DiskError, ReplicaId, Store, StoreError, assemble};
 use std::sync::Arc;
 
 pub const BLOCK: u64 = BLOCK_BYTES as u64;

@@ -1,15 +1,15 @@
 //! Planted bugs of the store, each caught by a check of its own.
 
 use super::*;
-use mooseng::marks;
-use mooseng::seam::{Disk, DiskFile, DiskLock, OpenMode, Space};
-use mooseng::store::inspect;
+use mooseng_core::marks;
+use mooseng_core::seam::{Disk, DiskFile, DiskLock, OpenMode, Space};
 use mooseng_sim::disk::Outcome;
+use mooseng_store::inspect;
 use std::io;
 
 /// The sources in which the patches of `sim/planted` put these bugs.
 const SOURCES: [&str; 2] =
-    [include_str!("../../../src/checksum.rs"), include_str!("../../../src/store/write.rs")];
+    [include_str!("../../../src/core/checksum.rs"), include_str!("../../../src/store/write.rs")];
 
 /// Runs `check`, which must succeed. If the sources have the bug, runs `check` again with the bug on: then it must
 /// reach the bug and fail.

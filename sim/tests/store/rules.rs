@@ -1,7 +1,7 @@
 //! The rules of append, sync, seal, read, delete and build.
 
 use super::*;
-use mooseng::store::inspect;
+use mooseng_store::inspect;
 
 #[test]
 fn appended_bytes_are_read_back_with_their_crcs() {

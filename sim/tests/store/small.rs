@@ -5,7 +5,7 @@
 //! Does not check: longer programs (`crash`), rot (`disks`).
 
 use super::*;
-use mooseng::pb::Hole;
+use mooseng_core::pb::Hole;
 use mooseng_sim::disk::{Chosen, Outcome};
 use mooseng_sim::harness;
 use std::sync::LazyLock;

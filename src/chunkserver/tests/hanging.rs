@@ -1,9 +1,9 @@
 //! A disk whose reads and writes hang, beside one that works.
 
 use super::*;
-use crate::seam::real::WatchedDisk;
-use crate::seam::{Condvar, DiskFile, Mutex};
 use futures_util::future::join_all;
+use mooseng_core::seam::real::WatchedDisk;
+use mooseng_core::seam::{Condvar, DiskFile, Mutex};
 use std::io;
 
 /// Makes a disk hang: while the gate is shut, calls of the disk wait here.

@@ -1,11 +1,11 @@
 //! Tests of a chunkserver's calls to masters, which the test imitates.
 
 use super::*;
-use crate::errno::Errno;
-use crate::ids::{ServerId, Uuid};
-use crate::seam::Mutex;
-use crate::seam::testing::eventually;
-use crate::wire::{Handler, Incoming, Outgoing, Peer, Refusal, Server};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{ServerId, Uuid};
+use mooseng_core::seam::Mutex;
+use mooseng_core::seam::testing::eventually;
+use mooseng_wire::{Handler, Incoming, Outgoing, Peer, Refusal, Server};
 use std::collections::BTreeSet;
 use std::pin::Pin;
 

@@ -1,7 +1,7 @@
 //! What a session may still add to each volume by operations that it answers early (rule Q2).
 
-use crate::pb::{Amount, Attr, Owner};
-use crate::seam::{self, Mono, Mutex};
+use mooseng_core::pb::{Amount, Attr, Owner};
+use mooseng_core::seam::{self, Mono, Mutex};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -3,7 +3,8 @@
 
 use super::file::{FileData, Pin};
 use super::inode::Inode;
-use crate::seam::Mutex;
+use mooseng_core::mark;
+use mooseng_core::seam::Mutex;
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 
@@ -94,7 +95,7 @@ pub fn bound_open(inodes: &[Arc<Inode>], bytes_max: usize) {
         let kept = entries.min((room / left).max(NODE_EXTENTS));
         room = room.saturating_sub(kept);
         if kept < entries {
-            crate::mark!("extents of an open file evicted");
+            mark!("extents of an open file evicted");
             inode.lock().file().extents.evict(entries - kept);
         }
     }
@@ -109,7 +110,7 @@ fn forget(inode: &Arc<Inode>) {
     else {
         return;
     };
-    crate::mark!("inline pieces forgotten by the client");
+    mark!("inline pieces forgotten by the client");
     let change = file.extents.change;
     file.extents.reset(change);
     if is_unused
@@ -124,9 +125,9 @@ fn forget(inode: &Arc<Inode>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::cache::extents::Source;
-    use crate::client::cache::inode::Table;
-    use crate::ids::InodeId;
+    use crate::cache::extents::Source;
+    use crate::cache::inode::Table;
+    use mooseng_core::ids::InodeId;
 
     fn kept(files: u64, bytes: u64) -> ClosedExtents {
         ClosedExtents::new((files * (bytes + ENTRY_BYTES)) as usize)
@@ -144,7 +145,7 @@ mod tests {
             let inode = table.get_or_new(InodeId(id));
             write(&inode, 300);
             if id == 2 {
-                inode.lock().file().opens.open(crate::seam::Mono(0), libc::O_WRONLY);
+                inode.lock().file().opens.open(mooseng_core::seam::Mono(0), libc::O_WRONLY);
             }
             kept.closed(&inode);
             kept.closed(&inode);
@@ -197,7 +198,7 @@ mod tests {
         let (table, kept) = (Table::new(1000), kept(10, 0));
         for id in 1..=100 {
             let inode = table.get_or_new(InodeId(id));
-            inode.lock().file().extents.set(0, 9, Source::Chunk(crate::ids::ChunkId(id), 0));
+            inode.lock().file().extents.set(0, 9, Source::Chunk(mooseng_core::ids::ChunkId(id), 0));
             if id == 1 {
                 inode.lock().file().failures.tell_next_open();
             }

@@ -4,8 +4,8 @@
 //! keeps it until it is removed. So a range of cookies that was read once never gains a name, and new names come after
 //! all older ones.
 
-use crate::pb::ReaddirResult;
 use bytes::Bytes;
+use mooseng_core::pb::ReaddirResult;
 use std::collections::BTreeMap;
 
 /// What a listing finds after a cookie.
@@ -129,7 +129,7 @@ impl Order {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pb::DirEntry;
+    use mooseng_core::pb::DirEntry;
 
     fn page(cookies: &[u64], next_cookie: u64, end: bool) -> ReaddirResult {
         let entry = |cookie: &u64| DirEntry { cookie: *cookie, ..DirEntry::default() };

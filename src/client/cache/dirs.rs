@@ -11,10 +11,11 @@ use super::cookies::{Next, Order};
 use super::lasting_names::LastingNames;
 use super::prefetch::Misses;
 use super::validity::Valid;
-use crate::ids::InodeId;
-use crate::pb::{Attr, FileKind, ReaddirResult};
-use crate::seam::Mono;
 use bytes::Bytes;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{Attr, FileKind, ReaddirResult};
+use mooseng_core::seam::Mono;
+use mooseng_core::{guard, mark, shrunk};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -168,7 +169,7 @@ impl Dir {
     /// another mount has made a change too, and at most until they expire.
     pub fn learn_change(&mut self, change: u64, valid: impl Into<Valid>, now: Mono) {
         self.heard = self.heard.max(change);
-        let may_be_own = crate::guard!(OWN_CHANGE_VOIDS_NAMES, now < self.own_until);
+        let may_be_own = guard!(OWN_CHANGE_VOIDS_NAMES, now < self.own_until);
         if change <= self.change || !may_be_own {
             self.observe(change, valid);
         }
@@ -272,7 +273,7 @@ impl Dir {
             && !self.complete
             && self.packed.get_or_insert_default().push(range, &page.entries)
         {
-            crate::mark!("names of a listing kept packed");
+            mark!("names of a listing kept packed");
             return;
         }
         self.unpack();
@@ -296,8 +297,7 @@ impl Dir {
 
     /// Must be called before a name is recorded.
     fn unpack(&mut self) {
-        let Some(packed) =
-            self.packed.take_if(|_| crate::guard!(PACKED_NAME_OUTLIVES_REMOVAL, true))
+        let Some(packed) = self.packed.take_if(|_| guard!(PACKED_NAME_OUTLIVES_REMOVAL, true))
         else {
             return;
         };
@@ -347,7 +347,7 @@ impl Dir {
             }
             Some(Some(_)) => self.order.read_to(),
             // If all names are cached, a page adds nothing, because any answer about the directory renews all entries.
-            _ if self.complete || self.entries.len() >= crate::shrunk!(COMPLETE_NAMES_MAX) => {
+            _ if self.complete || self.entries.len() >= shrunk!(COMPLETE_NAMES_MAX) => {
                 return None;
             }
             _ => self.order.read_to(),
@@ -374,7 +374,7 @@ impl Dir {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pb::DirEntry;
+    use mooseng_core::pb::DirEntry;
 
     impl Dir {
         fn get(&self, name: &[u8], now: Mono) -> CachedName {

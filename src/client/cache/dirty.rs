@@ -3,9 +3,10 @@
 
 use super::Cache;
 use super::inode::{Inode, InodeState};
-use crate::errno::Errno;
-use crate::ids::{InodeId, NthSession};
-use crate::seam::Mutex;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{InodeId, NthSession};
+use mooseng_core::mark;
+use mooseng_core::seam::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -94,7 +95,7 @@ impl Cache {
             let mut state = inode.lock();
             let Some(file) = &mut state.file else { continue };
             if file.is_dirty() && file.uncommitted.session() <= session {
-                crate::mark!("dirty data lost with the session");
+                mark!("dirty data lost with the session");
                 self.give_up(&mut state, Errno::EIO);
             }
             drop(state);
@@ -137,7 +138,7 @@ impl Cache {
     }
 
     /// Records a failed write-back.
-    pub fn failed(&self, file: &mut crate::client::cache::file::FileData, errno: Errno) {
+    pub fn failed(&self, file: &mut crate::cache::file::FileData, errno: Errno) {
         file.failures.record(errno);
         self.dirty.failed.fetch_add(1, Ordering::Relaxed);
     }

@@ -1,6 +1,7 @@
 //! The dirty map of a file: pieces that never overlap, because a newer write replaces the older bytes.
 
 use bytes::{Bytes, BytesMut};
+use mooseng_core::shrunk;
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 
@@ -82,7 +83,7 @@ impl PieceMap {
             return;
         }
         self.tail_len = if continues {
-            (self.tail_len * 2).min(crate::shrunk!(TAIL_BYTES_MAX, 32 << 10))
+            (self.tail_len * 2).min(shrunk!(TAIL_BYTES_MAX, 32 << 10))
         } else {
             data.len()
         };
@@ -289,7 +290,7 @@ mod tests {
     #[test]
     fn agrees_with_an_array_of_bytes() {
         const LEN: usize = 300;
-        let mut dice = crate::seam::testing::Dice(12345);
+        let mut dice = mooseng_core::seam::testing::Dice(12345);
         let mut next = |bound| dice.below(bound);
         for _ in 0..200 {
             let (mut map, mut model) = (PieceMap::default(), vec![None; LEN]);

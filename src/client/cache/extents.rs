@@ -1,9 +1,9 @@
 //! The part of a file's extents that this client knows.
 
-use crate::ids::ChunkId;
-use crate::pb;
-use crate::posix::rewrites::fingerprint;
 use bytes::Bytes;
+use mooseng_core::ids::ChunkId;
+use mooseng_core::pb;
+use mooseng_core::posix::rewrites::fingerprint;
 use std::collections::BTreeMap;
 
 /// Where a range of committed bytes is stored.
@@ -448,7 +448,7 @@ mod tests {
     #[test]
     fn agrees_with_an_array() {
         const LEN: u64 = 120;
-        let mut dice = crate::seam::testing::Dice(99);
+        let mut dice = mooseng_core::seam::testing::Dice(99);
         let mut next = |bound: u64| dice.below(bound as usize) as u64;
         for _ in 0..300 {
             let mut map = ExtentMap::default();

@@ -3,9 +3,9 @@
 use super::extents::ExtentMap;
 use super::truncated_tail::TruncatedTail;
 use super::uncommitted::Uncommitted;
-use crate::errno::Errno;
-use crate::pb::{CommitOp, HandedInode};
-use crate::seam::Mono;
+use mooseng_core::errno::Errno;
+use mooseng_core::pb::{CommitOp, HandedInode};
+use mooseng_core::seam::Mono;
 
 /// What the cache holds of a regular file.
 #[derive(Debug, Default)]

@@ -3,11 +3,12 @@
 //! This list lets the client close files without locks with no call to the masters, and tells through which open file
 //! descriptions a program has locks. It may contain a lock that has just ended, but never omits a lock that is held.
 
-use crate::client::types::Handle;
-use crate::ids::{InodeId, NthSession};
-use crate::pb::{Lock, LockFamily, LockKind, LockOp, OpResult, UnlockOp, op};
-use crate::posix::locks::exclude_each_other;
-use crate::seam::{self, Mono, Mutex};
+use crate::types::Handle;
+use mooseng_core::guard;
+use mooseng_core::ids::{InodeId, NthSession};
+use mooseng_core::pb::{Lock, LockFamily, LockKind, LockOp, OpResult, UnlockOp, op};
+use mooseng_core::posix::locks::exclude_each_other;
+use mooseng_core::seam::{self, Mono, Mutex};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -247,7 +248,7 @@ impl HeldLocks {
     pub fn closed_soon(&self, lock: Lock) -> Option<impl Future<Output = ()> + use<'_>> {
         let inode = InodeId(lock.inode);
         let until = self.ask(inode, |file| file.released_by(&lock))?;
-        let is_expected = crate::guard!(LATE_RELEASE_REFUSES_OTHERS, seam::now() < until);
+        let is_expected = guard!(LATE_RELEASE_REFUSES_OTHERS, seam::now() < until);
         (is_expected || self.is_closing(&lock)).then_some(async move {
             let released = self.until(inode, |file| file.released_by(&lock) <= seam::now());
             _ = tokio::time::timeout(seam::now().until(until), released).await;

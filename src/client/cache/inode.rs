@@ -6,11 +6,12 @@ use super::pending::Ahead;
 use super::uncommitted::WRITES_APART_NS;
 use super::validity::Validity;
 use super::xattrs::Xattrs;
-use crate::errno::Errno;
-use crate::ids::InodeId;
-use crate::pb::Attr;
-use crate::posix::effects::without_privileges;
-use crate::seam::{Mutex, MutexGuard};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::Attr;
+use mooseng_core::posix::effects::without_privileges;
+use mooseng_core::seam::{Mutex, MutexGuard};
+use mooseng_core::{guard, maybe};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -82,7 +83,7 @@ impl InodeState {
             };
             attr.ctime_ns = attr.ctime_ns.max(file.uncommitted.written_at());
         }
-        if crate::guard!(
+        if guard!(
             SETUID_SHOWN_AFTER_WRITE,
             self.file.as_ref().is_some_and(|file| file.kills_priv())
         ) {
@@ -279,15 +280,15 @@ impl Inodes {
                 forgotten += 1;
             }
         }
-        crate::maybe!(forgotten > 0, "inode forgotten by the client");
+        maybe!(forgotten > 0, "inode forgotten by the client");
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pb::CommitOp;
-    use crate::seam::Mono;
+    use mooseng_core::pb::CommitOp;
+    use mooseng_core::seam::Mono;
 
     #[test]
     fn the_table_stays_bounded_and_keeps_what_is_in_use() {

@@ -7,10 +7,10 @@
 use super::Cache;
 use super::shares::ANY_HOLD;
 use super::validity::Valid;
-use crate::client::masters::query::Basis;
-use crate::ids::InodeId;
-use crate::seam::{self, Mono};
+use crate::masters::query::Basis;
 use bytes::Bytes;
+use mooseng_core::ids::InodeId;
+use mooseng_core::seam::{self, Mono};
 use std::collections::BTreeMap;
 
 /// The lasting names of one directory.

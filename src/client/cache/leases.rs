@@ -10,8 +10,9 @@
 use super::inode::Inode;
 use super::truncated_tail::APPLIED_AFTER;
 use super::validity::Reliance;
-use crate::ids::{InodeId, NthSession};
-use crate::seam::{Mono, Mutex};
+use mooseng_core::ids::{InodeId, NthSession};
+use mooseng_core::seam::{Mono, Mutex};
+use mooseng_core::{guard, shrunk};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -87,7 +88,7 @@ impl Lease {
 
     /// Whether the uncommitted bytes of a file must be stored although it has lost its last name (rule X6).
     pub fn stores_removed(&self, file: &super::file::FileData) -> bool {
-        crate::guard!(TRASH_LACKS_CLOSED_BYTES, self.has_trash.load(Ordering::Relaxed))
+        guard!(TRASH_LACKS_CLOSED_BYTES, self.has_trash.load(Ordering::Relaxed))
             && file.uncommitted.was_closed_early()
     }
 
@@ -128,7 +129,7 @@ struct LeaseBackoff {
 
 impl LeaseBackoff {
     fn of(&mut self, dir: InodeId, now: Mono) -> &mut DirHistory {
-        if self.dirs.len() > self.pruned_above.max(crate::shrunk!(BACKOFF_PRUNED_ABOVE)) {
+        if self.dirs.len() > self.pruned_above.max(shrunk!(BACKOFF_PRUNED_ABOVE)) {
             self.dirs.retain(|_, history| {
                 now.since(history.changed) < CHANGES_WITHIN
                     || now.since(history.not_before) < YIELDED_MAX
@@ -357,16 +358,16 @@ impl Leases {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::cache::Cache;
-    use crate::client::cache::extents::{ExtentMap, Source};
-    use crate::client::cache::inode::{InodeState, Table};
-    use crate::client::cache::pending::Changes;
-    use crate::client::cache::validity::Fact;
-    use crate::client::masters::query::Basis;
-    use crate::limits::Limits;
-    use crate::pb::{self, Attr, FileKind, OpResult, op};
-    use crate::seam;
+    use crate::cache::Cache;
+    use crate::cache::extents::{ExtentMap, Source};
+    use crate::cache::inode::{InodeState, Table};
+    use crate::cache::pending::Changes;
+    use crate::cache::validity::Fact;
+    use crate::masters::query::Basis;
     use futures_util::FutureExt;
+    use mooseng_core::limits::Limits;
+    use mooseng_core::pb::{self, Attr, FileKind, OpResult, op};
+    use mooseng_core::seam;
 
     const DIR: InodeId = InodeId(7);
 

@@ -24,18 +24,19 @@ pub mod uncommitted;
 pub mod validity;
 pub mod xattrs;
 
-use crate::client::masters::query::Basis;
-use crate::errno::Errno;
-use crate::ids::InodeId;
-use crate::limits::{Limits, NAME_BYTES_MAX};
-use crate::pb::{self, Attr, FileKind, OpResult, op};
-use crate::posix::notices;
-use crate::seam::{self, Mutex};
+use crate::masters::query::Basis;
 use closed_extents::ClosedExtents;
 use dirs::{CachedName, Dir, Target};
 use dirty::Dirty;
 use held_locks::HeldLocks;
 use inode::{Inode, Table};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::limits::{Limits, NAME_BYTES_MAX};
+use mooseng_core::pb::{self, Attr, FileKind, OpResult, op};
+use mooseng_core::posix::notices;
+use mooseng_core::seam::{self, Mutex};
+use mooseng_core::{fault, guard, mark, shrunk};
 use pending::{LeaseRequests, Losses};
 use shares::Shares;
 use std::sync::Arc;
@@ -92,7 +93,7 @@ impl Cache {
 
     /// Most entries on one page of a directory. The cache must have room for the inodes of a whole page.
     pub fn page_entries(&self) -> usize {
-        crate::shrunk!(PAGE_ENTRIES).min(self.limits.inodes_cached_max / 2).max(1)
+        shrunk!(PAGE_ENTRIES).min(self.limits.inodes_cached_max / 2).max(1)
     }
 
     /// Records attributes from the masters. Those of a directory renew its cached names if it has
@@ -111,16 +112,14 @@ impl Cache {
 
     /// What the cache says about a name, with the attributes of its inode; `None` if the masters must be asked.
     pub fn find(&self, parent: InodeId, name: &[u8]) -> Option<Result<Attr, Errno>> {
-        if crate::guard!(LONG_NAME_COUNTS_AS_ABSENT, name.len() > NAME_BYTES_MAX)
-            && !parent.is_past()
-        {
+        if guard!(LONG_NAME_COUNTS_AS_ABSENT, name.len() > NAME_BYTES_MAX) && !parent.is_past() {
             return Some(Err(Errno::ENAMETOOLONG));
         }
         // `.` and `..` are never among the cached names, so they would look absent when all names are cached.
         if matches!(name, b"." | b"..") {
             return None;
         }
-        if crate::fault!("client: name not remembered") {
+        if fault!("client: name not remembered") {
             return None;
         }
         let now = seam::now();
@@ -137,10 +136,7 @@ impl Cache {
                     || now < names.confirmed_until
                     || self.timed.followers.trusts_absence(now)
             };
-            if crate::guard!(
-                FOLLOWER_LISTING_PROVES_ABSENCE,
-                known == CachedName::Absent && !is_sure()
-            ) {
+            if guard!(FOLLOWER_LISTING_PROVES_ABSENCE, known == CachedName::Absent && !is_sure()) {
                 return None;
             }
             known
@@ -265,7 +261,7 @@ impl Cache {
             if held <= most / 4 * 3 {
                 break;
             }
-            crate::mark!("names forgotten by the client");
+            mark!("names forgotten by the client");
             if let Some(inode) = self.table.get(id)
                 && let Some(dir) = &mut inode.lock().dir
             {
@@ -323,8 +319,7 @@ impl Cache {
             FileKind::Regular => {
                 let file = state.file();
                 if is_new {
-                    file.extents =
-                        crate::client::cache::extents::ExtentMap::of_new_file(attr.change);
+                    file.extents = crate::cache::extents::ExtentMap::of_new_file(attr.change);
                     file.extents.commit(&create.extents);
                 }
             }
@@ -461,7 +456,7 @@ impl Cache {
         tracing::trace!(inode = attr.inode, known, version, "this mount's operation answered");
         // The answer to a clone has no extents, and the lease of a file would keep the old ones valid.
         let is_cloned = matches!(op, Clone(op) if op.source != 0 && known < version);
-        if crate::guard!(CLONE_KEEPS_CACHED_EXTENTS, is_cloned) {
+        if guard!(CLONE_KEEPS_CACHED_EXTENTS, is_cloned) {
             return file.extents.reset(version);
         }
         // The map stays valid only if this operation was the single change between the two versions. An operation that
@@ -519,9 +514,9 @@ pub fn kept_by(op: &op::Op, result: &OpResult) -> Option<InodeId> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::cache::extents::Source;
-    use crate::client::cache::file::Pin;
-    use crate::seam::Mono;
+    use crate::cache::extents::Source;
+    use crate::cache::file::Pin;
+    use mooseng_core::seam::Mono;
 
     fn attr(change: u64) -> Attr {
         Attr { inode: 9, kind: FileKind::Regular.into(), change, size: 100, ..Attr::default() }

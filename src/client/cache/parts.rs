@@ -2,8 +2,8 @@
 
 use super::extents::Source;
 use super::inode::InodeState;
-use crate::ids::ChunkId;
 use bytes::Bytes;
+use mooseng_core::ids::ChunkId;
 
 /// Where a stretch of a read comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -102,8 +102,8 @@ fn fill_gaps(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pb;
-    use crate::seam::Mono;
+    use mooseng_core::pb;
+    use mooseng_core::seam::Mono;
 
     fn file(size: u64) -> InodeState {
         let mut state = InodeState::default();

@@ -9,12 +9,13 @@ use super::dirs::CachedName;
 use super::file::Pin;
 use super::inode::{Inode, InodeState};
 use super::{Cache, attrs_of};
-use crate::client::masters::query::Basis;
-use crate::errno::Errno;
-use crate::ids::InodeId;
-use crate::pb::{Attr, OpResult, op};
-use crate::posix::{Target, Touch, touched};
-use crate::seam::{self, Mono, Mutex};
+use crate::masters::query::Basis;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{Attr, OpResult, op};
+use mooseng_core::posix::{Target, Touch, touched};
+use mooseng_core::seam::{self, Mono, Mutex};
+use mooseng_core::{invariant, shrunk};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -91,7 +92,7 @@ impl InodeState {
         let comparable = |attr: &Attr| (attr.change, attr.mode, attr.nlink, attr.uid, attr.gid);
         let same = comparable(&expected) == comparable(real);
         // The masters may have switched to newer rules. A mount must survive that, so only tests and simulations panic.
-        crate::invariant!(same || cfg!(not(debug_assertions)), "{expected:?}, then {real:?}");
+        invariant!(same || cfg!(not(debug_assertions)), "{expected:?}, then {real:?}");
         if !same {
             tracing::error!(?expected, ?real, "an operation was answered early, but differently");
             self.forget_all();
@@ -272,7 +273,7 @@ impl Losses {
     pub fn add(&self, inode: InodeId) {
         let mut lost = self.0.lock();
         lost.insert(inode);
-        if lost.len() > crate::shrunk!(LOSSES_MAX) {
+        if lost.len() > shrunk!(LOSSES_MAX) {
             lost.pop_first();
         }
     }
@@ -295,10 +296,10 @@ pub struct WaitingRename {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pb;
+    use mooseng_core::pb;
 
     fn cache() -> Cache {
-        Cache::new(Arc::new(crate::limits::Limits::production()))
+        Cache::new(Arc::new(mooseng_core::limits::Limits::production()))
     }
 
     fn create() -> op::Op {

@@ -5,7 +5,7 @@
 //! the next miss. If not, it waits for twice as many misses as before. Until a page was useful, the masters read less from
 //! their disk for it than they did for the misses.
 
-use crate::seam::Mono;
+use mooseng_core::seam::Mono;
 use std::cell::Cell;
 use std::time::Duration;
 

@@ -6,13 +6,14 @@
 
 use super::Cache;
 use super::validity::{Reliance, Valid};
-use crate::client::masters::query::Basis;
-use crate::ids::{InodeId, LogIndex};
-use crate::limits::SHARES_RELIED_ON;
-use crate::pb::Notice;
-use crate::posix::notices::RecentChanges;
-use crate::seam::{self, Mono, Mutex};
+use crate::masters::query::Basis;
 use futures_util::future::{BoxFuture, FutureExt, join_all};
+use mooseng_core::ids::{InodeId, LogIndex};
+use mooseng_core::limits::SHARES_RELIED_ON;
+use mooseng_core::pb::Notice;
+use mooseng_core::posix::notices::RecentChanges;
+use mooseng_core::seam::{self, Mono, Mutex};
+use mooseng_core::{guard, maybe};
 use std::sync::{Arc, Weak};
 use tokio::sync::Notify;
 
@@ -131,7 +132,7 @@ impl Shares {
                 let _ = tokio::time::timeout(left, self.changed.notified()).await;
                 continue;
             }
-            if crate::guard!(KERNEL_KEEPS_LAPSED_SHARES, true) {
+            if guard!(KERNEL_KEEPS_LAPSED_SHARES, true) {
                 self.revoke(Revoked::All).into_iter().for_each(|rest| drop(seam::spawn(rest)));
             }
             self.changed.notified().await;
@@ -171,8 +172,8 @@ impl Cache {
     pub(super) fn shared(&self, basis: Basis, inode: InodeId) -> Valid {
         let mut state = self.shares.state.lock();
         state.is_offered |= self.is_shared_by(basis);
-        let is_late = crate::guard!(NOTICE_OVERTAKES_ANSWER, state.recent.has(basis.index, inode));
-        crate::maybe!(is_late, "answer came after a later change");
+        let is_late = guard!(NOTICE_OVERTAKES_ANSWER, state.recent.has(basis.index, inode));
+        maybe!(is_late, "answer came after a later change");
         let share = state.generation.clone().filter(|all| all.number == basis.shares && !is_late);
         Valid { share, ..Valid::default() }
     }

@@ -10,11 +10,11 @@
 use super::inode::InodeState;
 use super::parts::{Part, plan, plan_at};
 use super::uncommitted::WRITES_APART_NS;
-use crate::client::types::OldPages;
-use crate::ids::InodeId;
-use crate::limits::BLOCK_BYTES;
-use crate::pb::Attr;
-use crate::seam::{self, Mono};
+use crate::types::OldPages;
+use mooseng_core::ids::InodeId;
+use mooseng_core::limits::BLOCK_BYTES;
+use mooseng_core::pb::Attr;
+use mooseng_core::seam::{self, Mono};
 use std::time::Duration;
 
 /// The kernel has applied an answer at the latest this long after it got it. It does so when the thread that waits for the
@@ -195,7 +195,7 @@ impl InodeState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pb::{Extent, extent::Source};
+    use mooseng_core::pb::{Extent, extent::Source};
 
     const FOR_EVER: Mono = Mono(u64::MAX - 1);
 

@@ -7,10 +7,11 @@ pub use floating::Placing;
 use super::allowances::Payer;
 use super::dirty_map::PieceMap;
 use super::pending::WaitingRename;
-use crate::erasure::Layout;
-use crate::ids::NthSession;
-use crate::seam::Mono;
 use bytes::Bytes;
+use mooseng_core::erasure::Layout;
+use mooseng_core::guard;
+use mooseng_core::ids::NthSession;
+use mooseng_core::seam::Mono;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -407,7 +408,7 @@ impl Uncommitted {
 
     /// Puts the bytes of a failed flight back into the dirty map, except where newer ones are.
     pub fn put_flight_back(&mut self, flight: &Flight, now: Mono) {
-        if crate::guard!(APPEND_OVERTAKES_FAILED_ONE, flight.floats) {
+        if guard!(APPEND_OVERTAKES_FAILED_ONE, flight.floats) {
             self.recall_flights_behind(flight);
         }
         let newer = self.flights.iter().filter(|other| other.number > flight.number);

@@ -2,9 +2,9 @@
 //! too, because the kernel asks for file capabilities before each write, and `ls -l` for the label of each file.
 
 use super::inode::InodeState;
-use crate::posix::CAPABILITY;
-use crate::seam;
 use bytes::Bytes;
+use mooseng_core::posix::CAPABILITY;
+use mooseng_core::{guard, seam};
 
 /// Most names that are cached for one inode.
 const NAMES_MAX: usize = 8;
@@ -45,13 +45,11 @@ impl InodeState {
 
     /// The value of an extended attribute: `Some(None)` if it is absent, `None` if the cache does not know.
     pub fn xattr(&mut self, name: &[u8]) -> Option<Option<Bytes>> {
-        if name == CAPABILITY
-            && crate::guard!(CAPABILITIES_KEPT_AFTER_WRITE, self.loses_capabilities())
-        {
+        if name == CAPABILITY && guard!(CAPABILITIES_KEPT_AFTER_WRITE, self.loses_capabilities()) {
             return Some(None);
         }
         let xattrs = self.xattrs()?;
-        let is_acl = crate::guard!(INHERITED_ACL_CACHED_AS_ABSENT, crate::posix::acl::is_acl(name));
+        let is_acl = guard!(INHERITED_ACL_CACHED_AS_ABSENT, mooseng_core::posix::acl::is_acl(name));
         let known = xattrs.known.iter().find(|(known, _)| known == name);
         known.map(|(_, value)| value.clone()).or((xattrs.none && !is_acl).then_some(None))
     }
@@ -68,7 +66,7 @@ impl InodeState {
         let long = value.as_ref().is_some_and(|value| value.len() > VALUE_BYTES_MAX);
         // Capabilities are not cached, because writes remove them without an operation on extended attributes.
         let capability = name == CAPABILITY && value.is_some();
-        let caches = crate::guard!(ABSENT_XATTR_NOT_CACHED, now == change && !long && !capability);
+        let caches = guard!(ABSENT_XATTR_NOT_CACHED, now == change && !long && !capability);
         let Some(change) = change.filter(|_| caches) else { return };
         if self.xattrs().is_none() {
             self.xattrs = Some(Box::new(Xattrs { change, ..Xattrs::default() }));
@@ -89,8 +87,8 @@ impl InodeState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pb::Attr;
-    use crate::seam::Mono;
+    use mooseng_core::pb::Attr;
+    use mooseng_core::seam::Mono;
 
     const LABEL: &[u8] = b"security.selinux";
 
@@ -131,7 +129,7 @@ mod tests {
         let mut state = state();
         state.learn_xattr(Some(5), CAPABILITY.into(), Some(Bytes::from_static(b"all")));
         assert_eq!(state.xattr(CAPABILITY), None, "capabilities are not cached");
-        state.file().uncommitted.write(0, b"new", crate::seam::Mono(0));
+        state.file().uncommitted.write(0, b"new", mooseng_core::seam::Mono(0));
         assert_eq!(state.xattr(CAPABILITY), Some(None));
     }
 }

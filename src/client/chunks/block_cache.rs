@@ -1,8 +1,8 @@
 //! Cache of chunk bytes whose CRCs were checked. A chunk's bytes never change, so nothing in the cache expires. The
 //! cache does not know files; a file's extent map says which chunk bytes belong to the file.
 
-use crate::ids::ChunkId;
 use bytes::Bytes;
+use mooseng_core::ids::ChunkId;
 use std::collections::BTreeMap;
 use std::ops::Range;
 

@@ -3,11 +3,12 @@
 //! The file `blocks` has slots, each for one segment of a chunk, and the file `keys` says which. Each block has an entry with
 //! its key and its CRC. So nothing is ever synced: bytes that are missing, torn or damaged are a miss.
 
-use crate::checksum::block_crc;
-use crate::ids::{ChunkId, Uuid};
-use crate::limits::BLOCK_BYTES;
-use crate::seam::{self, Disk, DiskFile, DiskLock, Mono, Mutex, OpenMode};
 use bytes::Bytes;
+use mooseng_core::checksum::block_crc;
+use mooseng_core::ids::{ChunkId, Uuid};
+use mooseng_core::limits::BLOCK_BYTES;
+use mooseng_core::seam::{self, Disk, DiskFile, DiskLock, Mono, Mutex, OpenMode};
+use mooseng_core::{guard, maybe};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -194,8 +195,8 @@ impl DiskCache {
         let mut data = vec![0; (high - low) as usize];
         self.blocks.read_exact_at(data_at, &mut data).ok()?;
         let found = (first..).zip(data.chunks(BLOCK_BYTES)).map(|(nth, it)| entry(key, nth, it));
-        let is_damaged = crate::guard!(CACHED_BLOCK_NOT_CHECKED, !found.eq(entries));
-        crate::maybe!(is_damaged, "cached block is damaged");
+        let is_damaged = guard!(CACHED_BLOCK_NOT_CHECKED, !found.eq(entries));
+        maybe!(is_damaged, "cached block is damaged");
         (!is_damaged).then(|| data.into())
     }
 

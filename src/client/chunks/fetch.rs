@@ -6,18 +6,20 @@
 use super::block_cache::BlockCache;
 use super::disk_cache::{self, DiskCache, SEGMENT_BYTES};
 use super::readahead::Readers;
-use super::replicas::{Bad, Info, Replicas};
-use crate::client::masters::query::Queries;
-use crate::client::masters::{Masters, jitter, learn_servers};
-use crate::errno::Errno;
-use crate::ids::ChunkId;
-use crate::limits::{BLOCK_BYTES, Limits};
-use crate::pb;
-use crate::pb::query::Query;
-use crate::pb::query_result::Result as Found;
-use crate::seam::{self, Mono, Mutex};
+use crate::masters::query::Queries;
+use crate::masters::{Masters, jitter};
 use bytes::Bytes;
 use futures_util::future::join_all;
+use mooseng_chunks::open_chunk::learn_servers;
+use mooseng_chunks::replicas::{self, Bad, Info, Replicas, slice};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::ChunkId;
+use mooseng_core::limits::{BLOCK_BYTES, Limits};
+use mooseng_core::pb::query::Query;
+use mooseng_core::pb::query_result::Result as Found;
+use mooseng_core::seam::{self, Mono, Mutex};
+use mooseng_core::{fault, mark, pb};
+use mooseng_wire::calls;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, Weak};
@@ -103,7 +105,7 @@ impl Fetcher {
             // A full table is emptied before the new chunk goes in, so that the new one stays.
             let full = chunks.len() >= self.limits.chunks_known_max;
             if full && !chunks.contains_key(&chunk) {
-                crate::mark!("sites of chunks forgotten");
+                mark!("sites of chunks forgotten");
                 chunks.clear();
             }
             self.replicas.learn(&info);
@@ -122,7 +124,7 @@ impl Fetcher {
     }
 
     /// Bytes in the cache and in reads under way.
-    #[cfg(all(test, not(feature = "sim")))]
+    #[cfg(test)]
     pub fn held(&self) -> usize {
         let asked = room_blocks(&self.limits) - self.room.available_permits();
         self.blocks.lock().bytes + asked * BLOCK_BYTES
@@ -165,7 +167,7 @@ impl Fetcher {
             let Some(other) = self.claim(chunk, low, high) else {
                 break (head, gap, (low, high), tail);
             };
-            crate::mark!("read waited for another's");
+            mark!("read waited for another's");
             // Looks again after a while, even if no notification has come.
             let wait = self.limits.chunk_read_deadline.min(self.now().until(until));
             let _ = tokio::time::timeout(wait, other).await;
@@ -181,7 +183,7 @@ impl Fetcher {
         };
         {
             let mut blocks = self.blocks.lock();
-            if !crate::fault!("client: bytes not kept") {
+            if !fault!("client: bytes not kept") {
                 pieces.iter().for_each(|(at, data)| blocks.insert(chunk, *at, data));
             }
         }
@@ -222,7 +224,7 @@ impl Fetcher {
         let from = end.next_multiple_of(BLOCK);
         let to = committed.min(from + window.min(self.replicas.piece()));
         if follows && failed != chunk && from < to {
-            crate::mark!("neighbours read ahead");
+            mark!("neighbours read ahead");
             let me = self.clone();
             seam::spawn(async move {
                 // The range may have a hole. A reader that needs some of its bytes gets its own result.
@@ -239,7 +241,7 @@ impl Fetcher {
         if let Ok(room) = self.room.try_acquire_many(blocks) {
             return Ok(room);
         }
-        crate::mark!("read waited for room");
+        mark!("read waited for room");
         let clock = self.masters.pool.clock();
         let room = clock.timeout(self.now().until(until), self.room.acquire_many(blocks));
         room.await.and_then(Result::ok).ok_or(ReadError::Failed)
@@ -286,7 +288,7 @@ impl Fetcher {
                 Err(bad) => bad,
             };
             if bad == Bad::Hole {
-                crate::mark!("hole read");
+                mark!("hole read");
                 return Err(ReadError::Stale);
             }
             if bad == Bad::Unreadable {
@@ -301,7 +303,7 @@ impl Fetcher {
             // Replicas may have been repaired or moved since the client learned where they are. So an error is final
             // only after the masters were asked again.
             if fresh && lost {
-                crate::mark!("damage beyond redundancy");
+                mark!("damage beyond redundancy");
                 return Err(ReadError::Failed);
             }
             if fresh && bad <= Bad::Gone {
@@ -322,11 +324,11 @@ impl Fetcher {
         let known = self.chunks.lock().get(&chunk).cloned();
         if let Some(info) = known
             && !fresh
-            && !crate::fault!("client: sites of a chunk forgotten")
+            && !fault!("client: sites of a chunk forgotten")
         {
             return Ok(info);
         }
-        crate::mark!("sites of a chunk asked for again");
+        mark!("sites of a chunk asked for again");
         let query = Query::Chunks(pb::ChunksQuery { chunks: vec![chunk.get()] });
         let left = self.now().until(until);
         let answer = tokio::time::timeout(left, self.queries.ask(query)).await;
@@ -380,14 +382,23 @@ impl Drop for Claim<'_> {
     }
 }
 
-/// The part of `data` that lies in `[from, to)`, if any. `data` begins at offset `at`.
-pub(super) fn slice(at: u64, data: &Bytes, from: u64, to: u64) -> Option<Bytes> {
-    let (a, b) = (at.max(from), (at + data.len() as u64).min(to));
-    (a < b).then(|| data.slice((a - at) as usize..(b - at) as usize))
-}
-
 impl From<ReadError> for Errno {
     fn from(_: ReadError) -> Errno {
         Errno::EIO
+    }
+}
+
+impl replicas::Masters for Masters {
+    fn region(&self) -> Arc<str> {
+        self.nearest.region()
+    }
+
+    fn report_damage(self: Arc<Self>, report: pb::ReportChunkRequest) {
+        let until = seam::now() + Duration::from_secs(10);
+        seam::spawn(async move {
+            if let Err(error) = self.call::<calls::ReportChunk>(&report, until).await {
+                tracing::debug!(%error, "cannot report a damaged replica to the masters");
+            }
+        });
     }
 }

@@ -1,11 +1,11 @@
 //! The bytes that a caller wants in chunks: as they wait, as an append has taken them, and as servers have acknowledged them.
 
-use super::encode::Rope;
-use super::open_chunk::OpenChunk;
-use crate::errno::Errno;
-use crate::ids::{InodeId, NthSession};
-use crate::limits::Limits;
-use crate::seam::{Mono, Mutex};
+use mooseng_chunks::encode::Rope;
+use mooseng_chunks::open_chunk::OpenChunk;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{InodeId, NthSession};
+use mooseng_core::limits::Limits;
+use mooseng_core::seam::{Mono, Mutex};
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
@@ -30,7 +30,7 @@ pub(super) struct Job {
     pub session: NthSession,
     /// Whether its last append also syncs the chunk.
     pub sync: bool,
-    /// When it began, by [`crate::wire::Pool::clock`].
+    /// When it began, by [`mooseng_wire::Pool::clock`].
     pub since: Mono,
     pub state: Mutex<JobState>,
 }

@@ -5,13 +5,14 @@
 //! one small file goes ahead in each append, because a program mostly waits for it.
 
 use super::jobs::{Segment, Taken};
-use super::open_chunk::OpenChunk;
-use crate::erasure::Layout;
-use crate::ids::{InodeId, ServerId};
-use crate::limits::Limits;
-use crate::posix::OPEN_CHUNKS_MAX;
-use crate::seam::{self, Mono};
-use crate::wire::ROOMY_PIECE_BYTES;
+use mooseng_chunks::open_chunk::OpenChunk;
+use mooseng_core::erasure::Layout;
+use mooseng_core::ids::{InodeId, ServerId};
+use mooseng_core::limits::Limits;
+use mooseng_core::posix::OPEN_CHUNKS_MAX;
+use mooseng_core::seam::{self, Mono};
+use mooseng_core::{guard, mark};
+use mooseng_wire::ROOMY_PIECE_BYTES;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,7 +77,7 @@ impl Group {
 
     /// A long append has left its links with pieces of so many bytes. `others` lanes work in the mount's other groups.
     pub fn adapt(&mut self, piece: usize, others: usize) {
-        if crate::guard!(MOUNT_KEEPS_TWO_LANES, piece >= ROOMY_PIECE_BYTES) {
+        if guard!(MOUNT_KEEPS_TWO_LANES, piece >= ROOMY_PIECE_BYTES) {
             self.further += 2;
         } else if piece < ROOMY_PIECE_BYTES / 2 {
             self.further = self.further.min(self.busy()).saturating_sub(1);
@@ -137,7 +138,7 @@ impl Group {
         }
         let (file, off) = (segment.job.file, segment.off);
         let touched = Some((file, off))..=Some((file, off + segment.rope.len()));
-        let goes_on = |it: &Lane| crate::guard!(STREAM_CHANGES_LANES, touched.contains(&it.next));
+        let goes_on = |it: &Lane| guard!(STREAM_CHANGES_LANES, touched.contains(&it.next));
         let lane = lanes.iter().position(goes_on).or_else(|| {
             let now = segment.is_long(limits).then(seam::now)?;
             let free = (0..lanes.len()).filter(|lane| !lanes[*lane].busy);
@@ -162,12 +163,12 @@ impl Group {
         let own = self.lanes[lane].servers().map(|all| all.filter(|it| !busy.contains(it)).count());
         // A new chunk costs the masters two commands, so it must gain more.
         let gains = own.map_or(idle >= layout.shards(), |own| own.min(idle) * 2 >= layout.shards());
-        crate::guard!(STREAM_LEAVES_SERVERS_IDLE, gains)
+        guard!(STREAM_LEAVES_SERVERS_IDLE, gains)
     }
 
     /// The lane `to` gets the stream of the lane `from`, except for the first `kept` bytes that wait.
     fn split(&mut self, from: usize, mut kept: u64, to: usize) {
-        crate::mark!("lane helps another");
+        mark!("lane helps another");
         let mut head = None;
         for (at, segment) in
             self.waiting.iter_mut().enumerate().filter(|it| it.1.lane == Some(from))

@@ -1,7 +1,8 @@
 //! Read-ahead: when the client reads bytes before a program asks for them, and how many. All readers of a mount share
 //! the memory for these bytes.
 
-use crate::seam::{self, Mono, Mutex};
+use mooseng_core::fault;
+use mooseng_core::seam::{self, Mono, Mutex};
 use std::time::Duration;
 
 /// Sequential readers are counted in periods of this length.
@@ -96,7 +97,7 @@ impl ReadAhead {
         if ahead < len || self.until >= end + ahead - ahead.min(window).div_ceil(2) {
             return None;
         }
-        if crate::fault!("client: not read ahead") {
+        if fault!("client: not read ahead") {
             return None;
         }
         let from = self.until;

@@ -10,21 +10,21 @@
 //! placed again, giving up one chunk would free the space for the next one, and a flight would go on for ever. Instead
 //! it fails as soon as the masters answer that no server has room.
 
-use super::encode::{Packer, Rope, stripes};
 pub use super::jobs::Placed;
 use super::jobs::{Job, JobState, Segment, Taken};
 use super::lanes::{Group, LANES_MAX, Lane};
-use super::open_chunk::{ChunkFailed, NotAppended, OpenChunk, named};
-use super::waits::{AVOIDED_FOR, Patience};
-use crate::client::masters::{MasterError, Masters, jitter, learn_servers};
-use crate::client::session::{Current, Operation, Session};
-use crate::erasure::{Codec, Layout};
-use crate::errno::Errno;
-use crate::ids::{InodeId, NthSession, ServerId};
-use crate::limits::Limits;
-use crate::pb;
-use crate::seam::{self, Mono, Mutex};
-use crate::wire::{Direction, FIRST_PIECE_BYTES, calls};
+use crate::masters::{MasterError, Masters, jitter};
+use crate::session::{Current, Operation, Session};
+use mooseng_chunks::encode::{Packer, Rope, stripes};
+use mooseng_chunks::open_chunk::{ChunkFailed, NotAppended, OpenChunk, learn_servers, named};
+use mooseng_chunks::waits::{AVOIDED_FOR, Patience};
+use mooseng_core::erasure::{Codec, Layout};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{InodeId, NthSession, ServerId};
+use mooseng_core::limits::Limits;
+use mooseng_core::seam::{self, Mono, Mutex};
+use mooseng_core::{mark, maybe, pb};
+use mooseng_wire::{Direction, FIRST_PIECE_BYTES, calls};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -68,7 +68,7 @@ pub struct Counts {
     /// Bytes placed.
     pub bytes: AtomicU64,
     /// Which servers have delayed writes.
-    pub waits: super::waits::Waits,
+    pub waits: mooseng_chunks::waits::Waits,
 }
 
 /// The queues, lanes and open chunks of all classes.
@@ -201,7 +201,7 @@ impl Writers {
                     if failures == 1 {
                         continue;
                     }
-                    crate::mark!("one chunk after another failed under a writer");
+                    mark!("one chunk after another failed under a writer");
                     error
                 }
             };
@@ -280,7 +280,7 @@ impl Writers {
         lane: usize,
         codec: &Codec,
         chunk: &OpenChunk,
-    ) -> (Vec<Taken>, Vec<crate::client::chunks::encode::ShardPayload>, u64, bool) {
+    ) -> (Vec<Taken>, Vec<mooseng_chunks::encode::ShardPayload>, u64, bool) {
         let stripe = key.layout.stripe_bytes();
         let most = self.limits.append_bytes_max.min(self.piece(chunk)) as u64;
         let most = (most / stripe * stripe).max(stripe);
@@ -400,7 +400,7 @@ impl Writers {
             .flat_map(|group| &mut group.lanes)
             .filter(|lane| lane.chunk.is_some())
             .collect();
-        let surplus = lanes.len().saturating_sub(crate::posix::OPEN_CHUNKS_MAX / 2);
+        let surplus = lanes.len().saturating_sub(mooseng_core::posix::OPEN_CHUNKS_MAX / 2);
         lanes.retain(|lane| !lane.busy);
         lanes.sort_by_key(|lane| lane.chunk.as_ref().map(|chunk| chunk.id));
         let retired: Vec<_> =
@@ -535,7 +535,7 @@ impl Writers {
     }
 
     fn failed(self: &Arc<Writers>, chunk: &Arc<OpenChunk>, failed: &ChunkFailed) {
-        crate::maybe!(failed.slow.is_some(), "writer left a slow server");
+        maybe!(failed.slow.is_some(), "writer left a slow server");
         self.avoid(&failed.slow, AVOIDED_FOR);
         self.lost(chunk, &failed.bad);
     }
@@ -552,7 +552,7 @@ impl Writers {
         if !first {
             return;
         }
-        crate::mark!("chunk given up by its writer");
+        mark!("chunk given up by its writer");
         self.counts.chunks_lost.fetch_add(1, Ordering::Relaxed);
         let is_bad = |server| bad.iter().any(|(other, _)| *other == server);
         let request = pb::ReportChunkRequest {
@@ -605,7 +605,7 @@ impl Writers {
     fn end_placement(&self, chunk: &OpenChunk) {
         chunk.end_placement();
         if chunk.begin_seal() {
-            crate::mark!("full chunk sealed by its writer");
+            mark!("full chunk sealed by its writer");
             let op = pb::op::Op::SealOwn(pb::SealOwnOp { chunk: chunk.id.get() });
             self.session.submit_lazy(Operation::of(chunk.session, op));
         }
@@ -654,10 +654,10 @@ enum OpenError {
     Closed,
 }
 
-#[cfg(all(test, not(feature = "sim")))]
+#[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::tests::cluster::Cluster;
+    use crate::tests::cluster::Cluster;
     use bytes::Bytes;
 
     /// The job of an append has failed meanwhile, because another lane got no chunk for the rest of its bytes. So no

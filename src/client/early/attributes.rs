@@ -1,12 +1,12 @@
 //! Changing attributes.
 
 use super::{Early, changes};
-use crate::client::cache::inode::{Inode, InodeState};
-use crate::client::operations::setattr_op;
-use crate::client::types::SetAttr;
-use crate::pb::Attr;
-use crate::pb::op::Op;
-use crate::posix::effects;
+use crate::cache::inode::{Inode, InodeState};
+use crate::operations::setattr_op;
+use crate::types::SetAttr;
+use mooseng_core::pb::Attr;
+use mooseng_core::pb::op::Op;
+use mooseng_core::posix::effects;
 use std::sync::Arc;
 
 /// The bits of a mode that a write may clear.

@@ -3,11 +3,11 @@
 //! commit.
 
 use super::{Early, changes};
-use crate::client::cache::inode::{Inode, InodeState};
-use crate::client::writeback::commit::{commit_op, inline_extents};
-use crate::pb::CommitOp;
-use crate::pb::op::Op;
-use crate::posix::effects;
+use crate::cache::inode::{Inode, InodeState};
+use crate::writeback::commit::{commit_op, inline_extents};
+use mooseng_core::pb::CommitOp;
+use mooseng_core::pb::op::Op;
+use mooseng_core::posix::effects;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -25,18 +25,18 @@ mod content;
 mod names;
 mod rename;
 
-use crate::client::cache::Cache;
-use crate::client::cache::inode::{Inode, InodeState};
-use crate::client::cache::pending::Changes;
-use crate::client::cache::validity::Valid;
-use crate::client::handles::removals::Removals;
-use crate::client::masters::Masters;
-use crate::client::masters::classes::Classes;
-use crate::client::session::Session;
-use crate::client::writeback::WriteBack;
-use crate::posix::Feature;
-use crate::posix::effects::Moment;
-use crate::seam::{self, Mono, Mutex};
+use crate::cache::Cache;
+use crate::cache::inode::{Inode, InodeState};
+use crate::cache::pending::Changes;
+use crate::cache::validity::Valid;
+use crate::handles::removals::Removals;
+use crate::masters::Masters;
+use crate::masters::classes::Classes;
+use crate::session::Session;
+use crate::writeback::WriteBack;
+use mooseng_core::posix::Feature;
+use mooseng_core::posix::effects::Moment;
+use mooseng_core::seam::{self, Mono, Mutex};
 use std::sync::Arc;
 
 /// Answers operations before the masters have applied them. Each of its methods changes nothing if it cannot do that.

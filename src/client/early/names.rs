@@ -1,20 +1,20 @@
 //! Creating and removing names.
 
 use super::{Early, When, changes};
-use crate::client::cache::dirs::{CachedName, Target};
-use crate::client::cache::extents::ExtentMap;
-use crate::client::cache::inode::{Inode, InodeState};
-use crate::client::cache::leases::Lease;
-use crate::client::cache::validity::Valid;
-use crate::client::operations::create_op;
-use crate::client::types::NewNode;
-use crate::ids::InodeId;
-use crate::limits::NAME_BYTES_MAX;
-use crate::pb::op::Op;
-use crate::pb::{self, Attr, FileKind};
-use crate::posix::effects;
-use crate::seam::Mono;
+use crate::cache::dirs::{CachedName, Target};
+use crate::cache::extents::ExtentMap;
+use crate::cache::inode::{Inode, InodeState};
+use crate::cache::leases::Lease;
+use crate::cache::validity::Valid;
+use crate::operations::create_op;
+use crate::types::NewNode;
 use bytes::Bytes;
+use mooseng_core::ids::InodeId;
+use mooseng_core::limits::NAME_BYTES_MAX;
+use mooseng_core::pb::op::Op;
+use mooseng_core::pb::{self, Attr, FileKind};
+use mooseng_core::posix::effects;
+use mooseng_core::seam::Mono;
 use std::sync::Arc;
 
 /// What the client knows of a file that loses a name.

@@ -5,14 +5,14 @@
 
 use super::names::is_name;
 use super::{Early, When, changes};
-use crate::client::cache::dirs::{CachedName, Dir, Target};
-use crate::client::cache::file::FileData;
-use crate::client::cache::inode::{Inode, InodeState};
-use crate::ids::InodeId;
-use crate::pb::op::Op;
-use crate::pb::{self, FileKind};
-use crate::seam::{Mono, MutexGuard};
+use crate::cache::dirs::{CachedName, Dir, Target};
+use crate::cache::file::FileData;
+use crate::cache::inode::{Inode, InodeState};
 use bytes::Bytes;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::op::Op;
+use mooseng_core::pb::{self, FileKind};
+use mooseng_core::seam::{Mono, MutexGuard};
 use std::sync::Arc;
 
 /// A name in a directory.

@@ -4,10 +4,11 @@
 //! got its name since, the path of the program leads to the new directory. The kernel does not repeat every call after
 //! a failed lookup, so the client itself looks the name up in the new directory.
 
-use crate::ids::InodeId;
-use crate::pb::{Attr, FileKind};
-use crate::seam::{self, Mono, Mutex};
 use bytes::Bytes;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{Attr, FileKind};
+use mooseng_core::seam::{self, Mono, Mutex};
+use mooseng_core::shrunk;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -48,7 +49,7 @@ impl FoundDirs {
             FoundDir { parent, name: Bytes::copy_from_slice(name), rights: rights(attr), until };
         let mut state = self.0.lock();
         state.dirs.insert(InodeId(attr.inode), dir);
-        if state.dirs.len() > state.pruned_above.max(crate::shrunk!(PRUNED_ABOVE_MIN)) {
+        if state.dirs.len() > state.pruned_above.max(shrunk!(PRUNED_ABOVE_MIN)) {
             let now = seam::now();
             state.dirs.retain(|_, dir| now < dir.until);
             state.pruned_above = state.dirs.len() * 2;

@@ -5,13 +5,13 @@ pub mod open_dirs;
 pub mod removals;
 pub mod reported_errors;
 
-use crate::client::cache::inode::{Inode, InodeState, Table};
-use crate::client::chunks::readahead::ReadAhead;
-use crate::client::types::{Handle, Manner};
-use crate::errno::Errno;
-use crate::ids::{InodeId, NthSession};
-use crate::pb;
-use crate::seam::{Mono, Mutex};
+use crate::cache::inode::{Inode, InodeState, Table};
+use crate::chunks::readahead::ReadAhead;
+use crate::types::{Handle, Manner};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{InodeId, NthSession};
+use mooseng_core::seam::{Mono, Mutex};
+use mooseng_core::{guard, pb};
 use open_dirs::OpenDirs;
 use reported_errors::{Reporter, Reports};
 use std::collections::BTreeMap;
@@ -101,10 +101,8 @@ impl OpenFile {
     /// program may have the lock now, and this one does not know that, so it must change nothing more.
     pub fn check_lock(&self, session: impl FnOnce() -> NthSession) -> Result<(), Errno> {
         let locked_in = self.locked_in.load(Ordering::Acquire);
-        let lost = crate::guard!(
-            WRITE_AFTER_LOCK_LOST,
-            locked_in != NO_LOCK && locked_in < session().get()
-        );
+        let lost =
+            guard!(WRITE_AFTER_LOCK_LOST, locked_in != NO_LOCK && locked_in < session().get());
         if lost { Err(Errno::EIO) } else { Ok(()) }
     }
 }
@@ -214,8 +212,8 @@ impl Handles {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::cache::inode::Table;
-    use crate::ids::InodeId;
+    use crate::cache::inode::Table;
+    use mooseng_core::ids::InodeId;
 
     #[test]
     fn a_description_whose_lock_was_lost_stays_unusable() {

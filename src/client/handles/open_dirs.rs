@@ -4,8 +4,8 @@
 //! that stays open for a while as an open inode, and pins it like a file. A directory that was just opened needs no
 //! pin, because a removed directory lingers for a few seconds.
 
-use crate::client::cache::inode::Inode;
-use crate::seam::{Mono, Mutex};
+use crate::cache::inode::Inode;
+use mooseng_core::seam::{Mono, Mutex};
 use std::sync::{Arc, Weak};
 
 #[derive(Debug)]
@@ -14,7 +14,7 @@ struct Opened {
     since: Mono,
     /// Alive as long as the directory is open.
     open: Weak<()>,
-    /// Whether it counts in [`crate::client::cache::file::FileData::opens`].
+    /// Whether it counts in [`crate::cache::file::FileData::opens`].
     counted: bool,
 }
 
@@ -64,8 +64,8 @@ impl OpenDirs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::cache::inode::Table;
-    use crate::ids::InodeId;
+    use crate::cache::inode::Table;
+    use mooseng_core::ids::InodeId;
 
     #[test]
     fn a_directory_counts_as_open_from_a_while_after_its_opening_until_it_is_closed() {

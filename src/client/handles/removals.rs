@@ -5,8 +5,9 @@
 //! a removal and an opening each register here first, and then check for the other. The removal checks whether the
 //! inode is open. The opening checks whether a name may have been removed, and if so, it pins the inode itself.
 
-use crate::ids::InodeId;
-use crate::seam::{Mutex, MutexGuard};
+use mooseng_core::ids::InodeId;
+use mooseng_core::seam::{Mutex, MutexGuard};
+use mooseng_core::shrunk;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -67,7 +68,7 @@ impl Drop for Removal<'_> {
         }
         if state.opening > 0 {
             state.ended.insert(self.inode);
-            state.too_many |= state.ended.len() > crate::shrunk!(ENDED_MAX);
+            state.too_many |= state.ended.len() > shrunk!(ENDED_MAX);
             if state.too_many {
                 state.ended.clear();
             }

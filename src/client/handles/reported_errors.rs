@@ -3,9 +3,10 @@
 //! The kernel sends a close for each copy of a descriptor, also for one that a child process has inherited and drops
 //! unseen when it starts its program. So a close that fails may tell no program, and fsync must report the failure too.
 
-use crate::client::cache::file::FileData;
-use crate::errno::Errno;
-use crate::pb::HandedFile;
+use crate::cache::file::FileData;
+use mooseng_core::errno::Errno;
+use mooseng_core::guard;
+use mooseng_core::pb::HandedFile;
 
 /// The kind of call that reports a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +52,7 @@ impl Reports {
     /// Fails with the error of the file's last failed write-back if `by` has to report it, and records the report.
     pub fn write_back(&mut self, file: &FileData, by: Reporter) -> Result<(), Errno> {
         let mut reported = std::mem::replace(&mut self.by_any, file.failures.count());
-        if crate::guard!(CLOSE_HIDES_ERROR_FROM_FSYNC, by == Reporter::SyncOrWrite) {
+        if guard!(CLOSE_HIDES_ERROR_FROM_FSYNC, by == Reporter::SyncOrWrite) {
             reported = std::mem::replace(&mut self.by_sync, file.failures.count());
         }
         file.failures.after(reported).map_or(Ok(()), Err)

@@ -1,11 +1,12 @@
 //! Makes the kernel drop its cached listing of an open directory that changes (rule P1). An open compares versions.
 
 use super::{Call, KernelCache};
-use crate::client::Handle;
-use crate::client::cache::shares::{Revoke, Revoked};
-use crate::ids::InodeId;
-use crate::seam::Mutex;
+use crate::Handle;
+use crate::cache::shares::{Revoke, Revoked};
 use futures_util::future::{BoxFuture, FutureExt, join_all};
+use mooseng_core::guard;
+use mooseng_core::ids::InodeId;
+use mooseng_core::seam::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -48,7 +49,7 @@ impl Listings {
         let dirs = self.dirs.lock();
         let listing =
             dirs.get(&call.ino).filter(|listing| call.handle == Some(Handle(listing.handle)));
-        crate::guard!(LATE_ENTRIES_STAY_LISTED, listing.is_some_and(|listing| listing.is_overtaken))
+        guard!(LATE_ENTRIES_STAY_LISTED, listing.is_some_and(|listing| listing.is_overtaken))
     }
 
     /// Must be called before the handle gets more entries. The kernel uses its cache only when an answer has completed it.

@@ -9,11 +9,12 @@ mod unnumbered;
 
 use super::Frontend;
 use super::requests::Request as Kind;
-use crate::client::masters::caller::Caller;
-use crate::client::{Attempt, Handle, Way};
-use crate::errno::Errno;
-use crate::ids::InodeId;
-use crate::seam::{Mono, Mutex, now};
+use crate::masters::caller::Caller;
+use crate::{Attempt, Handle, Way};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::seam::{Mono, Mutex, now};
+use mooseng_core::{guard, shrunk};
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -67,7 +68,7 @@ impl Frontend {
     pub fn settle<T>(&self, call: Call, outcome: Result<T, Errno>) -> Result<T, Errno> {
         match outcome {
             Err(error) => Err(self.failed(call, error)),
-            Ok(_) if crate::guard!(REMOVED_FILE_CHANGED, self.changed_removed_inode(call)) => {
+            Ok(_) if guard!(REMOVED_FILE_CHANGED, self.changed_removed_inode(call)) => {
                 Err(self.failed(call, Errno::ESTALE))
             }
             done => {
@@ -192,7 +193,7 @@ impl Callers {
     /// A request of the caller gets ESTALE, so the kernel will repeat its system call.
     fn expect_repeat(&self, caller: u32, kind: Kind) {
         let mut all = self.retries.lock();
-        if all.len() >= crate::shrunk!(ENTRIES_BEFORE_CLEANUP) {
+        if all.len() >= shrunk!(ENTRIES_BEFORE_CLEANUP) {
             all.retain(|_, retry| now().since(retry.since) < SECOND_ATTEMPT_MAX);
         }
         all.insert(caller, Retry { kind, since: now(), absent: None });

@@ -1,8 +1,8 @@
 //! The open directories of a mount, by the file handle that the kernel has for each.
 
-use crate::client::OpenDir;
-use crate::ids::InodeId;
-use crate::seam::Mutex;
+use crate::OpenDir;
+use mooseng_core::ids::InodeId;
+use mooseng_core::seam::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;

@@ -2,13 +2,14 @@
 
 use super::file::Wait;
 use super::{Call, Frontend, Request, export, is_always_asked};
-use crate::client::cache::validity::Fact;
-use crate::client::{Attempt, Handle, NewNode, SetAttr};
-use crate::errno::Errno;
-use crate::ids::InodeId;
-use crate::pb::{Attr, FileKind, Owner};
-use crate::seam::now;
+use crate::cache::validity::Fact;
+use crate::{Attempt, Handle, NewNode, SetAttr};
 use bytes::Bytes;
+use mooseng_core::errno::Errno;
+use mooseng_core::guard;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{Attr, FileKind, Owner};
+use mooseng_core::seam::now;
 use std::time::Duration;
 
 /// Attributes of an inode for the kernel.
@@ -105,7 +106,7 @@ impl Frontend {
     fn reader_of_appends(&self, call: Call) -> Option<Handle> {
         let open = self.client.handles.get(call.handle?).ok()?;
         let reads_pages = open.readable() && !self.bypasses_pages(call.handle?);
-        let floats = || crate::guard!(READ_ENDS_BEFORE_OWN_APPEND, open.inode.lock().floats());
+        let floats = || guard!(READ_ENDS_BEFORE_OWN_APPEND, open.inode.lock().floats());
         call.handle.filter(|_| reads_pages && floats())
     }
 
@@ -169,7 +170,7 @@ impl Frontend {
         let present = self.files.present(call.ino);
         let is_kept =
             is_plain && self.files.is(call.ino, |file| file.keeps_size(size, &present, is_current));
-        crate::guard!(FAILED_WRITE_CUTS_FILE, is_kept).then_some((handle, size))
+        guard!(FAILED_WRITE_CUTS_FILE, is_kept).then_some((handle, size))
     }
 
     /// Sets an ACL. `keeps_setgid` tells whether the caller may keep that bit on an inode of a group.
@@ -299,8 +300,7 @@ impl Frontend {
             matches!(call.kind, Request::Open | Request::Opendir)
                 || !(self.files.opens(call.ino).any() || self.view.is_open_directory(call.ino))
         };
-        let is_doubtful =
-            crate::guard!(DROPPED_NAME_STILL_USED, self.revoker.is_doubtful(call.ino));
+        let is_doubtful = guard!(DROPPED_NAME_STILL_USED, self.revoker.is_doubtful(call.ino));
         if is_doubtful && call.attempt == Attempt::First && by_path() {
             return Err(self.failed(call, Errno::ESTALE));
         }

@@ -3,10 +3,10 @@
 //! If the kernel has dropped the file's inode from its cache, it looks up the name `.` in this inode, even if the inode
 //! is no directory. To find the parent of a directory, the kernel looks up `..`.
 
-use crate::client::Client;
-use crate::errno::Errno;
-use crate::ids::InodeId;
-use crate::pb::Attr;
+use crate::Client;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::Attr;
 
 /// Whether a lookup with this name is for a file handle. While it resolves a path, the kernel never sends these names.
 pub fn is_dots(name: &[u8]) -> bool {

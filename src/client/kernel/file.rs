@@ -15,8 +15,9 @@
 
 mod handed;
 
-use crate::client::Handle;
-use crate::pb::Attr;
+use crate::Handle;
+use mooseng_core::pb::Attr;
+use mooseng_core::{guard, maybe};
 use std::ops::Range;
 
 /// Bytes of the smallest pages that a kernel has.
@@ -350,7 +351,7 @@ impl FileState {
         // A refresh that has raised the size still waits for truncations to the former one.
         let is_raised = self.is_refreshing && self.is_shared() && self.has_former_size();
         let is_behind = self.is_behind(now);
-        crate::maybe!(is_raised && !is_behind && self.notices == 0, "truncation meets a raise");
+        maybe!(is_raised && !is_behind && self.notices == 0, "truncation meets a raise");
         // A program's truncation can count as having come before another mount's change that has not returned.
         let is_overtaken = self.notices > 0 || (is_current && (is_behind || is_raised));
         let may_be_old =
@@ -380,7 +381,7 @@ impl FileState {
 
     /// The tail, if the kernel must drop it before it learns that the file has `size` bytes.
     pub fn tail_below(&self, size: u64) -> Option<Tail> {
-        self.tail.filter(|tail| crate::guard!(GROWN_FILE_KEEPS_LAST_PAGE, tail.end < size))
+        self.tail.filter(|tail| guard!(GROWN_FILE_KEEPS_LAST_PAGE, tail.end < size))
     }
 
     fn fill(&mut self, end: u64) {
@@ -454,7 +455,7 @@ impl FileState {
         let uncovered_to = if write.route == Route::Pages { write.off } else { write.end };
         let old = self
             .tail_below(uncovered_to)
-            .filter(|tail| crate::guard!(CUT_BYTES_REAPPEAR, tail.has_old_bytes));
+            .filter(|tail| guard!(CUT_BYTES_REAPPEAR, tail.has_old_bytes));
         let from = write.lies_from.into_iter().chain(old.map(|tail| tail.end)).min();
         let own = write.spoils_pages.then_some(write.off..write.end);
         from.map(|from| from..u64::MAX).or(own).filter(|bytes| self.has_pages_from(bytes.start))
@@ -496,7 +497,7 @@ impl FileState {
     pub fn take_passed(&mut self, number: u64) -> bool {
         let read = self.waiting.iter_mut().find(|request| request.number == number);
         let is_passed = read.is_some_and(|read| std::mem::take(&mut read.is_passed));
-        crate::guard!(SKIPPED_READ_KEEPS_OLD_BYTES, is_passed)
+        guard!(SKIPPED_READ_KEEPS_OLD_BYTES, is_passed)
     }
 
     pub fn has_waiting(&self, kind: Wait) -> bool {

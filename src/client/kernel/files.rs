@@ -8,17 +8,18 @@ mod unlinking;
 use super::KernelCache;
 use super::file::{FileState, Fills, PAGE_BYTES, Present, Version, Wait};
 use super::view::KernelView;
-use crate::client::cache::file::Opens;
-use crate::client::cache::shares::{Revoke, Revoked};
-use crate::client::cache::validity::Fact;
-use crate::client::{Client, Handle};
-use crate::errno::Errno;
-use crate::ids::InodeId;
-use crate::pb::{Attr, FileKind};
-use crate::seam::{Mutex, now};
+use crate::cache::file::Opens;
+use crate::cache::shares::{Revoke, Revoked};
+use crate::cache::validity::Fact;
+use crate::{Client, Handle};
 use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, FutureExt, join_all};
 use futures_util::stream::FuturesUnordered;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{Attr, FileKind};
+use mooseng_core::seam::{Mutex, now};
+use mooseng_core::{guard, mark, maybe, shrunk};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -176,7 +177,7 @@ impl Files {
             file.sees(handle);
             file.is_behind(&now)
         };
-        if crate::guard!(LOCK_KEEPS_STALE_CACHE, self.is(ino, is_behind) || is_unknown) {
+        if guard!(LOCK_KEEPS_STALE_CACHE, self.is(ino, is_behind) || is_unknown) {
             self.refresh(ino, is_unknown).await;
         }
     }
@@ -201,7 +202,7 @@ impl Files {
             opens.any()
                 && (file.is_outdated(&self.present(ino))
                     || file.tail_below(attr.size).is_some()
-                    || crate::guard!(MAPPED_FILE_HAS_NO_BLOCKS, may_hide && file.has_pages_from(0)))
+                    || guard!(MAPPED_FILE_HAS_NO_BLOCKS, may_hide && file.has_pages_from(0)))
         })
     }
 
@@ -228,17 +229,16 @@ impl Files {
     /// Refreshes an open file if another mount has changed it, or if the client cannot tell.
     async fn check(&self, ino: InodeId) {
         let is_sure = self.confirm(ino, CHECKED_AHEAD, CHECKED_EVERY).await;
-        let must_drop = crate::guard!(UNCONFIRMED_PAGES_KEPT, !is_sure);
-        if must_drop || crate::guard!(MAPPING_STALE_WITHOUT_NOTICE, self.is_behind(ino)) {
-            crate::mark!("pages dropped without a notice");
+        let must_drop = guard!(UNCONFIRMED_PAGES_KEPT, !is_sure);
+        if must_drop || guard!(MAPPING_STALE_WITHOUT_NOTICE, self.is_behind(ino)) {
+            mark!("pages dropped without a notice");
             self.refresh(ino, must_drop).await;
         }
     }
 
     async fn check_all(self: Arc<Self>) {
         let open = futures_util::stream::iter(self.client.handles.inodes());
-        open.for_each_concurrent(crate::shrunk!(CHECKED_AT_ONCE), |inode| self.check(inode.id))
-            .await;
+        open.for_each_concurrent(shrunk!(CHECKED_AT_ONCE), |inode| self.check(inode.id)).await;
     }
 
     /// Whether the client knows the file's version for the time `ahead`, or gets it `within` a time. The answer also
@@ -254,7 +254,7 @@ impl Files {
                     Ok(_) if !shares.have_lapsed() => {}
                     // The shares of a successor begin with the answer to its first Watch.
                     Ok(_) if !shares.are_granted() && self.is(ino, |file| file.is_taken_over) => {
-                        crate::mark!("successor waits for its shares");
+                        mark!("successor waits for its shares");
                         while shares.have_lapsed() {
                             sleep(TRIED_EVERY).await;
                         }
@@ -298,7 +298,7 @@ impl Files {
             // The kernel's truncation to a former size may be on its way, and must find that size on record (rule P4).
             let may_truncate =
                 self.opens(ino).any_writer() && self.is(ino, |it| it.has_former_size());
-            if crate::guard!(FORMER_SIZE_FORGOTTEN_EARLY, may_truncate) {
+            if guard!(FORMER_SIZE_FORGOTTEN_EARLY, may_truncate) {
                 self.await_answers(ino).await;
             }
             self.with(ino, FileState::forget_former_sizes);
@@ -312,16 +312,16 @@ impl Files {
             !self.direct_io.load(Ordering::Relaxed) && self.opens(ino).any_page_appender();
         let is_appended = is_appended || self.is(ino, |file| file.has_paged_appends);
         let size = size.min(self.present(ino).size);
-        if crate::guard!(RAISE_SHOWS_APPEND_AT_OLD_END, is_appended) {
+        if guard!(RAISE_SHOWS_APPEND_AT_OLD_END, is_appended) {
             // The kernel may have chosen the old end for an append, and a larger size would show the record there. It
             // ignores a probe during such an append.
             if self.is(ino, |file| file.bounds().0 < size) {
                 let found = timeout(LOCKED_WITHIN, self.ask_size(ino)).await.ok().flatten();
-                crate::maybe!(found < Some(size), "append keeps the kernel's old size");
+                maybe!(found < Some(size), "append keeps the kernel's old size");
                 self.with(ino, |file| file.raised(found.unwrap_or(0).min(size)));
             }
-        } else if crate::guard!(DROP_HIDES_NEW_SIZE, size > 0) {
-            crate::maybe!(self.is(ino, |it| it.has_waiting(Wait::Write)), "raise meets a write");
+        } else if guard!(DROP_HIDES_NEW_SIZE, size > 0) {
+            maybe!(self.is(ino, |it| it.has_waiting(Wait::Write)), "raise meets a write");
             if self.is(ino, |file| std::mem::take(&mut file.shown.is_resizing)) {
                 self.await_answers(ino).await;
             }
@@ -344,7 +344,7 @@ impl Files {
                 if !is_longer() {
                     break;
                 }
-                crate::mark!("kernel's size probed");
+                mark!("kernel's size probed");
                 self.await_answers(ino).await;
                 self.cache.drop_attributes(ino);
                 let Some(found) = self.ask_size(ino).await else { return false };
@@ -357,7 +357,7 @@ impl Files {
             true
         };
         let is_taken = timeout(SIZE_WITHIN, probes).await == Ok(true);
-        crate::maybe!(!is_taken, "kernel has not taken a smaller size");
+        maybe!(!is_taken, "kernel has not taken a smaller size");
         is_taken
     }
 
@@ -451,7 +451,7 @@ impl Files {
         let Some((fills, passed)) = self.with(ino, |file| (file.fills, file.pass_waiting())) else {
             return;
         };
-        crate::maybe!(!passed.is_empty(), "drop leaves out the pages of a waiting request");
+        maybe!(!passed.is_empty(), "drop leaves out the pages of a waiting request");
         let (mut from, mut gaps) = (0, Vec::new());
         for (bytes, _) in &passed {
             gaps.push(from..bytes.start - bytes.start % PAGE_BYTES);
@@ -486,7 +486,7 @@ impl Revoke for Files {
         let mut changed: Vec<_> = notices.iter().map(|notice| InodeId(notice.inode)).collect();
         changed.sort_unstable();
         changed.dedup();
-        changed.retain(|ino| crate::guard!(NOTICE_LEAVES_PAGES, self.is_open_file(*ino)));
+        changed.retain(|ino| guard!(NOTICE_LEAVES_PAGES, self.is_open_file(*ino)));
         let refreshes = changed.into_iter().map(|ino| {
             self.view.open_file(ino, &self.present(ino), |file| {
                 file.share();
@@ -501,7 +501,7 @@ impl Revoke for Files {
                 // A successor may get a notice again that its predecessor has carried out.
                 let is_done = is_sure
                     && files.is(ino, |it| it.is_taken_over && !it.is_outdated(&files.present(ino)));
-                crate::maybe!(is_done, "successor gets a notice again");
+                maybe!(is_done, "successor gets a notice again");
                 files.refresh(ino, !is_done).await;
             }
         });

@@ -2,8 +2,8 @@
 //! on shared memory, whose reads and writes the kernel does not report.
 
 use super::{Frontend, LockFound, LockRequest};
-use crate::ids::InodeId;
-use crate::pb::LockKind;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::LockKind;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Each process that has an SQLite database open in WAL mode keeps a shared lock on this byte of the file `NAME-shm`. A

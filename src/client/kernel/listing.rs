@@ -3,11 +3,12 @@
 use super::file::Version;
 use super::requests::Request;
 use super::{Call, Frontend};
-use crate::client::cache::validity::Fact;
-use crate::client::{Attempt, Handle, ListedEntry, OpenDir};
-use crate::errno::Errno;
-use crate::ids::InodeId;
-use crate::seam::now;
+use crate::cache::validity::Fact;
+use crate::{Attempt, Handle, ListedEntry, OpenDir};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::seam::now;
+use mooseng_core::{guard, shrunk};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -56,7 +57,7 @@ impl Frontend {
         mut found: Result<OpenDir, Errno>,
     ) -> Result<OpenedDir, Errno> {
         let removed = self.client.known_attr(call.ino).is_some_and(|attr| attr.nlink == 0);
-        if crate::guard!(REMADE_DIR_LISTED_EMPTY, removed && call.attempt == Attempt::First) {
+        if guard!(REMADE_DIR_LISTED_EMPTY, removed && call.attempt == Attempt::First) {
             found = Err(Errno::ESTALE);
         }
         let dir = self.settle(call, found)?;
@@ -112,8 +113,7 @@ impl Frontend {
         if self.listings.is_overtaken(call) {
             return None;
         }
-        let entries =
-            self.client.list_cached(dir, offset, crate::shrunk!(ENTRIES), call.lists_attrs())?;
+        let entries = self.client.list_cached(dir, offset, shrunk!(ENTRIES), call.lists_attrs())?;
         let is_too_early =
             |entry: &ListedEntry| entry.attr.is_some_and(|attr| self.files.is_too_early(&attr));
         (!entries.iter().any(is_too_early)).then_some(entries)
@@ -128,8 +128,7 @@ impl Frontend {
     ) -> Result<Vec<ListedEntry>, Errno> {
         let _locked = self.revoker.lock(call.ino, false);
         self.listings.drop_overtaken(call).await;
-        let listed =
-            self.client.list(dir, offset, crate::shrunk!(ENTRIES), call.lists_attrs()).await;
+        let listed = self.client.list(dir, offset, shrunk!(ENTRIES), call.lists_attrs()).await;
         let mut entries = listed.map_err(|error| match self.failed(call, error) {
             // readdir(3) takes ENOENT for the end of the listing.
             Errno::ENOENT if self.client.never_empties(call.ino) => Errno::EIO,

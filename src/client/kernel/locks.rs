@@ -3,9 +3,9 @@
 
 use super::file::Wait;
 use super::{Call, Frontend};
-use crate::client::{Handle, LockFound, LockRequest, SetAttr};
-use crate::errno::Errno;
+use crate::{Handle, LockFound, LockRequest, SetAttr};
 use futures_util::future::{FusedFuture, FutureExt, select};
+use mooseng_core::errno::Errno;
 use std::pin::pin;
 
 impl Frontend {

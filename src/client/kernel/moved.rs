@@ -7,9 +7,10 @@
 
 use super::promises::Name;
 use super::{Frontend, NameChange};
-use crate::ids::InodeId;
-use crate::pb::{Attr, FileKind};
 use futures_util::FutureExt;
+use mooseng_core::ids::InodeId;
+use mooseng_core::mark;
+use mooseng_core::pb::{Attr, FileKind};
 use std::time::Duration;
 
 /// Longest wait for the drop of an old name. The waiting request may itself hold the lock that the drop needs.
@@ -32,7 +33,7 @@ impl Frontend {
     /// Must be called before a lookup in `parent` is answered with these attributes.
     pub(super) async fn drop_old_name(&self, parent: InodeId, attr: &Attr) {
         if let Some((dir, name)) = self.old_name(parent, attr) {
-            crate::mark!("old name of a moved directory dropped");
+            mark!("old name of a moved directory dropped");
             let under_way = self.old_names.subscribe();
             let dropping = self.cache.drop_names(dir, vec![(name, NameChange::Gone)]);
             self.files.beside(dropping.map(|()| drop(under_way)).boxed()).await;

@@ -1,10 +1,11 @@
 //! Opening files, and what the kernel keeps of its caches at an open.
 
 use super::{Cacheable, Call, Frontend};
-use crate::client::handles::bypasses_pages;
-use crate::client::{Attempt, Handle, NewFile};
-use crate::errno::Errno;
-use crate::ids::InodeId;
+use crate::handles::bypasses_pages;
+use crate::{Attempt, Handle, NewFile};
+use mooseng_core::errno::Errno;
+use mooseng_core::guard;
+use mooseng_core::ids::InodeId;
 use std::sync::atomic::Ordering;
 
 /// An open file, and how the kernel must treat it.
@@ -77,7 +78,7 @@ impl Frontend {
     /// Decides how the kernel treats a descriptor, and records that.
     async fn opened(&self, ino: InodeId, handle: Handle, flags: i32) -> Opened {
         let needs_pages =
-            crate::guard!(WRITE_LEAVES_STALE_PAGES, !self.files.direct_io.load(Ordering::Relaxed));
+            guard!(WRITE_LEAVES_STALE_PAGES, !self.files.direct_io.load(Ordering::Relaxed));
         let direct = if needs_pages {
             // The page cache would split records (rule K5). No program can map such a descriptor, and its appends change
             // no page but the last one, which the mount drops itself.

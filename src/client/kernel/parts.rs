@@ -6,9 +6,10 @@
 
 use super::Frontend;
 use super::files::TRIED_EVERY;
-use crate::errno::Errno;
-use crate::ids::InodeId;
-use crate::seam::{Mono, Mutex, now};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::seam::{Mono, Mutex, now};
+use mooseng_core::{guard, mark};
 use std::time::Duration;
 
 /// Longest wait for a predecessor that a thread has read from the kernel but not begun.
@@ -54,7 +55,7 @@ impl Parts {
     fn failure_before(&self, ino: InodeId, off: u64) -> Option<Errno> {
         let (file, failed, errno, at) = self.0.lock().failed?;
         let follows = file == ino && failed < off && now().since(at) < BEGUN_WITHIN;
-        crate::guard!(APPEND_GOES_ON_AFTER_FAILED_PART, follows).then_some(errno)
+        guard!(APPEND_GOES_ON_AFTER_FAILED_PART, follows).then_some(errno)
     }
 }
 
@@ -89,11 +90,11 @@ impl Frontend {
                     return Err(errno);
                 }
                 if now() >= since + patience {
-                    crate::mark!("append waited for an earlier part in vain");
+                    mark!("append waited for an earlier part in vain");
                     return Ok(turn);
                 }
             }
-            crate::mark!("append waits for an earlier part");
+            mark!("append waits for an earlier part");
             tokio::time::sleep(TRIED_EVERY).await;
         }
     }

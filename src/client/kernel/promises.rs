@@ -2,13 +2,14 @@
 //! records each such promise, and [`super::revoking`] takes it back when a notice comes.
 
 use super::{Call, Frontend};
-use crate::client::cache::truncated_tail::APPLIED_AFTER;
-use crate::client::cache::validity::Fact;
-use crate::ids::InodeId;
-use crate::pb::Attr;
-use crate::posix::rights::is_searchable;
-use crate::seam::{Mono, now};
+use crate::cache::truncated_tail::APPLIED_AFTER;
+use crate::cache::validity::Fact;
 use bytes::Bytes;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::Attr;
+use mooseng_core::posix::rights::is_searchable;
+use mooseng_core::seam::{Mono, now};
+use mooseng_core::{guard, mark, shrunk};
 use std::collections::BTreeMap;
 use std::mem::take;
 use std::sync::atomic::Ordering;
@@ -65,11 +66,11 @@ struct Recent {
 impl Promises {
     /// Whether there is room for promises that last long.
     fn has_room(&mut self, most: usize, now: Mono) -> bool {
-        if self.recent.len() >= crate::shrunk!(RECENT_MAX).min(most / 4) {
+        if self.recent.len() >= shrunk!(RECENT_MAX).min(most / 4) {
             self.enter_recent();
         }
         if self.attrs.len().max(self.names.len())
-            > self.pruned_above.max(crate::shrunk!(PRUNED_ABOVE).min(most / 2))
+            > self.pruned_above.max(shrunk!(PRUNED_ABOVE).min(most / 2))
         {
             self.attrs.retain(|_, promise| now < promise.until);
             self.names.retain(|_, promise| now < promise.until);
@@ -221,10 +222,10 @@ impl Frontend {
                 now < state.reasons(Fact::Names).share && found == Some(promise.other)
             });
             if !is_right || promise.revoked_by != 0 {
-                crate::mark!("renamed name was out of date in the kernel");
+                mark!("renamed name was out of date in the kernel");
                 wrong.push(to.clone());
             }
-            if crate::guard!(RENAME_LOSES_PROMISE, true) {
+            if guard!(RENAME_LOSES_PROMISE, true) {
                 promises.names.insert(to.clone(), Promise { revoked_by: 0, ..promise });
             }
         }

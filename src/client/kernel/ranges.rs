@@ -3,10 +3,11 @@
 
 use super::file::Wait;
 use super::{Call, Frontend};
-use crate::client::Handle;
-use crate::errno::Errno;
-use crate::ids::InodeId;
+use crate::Handle;
 use libc::{FALLOC_FL_KEEP_SIZE, FALLOC_FL_PUNCH_HOLE, FALLOC_FL_ZERO_RANGE};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::shrunk;
 
 /// The kernel copies fewer bytes than these by itself. A clone waits for the masters, and the write of a small file
 /// mostly does not.
@@ -57,10 +58,9 @@ impl Frontend {
         let size = source.lock().size();
         // The kernel splits the copy of a large file, so its last part may be small.
         let ends_large_file =
-            size >= crate::shrunk!(CLONED_BYTES_MIN, 4096) && from.1.saturating_add(len) >= size;
+            size >= shrunk!(CLONED_BYTES_MIN, 4096) && from.1.saturating_add(len) >= size;
         // Files that come back from a snapshot must take no space, however small they are.
-        if len < crate::shrunk!(CLONED_BYTES_MIN, 4096) && !ends_large_file && !source.id.is_past()
-        {
+        if len < shrunk!(CLONED_BYTES_MIN, 4096) && !ends_large_file && !source.id.is_past() {
             return self.settle(call, Err(Errno::EXDEV));
         }
         let changed = Some(call.ino).filter(|_| clears_setid && self.has_setid(call));

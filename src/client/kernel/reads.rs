@@ -3,11 +3,12 @@
 use super::file::{PAGE_BYTES, Tail, Wait};
 use super::files::TRIED_EVERY;
 use super::{Call, Frontend};
-use crate::client::cache::validity::Fact;
-use crate::client::{Handle, Pages};
-use crate::errno::Errno;
-use crate::seam::now;
+use crate::cache::validity::Fact;
+use crate::{Handle, Pages};
 use bytes::Bytes;
+use mooseng_core::errno::Errno;
+use mooseng_core::seam::now;
+use mooseng_core::{guard, mark, maybe};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -85,7 +86,7 @@ impl Frontend {
                     return Ok(self.send_pages(pages));
                 }
                 Ok(()) | Err(Refusal::Grown) => {
-                    crate::mark!("read repeated after a change");
+                    mark!("read repeated after a change");
                 }
                 Err(Refusal::KernelIsLonger) => {
                     self.files.until(ino, |file| !file.has_waiting(Wait::Resize)).await;
@@ -99,10 +100,8 @@ impl Frontend {
     fn known_size(&self, call: Call) -> Option<u64> {
         let inode = self.client.cache.table.get(call.ino)?;
         let state = inode.lock();
-        let is_unknown = crate::guard!(
-            PAGE_READ_USES_OLD_EXTENTS,
-            !state.reasons(Fact::Content).is_valid(now())
-        );
+        let is_unknown =
+            guard!(PAGE_READ_USES_OLD_EXTENTS, !state.reasons(Fact::Content).is_valid(now()));
         (!is_unknown).then(|| state.size())
     }
 
@@ -113,9 +112,7 @@ impl Frontend {
         let mut loaded = load().await;
         // Without a share no notice would end the pages (rule P1). The masters answer again, so a Watch comes soon.
         let is_unshared = loaded.is_ok() && !inode.lock().reasons(Fact::Content).is_valid(now());
-        if crate::guard!(PAGES_FILLED_WITHOUT_SHARE, is_unshared)
-            && client.cache.shares.are_offered()
-        {
+        if guard!(PAGES_FILLED_WITHOUT_SHARE, is_unshared) && client.cache.shares.are_offered() {
             let until = now() + SHARES_BACK_WITHIN;
             while client.cache.shares.have_lapsed() && now() < until {
                 tokio::time::sleep(TRIED_EVERY).await;
@@ -146,8 +143,8 @@ impl Frontend {
             }
             let is_longer = end < wanted && may_lower && file.is_longer_than(end);
             let shows_cut = end > before.max(read.off) && may_lower && file.uncovers_own_cut(size);
-            crate::maybe!(shows_cut, "kernel's size uncovers an own cut");
-            if shows_cut || crate::guard!(IGNORED_END_SHOWS_ZEROS, is_longer) {
+            maybe!(shows_cut, "kernel's size uncovers an own cut");
+            if shows_cut || guard!(IGNORED_END_SHOWS_ZEROS, is_longer) {
                 return Err(Refusal::KernelIsLonger);
             }
             if has_old_bytes || end < wanted {
@@ -186,7 +183,7 @@ impl Frontend {
             let may_hide = self.files.opens(call.ino).any_mapper()
                 && self.files.is(call.ino, |file| file.has_pages_from(written_to));
             let hole = match (found, whence) {
-                _ if !crate::guard!(SEEK_MISSES_MAPPED_DATA, may_hide) => break found,
+                _ if !guard!(SEEK_MISSES_MAPPED_DATA, may_hide) => break found,
                 (Ok(at), libc::SEEK_HOLE) => {
                     at..seek(at, libc::SEEK_DATA).await.unwrap_or(u64::MAX)
                 }

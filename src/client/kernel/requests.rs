@@ -1,7 +1,7 @@
 //! Counts the kernel's requests by kind. CI checks these counts, because times differ from run to run.
 
-use crate::latency::{Histogram, Latency};
-use crate::seam::Mono;
+use mooseng_core::latency::{Histogram, Latency};
+use mooseng_core::seam::Mono;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 

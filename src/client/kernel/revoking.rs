@@ -13,13 +13,14 @@
 use super::promises::{Name, Promise, Promises};
 use super::unapplied::Unapplied;
 use super::{KernelCache, NameChange};
-use crate::client::cache::shares::{Revoke, Revoked};
-use crate::client::cache::truncated_tail::APPLIED_AFTER;
-use crate::ids::InodeId;
-use crate::pb::Notice;
-use crate::seam::{self, Mono, Mutex, MutexGuard, now};
+use crate::cache::shares::{Revoke, Revoked};
+use crate::cache::truncated_tail::APPLIED_AFTER;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::Notice;
+use mooseng_core::seam::{self, Mono, Mutex, MutexGuard, now};
+use mooseng_core::{guard, mark};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -115,7 +116,7 @@ impl Plan {
         if now < promise.until {
             self.attrs.push(ino);
         }
-        if crate::guard!(
+        if guard!(
             NOTICE_OVERTAKES_LOOKUP,
             now < promise.at + APPLIED_AFTER && promise.other.get() != 0
         ) {
@@ -287,7 +288,7 @@ impl Revoker {
         if now() < not_before {
             tokio::time::sleep(now().until(not_before)).await;
         }
-        while crate::guard!(LATE_ANSWER_RENEWS_NAME, now() < answered + APPLIED_AFTER)
+        while guard!(LATE_ANSWER_RENEWS_NAME, now() < answered + APPLIED_AFTER)
             && self.unapplied.any(answered, now())
         {
             tokio::time::sleep(CHECKED_EVERY).await;
@@ -309,10 +310,10 @@ impl Revoker {
         while tokio::time::timeout(CHECKED_EVERY, &mut task).await.is_err() {
             let is_stuck = self
                 .is_locked(dir, |lock| lock.exclusive && now().since(lock.since) >= CHECKED_EVERY);
-            if now() < until && !crate::guard!(NOTICE_WAITS_FOR_LOCKED_DIR, is_stuck) {
+            if now() < until && !guard!(NOTICE_WAITS_FOR_LOCKED_DIR, is_stuck) {
                 continue;
             }
-            crate::mark!("notice acknowledged while a directory is locked");
+            mark!("notice acknowledged while a directory is locked");
             let doubt = Doubt::new(self, named);
             self.drop_attributes(&young);
             self.drop_attributes(&doubt.1);

@@ -8,12 +8,12 @@
 //! - An overlay keeps what it has found for good, so a directory that is part of one shows no virtual `.snapshots`.
 
 use super::{Cacheable, Call, Frontend};
-use crate::client::NewNode;
-use crate::errno::Errno;
-use crate::ids::InodeId;
-use crate::pb::{Attr, FileKind};
-use crate::posix::{SNAPSHOTS_DIR, trash};
-use crate::seam::Mutex;
+use crate::NewNode;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{Attr, FileKind};
+use mooseng_core::posix::{SNAPSHOTS_DIR, trash};
+use mooseng_core::seam::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Where `.snapshots` has given way. An entry stays until the kernel forgets the inode of its key.
@@ -86,7 +86,7 @@ impl Frontend {
     /// The directory whose virtual `.snapshots` has this number.
     pub fn holder_of(&self, ino: InodeId) -> Option<InodeId> {
         let past = ino.is_past().then(|| self.client.queries.views.past(ino).ok())??;
-        (past.snapshot == 0 && past.door == crate::posix::SNAPSHOTS_DIR)
+        (past.snapshot == 0 && past.door == mooseng_core::posix::SNAPSHOTS_DIR)
             .then_some(InodeId(past.inode))
     }
 

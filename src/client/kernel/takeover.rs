@@ -6,10 +6,10 @@
 
 use super::Frontend;
 use super::files::TRIED_EVERY;
-use crate::client::cache::shares::{Revoke, Revoked};
-use crate::ids::InodeId;
-use crate::pb::{self, Handover};
-use crate::seam;
+use crate::cache::shares::{Revoke, Revoked};
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{self, Handover};
+use mooseng_core::{guard, mark, seam};
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -49,7 +49,7 @@ impl Waiters {
 
     /// Returns if the pause is given up.
     pub async fn stand_by(&self) {
-        crate::mark!("wait for a lock meets a takeover");
+        mark!("wait for a lock meets a takeover");
         let _counted = self.standing_by.subscribe();
         let _ = self.stopped.subscribe().wait_for(|is| !*is).await;
     }
@@ -97,7 +97,7 @@ impl Frontend {
                         }
                     }
                 }
-                crate::mark!("pause of a takeover given up");
+                mark!("pause of a takeover given up");
                 attempt.set_paused(false);
                 sleep(REST + seam::now().since(began) * 3).await;
                 longest = PAUSES[1];
@@ -113,7 +113,7 @@ impl Frontend {
     async fn shed(&self) {
         loop {
             self.client.unload().await;
-            if crate::guard!(PROMISES_OUTLIVE_THEIR_MOUNT, !self.revoker.is_clear()) {
+            if guard!(PROMISES_OUTLIVE_THEIR_MOUNT, !self.revoker.is_clear()) {
                 futures_util::future::join_all(self.revoker.clone().revoke(Revoked::All)).await;
             } else if !self.client.session.leases.any() {
                 return;

@@ -2,8 +2,8 @@
 //! its answers when it sends the next request, and in any case after [`APPLIED_AFTER`].
 
 use super::Request;
-use crate::client::cache::truncated_tail::APPLIED_AFTER;
-use crate::seam::{Mono, Mutex};
+use crate::cache::truncated_tail::APPLIED_AFTER;
+use mooseng_core::seam::{Mono, Mutex};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// Threads share a slot if their numbers differ by a multiple of this.

@@ -9,11 +9,12 @@
 
 use super::file::{FileState, Present, Shown, Version};
 use super::promises::Name;
-use crate::client::Handle;
-use crate::ids::InodeId;
-use crate::pb::{Attr, KernelRecord};
-use crate::seam::{Mono, Mutex, MutexGuard, now};
+use crate::Handle;
 use bytes::Bytes;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{Attr, KernelRecord};
+use mooseng_core::seam::{Mono, Mutex, MutexGuard, now};
+use mooseng_core::{guard, mark};
 use std::hash::{BuildHasherDefault, Hasher};
 use std::time::Duration;
 
@@ -119,7 +120,7 @@ impl KernelView {
         });
         let left = shard.records.len();
         if left < before {
-            crate::mark!("records of the kernel's inodes pruned");
+            mark!("records of the kernel's inodes pruned");
         }
         shard.pruned_above = left + left / 4;
         shard.records.shrink_to(before);
@@ -132,7 +133,7 @@ impl KernelView {
         let Some(known) = shard.records.get_mut(&ino) else { return };
         known.lookups = known.lookups.saturating_sub(lookups);
         let is_kept = known.lookups > 0 || known.directories > 0 || is_open(ino);
-        if !crate::guard!(ANY_FORGET_ENDS_INODE, is_kept) {
+        if !guard!(ANY_FORGET_ENDS_INODE, is_kept) {
             shard.records.remove(&ino);
         }
     }
@@ -205,7 +206,7 @@ impl KernelView {
         if let Some(Known { content: Content::Attributes(shown), .. }) =
             self.shard(ino).records.get_mut(&ino)
         {
-            shown.is_resizing = crate::guard!(CHMOD_SHOWS_OLD_SIZE, true);
+            shown.is_resizing = guard!(CHMOD_SHOWS_OLD_SIZE, true);
         }
     }
 
@@ -270,7 +271,7 @@ impl KernelView {
         let mut shard = self.shard(ino);
         let content = &mut shard.records.entry(ino).or_default().content;
         let is_kept = matches!(content, Content::Listing(old, None) if *old == version);
-        let is_outdated = crate::guard!(OLD_LISTING_KEPT, !is_kept);
+        let is_outdated = guard!(OLD_LISTING_KEPT, !is_kept);
         if is_outdated {
             *content = Content::Listing(version, Some(handle));
         }

@@ -3,14 +3,15 @@
 use super::file::{FileState, PAGE_BYTES, Route, Wait, Write};
 use super::parts::PART_BYTES_MIN;
 use super::{Call, Frontend};
-use crate::client::cache::uncommitted::Placing;
-use crate::client::cache::validity::Fact;
-use crate::client::{Handle, Manner};
-use crate::errno::Errno;
-use crate::ids::InodeId;
-use crate::pb::Attr;
-use crate::seam::now;
+use crate::cache::uncommitted::Placing;
+use crate::cache::validity::Fact;
+use crate::{Handle, Manner};
 use bytes::Bytes;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::Attr;
+use mooseng_core::seam::now;
+use mooseng_core::{guard, mark};
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 
@@ -74,8 +75,7 @@ impl Frontend {
         let (is_direct, is_new) =
             (route == Route::Direct, self.files.direct_io.load(Ordering::Relaxed));
         let leaves_pages = is_direct && !is_new && !manner.appends && self.bypasses_pages(handle);
-        let may_be_part =
-            crate::guard!(APPEND_PARTS_IN_ANY_ORDER, manner.appends) && is_direct && is_new;
+        let may_be_part = guard!(APPEND_PARTS_IN_ANY_ORDER, manner.appends) && is_direct && is_new;
         Writing { call, handle, manner, route, leaves_pages, may_be_part, changed }
     }
 
@@ -137,7 +137,7 @@ impl Frontend {
         let ino = writing.call.ino;
         let attr = (writing.route == Route::Back).then(|| self.client.known_attr(ino)).flatten();
         let is_cut = |attr: &Attr| self.files.is(ino, |file| file.is_longer_than(attr.size));
-        let cut = attr.filter(|attr| crate::guard!(MAPPED_PAGE_UNDOES_TRUNCATION, is_cut(attr)));
+        let cut = attr.filter(|attr| guard!(MAPPED_PAGE_UNDOES_TRUNCATION, is_cut(attr)));
         cut.map_or(len, |attr| attr.size.saturating_sub(off).min(len as u64) as usize)
     }
 
@@ -146,7 +146,7 @@ impl Frontend {
     fn how(&self, writing: Writing, off: u64, len: usize) -> (Manner, bool) {
         let fills_page =
             !off.is_multiple_of(PAGE_BYTES) && (off + len as u64).is_multiple_of(PAGE_BYTES);
-        let unfinished = crate::guard!(APPEND_SPLIT_AT_PAGE, writing.manner.appends && fills_page)
+        let unfinished = guard!(APPEND_SPLIT_AT_PAGE, writing.manner.appends && fills_page)
             && writing.route == Route::Pages
             && self.client.masters_append();
         // The kernel's FSYNC follows a synchronous write through its pages.
@@ -192,15 +192,14 @@ impl Frontend {
         let Some(inode) = self.client.cache.table.peek(writing.call.ino) else { return write };
         let state = inode.lock();
         let floats = appends && self.client.placing_of_append(&state) == Placing::Floating;
-        let is_misplaced =
-            crate::guard!(FLOATING_BYTES_STAY_IN_PAGES, floats) || state.size() != end;
+        let is_misplaced = guard!(FLOATING_BYTES_STAY_IN_PAGES, floats) || state.size() != end;
         if appends && (route == Route::Direct || is_misplaced) {
             write.lies_from = Some(off.min(state.size().saturating_sub(end - off)));
         }
         // Without a share, no notice would end a page that the write has filled.
         let is_unshared = end - off >= PAGE_BYTES && !state.reasons(Fact::Content).is_valid(now());
         let may_be_old = file.may_be_reread(&(off..end), writing.call.caller.thread);
-        write.spoils_pages = is_unshared || crate::guard!(REREAD_PAGE_MISSES_WRITE, may_be_old);
+        write.spoils_pages = is_unshared || guard!(REREAD_PAGE_MISSES_WRITE, may_be_old);
         write
     }
 
@@ -220,7 +219,7 @@ impl Frontend {
             let uncovered = self.files.with(ino, |file| {
                 let is_beyond = left > 0 && write.end > self.files.present(ino).size;
                 let tail = file.tail_below(write.end);
-                let tail = tail.filter(|_| crate::guard!(APPEND_UNCOVERS_ZEROS, is_beyond));
+                let tail = tail.filter(|_| guard!(APPEND_UNCOVERS_ZEROS, is_beyond));
                 tail.is_none().then(|| file.wrote(&write, PART_BYTES_MIN));
                 tail
             });
@@ -231,7 +230,7 @@ impl Frontend {
     }
 
     async fn drop_written(&self, ino: InodeId, write: &Write, bytes: Range<u64>) {
-        crate::mark!("pages dropped for a write");
+        mark!("pages dropped for a write");
         let ends_whole =
             write.end - write.off >= PAGE_BYTES && write.end.is_multiple_of(PAGE_BYTES);
         if write.route == Route::Direct || ends_whole {

@@ -1,8 +1,8 @@
 //! The program that the present task works for, and which user the mount's export takes it for (rule H4).
 
 use super::Masters;
-use crate::pb::op::Op;
-use crate::posix::rights::{Guarded, UNSEEN_GROUPS, User, may_enter};
+use mooseng_core::pb::op::Op;
+use mooseng_core::posix::rights::{Guarded, UNSEEN_GROUPS, User, may_enter};
 
 /// The thread that makes a system call.
 #[derive(Clone, Copy, Debug)]
@@ -23,7 +23,7 @@ tokio::task_local! {
 /// [`UNSEEN_GROUPS`] only if a kernel checks the caller's permissions.
 type GroupsOf = fn(Caller) -> Option<Vec<u32>>;
 
-/// Runs calls of a [`Client`](crate::client::Client) for a program of this user. It matters where the export squashes root: calls outside of
+/// Runs calls of a [`Client`](crate::Client) for a program of this user. It matters where the export squashes root: calls outside of
 /// this function count as those of an ordinary user whose permissions were checked.
 pub fn as_user<F: Future>(uid: u32, calls: F) -> impl Future<Output = F::Output> {
     Caller { thread: 0, user: uid }.runs(|_| None, calls)

@@ -1,12 +1,12 @@
 //! Storage classes: which layout the data of a class gets.
 
 use super::query::Queries;
-use crate::erasure::Layout;
-use crate::errno::Errno;
-use crate::pb;
-use crate::pb::query::Query;
-use crate::pb::query_result::Result as Found;
-use crate::seam::Mutex;
+use mooseng_core::erasure::Layout;
+use mooseng_core::errno::Errno;
+use mooseng_core::pb;
+use mooseng_core::pb::query::Query;
+use mooseng_core::pb::query_result::Result as Found;
+use mooseng_core::seam::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

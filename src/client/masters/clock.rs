@@ -1,6 +1,6 @@
 //! This mount's estimate of the leader's clock. Operations and written files get their times from the estimate.
 
-use crate::seam::{self, Mono, Mutex};
+use mooseng_core::seam::{self, Mono, Mutex};
 
 /// An answer may set the estimate back. If by less than this, the clocks only run at different speeds, or the new
 /// leader's clock is a little behind: [`Clock::now_ns`] returns the same time until the estimate has caught up. If by

@@ -8,13 +8,13 @@ pub mod query;
 pub mod recall;
 pub mod views;
 
-use crate::errno::Errno;
-use crate::ids::SessionId;
-use crate::limits::Limits;
-use crate::pb;
-use crate::seam::{self, Mono, Mutex};
-use crate::wire::{Call, CallError, Direction, Pool, RefusalCode, calls};
 use clock::Clock;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::SessionId;
+use mooseng_core::limits::Limits;
+use mooseng_core::seam::{self, Mono, Mutex};
+use mooseng_core::{fault, mark, pb};
+use mooseng_wire::{Call, CallError, Direction, Pool, RefusalCode, calls};
 use nearest::Nearest;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -209,7 +209,7 @@ impl Masters {
             ATTEMPT_DEADLINE + Duration::from_secs(bytes / REPLICATED_BYTES_PER_SECOND);
         loop {
             let left = seam::now().until(until);
-            if crate::fault!("client: leader forgotten") {
+            if fault!("client: leader forgotten") {
                 self.turn(&self.target());
             }
             let target = self.target();
@@ -276,7 +276,7 @@ impl Masters {
                 biased;
                 answer = &mut call => return answer.map(|(reply, _)| reply).map_err(Failed::Call),
                 moved = ask_others => if moved {
-                    crate::mark!("client left a leader that was silent");
+                    mark!("client left a leader that was silent");
                     return Err(Failed::Moved);
                 }
             }
@@ -327,7 +327,7 @@ impl Masters {
             Next::Leader(address) => self.set_leader(&address),
             Next::Other => self.turn(failed),
             Next::Probe => {
-                crate::mark!("client looked for another leader");
+                mark!("client looked for another leader");
                 match self.find_leader(failed).await {
                     Some(address) => self.set_leader(&address),
                     None => self.turn(failed),
@@ -417,21 +417,10 @@ pub fn jitter(pause: Duration) -> Duration {
     Duration::from_nanos(seam::rng::random_range(nanos / 2, nanos))
 }
 
-/// Remembers the keys that the servers of a chunk must show, and their other addresses.
-pub fn learn_servers(pool: &Pool, info: &pb::ChunkInfo) {
-    for server in &info.servers {
-        pool.trust().learn_server(server.server, &server.key);
-        // A dead server's address may be another one's by now.
-        if server.alive {
-            pool.trust().routes().learn_server(server.server, &server.address, &server.others);
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::Refusal;
+    use mooseng_wire::Refusal;
 
     fn refused(code: RefusalCode, message: &str) -> CallError {
         CallError::Refused(Refusal::new(code, message))
@@ -452,9 +441,9 @@ mod tests {
 
     fn masters(known: &[&str]) -> Masters {
         let limits = Arc::new(Limits::tiny());
-        let identity = crate::wire::Identity {
+        let identity = mooseng_wire::Identity {
             cluster: None,
-            role: crate::wire::Role::Client,
+            role: mooseng_wire::Role::Client,
             node: 0,
             incarnation: 1,
         };

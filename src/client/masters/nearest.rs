@@ -2,11 +2,11 @@
 //! several regions, that master answers the queries whose answers may be a moment old (rule L3).
 
 use super::Masters;
-use crate::ids::Term;
-use crate::pb;
-use crate::seam::{self, Mutex};
-use crate::wire::calls;
 use futures_util::future::join_all;
+use mooseng_core::ids::Term;
+use mooseng_core::seam::{self, Mutex};
+use mooseng_core::{mark, pb};
+use mooseng_wire::calls;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -92,7 +92,7 @@ impl Masters {
         let failed = |error| {
             tracing::debug!(master, %error, "the nearest master does not answer; asking the leader");
             if self.nearest.state.lock().master.take().is_some() {
-                crate::mark!("client left its nearest master");
+                mark!("client left its nearest master");
                 self.nearest.failed.notify_one();
             }
         };

@@ -4,13 +4,13 @@
 
 use super::views::Views;
 use super::{MasterError, Masters};
-use crate::errno::Errno;
-use crate::ids::LogIndex;
-use crate::pb;
-use crate::pb::query::Query as Kind;
-use crate::posix::rights::subject;
-use crate::seam::{self, Mono, Mutex, MutexGuard};
-use crate::wire::{Direction, calls};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::LogIndex;
+use mooseng_core::pb::query::Query as Kind;
+use mooseng_core::posix::rights::subject;
+use mooseng_core::seam::{self, Mono, Mutex, MutexGuard};
+use mooseng_core::{guard, mark, maybe, pb, shrunk};
+use mooseng_wire::{Direction, calls};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -149,7 +149,7 @@ impl Queries {
         match self.masters.pool.clock().timeout(deadline, self.ask_holders(query)).await {
             Some(answer) => answer,
             None => {
-                crate::mark!("query gave up at its deadline");
+                mark!("query gave up at its deadline");
                 Err(Errno::EIO)
             }
         }
@@ -162,7 +162,7 @@ impl Queries {
             if answer.result.held == 0 {
                 return Ok(answer);
             }
-            crate::mark!("question repeated after a recall");
+            mark!("question repeated after a recall");
             let mut held = answer.result.also_held;
             held.insert(0, answer.result.held);
             self.masters.recall(held).await;
@@ -177,13 +177,13 @@ impl Queries {
         age: Duration,
     ) -> Result<Answer, Errno> {
         let past = self.views.translate(&mut query)?;
-        crate::maybe!(self.places.available_permits() == 0, "query waited for a place");
+        maybe!(self.places.available_permits() == 0, "query waited for a place");
         let place = self.places.clone().acquire_owned().await.map_err(|_| Errno::EIO)?;
         let (done, answer) = oneshot::channel();
         let (by_root, snapshot) = (self.masters.is_squashed_root(), past.map(|past| past.snapshot));
         let viewer = past.and_then(|past| self.views.viewer(past));
         let demanded = viewer.as_ref().and_then(demanded_group);
-        let by_time = past.is_some_and(|past| past.door == crate::posix::BY_TIME_DIR);
+        let by_time = past.is_some_and(|past| past.door == mooseng_core::posix::BY_TIME_DIR);
         let query = pb::Query {
             query: Some(query),
             by_root,
@@ -217,7 +217,7 @@ impl Queries {
                 let mut state = self.state(to);
                 // Drop the queries of callers that have given up.
                 state.waiting.retain(|waiting| !waiting.done.is_closed());
-                let mut count = state.waiting.len().min(crate::shrunk!(QUERIES_MAX));
+                let mut count = state.waiting.len().min(shrunk!(QUERIES_MAX));
                 // The answer to the client's Watch waits behind a long reply.
                 while !self.masters.carries(Direction::In, count * RESULT_BYTES) {
                     count /= 2;
@@ -248,7 +248,7 @@ impl Queries {
 
     async fn send(&self, to: To, batch: Vec<Waiting>) {
         let queries = batch.iter().map(|w| w.query.clone()).collect::<Vec<_>>();
-        crate::maybe!(queries.len() > 1, "queries shared a call");
+        maybe!(queries.len() > 1, "queries shared a call");
         let count = queries.len();
         let age_max = batch.iter().map(|waiting| waiting.age).min().filter(|_| to == To::Nearest);
         let (request, sent) = (self.masters.query_request(queries, age_max), seam::now());
@@ -260,8 +260,7 @@ impl Queries {
                 self.masters.clock.heard(reply.time_ns, sent);
                 self.masters.nearest.heard(request.session, reply.term, reply.index);
                 let age = Duration::from_millis(reply.age_ms.into());
-                let asked =
-                    if crate::guard!(TTL_IGNORES_ANSWER_AGE, true) { sent - age } else { sent };
+                let asked = if guard!(TTL_IGNORES_ANSWER_AGE, true) { sent - age } else { sent };
                 let basis = Basis { asked, index: LogIndex(reply.index), shares: reply.shares };
                 let mut batch = batch.into_iter();
                 for (result, waiting) in reply.results.into_iter().zip(batch.by_ref()) {
@@ -285,7 +284,7 @@ fn fail(batch: Vec<Waiting>, errno: Errno) {
 /// The top of a trash, and the group that the kernel must demand there because the mount has only assumed it (rule X11).
 fn demanded_group(viewer: &pb::Viewer) -> Option<(u64, u32)> {
     match viewer.groups[..] {
-        [.., crate::posix::rights::UNSEEN_GROUPS, gid] => Some((viewer.top, gid)),
+        [.., mooseng_core::posix::rights::UNSEEN_GROUPS, gid] => Some((viewer.top, gid)),
         _ => None,
     }
 }
@@ -301,11 +300,11 @@ fn close_top(result: &mut pb::QueryResult, (top, gid): (u64, u32)) {
     }
 }
 
-#[cfg(all(test, not(feature = "sim")))]
+#[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits::Limits;
-    use crate::wire::{Identity, Pool, Role};
+    use mooseng_core::limits::Limits;
+    use mooseng_wire::{Identity, Pool, Role};
     use std::time::Duration;
 
     /// There are more callers than places, and no master answers: each caller waits until its deadline.

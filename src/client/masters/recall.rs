@@ -2,8 +2,8 @@
 //! client asks the leader to recall the lease, and then retries.
 
 use super::{Masters, jitter};
-use crate::wire::calls;
-use crate::{pb, seam};
+use mooseng_core::{pb, seam, shrunk};
+use mooseng_wire::calls;
 use std::time::Duration;
 
 /// Most inodes that one call names.
@@ -15,7 +15,7 @@ impl Masters {
     /// Asks the leader to recall these inodes. Returns when their holders have given them back, or after a short while.
     /// Either way the caller retries its operation or query.
     pub async fn recall(&self, mut inodes: Vec<u64>) {
-        inodes.truncate(crate::shrunk!(INODES_MAX));
+        inodes.truncate(shrunk!(INODES_MAX));
         let request = pb::RecallRequest { session: self.session().get(), inodes };
         let answer = self.call::<calls::Recall>(&request, seam::now() + ANSWER_TIME).await;
         // Without an answer, or if this mount's session is over, the caller must not repeat its operation at once.

@@ -5,12 +5,12 @@
 //! the kernel. The trash has a view for each user, because the masters show each user other names. A number has
 //! [`InodeId::PAST_BITS`], the number of its view, and the low bits of the masters' id.
 
-use crate::client::masters::caller::Person;
-use crate::errno::Errno;
-use crate::ids::InodeId;
-use crate::pb::{self, Attr, query::Query, query_result::Result as Found};
-use crate::posix::{rights::Guarded, trash};
-use crate::seam::Mutex;
+use crate::masters::caller::Person;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{self, Attr, query::Query, query_result::Result as Found};
+use mooseng_core::posix::{rights::Guarded, trash};
+use mooseng_core::seam::Mutex;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ pub struct Past {
     top: u64,
     /// The masters' id.
     pub inode: u64,
-    /// The one of [`PAST_DIRS`](crate::posix::PAST_DIRS) through which the way has led.
+    /// The one of [`PAST_DIRS`](mooseng_core::posix::PAST_DIRS) through which the way has led.
     pub door: &'static str,
     /// The number of the user who has entered the trash; 0 for root, and in snapshots.
     user: usize,
@@ -79,8 +79,10 @@ impl Views {
     /// Gives the views of a predecessor their numbers again. There must be none yet.
     pub fn take_over(&self, from: &pb::Handover) {
         for &pb::HandedView { snapshot, top, inode, ref door, user } in &from.views {
-            let door =
-                crate::posix::PAST_DIRS.into_iter().find(|it| it == door).unwrap_or_default();
+            let door = mooseng_core::posix::PAST_DIRS
+                .into_iter()
+                .find(|it| it == door)
+                .unwrap_or_default();
             let _ = self.number(Past { snapshot, top, inode, door, user: user as usize });
         }
         let users =

@@ -1,12 +1,12 @@
 //! Reads and changes ACLs. An inode's attributes say which ACLs it has, so an inode without one costs no query.
 
-use crate::client::{Client, SetAttr};
-use crate::errno::{Errno, refuse_if};
-use crate::ids::InodeId;
-use crate::pb::{self, Attr, op::Op};
-use crate::posix::acl::{ACCESS, Acl, DEFAULT};
-use crate::posix::rights::Guarded;
+use crate::{Client, SetAttr};
 use bytes::Bytes;
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{self, Attr, op::Op};
+use mooseng_core::posix::acl::{ACCESS, Acl, DEFAULT};
+use mooseng_core::posix::rights::Guarded;
 
 /// The names of the inode's ACLs among its extended attributes.
 pub(super) fn names(attr: &Attr) -> impl Iterator<Item = &'static [u8]> + use<> {
@@ -39,7 +39,7 @@ impl Client {
     }
 
     /// These attributes with the inode's ACL.
-    pub(crate) async fn guarded(&self, attr: Attr) -> Result<Guarded, Errno> {
+    pub async fn guarded(&self, attr: Attr) -> Result<Guarded, Errno> {
         if !attr.has_acl() {
             return Ok(Guarded { attr, acl: Bytes::new() });
         }

@@ -1,14 +1,15 @@
 //! Which appends float, and what other calls do about floating bytes: these have no offsets yet, so a call that needs
 //! offsets commits them first (rule K3).
 
-use crate::client::Client;
-use crate::client::cache::inode::{Inode, InodeState};
-use crate::client::cache::uncommitted::Placing;
-use crate::client::handles::OpenFile;
-use crate::client::handles::reported_errors::Reporter;
-use crate::client::types::Handle;
-use crate::errno::Errno;
-use crate::posix::Feature;
+use crate::Client;
+use crate::cache::inode::{Inode, InodeState};
+use crate::cache::uncommitted::Placing;
+use crate::handles::OpenFile;
+use crate::handles::reported_errors::Reporter;
+use crate::types::Handle;
+use mooseng_core::errno::Errno;
+use mooseng_core::posix::Feature;
+use mooseng_core::{guard, mark};
 use std::sync::Arc;
 
 /// While this exists, one kind of write to a file waits. Otherwise a busy writer could keep a call waiting for ever that
@@ -31,20 +32,16 @@ impl Drop for Bar<'_> {
 
 impl Client {
     /// Whether the masters put appends at the end of the file.
-    pub(in crate::client) fn masters_append(&self) -> bool {
+    pub(crate) fn masters_append(&self) -> bool {
         self.session.masters_have(Feature::Appends)
     }
 
     /// How a new append finds its place. The client chooses the offset only while no other mount can write before the
     /// commit (rule K4).
-    pub(in crate::client) fn placing_of_append(&self, state: &InodeState) -> Placing {
+    pub(crate) fn placing_of_append(&self, state: &InodeState) -> Placing {
         let is_alone = || state.keeps_others_out(self.session.writing());
         let floats = state.floats() || (!is_alone() && self.masters_append());
-        if crate::guard!(APPEND_PLACED_BY_MOUNT, floats) {
-            Placing::Floating
-        } else {
-            Placing::Fixed
-        }
+        if guard!(APPEND_PLACED_BY_MOUNT, floats) { Placing::Floating } else { Placing::Fixed }
     }
 
     /// Waits until the dirty map may take a write that it has just refused. The caller keeps the result until it has
@@ -57,7 +54,7 @@ impl Client {
         let inode = &open.inode;
         let present = inode.lock().file().uncommitted.placing();
         if let Some(other) = present.filter(|present| *present != placing) {
-            crate::mark!("write waited for bytes of the other kind");
+            mark!("write waited for bytes of the other kind");
             let bar = Bar::new(inode, other);
             if let Err(errno) = self.writeback.commit_all(inode).await {
                 // The write reports the failure, so that a later fsync does not repeat it.
@@ -85,14 +82,14 @@ impl Client {
         if !inode.lock().floats_before(end) {
             return Ok(None);
         }
-        crate::mark!("floating bytes committed for a reader");
+        mark!("floating bytes committed for a reader");
         let bar = Bar::new(inode, Placing::Floating);
         self.writeback.commit_all(inode).await.map(|()| Some(bar))
     }
 
     /// Commits the floating bytes of an open file, so that its size shows where they lie. If that fails, the read of
     /// these bytes and the writers' descriptors report it.
-    pub(in crate::client) async fn land(&self, handle: Handle) {
+    pub(crate) async fn land(&self, handle: Handle) {
         if let Ok(open) = self.handles.get(handle) {
             let _ = self.land_before(&open.inode, u64::MAX).await;
         }
@@ -105,7 +102,7 @@ impl Client {
         size: u64,
     ) -> Result<Bar<'a>, Errno> {
         let bar = Bar::new(inode, Placing::Floating);
-        if crate::guard!(TRUNCATE_OVERTAKES_APPEND, inode.lock().floats()) {
+        if guard!(TRUNCATE_OVERTAKES_APPEND, inode.lock().floats()) {
             let committed = self.writeback.commit_all(inode).await;
             // Bytes that the truncation would cut off anyway must not prevent it, for example while disks are full.
             if inode.lock().floats_before(size) {

@@ -1,17 +1,17 @@
 //! Attributes of single inodes, and the space of the whole cluster.
 
-use crate::client::Client;
-use crate::client::cache::validity::Reasons;
-use crate::client::operations::setattr_op;
-use crate::client::types::SetAttr;
-use crate::errno::{Errno, refuse_if};
-use crate::ids::InodeId;
-use crate::limits::FILE_BYTES_MAX;
-use crate::pb::query::Query;
-use crate::pb::query_result::Result as Found;
-use crate::pb::{self, Attr};
-use crate::seam;
+use crate::Client;
+use crate::cache::validity::Reasons;
+use crate::operations::setattr_op;
+use crate::types::SetAttr;
 use bytes::Bytes;
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::InodeId;
+use mooseng_core::limits::FILE_BYTES_MAX;
+use mooseng_core::pb::query::Query;
+use mooseng_core::pb::query_result::Result as Found;
+use mooseng_core::pb::{self, Attr};
+use mooseng_core::seam;
 
 impl Client {
     /// The inode's attributes, including this mount's uncommitted writes.
@@ -58,7 +58,7 @@ impl Client {
     }
 
     /// The same within the quotas of a user and a group.
-    pub(in crate::client) async fn statfs_for(
+    pub(crate) async fn statfs_for(
         &self,
         ino: InodeId,
         owner: Option<pb::Owner>,
@@ -125,7 +125,7 @@ impl Client {
 }
 
 /// The bytes that a query has returned: the target of a symbolic link or the value of an extended attribute.
-pub(super) fn data(answer: crate::client::masters::query::Answer) -> Result<Bytes, Errno> {
+pub(super) fn data(answer: crate::masters::query::Answer) -> Result<Bytes, Errno> {
     match answer.result.result {
         Some(Found::Data(data)) => Ok(data),
         // An empty value may arrive as an answer without a result.

@@ -1,15 +1,16 @@
 //! Changes of a range of a file that store no bytes: the range gets the extents of another one, or becomes a hole. The
 //! masters must have all that was written before, and no program is answered early (rule Y1).
 
-use crate::client::Client;
-use crate::client::handles::OpenFile;
-use crate::client::handles::reported_errors::Reporter;
-use crate::client::session::Operation;
-use crate::client::types::Handle;
-use crate::errno::{Errno, refuse_if};
-use crate::ids::{InodeId, NthSession};
-use crate::pb::{CloneOp, op::Op};
-use crate::posix::Feature;
+use crate::Client;
+use crate::handles::OpenFile;
+use crate::handles::reported_errors::Reporter;
+use crate::session::Operation;
+use crate::types::Handle;
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::guard;
+use mooseng_core::ids::{InodeId, NthSession};
+use mooseng_core::pb::{CloneOp, op::Op};
+use mooseng_core::posix::Feature;
 
 impl Client {
     /// copy_file_range(2): makes `len` bytes of the open file `to` share those of `from`, each from its offset on. With
@@ -30,7 +31,7 @@ impl Client {
         refuse_if(!source.readable(), Errno::EBADF)?;
         let session = self.prepare_range(&target).await?;
         source.check_lock(|| session)?;
-        if crate::guard!(CLONE_MISSES_DIRTY_SOURCE, true) {
+        if guard!(CLONE_MISSES_DIRTY_SOURCE, true) {
             self.writeback.commit_all(&source.inode).await?;
         }
         if source.inode.id == target.inode.id {
@@ -85,7 +86,7 @@ impl Client {
         refuse_if(!self.session.masters_have(Feature::Clones), Errno::EOPNOTSUPP)?;
         let session = self.session.for_writing().await?;
         open.check_lock(|| session)?;
-        if crate::guard!(DIRTY_BYTES_COVER_CLONE, true)
+        if guard!(DIRTY_BYTES_COVER_CLONE, true)
             && let Err(errno) = self.writeback.commit_all(&open.inode).await
         {
             // This call reports the failure, so that a later fsync does not repeat it.

@@ -1,12 +1,13 @@
 //! Closing files. If this mount has created a file and holds it, close(2) starts the write-back and does not wait.
 //! Another mount that opens the file recalls the lease first, and so reads the written data.
 
-use crate::client::Client;
-use crate::client::cache::inode::Inode;
-use crate::client::handles::reported_errors::Reporter;
-use crate::client::types::Handle;
-use crate::client::writeback::closed::was_closed_early;
-use crate::errno::Errno;
+use crate::Client;
+use crate::cache::inode::Inode;
+use crate::handles::reported_errors::Reporter;
+use crate::types::Handle;
+use crate::writeback::closed::was_closed_early;
+use mooseng_core::errno::Errno;
+use mooseng_core::mark;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -18,7 +19,7 @@ impl Client {
     }
 
     /// Whether the last descriptor may be closed before everything is committed.
-    pub(in crate::client) fn closes_early(&self, inode: &Inode) -> bool {
+    pub(crate) fn closes_early(&self, inode: &Inode) -> bool {
         if self.sync_close.load(Ordering::Relaxed) {
             return false;
         }
@@ -78,7 +79,7 @@ impl Client {
         inode.lock().forget_cut();
         let unlinked = inode.lock().attr.is_some_and(|attr| attr.nlink == 0);
         if unlinked && !self.session.leases.current().stores_removed(inode.lock().file()) {
-            crate::mark!("unlinked file closed");
+            mark!("unlinked file closed");
             Box::pin(self.drop_unlinked(inode)).await;
         } else if self.closes_early(inode) || was_closed_early(inode) {
             // Pages of a mapping may have been written after close(2).

@@ -3,14 +3,14 @@
 
 pub mod volumes;
 
-use crate::client::Client;
-use crate::errno::{Errno, refuse_if};
-use crate::ids::InodeId;
-use crate::pb::admin_call::Call;
-use crate::posix::Feature;
-use crate::posix::rights::{READ, WRITE};
-use crate::wire::calls;
-use crate::{pb, seam};
+use crate::Client;
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::admin_call::Call;
+use mooseng_core::posix::Feature;
+use mooseng_core::posix::rights::{READ, WRITE};
+use mooseng_core::{pb, seam};
+use mooseng_wire::calls;
 use prost::Message;
 
 impl Client {
@@ -77,10 +77,10 @@ impl Client {
         self.permit_class(ino).await?;
         let request =
             pb::SetClassRequest { base: ino.get(), class: class.to_owned(), ..Default::default() };
-        match tonic::Code::from_i32(self.command(Call::SetClass(request)).await?.code) {
-            tonic::Code::Ok => self.loader.getattr_fresh(ino).await.map(drop),
-            tonic::Code::NotFound => Err(Errno::EINVAL),
-            tonic::Code::FailedPrecondition => Err(Errno::ERANGE),
+        match self.command(Call::SetClass(request)).await?.code {
+            pb::code::OK => self.loader.getattr_fresh(ino).await.map(drop),
+            pb::code::NOT_FOUND => Err(Errno::EINVAL),
+            pb::code::FAILED_PRECONDITION => Err(Errno::ERANGE),
             _ => Err(Errno::EIO),
         }
     }

@@ -1,11 +1,12 @@
 //! Creating files for calls with a path (open(2) with `O_CREAT`).
 
-use crate::client::types::{Handle, NewFile};
-use crate::client::{Attempt, Client};
-use crate::errno::{Errno, refuse_if};
-use crate::ids::InodeId;
-use crate::limits::Backoff;
-use crate::pb::{Attr, FileKind};
+use crate::types::{Handle, NewFile};
+use crate::{Attempt, Client};
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::InodeId;
+use mooseng_core::limits::Backoff;
+use mooseng_core::mark;
+use mooseng_core::pb::{Attr, FileKind};
 use std::time::Duration;
 
 /// How often the client tries to create a file at the kernel's second attempt, if other programs keep creating and
@@ -37,7 +38,7 @@ impl Client {
                 outcome => return outcome,
             }
             refuse_if(attempt == Attempt::First, Errno::ESTALE)?;
-            crate::mark!("file made by others at both attempts");
+            mark!("file made by others at both attempts");
             tokio::time::sleep(backoff.pause()).await;
         }
         Box::pin(self.open_found(parent, name, new)).await

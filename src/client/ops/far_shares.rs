@@ -4,11 +4,11 @@
 //! leader about the same inodes, while no program waits. It leaves out those that have changed lately: their writers
 //! would wait for the long way of each notice.
 
-use crate::client::Client;
-use crate::client::cache::validity::Fact;
-use crate::ids::InodeId;
-use crate::seam;
+use crate::Client;
+use crate::cache::validity::Fact;
 use futures_util::future::join_all;
+use mooseng_core::ids::InodeId;
+use mooseng_core::{seam, shrunk};
 use std::sync::Weak;
 use std::time::Duration;
 
@@ -20,13 +20,13 @@ const ASKED_AT_ONCE: usize = 128;
 const GATHERED_FOR: Duration = Duration::from_millis(100);
 
 /// Runs until the client is closed.
-pub(in crate::client) async fn run(client: Weak<Client>) {
+pub(crate) async fn run(client: Weak<Client>) {
     let Some(cache) = client.upgrade().map(|client| client.cache.clone()) else { return };
     loop {
         cache.timed.followers.any_unshared().await;
         tokio::time::sleep(GATHERED_FOR).await;
         let Some(client) = client.upgrade() else { return };
-        for some in cache.timed.followers.take_unshared().chunks(crate::shrunk!(ASKED_AT_ONCE)) {
+        for some in cache.timed.followers.take_unshared().chunks(shrunk!(ASKED_AT_ONCE)) {
             let wanted = some.iter().filter(|ino| client.wants_share(**ino));
             join_all(wanted.map(|ino| client.loader.getattr_fresh(*ino))).await;
         }

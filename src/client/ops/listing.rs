@@ -5,19 +5,19 @@
 //! the listing ends there. So it has no names that are added or renamed later. Positions stay valid as long as the
 //! directory exists. The client lists from its cache where that has no gaps.
 
-use crate::client::Client;
-use crate::client::cache::cookies::{Next, last_cookie};
-use crate::client::cache::dirs::{Dir, Listed};
-use crate::client::cache::validity::Fact;
-use crate::client::masters::query::Answer;
-use crate::errno::Errno;
-use crate::ids::InodeId;
-use crate::pb::query::Query;
-use crate::pb::query_result::Result as Found;
-use crate::pb::{self, Attr, FileKind};
-use crate::seam;
-use crate::seam::{Mutex, MutexGuard};
+use crate::Client;
+use crate::cache::cookies::{Next, last_cookie};
+use crate::cache::dirs::{Dir, Listed};
+use crate::cache::validity::Fact;
+use crate::masters::query::Answer;
 use futures_util::future::join;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::query::Query;
+use mooseng_core::pb::query_result::Result as Found;
+use mooseng_core::pb::{self, Attr, FileKind};
+use mooseng_core::seam::{Mutex, MutexGuard};
+use mooseng_core::{guard, mark, seam};
 use std::sync::Arc;
 
 /// `.` and `..` have the offsets 1 and 2. The offset of any other entry is its cookie plus this.
@@ -53,7 +53,7 @@ struct Bounds {
 pub struct OpenDir {
     inode: InodeId,
     state: Mutex<Reading>,
-    /// As long as this lives, the directory counts as open; see [`crate::client::handles::open_dirs`].
+    /// As long as this lives, the directory counts as open; see [`crate::handles::open_dirs`].
     _open: Option<Arc<()>>,
 }
 
@@ -78,7 +78,7 @@ impl OpenDir {
     }
 
     /// For a successor, without the handle.
-    pub(in crate::client) fn handed(&self) -> pb::HandedDir {
+    pub(crate) fn handed(&self) -> pb::HandedDir {
         let Reading { bounds, begun } = *self.lock();
         let (parent, last) = bounds.map_or((0, 0), |it| (it.parent.get(), it.last));
         pb::HandedDir { inode: self.inode.get(), parent, last, begun, ..Default::default() }
@@ -103,19 +103,19 @@ impl Client {
     /// opendir(3). Asks the masters unless this mount shares or holds the directory, because another mount may have
     /// removed it.
     pub async fn open_dir(&self, ino: InodeId) -> Result<OpenDir, Errno> {
-        self.permit(ino, crate::posix::rights::READ).await?;
+        self.permit(ino, mooseng_core::posix::rights::READ).await?;
         let bounds = self.bounds_now(ino).await?;
         Ok(self.opened_dir(ino, bounds))
     }
 
     /// [`Client::open_dir`] from the cache, without a check of permissions; `None` if the masters must be asked.
-    pub(in crate::client) fn open_dir_cached(&self, ino: InodeId) -> Option<OpenDir> {
+    pub(crate) fn open_dir_cached(&self, ino: InodeId) -> Option<OpenDir> {
         let (parent, last) = self.cache.names_of(ino, Dir::end).flatten()?;
         self.is_current(ino).then(|| self.opened_dir(ino, Bounds { parent, last }))
     }
 
     /// The reverse of [`OpenDir::handed`].
-    pub(in crate::client) fn taken_dir(&self, from: &pb::HandedDir) -> OpenDir {
+    pub(crate) fn taken_dir(&self, from: &pb::HandedDir) -> OpenDir {
         let bounds = Bounds { parent: InodeId(from.parent), last: from.last };
         let dir = self.opened_dir(InodeId(from.inode), bounds);
         *dir.lock() = Reading { bounds: (from.parent != 0).then_some(bounds), begun: from.begun };
@@ -243,8 +243,8 @@ impl Client {
 
     /// Whether a listing must fail when the directory is gone. A program that restores from a deleted snapshot would take a
     /// short listing for the truth, and remove the other names from its target.
-    pub(in crate::client) fn never_empties(&self, dir: InodeId) -> bool {
-        crate::guard!(DELETED_SNAPSHOT_LISTS_EMPTY, self.queries.views.is_in_snapshot(dir))
+    pub(crate) fn never_empties(&self, dir: InodeId) -> bool {
+        guard!(DELETED_SNAPSHOT_LISTS_EMPTY, self.queries.views.is_in_snapshot(dir))
     }
 
     /// Whether the cached names of the directory have not expired.
@@ -328,7 +328,7 @@ impl Client {
         let (now, names) = (seam::now(), self.cache.page_entries());
         let cookie = inode.lock().dir().missed(name, now, self.limits.attr_ttl, names);
         let (Some(cookie), Some(me)) = (cookie, self.me.upgrade()) else { return };
-        crate::mark!("directory read ahead");
+        mark!("directory read ahead");
         let reads_max = inode.lock().dir().reads_max();
         let query = pb::ReaddirQuery {
             inode: parent.get(),
@@ -385,7 +385,7 @@ impl Client {
             let Some(Found::Readdir(page)) = &answer.result.result else { break };
             let end = page.entries.last().map(|entry| entry.cookie);
             let Some(end) = end.filter(|end| !page.end && *end < last) else { break };
-            crate::mark!("names read ahead");
+            mark!("names read ahead");
             let record = async { self.record_page(ino, cookie, answer) };
             let (next, page) = join(self.ask_page(ino, end, usize::MAX, false), record).await;
             let page = first.take().map_or(page, Ok)?;
@@ -394,7 +394,7 @@ impl Client {
             (first, answer, cookie) = (Some(page), next, end);
         }
         let page = self.record_page(ino, cookie, answer);
-        first.filter(|_| crate::guard!(LISTING_SKIPS_PAGES_READ_AHEAD, true)).map_or(page, Ok)
+        first.filter(|_| guard!(LISTING_SKIPS_PAGES_READ_AHEAD, true)).map_or(page, Ok)
     }
 
     async fn ask_page(

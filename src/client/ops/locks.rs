@@ -8,23 +8,23 @@
 //! - A program that waits is always told that it has got its lock, also if the leader that gave the lock has died
 //!   ([`granted`]).
 
-use crate::client::Client;
-use crate::client::cache::held_locks::{FileLocks, unlock_of};
-use crate::client::cache::inode::Inode;
-use crate::client::cache::validity::Fact;
-use crate::client::handles::OpenFile;
-use crate::client::masters::query::Queries;
-use crate::client::session::local_locks::Asking;
-use crate::client::session::{Lost, Operation, Session};
-use crate::client::types::Handle;
-use crate::errno::{Errno, refuse_if};
-use crate::ids::{InodeId, NthSession};
-use crate::pb::op::Op;
-use crate::pb::query::Query;
-use crate::pb::query_result::Result as Found;
-use crate::pb::{self, Lock, LockFamily, LockKind, LockOp, UnlockOp};
-use crate::seam;
+use crate::Client;
+use crate::cache::held_locks::{FileLocks, unlock_of};
+use crate::cache::inode::Inode;
+use crate::cache::validity::Fact;
+use crate::handles::OpenFile;
+use crate::masters::query::Queries;
+use crate::session::local_locks::Asking;
+use crate::session::{Lost, Operation, Session};
+use crate::types::Handle;
 use futures_util::future::{FusedFuture, FutureExt};
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::{InodeId, NthSession};
+use mooseng_core::pb::op::Op;
+use mooseng_core::pb::query::Query;
+use mooseng_core::pb::query_result::Result as Found;
+use mooseng_core::pb::{self, Lock, LockFamily, LockKind, LockOp, UnlockOp};
+use mooseng_core::{guard, mark, seam};
 use std::collections::BTreeSet;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -110,7 +110,7 @@ impl From<Lost> for Refused {
 impl Client {
     /// Locks or unlocks a range of a file. If another owner has a conflicting lock, this fails with EAGAIN, unless
     /// `waits` is set. The wait has no deadline, but fails with EINTR when `signal` has ended.
-    pub(in crate::client) async fn set_lock(
+    pub(crate) async fn set_lock(
         &self,
         request: LockRequest,
         waits: bool,
@@ -193,18 +193,18 @@ impl Client {
                     return Ok(());
                 }
             }
-            crate::mark!("lock asked for again");
+            mark!("lock asked for again");
         }
     }
 
     /// Whether a lock that was taken through this open file description has ended with its session.
-    pub(in crate::client) fn has_lost_lock(&self, handle: Handle) -> bool {
+    pub(crate) fn has_lost_lock(&self, handle: Handle) -> bool {
         let open = self.handles.get(handle);
         open.is_ok_and(|open| open.check_lock(|| self.session.writing()).is_err())
     }
 
     /// The change counter of a file, if its cached content is valid.
-    pub(in crate::client) fn content_version(&self, ino: InodeId) -> Option<u64> {
+    pub(crate) fn content_version(&self, ino: InodeId) -> Option<u64> {
         let inode = self.cache.table.get(ino)?;
         let state = inode.lock();
         state
@@ -256,7 +256,7 @@ impl Client {
         if is_interrupted {
             match self.operate(session, Op::Unlock(take_back(&op))).await {
                 Err(Refused::With(Errno::EALREADY)) => {
-                    crate::mark!("lock granted before the request was taken back");
+                    mark!("lock granted before the request was taken back");
                 }
                 Ok(()) | Err(Refused::SessionOver) => return Err(Refused::With(Errno::EINTR)),
                 refused => return refused,
@@ -286,10 +286,7 @@ impl Client {
     }
 
     /// The first lock that conflicts with the requested one.
-    pub(in crate::client) async fn find_lock(
-        &self,
-        request: LockRequest,
-    ) -> Result<Option<LockFound>, Errno> {
+    pub(crate) async fn find_lock(&self, request: LockRequest) -> Result<Option<LockFound>, Errno> {
         refuse_if(request.kind.is_none(), Errno::EINVAL)?;
         let lock = request.lock();
         self.cache.locks.closed(&lock).await;
@@ -322,11 +319,7 @@ impl Client {
 
     /// close(2) of a descriptor: calls [`Client::flush`], then releases the locks of `owner` on the file. The owner may
     /// lock the file again as soon as this function returns, so the function waits for the masters' answer.
-    pub(in crate::client) async fn flush_of(
-        &self,
-        handle: Handle,
-        owner: u64,
-    ) -> Result<(), Errno> {
+    pub(crate) async fn flush_of(&self, handle: Handle, owner: u64) -> Result<(), Errno> {
         let flushed = self.flush(handle).await;
         let inode = self.handles.get(handle)?.inode.clone();
         if flushed.is_err() && inode.lock().is_dirty() {
@@ -408,7 +401,7 @@ impl Client {
     /// Commits the dirty bytes of a file before its lock ends. If the commit fails and the bytes were dropped, this
     /// function still succeeds: fsync and close report the loss.
     async fn commit_locked(&self, inode: &Arc<Inode>) -> Result<(), Errno> {
-        if !crate::guard!(UNLOCK_BEFORE_COMMIT, inode.lock().is_dirty()) {
+        if !guard!(UNLOCK_BEFORE_COMMIT, inode.lock().is_dirty()) {
             return Ok(());
         }
         let committed = self.writeback.commit_all(inode).await;
@@ -420,7 +413,7 @@ impl Client {
 ///
 /// The leader reports the grant in an answer to Watch. But a new leader reports only grants made since this client
 /// began to watch it. So this function also queries each new leader about the request (rule F5).
-pub(in crate::client) async fn granted(
+pub(crate) async fn granted(
     session: &Session,
     queries: &Arc<Queries>,
     op: LockOp,
@@ -445,7 +438,7 @@ pub(in crate::client) async fn granted(
         biased;
         outcome = named => outcome,
         () = asked => {
-            crate::mark!("lock granted by a leader that did not tell the client");
+            mark!("lock granted by a leader that did not tell the client");
             Ok(())
         }
     }
@@ -456,7 +449,7 @@ fn decide(file: &mut FileLocks, lock: Lock, waits: bool) -> Option<Result<(), Re
     if lock.start > lock.last || lock.kind() == LockKind::Unspecified {
         return Some(Err(Refused::With(Errno::EINVAL)));
     }
-    if crate::guard!(LOCAL_LOCKS_DO_NOT_EXCLUDE, file.in_the_way(&lock).is_some()) {
+    if guard!(LOCAL_LOCKS_DO_NOT_EXCLUDE, file.in_the_way(&lock).is_some()) {
         return (!waits).then_some(Err(Refused::With(Errno::EAGAIN)));
     }
     file.take(lock);

@@ -1,21 +1,21 @@
 //! Files without a name: those of `O_TMPFILE`, and the donors of the mover (rule U5).
 
-use crate::client::Client;
-use crate::client::operations::create_op;
-use crate::client::session::Operation;
-use crate::client::types::{Handle, NewFile, NewNode};
-use crate::erasure::Layout;
-use crate::errno::{Errno, refuse_if};
-use crate::ids::{InodeId, NthSession, ROOT, ServerId};
-use crate::pb::{self, Attr, FileKind, op::Op};
-use crate::posix::Feature;
-use crate::seam;
-use crate::wire::calls;
+use crate::Client;
+use crate::operations::create_op;
+use crate::session::Operation;
+use crate::types::{Handle, NewFile, NewNode};
+use mooseng_core::erasure::Layout;
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::{InodeId, NthSession, ROOT, ServerId};
+use mooseng_core::pb::{self, Attr, FileKind, op::Op};
+use mooseng_core::posix::Feature;
+use mooseng_core::seam;
+use mooseng_wire::calls;
 use std::collections::BTreeSet;
 
 /// Where the mover puts bytes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Destination {
+pub struct Destination {
     pub volume: u64,
     pub class: u32,
     pub layout: Layout,
@@ -24,7 +24,7 @@ pub(crate) struct Destination {
 }
 
 /// A donor that is being filled.
-pub(crate) struct Donor {
+pub struct Donor {
     pub id: InodeId,
     pub handle: Handle,
     /// The chunks that hold its bytes.
@@ -72,7 +72,7 @@ impl Client {
     }
 
     /// An empty donor, which the caller must [release](Client::release).
-    pub(crate) async fn create_donor(&self, to: Destination) -> Result<Donor, Errno> {
+    pub async fn create_donor(&self, to: Destination) -> Result<Donor, Errno> {
         let new = NewFile { flags: libc::O_RDONLY, ..NewFile::default() };
         let (attr, handle) = self.nameless(InodeId(to.volume).max(ROOT), new, true).await?;
         let (id, session) = (InodeId(attr.inode), self.session.current().nth);
@@ -80,7 +80,7 @@ impl Client {
     }
 
     /// Opens a chunk for the donor, if possible on servers that are neither `busy` nor to `avoid`. The caller must seal it.
-    pub(crate) async fn open_for_donor(
+    pub async fn open_for_donor(
         &self,
         Donor { to, .. }: &Donor,
         avoid: &[u64],
@@ -104,7 +104,7 @@ impl Client {
     }
 
     /// Makes a durable range of such a chunk the next bytes of the donor.
-    pub(crate) async fn commit_to_donor(
+    pub async fn commit_to_donor(
         &self,
         donor: &mut Donor,
         chunk: &pb::Chunk,
@@ -127,11 +127,7 @@ impl Client {
     }
 
     /// Seals such a chunk.
-    pub(crate) async fn seal_for_donor(
-        &self,
-        donor: &Donor,
-        chunk: &pb::Chunk,
-    ) -> Result<(), Errno> {
+    pub async fn seal_for_donor(&self, donor: &Donor, chunk: &pb::Chunk) -> Result<(), Errno> {
         let op = Op::SealOwn(pb::SealOwnOp { chunk: chunk.id });
         self.session.run(Operation::of(donor.session, op)).await.map(drop)
     }

@@ -5,27 +5,27 @@ mod objects;
 mod snapshots;
 
 use super::opening::is_open;
-use crate::client::Client;
-use crate::client::handles::removals::Removal;
-use crate::client::operations::create_op;
-use crate::client::session::Operation;
-use crate::client::types::{Handle, NewFile, NewNode};
-use crate::errno::Errno;
-use crate::ids::InodeId;
-use crate::pb::op::Op;
-use crate::pb::query::Query;
-use crate::pb::query_result::Result as Found;
-use crate::pb::{self, Attr, FileKind};
-use crate::posix::Feature;
-use crate::seam;
+use crate::Client;
+use crate::handles::removals::Removal;
+use crate::operations::create_op;
+use crate::session::Operation;
+use crate::types::{Handle, NewFile, NewNode};
 use bytes::Bytes;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::op::Op;
+use mooseng_core::pb::query::Query;
+use mooseng_core::pb::query_result::Result as Found;
+use mooseng_core::pb::{self, Attr, FileKind};
+use mooseng_core::posix::Feature;
+use mooseng_core::{guard, mark, maybe, seam};
 use std::time::Duration;
 
 impl Client {
     /// Finds a name in a directory. If that directory was removed and another one has taken its place under the same
     /// path, searches the new one.
     pub async fn lookup(&self, parent: InodeId, name: &[u8]) -> Result<Attr, Errno> {
-        self.permit(parent, crate::posix::rights::SEARCH).await?;
+        self.permit(parent, mooseng_core::posix::rights::SEARCH).await?;
         if let Some(known) = self.lookup_cached(parent, name) {
             return known;
         }
@@ -33,7 +33,7 @@ impl Client {
             return known;
         }
         match self.lookup_within(parent, name, self.limits.follower_age()).await {
-            Err(errno) if crate::guard!(REMADE_DIR_HIDES_FILE, self.is_gone(parent, errno)) => {
+            Err(errno) if guard!(REMADE_DIR_HIDES_FILE, self.is_gone(parent, errno)) => {
                 Box::pin(self.lookup_in_successor(parent, name)).await.map_err(|_| errno)
             }
             found => found,
@@ -145,7 +145,7 @@ impl Client {
                 return Err(Errno::EIO);
             }
             (_, known) => {
-                crate::mark!("create found the file there");
+                mark!("create found the file there");
                 let attr = match known {
                     Some(attr) => attr,
                     None => Box::pin(self.lookup(parent, name)).await?,
@@ -160,7 +160,7 @@ impl Client {
         if !self.classes.knows(attr.class) {
             // The new file inherits the storage class of its directory. This class was created after the mount read the
             // list of classes, so the client must read the list again to know how to store the file's data.
-            crate::mark!("created in a class not known yet");
+            mark!("created in a class not known yet");
             if let Err(errno) = Box::pin(self.classes.refresh(&self.queries)).await {
                 self.unpin(&inode, false);
                 return Err(errno);
@@ -377,7 +377,7 @@ impl Client {
         };
         match known {
             Some(inode) => {
-                crate::maybe!(inode.lock().is_dirty(), "dirty file renamed");
+                maybe!(inode.lock().is_dirty(), "dirty file renamed");
                 self.writeback.commit_to_name(&inode).await
             }
             None => self.writeback.commit_everything().await,

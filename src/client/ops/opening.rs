@@ -1,13 +1,13 @@
 //! Opening files, and pinning files and directories so that they outlive their last name while they are open.
 
-use crate::client::cache::inode::Inode;
-use crate::client::session::Operation;
-use crate::client::types::{Handle, SetAttr};
-use crate::client::{Attempt, Client};
-use crate::errno::Errno;
-use crate::ids::InodeId;
-use crate::pb::op::Op;
-use crate::{pb, seam};
+use crate::cache::inode::Inode;
+use crate::session::Operation;
+use crate::types::{Handle, SetAttr};
+use crate::{Attempt, Client};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::op::Op;
+use mooseng_core::{guard, mark, pb, seam};
 use std::sync::Arc;
 
 /// The client pins a file or directory that stays open for longer than this, so that the masters keep it if its last
@@ -50,8 +50,8 @@ impl Client {
             }
             Err(errno) => return Err(errno),
         };
-        if crate::guard!(OPEN_FINDS_REMOVED_FILE, attr.nlink == 0 && attempt == Attempt::First) {
-            crate::mark!("path led to a file without names");
+        if guard!(OPEN_FINDS_REMOVED_FILE, attr.nlink == 0 && attempt == Attempt::First) {
+            mark!("path led to a file without names");
             return Err(Errno::ESTALE);
         }
         if !self.classes.knows(attr.class) {
@@ -63,7 +63,7 @@ impl Client {
         let removed = (opening.may_be_removed(ino) && !ino.is_past()) || attr.nlink == 0;
         drop(opening);
         if removed && let Err(errno) = self.pin(&inode).await {
-            crate::mark!("file removed while it was opened");
+            mark!("file removed while it was opened");
             self.release(handle).await;
             return Err(errno);
         }
@@ -111,7 +111,7 @@ impl Client {
     }
 
     /// Pins files and directories that have been open for a while, and drops the pins of closed directories.
-    pub(in crate::client) fn pin_open_files(&self) {
+    pub(crate) fn pin_open_files(&self) {
         let now = seam::now();
         let dirs = self.handles.dirs.recount(now - PIN_AFTER);
         dirs.iter().for_each(|dir| self.unpin(dir, false));
@@ -123,7 +123,7 @@ impl Client {
                 let file = state.file();
                 let old = now.since(file.opens.since()) >= PIN_AFTER;
                 (
-                    crate::guard!(OPEN_FILES_NOT_PINNED, old) && file.opens.request_pin(),
+                    guard!(OPEN_FILES_NOT_PINNED, old) && file.opens.request_pin(),
                     self.session.writing(),
                 )
             };

@@ -1,12 +1,13 @@
 //! Reads for the kernel's page cache, which get a file's truncated tail until the kernel knows the new size.
 
-use crate::client::Client;
-use crate::client::cache::parts::Part;
-use crate::client::cache::truncated_tail::PageRead;
-use crate::client::handles::OpenFile;
-use crate::client::types::{Handle, Pages};
-use crate::errno::Errno;
+use crate::Client;
+use crate::cache::parts::Part;
+use crate::cache::truncated_tail::PageRead;
+use crate::handles::OpenFile;
+use crate::types::{Handle, Pages};
 use bytes::Bytes;
+use mooseng_core::errno::Errno;
+use mooseng_core::{guard, maybe};
 use std::time::Duration;
 
 /// If the old bytes for a page read cannot be read any more, the read checks this often whether the kernel must have
@@ -53,7 +54,7 @@ impl Client {
         thread: u32,
     ) -> Option<Pages> {
         let open = self.handles.get(handle).ok()?;
-        crate::maybe!(open.inode.lock().file().uncommitted.is_unfinished(), "read splits a record");
+        maybe!(open.inode.lock().file().uncommitted.is_unfinished(), "read splits a record");
         let read = PageRead::begin(off, len, thread);
         if let Some(parts) = plan_old(&open, read) {
             let pieces = self.cached(parts)?;
@@ -72,7 +73,7 @@ impl Client {
 
 /// `InodeState::plan_old` for an open file.
 fn plan_old(open: &OpenFile, read: PageRead) -> Option<Vec<Part>> {
-    let shows_old = crate::guard!(SHORT_READ_DURING_TRUNCATE, open.readable());
+    let shows_old = guard!(SHORT_READ_DURING_TRUNCATE, open.readable());
     if shows_old { open.inode.lock().plan_old(read) } else { None }
 }
 

@@ -3,12 +3,12 @@
 
 mod takeover;
 
-use crate::client::Client;
-use crate::client::masters::MasterError;
-use crate::errno::Errno;
-use crate::pb;
-use crate::seam::{self, Mono};
-use crate::wire::calls;
+use crate::Client;
+use crate::masters::MasterError;
+use mooseng_core::errno::Errno;
+use mooseng_core::pb;
+use mooseng_core::seam::{self, Mono};
+use mooseng_wire::calls;
 use std::time::Duration;
 
 impl Client {

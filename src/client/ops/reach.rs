@@ -1,10 +1,10 @@
 //! Finds out at the start of a mount whether it reaches the chunkservers. It may stand in a network in which only the
 //! masters have addresses.
 
-use crate::client::Client;
-use crate::wire::{Role, calls};
-use crate::{pb, seam};
+use crate::Client;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use mooseng_core::{pb, seam};
+use mooseng_wire::{Role, calls};
 
 impl Client {
     /// Dials some of the chunkservers that are alive. If none answers at any of its addresses, returns one line that

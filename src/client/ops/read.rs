@@ -3,18 +3,18 @@
 
 mod neighbours;
 
-use crate::client::Client;
-use crate::client::cache::inode::Inode;
-use crate::client::cache::parts::{Part, plan};
-use crate::client::cache::validity::Fact;
-use crate::client::chunks::fetch::ReadError;
-use crate::client::handles::OpenFile;
-use crate::client::types::Handle;
-use crate::errno::{Errno, refuse_if};
-use crate::ids::ChunkId;
-use crate::seam;
+use crate::Client;
+use crate::cache::inode::Inode;
+use crate::cache::parts::{Part, plan};
+use crate::cache::validity::Fact;
+use crate::chunks::fetch::ReadError;
+use crate::handles::OpenFile;
+use crate::types::Handle;
 use bytes::Bytes;
 use futures_util::future::join_all;
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::ChunkId;
+use mooseng_core::{guard, mark, seam};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -98,7 +98,7 @@ impl Client {
             let is_next_page = asked.is_some() && unknown > asked;
             (attempts, asked) = (attempts + u32::from(!is_next_page), unknown);
             if let Some(at) = unknown {
-                if !crate::guard!(WRITER_STARVES_READER, attempts >= ATTEMPTS_MAX / 2 && at > off) {
+                if !guard!(WRITER_STARVES_READER, attempts >= ATTEMPTS_MAX / 2 && at > off) {
                     self.loader.load_gap(inode, (at, is_short), age).await?;
                     continue;
                 }
@@ -118,17 +118,17 @@ impl Client {
                 Err((chunk, ReadError::Stale)) => {
                     // These bytes are gone from the chunk, but the file may refer to other ones by now (rules A5 and
                     // A6). So the read starts again with new extents.
-                    crate::mark!("extents were out of date");
+                    mark!("extents were out of date");
                     if stale.replace(chunk) == Some(chunk) {
                         // The leader names a chunk that its servers deny. Their disks may have moved to servers that
                         // have yet to report them (rule A11). Each second attempt ends here.
-                        crate::mark!("read waits for a chunk that its servers deny");
+                        mark!("read waits for a chunk that its servers deny");
                         tokio::time::sleep(self.limits.server_suspect / (ATTEMPTS_MAX / 2)).await;
                     }
                     // The mover changes the extents of many chunks at once, so all of the range are forgotten.
                     let mut state = inode.lock();
                     state.file().extents.forget_chunk(chunk);
-                    if crate::guard!(READ_FORGETS_ONE_CHUNK, true) {
+                    if guard!(READ_FORGETS_ONE_CHUNK, true) {
                         state.file().extents.forget_stored(off, len);
                     }
                     // A follower may name the same extents again.

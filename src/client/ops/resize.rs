@@ -1,15 +1,16 @@
 //! Changes of a file's size, which are ordered with the writes to it.
 
-use crate::client::Client;
-use crate::client::cache::inode::Inode;
-use crate::client::cache::truncated_tail::APPLIED_AFTER;
-use crate::client::operations::setattr_op;
-use crate::client::session::{Lost, Operation};
-use crate::client::types::{Handle, SetAttr};
-use crate::errno::{Errno, refuse_if};
-use crate::limits::FILE_BYTES_MAX;
-use crate::pb::op::Op;
-use crate::pb::{Attr, CommitOp, OpResult};
+use crate::Client;
+use crate::cache::inode::Inode;
+use crate::cache::truncated_tail::APPLIED_AFTER;
+use crate::operations::setattr_op;
+use crate::session::{Lost, Operation};
+use crate::types::{Handle, SetAttr};
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::limits::FILE_BYTES_MAX;
+use mooseng_core::pb::op::Op;
+use mooseng_core::pb::{Attr, CommitOp, OpResult};
+use mooseng_core::{guard, mark};
 use std::future::Future;
 use std::sync::Arc;
 
@@ -36,7 +37,7 @@ impl Client {
         let mut answer = Box::pin(self.session.clone().carry_out(op));
         let deadline = self.limits.operation_deadline;
         let Ok(result) = tokio::time::timeout(deadline, &mut answer).await else {
-            crate::mark!("change of size given up");
+            mark!("change of size given up");
             self.hold_until_resized(inode, size, answer);
             return Err(Errno::EIO);
         };
@@ -84,7 +85,7 @@ impl Client {
     }
 
     /// ftruncate(2) to `size`, for a file that has this size or had it during the call. Changes only the times. With `kill_priv` it clears setuid and setgid.
-    pub(in crate::client) async fn keep_size(
+    pub(crate) async fn keep_size(
         &self,
         handle: Handle,
         size: u64,
@@ -137,10 +138,8 @@ impl Client {
         size: u64,
         mut answer: impl Future<Output = Result<OpResult, Lost>> + Unpin + Send + 'static,
     ) {
-        let reaches_behind = crate::guard!(
-            TRUNCATED_BYTES_COMMITTED,
-            inode.lock().file().uncommitted.dirty().end() > size
-        );
+        let reaches_behind =
+            guard!(TRUNCATED_BYTES_COMMITTED, inode.lock().file().uncommitted.dirty().end() > size);
         if !reaches_behind || inode.lock().floats() {
             return;
         }

@@ -5,16 +5,17 @@
 //! the closed files that it created there, so that a listing with attributes on another mount needs only one recall.
 //! The locks that the client has kept go to the masters before their file (rule F6).
 
-use crate::client::Client;
-use crate::client::cache::held_locks::whole;
-use crate::client::cache::inode::{Inode, InodeState};
-use crate::client::session::Operation;
-use crate::client::writeback::closed::GIVEN_UP_AFTER;
-use crate::errno::Errno;
-use crate::ids::InodeId;
-use crate::pb::op::Op;
-use crate::pb::{self, FileKind};
-use crate::seam::{self, Mono};
+use crate::Client;
+use crate::cache::held_locks::whole;
+use crate::cache::inode::{Inode, InodeState};
+use crate::session::Operation;
+use crate::writeback::closed::GIVEN_UP_AFTER;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::op::Op;
+use mooseng_core::pb::{self, FileKind};
+use mooseng_core::seam::{self, Mono};
+use mooseng_core::{guard, mark, shrunk};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -34,7 +35,7 @@ const CROWDED_CLOSED_KEPT: Duration = Duration::from_secs(1);
 const CROWDED_KEPT: Duration = Duration::from_secs(5);
 
 /// Gives back recalled inodes until the client is closed.
-pub(in crate::client) async fn run(client: Weak<Client>) {
+pub(crate) async fn run(client: Weak<Client>) {
     loop {
         let Some(session) = client.upgrade().map(|client| client.session.clone()) else { return };
         let wanted = session.leases.next_recalled().await;
@@ -112,7 +113,7 @@ impl Client {
             && self.session.leases.is_watched(dir, now)
             && self.leave_if_clean(inode, now)
         {
-            crate::mark!("file given back with its rename");
+            mark!("file given back with its rename");
             self.queue_release(&[inode.id.get()]);
         }
     }
@@ -121,7 +122,7 @@ impl Client {
     /// back, and returns true.
     fn leave_if_clean(&self, inode: &Inode, now: Mono) -> bool {
         let mut state = inode.lock();
-        if crate::guard!(LEASE_RETURNED_WHILE_DIRTY, state.is_dirty()) {
+        if guard!(LEASE_RETURNED_WHILE_DIRTY, state.is_dirty()) {
             return false;
         }
         if self.cache.locks.is_closing(&whole(inode.id)) {
@@ -177,7 +178,7 @@ impl Client {
     fn queue_release(&self, inodes: &[u64]) {
         self.session.hand_over(inodes);
         let session = self.session.writing();
-        for inodes in inodes.chunks(crate::shrunk!(INODES_MAX)) {
+        for inodes in inodes.chunks(shrunk!(INODES_MAX)) {
             let release = Op::Release(pb::ReleaseOp { inodes: inodes.to_vec() });
             self.session.submit_lazy(Operation::of(session, release));
         }
@@ -192,7 +193,7 @@ impl Client {
     }
 
     /// Gives back inodes that this mount has not used for a while.
-    pub(in crate::client) fn release_idle(&self) {
+    pub(crate) fn release_idle(&self) {
         let leases = &self.session.leases;
         if !leases.any() || leases.current().is_full() {
             return;

@@ -4,12 +4,12 @@
 
 mod past;
 
-use crate::client::Client;
-use crate::errno::{Errno, refuse_if};
-use crate::ids::{InodeId, ROOT};
-use crate::pb::op::Op;
-use crate::pb::{self, Attr, FileKind, Owner};
-use crate::posix::rights::{Guarded, READ, SEARCH, User, WRITE, is_searchable};
+use crate::Client;
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::{InodeId, ROOT};
+use mooseng_core::pb::op::Op;
+use mooseng_core::pb::{self, Attr, FileKind, Owner};
+use mooseng_core::posix::rights::{Guarded, READ, SEARCH, User, WRITE, is_searchable};
 
 /// The flag by which the kernel opens a file to execute it (`FMODE_EXEC`).
 const TO_EXECUTE: i32 = 0x20;
@@ -32,14 +32,14 @@ impl Client {
         for name in path.split(|byte| *byte == b'/').filter(|name| !matches!(*name, b"" | b".")) {
             let attr =
                 if name == b".." { Err(Errno::EINVAL) } else { self.lookup(dir, name).await }?;
-            refuse_if(attr.kind() != crate::pb::FileKind::Directory, Errno::ENOTDIR)?;
+            refuse_if(attr.kind() != mooseng_core::pb::FileKind::Directory, Errno::ENOTDIR)?;
             dir = InodeId(attr.inode);
         }
         if dir == self.root() { Ok(()) } else { self.subdir.set(dir).map_err(|_| Errno::EBUSY) }
     }
 
     /// What this client believes about its cluster.
-    pub fn trust(&self) -> &crate::trust::Trust {
+    pub fn trust(&self) -> &mooseng_core::trust::Trust {
         self.pool.trust()
     }
 
@@ -75,7 +75,7 @@ impl Client {
     }
 
     /// Whether a lookup in the inode, or a read of its extended attributes, needs [`Client::permit`] for this user.
-    pub(in crate::client) fn needs_permit(&self, uid: u32, ino: InodeId) -> bool {
+    pub(crate) fn needs_permit(&self, uid: u32, ino: InodeId) -> bool {
         let is_public = |user: User, attr: Attr| {
             let all = if attr.kind() == FileKind::Directory { 0o555 } else { 0o444 };
             !user.is_bound_by(&attr) || (attr.mode & all == all && !attr.has_acl())
@@ -88,7 +88,7 @@ impl Client {
 
     /// Whether the kernel must not cache the names of this directory, because it would let a thread with a capability
     /// pass where only another ordinary user may, or because it knows no directories above a snapshot's top.
-    pub(in crate::client) fn judges_each_lookup(&self, dir: InodeId) -> bool {
+    pub(crate) fn judges_each_lookup(&self, dir: InodeId) -> bool {
         let is_closed = |attr: Attr| User::UNNAMED.is_bound_by(&attr) && !is_searchable(&attr);
         let is_squashed = matches!(self.grant().caller(false), Some(User::Ordinary { .. }));
         (is_squashed && self.known_attr(dir).is_none_or(is_closed))
@@ -145,8 +145,8 @@ impl Client {
     }
 
     /// A new inode with the owner that the export gives it.
-    pub(super) fn owned(&self, new: crate::client::NewNode) -> crate::client::NewNode {
+    pub(super) fn owned(&self, new: crate::NewNode) -> crate::NewNode {
         let Owner { uid, gid } = self.grant().owner(new.uid, new.gid);
-        crate::client::NewNode { uid, gid, ..new }
+        crate::NewNode { uid, gid, ..new }
     }
 }

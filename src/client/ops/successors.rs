@@ -1,11 +1,12 @@
 //! Lookups in a removed directory, which go on in the directory that has taken its place.
 
-use crate::client::Client;
-use crate::client::cache::truncated_tail::APPLIED_AFTER;
-use crate::client::handles::found_dirs::FoundDir;
-use crate::errno::Errno;
-use crate::ids::InodeId;
-use crate::pb::{Attr, FileKind};
+use crate::Client;
+use crate::cache::truncated_tail::APPLIED_AFTER;
+use crate::handles::found_dirs::FoundDir;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::mark;
+use mooseng_core::pb::{Attr, FileKind};
 
 /// For at most so many removed directories of one path the client looks for successors.
 const DEPTH_MAX: usize = 32;
@@ -41,7 +42,7 @@ impl Client {
                 Err(errno) => return Err(errno),
             }
         };
-        crate::mark!("looked up in the successor of a removed directory");
+        mark!("looked up in the successor of a removed directory");
         while let Some(known) = path.pop() {
             if dir.kind() != FileKind::Directory || !known.has_rights_of(&dir) {
                 return Err(Errno::ENOENT);

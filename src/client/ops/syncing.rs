@@ -1,9 +1,9 @@
 //! Makes all changes of a mount durable, for syncfs(2) and before an unmount.
 
-use crate::client::Client;
-use crate::client::cache::dirty::Untold;
-use crate::errno::Errno;
-use crate::ids::InodeId;
+use crate::Client;
+use crate::cache::dirty::Untold;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
 use std::fmt;
 
 /// Most files that a report names.

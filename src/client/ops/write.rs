@@ -4,18 +4,18 @@
 mod quota;
 
 use super::read::is_fresh;
-use crate::client::Client;
-use crate::client::cache::inode::Inode;
-use crate::client::cache::uncommitted::Placing;
-use crate::client::handles::OpenFile;
-use crate::client::handles::reported_errors::Reporter;
-use crate::client::types::{Handle, Manner};
-use crate::errno::{Errno, refuse_if};
-use crate::ids::InodeId;
-use crate::limits::FILE_BYTES_MAX;
-use crate::posix::effects::without_privileges;
-use crate::seam;
+use crate::Client;
+use crate::cache::inode::Inode;
+use crate::cache::uncommitted::Placing;
+use crate::handles::OpenFile;
+use crate::handles::reported_errors::Reporter;
+use crate::types::{Handle, Manner};
 use bytes::Bytes;
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::InodeId;
+use mooseng_core::limits::FILE_BYTES_MAX;
+use mooseng_core::posix::effects::without_privileges;
+use mooseng_core::{guard, mark, seam};
 use std::sync::Arc;
 
 /// Bytes to write. Borrowed ones must be copied; long owned ones are kept without a copy.
@@ -60,7 +60,7 @@ impl Client {
     }
 
     /// [`Client::write_with`] for an append that may be `unfinished`: the next write may have the rest of its record.
-    pub(in crate::client) async fn write_part(
+    pub(crate) async fn write_part(
         &self,
         handle: Handle,
         off: u64,
@@ -115,7 +115,7 @@ impl Client {
     }
 
     /// [`Client::write_part`] if it can be done without waiting. Otherwise writes nothing and returns `None`.
-    pub(in crate::client) fn write_part_buffered(
+    pub(crate) fn write_part_buffered(
         &self,
         handle: Handle,
         off: u64,
@@ -151,7 +151,7 @@ impl Client {
     /// Asks the masters for the file's size unless the cached one is still valid. An append needs the size for its
     /// offset, or if it floats, for the size that stat shows.
     pub(super) async fn refresh_size(&self, inode: &Arc<Inode>) -> Result<(), Errno> {
-        if crate::guard!(APPEND_USES_CACHED_SIZE, !knows_size(inode)) {
+        if guard!(APPEND_USES_CACHED_SIZE, !knows_size(inode)) {
             self.loader.getattr_fresh(inode.id).await?;
         }
         Ok(())
@@ -176,7 +176,7 @@ impl Client {
         if self.gets_room(len) || open.inode.lock().file().uncommitted.is_unfinished() {
             return Ok(());
         }
-        crate::mark!("writer waited for room");
+        mark!("writer waited for room");
         let began = seam::now();
         let waiting = async {
             let (mut line, mut turn) = (std::pin::pin!(self.cache.dirty.line.lock()), None);

@@ -1,18 +1,18 @@
 //! Reads and changes extended attributes.
 
 use super::attributes::data;
-use crate::client::Client;
-use crate::client::cache::inode::Inode;
-use crate::errno::{Errno, refuse_if};
-use crate::ids::InodeId;
-use crate::limits::XATTR_NAME_BYTES_MAX;
-use crate::pb;
-use crate::pb::op::Op;
-use crate::pb::query::Query;
-use crate::pb::query_result::Result as Found;
-use crate::posix::CAPABILITY;
-use crate::posix::acl::is_acl;
+use crate::Client;
+use crate::cache::inode::Inode;
 use bytes::Bytes;
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::InodeId;
+use mooseng_core::limits::XATTR_NAME_BYTES_MAX;
+use mooseng_core::pb;
+use mooseng_core::pb::op::Op;
+use mooseng_core::pb::query::Query;
+use mooseng_core::pb::query_result::Result as Found;
+use mooseng_core::posix::CAPABILITY;
+use mooseng_core::posix::acl::is_acl;
 
 impl Client {
     /// The value of an extended attribute; `ENODATA` if there is none.
@@ -21,13 +21,13 @@ impl Client {
             return self.acl(ino, name).await;
         }
         if !name.starts_with(b"security.") {
-            self.permit(ino, crate::posix::rights::READ).await?;
+            self.permit(ino, mooseng_core::posix::rights::READ).await?;
         }
         self.stored_xattr(ino, name).await
     }
 
-    /// An extended attribute that the masters compute: [`SUMS`](crate::posix::SUMS), or
-    /// [`SNAPSHOT_BEFORE`](crate::posix::SNAPSHOT_BEFORE) with a time. `ENODATA` if the inode or the masters have none.
+    /// An extended attribute that the masters compute: [`SUMS`](mooseng_core::posix::SUMS), or
+    /// [`SNAPSHOT_BEFORE`](mooseng_core::posix::SNAPSHOT_BEFORE) with a time. `ENODATA` if the inode or the masters have none.
     pub async fn computed_xattr(&self, ino: InodeId, name: &[u8]) -> Result<Bytes, Errno> {
         refuse_if(ino.is_past() && !self.queries.views.lists_snapshots(ino), Errno::ENODATA)?;
         let query = pb::GetxattrQuery { inode: ino.get(), name: Bytes::copy_from_slice(name) };
@@ -138,7 +138,7 @@ impl Client {
     }
 
     async fn change_xattr(&self, ino: InodeId, op: Op) -> Result<(), Errno> {
-        self.permit(ino, crate::posix::rights::WRITE).await?;
+        self.permit(ino, mooseng_core::posix::rights::WRITE).await?;
         self.run_on_xattrs(ino, op).await
     }
 

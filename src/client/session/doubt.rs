@@ -3,10 +3,11 @@
 //! until the masters have said whether the session lives.
 
 use super::Session;
-use crate::errno::Errno;
-use crate::ids::NthSession;
-use crate::limits::WATCH_ANSWER_TIME;
-use crate::seam::{self, Mono};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::NthSession;
+use mooseng_core::limits::WATCH_ANSWER_TIME;
+use mooseng_core::seam::{self, Mono};
+use mooseng_core::{guard, mark};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -29,10 +30,8 @@ impl Session {
     /// Whether the answer to a Watch is overdue, and the client does not know that the session is over.
     pub fn is_in_doubt(&self) -> bool {
         let silence = seam::now().since(Mono(self.confirmed.at.load(Ordering::Relaxed)));
-        if crate::guard!(
-            WRITE_JOINS_EXPIRED_SESSION,
-            silence > self.limits.keepalive + WATCH_ANSWER_TIME
-        ) {
+        if guard!(WRITE_JOINS_EXPIRED_SESSION, silence > self.limits.keepalive + WATCH_ANSWER_TIME)
+        {
             let state = self.state.lock();
             return !(state.ended || state.closed);
         }
@@ -44,7 +43,7 @@ impl Session {
         if !self.is_in_doubt() {
             return;
         }
-        crate::mark!("waited for a session in doubt");
+        mark!("waited for a session in doubt");
         let _asking = self.confirmed.asking.lock().await;
         while self.is_in_doubt() {
             self.keepalive().await;

@@ -10,14 +10,14 @@
 
 use super::queue::Queued;
 use super::{Operation, Session};
-use crate::client::cache::file::Pin;
-use crate::client::cache::held_locks::{FileLocks, HeldLocks};
-use crate::client::cache::inode::{Inode, InodeState};
-use crate::errno::Errno;
-use crate::ids::{InodeId, NthSession};
-use crate::pb::{self, Lock, op};
-use crate::posix::Feature;
-use crate::seam;
+use crate::cache::file::Pin;
+use crate::cache::held_locks::{FileLocks, HeldLocks};
+use crate::cache::inode::{Inode, InodeState};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{InodeId, NthSession};
+use mooseng_core::pb::{self, Lock, op};
+use mooseng_core::posix::Feature;
+use mooseng_core::{fault, guard, mark, seam};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -95,8 +95,8 @@ impl Session {
             };
             let masters_have_some = file.local.is_none() && file.count() > 0;
             let decided = decide(file).ok_or(Decider::Masters)?;
-            if crate::guard!(MASTERS_KEEP_LOCAL_LOCKS, masters_have_some) {
-                crate::mark!("locks taken from the masters");
+            if guard!(MASTERS_KEEP_LOCAL_LOCKS, masters_have_some) {
+                mark!("locks taken from the masters");
                 self.set_locks(session, inode.id, Vec::new());
             }
             file.local = Some(session);
@@ -107,7 +107,7 @@ impl Session {
 
     fn decider(&self, state: &InodeState, file: &FileLocks) -> Decider {
         let Some(session) = state.holding_session() else { return Decider::Masters };
-        let is_unsure = crate::guard!(LOCAL_LOCK_WITHOUT_LEASE, !state.is_held(seam::now()));
+        let is_unsure = guard!(LOCAL_LOCK_WITHOUT_LEASE, !state.is_held(seam::now()));
         // The lease of a file without a name ends with its pin, and no SetLocks would come before that.
         let may_end = state.attr.is_none_or(|attr| attr.nlink == 0)
             || state.file.as_ref().is_some_and(|file| file.opens.pin() == Pin::Released);
@@ -118,7 +118,7 @@ impl Session {
             let is_known = file.is_certain() && stream.has_ended(stream.locks_forsaken);
             Feature::LocalLocks.is_in(stream.rules) && is_known && file.count() <= TAKEN_MAX
         };
-        let has_waiters = crate::guard!(LOCAL_LOCK_PASSES_WAITERS, file.waiting > 0);
+        let has_waiters = guard!(LOCAL_LOCK_PASSES_WAITERS, file.waiting > 0);
         if is_unsure || may_end || !may_keep || has_waiters {
             Decider::Masters
         } else if file.asking > file.waiting {
@@ -133,7 +133,7 @@ impl Session {
     pub fn ask_masters(&self, inode: InodeId) -> Asking<'_> {
         self.cache.locks.change(inode, |file| {
             file.asking += 1;
-            if crate::guard!(MASTERS_DECIDE_WITHOUT_LOCAL_LOCKS, file.local.is_some()) {
+            if guard!(MASTERS_DECIDE_WITHOUT_LOCAL_LOCKS, file.local.is_some()) {
                 self.hand_over_file(inode, file);
             }
         });
@@ -143,8 +143,8 @@ impl Session {
     /// Queues the local locks of these inodes for the masters. The client must have stopped relying on their leases.
     pub fn hand_over(&self, inodes: &[u64]) {
         for inode in inodes.iter().copied().map(InodeId) {
-            if crate::guard!(LEASE_RETURNED_WITHOUT_LOCKS, self.cache.locks.are_local(inode)) {
-                crate::mark!("locks handed over with their file");
+            if guard!(LEASE_RETURNED_WITHOUT_LOCKS, self.cache.locks.are_local(inode)) {
+                mark!("locks handed over with their file");
                 self.cache.locks.change(inode, |file| self.hand_over_file(inode, file));
             }
         }
@@ -187,9 +187,7 @@ impl Session {
     /// The masters have given this mount a lock. Requests the lease of the file if the mount keeps locking it.
     pub fn hold_for_locks(self: &Arc<Session>, session: NthSession, inode: &Inode) {
         if self.masters_have(Feature::LocalLocks) {
-            self.request_lease(session, inode, || {
-                crate::fault!("client: lease wanted for one lock")
-            });
+            self.request_lease(session, inode, || fault!("client: lease wanted for one lock"));
         }
     }
 }

@@ -22,20 +22,21 @@ pub mod watch;
 
 pub use queue::Operation;
 
-use crate::client::cache::inode::Inode;
-use crate::client::cache::leases::{Lease, Leases};
-use crate::client::cache::pending::Changes;
-use crate::client::cache::shares::Revoked;
-use crate::client::cache::{Cache, kept_by};
-use crate::client::masters::query::Basis;
-use crate::client::masters::{MasterError, Masters};
-use crate::errno::Errno;
-use crate::ids::{InodeId, LogIndex, NthSession, SessionId};
-use crate::limits::Limits;
-use crate::pb::{self, op};
-use crate::posix::notices::caused;
-use crate::seam::{self, Mono, Mutex};
-use crate::wire::{Direction, calls};
+use crate::cache::inode::Inode;
+use crate::cache::leases::{Lease, Leases};
+use crate::cache::pending::Changes;
+use crate::cache::shares::Revoked;
+use crate::cache::{Cache, kept_by};
+use crate::masters::query::Basis;
+use crate::masters::{MasterError, Masters};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{InodeId, LogIndex, NthSession, SessionId};
+use mooseng_core::limits::Limits;
+use mooseng_core::pb::{self, op};
+use mooseng_core::posix::notices::caused;
+use mooseng_core::seam::{self, Mono, Mutex};
+use mooseng_core::{fault, mark};
+use mooseng_wire::{Direction, calls};
 use queue::{Queued, Stream, finish, op_len};
 use std::sync::Arc;
 use tokio::sync::{Notify, Semaphore, oneshot};
@@ -206,7 +207,7 @@ impl Session {
     }
 
     /// Whether the masters had the feature when they opened the session.
-    pub fn masters_have(&self, feature: crate::posix::Feature) -> bool {
+    pub fn masters_have(&self, feature: mooseng_core::posix::Feature) -> bool {
         feature.is_in(self.rules())
     }
 
@@ -237,7 +238,7 @@ impl Session {
             }
             Some(outcome) => outcome,
             None => {
-                crate::mark!("operation gave up at its deadline");
+                mark!("operation gave up at its deadline");
                 Err(Lost::TimedOut)
             }
         }
@@ -266,7 +267,7 @@ impl Session {
             }
             // Another mount holds an inode, so the operation has changed nothing. The client waits for the recall
             // outside the stream, so as not to block other operations.
-            crate::mark!("operation repeated after a recall");
+            mark!("operation repeated after a recall");
             self.leases.yields(InodeId(result.held), seam::now());
             self.masters.recall(vec![result.held]).await;
         }
@@ -545,7 +546,7 @@ impl Session {
         let mut abandoned = Vec::new();
         let next = self.next_batch(&mut abandoned);
         if !abandoned.is_empty() {
-            crate::mark!("abandoned operation was never sent");
+            mark!("abandoned operation was never sent");
             abandoned.iter().for_each(|entry| self.ended(entry));
             self.progress.notify_waiters();
         }
@@ -568,7 +569,7 @@ impl Session {
             state.want_ids(&mut entries);
         }
         while entries.len() < self.limits.batch_ops_max {
-            if !entries.is_empty() && crate::fault!("client: batch cut short") {
+            if !entries.is_empty() && fault!("client: batch cut short") {
                 break;
             }
             let Some(entry) = state.queue.front() else { break };
@@ -578,11 +579,11 @@ impl Session {
                 continue;
             }
             if !state.has_id_for(&entry.op) {
-                crate::mark!("out of inode ids");
+                mark!("out of inode ids");
                 break;
             }
             if entry.lacks_data(entries.last()) {
-                crate::mark!("rename waits for data");
+                mark!("rename waits for data");
                 break;
             }
             let len = op_len(&entry.op);
@@ -692,7 +693,7 @@ impl Session {
                 && let Some(inode) = kept
                 && self.cache.let_go(inode)
             {
-                crate::mark!("reply kept for a caller that gave up");
+                mark!("reply kept for a caller that gave up");
                 let unpin = op::Op::Unpin(pb::UnpinOp { inode: inode.get() });
                 self.submit_lazy(Operation::of(batch.nth, unpin));
             }

@@ -1,13 +1,13 @@
 //! Takes the notices in the answers to Watch, and acknowledges them when the client and the kernel have dropped what
 //! they name. The kernel may need a while for that, in which the client goes on watching.
 
-use crate::client::cache::Cache;
-use crate::client::cache::held_locks::whole;
-use crate::client::cache::shares::Revoked;
-use crate::ids::InodeId;
-use crate::pb;
-use crate::seam::{self, Mono};
+use crate::cache::Cache;
+use crate::cache::held_locks::whole;
+use crate::cache::shares::Revoked;
 use futures_util::future::{BoxFuture, FutureExt, join_all};
+use mooseng_core::ids::InodeId;
+use mooseng_core::seam::{self, Mono};
+use mooseng_core::{guard, maybe, pb};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,7 +55,7 @@ impl Notices {
         // A successor inherits the open notices of its session.
         let is_inherited = self.heard.generation == 0 && !news.notices.is_empty();
         if is_new {
-            crate::maybe!(self.heard.generation != 0, "client lost all its shares");
+            maybe!(self.heard.generation != 0, "client lost all its shares");
             cache.shares.begin(news.generation);
             let heard = pb::SharesHeard { generation: news.generation, ..Default::default() };
             *self = Notices { heard, dropping: VecDeque::new() };
@@ -77,7 +77,7 @@ impl Notices {
         let rest = (!rest.is_empty()).then(|| seam::spawn(join_all(rest).map(drop)));
         cache.shares.renew(relied_from(&news, asked));
         self.heard.received = news.last;
-        match rest.filter(|_| crate::guard!(NOTICE_ACKNOWLEDGED_BEFORE_KERNEL, true)) {
+        match rest.filter(|_| guard!(NOTICE_ACKNOWLEDGED_BEFORE_KERNEL, true)) {
             Some(task) => self.dropping.push_back((news.last, task)),
             None if self.dropping.is_empty() => self.heard.acknowledged = news.last,
             None => {}
@@ -89,8 +89,7 @@ impl Notices {
 /// If a close is about to end locks on the file, returns the wait for that (rule F7).
 fn closing(cache: &Arc<Cache>, inode: InodeId) -> Option<BoxFuture<'static, ()>> {
     let (cache, all) = (cache.clone(), whole(inode));
-    let is_closing =
-        crate::guard!(CLOSED_FLOCK_REFUSES_OTHERS, cache.locks.closed_soon(all).is_some());
+    let is_closing = guard!(CLOSED_FLOCK_REFUSES_OTHERS, cache.locks.closed_soon(all).is_some());
     let closed = async move {
         if let Some(closed) = cache.locks.closed_soon(all) {
             _ = tokio::time::timeout(CLOSED_WITHIN, closed).await;

@@ -1,11 +1,12 @@
 //! The operations of a session that wait to be sent, in their order, and the inode ids for creates.
 
 use super::{Current, Lost};
-use crate::client::cache::pending::{Changes, WaitingRename};
-use crate::ids::{NthSession, SessionId};
-use crate::pb::{self, op};
-use crate::posix::{Touch, touched};
-use crate::seam::{self, Mono};
+use crate::cache::pending::{Changes, WaitingRename};
+use mooseng_core::ids::{NthSession, SessionId};
+use mooseng_core::pb::{self, op};
+use mooseng_core::posix::{Touch, touched};
+use mooseng_core::seam::{self, Mono};
+use mooseng_core::{guard, maybe};
 use prost::Message;
 use std::collections::VecDeque;
 use tokio::sync::oneshot;
@@ -165,7 +166,7 @@ impl Stream {
 
     /// Whether an operation belongs to a session that is over.
     pub fn is_late(&self, session: Option<NthSession>) -> bool {
-        crate::guard!(
+        guard!(
             COMMIT_SENT_IN_NEXT_SESSION,
             session.is_some_and(|session| session != self.writing())
         )
@@ -215,13 +216,13 @@ impl Stream {
     /// not be sent in a later one (rule B1): it is refused here if its session is over, and [`Session::expire`] removes
     /// it if the session ends while it waits.
     ///
-    /// [`Session::expire`]: crate::client::session::Session::expire
+    /// [`Session::expire`]: crate::session::Session::expire
     pub fn refuses(&self, session: Option<NthSession>) -> Option<Lost> {
         if self.closed {
             return Some(Lost::Closed);
         }
         let late = self.is_late(session);
-        crate::maybe!(late, "operation of a session that is over refused");
+        maybe!(late, "operation of a session that is over refused");
         late.then_some(Lost::Expired)
     }
 

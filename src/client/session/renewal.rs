@@ -2,11 +2,11 @@
 
 use super::queue::Queued;
 use super::{Lost, Session};
-use crate::client::masters::{MasterError, Masters};
-use crate::ids::NthSession;
-use crate::pb;
-use crate::seam::{self, Mono};
-use crate::wire::calls;
+use crate::masters::{MasterError, Masters};
+use mooseng_core::ids::NthSession;
+use mooseng_core::seam::{self, Mono};
+use mooseng_core::{mark, pb};
+use mooseng_wire::calls;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ impl Session {
             if state.ended || state.current.nth != nth {
                 return;
             }
-            crate::mark!("client session expired");
+            mark!("client session expired");
             tracing::warn!(
                 "this mount's session has ended, with its locks and unsynced writes: it opens a new one"
             );
@@ -145,6 +145,6 @@ pub(super) async fn open_session(
             let why = "the running mount has another export, or has just lost its session";
             return Err(MasterError::Refused(why.to_owned()));
         }
-        crate::mark!("a session was over before its client knew of it");
+        mark!("a session was over before its client knew of it");
     }
 }

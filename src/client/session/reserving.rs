@@ -1,10 +1,11 @@
 //! Requests allowances from the masters, and gives them back (rule Q2).
 
 use super::{Operation, Session};
-use crate::client::cache::allowances::Payer;
-use crate::client::cache::inode::InodeState;
-use crate::client::cache::leases::Lease;
-use crate::pb::{self, Amount, op::Op};
+use crate::cache::allowances::Payer;
+use crate::cache::inode::InodeState;
+use crate::cache::leases::Lease;
+use mooseng_core::guard;
+use mooseng_core::pb::{self, Amount, op::Op};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -26,7 +27,7 @@ impl Session {
                 runs_low,
             ));
         };
-        !crate::guard!(EARLY_ANSWER_WITHOUT_ALLOWANCE, lease.allowances.are_needed())
+        !guard!(EARLY_ANSWER_WITHOUT_ALLOWANCE, lease.allowances.are_needed())
             || lease.allowances.take(payer, need, begin)
     }
 
@@ -82,7 +83,7 @@ impl Session {
             });
         }
         // The masters would take bytes that were promised before the quota from the new allowance, unnoticed here (rule Q3).
-        let waits = crate::guard!(OLD_PROMISE_TAKES_NEW_ALLOWANCE, owes);
+        let waits = guard!(OLD_PROMISE_TAKES_NEW_ALLOWANCE, owes);
         // An inode that is kept without need would be missing from the quota until the mount is idle.
         keep.inodes += lease.allowances.creating();
         let op = pb::ReserveOp {

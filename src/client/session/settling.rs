@@ -2,13 +2,14 @@
 //! mount delays neither write-backs nor the return of leases.
 
 use super::Session;
-use crate::client::cache::truncated_tail::APPLIED_AFTER;
-use crate::ids::InodeId;
-use crate::limits::NOTICE_WAIT_MAX;
-use crate::pb::{self, op::Op};
-use crate::posix::{Touch, touched};
-use crate::seam::{self, Mono, Mutex};
-use crate::wire::calls;
+use crate::cache::truncated_tail::APPLIED_AFTER;
+use mooseng_core::ids::InodeId;
+use mooseng_core::limits::NOTICE_WAIT_MAX;
+use mooseng_core::pb::{self, op::Op};
+use mooseng_core::posix::{Touch, touched};
+use mooseng_core::seam::{self, Mono, Mutex};
+use mooseng_core::{guard, mark};
+use mooseng_wire::calls;
 
 /// The latest batch whose reply has said that notices are open.
 #[derive(Clone, Copy)]
@@ -79,8 +80,8 @@ impl Session {
     /// [`NOTICE_WAIT_MAX`] at most, even if no master answers.
     pub async fn settled(&self) {
         let Some(Open { batch, request, until }) = self.settling.0.lock().1 else { return };
-        crate::mark!("program waited for notices");
-        while crate::guard!(CHANGE_RETURNS_BEFORE_NOTICE, seam::now() < until) {
+        mark!("program waited for notices");
+        while guard!(CHANGE_RETURNS_BEFORE_NOTICE, seam::now() < until) {
             let call = self.masters.call::<calls::Settled>(&request, until);
             match tokio::time::timeout(seam::now().until(until), call).await {
                 Ok(Ok(reply)) if reply.settled => break,

@@ -1,7 +1,8 @@
 //! Renames in the stream that wait for the data of their files (rule B5).
 
 use super::{Batch, Lost, Session};
-use crate::pb::OpResult;
+use mooseng_core::mark;
+use mooseng_core::pb::OpResult;
 use std::sync::Arc;
 
 impl Session {
@@ -54,7 +55,7 @@ impl Session {
         if refused.is_empty() {
             return;
         }
-        crate::mark!("operations refused with the data that a rename needs");
+        mark!("operations refused with the data that a rename needs");
         let mut state = self.state.lock();
         if state.ended || state.current.nth != batch.nth {
             drop(state);

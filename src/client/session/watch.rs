@@ -3,19 +3,19 @@
 //! lists the inodes that the leader recalls from this mount ([`Leases`]), and those that other mounts have changed
 //! ([`Notices`]).
 //!
-//! [`Leases`]: crate::client::cache::leases::Leases
+//! [`Leases`]: crate::cache::leases::Leases
 //!
 //! A master of version 0.1.0 does not know the call. The client sends keepalives to it.
 
 use super::notices::Notices;
 use super::{Lost, Session};
-use crate::client::masters::{Masters, jitter};
-use crate::ids::NthSession;
-use crate::limits::{Limits, WATCH_ANSWER_TIME};
-use crate::pb;
-use crate::seam::{self, Mutex};
-use crate::wire::calls;
+use crate::masters::{Masters, jitter};
 use futures_util::future::{BoxFuture, OptionFuture};
+use mooseng_core::ids::NthSession;
+use mooseng_core::limits::{Limits, WATCH_ANSWER_TIME};
+use mooseng_core::seam::{self, Mutex};
+use mooseng_core::{fault, mark, pb};
+use mooseng_wire::calls;
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -90,7 +90,7 @@ impl Grants {
         let (grant, granted) = oneshot::channel();
         let mut state = self.0.lock();
         if state.early.remove(&request) {
-            crate::mark!("lock granted before it was expected");
+            mark!("lock granted before it was expected");
             let _ = grant.send(());
         } else if request >= state.first {
             state.waiting.insert(request, grant);
@@ -224,7 +224,7 @@ pub async fn run(
     };
     let mut backoff = limits.backoff();
     loop {
-        if crate::fault!("client: keepalive late") {
+        if fault!("client: keepalive late") {
             tokio::time::sleep(limits.keepalive / 2).await;
         }
         let master = watcher.masters.target();
@@ -237,7 +237,7 @@ pub async fn run(
             // This call also searches for the leader.
             Ended::Failed => watcher.session.keepalive().await,
             Ended::Unknown => {
-                crate::mark!("keepalive for a master that does not know Watch");
+                mark!("keepalive for a master that does not know Watch");
                 watcher.session.keepalive().await;
                 let _ =
                     tokio::time::timeout(limits.keepalive, left(&watcher.masters, &master)).await;
@@ -261,7 +261,9 @@ impl Watcher {
         let pool = self.masters.pool.clone();
         match pool.identify(master, limits.connect_deadline).await {
             // A master that knows leases also knows the call.
-            Ok(peer) if !crate::posix::Feature::Leases.is_in(peer.rules) => return Ended::Unknown,
+            Ok(peer) if !mooseng_core::posix::Feature::Leases.is_in(peer.rules) => {
+                return Ended::Unknown;
+            }
             Ok(_) => {}
             Err(_) => return Ended::Failed,
         }
@@ -364,7 +366,7 @@ async fn left(masters: &Masters, master: &str) {
     while masters.target() == master {
         tokio::time::sleep(masters.limits.retry_pause_max).await;
     }
-    crate::mark!("watch moved to another master");
+    mark!("watch moved to another master");
 }
 
 #[cfg(test)]

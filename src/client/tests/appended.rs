@@ -2,13 +2,13 @@
 
 use super::cluster::Cluster;
 use super::*;
-use crate::client::SetAttr;
-use crate::client::kernel::{
+use crate::SetAttr;
+use crate::kernel::{
     Call, Caller, Dropping, Frontend, KernelCache, NameChange, Probing, ReadRequest, Request,
     Route, WriteRequest,
 };
-use crate::limits::Limits;
-use crate::seam::Mutex;
+use mooseng_core::limits::Limits;
+use mooseng_core::seam::Mutex;
 use std::time::Duration;
 
 /// A fake kernel whose cache invalidations complete at once. It records from which offsets on it has dropped pages.

@@ -1,14 +1,14 @@
 //! A cluster in this process. Every server has a tokio runtime of its own, so that a test can kill it like a process.
 
-use crate::chunkserver::{Chunkserver, ChunkserverConfig};
-use crate::client::{Client, ClientConfig};
-use crate::erasure::Layout;
-use crate::limits::Limits;
-use crate::master::{self, Master, MasterConfig};
-use crate::seam::Disk;
-use crate::seam::real::{RealDisk, WatchedDisk};
-use crate::seam::rng::random_uuid;
-use crate::seam::testing::within;
+use crate::{Client, ClientConfig};
+use mooseng_chunkserver::{Chunkserver, ChunkserverConfig};
+use mooseng_core::erasure::Layout;
+use mooseng_core::limits::Limits;
+use mooseng_core::seam::Disk;
+use mooseng_core::seam::real::{RealDisk, WatchedDisk};
+use mooseng_core::seam::rng::random_uuid;
+use mooseng_core::seam::testing::within;
+use mooseng_master::{Master, MasterConfig};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ pub struct TempDir(pub PathBuf);
 
 impl TempDir {
     fn new(name: &str) -> TempDir {
-        let unique = crate::seam::rng::random_u64();
+        let unique = mooseng_core::seam::rng::random_u64();
         let path = std::env::temp_dir().join(format!("mooseng-client-{name}-{unique:x}"));
         TempDir(path)
     }
@@ -76,7 +76,7 @@ impl Cluster {
         };
         let disk: Arc<dyn Disk> = cluster.disk("m0");
         let layout = Layout::new(layout.0, layout.1).unwrap();
-        master::format(&disk, random_uuid(), layout, &cluster.limits).unwrap();
+        mooseng_master::format(&disk, random_uuid(), layout, &cluster.limits).unwrap();
         for i in 0..masters {
             cluster.start_master(i);
             cluster.wait_for_masters(i + 1);
@@ -136,7 +136,7 @@ impl Cluster {
     fn wait_for_masters(&self, count: usize) {
         let raft = self.masters[0].as_ref().unwrap().node.raft();
         self.block_on(within(30, "all masters are voters", || {
-            let founded = crate::namespace::cluster(&raft.view()).is_ok_and(|c| c.is_some());
+            let founded = mooseng_namespace::cluster(&raft.view()).is_ok_and(|c| c.is_some());
             founded && raft.members().iter().filter(|member| member.voter).count() == count
         }));
     }

@@ -2,9 +2,9 @@
 
 use super::cluster::Cluster;
 use super::*;
-use crate::client::{ListedEntry, NewNode, OpenDir, SetAttr};
-use crate::pb::FileKind;
+use crate::{ListedEntry, NewNode, OpenDir, SetAttr};
 use bytes::Bytes;
+use mooseng_core::pb::FileKind;
 use std::time::Duration;
 
 const DIR: NewNode = NewNode { kind: FileKind::Directory, mode: 0o755, uid: 0, gid: 0, rdev: 0 };
@@ -68,9 +68,9 @@ fn unlinked_files_live_while_they_are_open() {
 
 /// Waits until the masters have deleted a file that has no name left. They do so a few seconds after its last close.
 async fn wait_until_deleted(client: &Client, ino: InodeId) {
-    let end = crate::seam::now() + client.limits.attr_ttl * 10;
+    let end = mooseng_core::seam::now() + client.limits.attr_ttl * 10;
     while client.getattr(ino).await != Err(Errno::ESTALE) {
-        assert!(crate::seam::now() < end, "{ino} is still there");
+        assert!(mooseng_core::seam::now() < end, "{ino} is still there");
         client.drop_caches();
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -93,9 +93,9 @@ fn an_open_directory_can_be_changed_after_its_removal() {
         a.setxattr(dir, b"user.k", b"value", 0).await.unwrap();
         assert_eq!(a.getxattr(dir, b"user.k").await.unwrap(), "value");
         drop(open);
-        let end = crate::seam::now() + cluster.limits.attr_ttl * 10;
+        let end = mooseng_core::seam::now() + cluster.limits.attr_ttl * 10;
         while b.lookup_now(dir, b"x").await != Err(Errno::ESTALE) {
-            assert!(crate::seam::now() < end, "the closed directory is still there");
+            assert!(mooseng_core::seam::now() < end, "the closed directory is still there");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     });
@@ -223,7 +223,10 @@ fn a_renamed_file_has_its_data() {
 #[test]
 fn names_are_seen_by_others_within_the_time_to_live() {
     // The cache has room for all names of the directory.
-    let limits = crate::limits::Limits { inodes_cached_max: 64, ..crate::limits::Limits::tiny() };
+    let limits = mooseng_core::limits::Limits {
+        inodes_cached_max: 64,
+        ..mooseng_core::limits::Limits::tiny()
+    };
     let cluster = Cluster::with("names", 1, 2, (1, 1), limits);
     let (a, b) = (cluster.mount(), cluster.mount());
     cluster.block_on(async {
@@ -263,7 +266,10 @@ fn names_are_seen_by_others_within_the_time_to_live() {
 
 #[test]
 fn looking_up_a_whole_directory_takes_few_queries() {
-    let limits = crate::limits::Limits { inodes_cached_max: 4096, ..crate::limits::Limits::tiny() };
+    let limits = mooseng_core::limits::Limits {
+        inodes_cached_max: 4096,
+        ..mooseng_core::limits::Limits::tiny()
+    };
     let cluster = Cluster::with("sweep", 1, 2, (1, 1), limits);
     let (a, b) = (cluster.mount(), cluster.mount());
     cluster.block_on(async {
@@ -298,7 +304,7 @@ fn xattrs_and_modes() {
         assert_eq!(a.listxattr(ino).await.unwrap(), ["user.k"]);
         a.removexattr(ino, b"user.k").await.unwrap();
         assert!(a.listxattr(ino).await.unwrap().is_empty());
-        let suid = crate::client::SetAttr { mode: Some(0o4755), ..Default::default() };
+        let suid = crate::SetAttr { mode: Some(0o4755), ..Default::default() };
         assert_eq!(a.setattr(ino, suid).await.unwrap().mode, 0o4755);
         write(&a, handle, 0, b"by another").await.unwrap();
         a.kill_priv(handle);

@@ -2,8 +2,8 @@
 
 use super::cluster::Cluster;
 use super::*;
-use crate::limits::Limits;
-use crate::seam;
+use mooseng_core::limits::Limits;
+use mooseng_core::seam;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -218,7 +218,7 @@ fn each_descriptor_reports_a_failed_write_back_once_and_no_byte_is_lost() {
 
 #[test]
 fn an_expired_session_loses_dirty_bytes_and_reports_the_loss() {
-    use crate::wire::calls;
+    use mooseng_wire::calls;
     let cluster = Cluster::start("expired", 1, 2, (1, 1));
     let a = cluster.mount();
     cluster.block_on(async {
@@ -228,7 +228,8 @@ fn an_expired_session_loses_dirty_bytes_and_reports_the_loss() {
         let (_, dirty) = create(&a, "dirty").await;
         write(&a, dirty, 0, &noise(8, 9000)).await.unwrap();
         // Ends the session at the masters, so that the client does not know of it.
-        let request = crate::pb::CloseSessionRequest { session: a.session.current().id.get() };
+        let request =
+            mooseng_core::pb::CloseSessionRequest { session: a.session.current().id.get() };
         let until = seam::now() + Duration::from_secs(5);
         a.masters.call::<calls::CloseSession>(&request, until).await.unwrap();
         assert_eq!(a.fsync(dirty, false).await, Err(Errno::EIO));

@@ -2,8 +2,8 @@
 
 use super::cluster::Cluster;
 use super::*;
-use crate::client::{Client, SetAttr, SetTime};
-use crate::limits::Limits;
+use crate::{Client, SetAttr, SetTime};
+use mooseng_core::limits::Limits;
 use std::time::Duration;
 
 fn resize(size: u64) -> SetAttr {

@@ -3,11 +3,11 @@
 use super::cluster::Cluster;
 use super::locks::mounts;
 use super::*;
-use crate::client::{Attempt, NewNode, SetAttr, SetTime};
-use crate::limits::Limits;
-use crate::pb::FileKind;
-use crate::seam;
-use crate::wire::calls;
+use crate::{Attempt, NewNode, SetAttr, SetTime};
+use mooseng_core::limits::Limits;
+use mooseng_core::pb::FileKind;
+use mooseng_core::seam;
+use mooseng_wire::calls;
 use std::time::Duration;
 
 const DIR: NewNode = NewNode { kind: FileKind::Directory, mode: 0o755, uid: 0, gid: 0, rdev: 0 };
@@ -403,7 +403,7 @@ fn changes_that_were_lost_with_the_session_are_reported_once() {
         // Without its Watch the client does not hear at once that its session is over.
         a.tasks.lock()[0].abort();
         let session = a.session.current().id.get();
-        let request = crate::pb::CloseSessionRequest { session };
+        let request = mooseng_core::pb::CloseSessionRequest { session };
         let until = seam::now() + Duration::from_secs(5);
         b.masters.call::<calls::CloseSession>(&request, until).await.unwrap();
         a.mknod(dir, b"lost", FILE).await.unwrap();

@@ -3,10 +3,10 @@
 use super::appended::{self, frontend, read_page, size_now};
 use super::cluster::Cluster;
 use super::*;
-use crate::client::LockRequest;
-use crate::pb::LockKind;
-use crate::seam;
-use crate::wire::calls;
+use crate::LockRequest;
+use mooseng_core::pb::LockKind;
+use mooseng_core::seam;
+use mooseng_wire::calls;
 use std::future::pending;
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ pub(super) fn mounts(cluster: &Cluster) -> (Arc<Client>, Arc<Client>) {
 /// A request to lock the whole file, with the handle as the lock owner.
 fn request(client: &Client, handle: Handle, kind: Option<LockKind>) -> LockRequest {
     let inode = client.handles.get(handle).unwrap().inode.id;
-    let family = crate::pb::LockFamily::Fcntl;
+    let family = mooseng_core::pb::LockFamily::Fcntl;
     LockRequest { inode, handle, owner: handle.0, family, pid: 1, kind, start: 0, last: u64::MAX }
 }
 
@@ -45,7 +45,8 @@ async fn try_lock(client: &Client, handle: Handle, kind: Option<LockKind>) -> Re
 
 /// Ends the client's session at the masters, and waits until the client knows.
 async fn end_session(client: &Arc<Client>) {
-    let request = crate::pb::CloseSessionRequest { session: client.session.current().id.get() };
+    let request =
+        mooseng_core::pb::CloseSessionRequest { session: client.session.current().id.get() };
     let until = seam::now() + Duration::from_secs(5);
     client.masters.call::<calls::CloseSession>(&request, until).await.unwrap();
     client.session.keepalive().await;

@@ -31,7 +31,7 @@ impl Subscriber for Printer {
     fn event(&self, event: &Event<'_>) {
         let mut line = Line(String::new());
         event.record(&mut line);
-        let ms = crate::seam::now().0 / 1_000_000;
+        let ms = mooseng_core::seam::now().0 / 1_000_000;
         let meta = event.metadata();
         eprintln!("{ms} {} {}{}", meta.level(), meta.target(), line.0);
     }

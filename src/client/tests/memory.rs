@@ -2,8 +2,8 @@
 
 use super::cluster::Cluster;
 use super::{close, create, noise, open, write};
-use crate::limits::Limits;
 use futures_util::future::join_all;
+use mooseng_core::limits::Limits;
 
 const FILES: usize = 64;
 const FILE_BYTES: usize = 2 << 20;

@@ -11,10 +11,10 @@ mod log;
 mod memory;
 mod watch;
 
-use crate::client::{Client, Handle, NewFile};
-use crate::errno::Errno;
-use crate::ids::{InodeId, ROOT};
-use crate::seam::testing::{Dice, noise};
+use crate::{Client, Handle, NewFile};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{InodeId, ROOT};
+use mooseng_core::seam::testing::{Dice, noise};
 use std::sync::Arc;
 
 const READ_WRITE: NewFile = NewFile { mode: 0o644, flags: libc::O_RDWR, uid: 0, gid: 0 };
@@ -28,7 +28,7 @@ async fn create(client: &Arc<Client>, name: &str) -> (InodeId, Handle) {
 /// Opens a file by name. If another mount has just created or replaced it, this mount's caches may hide that for their
 /// time to live, so this function tries again.
 async fn open(client: &Arc<Client>, name: &str, flags: i32) -> (InodeId, Handle) {
-    let until = crate::seam::now() + client.limits.attr_ttl * 2;
+    let until = mooseng_core::seam::now() + client.limits.attr_ttl * 2;
     loop {
         let found = client.lookup(ROOT, name.as_bytes()).await;
         let errno = match found {
@@ -39,7 +39,7 @@ async fn open(client: &Arc<Client>, name: &str, flags: i32) -> (InodeId, Handle)
             Err(errno) => errno,
         };
         let may_be_stale = matches!(errno, Errno::ENOENT | Errno::ESTALE);
-        assert!(may_be_stale && crate::seam::now() < until, "{name}: {errno:?}");
+        assert!(may_be_stale && mooseng_core::seam::now() < until, "{name}: {errno:?}");
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     }
 }

@@ -2,16 +2,16 @@
 
 use super::cluster::Cluster;
 use super::*;
-use crate::client::cache::Cache;
-use crate::client::masters::Masters;
-use crate::client::masters::query::Queries;
-use crate::client::ops::locks;
-use crate::client::session::watch;
-use crate::client::session::{Operation, Session};
-use crate::limits::Limits;
-use crate::pb::{self, op::Op, query::Query};
-use crate::seam::{self, Mutex};
-use crate::wire::{
+use crate::cache::Cache;
+use crate::masters::Masters;
+use crate::masters::query::Queries;
+use crate::ops::locks;
+use crate::session::watch;
+use crate::session::{Operation, Session};
+use mooseng_core::limits::Limits;
+use mooseng_core::pb::{self, op::Op, query::Query};
+use mooseng_core::seam::{self, Mutex};
+use mooseng_wire::{
     Call, Handler, Identity, Incoming, Outgoing, Peer, Pool, Refusal, Role, Server, calls,
 };
 use std::collections::BTreeSet;
@@ -107,7 +107,7 @@ async fn session(rules_known: u32) -> (Arc<Master>, Server, Arc<Masters>, Arc<Se
 
 #[tokio::test]
 async fn a_client_tells_the_leader_what_it_has_heard() {
-    let (master, _server, masters, session) = session(crate::posix::RULES_0_2).await;
+    let (master, _server, masters, session) = session(mooseng_core::posix::RULES_0_2).await;
     let (_, first) = session.grants.draw();
     let (_, second) = session.grants.draw();
     assert_eq!((first, second), (1, 2));
@@ -129,7 +129,7 @@ async fn a_client_tells_the_leader_what_it_has_heard() {
 /// Two programs share a lock owner, and so one lock. The leader that granted the lock died before it told the client.
 #[tokio::test]
 async fn a_client_asks_about_requests_that_the_next_leader_does_not_name() {
-    let (master, _server, masters, session) = session(crate::posix::RULES_0_2).await;
+    let (master, _server, masters, session) = session(mooseng_core::posix::RULES_0_2).await;
     let queries = Queries::new(masters.clone());
     let requests = [(); 4].map(|()| session.grants.draw().1);
     // The fake master reports requests 1 and 2 as granted without being asked.

@@ -7,18 +7,19 @@
 
 use super::WriteBack;
 use super::commit::{RUNS_WITH_INLINE_MAX, chunk_extent, commit_op, epochs_of, inline_extents};
-use crate::client::cache::dirty_map::runs;
-use crate::client::cache::extents::Source;
-use crate::client::cache::inode::{Inode, InodeState};
-use crate::client::cache::uncommitted::Flight;
-use crate::client::chunks::writers::Placed;
-use crate::client::session::Operation;
-use crate::errno::Errno;
-use crate::limits::BLOCK_BYTES;
-use crate::pb::{CommitOp, Extent, OpResult};
-use crate::posix::clip;
-use crate::seam::Mono;
+use crate::cache::dirty_map::runs;
+use crate::cache::extents::Source;
+use crate::cache::inode::{Inode, InodeState};
+use crate::cache::uncommitted::Flight;
+use crate::chunks::writers::Placed;
+use crate::session::Operation;
 use bytes::Bytes;
+use mooseng_core::errno::Errno;
+use mooseng_core::limits::BLOCK_BYTES;
+use mooseng_core::pb::{CommitOp, Extent, OpResult};
+use mooseng_core::posix::clip;
+use mooseng_core::seam::Mono;
+use mooseng_core::{fault, mark};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -92,7 +93,7 @@ impl WriteBack {
             if !is_refused {
                 return outcome;
             }
-            crate::mark!("appends refused, sent elsewhere");
+            mark!("appends refused, sent elsewhere");
         }
     }
 
@@ -119,7 +120,7 @@ impl WriteBack {
                 let commit = commit_op(inode, inline_extents(&lined_up(flight, 0)));
                 match self.commit(inode, flight, CommitOp { append: true, ..commit }, true).await {
                     Err(Errno::EFBIG | Errno::E2BIG) => {
-                        crate::mark!("inline append refused");
+                        mark!("inline append refused");
                     }
                     outcome => return outcome.map(|()| None),
                 }
@@ -157,7 +158,7 @@ impl WriteBack {
     /// The inline pieces among the next extents of the file. Long appends of other mounts leave such pieces behind,
     /// which would take the room of new ones for ever.
     async fn sweep(&self, inode: &Arc<Inode>) -> Result<Moved, Errno> {
-        crate::mark!("file searched for inline pieces");
+        mark!("file searched for inline pieces");
         let from = *inode.lock().file().uncommitted.swept_to();
         self.loader.load_extents(inode, from, Duration::ZERO).await?;
         let mut state = inode.lock();
@@ -180,7 +181,7 @@ impl WriteBack {
         mut commit: CommitOp,
         until: Mono,
     ) -> Result<(), Errno> {
-        if crate::fault!("client: commit late") {
+        if fault!("client: commit late") {
             tokio::time::sleep(self.limits.retry_pause * 2).await;
         }
         let mut backoff = self.limits.backoff();
@@ -191,7 +192,7 @@ impl WriteBack {
                 // Behind the end of the file lie extents that a truncation has left to the purge. Two halves would
                 // tear a record, so the commit waits for the purge.
                 Err(Errno::E2BIG) if self.masters.pool.clock().now() < until => {
-                    crate::mark!("append waited for a purge");
+                    mark!("append waited for a purge");
                     tokio::time::sleep(backoff.pause()).await;
                 }
                 Err(Errno::E2BIG) => return Err(Errno::EIO),
@@ -225,7 +226,7 @@ impl WriteBack {
             if let Some(result) = self.masters.pool.clock().timeout(deadline, &mut ended).await {
                 return result.and_then(|result| Errno::check(result.errno).map(|()| result));
             }
-            crate::mark!("append outlived its deadline");
+            mark!("append outlived its deadline");
             tracing::warn!(inode = %inode.id, "appended data waits for the masters; fsync reports it");
             self.cache.failed(inode.lock().file(), Errno::EIO);
             inode.changed.notify_waiters();

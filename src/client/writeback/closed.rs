@@ -2,11 +2,11 @@
 //! If the client cannot commit such data for too long, it discards the data.
 
 use super::{Mount, WriteBack};
-use crate::client::cache::file::FileData;
-use crate::client::cache::inode::{Inode, InodeState};
-use crate::client::cache::uncommitted::Fate;
-use crate::errno::Errno;
-use crate::seam;
+use crate::cache::file::FileData;
+use crate::cache::inode::{Inode, InodeState};
+use crate::cache::uncommitted::Fate;
+use mooseng_core::errno::Errno;
+use mooseng_core::seam;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 

@@ -2,21 +2,22 @@
 //! and a commit makes them part of the file when every server of these chunks has made them durable.
 
 use super::WriteBack;
-use crate::client::cache::dirty_map::{Run, runs};
-use crate::client::cache::inode::{Inode, InodeState};
-use crate::client::cache::uncommitted::Flight;
-use crate::client::chunks::encode::{Rope, partial_layout};
-use crate::client::chunks::writers::Placed;
-use crate::client::session::Operation;
-use crate::erasure::Layout;
-use crate::errno::Errno;
-use crate::limits::BLOCK_BYTES;
-use crate::pb::extent::Source;
-use crate::pb::{ChunkEpoch, ChunkRange, CommitOp, Extent, op};
-use crate::posix::clip;
-use crate::seam::Mono;
+use crate::cache::dirty_map::{Run, runs};
+use crate::cache::inode::{Inode, InodeState};
+use crate::cache::uncommitted::Flight;
+use crate::chunks::writers::Placed;
+use crate::session::Operation;
 use bytes::Bytes;
 use futures_util::future::join_all;
+use mooseng_chunks::encode::{Rope, partial_layout};
+use mooseng_core::erasure::Layout;
+use mooseng_core::errno::Errno;
+use mooseng_core::limits::BLOCK_BYTES;
+use mooseng_core::pb::extent::Source;
+use mooseng_core::pb::{ChunkEpoch, ChunkRange, CommitOp, Extent, op};
+use mooseng_core::posix::clip;
+use mooseng_core::seam::Mono;
+use mooseng_core::{fault, guard, mark, maybe, shrunk};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -54,7 +55,7 @@ impl WriteBack {
             match self.commit(inode, flight, commit, true).await {
                 // The file has more inline bytes than this client knows of. So the flight goes into a chunk.
                 Err(Errno::EFBIG | Errno::E2BIG) => {
-                    crate::mark!("inline flush refused");
+                    mark!("inline flush refused");
                     inode.lock().file().inline_full = true;
                 }
                 Ok(()) => {
@@ -70,7 +71,7 @@ impl WriteBack {
         {
             match self.store_in_chunks(inode, &longer, Some(change), (urgent, until)).await {
                 Err(Errno::EAGAIN) => {
-                    crate::mark!("file changed while its inline end was moved");
+                    mark!("file changed while its inline end was moved");
                 }
                 other => {
                     inode.lock().file().inline_full &= other.is_err();
@@ -95,7 +96,7 @@ impl WriteBack {
         let mut left = runs(&flight.pieces);
         while !left.is_empty() {
             let durable = self.place_durably(inode, &flight.pieces, left, (urgent, until)).await?;
-            if crate::fault!("client: commit late") {
+            if fault!("client: commit late") {
                 tokio::time::sleep(self.limits.retry_pause * 2).await;
             }
             if let Err(errno) = self.wait_for_turn(inode, flight).await {
@@ -105,7 +106,7 @@ impl WriteBack {
             let refused = self.commit_placed(inode, flight, durable, change).await?;
             left = self.take_back(&flight.pieces, refused);
             left.sort_by_key(|run| run.off);
-            crate::maybe!(!left.is_empty(), "bytes placed again elsewhere");
+            maybe!(!left.is_empty(), "bytes placed again elsewhere");
         }
         Ok(())
     }
@@ -132,7 +133,7 @@ impl WriteBack {
             let (durable, lost) = self.make_durable(placed).await;
             ready.extend(durable);
             left = self.take_back(pieces, lost);
-            crate::maybe!(!left.is_empty(), "bytes placed again elsewhere");
+            maybe!(!left.is_empty(), "bytes placed again elsewhere");
         }
         Ok(ready)
     }
@@ -160,7 +161,7 @@ impl WriteBack {
     /// Waits until all earlier flights of the inode have ended, because flights commit in their order. Fails with EIO
     /// if this flight was given up meanwhile.
     pub(super) async fn wait_for_turn(&self, inode: &Inode, flight: &Flight) -> Result<(), Errno> {
-        if crate::fault!("client: write-back fails") {
+        if fault!("client: write-back fails") {
             return Err(Errno::EIO);
         }
         let ready = |state: &mut InodeState| {
@@ -329,7 +330,7 @@ impl WriteBack {
         placed.sort_by_key(|part| part.off);
         let mut batches = Vec::new();
         while !placed.is_empty() {
-            let rest = placed.split_off(placed.len().min(crate::shrunk!(COMMIT_EXTENTS_MAX, 32)));
+            let rest = placed.split_off(placed.len().min(shrunk!(COMMIT_EXTENTS_MAX, 32)));
             batches.push(std::mem::replace(&mut placed, rest));
         }
         let (last, is_all) = (batches.len() as i64 - 1, batches.len() == 1);
@@ -348,7 +349,7 @@ impl WriteBack {
             match outcome {
                 Ok(()) => batch.iter().for_each(|part| self.writers.release(part)),
                 Err(Errno::ECANCELED) => {
-                    crate::mark!("commit refused, sent elsewhere");
+                    mark!("commit refused, sent elsewhere");
                     batch.iter().for_each(|part| self.writers.lost(&part.chunk, &[]));
                     refused.extend(batch);
                 }
@@ -382,7 +383,7 @@ impl WriteBack {
                 // The commit of the first half would change the file, so the second half would fail with EAGAIN.
                 Err(Errno::E2BIG) if commit.if_change.is_some() => return Err(Errno::EAGAIN),
                 Err(Errno::E2BIG) => {
-                    crate::mark!("commit in steps");
+                    mark!("commit in steps");
                     is_all = false;
                     // A flight that was given up meanwhile must not be committed over newer bytes.
                     self.wait_for_turn(inode, flight).await?;
@@ -453,7 +454,7 @@ impl WriteBack {
         };
         let commit = Operation::of(flight.session, op::Op::Commit(commit));
         let commit = Operation { rename, patient, ..commit };
-        let outcome = if crate::guard!(APPEND_REPEATED_AFTER_TIMEOUT, flight.floats) {
+        let outcome = if guard!(APPEND_REPEATED_AFTER_TIMEOUT, flight.floats) {
             self.await_append(inode, flight, commit).await
         } else {
             self.session.run(commit).await

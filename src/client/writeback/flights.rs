@@ -6,14 +6,14 @@
 //! recorded.
 
 use super::WriteBack;
-use crate::client::cache::file::FileData;
-use crate::client::cache::inode::{Inode, InodeState};
-use crate::client::cache::uncommitted::Flight;
-use crate::erasure::Layout;
-use crate::errno::Errno;
-use crate::ids::InodeId;
-use crate::seam;
+use crate::cache::file::FileData;
+use crate::cache::inode::{Inode, InodeState};
+use crate::cache::uncommitted::Flight;
 use futures_util::future::join_all;
+use mooseng_core::erasure::Layout;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::{fault, seam};
 use std::sync::Arc;
 
 /// Most flights of one inode at once, so that one is committed while the next one is stored.
@@ -92,10 +92,10 @@ impl WriteBack {
             .uncommitted
             .dirty_since()
             .is_some_and(|t| now.since(t) >= self.limits.dirty_age_max);
-        if old && !pressure && crate::fault!("client: flush late") {
+        if old && !pressure && fault!("client: flush late") {
             return None;
         }
-        let old = old || crate::fault!("client: flush early");
+        let old = old || fault!("client: flush early");
         if old || pressure {
             return Some(Due::Old);
         }

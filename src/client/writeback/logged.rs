@@ -3,14 +3,14 @@
 
 use super::WriteBack;
 use super::commit::{commit_op, inline_extents};
-use crate::client::cache::inode::Inode;
-use crate::client::cache::uncommitted::Flight;
-use crate::errno::Errno;
-use crate::pb::CommitOp;
-use crate::posix::effects::without_privileges;
-use crate::posix::rewrites::LOGGED_FACTOR;
-use crate::posix::{Feature, clip};
-use crate::seam;
+use crate::cache::inode::Inode;
+use crate::cache::uncommitted::Flight;
+use mooseng_core::errno::Errno;
+use mooseng_core::pb::CommitOp;
+use mooseng_core::posix::effects::without_privileges;
+use mooseng_core::posix::rewrites::LOGGED_FACTOR;
+use mooseng_core::posix::{Feature, clip};
+use mooseng_core::{mark, seam};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ impl WriteBack {
         if let Err(errno @ (Errno::EFBIG | Errno::E2BIG | Errno::EBUSY | Errno::EOPNOTSUPP)) =
             outcome
         {
-            crate::mark!("logged write refused");
+            mark!("logged write refused");
             let work = untidy.of(inode, now);
             work.paused_until = now + PAUSE;
             if errno == Errno::EFBIG {
@@ -66,7 +66,7 @@ impl WriteBack {
             self.begin_move(work);
         }
         drop(untidy);
-        crate::mark!("write logged");
+        mark!("write logged");
         self.note_short_runs(inode, flight);
         outcome.map(|()| true)
     }

@@ -8,15 +8,15 @@ mod logged;
 mod rewrite;
 mod untidy;
 
-use crate::client::cache::Cache;
-use crate::client::cache::inode::Inode;
-use crate::client::chunks::writers::Writers;
-use crate::client::loader::Loader;
-use crate::client::masters::Masters;
-use crate::client::masters::classes::Classes;
-use crate::client::session::Session;
-use crate::limits::Limits;
-use crate::seam::Mutex;
+use crate::cache::Cache;
+use crate::cache::inode::Inode;
+use crate::chunks::writers::Writers;
+use crate::loader::Loader;
+use crate::masters::Masters;
+use crate::masters::classes::Classes;
+use crate::session::Session;
+use mooseng_core::limits::Limits;
+use mooseng_core::seam::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -30,7 +30,7 @@ pub trait Mount: Send + Sync {
 pub struct WriteBack {
     mount: Weak<dyn Mount>,
     limits: Arc<Limits>,
-    runtime: crate::seam::Spawner,
+    runtime: mooseng_core::seam::Spawner,
     masters: Arc<Masters>,
     cache: Arc<Cache>,
     session: Arc<Session>,
@@ -58,7 +58,7 @@ impl WriteBack {
         WriteBack {
             mount,
             limits: cache.limits.clone(),
-            runtime: crate::seam::Spawner::current(),
+            runtime: mooseng_core::seam::Spawner::current(),
             masters,
             cache,
             session,

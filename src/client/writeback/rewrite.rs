@@ -4,19 +4,19 @@
 use super::WriteBack;
 use super::commit::{chunk_extent, epochs_of};
 use super::untidy::Work;
-use crate::client::cache::dirty_map::runs;
-use crate::client::cache::inode::Inode;
-use crate::client::cache::uncommitted::Flight;
-use crate::client::chunks::writers::Placed;
-use crate::client::session::Operation;
-use crate::errno::{Errno, refuse_if};
-use crate::ids::ChunkId;
-use crate::pb::{Extent, RewriteOp, extent::Source, op::Op};
-use crate::posix::rewrites::{REWRITTEN_MAX, fingerprint};
-use crate::posix::{Feature, clip};
-use crate::seam;
+use crate::cache::dirty_map::runs;
+use crate::cache::inode::Inode;
+use crate::cache::uncommitted::Flight;
+use crate::chunks::writers::Placed;
+use crate::session::Operation;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::ChunkId;
+use mooseng_core::pb::{Extent, RewriteOp, extent::Source, op::Op};
+use mooseng_core::posix::rewrites::{REWRITTEN_MAX, fingerprint};
+use mooseng_core::posix::{Feature, clip};
+use mooseng_core::{fault, maybe, seam};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -183,7 +183,7 @@ impl WriteBack {
         let (page, is_all) = self.loader.extents(inode.id, (range.start, range.end)).await?;
         range.start = page.last().filter(|_| !is_all).map_or(range.end, end_of);
         let units = worth_merging(&page, self.replaced_max());
-        crate::maybe!(!units.is_empty(), "short extents merged");
+        maybe!(!units.is_empty(), "short extents merged");
         self.rewrite(inode, &units).await?;
         Ok(units.iter().flatten().map(|extent| extent.len).sum())
     }
@@ -196,7 +196,7 @@ impl WriteBack {
         let until = self.masters.pool.clock().now() + self.limits.operation_deadline;
         let mut placed = self.place_durably(inode, &pieces, runs(&pieces), (true, until)).await?;
         placed.sort_by_key(|part| part.off);
-        if crate::fault!("client: commit late") {
+        if fault!("client: commit late") {
             tokio::time::sleep(self.limits.retry_pause * 2).await;
         }
         let outcome = self.replace(inode, units, &placed).await;
@@ -249,7 +249,7 @@ impl WriteBack {
             let left = (0..).zip(ranges).filter(|(nth, _)| taken & (1 << nth) == 0);
             skipped.extend(left.map(|(_, range)| range));
         }
-        crate::maybe!(!skipped.is_empty(), "range changed while it was rewritten");
+        maybe!(!skipped.is_empty(), "range changed while it was rewritten");
         Ok(skipped)
     }
 }

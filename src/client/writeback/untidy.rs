@@ -1,8 +1,9 @@
 //! The files that this mount has left with logged pieces or with many short extents, until it has rewritten these (rule A12).
 
-use crate::client::cache::inode::Inode;
-use crate::ids::InodeId;
-use crate::seam::Mono;
+use crate::cache::inode::Inode;
+use mooseng_core::ids::InodeId;
+use mooseng_core::seam::Mono;
+use mooseng_core::shrunk;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -60,7 +61,7 @@ pub(super) struct Untidy {
 impl Untidy {
     /// Whether one more file may have logged pieces.
     pub fn has_room(&self) -> bool {
-        self.files.len() < crate::shrunk!(FILES_MAX) * 2
+        self.files.len() < shrunk!(FILES_MAX) * 2
     }
 
     /// The work for a file that was just written.
@@ -81,8 +82,7 @@ impl Untidy {
 
     /// [`Untidy::of`] for a file with short runs; `None` if too many have some.
     pub fn of_scattered(&mut self, inode: &Arc<Inode>, now: Mono) -> Option<&mut Work> {
-        let has_room =
-            self.files.len() < crate::shrunk!(FILES_MAX) || self.files.contains_key(&inode.id);
+        let has_room = self.files.len() < shrunk!(FILES_MAX) || self.files.contains_key(&inode.id);
         has_room.then(|| self.of(inode, now))
     }
 }

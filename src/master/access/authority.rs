@@ -2,22 +2,23 @@
 //! a master's key leaves it (rule H2), and draws ticket keys (rule H5). Each master copies the roster from its tables
 //! into its credential.
 
-use crate::errno::Errno;
-use crate::ids::ServerId;
-use crate::master::Shared;
-use crate::master::chunks::replicas;
-use crate::master::leadership::{must_lead, refusal};
-use crate::master::node::moves;
-use crate::namespace::tables::{Authority, Gate, Masters, Servers};
-use crate::pb::access_cmd::Kind;
-use crate::pb::{self, Credential};
-use crate::posix::Feature;
-use crate::seam::{self, Mono, rng};
-use crate::tables::{Read, View};
-use crate::trust::ticket::Right;
-use crate::trust::{Stage, keys};
-use crate::wire::{Refusal, RefusalCode};
+use crate::Shared;
+use crate::chunks::replicas;
+use crate::leadership::{must_lead, refusal};
+use crate::node::moves;
 use bytes::Bytes;
+use mooseng_core::errno::Errno;
+use mooseng_core::guard;
+use mooseng_core::ids::ServerId;
+use mooseng_core::pb::access_cmd::Kind;
+use mooseng_core::pb::{self, Credential};
+use mooseng_core::posix::Feature;
+use mooseng_core::seam::{self, Mono, rng};
+use mooseng_core::trust::ticket::Right;
+use mooseng_core::trust::{Stage, keys};
+use mooseng_namespace::tables::{Authority, Gate, Masters, Servers};
+use mooseng_tables::{Read, View};
+use mooseng_wire::{Refusal, RefusalCode};
 use std::time::Duration;
 
 /// The newest ticket key, and when this master first saw it, also as a follower.
@@ -120,7 +121,7 @@ pub(crate) async fn round(shared: &Shared) -> Result<(), Refusal> {
     // The wall clock helps where masters restart more often than keys change. If it is wrong, one key is drawn early.
     let by_clock = Duration::from_nanos(shared.raft.clock_ns().saturating_sub(gate.since_ns));
     let age = key_age(shared, &gate);
-    if crate::guard!(TICKET_KEY_NEVER_ROTATED, age.max(by_clock) >= shared.limits.ticket_period)
+    if guard!(TICKET_KEY_NEVER_ROTATED, age.max(by_clock) >= shared.limits.ticket_period)
         && age > shared.limits.ticket_delay()
     {
         commit(shared, Kind::TicketKey(pb::TicketKeyCmd { secret: ticket_secret(), alone: false }))
@@ -188,8 +189,7 @@ pub(crate) async fn change_roster(shared: &Shared, why: Change) -> Result<bool, 
     }
     let has_left = |master: &pb::RosterMaster| !master.key.is_empty() && !new.has_key(&master.key);
     let mut command = pb::ChangeRosterCmd::default();
-    if why != Change::Members
-        || crate::guard!(MASTER_REMOVAL_KEEPS_ROOT, old.masters.iter().any(has_left))
+    if why != Change::Members || guard!(MASTER_REMOVAL_KEEPS_ROOT, old.masters.iter().any(has_left))
     {
         // The master that leaves must neither draw the new secrets nor get them in the log.
         let raft = &shared.raft;

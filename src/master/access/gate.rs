@@ -1,18 +1,19 @@
 //! Who may make which call to a master (rule H1). docs/internals/protocol.md has the list.
 
 use super::authority;
-use crate::guard;
-use crate::ids::{InodeId, ServerId, SessionId};
-use crate::master::Shared;
-use crate::master::leadership::refusal;
-use crate::namespace::tables::{
+use crate::Shared;
+use crate::leadership::refusal;
+use bytes::Bytes;
+use mooseng_core::guard;
+use mooseng_core::ids::{InodeId, ServerId, SessionId};
+use mooseng_core::pb::{self, NodeRole};
+use mooseng_core::trust::{self, Stage};
+use mooseng_namespace::Covers;
+use mooseng_namespace::tables::{
     Counters, Exports, Inodes, Parties, ServerUuids, Servers, Sessions,
 };
-use crate::pb::{self, NodeRole};
-use crate::tables::{Read, Table, View};
-use crate::trust::{self, Stage};
-use crate::wire::{Peer, Refusal, RefusalCode, Role, address};
-use bytes::Bytes;
+use mooseng_tables::{Read, Table, View};
+use mooseng_wire::{Peer, Refusal, RefusalCode, Role, address};
 use std::collections::BTreeSet;
 
 /// Sessions whose mounts have shown a certificate, while calls in clear are allowed too.
@@ -303,7 +304,7 @@ pub(crate) fn keep_disks(why: &str) -> String {
     format!(
         "{why}, but these disks may hold the only replicas of chunks: to keep them as a new \
          chunkserver, start with --join TOKEN and {}",
-        crate::store::ADOPT_FLAG
+        mooseng_wire::ADOPT_FLAG
     )
 }
 

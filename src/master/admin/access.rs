@@ -2,17 +2,21 @@
 
 use super::failure::Failure;
 use super::{access_keys, admission, exports, linearizable_view};
-use crate::ids::SessionId;
-use crate::master::Shared;
-use crate::master::access::authority::{self, Change};
-use crate::master::chunkservers;
-use crate::namespace::tables::{Exports, Parties, Sessions, Volumes};
-use crate::pb::{self, AccessReply, NodeRole, access_cmd::Kind as Command, access_request::Kind};
-use crate::posix::Feature;
-use crate::seam::{self, rng};
-use crate::tables::{Key, Read, Table, TableError, View};
-use crate::trust::{fingerprint, keys};
+use crate::Shared;
+use crate::access::authority::{self, Change};
+use crate::chunkservers;
 use bytes::Bytes;
+use mooseng_core::ids::SessionId;
+use mooseng_core::pb::{
+    self, AccessReply, NodeRole, access_cmd::Kind as Command, access_request::Kind,
+};
+use mooseng_core::posix::Feature;
+use mooseng_core::seam::{self, rng};
+use mooseng_core::shrunk;
+use mooseng_core::trust::{fingerprint, keys};
+use mooseng_namespace::Covers;
+use mooseng_namespace::tables::{Exports, Parties, Sessions, Volumes};
+use mooseng_tables::{Key, Read, Table, TableError, View};
 use std::sync::Arc;
 use tonic::Code;
 
@@ -208,7 +212,7 @@ pub(super) fn page<T: Table<Key: Default>, M: prost::Message>(
     let (mut all, mut bytes) = (Vec::new(), 0);
     for (nth, row) in view.range::<T>(&from, None).enumerate() {
         let (key, row) = row.map_err(shared.stops())?;
-        if nth == crate::shrunk!(PAGE_ROWS)
+        if nth == shrunk!(PAGE_ROWS)
             || bytes > PAGE_BYTES
             || (page.limit > 0 && all.len() == page.limit as usize)
         {

@@ -2,14 +2,14 @@
 
 use super::failure::Failure;
 use super::{access, vet_rules};
-use crate::errno::Errno;
-use crate::limits::SECRET_RELIED_ON;
-use crate::master::Shared;
-use crate::master::access::authority;
-use crate::namespace::tables::AccessKeys;
-use crate::pb::{self, access_cmd::Kind};
-use crate::posix::Feature;
-use crate::tables::View;
+use crate::Shared;
+use crate::access::authority;
+use mooseng_core::errno::Errno;
+use mooseng_core::limits::SECRET_RELIED_ON;
+use mooseng_core::pb::{self, access_cmd::Kind};
+use mooseng_core::posix::Feature;
+use mooseng_namespace::tables::AccessKeys;
+use mooseng_tables::View;
 
 /// All keys, without their secrets.
 pub(super) fn list(shared: &Shared, view: &View) -> Result<pb::AccessReply, Failure> {

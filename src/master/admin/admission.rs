@@ -2,20 +2,20 @@
 
 use super::failure::Failure;
 use super::{Admin, linearizable_view};
-use crate::ids::{NodeId, ServerId, SessionId};
-use crate::master::Shared;
-use crate::master::access::{authority, gate};
-use crate::namespace::tables::{
+use crate::Shared;
+use crate::access::{authority, gate};
+use bytes::Bytes;
+use mooseng_core::ids::{NodeId, ServerId, SessionId};
+use mooseng_core::pb::{self, NodeRole, access_cmd::Kind, admin_answer::Answer, admin_call::Call};
+use mooseng_core::posix::Feature;
+use mooseng_core::seam;
+use mooseng_core::seam::Mono;
+use mooseng_core::trust::{self, fingerprint, keys};
+use mooseng_namespace::tables::{
     Exports, MasterIncarnations, Masters, Parties, ServerUuids, Servers, SessionNonces, Sessions,
 };
-use crate::pb::{self, NodeRole, access_cmd::Kind, admin_answer::Answer, admin_call::Call};
-use crate::posix::Feature;
-use crate::seam;
-use crate::seam::Mono;
-use crate::tables::{Read, TableError, View};
-use crate::trust::{self, fingerprint, keys};
-use crate::wire::{Incoming, Outgoing, Peer, Refusal, RefusalCode, address, calls};
-use bytes::Bytes;
+use mooseng_tables::{Read, TableError, View};
+use mooseng_wire::{Incoming, Outgoing, Peer, Refusal, RefusalCode, address, calls};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +38,7 @@ fn refused(why: impl Into<String>) -> Failure {
 }
 
 /// Answers the call Enrol on any master: only this one knows the caller's key, address and user.
-pub(in crate::master) async fn enrol(
+pub(crate) async fn enrol(
     shared: &Arc<Shared>,
     peer: &Peer,
     incoming: Incoming,

@@ -4,17 +4,17 @@ mod managers;
 
 use super::failure::Failure;
 use super::ops;
-use crate::ids::{InodeId, ROOT};
-use crate::master::Shared;
-use crate::master::access::authority;
-use crate::master::access::gate::{self, Pass, Standing};
-use crate::master::admin;
-use crate::namespace::tables::{Inodes, Parties};
-use crate::pb::{self, access_request::Kind, admin_answer::Answer, admin_call::Call};
-use crate::posix::rights::{Guarded, READ, WRITE};
-use crate::tables::Read;
-use crate::wire::{Peer, Refusal, RefusalCode};
+use crate::Shared;
+use crate::access::authority;
+use crate::access::gate::{self, Pass, Standing};
+use crate::admin;
 use bytes::Bytes;
+use mooseng_core::ids::{InodeId, ROOT};
+use mooseng_core::pb::{self, access_request::Kind, admin_answer::Answer, admin_call::Call};
+use mooseng_core::posix::rights::{Guarded, READ, WRITE};
+use mooseng_namespace::tables::{Inodes, Parties};
+use mooseng_tables::Read;
+use mooseng_wire::{Peer, Refusal, RefusalCode};
 use std::sync::Arc;
 use tonic::Code;
 
@@ -89,7 +89,7 @@ impl Caller {
             return Err(Failure::new(Code::Unauthenticated, text));
         }
         let key = self.key(&call).filter(|key| !key.is_empty());
-        let by = match (pb::clip(user, 64), key.map(|key| crate::trust::short(&key))) {
+        let by = match (pb::clip(user, 64), key.map(|key| mooseng_core::trust::short(&key))) {
             (user, None) if user.is_empty() => user,
             (user, None) => format!(" ({user})"),
             (user, Some(key)) if user.is_empty() => format!(" (key {key})"),

@@ -2,16 +2,15 @@
 
 use super::failure::Failure;
 use super::{linearizable_view, vet_rules};
-use crate::errno::Errno;
-use crate::ids::{ChunkId, InodeId, ServerId};
-use crate::master::Shared;
-use crate::master::chunkservers;
-use crate::master::jobs::scan;
-use crate::namespace::tables::{Chunks, Counters, Inodes, Refs, Servers};
-use crate::pb::{self, proposal};
-use crate::placement;
-use crate::posix::Feature;
-use crate::tables::{Read, TableError, View};
+use crate::Shared;
+use crate::chunkservers;
+use crate::jobs::scan;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{ChunkId, InodeId, ServerId};
+use mooseng_core::pb::{self, proposal};
+use mooseng_core::posix::Feature;
+use mooseng_namespace::tables::{Chunks, Counters, Inodes, Refs, Servers};
+use mooseng_tables::{Read, TableError, View};
 use std::collections::BTreeSet;
 use tonic::Code;
 
@@ -74,13 +73,14 @@ async fn needed(shared: &Shared, view: &View, server: ServerId) -> Result<String
     let (mut waiting, mut blocked, mut lost, none) = (0, 0, Vec::new(), BTreeSet::new());
     each_chunk_on(view, &[server], |chunk| {
         let bad = bad.get(&chunk.id).unwrap_or(&none);
-        if placement::health(&chunk, &servers, bad).spare < 0 {
+        if mooseng_placement::health(&chunk, &servers, bad).spare < 0 {
             lost.push(ChunkId(chunk.id));
         } else {
             let is_sampled = waiting < SAMPLED_CHUNKS;
             blocked += usize::from(
                 is_sampled
-                    && placement::plan(&chunk, &servers, bad, 0) == placement::Repair::Blocked,
+                    && mooseng_placement::plan(&chunk, &servers, bad, 0)
+                        == mooseng_placement::Repair::Blocked,
             );
             waiting += 1;
         }

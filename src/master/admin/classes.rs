@@ -3,19 +3,18 @@
 use super::failure::Failure;
 use super::files::{one_operation, resolve};
 use super::{linearizable_view, regions, vet_rules};
-use crate::erasure::Layout;
-use crate::errno::Errno;
-use crate::ids::{InodeId, ROOT, ServerId};
-use crate::limits::NAME_BYTES_MAX;
-use crate::master::Shared;
-use crate::master::chunkservers;
-use crate::master::jobs::scan::each_row;
-use crate::master::mounts::space;
-use crate::namespace;
-use crate::namespace::tables::{ClassNames, Classes, Inodes};
-use crate::pb::{self, outcome, proposal};
-use crate::posix::Feature;
-use crate::tables::{Read, View};
+use crate::Shared;
+use crate::chunkservers;
+use crate::jobs::scan::each_row;
+use crate::mounts::space;
+use mooseng_core::erasure::Layout;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{InodeId, ROOT, ServerId};
+use mooseng_core::limits::NAME_BYTES_MAX;
+use mooseng_core::pb::{self, outcome, proposal};
+use mooseng_core::posix::Feature;
+use mooseng_namespace::tables::{ClassNames, Classes, Inodes};
+use mooseng_tables::{Read, View};
 use tonic::Code;
 
 pub(super) async fn create_class(
@@ -33,7 +32,7 @@ pub(super) async fn create_class(
     // now.
     let present = shared.raft.view().get::<Classes>(&0);
     let present = present.map_err(shared.stops())?.unwrap_or_default();
-    if request.name == namespace::DEFAULT_CLASS && needs_more(present.layout, layout) {
+    if request.name == mooseng_namespace::DEFAULT_CLASS && needs_more(present.layout, layout) {
         let (name, layout) = (request.name.clone(), request.layout);
         vet_width(shared, &pb::StorageClass { id: 0, name, layout, ..Default::default() }, None)?;
     }
@@ -44,7 +43,7 @@ pub(super) async fn create_class(
         let (name, layout) = (request.name.clone(), Some(later));
         vet_width(shared, &pb::StorageClass { name, layout, ..Default::default() }, None)?;
     }
-    let kept = present.policy.filter(|_| request.name == namespace::DEFAULT_CLASS);
+    let kept = present.policy.filter(|_| request.name == mooseng_namespace::DEFAULT_CLASS);
     if let Some(policy) = request.policy.as_ref().or(kept.as_ref()) {
         regions::vet_policy(shared, layout, policy)?;
         later.iter().try_for_each(|later| regions::vet_policy(shared, *later, policy))?;

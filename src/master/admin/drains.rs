@@ -4,18 +4,18 @@ use super::chunkservers::each_chunk_on;
 use super::classes::vet_width;
 use super::failure::Failure;
 use super::{linearizable_view, vet_rules};
-use crate::errno::Errno;
-use crate::ids::ServerId;
-use crate::master::chunks::replicas;
-use crate::master::jobs::audit::Policies;
-use crate::master::{Shared, chunkservers};
-use crate::namespace::tables::{Classes, Holes, Servers};
-use crate::pb::{self, change_disk_request::Change, proposal, region_of};
-use crate::placement::ServerView;
-use crate::posix::Feature;
-use crate::seam;
-use crate::tables::{Read, View};
-use crate::wire::{CallError, RefusalCode, calls};
+use crate::chunks::replicas;
+use crate::jobs::audit::Policies;
+use crate::{Shared, chunkservers};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::ServerId;
+use mooseng_core::pb::{self, change_disk_request::Change, proposal, region_of};
+use mooseng_core::posix::Feature;
+use mooseng_core::{guard, seam};
+use mooseng_namespace::tables::{Classes, Holes, Servers};
+use mooseng_placement::ServerView;
+use mooseng_tables::{Read, View};
+use mooseng_wire::{CallError, RefusalCode, calls};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tonic::Code;
@@ -113,7 +113,7 @@ async fn vet_drain(
     each_chunk_on(view, &leaving, |chunk| {
         let (layout, wish) = (chunk.layout.unwrap_or_default(), policies.of(&chunk, &servers).wish);
         let holes = view
-            .get::<Holes>(&crate::ids::ChunkId(chunk.id))
+            .get::<Holes>(&mooseng_core::ids::ChunkId(chunk.id))
             .ok()
             .flatten()
             .unwrap_or_default()
@@ -143,7 +143,7 @@ async fn vet_drain(
 }
 
 fn vet_room(what: &str, unfit_bytes: u64, force: bool) -> Result<(), Failure> {
-    if force || !crate::guard!(DRAIN_BEGINS_WITHOUT_ROOM, unfit_bytes > 0) {
+    if force || !guard!(DRAIN_BEGINS_WITHOUT_ROOM, unfit_bytes > 0) {
         return Ok(());
     }
     Err(Failure::not_now(format!(
@@ -227,7 +227,7 @@ pub(super) async fn drain_disk(shared: &Shared, request: pb::DrainDiskCmd) -> Re
 
 /// What an administrator has done by this call, for the events.
 pub(super) fn describe(request: &pb::ChangeDiskRequest) -> Option<String> {
-    let (id, server) = (crate::ids::Uuid::from_bytes, ServerId(request.server));
+    let (id, server) = (mooseng_core::ids::Uuid::from_bytes, ServerId(request.server));
     Some(match request.change.as_ref()? {
         Change::Add(path) => format!("added disk {path} to chunkserver {server}"),
         Change::Remove(disk) => format!("removed disk {} from chunkserver {server}", id(disk)?),

@@ -3,20 +3,20 @@
 use super::failure::Failure;
 use super::files::{self, Walk};
 use super::{access, admission};
-use crate::errno::Errno;
-use crate::ids::{ChunkId, InodeId, ROOT, SessionId};
-use crate::master::Shared;
-use crate::master::access::authority;
-use crate::master::chunks::seals;
-use crate::master::chunkservers;
-use crate::master::mounts::sessions;
-use crate::namespace::tables::{Dentries, Exports, Inodes, Volumes};
-use crate::pb::{self, AccessReply, access_cmd::Kind, op::Op};
-use crate::posix::Feature;
-use crate::tables::{Read, TableError, View};
-use crate::trust::fingerprint;
+use crate::Shared;
+use crate::access::authority;
+use crate::chunks::seals;
+use crate::chunkservers;
+use crate::mounts::sessions;
 use bytes::Bytes;
 use ipnet::IpNet;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{ChunkId, InodeId, ROOT, SessionId};
+use mooseng_core::pb::{self, AccessReply, access_cmd::Kind, op::Op};
+use mooseng_core::posix::Feature;
+use mooseng_core::trust::fingerprint;
+use mooseng_namespace::tables::{Dentries, Exports, Inodes, Volumes};
+use mooseng_tables::{Read, TableError, View};
 use std::net::IpAddr;
 use std::sync::Arc;
 use tonic::Code;
@@ -150,7 +150,7 @@ pub(super) async fn remove_volume(
             "volume /{what} is not empty: remove its files first, or add --recursive"
         ));
     }
-    if !crate::namespace::snapshots_of(&view, attr.inode).map_err(broken)?.is_empty() {
+    if !mooseng_namespace::snapshots_of(&view, attr.inode).map_err(broken)?.is_empty() {
         return refused(format!("volume /{what} has snapshots: delete them first"));
     }
     let rmdir = pb::RmdirOp { parent: row.parent, name: Bytes::copy_from_slice(name), writer: 0 };

@@ -1,9 +1,9 @@
 //! Why an administrator's call has failed, and which gRPC code says so.
 
-use crate::errno::Errno;
-use crate::master::mounts::own_session::Stop;
-use crate::raft::ProposeError;
-use crate::wire::{Refusal, RefusalCode};
+use crate::mounts::own_session::Stop;
+use mooseng_core::errno::Errno;
+use mooseng_raft::ProposeError;
+use mooseng_wire::{Refusal, RefusalCode};
 use tonic::{Code, Status};
 
 /// Why a call was not carried out: a gRPC code and one line for the administrator.

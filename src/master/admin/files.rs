@@ -2,18 +2,17 @@
 
 use super::failure::Failure;
 use super::linearizable_view;
-use crate::errno::Errno;
-use crate::ids::{InodeId, ROOT, SessionId};
-use crate::limits::CELL_BYTES;
-use crate::master::Shared;
-use crate::master::mounts::own_session::{OwnSession, RECALL_DEADLINE};
-use crate::master::mounts::{queries, recall};
-use crate::namespace;
-use crate::namespace::tables::{Classes, Inodes};
-use crate::pb::{self, op::Op};
-use crate::placement::{Conversion, conversion};
-use crate::seam;
-use crate::tables::{Read, TableError, View};
+use crate::Shared;
+use crate::mounts::own_session::{OwnSession, RECALL_DEADLINE};
+use crate::mounts::{queries, recall};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{InodeId, ROOT, SessionId};
+use mooseng_core::limits::CELL_BYTES;
+use mooseng_core::pb::{self, op::Op};
+use mooseng_core::seam;
+use mooseng_namespace::tables::{Classes, Inodes};
+use mooseng_placement::{Conversion, conversion};
+use mooseng_tables::{Read, TableError, View};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tonic::Code;
@@ -66,9 +65,9 @@ pub(super) fn walk(
     loop {
         let asked = pb::Query::from(query);
         let result = if waits {
-            namespace::query_settled(view, &asked)
+            mooseng_namespace::query_settled(view, &asked)
         } else {
-            namespace::query(view, &asked)
+            mooseng_namespace::query(view, &asked)
         };
         let result = result.map_err(shared.stops())?;
         if result.held != 0 {
@@ -102,7 +101,7 @@ pub(super) async fn file_info(
         let limit = (most - reply.extents.len()).min(1024) as u32;
         let query = pb::ExtentsQuery { inode: attr.inode, from, to: 0, limit };
         let query = pb::Query::from(pb::query::Query::Extents(query));
-        let mut result = namespace::query(&view, &query).map_err(shared.stops())?;
+        let mut result = mooseng_namespace::query(&view, &query).map_err(shared.stops())?;
         let failed = |errno| Failure::errno(&String::from_utf8_lossy(path), errno);
         Errno::check(result.errno).map_err(failed)?;
         queries::mark_alive(shared, &mut result);

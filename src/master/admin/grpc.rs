@@ -2,14 +2,15 @@
 
 mod health;
 
+use super::generated::admin_server::AdminServer as Service;
 use super::{Admin, Caller, Shared};
-use crate::pb::admin_server::AdminServer as Service;
-use crate::seam::{self, real};
-use crate::trust::Stage;
-use crate::wire::{Handshakes, tls};
 use bytes::Bytes;
 use futures_util::stream::poll_fn;
 use health::{Health, v1::health_server::HealthServer};
+use mooseng_core::mark;
+use mooseng_core::seam::{self, real};
+use mooseng_core::trust::Stage;
+use mooseng_wire::{Handshakes, tls};
 use std::convert::Infallible;
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
@@ -204,7 +205,7 @@ impl AsyncRead for Bounded {
             && read.is_pending()
             && deadline.as_mut().poll(cx).is_ready()
         {
-            crate::mark!("gRPC connection that says nothing closed");
+            mark!("gRPC connection that says nothing closed");
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
         read

@@ -2,15 +2,14 @@
 
 use super::failure::Failure;
 use super::{access, linearizable_view};
-use crate::ids::NodeId;
-use crate::master::Shared;
-use crate::master::access::authority::{self, Change};
-use crate::master::chunkservers;
-use crate::master::node::moves;
-use crate::namespace::tables::Masters;
-use crate::pb;
-use crate::seam;
-use crate::tables::Read;
+use crate::Shared;
+use crate::access::authority::{self, Change};
+use crate::chunkservers;
+use crate::node::moves;
+use mooseng_core::ids::NodeId;
+use mooseng_core::{pb, seam};
+use mooseng_namespace::tables::Masters;
+use mooseng_tables::Read;
 use std::time::Duration;
 
 /// How long `add_master` waits until the new master is a voter.
@@ -20,7 +19,7 @@ const ADMISSION_DEADLINE: Duration = Duration::from_secs(20);
 pub(super) async fn add_master(shared: &Shared, address: &str) -> Result<u64, Failure> {
     let give_up = seam::now() + ADMISSION_DEADLINE;
     loop {
-        let is_there = |member: &crate::raft::Member| {
+        let is_there = |member: &mooseng_raft::Member| {
             let others = moves::others_of(shared, member).unwrap_or_default();
             member.address == address || others.iter().any(|other| other == address)
         };

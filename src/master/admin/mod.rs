@@ -24,7 +24,7 @@ mod regions;
 mod scrubs;
 mod service;
 mod snapshots;
-#[cfg(all(test, not(feature = "sim")))]
+#[cfg(test)]
 mod tests;
 mod unreadable;
 mod upkeep;
@@ -33,20 +33,31 @@ mod volumes;
 #[cfg(not(feature = "sim"))]
 pub use grpc::AdminServer;
 
+/// The client and the server of the gRPC service in `proto/admin.proto`.
+#[allow(missing_docs, clippy::all, clippy::pedantic, clippy::disallowed_types)]
+mod generated {
+    #[cfg(not(feature = "sim"))]
+    include!("generated/admin.rs");
+    #[cfg(feature = "sim")]
+    include!("generated/admin_simulated.rs");
+}
+
+pub use generated::admin_client::AdminClient;
 pub use monitor::checks::{CHECKS, Check, span};
 
 pub(super) use admission::{Waiting, enrol};
 pub(super) use upkeep::Backups;
 
-use crate::ids::ServerId;
-use crate::master::Shared;
-use crate::master::leadership::must_lead;
-use crate::pb::{self, admin_answer::Answer, admin_call::Call};
-use crate::tables::View;
-use crate::wire::{CallError, Incoming, Outgoing, Peer, Refusal, RefusalCode, calls};
+use crate::Shared;
+use crate::leadership::must_lead;
 use callers::Caller;
 use failure::Failure;
 use monitor::status;
+use mooseng_core::ids::ServerId;
+use mooseng_core::mark;
+use mooseng_core::pb::{self, admin_answer::Answer, admin_call::Call};
+use mooseng_tables::View;
+use mooseng_wire::{CallError, Incoming, Outgoing, Peer, Refusal, RefusalCode, calls};
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Code, Request, Response, Status};
@@ -103,7 +114,7 @@ impl Admin {
             let text = "the leader has just been elected: ask again";
             return Err(Failure::new(Code::Unavailable, text));
         }
-        crate::mark!("administration passed on to the leader");
+        mark!("administration passed on to the leader");
         self.forward(&address, call).await
     }
 
@@ -145,7 +156,7 @@ impl Admin {
 
     /// The answer to the call Status, for callers in this process.
     pub async fn report(&self) -> Result<pb::StatusReply, Status> {
-        pb::admin_server::Admin::status(self, Request::new(pb::StatusRequest {}))
+        generated::admin_server::Admin::status(self, Request::new(pb::StatusRequest {}))
             .await
             .map(Response::into_inner)
     }
@@ -201,7 +212,7 @@ fn unexpected(answer: &Answer) -> Status {
 }
 
 /// Refuses a call that needs rules which the masters do not use yet.
-fn vet_rules(shared: &Shared, needed: crate::posix::Feature) -> Result<(), Failure> {
+fn vet_rules(shared: &Shared, needed: mooseng_core::posix::Feature) -> Result<(), Failure> {
     if !shared.raft.has(needed) {
         return Err(Failure::not_now("not all masters run this version: upgrade them"));
     }

@@ -2,12 +2,12 @@
 
 use super::failure::Failure;
 use super::{files, linearizable_view};
-use crate::ids::{InodeId, SessionId};
-use crate::master::Shared;
-use crate::master::mounts::sessions;
-use crate::namespace::tables::{Locks, Sessions};
-use crate::pb;
-use crate::tables::Read;
+use crate::Shared;
+use crate::mounts::sessions;
+use mooseng_core::ids::{InodeId, SessionId};
+use mooseng_core::pb;
+use mooseng_namespace::tables::{Locks, Sessions};
+use mooseng_tables::Read;
 use std::sync::Arc;
 
 /// Ends a session, with its locks, leases and pins.

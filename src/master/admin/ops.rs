@@ -5,11 +5,11 @@ use super::{
     access, admission, chunkservers, classes, drains, files, linearizable_view, masters, monitor,
     mounts, quotas, regions, scrubs, snapshots, status, unreadable, upkeep, volumes,
 };
-use crate::ids::{NodeId, ServerId, SessionId, Uuid};
-use crate::master::Shared;
-use crate::pb;
-use crate::pb::admin_answer::Answer;
-use crate::pb::admin_call::Call;
+use crate::Shared;
+use mooseng_core::ids::{NodeId, ServerId, SessionId, Uuid};
+use mooseng_core::pb;
+use mooseng_core::pb::admin_answer::Answer;
+use mooseng_core::pb::admin_call::Call;
 use std::sync::Arc;
 
 /// Carries out a call on the leader. If it succeeds, `change` becomes an event.

@@ -2,14 +2,14 @@
 
 use super::failure::Failure;
 use super::{files, vet_rules};
-use crate::errno::Errno;
-use crate::ids::InodeId;
-use crate::master::Shared;
-use crate::master::jobs::{snapshots, usage};
-use crate::namespace::tables::{Counters, Owners, Volumes};
-use crate::pb::{self, usage_cmd::Kind};
-use crate::posix::{Feature, owners::Who};
-use crate::tables::{Read, TableError, View};
+use crate::Shared;
+use crate::jobs::{snapshots, usage};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{self, usage_cmd::Kind};
+use mooseng_core::posix::{Feature, owners::Who};
+use mooseng_namespace::tables::{Counters, Owners, Volumes};
+use mooseng_tables::{Read, TableError, View};
 
 /// Most quotas in the status.
 const LISTED_MAX: usize = 1000;
@@ -22,13 +22,6 @@ pub(super) fn describe(request: &pb::QuotaRequest) -> Option<String> {
     request
         .is_change()
         .then(|| format!("changed the quota of {whose}/{}", String::from_utf8_lossy(&request.path)))
-}
-
-impl pb::QuotaRequest {
-    /// Whether the call sets a limit.
-    pub fn is_change(&self) -> bool {
-        self.bytes.or(self.inodes).is_some() || self.owner.is_some()
-    }
 }
 
 pub(super) async fn carry_out(
@@ -69,7 +62,7 @@ pub(super) async fn carry_out(
         }
     }
     let view = shared.raft.view();
-    let row = crate::namespace::account(&view, volume).map_err(broken)?;
+    let row = mooseng_namespace::account(&view, volume).map_err(broken)?;
     Ok(status(&view, (volume, row), &request.shown).map_err(broken)?)
 }
 
@@ -96,8 +89,9 @@ fn status(
             .collect(),
     };
     let mut owners = owners?;
-    owners
-        .sort_by_cached_key(|it| std::cmp::Reverse(percents(it.used, it.limit).into_iter().max()));
+    owners.sort_by_cached_key(|it| {
+        std::cmp::Reverse(pb::percents(it.used, it.limit).into_iter().max())
+    });
     owners.truncate(LISTED_MAX);
     Ok(pb::QuotaStatus {
         volume: view.get::<Volumes>(&InodeId(volume))?.map_or("/".into(), |row| row.path),
@@ -111,9 +105,9 @@ fn status(
 
 /// The fullest quotas first, with those of their users and groups.
 pub(super) fn all(view: &View) -> Result<Vec<pb::QuotaStatus>, TableError> {
-    let mut all = crate::namespace::quotas(view).collect::<Result<Vec<_>, _>>()?;
+    let mut all = mooseng_namespace::quotas(view).collect::<Result<Vec<_>, _>>()?;
     all.sort_by_cached_key(|(_, row)| {
-        std::cmp::Reverse(percents(row.used, row.limit).into_iter().max())
+        std::cmp::Reverse(pb::percents(row.used, row.limit).into_iter().max())
     });
     let mut all = all
         .into_iter()
@@ -126,16 +120,4 @@ pub(super) fn all(view: &View) -> Result<Vec<pb::QuotaStatus>, TableError> {
         one.owners.truncate(most);
     }
     Ok(all)
-}
-
-fn percents(used: Option<pb::Amount>, limit: Option<pb::Amount>) -> [Option<u128>; 2] {
-    let [used, limit] = [used, limit].map(|it| it.unwrap_or_default().parts().map(u128::from));
-    [0, 1].map(|nth| (used[nth] * 100).checked_div(limit[nth]))
-}
-
-impl pb::QuotaStatus {
-    /// How much of the limits on bytes and inodes is used, per cent; `None` for no limit.
-    pub fn percents(&self) -> [Option<u128>; 2] {
-        percents(self.used, self.limit)
-    }
 }

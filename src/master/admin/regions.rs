@@ -2,14 +2,14 @@
 
 use super::failure::Failure;
 use super::{access, linearizable_view, status, unreadable, vet_rules};
-use crate::ids::ServerId;
-use crate::master::Shared;
-use crate::master::chunkservers;
-use crate::namespace::tables::{Classes, RegionSettings};
-use crate::pb::{self, region_of, regions_cmd::Kind};
-use crate::placement::{Domains, Regions, ServerView};
-use crate::posix::Feature;
-use crate::tables::{Read, View};
+use crate::Shared;
+use crate::chunkservers;
+use mooseng_core::ids::ServerId;
+use mooseng_core::pb::{self, region_of, regions_cmd::Kind};
+use mooseng_core::posix::Feature;
+use mooseng_namespace::tables::{Classes, RegionSettings};
+use mooseng_placement::{Domains, Regions, ServerView};
+use mooseng_tables::{Read, View};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Lowest limit of a region, bytes per second. Below it the shortest slices would hold their chunks for minutes.

@@ -2,13 +2,13 @@
 
 use super::failure::Failure;
 use super::{files, linearizable_view};
-use crate::ids::{ChunkId, InodeId, ServerId};
-use crate::master::Shared;
-use crate::master::chunks::{bad_replicas, replicas};
-use crate::namespace::tables::{Chunks, Dentries, Extents};
-use crate::pb::{self, extent::Source};
-use crate::tables::{Read, TableError, View};
-use crate::wire::calls;
+use crate::Shared;
+use crate::chunks::{bad_replicas, replicas};
+use mooseng_core::ids::{ChunkId, InodeId, ServerId};
+use mooseng_core::pb::{self, extent::Source};
+use mooseng_namespace::tables::{Chunks, Dentries, Extents};
+use mooseng_tables::{Read, TableError, View};
+use mooseng_wire::calls;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

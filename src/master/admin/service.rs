@@ -2,9 +2,9 @@
 
 use super::callers::Caller;
 use super::{Admin, DIRECTORY_HEADER, monitor, status, unexpected};
-use crate::pb;
-use crate::pb::admin_answer::Answer;
-use crate::pb::admin_call::Call;
+use mooseng_core::pb;
+use mooseng_core::pb::admin_answer::Answer;
+use mooseng_core::pb::admin_call::Call;
 use std::time::Duration;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Response, Status};
@@ -20,7 +20,7 @@ type Reply<T> = Result<Response<T>, Status>;
 macro_rules! service {
     ($($method:ident: $call:ident($request:ident) -> $answer:ident($reply:ident);)*) => {
         #[tonic::async_trait]
-        impl pb::admin_server::Admin for Admin {
+        impl super::generated::admin_server::Admin for Admin {
             $(async fn $method(&self, request: Request<pb::$request>) -> Reply<pb::$reply> {
                 match self.of(&request).call(Call::$call(request.into_inner())).await? {
                     Answer::$answer(reply) => Ok(Response::new(reply)),

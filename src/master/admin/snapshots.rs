@@ -2,17 +2,17 @@
 
 use super::failure::Failure;
 use super::{files, vet_rules};
-use crate::errno::Errno;
-use crate::ids::InodeId;
-use crate::master::Shared;
-use crate::master::jobs::{snapshots, volumes};
-use crate::master::leadership::is_restoring;
-use crate::master::mounts::space;
-use crate::namespace::tables::{Counters, Schedules, Volumes};
-use crate::namespace::{SNAPSHOTS_MAX, history_of, snapshot_sizes, snapshots_of};
-use crate::pb::{self, snapshot_cmd::Kind};
-use crate::posix::{Feature, trash};
-use crate::tables::{Read, TableError, View};
+use crate::Shared;
+use crate::jobs::{snapshots, volumes};
+use crate::leadership::is_restoring;
+use crate::mounts::space;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{self, snapshot_cmd::Kind};
+use mooseng_core::posix::{Feature, trash};
+use mooseng_namespace::tables::{Counters, Schedules, Volumes};
+use mooseng_namespace::{SNAPSHOTS_MAX, history_of, snapshot_sizes, snapshots_of};
+use mooseng_tables::{Read, TableError, View};
 use tonic::Code;
 
 /// What the call does, for the list of events.

@@ -2,12 +2,13 @@
 //! the simulator.
 
 use super::AdminServer;
-use crate::limits::Limits;
-use crate::master::Master;
-use crate::master::testing::{self, ANY, Dir};
-use crate::pb::{self, admin_client::AdminClient};
-use crate::seam::{self, Disk};
-use crate::wire::{Identity, Pool, Role, calls};
+use crate::Master;
+use crate::admin::AdminClient;
+use crate::testing::{self, ANY, Dir};
+use mooseng_core::limits::Limits;
+use mooseng_core::pb;
+use mooseng_core::seam::{self, Disk};
+use mooseng_wire::{Identity, Pool, Role, calls};
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::Code;
@@ -248,7 +249,7 @@ async fn a_leader_that_has_just_started_knows_the_free_space() {
     }
     let seen = space(&leader).await;
     // Half of each disk is free, and the default class keeps two copies.
-    let free = crate::placement::writable(1 << 39);
+    let free = mooseng_placement::writable(1 << 39);
     assert_eq!(
         (seen.total_bytes, seen.free_bytes),
         (free, free),

@@ -2,20 +2,19 @@
 
 use super::failure::Failure;
 use super::{linearizable_view, status};
-use crate::ids::{ChunkId, InodeId, ROOT, ReplicaKey, ServerId};
-use crate::master::Shared;
-use crate::master::chunks::replicas;
-use crate::master::chunkservers;
-use crate::master::jobs::scan::each_row;
-use crate::namespace;
-use crate::namespace::tables::{Chunks, Dentries, Inodes, Refs};
-use crate::pb::{self, Hole};
-use crate::placement;
-use crate::seam::{self, Mono};
-use crate::tables::{Read, TableError, View};
-use crate::wire::calls;
+use crate::Shared;
+use crate::chunks::replicas;
+use crate::chunkservers;
+use crate::jobs::scan::each_row;
 use bytes::Bytes;
 use futures_util::future::join_all;
+use mooseng_core::ids::{ChunkId, InodeId, ROOT, ReplicaKey, ServerId};
+use mooseng_core::pb::{self, Hole};
+use mooseng_core::seam::{self, Mono};
+use mooseng_core::{guard, shrunk};
+use mooseng_namespace::tables::{Chunks, Dentries, Inodes, Refs};
+use mooseng_tables::{Read, TableError, View};
+use mooseng_wire::calls;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -76,17 +75,19 @@ async fn lost_ranges(
     };
     // Repair waits for a silent server, but programs cannot read from it.
     for (id, server) in &mut servers {
-        if crate::guard!(SILENT_SERVER_COUNTS_AS_READABLE, !server.alive)
+        if guard!(SILENT_SERVER_COUNTS_AS_READABLE, !server.alive)
             || risk.without.contains(&id.get())
         {
             server.state = pb::ServerState::Dead;
         }
     }
     let spare = i32::from(risk.spare > 0);
-    let (mut lost, first_own) = (Lost::new(), namespace::first_id(shared.raft.epoch()));
+    let (mut lost, first_own) = (Lost::new(), mooseng_namespace::first_id(shared.raft.epoch()));
     let mut older: BTreeMap<ServerId, Vec<pb::ReplicaId>> = BTreeMap::new();
     each_row::<Chunks>(view, ChunkId(0), |id, chunk| {
-        if placement::health(&chunk, &servers, bad.get(&chunk.id).unwrap_or(&none)).spare < spare {
+        if mooseng_placement::health(&chunk, &servers, bad.get(&chunk.id).unwrap_or(&none)).spare
+            < spare
+        {
             lost.push((id, Hole { from: 0, end: u64::MAX }));
         } else if chunk.id < first_own {
             for replica in chunk.stored() {
@@ -110,7 +111,7 @@ async fn lost_ranges(
         let chunk = view.get::<Chunks>(&id)?.unwrap_or_default();
         let bad = bad.get(&chunk.id).unwrap_or(&none);
         let is_lost = |holed: &BTreeSet<ReplicaKey>| {
-            placement::health(&chunk, &servers, &(holed | bad)).spare < spare
+            mooseng_placement::health(&chunk, &servers, &(holed | bad)).spare < spare
         };
         lost.extend(lost_in(holes, is_lost).into_iter().map(|range| (id, range)));
     }
@@ -144,7 +145,7 @@ async fn holes_on(
 ) -> (Holes, bool) {
     let mut holes = Holes::new();
     let Some(address) = replicas::address(shared, server) else { return (holes, true) };
-    for some in replicas.chunks(crate::shrunk!(REPLICAS_AT_ONCE)) {
+    for some in replicas.chunks(shrunk!(REPLICAS_AT_ONCE)) {
         let request =
             pb::StatRequest { replicas: some.to_vec(), verify: false, holes: true, kinds: false };
         let call = shared.pool.call::<calls::Stat>(
@@ -210,7 +211,7 @@ async fn paths(view: &View, files: &BTreeSet<InodeId>) -> Result<pb::LoseRegionR
     for file in files.iter().filter(|file| !named.contains_key(file)) {
         has_past |= view.get::<Inodes>(file)?.is_some_and(|row| row.trashed > 0);
     }
-    unreadable.extend(has_past.then(|| format!("/{}", crate::posix::SNAPSHOTS_DIR).into()));
+    unreadable.extend(has_past.then(|| format!("/{}", mooseng_core::posix::SNAPSHOTS_DIR).into()));
     unreadable.sort();
     Ok(pb::LoseRegionReply { complete, unreadable })
 }

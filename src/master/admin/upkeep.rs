@@ -2,15 +2,16 @@
 
 use super::failure::Failure;
 use super::{linearizable_view, unreadable, vet_rules};
-use crate::ids::ServerId;
-use crate::master::jobs::balance;
-use crate::master::leadership::{RESTORING_WATCH, upkeep};
-use crate::master::{Shared, chunkservers};
-use crate::namespace::tables::Counters;
-use crate::pb::{self, upkeep_cmd::Kind};
-use crate::posix::Feature;
-use crate::seam::{self, Mono, Mutex};
-use crate::tables::{Read, TableError, View};
+use crate::jobs::balance;
+use crate::leadership::{RESTORING_WATCH, upkeep};
+use crate::{Shared, chunkservers};
+use mooseng_core::guard;
+use mooseng_core::ids::ServerId;
+use mooseng_core::pb::{self, upkeep_cmd::Kind};
+use mooseng_core::posix::Feature;
+use mooseng_core::seam::{self, Mono, Mutex};
+use mooseng_namespace::tables::Counters;
+use mooseng_tables::{Read, TableError, View};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +41,7 @@ pub(super) async fn backup(
     });
     let text = "the backup was given up, because the leader has changed or its disk is nearly full: repeat it";
     let view = view.ok_or_else(|| Failure::new(Code::Aborted, text))?;
-    let bytes = crate::backup::PIECE_BYTES.min(shared.limits.snapshot_piece_bytes);
+    let bytes = mooseng_namespace::backup::PIECE_BYTES.min(shared.limits.snapshot_piece_bytes);
     let cut = seam::blocking(move || view.piece(&request.after, bytes)).await;
     let (rows, last) = cut.map_err(shared.stops())?;
     if last.is_none() {
@@ -147,7 +148,7 @@ pub(super) async fn finish_restore(
         let is_known = beat.is_some_and(|it| leader.reports.is_compared(server, it.incarnation()));
         !is_known && row.state() != pb::ServerState::Removed && !request.lost.contains(&row.id)
     });
-    if crate::guard!(RESTORE_ENDS_WITHOUT_REPORTS, !rows.is_empty()) {
+    if guard!(RESTORE_ENDS_WITHOUT_REPORTS, !rows.is_empty()) {
         let names = Vec::from_iter(rows.iter().map(|row| ServerId(row.id).to_string())).join(",");
         let text = format!(
             "the replicas of {names} are not known yet: start these chunkservers with the setting \
@@ -174,7 +175,7 @@ async fn give_up(shared: &Shared, lost: &[u64]) -> Result<(), Failure> {
         let server = ServerId(row.id);
         let in_use = matches!(row.state(), pb::ServerState::Active | pb::ServerState::Draining);
         let is_silent = shared.leader_state().beats.silence(server) >= shared.limits.server_suspect;
-        if crate::guard!(LOST_SERVER_KEEPS_ADDRESS, in_use && is_silent && lost.contains(&row.id)) {
+        if guard!(LOST_SERVER_KEEPS_ADDRESS, in_use && is_silent && lost.contains(&row.id)) {
             chunkservers::set_state(shared, server, pb::ServerState::Dead).await?;
         }
     }

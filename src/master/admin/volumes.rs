@@ -2,18 +2,19 @@
 
 use super::failure::Failure;
 use super::{access, classes, exports, files, linearizable_view, vet_rules};
-use crate::ids::InodeId;
-use crate::master::Shared;
-use crate::master::access::authority;
-use crate::master::jobs::{snapshots, usage, volumes};
-use crate::master::leadership::is_restoring;
-use crate::master::mounts::space;
-use crate::namespace::tables::{Counters, Exports, Snapshots, Volumes};
-use crate::namespace::{account, snapshots_of};
-use crate::pb::{self, VolumeReply, VolumeRow, VolumeStage, op::Op, volume_request::Kind};
-use crate::posix::Feature;
-use crate::seam;
-use crate::tables::{Read, TableError, View};
+use crate::Shared;
+use crate::access::authority;
+use crate::jobs::{snapshots, usage, volumes};
+use crate::leadership::is_restoring;
+use crate::mounts::space;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{self, VolumeReply, VolumeRow, VolumeStage, op::Op, volume_request::Kind};
+use mooseng_core::posix::Feature;
+use mooseng_core::seam;
+use mooseng_namespace::Covers;
+use mooseng_namespace::tables::{Counters, Exports, Snapshots, Volumes};
+use mooseng_namespace::{account, snapshots_of};
+use mooseng_tables::{Read, TableError, View};
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::Code;
@@ -255,8 +256,9 @@ async fn like(shared: &Shared, new: &pb::NewVolume) -> Result<VolumeRow, Failure
         (0, account(&view, source.volume).map_err(shared.stops())?.used.unwrap_or_default().bytes)
     } else {
         let all = snapshots_of(&view, source.volume).map_err(shared.stops())?;
-        let missing =
-            || super::snapshots::failure(crate::errno::Errno::ENOENT, &source.path, &named.name);
+        let missing = || {
+            super::snapshots::failure(mooseng_core::errno::Errno::ENOENT, &source.path, &named.name)
+        };
         all.iter()
             .find(|one| one.name == named.name)
             .map(|one| (one.id, one.used_bytes))

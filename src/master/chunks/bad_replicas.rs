@@ -2,12 +2,11 @@
 
 use super::claims::claim_chunk;
 use super::replicas::{address, replica_id, shard_len};
-use crate::ids::{ReplicaKey, ServerId};
-use crate::master::Shared;
-use crate::master::cursor::Cursor;
-use crate::pb;
-use crate::seam;
-use crate::wire::calls;
+use crate::Shared;
+use crate::cursor::Cursor;
+use mooseng_core::ids::{ReplicaKey, ServerId};
+use mooseng_core::{guard, mark, pb, seam, shrunk};
+use mooseng_wire::calls;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,7 +55,7 @@ impl BadReplicas {
 
     /// Whether further bad replicas may have been left out.
     pub(crate) fn is_full(&self) -> bool {
-        self.by_chunk.len() >= crate::shrunk!(BAD_MAX)
+        self.by_chunk.len() >= shrunk!(BAD_MAX)
     }
 
     /// Forgets the bad replicas of a chunk that no longer exists.
@@ -75,7 +74,7 @@ pub(crate) fn found_bad(shared: &Shared, replica: &pb::ReplicaId) {
 /// The same for a replica that may be bad only because its disk takes no writes.
 pub(crate) fn found(shared: &Shared, replica: &pb::ReplicaId, is_readable: bool) {
     let mut leader = shared.leader_state();
-    if leader.bad.by_chunk.len() < crate::shrunk!(BAD_MAX)
+    if leader.bad.by_chunk.len() < shrunk!(BAD_MAX)
         || leader.bad.by_chunk.contains_key(&replica.chunk)
     {
         tracing::warn!(
@@ -86,7 +85,7 @@ pub(crate) fn found(shared: &Shared, replica: &pb::ReplicaId, is_readable: bool)
         );
         leader.bad.by_chunk.entry(replica.chunk).or_default().insert(replica.key());
         let (readable, key) = (&mut leader.bad.readable, (replica.chunk, replica.key()));
-        _ = if crate::guard!(FAILED_DISK_IS_NO_SOURCE, is_readable) {
+        _ = if guard!(FAILED_DISK_IS_NO_SOURCE, is_readable) {
             readable.insert(key)
         } else {
             readable.remove(&key)
@@ -132,7 +131,7 @@ pub(crate) fn recheck_bad(shared: &Arc<Shared>, chunk: &pb::Chunk, named: &pb::R
     if let Some(replica) = named_by(chunk, named.r#gen, named.shard) {
         verify(shared, chunk, replica, |shared, id, good, _| {
             if good {
-                crate::mark!("bad replica is good again");
+                mark!("bad replica is good again");
                 forget_bad(shared, id.chunk, id.key());
             }
         });
@@ -180,7 +179,7 @@ fn verify(
 mod tests {
     use super::*;
 
-    use crate::ids::Generation;
+    use mooseng_core::ids::Generation;
 
     #[test]
     fn chunks_with_bad_replicas_take_turns() {

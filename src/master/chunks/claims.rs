@@ -1,8 +1,9 @@
 //! Claims let one task at a time work on a chunk, and bound the number of such tasks.
 
-use crate::ids::{ServerId, Term};
-use crate::limits::Limits;
-use crate::master::Shared;
+use crate::Shared;
+use mooseng_core::guard;
+use mooseng_core::ids::{ServerId, Term};
+use mooseng_core::limits::Limits;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -42,7 +43,7 @@ pub(crate) enum Load {
 impl Load {
     fn most(&self, limits: &Limits) -> usize {
         match self {
-            Load::Repair if crate::guard!(REPAIRS_BOUND_FOR_CLUSTER, true) => {
+            Load::Repair if guard!(REPAIRS_BOUND_FOR_CLUSTER, true) => {
                 (CLAIMS_MAX * 3 / 4).min(limits.proposals_waiting_max / 2)
             }
             Load::Repair | Load::Target(_) => limits.repairs_at_once,

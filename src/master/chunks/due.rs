@@ -1,6 +1,7 @@
 //! The chunks that may not be as their policy wants them. Openings, rebuilds and audits add them, and repair takes them.
 
-use crate::master::cursor::Cursor;
+use crate::cursor::Cursor;
+use mooseng_core::shrunk;
 use std::collections::BTreeSet;
 
 /// Most chunks that are due. A later audit finds the others.
@@ -19,7 +20,7 @@ pub(crate) struct Due {
 
 impl Due {
     pub(crate) fn add(&mut self, chunk: u64) {
-        if self.chunks.len() < crate::shrunk!(DUE_MAX) {
+        if self.chunks.len() < shrunk!(DUE_MAX) {
             self.chunks.insert(chunk);
         } else {
             self.is_all = false;
@@ -34,7 +35,7 @@ impl Due {
 
     /// The chunks for one round.
     pub(crate) fn some(&mut self) -> Vec<u64> {
-        self.next.next_ids(crate::shrunk!(DUE_IN_ROUND), |ids| self.chunks.range(ids))
+        self.next.next_ids(shrunk!(DUE_IN_ROUND), |ids| self.chunks.range(ids))
     }
 
     /// Whether an audit need read only the chunks that are due.

@@ -1,8 +1,8 @@
 //! Replicas on disks that are being drained. The tables do not say on which disk a replica lies, so each heartbeat names
 //! some of them.
 
-use crate::ids::{ReplicaKey, ServerId};
-use crate::pb;
+use mooseng_core::ids::{ReplicaKey, ServerId};
+use mooseng_core::{pb, shrunk};
 use std::collections::BTreeMap;
 
 /// Most replicas that are taken from one heartbeat.
@@ -17,7 +17,7 @@ impl Leaving {
     pub(crate) fn take(&mut self, server: ServerId, named: &[pb::ReplicaId], drains: bool) {
         self.0.remove(&server);
         if drains {
-            let named = named.iter().take(crate::shrunk!(NAMED_MAX)).map(|id| (id.chunk, id.key()));
+            let named = named.iter().take(shrunk!(NAMED_MAX)).map(|id| (id.chunk, id.key()));
             self.0.insert(server, named.collect());
         }
     }

@@ -1,12 +1,12 @@
 //! How the leader names a replica, reaches its chunkserver, and has it deleted.
 
-use crate::erasure::Layout;
-use crate::ids::ServerId;
-use crate::master::Shared;
-use crate::master::leadership::{is_restoring, refusal};
-use crate::pb;
-use crate::tables::Read;
-use crate::wire::{CallError, Refusal, RefusalCode, Role, calls};
+use crate::Shared;
+use crate::leadership::{is_restoring, refusal};
+use mooseng_core::erasure::Layout;
+use mooseng_core::ids::ServerId;
+use mooseng_core::pb;
+use mooseng_tables::Read;
+use mooseng_wire::{CallError, Refusal, RefusalCode, Role, calls};
 
 /// Length that each replica of the chunk must have on disk: exactly this if the chunk is sealed, at least this if it is
 /// open.
@@ -30,7 +30,7 @@ pub(crate) fn replica_id(chunk: &pb::Chunk, replica: &pb::Replica) -> pb::Replic
 /// After this call the connection pool accepts only this server at the address (rule A2). A machine that has lost its
 /// disk answers there as well, but as another server, which has no replicas.
 pub(crate) fn address(shared: &Shared, server: ServerId) -> Option<String> {
-    let row = shared.raft.view().get::<crate::namespace::tables::Servers>(&server);
+    let row = shared.raft.view().get::<mooseng_namespace::tables::Servers>(&server);
     let row = row.ok().flatten()?;
     if !matches!(row.state(), pb::ServerState::Active | pb::ServerState::Draining) {
         return None;

@@ -3,15 +3,14 @@
 use super::bad_replicas::found_bad;
 use super::claims::claim_chunk;
 use super::replicas::{address, replica_id, shard_len};
-use crate::ids::{ChunkId, ServerId};
-use crate::master::Shared;
-use crate::master::cursor::Cursor;
-use crate::master::leadership::{is_restoring, refusal};
-use crate::namespace::tables::Chunks;
-use crate::pb;
-use crate::seam;
-use crate::tables::Read;
-use crate::wire::{CallError, Refusal, RefusalCode, calls};
+use crate::Shared;
+use crate::cursor::Cursor;
+use crate::leadership::{is_restoring, refusal};
+use mooseng_core::ids::{ChunkId, ServerId};
+use mooseng_core::{guard, mark, pb, seam, shrunk};
+use mooseng_namespace::tables::Chunks;
+use mooseng_tables::Read;
+use mooseng_wire::{CallError, Refusal, RefusalCode, calls};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -47,7 +46,7 @@ pub(crate) async fn seal(shared: &Arc<Shared>, chunk: &pb::Chunk) -> Result<(), 
     let command = pb::SealChunkCmd { chunk: chunk.id };
     let (_, _, outcome) =
         shared.propose(pb::proposal::Kind::SealChunk(command)).await.map_err(refusal)?;
-    crate::mark!("chunk sealed by the master");
+    mark!("chunk sealed by the master");
     if let Some(pb::outcome::Kind::Chunk(sealed)) = outcome.kind {
         send_seal(shared, &sealed);
     }
@@ -79,7 +78,7 @@ pub(crate) fn send_seals(shared: &Arc<Shared>, chunks: &[ChunkId]) {
 /// the seal again. A new leader learns from full reports which servers have not received a seal.
 pub(crate) fn send_seal(shared: &Arc<Shared>, chunk: &pb::Chunk) {
     // A seal cuts the replica. The servers report anew when the restore is finished.
-    if crate::guard!(RESTORE_CUTS_OPEN_CHUNKS, is_restoring(shared)) {
+    if guard!(RESTORE_CUTS_OPEN_CHUNKS, is_restoring(shared)) {
         return;
     }
     let Some(claim) = claim_chunk(shared, chunk.id) else {
@@ -124,8 +123,8 @@ pub(crate) fn send_seal(shared: &Arc<Shared>, chunk: &pb::Chunk) {
 fn send_seal_later(shared: &Shared, chunk: u64) {
     let mut leader = shared.leader_state();
     // A seal beyond the bound is sent when the full report of a server shows that it is missing there.
-    if leader.unsent_seals.chunks.len() < crate::shrunk!(UNSENT_MAX) {
-        crate::mark!("seal to be told again");
+    if leader.unsent_seals.chunks.len() < shrunk!(UNSENT_MAX) {
+        mark!("seal to be told again");
         leader.unsent_seals.chunks.insert(chunk);
     }
 }

@@ -1,16 +1,15 @@
 //! Disks that have moved to another chunkserver (rule A11), and replicas that masters of an earlier epoch have moved (rule
 //! U3). Only full reports tell which replicas lie on a disk, so the leader compares each page with its tables.
 
-use crate::ids::{ChunkId, ServerId};
-use crate::master::Shared;
-use crate::master::chunks::{bad_replicas, replicas};
-use crate::master::leadership::{is_restoring, refusal};
-use crate::namespace;
-use crate::namespace::tables::{Chunks, PendingReplicas};
-use crate::pb;
-use crate::posix::Feature;
-use crate::tables::Read;
-use crate::wire::{Refusal, calls};
+use crate::Shared;
+use crate::chunks::{bad_replicas, replicas};
+use crate::leadership::{is_restoring, refusal};
+use mooseng_core::ids::{ChunkId, ServerId};
+use mooseng_core::posix::Feature;
+use mooseng_core::{guard, mark, pb, shrunk};
+use mooseng_namespace::tables::{Chunks, PendingReplicas};
+use mooseng_tables::Read;
+use mooseng_wire::{Refusal, calls};
 use std::collections::BTreeMap;
 
 /// Most replicas in one command, and in one question to the server that had them.
@@ -40,7 +39,7 @@ pub(super) async fn take_over(shared: &Shared, page: &pb::ReportRequest) -> Resu
     let view = shared.raft.view();
     let (mut elsewhere, mut strays) = (BTreeMap::<u64, Vec<Elsewhere>>::new(), Vec::new());
     let mut heirs = BTreeMap::<u64, Vec<Elsewhere>>::new();
-    let is_older = |id: &pb::ReplicaId| id.r#gen < namespace::first_id(shared.raft.epoch());
+    let is_older = |id: &pb::ReplicaId| id.r#gen < mooseng_namespace::first_id(shared.raft.epoch());
     for (id, state) in page.replicas.iter().filter_map(|state| Some((state.replica?, state))) {
         let chunk = view.get::<Chunks>(&ChunkId(id.chunk)).map_err(shared.stops())?;
         let chunk = chunk.unwrap_or_default();
@@ -53,7 +52,7 @@ pub(super) async fn take_over(shared: &Shared, page: &pb::ReportRequest) -> Resu
             None if chunk.id > 0 && is_older(&id) => {
                 let old = chunk.replicas.iter().find(|old| old.shard == id.shard);
                 let listed = old.map_or(id, |old| replicas::replica_id(&chunk, old));
-                if crate::guard!(MOVED_REPLICA_NOT_INHERITED, found.is_good && state.sealed) {
+                if guard!(MOVED_REPLICA_NOT_INHERITED, found.is_good && state.sealed) {
                     let from = old.map_or(0, |old| old.server);
                     heirs.entry(from).or_default().push(Elsewhere { listed, ..found });
                 }
@@ -64,7 +63,7 @@ pub(super) async fn take_over(shared: &Shared, page: &pb::ReportRequest) -> Resu
         }
     }
     for (from, found) in elsewhere {
-        for some in found.chunks(crate::shrunk!(REPLICAS_MAX)) {
+        for some in found.chunks(shrunk!(REPLICAS_MAX)) {
             let moved = lost_by(shared, ServerId(from), some).await;
             commit(shared, (from, page.server), moved.iter().map(|one| one.id).collect()).await?;
             for one in moved {
@@ -77,12 +76,12 @@ pub(super) async fn take_over(shared: &Shared, page: &pb::ReportRequest) -> Resu
         }
     }
     for (from, found) in heirs {
-        for some in found.chunks(crate::shrunk!(REPLICAS_MAX)) {
+        for some in found.chunks(shrunk!(REPLICAS_MAX)) {
             inherit(shared, page.server, lost_by(shared, ServerId(from), some).await).await?;
         }
     }
     // The command skips the replicas that have just become part of their chunks.
-    for some in strays.chunks(crate::shrunk!(REPLICAS_MAX)).filter(|_| !is_restoring(shared)) {
+    for some in strays.chunks(shrunk!(REPLICAS_MAX)).filter(|_| !is_restoring(shared)) {
         give_up_moved(shared, page.server, some).await?;
         commit(shared, (0, page.server), some.to_vec()).await?;
     }
@@ -97,10 +96,10 @@ async fn give_up_moved(shared: &Shared, server: u64, ids: &[pb::ReplicaId]) -> R
         let row = view.get::<PendingReplicas>(&(chunk, id.key().generation));
         let begun = row.map_err(shared.stops())?.and_then(|row| row.replica);
         if let Some(begun) =
-            begun.filter(|it| crate::guard!(MOVED_HALF_REPLICA_STAYS, it.server != server))
+            begun.filter(|it| guard!(MOVED_HALF_REPLICA_STAYS, it.server != server))
             && let Some(chunk) = view.get::<Chunks>(&chunk).map_err(shared.stops())?
         {
-            crate::mark!("unfinished replica has moved with its disk");
+            mark!("unfinished replica has moved with its disk");
             replicas::drop_replica(shared, &chunk, &begun).await?;
         }
     }
@@ -143,7 +142,7 @@ async fn inherit(shared: &Shared, to: u64, heirs: Vec<&Elsewhere>) -> Result<(),
     let command =
         pb::proposal::Kind::InheritReplicas(pb::AdoptReplicasCmd { from: 0, to, replicas });
     shared.propose(command).await.map_err(refusal)?;
-    crate::mark!("replicas of another history inherited");
+    mark!("replicas of another history inherited");
     for Elsewhere { listed, .. } in heirs {
         let chunk = shared.raft.view().get::<Chunks>(&ChunkId(listed.chunk));
         let chunk = chunk.map_err(shared.stops())?.unwrap_or_default();
@@ -169,10 +168,10 @@ async fn commit(
     let Some(pb::outcome::Kind::Id(count @ 1..)) = outcome.kind else { return Ok(()) };
     let (server, former) = (ServerId(to), ServerId(from));
     if from == 0 {
-        crate::mark!("needless replicas of an adopted disk doomed");
+        mark!("needless replicas of an adopted disk doomed");
         tracing::info!(%server, count, "replicas of an adopted disk are not needed, and are deleted");
     } else {
-        crate::mark!("replicas moved with their disk");
+        mark!("replicas moved with their disk");
         tracing::info!(%server, %former, count, "replicas have moved with their disk, and count again");
     }
     Ok(())

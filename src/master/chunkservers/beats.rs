@@ -1,11 +1,11 @@
 //! The chunkservers' last heartbeats, from which the leader knows which servers are alive and how much room they have.
 
-use crate::ids::ServerId;
-use crate::limits::Limits;
-use crate::master::leadership::clock;
-use crate::pb;
-use crate::placement::{Room, ServerView};
-use crate::seam::Mono;
+use crate::leadership::clock;
+use mooseng_core::ids::ServerId;
+use mooseng_core::limits::Limits;
+use mooseng_core::seam::Mono;
+use mooseng_core::{mark, pb};
+use mooseng_placement::{Room, ServerView};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -81,8 +81,9 @@ impl Beat {
     pub(crate) fn movable_bytes(&self, kind: &str, without: &[u8]) -> u64 {
         let disks =
             self.takers().filter(|it| (kind.is_empty() || it.kind == kind) && it.disk != without);
-        let kept =
-            |disk: &pb::DiskStatus| disk.total_bytes / SPARE_PART + crate::placement::RESERVE_BYTES;
+        let kept = |disk: &pb::DiskStatus| {
+            disk.total_bytes / SPARE_PART + mooseng_placement::RESERVE_BYTES
+        };
         disks.map(|disk| disk.share_of(disk.free_bytes.saturating_sub(kept(disk)))).sum()
     }
 }
@@ -186,7 +187,7 @@ impl Beats {
         }
         let since = before.and_then(|beat| beat.starting).unwrap_or(at);
         if at.since(since) > limits.server_start_max() {
-            crate::mark!("chunkserver takes too long to start");
+            mark!("chunkserver takes too long to start");
             return;
         }
         let beat = Beat { at, incarnation, starting: Some(since), ..Beat::default() };
@@ -236,7 +237,7 @@ impl Beats {
 
     /// Records the version of a server's program, and its wall clock in milliseconds; 0 if the server does not say.
     pub(super) fn note_about(&mut self, server: ServerId, version: &str, clock_ms: u64) {
-        let ahead = clock_ms.wrapping_sub(crate::seam::wall_ns() / 1_000_000).cast_signed();
+        let ahead = clock_ms.wrapping_sub(mooseng_core::seam::wall_ns() / 1_000_000).cast_signed();
         self.about.insert(server, (pb::named_version(version), (clock_ms > 0).then_some(ahead)));
     }
 

@@ -4,15 +4,15 @@
 //! registered address. It needs no memory for that, so a change of the leader does not help a copy. Heartbeats only
 //! make a registration wait: they may come from a process that has ended since.
 
-use crate::ids::ServerId;
-use crate::limits::Limits;
-use crate::master::Shared;
-use crate::master::access::gate;
-use crate::master::leadership::clock;
-use crate::master::node::probe::{Answer, fresh_pool, who_is_at};
-use crate::pb;
-use crate::seam::Mono;
-use crate::wire::{Peer, Refusal, RefusalCode, Role, address};
+use crate::Shared;
+use crate::access::gate;
+use crate::leadership::clock;
+use crate::node::probe::{Answer, fresh_pool, who_is_at};
+use mooseng_core::ids::ServerId;
+use mooseng_core::limits::Limits;
+use mooseng_core::seam::Mono;
+use mooseng_core::{mark, pb};
+use mooseng_wire::{Peer, Refusal, RefusalCode, Role, address};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -91,7 +91,7 @@ pub(crate) async fn refusal(
             return Ok(Some(gate::keep_disks(&why)));
         }
         Answer::Process(peer) if peer.identity.incarnation != own => {
-            crate::mark!("copy of a running chunkserver refused");
+            mark!("copy of a running chunkserver refused");
             let why = format!(
                 "chunkserver {server} runs already at {}, so these data directories are a copy of \
                  its own, and the copy is refused: stop one of the two, and start a further \
@@ -114,7 +114,7 @@ pub(crate) async fn refusal(
     if is_free || keeps_address || is_silent || row.state() == pb::ServerState::Dead {
         return Ok(None);
     }
-    crate::mark!("a chunkserver at a new address waits");
+    mark!("a chunkserver at a new address waits");
     Err(Refusal::new(
         RefusalCode::Busy,
         format!(

@@ -1,15 +1,15 @@
 //! Gives a chunkserver the digests of the replicas that it should hold, so that it reports only where it differs (rule A13).
 
-use crate::checksum::{DIGEST_LEVELS, REPORT_RANGES_MAX};
-use crate::ids::{ChunkId, ServerId};
-use crate::master::Shared;
-use crate::master::leadership::{Answer, must_lead, refusal};
-use crate::namespace::chunk_totals;
-use crate::namespace::tables::{Digests, ServerChunks};
-use crate::pb;
-use crate::posix::Feature;
-use crate::tables::{Read, TableError, View};
-use crate::wire::{Outgoing, Refusal, RefusalCode, calls};
+use crate::Shared;
+use crate::leadership::{Answer, must_lead, refusal};
+use mooseng_core::checksum::{DIGEST_LEVELS, REPORT_RANGES_MAX};
+use mooseng_core::ids::{ChunkId, ServerId};
+use mooseng_core::posix::Feature;
+use mooseng_core::{fault, guard, pb, shrunk};
+use mooseng_namespace::chunk_totals;
+use mooseng_namespace::tables::{Digests, ServerChunks};
+use mooseng_tables::{Read, TableError, View};
+use mooseng_wire::{Outgoing, Refusal, RefusalCode, calls};
 use std::collections::BTreeMap;
 
 /// Most digests in a reply. The server lists the replicas of all later ranges.
@@ -25,7 +25,7 @@ pub(crate) async fn count_step(shared: &Shared) -> Result<(), Refusal> {
     }
     // The replicas of the narrowest range fit into a page.
     let range_bits = shared.limits.report_page.ilog2();
-    let command = pb::CountChunksCmd { range_bits, most: crate::shrunk!(COUNTED_AT_ONCE, 1) };
+    let command = pb::CountChunksCmd { range_bits, most: shrunk!(COUNTED_AT_ONCE, 1) };
     shared.propose(pb::proposal::Kind::CountChunks(command)).await.map(drop).map_err(refusal)
 }
 
@@ -46,8 +46,8 @@ pub(crate) async fn answer(shared: &Shared, request: pb::DigestsRequest) -> Answ
     vet(&request.ranges)?;
     let (view, term) = (shared.raft.view(), shared.raft.term().get());
     let totals = chunk_totals(&view).map_err(shared.stops())?;
-    let is_given = request.level < DIGEST_LEVELS && !crate::fault!("master: no digests");
-    let Some(totals) = totals.filter(|_| crate::guard!(REPORTS_LIST_ALL_REPLICAS, is_given)) else {
+    let is_given = request.level < DIGEST_LEVELS && !fault!("master: no digests");
+    let Some(totals) = totals.filter(|_| guard!(REPORTS_LIST_ALL_REPLICAS, is_given)) else {
         return Ok(Outgoing::new::<calls::Digests>(&pb::DigestsReply {
             term,
             ..Default::default()
@@ -71,14 +71,14 @@ fn read(
     };
     for row in request.ranges.iter().flat_map(within) {
         let ((.., range), row) = row?;
-        if sums.len() == crate::shrunk!(DIGESTS_MAX) {
+        if sums.len() == shrunk!(DIGESTS_MAX) {
             end = range << bits;
             break;
         }
         sums.insert(range, row.sum);
     }
     // A replica that counts as bad may be good again, which only its entry in a report shows.
-    for chunk in bad.iter().filter(|_| crate::guard!(DIGEST_HIDES_RECOVERED_REPLICA, true)) {
+    for chunk in bad.iter().filter(|_| guard!(DIGEST_HIDES_RECOVERED_REPLICA, true)) {
         if let Some(sum) = sums.get_mut(&(chunk >> bits))
             && view.contains::<ServerChunks>(&(server, ChunkId(*chunk)))?
         {

@@ -9,24 +9,23 @@ pub(super) mod reports;
 pub(super) mod silent_regions;
 pub(super) mod strays;
 
-use crate::errno::Errno;
-use crate::ids::{ChunkId, ServerId, Term, Uuid};
-use crate::limits::DISKS_MAX;
-use crate::master::Shared;
-use crate::master::access::authority;
-use crate::master::access::gate::{self, was_removed};
-use crate::master::chunks::{bad_replicas, seals};
-use crate::master::leadership::{self, must_lead, refusal};
-use crate::master::node::probe;
-use crate::namespace;
-use crate::namespace::tables::{Chunks, Masters, ServerUuids, Servers};
-use crate::pb;
-use crate::placement::{ServerView, domain_labels, labels};
-use crate::posix::Feature;
-use crate::seam;
-use crate::tables::{Read, TableError};
-use crate::wire::address::{self, ADDRESS_BYTES_MAX, ADDRESSES_MAX};
-use crate::wire::{Outgoing, Refusal, RefusalCode, calls};
+use crate::Shared;
+use crate::access::authority;
+use crate::access::gate::{self, was_removed};
+use crate::chunks::{bad_replicas, seals};
+use crate::leadership::{self, must_lead, refusal};
+use crate::node::probe;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{ChunkId, ServerId, Term, Uuid};
+use mooseng_core::labels;
+use mooseng_core::limits::DISKS_MAX;
+use mooseng_core::posix::Feature;
+use mooseng_core::{guard, mark, pb, seam};
+use mooseng_namespace::tables::{Chunks, Masters, ServerUuids, Servers};
+use mooseng_placement::{ServerView, domain_labels};
+use mooseng_tables::{Read, TableError};
+use mooseng_wire::address::{self, ADDRESS_BYTES_MAX, ADDRESSES_MAX};
+use mooseng_wire::{Outgoing, Refusal, RefusalCode, calls};
 use std::collections::BTreeMap;
 
 /// Most labels of a chunkserver.
@@ -62,7 +61,7 @@ pub(crate) async fn register(
     }
     stop_if_old_copy(shared, request.server, request.highest_term)?;
     check_registration(&request)?;
-    let founded = namespace::cluster(&shared.raft.view()).map_err(shared.stops())?;
+    let founded = mooseng_namespace::cluster(&shared.raft.view()).map_err(shared.stops())?;
     if founded.is_none() {
         return Err(Refusal::new(RefusalCode::Busy, "the cluster is being founded: ask again"));
     }
@@ -115,7 +114,7 @@ pub(crate) async fn register(
         server = ServerId(id);
     }
     if known.is_some_and(|row| row.state() == pb::ServerState::Dead) {
-        crate::mark!("dead chunkserver returned");
+        mark!("dead chunkserver returned");
     }
     shared.leader_state().beats.take_beat(
         server,
@@ -184,7 +183,7 @@ pub(crate) fn sample(shared: &Shared) -> Result<Outgoing, Refusal> {
 /// The refusal of a server that has obeyed another history in this epoch or a later one, while this one is being restored.
 /// Both would give the same ids (rule U2).
 fn knows_other_restore(shared: &Shared, term: u64) -> Option<String> {
-    let is_other = crate::raft::is_of_other_restore(Term(term), shared.raft.term());
+    let is_other = mooseng_raft::is_of_other_restore(Term(term), shared.raft.term());
     (is_other && leadership::is_restoring(shared)).then(|| {
         let epoch = Term(term).epoch();
         format!(
@@ -269,7 +268,7 @@ fn refuse_removed(
     if row.is_some_and(|row| row.state() != pb::ServerState::Removed) {
         return Ok(None);
     }
-    crate::mark!("removed chunkserver refused");
+    mark!("removed chunkserver refused");
     Ok(Some(was_removed(server)))
 }
 
@@ -279,7 +278,7 @@ fn holds_address(row: &pb::ServerRow, request: &pb::RegisterRequest, is_new: boo
     let in_use = match row.state() {
         pb::ServerState::Active | pb::ServerState::Draining => true,
         pb::ServerState::Dead => {
-            crate::guard!(MOUNT_POINT_BECOMES_SERVER, is_new && request.is_unattended)
+            guard!(MOUNT_POINT_BECOMES_SERVER, is_new && request.is_unattended)
         }
         _ => false,
     };
@@ -289,7 +288,7 @@ fn holds_address(row: &pb::ServerRow, request: &pb::RegisterRequest, is_new: boo
 /// Refuses a server at the address of the one in `row`. Most likely it is that other server, and its disk is not
 /// mounted: with an empty mount point it looks like a new server (rule A2).
 fn address_taken(row: &pb::ServerRow) -> String {
-    crate::mark!("another chunkserver at a known one's address refused");
+    mark!("another chunkserver at a known one's address refused");
     format!(
         "{} is the address of chunkserver {}, and these data directories are not its own: mount \
          its disks, or choose another address with --listen; if they are lost, wait until that \
@@ -389,7 +388,7 @@ pub(crate) async fn report_chunk(
     let chunk =
         shared.raft.view().get::<Chunks>(&ChunkId(request.chunk)).map_err(shared.stops())?;
     let lent = || {
-        crate::namespace::lent_to(&pass.grant, &shared.raft.view(), request.chunk)
+        mooseng_namespace::lent_to(&pass.grant, &shared.raft.view(), request.chunk)
             .map_err(shared.stops())
     };
     let mut errno = 0;
@@ -404,7 +403,7 @@ pub(crate) async fn report_chunk(
             }
         }
         Some(chunk) => {
-            for bad in request.bad.iter().take(crate::limits::SHARDS_MAX) {
+            for bad in request.bad.iter().take(mooseng_core::limits::SHARDS_MAX) {
                 bad_replicas::check_reported(shared, &chunk, bad);
             }
         }
@@ -424,9 +423,8 @@ pub(crate) async fn declare_dead(shared: &Shared) -> Result<(), Refusal> {
         }
         let silence = shared.leader_state().beats.silence(server);
         let is_spared =
-            crate::guard!(SILENT_REGION_DECLARED_DEAD, spared.contains(pb::region_of(&row.labels)));
-        let is_awaited =
-            || crate::guard!(MAINTAINED_SERVER_DECLARED_DEAD, is_maintained(shared, &row));
+            guard!(SILENT_REGION_DECLARED_DEAD, spared.contains(pb::region_of(&row.labels)));
+        let is_awaited = || guard!(MAINTAINED_SERVER_DECLARED_DEAD, is_maintained(shared, &row));
         if in_use && !is_spared && !is_awaited() && silence > shared.limits.server_dead {
             tracing::warn!(
                 %server,
@@ -434,7 +432,7 @@ pub(crate) async fn declare_dead(shared: &Shared) -> Result<(), Refusal> {
                 ?silence,
                 "chunkserver declared dead; its chunks are repaired elsewhere"
             );
-            crate::mark!("chunkserver declared dead");
+            mark!("chunkserver declared dead");
             set_state(shared, server, pb::ServerState::Dead).await?;
         }
     }

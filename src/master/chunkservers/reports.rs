@@ -5,16 +5,16 @@
 //! or extended the replica after it had sent that page of the report which would name it.
 
 use super::{adoption, digests, strays};
-use crate::errno::Errno;
-use crate::ids::{ChunkId, ServerId};
-use crate::master::Shared;
-use crate::master::chunks::{bad_replicas, replicas, seals};
-use crate::master::leadership::must_lead;
-use crate::namespace::tables::{Chunks, ServerChunks};
-use crate::pb;
-use crate::seam::{self, Mono};
-use crate::tables::{Read, TableError, View};
-use crate::wire::{Outgoing, Refusal, RefusalCode, calls};
+use crate::Shared;
+use crate::chunks::{bad_replicas, replicas, seals};
+use crate::leadership::must_lead;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{ChunkId, ServerId};
+use mooseng_core::seam::{self, Mono};
+use mooseng_core::{guard, mark, pb, shrunk};
+use mooseng_namespace::tables::{Chunks, ServerChunks};
+use mooseng_tables::{Read, TableError, View};
+use mooseng_wire::{Outgoing, Refusal, RefusalCode, calls};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -111,7 +111,7 @@ impl Reports {
         self.reported.insert(server, incarnation);
         // If each report began the comparison anew, it would never reach the newest chunks of a large server.
         let goes_on = |old: &&mut Comparison| {
-            crate::guard!(REPORT_RESTARTS_COMPARISON, old.incarnation == incarnation)
+            guard!(REPORT_RESTARTS_COMPARISON, old.incarnation == incarnation)
         };
         if let Some(old) = self.complete.get_mut(&server).filter(goes_on) {
             (old.listed, old.is_repeated) = (listed, true);
@@ -192,7 +192,7 @@ impl Comparison {
         });
         for row in rows {
             let ((_, id), _) = row?;
-            if part.rows == most || unnamed == crate::shrunk!(ASKED_MAX) {
+            if part.rows == most || unnamed == shrunk!(ASKED_MAX) {
                 return Ok(Part { rows: most, next: Some(id), ..part });
             }
             part.rows += 1;
@@ -255,7 +255,7 @@ async fn ask(shared: &Arc<Shared>, server: ServerId, lacking: Vec<(pb::ReplicaId
             && state.length < *length
             && is_still_on(shared, server, id)
         {
-            crate::mark!("replica missing from a full report");
+            mark!("replica missing from a full report");
             bad_replicas::found_bad(shared, id);
         }
     }
@@ -311,7 +311,7 @@ pub(crate) async fn report(
     if last.is_some()
         && !shared.leader_state().reports.take_turn(server, shared.limits.server_suspect)
     {
-        crate::mark!("report waits for its turn");
+        mark!("report waits for its turn");
         return Err(Refusal::new(RefusalCode::Busy, "other chunkservers are reporting"));
     }
     let (view, bad) = (shared.raft.view(), shared.leader_state().bad.chunks());

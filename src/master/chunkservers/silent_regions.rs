@@ -1,10 +1,10 @@
 //! Regions that are silent as a whole (rule R2).
 
-use crate::ids::ServerId;
-use crate::master::Shared;
-use crate::pb::{self, region_of};
-use crate::seam;
-use crate::seam::Mono;
+use crate::Shared;
+use mooseng_core::ids::ServerId;
+use mooseng_core::pb::{self, region_of};
+use mooseng_core::seam;
+use mooseng_core::seam::Mono;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// When each region was last silent as a whole.

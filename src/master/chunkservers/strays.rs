@@ -1,12 +1,12 @@
 //! Reported replicas that no row names. After a restore or `--alone` most of them are of the other history (rule R4).
 
-use crate::ids::{ChunkId, Generation, ServerId};
-use crate::master::Shared;
-use crate::master::chunks::replicas;
-use crate::master::leadership::is_restoring;
-use crate::namespace::tables::{Doomed, PendingReplicas};
-use crate::tables::{Read, TableError, View};
-use crate::{namespace, pb, seam};
+use crate::Shared;
+use crate::chunks::replicas;
+use crate::leadership::is_restoring;
+use mooseng_core::ids::{ChunkId, Generation, ServerId};
+use mooseng_core::{mark, pb, seam};
+use mooseng_namespace::tables::{Doomed, PendingReplicas};
+use mooseng_tables::{Read, TableError, View};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -45,7 +45,8 @@ pub(super) fn count(
     outside: &[(pb::ReplicaId, u64)],
 ) -> Result<(), TableError> {
     // Those of another history are being deleted, unless a restore holds that back.
-    let first = if is_restoring(shared) { 0 } else { namespace::first_id(shared.raft.epoch()) };
+    let first =
+        if is_restoring(shared) { 0 } else { mooseng_namespace::first_id(shared.raft.epoch()) };
     let mut bytes = 0_u64;
     for (id, length) in outside.iter().filter(|(id, _)| id.r#gen >= first) {
         let (chunk, generation) = (ChunkId(id.chunk), Generation(id.r#gen));
@@ -64,14 +65,14 @@ pub(super) fn delete_foreign(
     server: ServerId,
     mut unknown: Vec<pb::ReplicaId>,
 ) {
-    unknown.retain(|id| id.chunk < namespace::first_id(shared.raft.epoch()));
+    unknown.retain(|id| id.chunk < mooseng_namespace::first_id(shared.raft.epoch()));
     if unknown.is_empty() || !shared.raft.is_leader_ready() {
         return;
     }
     let shared = shared.clone();
     seam::spawn(async move {
         for id in unknown {
-            crate::mark!("replica of another history deleted");
+            mark!("replica of another history deleted");
             // The next full report names the rest again.
             if !replicas::delete_at(&shared, server, id).await {
                 return;

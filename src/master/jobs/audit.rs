@@ -5,17 +5,17 @@
 //! servers have changed, and while chunks are left unsettled. Otherwise it reads those that are due.
 
 use super::scan::{Among, fold_chunks};
-use crate::ids::{ReplicaKey, ServerId};
-use crate::master::Shared;
-use crate::master::chunks::due::Due;
-use crate::master::chunkservers;
-use crate::namespace::tables::Classes;
-use crate::pb::{self, Policy};
-use crate::placement::tiers::Wish;
-use crate::placement::{Domains, Regions, Repair, ServerView, domain_labels};
-use crate::seam;
-use crate::tables::{Read, TableError, View};
-use crate::wire::Refusal;
+use crate::Shared;
+use crate::chunks::due::Due;
+use crate::chunkservers;
+use mooseng_core::ids::{ReplicaKey, ServerId};
+use mooseng_core::pb::{self, Policy};
+use mooseng_core::seam;
+use mooseng_namespace::tables::Classes;
+use mooseng_placement::tiers::Wish;
+use mooseng_placement::{Domains, Regions, Repair, ServerView, domain_labels};
+use mooseng_tables::{Read, TableError, View};
+use mooseng_wire::Refusal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,7 +41,7 @@ pub(crate) struct Policies {
 impl Policies {
     pub(crate) fn read(shared: &Shared, view: &View) -> Result<Policies, TableError> {
         let rows = view
-            .range::<crate::namespace::tables::Servers>(&ServerId(0), None)
+            .range::<mooseng_namespace::tables::Servers>(&ServerId(0), None)
             .map(|row| Ok(row?.1));
         let rows: Vec<_> = rows.collect::<Result<_, TableError>>()?;
         let labels = domain_labels(&rows);

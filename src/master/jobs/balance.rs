@@ -3,15 +3,17 @@
 
 use super::audit::Policies;
 use super::repair;
-use crate::ids::{ChunkId, ServerId};
-use crate::master::chunks::{bad_replicas, replicas};
-use crate::master::leadership::upkeep;
-use crate::master::{Shared, chunkservers};
-use crate::namespace::tables::{Chunks, Holes, ServerChunks};
-use crate::pb::{self, region_of};
-use crate::placement::{self, BEGIN_PPM, END_PPM, Fill, ServerView};
-use crate::seam::{self, Mono};
-use crate::tables::{Read, TableError};
+use crate::chunks::{bad_replicas, replicas};
+use crate::leadership::upkeep;
+use crate::{Shared, chunkservers};
+use mooseng_core::fill::{BEGIN_PPM, END_PPM, Fill};
+use mooseng_core::ids::{ChunkId, ServerId};
+use mooseng_core::pb::{self, region_of};
+use mooseng_core::seam::{self, Mono};
+use mooseng_core::{guard, mark, shrunk};
+use mooseng_namespace::tables::{Chunks, Holes, ServerChunks};
+use mooseng_placement::ServerView;
+use mooseng_tables::{Read, TableError};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -137,8 +139,7 @@ pub(crate) fn is_calm(shared: &Shared, servers: &Servers) -> bool {
     let is_repairing = shared.leader_state().repair.is_busy(&shared.limits);
     let counted = || servers.values().filter(|server| server.counts());
     let silent = counted().filter(|server| !server.alive).count();
-    let are_few =
-        crate::guard!(MOVES_WAIT_FOR_ALL_SERVERS, silent <= counted().count() / SILENT_ONE_IN);
+    let are_few = guard!(MOVES_WAIT_FOR_ALL_SERVERS, silent <= counted().count() / SILENT_ONE_IN);
     !is_repairing && (silent == 0 || are_few)
 }
 
@@ -189,7 +190,7 @@ impl Region {
             return Ok(());
         }
         let mut busy = Vec::new();
-        for _ in 0..crate::shrunk!(SCAN_CHUNKS) {
+        for _ in 0..shrunk!(SCAN_CHUNKS) {
             let Some(&giver) = above.iter().find(|(id, _)| !busy.contains(id)) else { break };
             if !shared.leader_state().pace.is_open(limit) {
                 break;
@@ -245,7 +246,7 @@ impl Region {
         let bytes = replicas::shard_len(chunk).saturating_sub(freed / data);
         let may_move = chunk.state() == pb::ChunkState::Sealed
             && (1..surplus.saturating_mul(2)).contains(&bytes)
-            && placement::health(chunk, servers, &bad).missing == 0
+            && mooseng_placement::health(chunk, servers, &bad).missing == 0
             && chunk
                 .replicas
                 .iter()
@@ -258,7 +259,7 @@ impl Region {
         for &(to, _) in takers.iter().filter(|(_, lack)| bytes < lack.saturating_mul(2)) {
             let Some(step) = regions.shift((chunk, &bad), (moved, bytes), to) else { continue };
             if repair::start_move(shared, servers, chunk, step) {
-                crate::mark!("replica moves to an emptier server");
+                mark!("replica moves to an emptier server");
                 let delay = Duration::from_millis(upkeep(shared).keep_ms());
                 shared.leader_state().pace.charge(bytes);
                 shared.leader_state().balance.has_given(from, bytes, delay);

@@ -1,11 +1,12 @@
 //! The delay before chunkservers free bytes, so that a recent backup finds all of its own (rule U1).
 
-use crate::ids::ServerId;
-use crate::master::Shared;
-use crate::master::leadership::{refusal, upkeep};
-use crate::master::mounts::space;
-use crate::pb::{self, upkeep_cmd::Kind};
-use crate::wire::Refusal;
+use crate::Shared;
+use crate::leadership::{refusal, upkeep};
+use crate::mounts::space;
+use mooseng_core::ids::ServerId;
+use mooseng_core::pb::{self, upkeep_cmd::Kind};
+use mooseng_core::{guard, mark};
+use mooseng_wire::Refusal;
 use std::collections::BTreeSet;
 
 /// The delay in one step of a job.
@@ -42,8 +43,8 @@ impl Delay {
             return false;
         }
         let is_full = replicas.into_iter().any(|it| self.full.contains(&ServerId(it.server)));
-        if crate::guard!(DELAY_FILLS_DISKS, is_full) {
-            crate::mark!("delay of freeing gave way");
+        if guard!(DELAY_FILLS_DISKS, is_full) {
+            mark!("delay of freeing gave way");
             self.early_ns = self.early_ns.max(since_ns);
             return false;
         }

@@ -7,22 +7,22 @@
 //! A replica is deleted only by its id, and only by a leader that has applied an entry of its own term (rule A2).
 
 use super::delay::Delay;
-use crate::ids::{ChunkId, Generation, InodeId, ServerId, SessionId};
-use crate::master::Shared;
-use crate::master::chunks::claims::claim_chunk;
-use crate::master::chunks::replicas::{self, delete_at};
-use crate::master::chunkservers;
-use crate::master::cursor::Cursor;
-use crate::master::leadership::refusal;
-use crate::master::mounts::space;
-use crate::namespace::tables::{
+use crate::Shared;
+use crate::chunks::claims::claim_chunk;
+use crate::chunks::replicas::{self, delete_at};
+use crate::chunkservers;
+use crate::cursor::Cursor;
+use crate::leadership::refusal;
+use crate::mounts::space;
+use futures_util::future::try_join_all;
+use mooseng_core::ids::{ChunkId, Generation, InodeId, ServerId, SessionId};
+use mooseng_core::seam::{self, Mono};
+use mooseng_core::{guard, mark, pb, shrunk};
+use mooseng_namespace::tables::{
     Chunks, Deletable, Deleting, Doomed, Inodes, Orphans, SessionLocks, SessionPins, Sessions,
 };
-use crate::pb;
-use crate::seam::{self, Mono};
-use crate::tables::{Read, TableError};
-use crate::wire::Refusal;
-use futures_util::future::try_join_all;
+use mooseng_tables::{Read, TableError};
+use mooseng_wire::Refusal;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -47,13 +47,13 @@ const SERVERS: usize = 8;
 /// A bound of a round for this cluster. It grows `times_max` times at most, to leave claims and the leader's thread to others.
 fn scaled(shared: &Shared, bound: usize, times_max: usize) -> usize {
     let servers = shared.leader_state().beats.count(&shared.limits);
-    let times_max = if crate::guard!(DELETIONS_BOUND_FOR_CLUSTER, true) { times_max } else { 1 };
+    let times_max = if guard!(DELETIONS_BOUND_FOR_CLUSTER, true) { times_max } else { 1 };
     (bound * servers / SERVERS).clamp(bound, bound * times_max)
 }
 
 /// Most chunks that a round deletes; also most replicas.
 fn deleted_max(shared: &Shared) -> usize {
-    scaled(shared, crate::shrunk!(ROWS_MAX), 8)
+    scaled(shared, shrunk!(ROWS_MAX), 8)
 }
 
 /// What the collection of garbage remembers from round to round.
@@ -96,8 +96,7 @@ pub(crate) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
         let command = pb::RemoveServerCmd { server: row.id };
         proposals.push(pb::proposal::Kind::RemoveServer(command));
     }
-    let at_once =
-        crate::shrunk!(PROPOSALS_AT_ONCE).min(shared.limits.proposals_waiting_max / 4).max(1);
+    let at_once = shrunk!(PROPOSALS_AT_ONCE).min(shared.limits.proposals_waiting_max / 4).max(1);
     for group in proposals.chunks(at_once) {
         let proposed =
             group.iter().map(|kind| async { shared.propose(kind.clone()).await.map_err(refusal) });
@@ -150,8 +149,8 @@ impl Lingering {
 fn inodes_to_purge(shared: &Shared) -> Result<Vec<(InodeId, bool)>, TableError> {
     let view = shared.raft.view();
     let mut lingering = std::mem::take(&mut shared.leader_state().garbage.lingering);
-    let [most, read_max] = [crate::shrunk!(PURGES_MAX), crate::shrunk!(ORPHANS_READ_MAX)]
-        .map(|it| scaled(shared, it, 4));
+    let [most, read_max] =
+        [shrunk!(PURGES_MAX), shrunk!(ORPHANS_READ_MAX)].map(|it| scaled(shared, it, 4));
     let from = lingering.next.take();
     let mut found = Vec::new();
     for (looked, row) in view.range::<Orphans>(&from, None).enumerate() {
@@ -168,7 +167,7 @@ fn inodes_to_purge(shared: &Shared) -> Result<Vec<(InodeId, bool)>, TableError> 
             lingering.add(inode);
         } else {
             let is_used = row.pins > 0 || row.attr.is_some_and(|it| it.nlink > 0);
-            found.push((inode, !crate::guard!(PURGE_OF_CUTS_ENDS_LINGERING, is_used)));
+            found.push((inode, !guard!(PURGE_OF_CUTS_ENDS_LINGERING, is_used)));
         }
     }
     let time = lingering_time(shared);
@@ -208,7 +207,7 @@ fn ended_with_pins(shared: &Shared) -> Result<Vec<SessionId>, TableError> {
     let view = shared.raft.view();
     let mut next = shared.leader_state().garbage.pinning.take();
     let mut found = Vec::new();
-    for _ in 0..crate::shrunk!(ROWS_MAX) {
+    for _ in 0..shrunk!(ROWS_MAX) {
         let pin = view.range::<SessionPins>(&(next, InodeId(0)), None).next().transpose()?;
         let lock = view.range::<SessionLocks>(&(next, InodeId(0)), None).next().transpose()?;
         let sessions = [pin, lock].into_iter().flatten().map(|((session, _), _)| session);
@@ -229,7 +228,7 @@ fn doomed(shared: &Shared, delay: &mut Delay) -> Result<Vec<pb::Chunk>, TableErr
     let most = deleted_max(shared);
     let from = shared.leader_state().garbage.doomed.take();
     let mut found = Vec::new();
-    for row in view.range::<Doomed>(&from, None).take(crate::shrunk!(DELAYED_READ_MAX)) {
+    for row in view.range::<Doomed>(&from, None).take(shrunk!(DELAYED_READ_MAX)) {
         if found.len() == most {
             break;
         }
@@ -258,14 +257,14 @@ fn deleting(shared: &Shared, delay: &mut Delay) -> Result<Vec<pb::Chunk>, TableE
     let from = shared.leader_state().garbage.deleting.take();
     let mut next = ChunkId(0);
     let mut chunks = Vec::new();
-    for row in view.range::<Deleting>(&from, None).take(crate::shrunk!(DELAYED_READ_MAX)) {
+    for row in view.range::<Deleting>(&from, None).take(shrunk!(DELAYED_READ_MAX)) {
         if chunks.len() == most {
             break;
         }
         let (id, since) = row?;
         next = ChunkId(id.get() + 1);
         let is_due = |chunk: &pb::Chunk| {
-            !crate::guard!(DELETION_IGNORES_DELAY, delay.waits(since.ns, &chunk.replicas))
+            !guard!(DELETION_IGNORES_DELAY, delay.waits(since.ns, &chunk.replicas))
         };
         chunks.extend(view.get::<Chunks>(&id)?.filter(is_due));
     }
@@ -293,7 +292,7 @@ fn delete(shared: &Arc<Shared>, chunk: pb::Chunk) {
                     "replicas deleted, but not recorded as deleted; deleting them again later"
                 );
             }
-            crate::mark!("chunk deleted");
+            mark!("chunk deleted");
         }
         drop(claim);
     });

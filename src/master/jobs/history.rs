@@ -3,15 +3,15 @@
 
 use super::room;
 use super::snapshots::{PURGE_TIME, commit, name_at, thinned};
-use crate::master::Shared;
-use crate::master::leadership::is_restoring;
-use crate::namespace::tables::{Counters, Expiry, Removals, Snapshots, Volumes};
-use crate::namespace::{MARKS, due_ahead, history_of, marked_ns};
-use crate::pb::{self, History, Period, SnapshotRow, snapshot_cmd::Kind};
-use crate::posix::Feature;
-use crate::seam::{self, Mono};
-use crate::tables::{Read, TableError, View};
-use crate::wire::Refusal;
+use crate::Shared;
+use crate::leadership::is_restoring;
+use mooseng_core::pb::{self, History, Period, SnapshotRow, snapshot_cmd::Kind};
+use mooseng_core::posix::Feature;
+use mooseng_core::seam::{self, Mono};
+use mooseng_namespace::tables::{Counters, Expiry, Removals, Snapshots, Volumes};
+use mooseng_namespace::{MARKS, due_ahead, history_of, marked_ns};
+use mooseng_tables::{Read, TableError, View};
+use mooseng_wire::Refusal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -1,16 +1,17 @@
 //! The order of the regions decides which master leads (rule R5). Masters with a region ask each other once a second:
 //! the leader learns their regions from that, and which of them hear all others.
 
-use crate::ids::{NodeId, Term};
-use crate::master::Shared;
-use crate::master::chunkservers;
-use crate::master::node::alone;
-use crate::master::node::survey::survey;
-use crate::namespace::tables::{Masters, RegionSettings};
-use crate::pb::{self, region_of};
-use crate::posix::Feature;
-use crate::seam::{self, Mono};
-use crate::tables::{Read, TableError};
+use crate::Shared;
+use crate::chunkservers;
+use crate::node::alone;
+use crate::node::survey::survey;
+use mooseng_core::guard;
+use mooseng_core::ids::{NodeId, Term};
+use mooseng_core::pb::{self, region_of};
+use mooseng_core::posix::Feature;
+use mooseng_core::seam::{self, Mono};
+use mooseng_namespace::tables::{Masters, RegionSettings};
+use mooseng_tables::{Read, TableError};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -45,10 +46,7 @@ async fn step(shared: &Shared, watching: &mut Watching) -> Result<(), TableError
     others.retain(|member| member.node != raft.node());
     let answers = survey(&shared.pool, &others, shared.limits.connect_deadline).await;
     shared.steady.note(answers.keys());
-    if crate::guard!(
-        EPOCHS_EXCHANGE_ENTRIES,
-        answers.values().any(|answer| answer.epoch > raft.epoch())
-    ) {
+    if guard!(EPOCHS_EXCHANGE_ENTRIES, answers.values().any(|answer| answer.epoch > raft.epoch())) {
         alone::give_way(shared).await;
     }
     let order = raft.view().get::<RegionSettings>(&0)?.unwrap_or_default().order;

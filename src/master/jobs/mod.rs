@@ -19,20 +19,18 @@ pub(super) mod transfer;
 pub(super) mod usage;
 pub(super) mod volumes;
 
-use crate::errno::Errno;
-use crate::master::Shared;
-use crate::master::access::authority;
-use crate::master::chunkservers::{self, digests, reports};
-use crate::master::leadership::{confirm_lead, noticed_stall, refusal, restart_clocks};
-use crate::master::mounts::{sessions, settle};
-use crate::master::node::{alone, succession};
-use crate::namespace;
-use crate::namespace::tables::Masters;
-use crate::pb;
-use crate::seam;
-use crate::tables::Read;
-use crate::wire::{Refusal, RefusalCode};
+use crate::Shared;
+use crate::access::authority;
+use crate::chunkservers::{self, digests, reports};
+use crate::leadership::{confirm_lead, noticed_stall, refusal, restart_clocks};
+use crate::mounts::{sessions, settle};
+use crate::node::{alone, succession};
 use futures_util::future::BoxFuture;
+use mooseng_core::errno::Errno;
+use mooseng_core::{fault, mark, pb, seam};
+use mooseng_namespace::tables::Masters;
+use mooseng_tables::Read;
+use mooseng_wire::{Refusal, RefusalCode};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -101,7 +99,7 @@ async fn rounds(shared: Arc<Shared>) {
         if noted_members != Some(since) && note_peers(&shared).await {
             noted_members = Some(since);
         }
-        if !shared.raft.is_leader_ready() || crate::fault!("master: round skipped") {
+        if !shared.raft.is_leader_ready() || fault!("master: round skipped") {
             continue;
         }
         if let Err(refusal) = round(&shared).await {
@@ -111,7 +109,7 @@ async fn rounds(shared: Arc<Shared>) {
 }
 
 /// Records the other masters' addresses in the superblock, for a start with a damaged log
-/// ([`crate::master::node::rejoin`]). Returns `false` if that failed.
+/// ([`crate::node::rejoin`]). Returns `false` if that failed.
 async fn note_peers(shared: &Shared) -> bool {
     let me = shared.raft.node();
     let others = shared.raft.members().into_iter().filter(|member| member.node != me);
@@ -140,7 +138,7 @@ async fn round(shared: &Arc<Shared>) -> Result<(), Refusal> {
     // For a long time no majority has confirmed this leader. In that time it answered no keepalives, and perhaps no
     // server could reach it. So the silence of servers and sessions proves nothing.
     if began.since(last) > shared.limits.server_suspect {
-        crate::mark!("leader was without a quorum");
+        mark!("leader was without a quorum");
         restart_clocks(shared);
         return Ok(());
     }
@@ -154,7 +152,7 @@ async fn round(shared: &Arc<Shared>) -> Result<(), Refusal> {
     // The next round would take the time of this long one for time without a majority. So the leader confirms here that
     // it still has one, and records that.
     if seam::now().since(began) > shared.limits.server_suspect / 2 {
-        crate::mark!("long round of background work");
+        mark!("long round of background work");
         confirm_lead(shared).await?;
         shared.leader_state().stalls.confirmed(seam::now());
     }
@@ -165,7 +163,7 @@ async fn round(shared: &Arc<Shared>) -> Result<(), Refusal> {
 async fn found_cluster(shared: &Shared) -> Result<(), Refusal> {
     let view = shared.raft.view();
     let broken = shared.stops();
-    let known = namespace::cluster(&view).map_err(broken)?.is_some();
+    let known = mooseng_namespace::cluster(&view).map_err(broken)?.is_some();
     let registered = view.get::<Masters>(&shared.raft.node()).map_err(broken)?.is_some();
     if known && registered {
         return Ok(());
@@ -181,7 +179,7 @@ async fn found_cluster(shared: &Shared) -> Result<(), Refusal> {
         default_layout: member.default_layout,
         cluster_epoch: 0,
         history: if shared.limits.trash_time.is_zero() { 0 } else { pb::History::Removals.into() },
-        limits: Some(namespace::apply_limits(&shared.limits)),
+        limits: Some(mooseng_namespace::apply_limits(&shared.limits)),
     });
     // The master may have stopped between the two commands. Then only the second one is missing.
     let register = pb::proposal::Kind::RegisterMaster(pb::RegisterMasterCmd {

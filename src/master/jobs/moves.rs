@@ -2,23 +2,23 @@
 
 use super::audit::Policies;
 use super::{ROUND, balance, pace};
-use crate::erasure::Layout;
-use crate::errno::Errno;
-use crate::ids::{ChunkId, ServerId, Term};
-use crate::limits::{Limits, MOVE_BYTES_PER_SECOND};
-use crate::master::access::authority;
-use crate::master::chunks::{bad_replicas, replicas, seals};
-use crate::master::leadership::upkeep;
-use crate::master::{Shared, chunkservers};
-use crate::namespace::chunk_info;
-use crate::namespace::tables::{Chunks, Servers, Sessions};
-use crate::pb::{self, proposal::Kind};
-use crate::placement;
-use crate::posix::Feature;
-use crate::tables::{Read, TableError, View};
-use crate::trust::Trust;
-use crate::trust::ticket::Right;
-use crate::wire::{Refusal, calls};
+use crate::access::authority;
+use crate::chunks::{bad_replicas, replicas, seals};
+use crate::leadership::upkeep;
+use crate::{Shared, chunkservers};
+use mooseng_core::erasure::Layout;
+use mooseng_core::errno::Errno;
+use mooseng_core::guard;
+use mooseng_core::ids::{ChunkId, ServerId, Term};
+use mooseng_core::limits::{Limits, MOVE_BYTES_PER_SECOND};
+use mooseng_core::pb::{self, proposal::Kind};
+use mooseng_core::posix::Feature;
+use mooseng_core::trust::Trust;
+use mooseng_core::trust::ticket::Right;
+use mooseng_namespace::chunk_info;
+use mooseng_namespace::tables::{Chunks, Servers, Sessions};
+use mooseng_tables::{Read, TableError, View};
+use mooseng_wire::{Refusal, calls};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +34,7 @@ const COPY_DEADLINE: Duration = Duration::from_secs(32);
 
 /// The bytes that wait for the mover, and why they do not move now.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Backlog {
+pub struct Backlog {
     pub bytes: u64,
     pub obstacle: &'static str,
 }
@@ -42,53 +42,53 @@ pub(crate) struct Backlog {
 /// A master, as its mover sees it.
 #[derive(Clone)]
 pub struct MoverLink {
-    pub(in crate::master) shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
     /// Starts tasks on the master's thread.
-    pub(in crate::master) master: crate::seam::Spawner,
+    pub(crate) master: mooseng_core::seam::Spawner,
 }
 
 impl MoverLink {
     /// The name of the mover's sessions in `mooseng mounts`.
-    pub(crate) const HOST: &str = "(mover)";
+    pub const HOST: &str = "(mover)";
 
     /// The term in which this master leads a group that knows moves.
-    pub(crate) fn term(&self) -> Option<Term> {
+    pub fn term(&self) -> Option<Term> {
         let (raft, begun) = (&self.shared.raft, self.shared.leader_state().term);
         let leads = raft.is_leader_ready() && raft.term() == begun;
         (leads && raft.has(Feature::Moves)).then_some(begun)
     }
 
-    pub(crate) fn limits(&self) -> &Limits {
+    pub fn limits(&self) -> &Limits {
         &self.shared.limits
     }
 
-    pub(crate) fn view(&self) -> View {
+    pub fn view(&self) -> View {
         self.shared.raft.view()
     }
 
     /// The leader's time, nanoseconds since 1970.
-    pub(crate) fn clock_ns(&self) -> u64 {
+    pub fn clock_ns(&self) -> u64 {
         self.shared.raft.clock_ns()
     }
 
     /// The addresses of the masters, and this master's credential.
-    pub(crate) fn way_in(&self) -> (Vec<String>, Arc<Trust>) {
+    pub fn way_in(&self) -> (Vec<String>, Arc<Trust>) {
         let members = self.shared.raft.members().into_iter().map(|member| member.address);
         (members.collect(), self.shared.pool.trust().clone())
     }
 
     /// Ends the master, whose tables cannot be read.
-    pub(crate) fn broken(&self, error: &TableError) {
+    pub fn broken(&self, error: &TableError) {
         self.shared.broken(error);
     }
 
     /// Tells `status` what waits.
-    pub(crate) fn report(&self, backlog: Backlog) {
+    pub fn report(&self, backlog: Backlog) {
         self.shared.leader_state().backlog = backlog;
     }
 
     /// Why no bytes should move into chunks of this layout now.
-    pub(crate) fn obstacle(&self, layout: Layout) -> Result<Option<&'static str>, TableError> {
+    pub fn obstacle(&self, layout: Layout) -> Result<Option<&'static str>, TableError> {
         let (shared, settings) = (&self.shared, upkeep(&self.shared));
         let servers = chunkservers::views(shared)?;
         let chunks = if settings.keep_ms() > 0 { ROOM_CHUNKS_DELAYED } else { ROOM_CHUNKS };
@@ -124,17 +124,17 @@ impl MoverLink {
     }
 
     /// How many jobs should run at once. More would wait for each other, or for the limit of speed.
-    pub(crate) fn jobs(&self) -> usize {
+    pub fn jobs(&self) -> usize {
         let paced = (pace::limit(&self.shared) / MOVE_BYTES_PER_SECOND) as usize;
         let leader = self.shared.leader_state();
         let workers = leader.beats.all().filter(|(_, beat)| beat.copies).count();
-        let most = if crate::guard!(MOVER_RUNS_ONE_JOB, true) { JOBS_MAX } else { 1 };
+        let most = if guard!(MOVER_RUNS_ONE_JOB, true) { JOBS_MAX } else { 1 };
         (workers / 2).min(paced).clamp(1, most)
     }
 
     /// The server that should fill this chunk: one in its region that is not to `avoid`, and that is least often among the
     /// `busy` ones. A server of the chunk need not send its own shard.
-    pub(crate) fn worker(
+    pub fn worker(
         &self,
         chunk: &pb::Chunk,
         avoid: &[u64],
@@ -154,7 +154,7 @@ impl MoverLink {
     }
 
     /// Sends the command CopyRuns with its sources and the worker's tickets. The error says why there is no reply.
-    pub(crate) async fn copy(
+    pub async fn copy(
         &self,
         worker: ServerId,
         mut request: pb::CopyRequest,
@@ -195,26 +195,26 @@ impl MoverLink {
     }
 
     /// Whether the chunk is sealed, and has all its shards and copies where they survive what they should.
-    pub(crate) fn is_safe(&self, id: ChunkId) -> Result<bool, TableError> {
+    pub fn is_safe(&self, id: ChunkId) -> Result<bool, TableError> {
         let (view, servers) = (self.view(), chunkservers::views(&self.shared)?);
         let Some(chunk) = view.get::<Chunks>(&id)? else { return Ok(false) };
         let (policies, bad) =
             (Policies::read(&self.shared, &view)?, bad_replicas::known_bad(&self.shared, &chunk));
         let regions = policies.of(&chunk, &servers);
         Ok(chunk.state() == pb::ChunkState::Sealed
-            && placement::health(&chunk, &servers, &bad).missing == 0
+            && mooseng_placement::health(&chunk, &servers, &bad).missing == 0
             && regions.behind(&chunk, &bad).next().is_none()
             && !(regions.policy.survive_region && regions.is_misplaced(&chunk)))
     }
 
     /// Whether the chunk has enough good shards to be read.
-    pub(crate) fn is_readable(&self, chunk: &pb::Chunk) -> Result<bool, TableError> {
+    pub fn is_readable(&self, chunk: &pb::Chunk) -> Result<bool, TableError> {
         let bad = self.shared.leader_state().bad.lost(chunk.id);
-        Ok(placement::health(chunk, &chunkservers::views(&self.shared)?, &bad).spare >= 0)
+        Ok(mooseng_placement::health(chunk, &chunkservers::views(&self.shared)?, &bad).spare >= 0)
     }
 
     /// Waits until the limit of speed allows so many bytes. ECANCELED if moves are paused, or the term has ended.
-    pub(crate) async fn pace(&self, term: Term, bytes: u64) -> Result<(), Errno> {
+    pub async fn pace(&self, term: Term, bytes: u64) -> Result<(), Errno> {
         loop {
             let limit = pace::limit(&self.shared);
             if limit == 0 || self.term() != Some(term) {
@@ -229,7 +229,7 @@ impl MoverLink {
     }
 
     /// Seals a chunk that a mount keeps open. The leader's rounds tell its servers.
-    pub(crate) async fn seal(&self, id: ChunkId) -> Result<(), Errno> {
+    pub async fn seal(&self, id: ChunkId) -> Result<(), Errno> {
         if pace::limit(&self.shared) > 0 {
             seals::expect_seals(&self.shared, &[id]);
             self.commit(Kind::SealChunk(pb::SealChunkCmd { chunk: id.get() })).await?;
@@ -238,7 +238,7 @@ impl MoverLink {
     }
 
     /// Commits a command. Returns the number in its outcome.
-    pub(crate) async fn commit(&self, kind: Kind) -> Result<u64, Errno> {
+    pub async fn commit(&self, kind: Kind) -> Result<u64, Errno> {
         let (_, _, outcome) = self.shared.propose(kind).await.map_err(|_| Errno::EAGAIN)?;
         Errno::check(outcome.errno)?;
         Ok(if let Some(pb::outcome::Kind::Id(number)) = outcome.kind { number } else { 0 })

@@ -1,8 +1,9 @@
 //! The limit of speed that rebalancing and the mover share, and how fast bytes really move.
 
-use crate::master::Shared;
-use crate::master::leadership::upkeep;
-use crate::seam::{self, Mono};
+use crate::Shared;
+use crate::leadership::upkeep;
+use mooseng_core::guard;
+use mooseng_core::seam::{self, Mono};
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -55,7 +56,7 @@ impl Pace {
         let now = seam::now();
         let passed = now.since(std::mem::replace(&mut self.at, now));
         self.debt = (self.debt - earned(passed)).max(-earned(super::ROUND * 2));
-        bytes_per_second > 0 && !crate::guard!(MOVES_IGNORE_LIMIT, self.debt > 0)
+        bytes_per_second > 0 && !guard!(MOVES_IGNORE_LIMIT, self.debt > 0)
     }
 
     /// A move of so many bytes begins.

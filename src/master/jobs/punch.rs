@@ -2,21 +2,21 @@
 //! which no file refers. It commits them as holes, and then has every server of the chunk free their blocks (rule A6).
 
 use super::delay::Delay;
-use crate::erasure::Layout;
-use crate::ids::{ChunkId, ServerId};
-use crate::limits::BLOCK_BYTES;
-use crate::master::Shared;
-use crate::master::chunks::claims::claim_chunk;
-use crate::master::chunks::{replicas, seals};
-use crate::master::cursor::Cursor;
-use crate::master::leadership::{is_restoring, refusal};
-use crate::master::mounts::space;
-use crate::namespace::tables::{Chunks, Garbage, Holes, Punching};
-use crate::namespace::{hole_unit, next_holes};
-use crate::pb::{self, ChunkState, Hole};
-use crate::seam;
-use crate::tables::{Read, TableError};
-use crate::wire::{Refusal, calls};
+use crate::Shared;
+use crate::chunks::claims::claim_chunk;
+use crate::chunks::{replicas, seals};
+use crate::cursor::Cursor;
+use crate::leadership::{is_restoring, refusal};
+use crate::mounts::space;
+use mooseng_core::erasure::Layout;
+use mooseng_core::ids::{ChunkId, ServerId};
+use mooseng_core::limits::BLOCK_BYTES;
+use mooseng_core::pb::{self, ChunkState, Hole};
+use mooseng_core::{guard, mark, seam, shrunk};
+use mooseng_namespace::tables::{Chunks, Garbage, Holes, Punching};
+use mooseng_namespace::{hole_unit, next_holes};
+use mooseng_tables::{Read, TableError};
+use mooseng_wire::{Refusal, calls};
 use std::sync::Arc;
 
 /// Most rows that each of the two scans reads in one round.
@@ -45,7 +45,7 @@ pub(crate) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
     let mut delay = Delay::now(shared);
     for (chunk, garbage) in with_garbage(shared, &delay).map_err(fatal)? {
         if chunk.state() == ChunkState::Open {
-            crate::mark!("open chunk sealed for its garbage");
+            mark!("open chunk sealed for its garbage");
             seals::seal(shared, &chunk).await?;
             continue;
         }
@@ -77,14 +77,14 @@ fn with_garbage(shared: &Shared, delay: &Delay) -> Result<Vec<(pb::Chunk, u64)>,
     let mut found = Vec::new();
     for (seen, row) in view.range::<Garbage>(&from, None).enumerate() {
         let (id, row) = row?;
-        if seen == crate::shrunk!(SCAN_CHUNKS) || found.len() == crate::shrunk!(MAP_CHUNKS, 1) {
+        if seen == shrunk!(SCAN_CHUNKS) || found.len() == shrunk!(MAP_CHUNKS, 1) {
             shared.leader_state().punch.garbage.set(id);
             break;
         }
         // New holes would begin the delay of the older ones anew, and a chunk may get garbage for ever. Those whose
         // delay is just over must be freed first, too.
         let unfreed = view.get::<Punching>(&id)?.is_some() && delay.is_on();
-        let waits = row.bytes < worth || crate::guard!(NEW_HOLES_PROLONG_DELAY, unfreed);
+        let waits = row.bytes < worth || guard!(NEW_HOLES_PROLONG_DELAY, unfreed);
         let chunk = if waits { None } else { view.get::<Chunks>(&id)? };
         let chunk = chunk.filter(|chunk| match chunk.state() {
             ChunkState::Sealed => true,
@@ -120,7 +120,7 @@ fn with_unfreed_holes(
     let mut found = Vec::new();
     for (seen, row) in view.range::<Punching>(&from, None).enumerate() {
         let (id, since) = row?;
-        if seen == crate::shrunk!(SCAN_CHUNKS) || found.len() == crate::shrunk!(FREE_CHUNKS, 1) {
+        if seen == shrunk!(SCAN_CHUNKS) || found.len() == shrunk!(FREE_CHUNKS, 1) {
             shared.leader_state().punch.punching.set(id);
             break;
         }
@@ -128,9 +128,8 @@ fn with_unfreed_holes(
         // While a server is missing, the chunk would stay in the list, and its other servers would be asked in every
         // round.
         let chunk = view.get::<Chunks>(&id)?.filter(|chunk| reachable(shared, chunk));
-        let is_due = |chunk: &pb::Chunk| {
-            !crate::guard!(PUNCH_IGNORES_DELAY, delay.waits(since.ns, chunk.stored()))
-        };
+        let is_due =
+            |chunk: &pb::Chunk| !guard!(PUNCH_IGNORES_DELAY, delay.waits(since.ns, chunk.stored()));
         found.extend(chunk.filter(is_due).map(|chunk| (chunk, row)));
     }
     Ok(found)
@@ -170,7 +169,7 @@ fn free_holes(shared: &Arc<Shared>, chunk: pb::Chunk, row: pb::HolesRow) {
                     "holes freed, but not recorded as freed; freeing them again later"
                 );
             }
-            crate::mark!("servers freed holes");
+            mark!("servers freed holes");
         }
         drop(claim);
     });

@@ -4,26 +4,25 @@
 use super::audit::{self, Policies};
 use super::pace::{Meter, Pace};
 use super::transfer;
-use crate::errno::Errno;
-use crate::ids::{ChunkId, Generation, ReplicaKey, ServerId};
-use crate::master::Shared;
-use crate::master::access::authority;
-use crate::master::chunks::bad_replicas::{forget_bad, found_bad, known_bad, recheck_bad};
-use crate::master::chunks::claims::{self, Claim, Load, claim_chunk};
-use crate::master::chunks::replicas::{address, drop_replica, dropping, replica_id, shard_len};
-use crate::master::chunks::seals::{seal, send_seals};
-use crate::master::chunkservers;
-use crate::master::cursor::Cursor;
-use crate::master::jobs;
-use crate::master::leadership::{clock, is_restoring, refusal, upkeep};
-use crate::namespace::tables::{Chunks, Classes, Degraded, PendingReplicas, ServerChunks};
-use crate::pb;
-use crate::placement::tiers::Wish;
-use crate::placement::{self, Health, Regions, Repair, ServerView};
-use crate::seam;
-use crate::seam::Mono;
-use crate::tables::{Read, TableError};
-use crate::wire::{CallError, Refusal, calls};
+use crate::Shared;
+use crate::access::authority;
+use crate::chunks::bad_replicas::{forget_bad, found_bad, known_bad, recheck_bad};
+use crate::chunks::claims::{self, Claim, Load, claim_chunk};
+use crate::chunks::replicas::{address, drop_replica, dropping, replica_id, shard_len};
+use crate::chunks::seals::{seal, send_seals};
+use crate::chunkservers;
+use crate::cursor::Cursor;
+use crate::jobs;
+use crate::leadership::{clock, is_restoring, refusal, upkeep};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{ChunkId, Generation, ReplicaKey, ServerId};
+use mooseng_core::seam::Mono;
+use mooseng_core::{fault, guard, mark, pb, seam, shrunk};
+use mooseng_namespace::tables::{Chunks, Classes, Degraded, PendingReplicas, ServerChunks};
+use mooseng_placement::tiers::Wish;
+use mooseng_placement::{Health, Regions, Repair, ServerView};
+use mooseng_tables::{Read, TableError};
+use mooseng_wire::{CallError, Refusal, calls};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,7 +59,7 @@ pub(crate) struct RepairState {
 
 impl RepairState {
     /// Whether replicas had to be rebuilt a moment ago.
-    pub(super) fn is_busy(&self, limits: &crate::limits::Limits) -> bool {
+    pub(super) fn is_busy(&self, limits: &mooseng_core::limits::Limits) -> bool {
         self.rebuilt_at.is_some_and(|at| clock().since(at) < limits.server_suspect)
     }
 
@@ -69,7 +68,7 @@ impl RepairState {
         &self,
         server: ServerId,
         is_delayed: bool,
-        limits: &crate::limits::Limits,
+        limits: &mooseng_core::limits::Limits,
     ) -> pb::DrainWait {
         let is_recent =
             |at: Option<Mono>| at.is_some_and(|at| clock().since(at) < limits.server_suspect * 2);
@@ -85,7 +84,7 @@ impl RepairState {
     fn incomplete_for(&mut self, chunk: u64) -> Duration {
         let now = clock();
         let since = *self.incomplete.entry(chunk).or_insert(now);
-        if self.incomplete.len() > crate::shrunk!(INCOMPLETE_MAX) {
+        if self.incomplete.len() > shrunk!(INCOMPLETE_MAX) {
             self.incomplete.pop_first();
         }
         now.since(since)
@@ -124,7 +123,7 @@ pub(crate) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
         };
         let bad = known_bad(shared, &chunk);
         let (mut health, regions) =
-            (placement::health(&chunk, &views, &bad), policies.of(&chunk, &views));
+            (mooseng_placement::health(&chunk, &views, &bad), policies.of(&chunk, &views));
         if regions.policy.survive_region && regions.is_misplaced(&chunk) {
             // One more loss, that of a region, would be too many.
             health.spare = health.spare.min(0);
@@ -147,7 +146,7 @@ pub(crate) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
     }
     drop_unneeded(shared, &views, &policies).await?;
     // Seals come after the repairs, because a chunk can be claimed by one task only.
-    let unsent = shared.leader_state().unsent_seals.take_some(crate::shrunk!(RESEND_CHUNKS, 1));
+    let unsent = shared.leader_state().unsent_seals.take_some(shrunk!(RESEND_CHUNKS, 1));
     send_seals(shared, &unsent.into_iter().map(ChunkId).collect::<Vec<_>>());
     Ok(())
 }
@@ -162,11 +161,11 @@ fn next_step(
     let (seed, leader) = (seam::rng::random_u64(), &mut *shared.leader_state());
     let (lost, leaving) = (leader.bad.lost(chunk.id), leader.leaving.of(chunk));
     let is_ailing = |it: &&pb::Replica| bad.contains(&it.key()) && !lost.contains(&it.key());
-    let is_last_resort = || placement::health(chunk, regions.servers, bad).spare < 0;
+    let is_last_resort = || mooseng_placement::health(chunk, regions.servers, bad).spare < 0;
     let step =
         match (regions.plan(chunk, bad, seed), chunk.replicas.iter().find(is_ailing), leaving) {
             (Repair::Blocked, Some(replica), _) if is_last_resort() => {
-                crate::mark!("replica rescued from a failed disk");
+                mark!("replica rescued from a failed disk");
                 regions.vacate((chunk, &lost), replica, false, seed)
             }
             (Repair::Nothing | Repair::Blocked, _, Some(replica)) => {
@@ -200,12 +199,12 @@ pub(super) async fn take_step(
             if shared.leader_state().repair.incomplete_for(chunk.id)
                 > shared.limits.server_suspect * 4
             {
-                crate::mark!("open chunk with too few copies sealed in time");
+                mark!("open chunk with too few copies sealed in time");
                 seal(shared, &chunk).await?;
             }
         }
         Repair::Blocked => {
-            crate::mark!("repair blocked");
+            mark!("repair blocked");
             recheck_some_bad(shared, &chunk, &known_bad(shared, &chunk));
         }
         Repair::SealToCopy => {
@@ -224,21 +223,19 @@ pub(super) async fn take_step(
                 shared.leader_state().repair.rebuilt_at = Some(clock());
             }
             let must_wait = limit > 0 && !shared.leader_state().repair.pace.is_open(limit);
-            if !crate::guard!(REPAIR_IGNORES_LIMIT, must_wait)
-                && start_rebuild(shared, work)
-                && limit > 0
+            if !guard!(REPAIR_IGNORES_LIMIT, must_wait) && start_rebuild(shared, work) && limit > 0
             {
                 shared.leader_state().repair.pace.charge(bytes);
             }
         }
         Repair::Promote(copy) => {
-            crate::mark!("copy promoted");
+            mark!("copy promoted");
             let command =
                 pb::PromoteCopyCmd { chunk: chunk.id, epoch: chunk.epoch, r#gen: copy.r#gen };
             change_copies(shared, chunk.id, pb::proposal::Kind::PromoteCopy(command), None);
         }
         Repair::Discard(copy) => {
-            crate::mark!("copy discarded");
+            mark!("copy discarded");
             change_copies(shared, chunk.id, dropping(&chunk, &copy), Some(copy.key()));
         }
     }
@@ -273,11 +270,10 @@ fn chunks_to_check(
 ) -> Result<BTreeSet<u64>, TableError> {
     let view = shared.raft.view();
     let mut leader = shared.leader_state();
-    let mut chunks: BTreeSet<u64> =
-        leader.bad.some(crate::shrunk!(SCAN_CHUNKS)).into_iter().collect();
+    let mut chunks: BTreeSet<u64> = leader.bad.some(shrunk!(SCAN_CHUNKS)).into_iter().collect();
     chunks.extend(leader.leaving.chunks());
     let from = leader.repair.degraded.take();
-    for row in view.range::<Degraded>(&from, None).take(crate::shrunk!(SCAN_CHUNKS)) {
+    for row in view.range::<Degraded>(&from, None).take(shrunk!(SCAN_CHUNKS)) {
         let (id, _) = row?;
         chunks.insert(id.get());
         leader.repair.degraded.set(ChunkId(id.get() + 1));
@@ -288,7 +284,7 @@ fn chunks_to_check(
         }
         let next = leader.repair.leaving.entry(*server).or_default();
         let (from, end) = ((*server, next.take()), (ServerId(server.get() + 1), ChunkId(0)));
-        for row in view.range::<ServerChunks>(&from, Some(&end)).take(crate::shrunk!(SCAN_CHUNKS)) {
+        for row in view.range::<ServerChunks>(&from, Some(&end)).take(shrunk!(SCAN_CHUNKS)) {
             let ((_, id), _) = row?;
             chunks.insert(id.get());
             next.set(ChunkId(id.get() + 1));
@@ -390,7 +386,7 @@ async fn drop_pending(
     stale: &[pb::Replica],
 ) -> Result<(), Refusal> {
     for replica in stale {
-        crate::mark!("unfinished repair copy given up");
+        mark!("unfinished repair copy given up");
         drop_replica(shared, chunk, replica).await?;
     }
     Ok(())
@@ -409,11 +405,11 @@ async fn drop_unneeded(
     let from = shared.leader_state().repair.pending.take();
     let mut chunks = BTreeSet::new();
     for (at, row) in
-        view.range::<PendingReplicas>(&from, None).take(crate::shrunk!(SCAN_CHUNKS)).enumerate()
+        view.range::<PendingReplicas>(&from, None).take(shrunk!(SCAN_CHUNKS)).enumerate()
     {
         let ((id, generation), _) = row.map_err(fatal)?;
         chunks.insert(id);
-        if at + 1 == crate::shrunk!(SCAN_CHUNKS) {
+        if at + 1 == shrunk!(SCAN_CHUNKS) {
             shared.leader_state().repair.pending.set((id, Generation(generation.get() + 1)));
         }
     }
@@ -425,7 +421,7 @@ async fn drop_unneeded(
         let waits = any_is_silent && regions.is_unsettled(&chunk, &bad);
         let is_whole = !waits && regions.plan(&chunk, &bad, 0) == Repair::Nothing;
         if is_whole && let Some(_claim) = claim_chunk(shared, chunk.id) {
-            crate::mark!("unfinished repair copy not needed any more");
+            mark!("unfinished repair copy not needed any more");
             drop_pending(shared, &chunk, &pending(shared, &chunk)?).await?;
         }
     }
@@ -441,7 +437,7 @@ async fn allocate(shared: &Shared, work: &Rebuild) -> Result<pb::Replica, String
     stale.retain(|replica| Some(*replica) != begun);
     drop_pending(shared, chunk, &stale).await.map_err(text)?;
     if let Some(begun) = begun {
-        crate::mark!("unfinished repair copy taken up again");
+        mark!("unfinished repair copy taken up again");
         return Ok(begun);
     }
     let command = pb::AllocReplicaCmd { chunk: chunk.id, shard, server };
@@ -519,7 +515,7 @@ async fn carry_out(shared: &Shared, claim: &Claim, work: &Rebuild) -> Result<(),
             ));
         }
     }
-    if crate::fault!("master: repair given up before its commit") {
+    if fault!("master: repair given up before its commit") {
         return Err("stopped by a fault point".to_owned());
     }
     // The leader of a later term may have dropped this replica already, and had it deleted.
@@ -540,7 +536,7 @@ async fn carry_out(shared: &Shared, claim: &Claim, work: &Rebuild) -> Result<(),
         .map_err(text)?;
     Errno::check(outcome.errno)
         .map_err(|errno| format!("the chunk has changed since the rebuild began: {errno}"))?;
-    crate::mark!("replica rebuilt");
+    mark!("replica rebuilt");
     if let Some(old) = old {
         forget_bad(shared, chunk.id, ReplicaKey { generation: old, shard });
     }

@@ -2,23 +2,23 @@
 
 use super::punch;
 use super::snapshots::{commit, name_at};
-use crate::ids::ServerId;
-use crate::master::Shared;
-use crate::master::chunks::seals;
-use crate::master::chunkservers;
-use crate::master::leadership::{is_restoring, upkeep};
-use crate::master::mounts::space::{Demand, FULL_CHUNKS};
-use crate::master::node::succession;
-use crate::namespace::room::{Lack, Losses, Place, Search, Verdict};
-use crate::namespace::tables::{
+use crate::Shared;
+use crate::chunks::seals;
+use crate::chunkservers;
+use crate::leadership::{is_restoring, upkeep};
+use crate::mounts::space::{Demand, FULL_CHUNKS};
+use crate::node::succession;
+use mooseng_core::ids::ServerId;
+use mooseng_core::pb::{self, snapshot_cmd::Kind, usage_cmd};
+use mooseng_core::posix::Feature;
+use mooseng_core::seam::{self, Mono};
+use mooseng_namespace::room::{Lack, Losses, Place, Search, Verdict};
+use mooseng_namespace::tables::{
     Chunks, Cluster, Deletable, Deleting, Garbage, Inodes, Orphans, Punching, Purging, Snapshots,
 };
-use crate::pb::{self, snapshot_cmd::Kind, usage_cmd};
-use crate::placement::{self, RESERVE_BYTES};
-use crate::posix::Feature;
-use crate::seam::{self, Mono};
-use crate::tables::{Read, Table, TableError, View};
-use crate::wire::Refusal;
+use mooseng_placement::RESERVE_BYTES;
+use mooseng_tables::{Read, Table, TableError, View};
+use mooseng_wire::Refusal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -144,19 +144,19 @@ fn needs(shared: &Shared) -> Result<Vec<Need>, TableError> {
         .collect())
 }
 
-type Servers = BTreeMap<ServerId, placement::ServerView>;
+type Servers = BTreeMap<ServerId, mooseng_placement::ServerView>;
 
 /// The full servers that the least demanding of the waiting writers lacks.
 fn of_writers(shared: &Shared, servers: &Servers) -> Option<Need> {
     let (limits, now, mut leader) = (&shared.limits, seam::now(), shared.leader_state());
     let alive = servers.iter().filter(|(_, view)| view.alive);
     let (usable, full): (Vec<_>, Vec<_>) =
-        alive.partition(|(_, view)| placement::has_room(view.room_bytes));
+        alive.partition(|(_, view)| mooseng_placement::has_room(view.room_bytes));
     let room = &mut leader.demand;
     room.refused
         .retain(|needed, at| *needed > usable.len() && now.since(*at) < limits.retry_pause_max * 3);
     let (needed, doublings) = (*room.refused.first_key_value()?.0, doublings(shared, room));
-    let lack = |(id, view): &(&ServerId, &placement::ServerView)| {
+    let lack = |(id, view): &(&ServerId, &mooseng_placement::ServerView)| {
         let total = leader.beats.get(**id).map_or(0, |beat| beat.total_bytes());
         let step = (total / FREE_PART).min(limits.chunk_bytes as u64).max(total / STEP_PART);
         let least = RESERVE_BYTES + 1 - view.room_bytes;

@@ -1,11 +1,12 @@
 //! Reads a whole table without holding up the other tasks of the master.
 
-use crate::ids::{ChunkId, ServerId};
-use crate::master::Shared;
-use crate::namespace::tables::{Chunks, Degraded, ServerChunks};
-use crate::pb::Chunk;
-use crate::tables::{Read, Table, TableError, View};
-use crate::wire::Refusal;
+use crate::Shared;
+use mooseng_core::ids::{ChunkId, ServerId};
+use mooseng_core::pb::Chunk;
+use mooseng_core::shrunk;
+use mooseng_namespace::tables::{Chunks, Degraded, ServerChunks};
+use mooseng_tables::{Read, Table, TableError, View};
+use mooseng_wire::Refusal;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -22,13 +23,13 @@ pub(crate) async fn each_row<T: Table>(
     loop {
         let mut visited = 0;
         let mut next = None;
-        for row in view.range::<T>(&from, None).take(crate::shrunk!(ROWS_AT_ONCE)) {
+        for row in view.range::<T>(&from, None).take(shrunk!(ROWS_AT_ONCE)) {
             let (key, row) = row?;
             next = Some(visit(key, row));
             visited += 1;
         }
         match next {
-            Some(next) if visited == crate::shrunk!(ROWS_AT_ONCE) => from = next,
+            Some(next) if visited == shrunk!(ROWS_AT_ONCE) => from = next,
             _ => return Ok(()),
         }
         tokio::task::yield_now().await;
@@ -49,7 +50,7 @@ impl Among {
         view: &View,
         from: ChunkId,
     ) -> Result<(Vec<Chunk>, Option<u64>), TableError> {
-        let most = crate::shrunk!(ROWS_AT_ONCE);
+        let most = shrunk!(ROWS_AT_ONCE);
         let Among::Doubtful(named, servers) = self else {
             let rows = view.range::<Chunks>(&from, None).take(most).map(|row| Ok(row?.1));
             let chunks = rows.collect::<Result<Vec<_>, TableError>>()?;

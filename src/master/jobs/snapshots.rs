@@ -1,18 +1,21 @@
 //! Takes snapshots after the mounts have committed their changes (rule X4), follows the schedules, and purges deleted
 //! snapshots.
 
-use crate::errno::Errno;
-use crate::ids::SessionId;
-use crate::master::Shared;
-use crate::master::leadership::{is_restoring, refusal};
-use crate::master::mounts::space;
-use crate::namespace::snapshots_of;
-use crate::namespace::tables::{Purging, Schedules, Sessions};
-use crate::pb::{self, Period, snapshot_cmd::Kind};
-use crate::posix::SET_BACK_NS;
-use crate::seam::{self, Mono, Mutex};
-use crate::tables::{Read, TableError};
-use crate::wire::{Refusal, RefusalCode};
+use crate::Shared;
+use crate::leadership::{is_restoring, refusal};
+use crate::mounts::own_session;
+use crate::mounts::space;
+use mooseng_core::errno::Errno;
+use mooseng_core::guard;
+use mooseng_core::ids::SessionId;
+use mooseng_core::pb::{self, Period, snapshot_cmd::Kind};
+use mooseng_core::posix::SET_BACK_NS;
+use mooseng_core::seam::{self, Mono, Mutex};
+use mooseng_namespace::Covers;
+use mooseng_namespace::snapshots_of;
+use mooseng_namespace::tables::{Purging, Schedules, Sessions};
+use mooseng_tables::{Read, TableError};
+use mooseng_wire::{Refusal, RefusalCode};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -72,7 +75,7 @@ pub(crate) async fn flush_mounts(shared: &Shared, volume: u64) -> Result<Vec<Str
         for (session, _) in waiting.iter().filter(|it| shared.watches.has_lost_flush(it.0, number))
         {
             let row = shared.raft.view().get::<Sessions>(session).map_err(shared.stops())?;
-            if crate::guard!(DROPPED_FLUSH_COUNTS, row.is_some_and(|row| !row.ended)) {
+            if guard!(DROPPED_FLUSH_COUNTS, row.is_some_and(|row| !row.ended)) {
                 shared.watches.ask_flush(*session, number);
             }
         }
@@ -92,9 +95,9 @@ fn writers(shared: &Shared, volume: u64) -> Result<Vec<(SessionId, String)>, Tab
     for row in view.range::<Sessions>(&SessionId(0), None) {
         let (id, session) = row?;
         let grant = session.grant.unwrap_or_default();
-        let writes = crate::guard!(SNAPSHOT_WAITS_FOR_NO_MOUNT, !session.ended && !grant.read_only);
+        let writes = guard!(SNAPSHOT_WAITS_FOR_NO_MOUNT, !session.ended && !grant.read_only);
         if writes
-            && !session.is_of_leader()
+            && !own_session::is_own(&session)
             && (grant.covers(&view, volume)? || whole.covers(&view, grant.volume)?)
         {
             found.push((id, session.host));
@@ -190,7 +193,7 @@ pub(super) fn thinned(
     all: &[pb::SnapshotRow],
     kept: impl Fn(&[pb::SnapshotRow]) -> BTreeSet<u64>,
 ) -> Vec<pb::SnapshotRow> {
-    if crate::guard!(JUMP_THINS_SNAPSHOTS, shared.raft.doubts_clock()) {
+    if guard!(JUMP_THINS_SNAPSHOTS, shared.raft.doubts_clock()) {
         return Vec::new();
     }
     let (mut latest_ns, horizon_ns) =

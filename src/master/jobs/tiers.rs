@@ -6,15 +6,15 @@
 use super::audit::Policies;
 use super::scan::Among;
 use super::{balance, pace, repair};
-use crate::ids::{ChunkId, ReplicaKey, ServerId};
-use crate::master::chunks::{bad_replicas, replicas};
-use crate::master::{Shared, chunkservers};
-use crate::namespace::tables::{Chunks, Classes};
-use crate::pb;
-use crate::placement::{self, Repair, ServerView, tiers};
-use crate::seam::{self, Mono};
-use crate::tables::Read;
-use crate::wire::{Refusal, calls};
+use crate::chunks::{bad_replicas, replicas};
+use crate::{Shared, chunkservers};
+use mooseng_core::ids::{ChunkId, ReplicaKey, ServerId};
+use mooseng_core::seam::{self, Mono};
+use mooseng_core::{maybe, pb, shrunk};
+use mooseng_namespace::tables::{Chunks, Classes};
+use mooseng_placement::{Repair, ServerView, tiers};
+use mooseng_tables::Read;
+use mooseng_wire::{Refusal, calls};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -131,7 +131,7 @@ async fn start(
         .unwrap_or_default();
     let (bad, bytes) = (bad_replicas::known_bad(shared, &chunk), replicas::shard_len(&chunk));
     let may_move = chunk.state() != pb::ChunkState::Deleting
-        && placement::health(&chunk, servers, &bad).missing == 0;
+        && mooseng_placement::health(&chunk, servers, &bad).missing == 0;
     let Some(moved) = chunk.stored().find(|it| may_move && it.key() == key) else {
         return Ok(true);
     };
@@ -144,8 +144,8 @@ async fn start(
             if !repair::start_move(shared, servers, &chunk, step) {
                 return Ok(false);
             }
-            crate::maybe!(is_surplus, "replica moves to an emptier disk");
-            crate::maybe!(!is_surplus, "replica moves to its kind of disk");
+            maybe!(is_surplus, "replica moves to an emptier disk");
+            maybe!(!is_surplus, "replica moves to its kind of disk");
             let leader = &mut *shared.leader_state();
             leader.pace.charge(bytes);
             leader.tiering.found.bytes =
@@ -232,7 +232,7 @@ async fn search_page(
         found.bytes += bytes;
         if policies.of(chunk, &servers).relocate((chunk, &bad), replica, 0).is_none() {
             found.stuck_bytes += bytes;
-        } else if found.queue.len() < crate::shrunk!(QUEUE_MAX) {
+        } else if found.queue.len() < shrunk!(QUEUE_MAX) {
             found.queue.push_back((chunk.id, replica.key()));
         }
     }

@@ -2,19 +2,19 @@
 //! slow link or a failure loses one slice only (rule R3).
 
 use super::repair::{self, Rebuild};
-use crate::ids::{ChunkId, ServerId};
-use crate::limits::BLOCK_BYTES;
-use crate::master::Shared;
-use crate::master::chunks::claims::Claim;
-use crate::master::chunks::replicas::drop_replica;
-use crate::master::chunks::{bad_replicas, replicas};
-use crate::master::chunkservers;
-use crate::namespace::tables::{Chunks, RegionSettings};
-use crate::pb::{self, region_of};
-use crate::placement::{self, ServerView};
-use crate::seam::{self, Mono};
-use crate::tables::Read;
-use crate::wire::{CallError, RefusalCode};
+use crate::Shared;
+use crate::chunks::claims::Claim;
+use crate::chunks::replicas::drop_replica;
+use crate::chunks::{bad_replicas, replicas};
+use crate::chunkservers;
+use mooseng_core::ids::{ChunkId, ServerId};
+use mooseng_core::limits::BLOCK_BYTES;
+use mooseng_core::pb::{self, region_of};
+use mooseng_core::seam::{self, Mono};
+use mooseng_namespace::tables::{Chunks, RegionSettings};
+use mooseng_placement::ServerView;
+use mooseng_tables::Read;
+use mooseng_wire::{CallError, RefusalCode};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -144,7 +144,7 @@ pub(super) fn is_current(shared: &Shared, work: &Rebuild) -> bool {
     let is_whole = |chunk: &pb::Chunk| {
         let bad = bad_replicas::known_bad(shared, chunk);
         chunkservers::views(shared)
-            .is_ok_and(|all| placement::health(chunk, &all, &bad).missing == 0)
+            .is_ok_and(|all| mooseng_placement::health(chunk, &all, &bad).missing == 0)
     };
     chunk
         .is_some_and(|chunk| chunk.epoch == work.chunk.epoch && (!work.is_copy || is_whole(&chunk)))

@@ -1,14 +1,14 @@
 //! Counts the names of an upgraded cluster, and sums up what lies below directories (rules Q1 and Q4).
 
 use super::snapshots::PURGE_TIME;
-use crate::master::Shared;
-use crate::master::leadership::{is_restoring, refusal};
-use crate::namespace::tables::{Counters, Uncounted, Unsummed};
-use crate::pb::{self, usage_cmd::Kind};
-use crate::posix::Feature;
-use crate::seam::{self, Mono};
-use crate::tables::Read;
-use crate::wire::Refusal;
+use crate::Shared;
+use crate::leadership::{is_restoring, refusal};
+use mooseng_core::pb::{self, usage_cmd::Kind};
+use mooseng_core::posix::Feature;
+use mooseng_core::seam::{self, Mono};
+use mooseng_namespace::tables::{Counters, Uncounted, Unsummed};
+use mooseng_tables::Read;
+use mooseng_wire::Refusal;
 use std::time::Duration;
 
 /// The sums of directories are brought up to date this often.

@@ -1,14 +1,14 @@
 //! The call SubmitBatch: proposes a session's operations, and does what their results ask of the leader.
 
 use super::{directory_readers, lock_waits, logged, recall, sessions, settle, space};
-use crate::errno::Errno;
-use crate::ids::{ChunkId, SessionId};
-use crate::master::Shared;
-use crate::master::chunks::seals;
-use crate::master::leadership::{Answer, is_restoring, refusal};
-use crate::master::node::succession;
-use crate::pb;
-use crate::wire::{Outgoing, Refusal, RefusalCode, calls};
+use crate::Shared;
+use crate::chunks::seals;
+use crate::leadership::{Answer, is_restoring, refusal};
+use crate::node::succession;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{ChunkId, SessionId};
+use mooseng_core::pb;
+use mooseng_wire::{Outgoing, Refusal, RefusalCode, calls};
 use std::sync::Arc;
 
 /// Proposes a batch of a session's operations.
@@ -32,7 +32,7 @@ pub(crate) async fn submit(shared: &Arc<Shared>, mut batch: pb::Batch) -> Answer
     let sealing: Vec<ChunkId> = batch.ops.iter().filter_map(sealed_by).collect();
     seals::expect_seals(shared, &sealing);
     let (wanted, locks) = (directory_readers::wanted(&batch.ops), lock_waits::wanted(&batch.ops));
-    let began = crate::seam::now();
+    let began = mooseng_core::seam::now();
     let (term, index, outcome) =
         shared.propose(pb::proposal::Kind::Batch(batch)).await.map_err(refusal)?;
     shared.latencies.batches.ended(began);
@@ -64,7 +64,7 @@ pub(crate) async fn submit(shared: &Arc<Shared>, mut batch: pb::Batch) -> Answer
 fn refuse_unknown(shared: &Shared, batch: &mut pb::Batch) {
     use pb::op::Op;
     let is_known = |op: &Op| {
-        let needs = crate::posix::describe(op).needs;
+        let needs = mooseng_core::posix::describe(op).needs;
         !matches!(op, Op::MakeVolume(_) | Op::Clone(pb::CloneOp { across: true, .. }))
             && needs.is_none_or(|feature| shared.raft.has(feature))
     };
@@ -76,7 +76,7 @@ fn refuse_unknown(shared: &Shared, batch: &mut pb::Batch) {
 
 /// Refuses all changes while the cluster is being restored. Without a lease no client answers one early.
 fn refuse_changes(shared: &Shared, batch: &mut pb::Batch) {
-    use crate::posix::{Touch, touched};
+    use mooseng_core::posix::{Touch, touched};
     use pb::op::Op;
     if !is_restoring(shared) {
         return;

@@ -5,12 +5,13 @@
 //! the leader can mostly spare it the wait, because no other session has heard of the directory. Attributes of a
 //! directory count too, because they revalidate the names that a client has cached.
 
-use crate::ids::{InodeId, SessionId, Term};
-use crate::limits::Limits;
-use crate::master::Shared;
-use crate::pb::{self, Attr, FileKind, op::Op, query_result::Result as Found};
-use crate::raft::{Applied, Taken};
-use crate::seam::{self, Mono, Mutex};
+use crate::Shared;
+use mooseng_core::ids::{InodeId, SessionId, Term};
+use mooseng_core::limits::Limits;
+use mooseng_core::pb::{self, Attr, FileKind, op::Op, query_result::Result as Found};
+use mooseng_core::seam::{self, Mono, Mutex};
+use mooseng_core::{guard, shrunk};
+use mooseng_raft::{Applied, Taken};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -52,7 +53,7 @@ struct State {
 
 impl State {
     fn turn(&mut self, term: Term, now: Mono, cached_for: Duration) {
-        if self.term < term || self.latest.len() > crate::shrunk!(DIRS_MAX) {
+        if self.term < term || self.latest.len() > shrunk!(DIRS_MAX) {
             let term = term.max(self.term);
             *self = State { term, complete_since: now, turned: now, ..State::default() };
             return;
@@ -110,7 +111,7 @@ impl DirectoryReaders {
     /// A follower is about to get a confirmed index, by which it answers queries that this record does not see. What
     /// mounts learn from them expires as if they had asked now.
     pub(crate) fn lose_track(&self) {
-        if crate::guard!(FOLLOWER_READERS_IGNORED, true) {
+        if guard!(FOLLOWER_READERS_IGNORED, true) {
             self.state.lock().complete_since = seam::now();
         }
     }

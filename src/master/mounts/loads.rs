@@ -1,8 +1,9 @@
 //! What the mounts report of themselves: their load, and which chunkservers delay their writes.
 
-use crate::ids::SessionId;
-use crate::pb::{self, clip};
-use crate::seam::Mono;
+use mooseng_core::guard;
+use mooseng_core::ids::SessionId;
+use mooseng_core::pb::{self, clip};
+use mooseng_core::seam::Mono;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -91,7 +92,7 @@ impl Loads {
             let found = self.waits.iter().filter_map(|waits| waits.get(&(server, sync)));
             found.for_each(|wait| add(&mut sum, wait));
             let is_slow = sum.calls >= CALLS_MIN && sum.late >= sum.calls - sum.calls / 4;
-            if crate::guard!(SLOW_SERVER_NOT_NAMED, is_slow) { sum.late_us / sum.late } else { 0 }
+            if guard!(SLOW_SERVER_NOT_NAMED, is_slow) { sum.late_us / sum.late } else { 0 }
         };
         delay_us(false).max(delay_us(true))
     }

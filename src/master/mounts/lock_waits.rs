@@ -1,13 +1,12 @@
 //! Finds out whether programs on other mounts want a lock of a silent session. The leader ends such a session sooner
 //! than other silent ones (rule G3).
 
-use crate::errno::Errno;
-use crate::ids::{InodeId, SessionId};
-use crate::master::Shared;
-use crate::namespace;
-use crate::pb::{self, op::Op};
-use crate::seam::{self, Mono, Mutex};
-use crate::tables::TableError;
+use crate::Shared;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{InodeId, SessionId};
+use mooseng_core::pb::{self, op::Op};
+use mooseng_core::seam::{self, Mono, Mutex};
+use mooseng_tables::TableError;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -62,5 +61,5 @@ pub(crate) fn note(shared: &Shared, wanted: &[(usize, InodeId)], results: &[pb::
 /// Whether programs of other sessions want a lock that this session has.
 pub(super) fn is_in_the_way(shared: &Shared, session: SessionId) -> Result<bool, TableError> {
     let view = shared.raft.view();
-    namespace::has_wanted_lock(&view, session, |file| shared.refused_locks.is_wanted(file))
+    mooseng_namespace::has_wanted_lock(&view, session, |file| shared.refused_locks.is_wanted(file))
 }

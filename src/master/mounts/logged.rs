@@ -1,9 +1,10 @@
 //! Bounds the bytes that synced writes send through the log (rule A12). Each master writes them, and names wait behind them.
 
-use crate::errno::Errno;
-use crate::master::Shared;
-use crate::pb::{self, op::Op};
-use crate::seam::{self, Mono};
+use crate::Shared;
+use mooseng_core::errno::Errno;
+use mooseng_core::mark;
+use mooseng_core::pb::{self, op::Op};
+use mooseng_core::seam::{self, Mono};
 use std::time::Duration;
 
 /// In each such period, logged writes may fill so many entries of the log: 32 MiB a second in production.
@@ -28,7 +29,7 @@ pub(super) fn refuse_surplus(shared: &Shared, batch: &mut pb::Batch) {
         let lengths = commit.extents.iter().map(|extent| extent.len);
         logged.bytes = lengths.fold(logged.bytes, u64::saturating_add);
         if logged.bytes > shared.limits.entry_bytes_max as u64 * ENTRIES_MAX {
-            crate::mark!("logged write sent back to the chunkservers");
+            mark!("logged write sent back to the chunkservers");
             op.op = Some(Op::Refused(pb::RefusedOp { errno: Errno::EBUSY.get() }));
         }
     }

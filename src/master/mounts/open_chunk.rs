@@ -2,22 +2,21 @@
 //! should repeat the request before it lets the write fail.
 
 use super::space;
-use crate::errno::Errno;
-use crate::ids::{ChunkId, ServerId};
-use crate::master::Shared;
-use crate::master::access::{authority, gate};
-use crate::master::chunkservers;
-use crate::master::leadership::{Answer, confirm_lead, is_restoring, must_lead, refusal};
-use crate::namespace;
-use crate::namespace::tables::Classes;
-use crate::pb;
-use crate::pb::Policy;
-use crate::placement::tiers::Wish;
-use crate::placement::{self, Domains, NoRoom, Regions, ServerView};
-use crate::seam::{self, Mono};
-use crate::tables::{Read, TableError};
-use crate::trust::ticket::Right;
-use crate::wire::{Outgoing, Refusal, RefusalCode, calls};
+use crate::Shared;
+use crate::access::{authority, gate};
+use crate::chunkservers;
+use crate::leadership::{Answer, confirm_lead, is_restoring, must_lead, refusal};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{ChunkId, ServerId};
+use mooseng_core::pb::Policy;
+use mooseng_core::seam::{self, Mono};
+use mooseng_core::trust::ticket::Right;
+use mooseng_core::{guard, pb};
+use mooseng_namespace::tables::Classes;
+use mooseng_placement::tiers::Wish;
+use mooseng_placement::{Domains, NoRoom, Regions, ServerView};
+use mooseng_tables::{Read, TableError};
+use mooseng_wire::{Outgoing, Refusal, RefusalCode, calls};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -59,7 +58,7 @@ pub(crate) async fn open_chunk(
 ) -> Answer {
     must_lead(shared)?;
     let layout = request.layout.unwrap_or_default();
-    if crate::erasure::Layout::try_from(&layout).is_err() {
+    if mooseng_core::erasure::Layout::try_from(&layout).is_err() {
         return refuse(Errno::EINVAL, Duration::ZERO);
     }
     if is_restoring(shared) {
@@ -106,7 +105,7 @@ pub(crate) async fn open_chunk(
         _ => return refuse(Errno::new(outcome.errno), Duration::ZERO),
     };
     let view = shared.raft.view();
-    let info = namespace::chunk_info(&view, ChunkId(chunk.id)).map_err(shared.stops())?;
+    let info = mooseng_namespace::chunk_info(&view, ChunkId(chunk.id)).map_err(shared.stops())?;
     let mut reply = pb::OpenChunkReply {
         chunk: info,
         servers,
@@ -146,8 +145,10 @@ fn choose(
     // notice its recovery.
     let mut of_kind = BTreeSet::new();
     for (server, view) in &mut views {
-        let room =
-            view.kinds.iter().find(|it| it.kind == wish.kind && placement::has_room(it.room_bytes));
+        let room = view
+            .kinds
+            .iter()
+            .find(|it| it.kind == wish.kind && mooseng_placement::has_room(it.room_bytes));
         if let Some(room) = room.filter(|_| !wish.kind.is_empty()) {
             view.free_bytes = room.free_bytes;
             of_kind.insert(*server);
@@ -219,7 +220,7 @@ fn prefer_idle(
         if !busy.is_empty() && (taken.contains(server) || !(is_roomy || taken.is_empty())) {
             view.free_bytes /= TAKEN_DIVISOR;
         }
-        if crate::guard!(LANES_SHARE_SERVERS, more > 0) {
+        if guard!(LANES_SHARE_SERVERS, more > 0) {
             view.free_bytes /= BUSY_DIVISOR.pow(more.min(2) as u32);
         }
     }

@@ -1,13 +1,13 @@
 //! A session in which the leader itself changes files, so that leases, notices and quotas apply as they do to a mount.
 
 use super::{recall, sessions, settle};
-use crate::errno::Errno;
-use crate::ids::{SessionId, Term};
-use crate::master::Shared;
-use crate::master::leadership::refusal;
-use crate::pb::{self, OpResult, op::Op, outcome, proposal};
-use crate::seam;
-use crate::wire::{Refusal, RefusalCode};
+use crate::Shared;
+use crate::leadership::refusal;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{SessionId, Term};
+use mooseng_core::pb::{self, OpResult, op::Op, outcome, proposal};
+use mooseng_core::seam;
+use mooseng_wire::{Refusal, RefusalCode};
 use prost::Message;
 use std::ops::Range;
 use std::time::Duration;
@@ -17,11 +17,9 @@ use std::time::Duration;
 pub(crate) const RECALL_DEADLINE: Duration = Duration::from_secs(12);
 const HOST: &str = "administration";
 
-impl pb::SessionRow {
-    /// Whether it is an [`OwnSession`], which caches nothing and answers no Watch.
-    pub(crate) fn is_of_leader(&self) -> bool {
-        self.host == HOST && self.export.is_empty()
-    }
+/// Whether the row is that of an [`OwnSession`], which caches nothing and answers no Watch.
+pub(crate) fn is_own(session: &pb::SessionRow) -> bool {
+    session.host == HOST && session.export.is_empty()
 }
 
 /// Why the leader's own operations have stopped.

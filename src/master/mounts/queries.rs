@@ -2,15 +2,14 @@
 
 use super::reading::Asked;
 use super::{directory_readers, recall, settle, statfs};
-use crate::ids::{LogIndex, ServerId, Term};
-use crate::master::Shared;
-use crate::master::access::{authority, gate};
-use crate::master::leadership::{Answer, refusal};
-use crate::master::node::alone;
-use crate::namespace;
-use crate::pb;
-use crate::trust::ticket::Right;
-use crate::wire::{Outgoing, Peer, Refusal, RefusalCode, calls};
+use crate::Shared;
+use crate::access::{authority, gate};
+use crate::leadership::{Answer, refusal};
+use crate::node::alone;
+use mooseng_core::ids::{LogIndex, ServerId, Term};
+use mooseng_core::trust::ticket::Right;
+use mooseng_core::{fault, mark, pb};
+use mooseng_wire::{Outgoing, Peer, Refusal, RefusalCode, calls};
 use prost::Message;
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,11 +57,11 @@ pub(crate) async fn query(shared: &Shared, peer: &Peer, request: pb::QueryReques
         if directory_readers::tell(shared, session, &reply.results) {
             break (reply, held);
         }
-        crate::mark!("query answered anew, because of a new lease");
+        mark!("query answered anew, because of a new lease");
     };
     settle::grant(shared, session, &mut reply)?;
     recall::begin(shared, session, &held)?;
-    if crate::fault!("master: answer overtaken") {
+    if fault!("master: answer overtaken") {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     Ok(dated(reply, term, age))
@@ -101,10 +100,10 @@ async fn answer(
     }
     results.truncate(kept);
     // After the clock was set back a little, commands keep the time from before (rule B3), and so must the clients.
-    let latest = namespace::time_ns(&view).map_err(shared.stops())?;
+    let latest = mooseng_namespace::time_ns(&view).map_err(shared.stops())?;
     let clock_ns = shared.raft.clock_ns();
-    let is_set_back = shared.raft.has(crate::posix::Feature::Clocks)
-        && clock_ns.saturating_add_signed(crate::posix::SET_BACK_NS) < latest;
+    let is_set_back = shared.raft.has(mooseng_core::posix::Feature::Clocks)
+        && clock_ns.saturating_add_signed(mooseng_core::posix::SET_BACK_NS) < latest;
     let time_ns = if is_set_back { clock_ns } else { latest.max(clock_ns) };
     Ok((pb::QueryReply { index: index.get(), results, time_ns, ..Default::default() }, held))
 }

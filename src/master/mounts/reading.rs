@@ -1,14 +1,13 @@
 //! Reads the rows for a call with queries. While such calls take long, because they list directories or wait for the disk,
 //! other threads read for them, and the master's own thread goes on. Short calls would only lose by the hand-off.
 
-use crate::ids::SessionId;
-use crate::master::Shared;
-use crate::master::access::gate::Pass;
-use crate::namespace;
-use crate::pb;
-use crate::seam::{self, Mutex};
-use crate::tables::{TableError, View};
-use crate::wire::{Refusal, RefusalCode};
+use crate::Shared;
+use crate::access::gate::Pass;
+use mooseng_core::ids::SessionId;
+use mooseng_core::seam::{self, Mutex};
+use mooseng_core::{fault, mark, pb};
+use mooseng_tables::{TableError, View};
+use mooseng_wire::{Refusal, RefusalCode};
 use prost::Message;
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,7 +52,7 @@ impl Reading {
         view: &View,
     ) -> Result<Vec<pb::QueryResult>, Refusal> {
         let bytes_max = shared.limits.query_reply_bytes;
-        let is_overtaken = crate::fault!("master: query overtaken");
+        let is_overtaken = fault!("master: query overtaken");
         let is_long = is_overtaken || *self.average.lock() > LONG;
         let (results, took) = match is_long.then(|| self.threads.try_acquire().ok()).flatten() {
             None => read(asked, view, bytes_max),
@@ -83,15 +82,15 @@ fn read(
         // The reply must fit into a frame, and one caller must not keep the others waiting. The caller sends the
         // remaining queries again.
         if bytes >= bytes_max {
-            crate::mark!("not all queries of a call answered");
+            mark!("not all queries of a call answered");
             return None;
         }
         let result = match (query.snapshot, &query.query) {
-            (Some(_), _) => namespace::query_past(grant, view, query),
+            (Some(_), _) => mooseng_namespace::query_past(grant, view, query),
             (None, Some(pb::query::Query::AccessKey(id))) => {
-                namespace::secret_of(view, id, &asked.pass.export)
+                mooseng_namespace::secret_of(view, id, &asked.pass.export)
             }
-            (None, _) => namespace::rights::query_within(grant, asked.session, view, query),
+            (None, _) => mooseng_namespace::rights::query_within(grant, asked.session, view, query),
         };
         Some(result.inspect(|result| bytes += result.encoded_len()))
     });

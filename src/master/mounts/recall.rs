@@ -7,17 +7,16 @@
 //! [`Watches`]: super::watch::Watches
 
 use super::sessions;
-use crate::errno::Errno;
-use crate::ids::{InodeId, SessionId};
-use crate::master::Shared;
-use crate::master::access::gate;
-use crate::master::leadership::must_lead;
-use crate::namespace;
-use crate::namespace::tables::{Counters, Inodes};
-use crate::pb;
-use crate::seam::{self, Mono};
-use crate::tables::{Read, TableError, View};
-use crate::wire::{Outgoing, Refusal, RefusalCode, calls};
+use crate::Shared;
+use crate::access::gate;
+use crate::leadership::must_lead;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{InodeId, SessionId};
+use mooseng_core::seam::{self, Mono};
+use mooseng_core::{mark, maybe, pb, shrunk};
+use mooseng_namespace::tables::{Counters, Inodes};
+use mooseng_tables::{Read, TableError, View};
+use mooseng_wire::{Outgoing, Refusal, RefusalCode, calls};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -56,7 +55,7 @@ impl Recalled {
     pub(super) fn want(&mut self, inode: InodeId, now: Mono) {
         if let Some(wanted) = self.inodes.get_mut(&inode) {
             wanted.asked = now;
-        } else if self.inodes.len() < crate::shrunk!(RECALLED_MAX) {
+        } else if self.inodes.len() < shrunk!(RECALLED_MAX) {
             self.inodes.insert(inode, Wanted { since: now, asked: now });
             self.is_news = true;
         }
@@ -159,7 +158,7 @@ fn held_by_others(
 ) -> Result<Vec<(SessionId, InodeId)>, TableError> {
     let mut held = Vec::new();
     for inode in inodes.iter().map(|id| InodeId(*id)) {
-        if let Some(holder) = namespace::holder(view, inode)?
+        if let Some(holder) = mooseng_namespace::holder(view, inode)?
             && holder != asker
         {
             held.push((holder, inode));
@@ -178,14 +177,14 @@ pub(super) fn to_tell(shared: &Shared, session: SessionId) -> Result<Vec<u64>, R
     let view = shared.raft.view();
     let mut kept = Vec::with_capacity(recalled.len());
     for inode in recalled {
-        let holder = namespace::holder(&view, inode).map_err(shared.stops())?;
+        let holder = mooseng_namespace::holder(&view, inode).map_err(shared.stops())?;
         if holder == Some(session) {
             kept.push(inode.get());
         } else {
             shared.watches.given_back(session, &[inode.get()]);
         }
     }
-    crate::maybe!(!kept.is_empty(), "client told of a recall");
+    maybe!(!kept.is_empty(), "client told of a recall");
     Ok(kept)
 }
 
@@ -224,7 +223,7 @@ pub(crate) async fn clear(shared: &Shared, deadline: Mono) -> Result<(), Refusal
             shared.leader_state().cleared = found;
         }
         if seam::now() >= until {
-            crate::mark!("older mount waits until leases are given back");
+            mark!("older mount waits until leases are given back");
             let text = "this mount knows no leases: it has to wait until others are given back";
             return Err(Refusal::new(RefusalCode::Busy, text));
         }
@@ -242,7 +241,7 @@ fn search(shared: &Shared) -> Result<(Vec<u64>, Option<Cleared>), TableError> {
     let (mut held, mut looked, mut next) = (Vec::new(), 0, None);
     for row in view.range::<Inodes>(&from, None) {
         let (inode, row) = row?;
-        if looked == crate::shrunk!(RECALLED_MAX) {
+        if looked == shrunk!(RECALLED_MAX) {
             next = Some(inode);
             break;
         }

@@ -1,18 +1,18 @@
 //! Client sessions: the leader opens them, keeps them alive, and commits the expiry of silent ones (rule B2).
 
 use super::{lock_waits, recall, settle, terms};
-use crate::errno::Errno;
-use crate::ids::{ChunkId, SessionId, Term};
-use crate::master::Shared;
-use crate::master::access::gate;
-use crate::master::chunks::seals;
-use crate::master::leadership::{self, clock, must_lead, refusal};
-use crate::master::node::alone;
-use crate::namespace::tables::{OpenChunks, Sessions};
-use crate::pb;
-use crate::seam::Mono;
-use crate::tables::{Read, TableError};
-use crate::wire::{Outgoing, Refusal, RefusalCode, calls};
+use crate::Shared;
+use crate::access::gate;
+use crate::chunks::seals;
+use crate::leadership::{self, clock, must_lead, refusal};
+use crate::node::alone;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{ChunkId, SessionId, Term};
+use mooseng_core::seam::Mono;
+use mooseng_core::{mark, maybe, pb};
+use mooseng_namespace::tables::{OpenChunks, Sessions};
+use mooseng_tables::{Read, TableError};
+use mooseng_wire::{Outgoing, Refusal, RefusalCode, calls};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -179,7 +179,7 @@ pub(crate) async fn expire(shared: &Arc<Shared>) -> Result<(), Refusal> {
         let Some(last) = shared.leader_state().sessions.0.get(&session).copied() else { continue };
         let Some(why) = why_over(shared, session, last)? else { continue };
         tracing::warn!(%session, "session expired: its client {why}; its open chunks are sealed");
-        crate::mark!("session expired");
+        mark!("session expired");
         end(shared, session, true).await?;
     }
     Ok(())
@@ -191,7 +191,7 @@ fn why_over(shared: &Shared, session: SessionId, last: Mono) -> Result<Option<St
     let silent = clock().since(last);
     let wanted = shared.watches.wanted_for(session);
     if wanted.is_some_and(|time| time > RELEASE_MAX) {
-        crate::mark!("session of an unwilling holder ended");
+        mark!("session of an unwilling holder ended");
         return Ok(Some(format!("has not given back for {RELEASE_MAX:?} what others want")));
     }
     let is_in_the_way = || {
@@ -200,7 +200,7 @@ fn why_over(shared: &Shared, session: SessionId, last: Mono) -> Result<Option<St
     };
     let shorter = limits.holder_silence_max();
     let longest = if silent > shorter && is_in_the_way()? { shorter } else { limits.session_ttl };
-    crate::maybe!(silent > longest && silent <= limits.session_ttl, "silent holder ended early");
+    maybe!(silent > longest && silent <= limits.session_ttl, "silent holder ended early");
     Ok((silent > longest).then(|| format!("was silent for {longest:?}")))
 }
 

@@ -1,16 +1,17 @@
 //! Lets the calls of mounts use the leader's [`Shares`], and the call Settled wait for acknowledgements.
 
 use super::shares::{ONCE, Shares};
-use crate::ids::{InodeId, LogIndex, SessionId};
-use crate::master::Shared;
-use crate::master::leadership::{Answer, must_lead};
-use crate::namespace::{self, tables::Sessions};
-use crate::pb::{self, Attr, query_result::Result as Found};
-use crate::posix::Feature;
-use crate::raft::{Applied, Taken};
-use crate::seam::{self, Mono, Mutex};
-use crate::tables::Read;
-use crate::wire::{Outgoing, Refusal, RefusalCode, calls};
+use crate::Shared;
+use crate::leadership::{Answer, must_lead};
+use mooseng_core::ids::{InodeId, LogIndex, SessionId};
+use mooseng_core::pb::{self, Attr, query_result::Result as Found};
+use mooseng_core::posix::Feature;
+use mooseng_core::seam::{self, Mono, Mutex};
+use mooseng_core::{fault, guard, mark};
+use mooseng_namespace::tables::Sessions;
+use mooseng_raft::{Applied, Taken};
+use mooseng_tables::Read;
+use mooseng_wire::{Outgoing, Refusal, RefusalCode, calls};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 
@@ -43,7 +44,7 @@ impl Sharing {
         });
         let (mut shares, now) = (self.shares.lock(), seam::now());
         shares.turn(applied.term, now);
-        if crate::fault!("master: all shares taken back") {
+        if fault!("master: all shares taken back") {
             shares.bound(0);
         }
         shares.applied((applied.index, now), batches);
@@ -71,7 +72,9 @@ fn with<T>(
         let mut sessions = Vec::new();
         for row in shared.raft.view().range::<Sessions>(&SessionId(0), None) {
             let (session, row) = row.map_err(shared.stops())?;
-            sessions.extend((!row.ended && row.leases && !row.is_of_leader()).then_some(session));
+            sessions.extend(
+                (!row.ended && row.leases && !super::own_session::is_own(&row)).then_some(session),
+            );
         }
         shared.sharing.shares.lock().inherit(&sessions);
     }
@@ -157,12 +160,12 @@ pub(crate) async fn finish(
 ) -> Result<(), Refusal> {
     with(shared, |shares, now| {
         // The results of a repeated batch are old.
-        let is_old = crate::guard!(REPEATED_BATCH_GRANTS_SHARES, reply.index != index.get());
+        let is_old = guard!(REPEATED_BATCH_GRANTS_SHARES, reply.index != index.get());
         reply.shares = if is_old { ONCE } else { shares.generation_at(session, index) };
         reply.unsettled = shares.unsettled(session, &mut shares.awaited(session), now).is_some();
     })?;
     if reply.unsettled && !settles {
-        crate::mark!("reply to a batch waited for notices");
+        mark!("reply to a batch waited for notices");
         reply.unsettled = !wait(shared, session, Mono(u64::MAX)).await?;
     }
     Ok(())
@@ -184,7 +187,7 @@ pub(crate) async fn settled(shared: &Shared, request: pb::SettledRequest) -> Ans
 pub(crate) async fn closed(shared: &Shared, session: SessionId, lock: pb::Lock) -> Answer {
     must_lead(shared)?;
     let others = || {
-        let others = namespace::sessions_in_the_way(&shared.raft.view(), session, lock);
+        let others = mooseng_namespace::sessions_in_the_way(&shared.raft.view(), session, lock);
         others.map_err(shared.stops())
     };
     let before = others()?;
@@ -193,7 +196,7 @@ pub(crate) async fn closed(shared: &Shared, session: SessionId, lock: pb::Lock) 
     let open = |shares: &mut Shares, now| shares.still_open(&mut asked, now);
     acknowledged(shared, seam::now() + WAIT_MAX, open).await?;
     // A holder may have ended its lock by itself. The repeated request then recalls the file.
-    let holder = namespace::holder(&shared.raft.view(), InodeId(lock.inode));
+    let holder = mooseng_namespace::holder(&shared.raft.view(), InodeId(lock.inode));
     let is_held = holder.map_err(shared.stops())?.is_some_and(|it| it != session);
     Ok(Outgoing::new::<calls::Settled>(&pb::SettledReply {
         settled: is_held || others()?.is_empty(),

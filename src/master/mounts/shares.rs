@@ -6,12 +6,12 @@
 //!
 //! This file decides; [`super::settle`] has the calls that wait.
 
-use crate::guard;
-use crate::ids::{InodeId, LogIndex, SessionId, Term};
-use crate::limits::NOTICE_WAIT_MAX;
-use crate::pb::{self, Attr, FileKind, Notice};
-use crate::posix::notices::{self, RecentChanges};
-use crate::seam::{self, Mono};
+use mooseng_core::ids::{InodeId, LogIndex, SessionId, Term};
+use mooseng_core::limits::NOTICE_WAIT_MAX;
+use mooseng_core::pb::{self, Attr, FileKind, Notice};
+use mooseng_core::posix::notices::{self, RecentChanges};
+use mooseng_core::seam::{self, Mono};
+use mooseng_core::{guard, mark, maybe, shrunk};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use tokio::sync::oneshot;
 
@@ -168,7 +168,7 @@ impl Shares {
     /// Ends all shares of a session that still relies on them, to make room.
     fn restart(&mut self, session: SessionId) {
         let Some(old) = self.remove(session) else { return };
-        crate::mark!("all shares of a session taken back");
+        mark!("all shares of a session taken back");
         self.begin(session, old.watched);
         self.sharers.entry(session).and_modify(|new| new.has_watched = old.has_watched);
         if guard!(SHARES_DROPPED_WITHOUT_NOTICE, true) {
@@ -187,7 +187,7 @@ impl Shares {
     pub fn expire(&mut self, now: Mono) {
         let late = self.sharers.iter().filter(|(_, sharer)| sharer.deadline() <= now);
         for session in late.map(|(session, _)| *session).collect::<Vec<_>>() {
-            crate::mark!("shares of a silent session given up");
+            mark!("shares of a silent session given up");
             self.remove(session);
         }
         self.unknown.retain(|_, until| now < *until);
@@ -217,14 +217,14 @@ impl Shares {
             block.named |= bit;
             block.inside |= if attr.kind() == FileKind::Directory { bit } else { 0 };
             if guard!(SHARE_OF_CHANGED_INODE, self.recent.has(index, InodeId(attr.inode))) {
-                crate::mark!("inode changed while a query was answered");
+                mark!("inode changed while a query was answered");
                 // The kernel may keep pages that the mount reads by this answer.
                 let (inode, index) = (attr.inode, self.index.get());
                 sharer.queue(&Notice { inode, index, ..Notice::default() }, now);
                 generation = ONCE;
             }
         }
-        if sharer.open.len() > crate::shrunk!(OPEN_MAX) {
+        if sharer.open.len() > shrunk!(OPEN_MAX) {
             self.restart(session);
         }
         generation
@@ -291,7 +291,7 @@ impl Shares {
                 block.state &= !bit;
                 block.inside &= !(inside & bit);
                 (block.told, block.told_in) = (block.told | bit, sharer.last);
-                crowded.extend((sharer.open.len() > crate::shrunk!(OPEN_MAX)).then_some(*session));
+                crowded.extend((sharer.open.len() > shrunk!(OPEN_MAX)).then_some(*session));
             }
             if is_cached || guard!(SECOND_CHANGE_DOES_NOT_WAIT, block.told & bit != 0) {
                 let awaited = self.awaited.entry(writer).or_default();
@@ -316,9 +316,8 @@ impl Shares {
         let notice = Notice { inode, closes: true, ..Notice::default() };
         let ask = |session: &SessionId| {
             let sharer = self.sharers.get_mut(session);
-            let sharer = sharer.filter(|sharer| {
-                sharer.has_watched && sharer.open.len() < crate::shrunk!(OPEN_MAX) / 2
-            })?;
+            let sharer = sharer
+                .filter(|sharer| sharer.has_watched && sharer.open.len() < shrunk!(OPEN_MAX) / 2)?;
             sharer.queue(&notice, now);
             Some((*session, NoticeId { generation: sharer.generation, number: sharer.last }))
         };
@@ -344,7 +343,7 @@ impl Shares {
     /// `None` if all other mounts know the changes of `writer` that have caused `awaited`. Otherwise the time at which
     /// that may become true without an acknowledgement.
     pub fn unsettled(&self, writer: SessionId, awaited: &mut Awaited, now: Mono) -> Option<Mono> {
-        crate::maybe!(self.unknown.contains_key(&writer), "change comes before its mount's Watch");
+        maybe!(self.unknown.contains_key(&writer), "change comes before its mount's Watch");
         let unknown =
             self.unknown.iter().filter(|(other, until)| **other != writer && now < **until);
         unknown.map(|(_, until)| *until).chain(self.still_open(awaited, now)).min()
@@ -409,10 +408,10 @@ impl Shares {
     }
 }
 
-#[cfg(all(test, not(feature = "sim")))]
+#[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pb::op::Op;
+    use mooseng_core::pb::op::Op;
 
     const READER: SessionId = SessionId(1);
     const WRITER: SessionId = SessionId(2);

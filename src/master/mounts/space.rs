@@ -10,19 +10,18 @@
 //! answer early only while there is room for twice what all of them may have in flight ([`has_space`]).
 
 use super::statfs;
-use crate::errno::Errno;
-use crate::ids::ServerId;
-use crate::master::Shared;
-use crate::master::chunkservers::beats::Beat;
-use crate::master::leadership::{clock, upkeep};
-use crate::namespace::tables::{Counters, Removals, Snapshots};
-use crate::pb::{self, op};
-use crate::placement;
-use crate::posix;
-use crate::posix::Feature;
-use crate::seam::Mono;
-use crate::tables::{Read, TableError};
-use crate::wire::Refusal;
+use crate::Shared;
+use crate::chunkservers::beats::Beat;
+use crate::leadership::{clock, upkeep};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::ServerId;
+use mooseng_core::pb::{self, op};
+use mooseng_core::posix::Feature;
+use mooseng_core::seam::Mono;
+use mooseng_core::{guard, mark, maybe, posix};
+use mooseng_namespace::tables::{Counters, Removals, Snapshots};
+use mooseng_tables::{Read, TableError};
+use mooseng_wire::Refusal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -61,7 +60,7 @@ pub(super) fn refused(shared: &Shared, needed: usize) -> Result<Option<Duration>
         || upkeep(shared).keep_ms() > 0;
     let has_job = shared.raft.has(Feature::History);
     let (demand, now) = (&mut shared.leader_state().demand, clock());
-    if crate::guard!(HISTORY_IGNORES_WRITERS, true) {
+    if guard!(HISTORY_IGNORES_WRITERS, true) {
         demand.refused.insert(needed, now);
     }
     let has_hope = may_hold_room || demand.gave_way.is_some_and(|(at, _)| now.since(at) < patience);
@@ -90,7 +89,7 @@ pub(super) fn has_space(shared: &Shared) -> Result<bool, Refusal> {
     let has_space = !shared.raft.space_is_low()
         && shared.raft.spare_disk_bytes() >= sessions * 2 * operations
         && statfs::free_bytes(shared, &shared.raft.view())? >= sessions * 2 * dirty;
-    crate::maybe!(!has_space, "no room for early answers");
+    maybe!(!has_space, "no room for early answers");
     shared.leader_state().room = Room(Some((now, has_space)));
     Ok(has_space)
 }
@@ -106,7 +105,8 @@ pub(crate) fn full_servers(shared: &Shared) -> BTreeSet<ServerId> {
     // A server whose disks have all failed has no free space either, but collecting garbage would free nothing on it.
     let works = |beat: &Beat| beat.disks().iter().any(|disk| !disk.failed);
     let is_low = |beat: &Beat| {
-        beat.chunks_that_fit(chunk_bytes) < FULL_CHUNKS || !placement::has_room(beat.room_bytes())
+        beat.chunks_that_fit(chunk_bytes) < FULL_CHUNKS
+            || !mooseng_placement::has_room(beat.room_bytes())
     };
     let leader = shared.leader_state();
     leader.beats.all().filter(|(_, beat)| works(beat) && is_low(beat)).map(|(id, _)| *id).collect()
@@ -116,13 +116,13 @@ pub(crate) fn full_servers(shared: &Shared) -> BTreeSet<ServerId> {
 pub(crate) fn has_full_server(shared: &Shared, chunk: &pb::Chunk) -> bool {
     let leader = shared.leader_state();
     let mut beats = chunk.replicas.iter().filter_map(|r| leader.beats.get(ServerId(r.server)));
-    beats.any(|beat| !placement::has_room(beat.room_bytes()))
+    beats.any(|beat| !mooseng_placement::has_room(beat.room_bytes()))
 }
 
 /// Refuses an operation that grows the metadata while this master's disk is nearly full.
 pub(crate) fn vet_growth(shared: &Shared) -> Result<(), Errno> {
     if shared.raft.space_is_low() {
-        crate::mark!("master: growth refused");
+        mark!("master: growth refused");
         return Err(Errno::ENOSPC);
     }
     Ok(())

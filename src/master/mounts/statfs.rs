@@ -1,15 +1,14 @@
 //! Space for statfs(2): how many bytes the files hold, and how many more fit.
 
-use crate::ids::ServerId;
-use crate::master::Shared;
-use crate::master::chunkservers;
-use crate::namespace::tables::Classes;
-use crate::pb;
-use crate::placement::tiers::Wish;
-use crate::placement::{self, Candidate};
-use crate::seam;
-use crate::tables::{Read, View};
-use crate::wire::Refusal;
+use crate::Shared;
+use crate::chunkservers;
+use mooseng_core::ids::ServerId;
+use mooseng_core::{pb, seam};
+use mooseng_namespace::tables::Classes;
+use mooseng_placement::Candidate;
+use mooseng_placement::tiers::Wish;
+use mooseng_tables::{Read, View};
+use mooseng_wire::Refusal;
 use std::time::Duration;
 
 /// Pause between two checks whether all chunkservers have sent a heartbeat.
@@ -47,8 +46,8 @@ pub(super) fn fill(
     result: &mut pb::QueryResult,
 ) -> Result<(), Refusal> {
     let Some(pb::query_result::Result::Statfs(found)) = &mut result.result else { return Ok(()) };
-    found.free_bytes =
-        fitting(shared, view, placement::writable)?.min(found.quota_bytes.unwrap_or(u64::MAX));
+    found.free_bytes = fitting(shared, view, mooseng_placement::writable)?
+        .min(found.quota_bytes.unwrap_or(u64::MAX));
     found.total_bytes = found.total_bytes.saturating_add(found.free_bytes);
     Ok(())
 }
@@ -69,7 +68,7 @@ fn fitting(shared: &Shared, view: &View, part: fn(u64) -> u64) -> Result<u64, Re
     let mut servers =
         Vec::from_iter(views.iter().map(|(server, view)| view.offer(*server, kind, false)));
     // The free remains of full disks do not count, because such a server gets no new shards.
-    servers.retain(|server| placement::has_room(server.room_bytes));
+    servers.retain(|server| mooseng_placement::has_room(server.room_bytes));
     servers.iter_mut().for_each(|server| server.free_bytes = part(server.free_bytes));
     Ok(room(&servers, layout))
 }

@@ -1,13 +1,13 @@
 //! What the tables tell a session in each answer to Watch. A mount with shares calls twice a second, so the leader keeps the
 //! result for as long as no row changes.
 
-use crate::ids::SessionId;
-use crate::master::Shared;
-use crate::master::leadership::is_restoring;
-use crate::namespace::tables::{Counters, Removals, Sessions};
-use crate::namespace::{history_of, is_limited};
-use crate::pb;
-use crate::tables::{Read, TableError, View};
+use crate::Shared;
+use crate::leadership::is_restoring;
+use mooseng_core::ids::SessionId;
+use mooseng_core::{guard, pb};
+use mooseng_namespace::tables::{Counters, Removals, Sessions};
+use mooseng_namespace::{history_of, is_limited};
+use mooseng_tables::{Read, TableError, View};
 use std::collections::BTreeMap;
 
 #[derive(Clone, Copy)]
@@ -30,7 +30,7 @@ pub(crate) struct KnownTerms {
 
 impl KnownTerms {
     fn in_view(&mut self, view: &View) -> &mut BTreeMap<SessionId, Terms> {
-        if crate::guard!(WATCH_TELLS_OLD_TERMS, self.hash != view.hash()) {
+        if guard!(WATCH_TELLS_OLD_TERMS, self.hash != view.hash()) {
             *self = KnownTerms { hash: view.hash(), ..Default::default() };
         }
         &mut self.of_live

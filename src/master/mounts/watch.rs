@@ -9,14 +9,14 @@
 use super::recall::{self, Recalled, TELL_AGAIN};
 use super::terms::{self, Terms};
 use super::{sessions, settle, space};
-use crate::ids::{InodeId, LogIndex, SessionId, Term};
-use crate::limits::WATCH_ANSWER_TIME;
-use crate::master::Shared;
-use crate::master::leadership::{RESTORING_WATCH, clock, is_restoring, must_lead};
-use crate::pb;
-use crate::raft::{Applied, Taken};
-use crate::seam::{self, Mono, Mutex};
-use crate::wire::{Outgoing, Refusal, calls};
+use crate::Shared;
+use crate::leadership::{RESTORING_WATCH, clock, is_restoring, must_lead};
+use mooseng_core::ids::{InodeId, LogIndex, SessionId, Term};
+use mooseng_core::limits::WATCH_ANSWER_TIME;
+use mooseng_core::seam::{self, Mono, Mutex};
+use mooseng_core::{maybe, pb, shrunk};
+use mooseng_raft::{Applied, Taken};
+use mooseng_wire::{Outgoing, Refusal, calls};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -111,7 +111,7 @@ impl Watches {
         let mut begun = Begun { session, call, since: index, news };
         if !state.stopping {
             let entry = state.sessions.entry(session).or_default();
-            crate::maybe!(
+            maybe!(
                 entry.waiting.as_ref().is_some_and(|waiting| !waiting.is_closed()),
                 "watch ended by a newer one"
             );
@@ -148,7 +148,7 @@ impl Watches {
     fn unheard(&self, session: SessionId) -> Vec<u64> {
         let state = self.0.lock();
         let unheard = state.sessions.get(&session).map(|entry| &entry.unheard);
-        unheard.into_iter().flatten().take(crate::shrunk!(GRANTS_IN_REPLY)).copied().collect()
+        unheard.into_iter().flatten().take(shrunk!(GRANTS_IN_REPLY)).copied().collect()
     }
 
     /// The session is over.
@@ -278,7 +278,7 @@ impl State {
         let Some(entry) = self.sessions.get_mut(&session) else { return };
         entry.unheard.insert(request);
         entry.waiting = None;
-        if entry.unheard.len() > crate::shrunk!(UNHEARD_MAX) {
+        if entry.unheard.len() > shrunk!(UNHEARD_MAX) {
             self.sessions.remove(&session);
         }
     }
@@ -295,7 +295,7 @@ impl State {
 ///
 /// If the client dies during the wait, its session expires later by at most the length of the wait.
 ///
-/// [`Limits::keepalive`]: crate::limits::Limits::keepalive
+/// [`Limits::keepalive`]: mooseng_core::limits::Limits::keepalive
 pub(crate) async fn watch(
     shared: &Shared,
     mut request: pb::WatchRequest,
@@ -322,7 +322,7 @@ pub(crate) async fn watch(
         shared.watches.end(session);
     }
     let granted = shared.watches.unheard(session);
-    crate::maybe!(!granted.is_empty(), "client told of a granted lock");
+    maybe!(!granted.is_empty(), "client told of a granted lock");
     // The flush is read first: a client that has carried it out must know the quota for which it was asked.
     let flush = shared.watches.flush(session);
     let Terms { limited, by_owner, trash, restoring } =
@@ -368,7 +368,7 @@ async fn wait_for_news(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::NodeId;
+    use mooseng_core::ids::NodeId;
     use tokio::sync::oneshot::error::TryRecvError;
 
     const SESSION: SessionId = SessionId(7);
@@ -390,7 +390,7 @@ mod tests {
             leader: NodeId(1),
             index: next_index(watches),
             hash: 0,
-            tables: &crate::tables::Db::memory().view(),
+            tables: &mooseng_tables::Db::memory().view(),
             members_since: LogIndex(0),
             what,
         });
@@ -501,16 +501,16 @@ mod tests {
 }
 
 /// Tests with a real master, whose tables say who has locks and who holds inodes.
-#[cfg(all(test, not(feature = "sim")))]
+#[cfg(test)]
 mod lock_tests {
     use super::*;
-    use crate::ids::ROOT;
-    use crate::limits::{Limits, RULES};
-    use crate::master::Master;
-    use crate::master::testing::{self, ANY, Dir};
-    use crate::pb::op::Op;
-    use crate::seam::Disk;
-    use crate::wire::{Call, Identity, Pool, Role};
+    use crate::Master;
+    use crate::testing::{self, ANY, Dir};
+    use mooseng_core::ids::ROOT;
+    use mooseng_core::limits::{Limits, RULES};
+    use mooseng_core::pb::op::Op;
+    use mooseng_core::seam::Disk;
+    use mooseng_wire::{Call, Identity, Pool, Role};
     use std::sync::Arc;
 
     /// Deadline of a call, and longer than any wait of these tests should take.

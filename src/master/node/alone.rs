@@ -5,17 +5,15 @@
 
 use super::superblock::{self, IdentityError};
 use super::survey;
-use crate::ids::{NodeId, Uuid};
-use crate::master::{MasterConfig, Shared, StartError, enter, raft_config};
-use crate::namespace::tables::Masters;
-use crate::namespace::{self};
-use crate::pb;
-use crate::posix::Feature;
-use crate::raft::{Member, RaftNode};
-use crate::seam::{self, Disk};
-use crate::tables::{Read, TableError};
-use crate::trust;
-use crate::wire::{Pool, Refusal, RefusalCode};
+use crate::{MasterConfig, Shared, StartError, enter, raft_config};
+use mooseng_core::ids::{NodeId, Uuid};
+use mooseng_core::posix::Feature;
+use mooseng_core::seam::{self, Disk};
+use mooseng_core::{guard, mark, pb, trust};
+use mooseng_namespace::tables::Masters;
+use mooseng_raft::{Member, RaftNode};
+use mooseng_tables::{Read, TableError};
+use mooseng_wire::{Pool, Refusal, RefusalCode};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -76,12 +74,12 @@ impl From<TableError> for AloneError {
 /// Returns the word by which other processes can be told to follow this master ([`Admission::survivor`]), if the
 /// cluster has an identity.
 ///
-/// [`Admission::survivor`]: crate::admission::Admission::survivor
+/// [`Admission::survivor`]: mooseng_admission::Admission::survivor
 pub fn go_alone<'a>(
     config: &'a MasterConfig,
     disk: &'a Arc<dyn Disk>,
     lost: &'a [String],
-) -> crate::seam::BoxFuture<'a, Result<Option<String>, AloneError>> {
+) -> mooseng_core::seam::BoxFuture<'a, Result<Option<String>, AloneError>> {
     Box::pin(leave_group(config, disk, lost))
 }
 
@@ -103,7 +101,7 @@ async fn leave_group(
     // If two masters take this step without reaching each other, their epochs and ids still differ.
     let epoch = member.epoch + 1 + vetted?;
     let alone = pb::MasterSuperblock {
-        node: namespace::first_id(epoch),
+        node: mooseng_namespace::first_id(epoch),
         incarnation: seam::rng::random_uuid().bytes(),
         rules: member.rules.max(Feature::Regions.since()),
         epoch,
@@ -127,7 +125,7 @@ async fn vet(
     // openraft shows the members only when its core has run.
     tokio::time::sleep(config.limits.heartbeat).await;
     let (members, deadline) = (raft.members(), config.limits.connect_deadline * 2);
-    if namespace::cluster(&raft.view())?.is_none() {
+    if mooseng_namespace::cluster(&raft.view())?.is_none() {
         return Err(AloneError::Empty);
     }
     let mut answering = BTreeSet::from([raft.node()]);
@@ -138,7 +136,7 @@ async fn vet(
             silent.map(async |member| (member, pool.identify(&member.address, deadline).await));
         for (member, peer) in futures_util::future::join_all(asked.collect::<Vec<_>>()).await {
             let Ok(node) = peer.map(|peer| peer.identity.node) else { continue };
-            if node >= namespace::first_id(raft.epoch() + 1) {
+            if node >= mooseng_namespace::first_id(raft.epoch() + 1) {
                 return Err(AloneError::Later(member.address.clone()));
             }
             answering.extend((node == member.node.get()).then_some(member.node));
@@ -180,17 +178,14 @@ pub(crate) fn vet_epoch(shared: &Shared, known: u64) -> Result<(), Refusal> {
 /// Ends this master if a master of a later epoch has refused it, or has shown it a roster.
 pub(crate) async fn stop_if_superseded(shared: &Shared) {
     let shown = shared.pool.trust().credential().roster().epoch();
-    if crate::guard!(
-        EPOCHS_EXCHANGE_ENTRIES,
-        shared.raft.is_superseded() || shown > shared.raft.epoch()
-    ) {
+    if guard!(EPOCHS_EXCHANGE_ENTRIES, shared.raft.is_superseded() || shown > shared.raft.epoch()) {
         give_way(shared).await;
     }
 }
 
 /// Ends this master for good, because another one has begun a later epoch.
 pub(crate) async fn give_way(shared: &Shared) {
-    crate::mark!("master of an earlier epoch stops");
+    mark!("master of an earlier epoch stops");
     // Without the note the next start learns the same again.
     let _ = shared.superblock.note(|member| member.superseded = true).await;
     (shared.fatal)(&shared.superblock.superseded().to_string());

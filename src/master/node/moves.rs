@@ -6,15 +6,15 @@
 
 use super::probe::{self, Answer};
 use super::superblock;
-use crate::ids::NodeId;
-use crate::master::{MasterConfig, Shared, StartError};
-use crate::pb;
-use crate::posix::Feature;
-use crate::raft::Member;
-use crate::seam::{self, Disk, Mono};
-use crate::wire::address::{self, Own};
-use crate::wire::{CallError, Outgoing, Peer, Pool, Refusal, RefusalCode, calls};
+use crate::{MasterConfig, Shared, StartError};
 use futures_util::future::join_all;
+use mooseng_core::ids::NodeId;
+use mooseng_core::posix::Feature;
+use mooseng_core::seam::{self, Disk, Mono};
+use mooseng_core::{mark, pb};
+use mooseng_raft::Member;
+use mooseng_wire::address::{self, Own};
+use mooseng_wire::{CallError, Outgoing, Peer, Pool, Refusal, RefusalCode, calls};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,7 +85,7 @@ fn is_master(peer: &Peer, node: u64, incarnation: &[u8]) -> bool {
 }
 
 fn copy_refused(node: u64, address: &str) -> String {
-    crate::mark!("copy of a running master refused");
+    mark!("copy of a running master refused");
     format!(
         "master m{node} runs already at {address}, so this data directory is a copy of its own, and \
          the copy is refused: stop one of the two, and start a further master in a new, empty \
@@ -196,7 +196,7 @@ async fn accept(shared: &Shared, member: &Member, told: Presence) -> Result<(), 
     if let Some(there) = at_new.filter(|there| there.nonce == told.nonce) {
         check_not_stale(shared, node, there.last_index < acknowledged)?;
         tracing::info!(%node, old, new, "a master has moved");
-        crate::mark!("a master's new address accepted");
+        mark!("a master's new address accepted");
         shared.pool.trust().routes().learn_master(node.get(), &member.listed, new);
     } else if at_old.is_none() && old != new {
         let why = format!("master {} cannot reach {new}", shared.raft.node());
@@ -216,7 +216,7 @@ fn check_not_stale(shared: &Shared, node: NodeId, lacks_entries: bool) -> Result
     let decider = raft.leader().filter(|(leader, _)| ![node, raft.node()].contains(leader));
     let why = match decider {
         _ if lacks_entries => {
-            crate::mark!("old copy of a master kept from moving");
+            mark!("old copy of a master kept from moving");
             format!(
                 "the log lacks entries that master {node} has acknowledged, so this data directory \
                  is an old copy: start the newer one"

@@ -1,7 +1,7 @@
 //! Finds out which process listens at an address, to tell a daemon that has moved from a copy of it (rule B6).
 
-use crate::master::Shared;
-use crate::wire::{Peer, Pool};
+use crate::Shared;
+use mooseng_wire::{Peer, Pool};
 use std::time::Duration;
 
 /// What a dial has found at an address.

@@ -17,14 +17,13 @@
 //! state from.
 
 use super::superblock::{self, IdentityError, KEPT};
-use crate::ids::Uuid;
-use crate::limits::Limits;
-use crate::master::MasterConfig;
-use crate::pb;
-use crate::raft;
-use crate::seam::{self, Disk, OpenMode};
-use crate::trust::Trust;
-use crate::wire::Pool;
+use crate::MasterConfig;
+use mooseng_core::ids::Uuid;
+use mooseng_core::limits::Limits;
+use mooseng_core::pb;
+use mooseng_core::seam::{self, Disk, OpenMode};
+use mooseng_core::trust::Trust;
+use mooseng_wire::Pool;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -88,8 +87,8 @@ pub(crate) async fn rejoin(
     };
     let give_up = seam::now() + patience;
     loop {
-        match raft::join(&pool, &asked, &mut request, &config.limits).await {
-            Ok(raft::Joined { node, epoch, .. }) => {
+        match mooseng_raft::join(&pool, &asked, &mut request, &config.limits).await {
+            Ok(mooseng_raft::Joined { node, epoch, .. }) => {
                 delete_aside(disk.as_ref())
                     .map_err(|error| IdentityError::Disk { dir: disk.describe(), error })?;
                 let (node, incarnation) = (node.get(), request.incarnation);

@@ -1,16 +1,15 @@
 //! Makes a master's data directory from a backup (rule U2). The master begins a later epoch, as one that goes on alone.
 
 use super::superblock::{self, IdentityError};
-use crate::backup::{Backup, BackupError};
-use crate::ids::Uuid;
-use crate::limits::Limits;
-use crate::namespace::tables::{Authority, Parties};
-use crate::pb::{self, Credential, NodeRole, proposal::Kind};
-use crate::seam::{self, Disk};
-use crate::tables::{Db, Read};
-use crate::trust::{self, Trust, credential::Place, keys};
-use crate::wire::{Identity, Pool, Role};
-use crate::{namespace, raft};
+use mooseng_core::ids::Uuid;
+use mooseng_core::limits::Limits;
+use mooseng_core::pb::{self, Credential, NodeRole, proposal::Kind};
+use mooseng_core::seam::{self, Disk};
+use mooseng_core::trust::{self, Trust, credential::Place, keys};
+use mooseng_namespace::backup::{Backup, BackupError};
+use mooseng_namespace::tables::{Authority, Parties};
+use mooseng_tables::{Db, Read};
+use mooseng_wire::{Identity, Pool, Role};
 use std::sync::Arc;
 
 /// The choices of an administrator who restores.
@@ -64,7 +63,7 @@ pub enum RestoreError {
 }
 
 /// The last epoch that ids have room for.
-const EPOCH_MAX: u64 = namespace::EPOCHS - 1;
+const EPOCH_MAX: u64 = mooseng_namespace::EPOCHS - 1;
 
 /// Refuses a backup that should not be restored as planned. Reads the whole file, and changes nothing.
 pub async fn vet_restore(
@@ -105,7 +104,7 @@ pub fn restore(
     let restored = write(backup, disk, plan, limits);
     if restored.is_err() {
         // Without the tables the directory is empty again, unless the disk has failed later.
-        let _ = Db::discard(&**disk, raft::TABLES);
+        let _ = Db::discard(&**disk, mooseng_raft::TABLES);
     }
     restored
 }
@@ -119,7 +118,7 @@ fn write(
     let (tables, head) = (BackupError::Tables, &backup.head);
     // No other log has this entry, so any term below those of the new epoch will do.
     let last = pb::RaftLogId { term: 1, node: 1, index: head.index };
-    let (mut db, _) = Db::open(disk.clone(), raft::TABLES, limits).map_err(tables)?;
+    let (mut db, _) = Db::open(disk.clone(), mooseng_raft::TABLES, limits).map_err(tables)?;
     backup.install(&mut db, last)?;
     let rows = db.range::<Parties>(&Vec::new(), None).map(|row| row.map(|(_, party)| party));
     let mut parties: Vec<_> = rows.collect::<Result<_, _>>().map_err(tables)?;
@@ -137,12 +136,12 @@ fn write(
         let failed = |error| IdentityError::Disk { dir: disk.describe(), error };
         Place::on(disk).store(credential).map_err(failed)?;
     }
-    raft::prepare_after(disk, limits, last)
+    mooseng_raft::prepare_after(disk, limits, last)
         .map_err(|error| IdentityError::Log { dir: disk.describe(), what: error.to_string() })?;
     let epoch = plan.epoch.unwrap_or(head.epoch + 1);
     let member = pb::MasterSuperblock {
         cluster: head.cluster.clone(),
-        node: namespace::first_id(epoch),
+        node: mooseng_namespace::first_id(epoch),
         incarnation: seam::rng::random_uuid().bytes(),
         rules: head.rules,
         epoch,

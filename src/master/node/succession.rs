@@ -2,9 +2,10 @@
 //! getting ENOSPC, and history does not give way.
 
 use super::survey::survey;
-use crate::master::Shared;
-use crate::seam::{self, Mono};
-use crate::wire::{Refusal, RefusalCode};
+use crate::Shared;
+use mooseng_core::guard;
+use mooseng_core::seam::{self, Mono};
+use mooseng_wire::{Refusal, RefusalCode};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,7 +41,7 @@ pub(crate) fn watch(shared: &Arc<Shared>) {
 /// Whether the other voters are a majority. A follower with a full disk may stop taking entries.
 fn can_do_without_leader(shared: &Shared) -> bool {
     let voters = shared.raft.members().iter().filter(|member| member.voter).count();
-    crate::guard!(FULL_LEADER_KEEPS_LEADING, voters > 2)
+    guard!(FULL_LEADER_KEEPS_LEADING, voters > 2)
 }
 
 /// Returns for how many failures the attempt counts.
@@ -75,7 +76,7 @@ pub(crate) fn is_expected(shared: &Shared) -> bool {
 
 /// Refuses a mount's call during the first attempt. The mount repeats it.
 pub(crate) fn hold(shared: &Shared) -> Result<(), Refusal> {
-    if crate::guard!(FULL_LEADER_REFUSES_AT_ONCE, is_trying(shared, 1) && shared.raft.is_leader()) {
+    if guard!(FULL_LEADER_REFUSES_AT_ONCE, is_trying(shared, 1) && shared.raft.is_leader()) {
         return Err(Refusal::new(RefusalCode::Busy, "the leader's disk is full: it hands over"));
     }
     Ok(())

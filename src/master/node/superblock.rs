@@ -1,18 +1,15 @@
 //! A master's data directory: its lock, its superblock, and the admission of a new master to the group (rule B4).
 
-use crate::codec;
-use crate::erasure::Layout;
-use crate::ids::{ServerId, Uuid};
-use crate::limits::Limits;
-use crate::master::MasterConfig;
-use crate::pb;
-use crate::pb::{Credential, NodeRole};
-use crate::placement::labels;
-use crate::raft;
-use crate::seam::{self, Disk, DiskLock, Mutex};
-use crate::trust::credential::{self, Place};
-use crate::trust::keys;
-use crate::wire::{Identity, Pool, Role};
+use crate::MasterConfig;
+use mooseng_core::erasure::Layout;
+use mooseng_core::ids::{ServerId, Uuid};
+use mooseng_core::limits::Limits;
+use mooseng_core::pb::{Credential, NodeRole};
+use mooseng_core::seam::{self, Disk, DiskLock, Mutex};
+use mooseng_core::trust::credential::{self, Place};
+use mooseng_core::trust::keys;
+use mooseng_core::{codec, labels, pb};
+use mooseng_wire::{Identity, Pool, Role};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -104,7 +101,7 @@ pub enum IdentityError {
         /// The directory.
         dir: String,
         /// Its rules.
-        why: crate::posix::UnreleasedRules,
+        why: mooseng_core::posix::UnreleasedRules,
     },
     /// Another master has begun a later epoch (rule R4).
     #[error(
@@ -327,7 +324,7 @@ impl Superblock {
 /// Makes the empty log. This must come before the node's number is stored. Then a master that has a number but no log
 /// must have lost it, and does not start (rule B4).
 pub(super) fn prepare(disk: &Arc<dyn Disk>, limits: &Limits) -> Result<(), IdentityError> {
-    raft::prepare(disk, limits)
+    mooseng_raft::prepare(disk, limits)
         .map_err(|error| IdentityError::Log { dir: disk.describe(), what: error.to_string() })
 }
 
@@ -386,7 +383,7 @@ pub(crate) fn load(
     if rules > known {
         return Err(IdentityError::Newer { dir, rules, known });
     }
-    if let Err(why) = crate::posix::vet_released(rules) {
+    if let Err(why) = mooseng_core::posix::vet_released(rules) {
         return Err(IdentityError::Unreleased { dir, why });
     }
     if member.is_copy {
@@ -412,7 +409,7 @@ pub(crate) fn settle_labels(
     typed: &[String],
 ) -> Result<Vec<String>, IdentityError> {
     let misread = Vec::from_iter(typed.iter().filter(|it| labels::is_misread(it)).cloned());
-    let is_old = member.rules < crate::posix::RULES_0_4 && !member.address.is_empty();
+    let is_old = member.rules < mooseng_core::posix::RULES_0_4 && !member.address.is_empty();
     if is_old && member.old_labels != misread {
         member.old_labels.clone_from(&misread);
         store(disk, member)?;
@@ -484,15 +481,15 @@ pub(crate) async fn join(
     };
     let mut last = String::from("none of them answered");
     while seam::now() < give_up {
-        match raft::join(pool, &config.join, &mut request, &config.limits).await {
-            Ok(raft::Joined { node, cluster, epoch }) => {
+        match mooseng_raft::join(pool, &config.join, &mut request, &config.limits).await {
+            Ok(mooseng_raft::Joined { node, cluster, epoch }) => {
                 prepare(disk, &config.limits)?;
                 (member.node, member.epoch, member.observer) = (node.get(), epoch, config.observer);
                 (member.cluster, member.incarnation) = (cluster.bytes(), request.incarnation);
                 member.address = address.to_owned();
                 return store(disk, member);
             }
-            Err(raft::NotJoined::AddressTaken(why)) => {
+            Err(mooseng_raft::NotJoined::AddressTaken(why)) => {
                 return Err(IdentityError::AddressTaken { dir: disk.describe(), why });
             }
             Err(error) => last = error.to_string(),
@@ -502,11 +499,31 @@ pub(crate) async fn join(
     Err(IdentityError::NotAdmitted { asked: config.join.clone(), last })
 }
 
-#[cfg(all(test, not(feature = "sim")))]
+/// Draws the identity of a new cluster. Returns the credentials of its first master and of its administrator.
+fn draw(cluster: Uuid, node: u64) -> (Credential, Credential) {
+    let (root, master) = (keys::new_root(), Credential::draw(NodeRole::Master));
+    let first = pb::RosterMaster { node, key: master.key(), voter: true, ..Default::default() };
+    let roster = pb::Roster {
+        cluster: cluster.bytes(),
+        version: 1,
+        root: root.certificate.clone(),
+        masters: vec![first],
+        enforced: true,
+    };
+    let sign = |new: Credential| {
+        let certificate = keys::sign(&root.secret, &new.public_key(), new.role());
+        new.signed(certificate.expect("both keys were just drawn"), roster.clone())
+    };
+    let (master, administrator) = (sign(master), sign(Credential::draw(NodeRole::Tool)));
+    let founding = pb::Founding { root: Some(root), administrator: administrator.key() };
+    (Credential { founding: Some(founding), ..master }, administrator)
+}
+
+#[cfg(test)]
 mod tests {
     use super::*;
-    use crate::master::testing::{Dir, config};
-    use crate::seam::real::WatchedDisk;
+    use crate::testing::{Dir, config};
+    use mooseng_core::seam::real::WatchedDisk;
 
     #[test]
     fn a_directory_with_rules_of_no_release_is_refused_untouched() {
@@ -516,7 +533,7 @@ mod tests {
         format(&disk, Uuid([5; 16]), Layout::new(1, 1).unwrap(), &Limits::tiny()).unwrap();
         let config = config("", vec![], Limits::tiny());
         let member = load(&disk, &config).unwrap();
-        for rules in 0..=crate::limits::RULES {
+        for rules in 0..=mooseng_core::limits::RULES {
             store(&disk, &pb::MasterSuperblock { rules, ..member.clone() }).unwrap();
             recording.take_calls();
             let refusal = load(&disk, &config).err().map(|error| error.to_string());
@@ -546,24 +563,4 @@ mod tests {
         assert!(matches!(load(&disk, &config), Err(IdentityError::NotEmpty { .. })));
         assert_eq!(recording.take_calls(), [""; 0]);
     }
-}
-
-/// Draws the identity of a new cluster. Returns the credentials of its first master and of its administrator.
-fn draw(cluster: Uuid, node: u64) -> (Credential, Credential) {
-    let (root, master) = (keys::new_root(), Credential::draw(NodeRole::Master));
-    let first = pb::RosterMaster { node, key: master.key(), voter: true, ..Default::default() };
-    let roster = pb::Roster {
-        cluster: cluster.bytes(),
-        version: 1,
-        root: root.certificate.clone(),
-        masters: vec![first],
-        enforced: true,
-    };
-    let sign = |new: Credential| {
-        let certificate = keys::sign(&root.secret, &new.public_key(), new.role());
-        new.signed(certificate.expect("both keys were just drawn"), roster.clone())
-    };
-    let (master, administrator) = (sign(master), sign(Credential::draw(NodeRole::Tool)));
-    let founding = pb::Founding { root: Some(root), administrator: administrator.key() };
-    (Credential { founding: Some(founding), ..master }, administrator)
 }

@@ -1,13 +1,13 @@
 //! Asks the other masters about themselves, and remembers which of them have answered without a gap (rule R5).
 
-use crate::ids::{NodeId, Term};
-use crate::limits::{Limits, VERSION};
-use crate::master::Shared;
-use crate::pb;
-use crate::raft::Member;
-use crate::seam::{self, Mono, Mutex};
-use crate::wire::{Pool, calls};
+use crate::Shared;
 use futures_util::future::join_all;
+use mooseng_core::ids::{NodeId, Term};
+use mooseng_core::limits::{Limits, VERSION};
+use mooseng_core::pb;
+use mooseng_core::seam::{self, Mono, Mutex};
+use mooseng_raft::Member;
+use mooseng_wire::{Pool, calls};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,17 +1,19 @@
 //! Checks chunks, their replicas and the indexes over them.
 
 use super::{Tally, Verdict, all, each, hold, id_index, index};
-use crate::ids::{ChunkId, Generation, ServerId, SessionId};
-use crate::namespace::chunks::is_degraded;
-use crate::namespace::chunks::totals::Counts;
-use crate::namespace::holes::hole_unit;
-use crate::namespace::tables::{
+use crate::chunks::is_degraded;
+use crate::chunks::totals::Counts;
+use crate::holes::hole_unit;
+use crate::tables::{
     ChunkTotals, Chunks, ClassNames, Classes, Counters, Degraded, Deletable, Deleting, Digests,
     Doomed, Garbage, Holes, Loans, OpenChunks, PendingReplicas, Punching, Refs, ServerChunks,
     ServerUuids, Servers,
 };
-use crate::pb::{Chunk, ChunkState, ChunkTotalsRow, Hole, PendingReplicaRow, Replica, ServerRow};
-use crate::tables::{Read, Table};
+use mooseng_core::ids::{ChunkId, Generation, ServerId, SessionId};
+use mooseng_core::pb::{
+    Chunk, ChunkState, ChunkTotalsRow, Hole, PendingReplicaRow, Replica, ServerRow,
+};
+use mooseng_tables::{Read, Table};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) const REFERENCE: &str =
@@ -154,7 +156,7 @@ fn references(read: &impl Read, tally: &mut Tally) -> Verdict {
         }
         let ((_, chunk, holes), end) = (&known, off.saturating_add(row.len));
         tally.stored(REFERENCE, (key, row.len, chunk.volume));
-        if inode == crate::namespace::history::PAST {
+        if inode == crate::history::PAST {
             tally.stored(PAST_EXTENT, (at, row.inode, row.file_off, row.until));
         }
         let fits = || {

@@ -1,12 +1,12 @@
 //! Checks the content of files: extents, cuts, xattrs, orphans, totals.
 
 use super::{Tally, Verdict, all, chunks, each, hold};
-use crate::ids::{ChunkId, InodeId};
-use crate::namespace::state::Inode;
-use crate::namespace::tables::{Counters, Cuts, Extents, Inodes, Orphans, Xattrs};
-use crate::pb::{Extent, FileKind, extent::Source};
-use crate::posix::acl::Acl;
-use crate::tables::Read;
+use crate::state::Inode;
+use crate::tables::{Counters, Cuts, Extents, Inodes, Orphans, Xattrs};
+use mooseng_core::ids::{ChunkId, InodeId};
+use mooseng_core::pb::{Extent, FileKind, extent::Source};
+use mooseng_core::posix::acl::Acl;
+use mooseng_tables::Read;
 
 const EXTENT: &str = "extents of the inode";
 const CUT: &str = "cuts of the inode";

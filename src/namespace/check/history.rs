@@ -1,11 +1,11 @@
 //! Checks the rows that snapshots keep.
 
 use super::{Tally, Verdict, all, chunks, each, hold};
-use crate::ids::{ChunkId, InodeId};
-use crate::namespace::history::{PAST, extent_of, split_key};
-use crate::namespace::tables::{Counters, Kept, Past, Purging, Snapshots, Volumes};
-use crate::pb::extent::Source;
-use crate::tables::{Read, Table};
+use crate::history::{PAST, extent_of, split_key};
+use crate::tables::{Counters, Kept, Past, Purging, Snapshots, Volumes};
+use mooseng_core::ids::{ChunkId, InodeId};
+use mooseng_core::pb::extent::Source;
+use mooseng_tables::{Read, Table};
 use std::collections::BTreeSet;
 
 pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {

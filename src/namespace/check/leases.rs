@@ -1,11 +1,11 @@
 //! Checks leases and the counts that they depend on.
 
 use super::{Verdict, all, hold};
-use crate::ids::SessionId;
-use crate::namespace::state::Inode;
-use crate::namespace::tables::{Counters, Sessions};
-use crate::posix::Feature;
-use crate::tables::Read;
+use crate::state::Inode;
+use crate::tables::{Counters, Sessions};
+use mooseng_core::ids::SessionId;
+use mooseng_core::posix::Feature;
+use mooseng_tables::Read;
 
 pub(super) fn check(read: &impl Read) -> Verdict {
     let mut sessions = all::<Sessions>(read)?;

@@ -2,11 +2,11 @@
 //! `namespace::locks`, so that it notices a mistake there.
 
 use super::{Tally, Verdict, all, each, hold, id_index, index};
-use crate::ids::{InodeId, SessionId};
-use crate::namespace::state::Inode;
-use crate::namespace::tables::{Counters, Inodes, LockWaits, Locks, SessionLocks, Sessions};
-use crate::pb::{Lock, LockFamily, LockKind, LockRow};
-use crate::tables::{Read, Table};
+use crate::state::Inode;
+use crate::tables::{Counters, Inodes, LockWaits, Locks, SessionLocks, Sessions};
+use mooseng_core::ids::{InodeId, SessionId};
+use mooseng_core::pb::{Lock, LockFamily, LockKind, LockRow};
+use mooseng_tables::{Read, Table};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {

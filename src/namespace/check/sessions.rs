@@ -1,13 +1,13 @@
 //! Checks sessions, with their pins, grants, replies and ranges of inode ids.
 
 use super::{Tally, Verdict, all, each, hold, id_index, index};
-use crate::ids::{InodeId, Seq, SessionId};
-use crate::namespace::tables::{
+use crate::tables::{
     ChunkRequests, Counters, Exports, Inodes, OpenChunks, Pins, Replies, SessionLocks,
     SessionNonces, SessionPins, Sessions, Tombstones,
 };
-use crate::pb::SessionRow;
-use crate::tables::{Read, Table};
+use mooseng_core::ids::{InodeId, Seq, SessionId};
+use mooseng_core::pb::SessionRow;
+use mooseng_tables::{Read, Table};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) const PIN: &str = "pins of the inode";

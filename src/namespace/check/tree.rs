@@ -1,14 +1,14 @@
 //! Checks names, link counts, volumes and the shape of the tree.
 
 use super::{Tally, Verdict, all, each, hold, leases, sessions};
-use crate::ids::{InodeId, ROOT};
-use crate::limits::LINKS_MAX;
-use crate::namespace::state::Inode;
-use crate::namespace::tables::{Cookies, Dentries, Inodes, Unready, Volumes};
-use crate::pb::{DentryRow, FileKind};
-use crate::posix::FIRST_COOKIE;
-use crate::tables::{Read, Table};
+use crate::state::Inode;
+use crate::tables::{Cookies, Dentries, Inodes, Unready, Volumes};
 use bytes::Bytes;
+use mooseng_core::ids::{InodeId, ROOT};
+use mooseng_core::limits::LINKS_MAX;
+use mooseng_core::pb::{DentryRow, FileKind};
+use mooseng_core::posix::FIRST_COOKIE;
+use mooseng_tables::{Read, Table};
 use std::collections::{BTreeMap, BTreeSet};
 
 const NAME: &str = "names (inode, kind, volume of its directory, parent if it is a directory)";
@@ -96,7 +96,7 @@ fn entries(read: &impl Read, tally: &mut Tally) -> Verdict {
     }
     for row in each::<Cookies>(read)? {
         let ((id, cookie), row) = row?;
-        let (inode, kind) = crate::namespace::query::target(read, id, &row)?.unwrap_or_default();
+        let (inode, kind) = crate::query::target(read, id, &row)?.unwrap_or_default();
         tally.stored(COOKIE, (id, cookie, row.name, inode, kind));
     }
     Ok(())

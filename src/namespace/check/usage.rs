@@ -1,16 +1,16 @@
 //! Counts anew what volumes and directories hold, and checks the trash.
 
 use super::{Tally, Verdict, all, each, hold};
-use crate::ids::InodeId;
-use crate::namespace::state::Inode;
-use crate::namespace::tables::{
+use crate::state::Inode;
+use crate::tables::{
     Accounts, Allowances, Counters, Dentries, Inodes, Links, OwnerAllowances, Owners, Removals,
     Sessions, Sums, Trash, Unsummed, Volumes,
 };
-use crate::namespace::usage::{account, is_counted};
-use crate::namespace::volumes::outwards;
-use crate::pb::{Amount, Owner, SumRow};
-use crate::tables::{Read, TableError};
+use crate::usage::{account, is_counted};
+use crate::volumes::outwards;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{Amount, Owner, SumRow};
+use mooseng_tables::{Read, TableError};
 use std::collections::BTreeMap;
 
 const NAME: &str = "counted names (inode, directory)";

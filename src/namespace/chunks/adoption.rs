@@ -1,11 +1,11 @@
 //! Replicas whose disk has moved to another chunkserver (rule A11). They keep their names and change their server.
 
-use crate::errno::Errno;
-use crate::ids::{ChunkId, Generation, ServerId};
-use crate::namespace::state::{Outcome, State};
-use crate::namespace::tables::{Chunks, Doomed, PendingReplicas, ServerChunks, Servers};
-use crate::pb::{self, Chunk, EmptyRow, PendingReplicaRow, Replica};
-use crate::tables::Read;
+use crate::state::{Outcome, State};
+use crate::tables::{Chunks, Doomed, PendingReplicas, ServerChunks, Servers};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{ChunkId, Generation, ServerId};
+use mooseng_core::pb::{self, Chunk, EmptyRow, PendingReplicaRow, Replica};
+use mooseng_tables::Read;
 
 impl State<'_> {
     /// Records that the server `to` has replicas that the server `from` had; skips those that `from` no longer has. If
@@ -63,7 +63,7 @@ impl State<'_> {
 
     /// A replica has left `chunk` on this server. Takes the chunk out of the server's index, unless an adopted disk has
     /// brought the server another one.
-    pub(in crate::namespace) fn unlist(&mut self, chunk: &Chunk, server: u64) -> Outcome<()> {
+    pub(crate) fn unlist(&mut self, chunk: &Chunk, server: u64) -> Outcome<()> {
         if chunk.stored().all(|replica| replica.server != server) {
             self.db.delete::<ServerChunks>(&(ServerId(server), ChunkId(chunk.id)))?;
         }

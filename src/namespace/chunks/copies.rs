@@ -1,16 +1,16 @@
 //! The copies of a chunk in other regions (rule R3). They stand beside the chunk's set: no writer knows them, so no
 //! sync and no commit counts them.
 
-use crate::errno::{Errno, refuse_if};
-use crate::ids::{ChunkId, Generation, ServerId};
-use crate::namespace::state::{Outcome, State};
-use crate::namespace::tables::{PendingReplicas, ServerChunks};
-use crate::pb::{self, Chunk, ChunkState, EmptyRow, Replica};
+use crate::state::{Outcome, State};
+use crate::tables::{PendingReplicas, ServerChunks};
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::{ChunkId, Generation, ServerId};
+use mooseng_core::pb::{self, Chunk, ChunkState, EmptyRow, Replica};
 
 impl State<'_> {
     /// Adds a verified repair replica of a data shard to the copies, in the place of the one with the generation
     /// `old_gen` unless that is 0. EINVAL if its server has another part of the chunk.
-    pub(in crate::namespace) fn add_copy(
+    pub(crate) fn add_copy(
         &mut self,
         mut chunk: Chunk,
         new: Replica,
@@ -30,11 +30,7 @@ impl State<'_> {
     }
 
     /// Takes a copy out of the chunk and dooms it. The caller saves the chunk. ESTALE if there is no such copy.
-    pub(in crate::namespace) fn remove_copy(
-        &mut self,
-        chunk: &mut Chunk,
-        generation: u64,
-    ) -> Outcome<()> {
+    pub(crate) fn remove_copy(&mut self, chunk: &mut Chunk, generation: u64) -> Outcome<()> {
         let at = chunk.copies.iter().position(|copy| copy.r#gen == generation);
         let old = chunk.copies.remove(at.ok_or(Errno::ESTALE)?);
         self.unlist(chunk, old.server)?;

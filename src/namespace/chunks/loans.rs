@@ -1,19 +1,12 @@
 //! Chunks to which the files of other volumes refer, after a clone of a whole volume (rule Y5).
 
-use crate::ids::ChunkId;
-use crate::limits::BLOCK_BYTES;
-use crate::namespace::state::State;
-use crate::namespace::tables::{Chunks, Loans};
-use crate::pb::{ChunkRange, Grant, Hole, LoanRow};
-use crate::tables::{Read, Scan, TableError};
-
-impl LoanRow {
-    /// Whether the volume may read these bytes of the chunk.
-    pub fn has(&self, off: u64, len: u64) -> bool {
-        let next = self.ranges.get(self.ranges.partition_point(|range| range.end <= off));
-        next.is_some_and(|range| range.from <= off && off.saturating_add(len) <= range.end)
-    }
-}
+use crate::Covers;
+use crate::state::State;
+use crate::tables::{Chunks, Loans};
+use mooseng_core::ids::ChunkId;
+use mooseng_core::limits::BLOCK_BYTES;
+use mooseng_core::pb::{ChunkRange, Grant, Hole, LoanRow};
+use mooseng_tables::{Read, Scan, TableError};
 
 /// Adds a range to sorted ones, and joins those that touch it.
 fn add(ranges: &mut Vec<Hole>, new: Hole) {
@@ -44,7 +37,7 @@ pub fn lent_to(grant: &Grant, read: &impl Read, chunk: u64) -> Result<Vec<Hole>,
 
 impl State<'_> {
     /// Must be called for each new reference of a volume to so many bytes of a chunk.
-    pub(in crate::namespace) fn borrow(
+    pub(crate) fn borrow(
         &mut self,
         volume: u64,
         at: &ChunkRange,
@@ -66,11 +59,7 @@ impl State<'_> {
     }
 
     /// Must be called for each reference that a volume loses.
-    pub(in crate::namespace) fn end_borrowing(
-        &mut self,
-        volume: u64,
-        at: &ChunkRange,
-    ) -> Result<(), TableError> {
+    pub(crate) fn end_borrowing(&mut self, volume: u64, at: &ChunkRange) -> Result<(), TableError> {
         let key = (ChunkId(at.chunk), volume);
         match self.counters.has_lent.then(|| self.db.get::<Loans>(&key)).transpose()?.flatten() {
             None => Ok(()),

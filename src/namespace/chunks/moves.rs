@@ -4,15 +4,16 @@
 //! the other files changes, and no lease is recalled: a client with old extents reads the same bytes, or learns that
 //! they are gone and asks again.
 
-use crate::errno::{Errno, refuse_if};
-use crate::ids::{ChunkId, InodeId};
-use crate::namespace::extents::overlapping;
-use crate::namespace::history::{PAST, Scope, Stamped, Version, extent_of, past_key};
-use crate::namespace::state::{Inode, Outcome, State};
-use crate::namespace::tables::{Chunks, Extents, Inodes, Past, Refs};
-use crate::pb::{self, Extent, extent::Source};
-use crate::posix::clip;
-use crate::tables::{KeyRow, Read};
+use crate::extents::overlapping;
+use crate::history::{PAST, Scope, Stamped, Version, extent_of, past_key};
+use crate::state::{Inode, Outcome, State};
+use crate::tables::{Chunks, Extents, Inodes, Past, Refs};
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::{ChunkId, InodeId};
+use mooseng_core::pb::{self, Extent, extent::Source};
+use mooseng_core::posix::clip;
+use mooseng_core::{guard, mark};
+use mooseng_tables::{KeyRow, Read};
 
 impl State<'_> {
     /// Redirects a bounded number of the references that lie wholly in the runs. Returns how many, so 0 if none is left.
@@ -29,7 +30,7 @@ impl State<'_> {
             for ((_, off, inode, at), row) in
                 self.to_move(ChunkId(run.chunk), (run.off, end), cmd.class, most - moved)?
             {
-                let skip = if crate::guard!(MOVE_FORGETS_OFFSET, true) { off - run.off } else { 0 };
+                let skip = if guard!(MOVE_FORGETS_OFFSET, true) { off - run.off } else { 0 };
                 let from = run.donor_off.saturating_add(skip);
                 match inode {
                     PAST => self.redirect_past(row, &donor, from)?,
@@ -59,7 +60,7 @@ impl State<'_> {
             let (key @ (_, off, inode, _), row) = row?;
             let file = self.db.get::<Inodes>(&inode)?.unwrap_or_default();
             let wanted = if file.converts { file.attr.unwrap_or_default().class } else { present };
-            let stays = crate::guard!(MOVE_CONVERTS_CLONES, class.is_some_and(|it| it != wanted));
+            let stays = guard!(MOVE_CONVERTS_CLONES, class.is_some_and(|it| it != wanted));
             // The writer of the chunk may have extended an extent since the mover has read the references.
             if off + row.len <= end && !stays {
                 found.push((key, row));
@@ -78,7 +79,7 @@ impl State<'_> {
         let mut inode = Inode::from_row(self.db.get::<Inodes>(&key.0)?.ok_or(Errno::EIO)?);
         let parts = self.in_donor(&old, inode.attr.volume, donor, from)?;
         refuse_if(inode.id() == donor.id(), Errno::EINVAL)?;
-        let since = if crate::guard!(MOVE_HIDES_EXTENT_FROM_SNAPSHOTS, true) {
+        let since = if guard!(MOVE_HIDES_EXTENT_FROM_SNAPSHOTS, true) {
             since
         } else {
             self.counters.newest_snapshot
@@ -89,7 +90,7 @@ impl State<'_> {
         }
         self.note_unreferenced(&old)?;
         if parts.len() > 1 {
-            crate::mark!("moved extent split between chunks");
+            mark!("moved extent split between chunks");
             self.save(inode)?;
         }
         Ok(())
@@ -97,7 +98,7 @@ impl State<'_> {
 
     /// [`State::redirect`] for the extent in `Past` that has this reference.
     fn redirect_past(&mut self, of: pb::RefRow, donor: &Inode, from: u64) -> Outcome<()> {
-        crate::mark!("extent of a snapshot moved");
+        mark!("extent of a snapshot moved");
         let inode = InodeId(of.inode);
         let key = past_key::<Extents>(&(inode, of.file_off), of.until);
         let past = self.db.get::<Past>(&key)?.ok_or(Errno::EIO)?;

@@ -2,14 +2,15 @@
 //!
 //! A digest is the sum of [`replica_digest`] over a range of chunk ids. There are three levels of ranges, the widest first.
 
-use crate::checksum::{DIGEST_LEVELS, replica_digest};
-use crate::erasure::Layout;
-use crate::errno::{Errno, refuse_if};
-use crate::ids::{ChunkId, ServerId};
-use crate::namespace::state::{Outcome, State};
-use crate::namespace::tables::{ChunkTotals, Chunks, Digests};
-use crate::pb::{self, Chunk, ChunkState, ChunkTotalsRow};
-use crate::tables::{Read, Table, TableError};
+use crate::state::{Outcome, State};
+use crate::tables::{ChunkTotals, Chunks, Digests};
+use mooseng_core::checksum::{DIGEST_LEVELS, replica_digest};
+use mooseng_core::erasure::Layout;
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::guard;
+use mooseng_core::ids::{ChunkId, ServerId};
+use mooseng_core::pb::{self, Chunk, ChunkState, ChunkTotalsRow};
+use mooseng_tables::{Read, Table, TableError};
 use std::collections::BTreeMap;
 
 /// The totals; `None` until the chunks of an upgraded cluster are counted.
@@ -17,15 +18,8 @@ pub fn chunk_totals(read: &impl Read) -> Result<Option<ChunkTotalsRow>, TableErr
     Ok(read.get::<ChunkTotals>(&0)?.filter(|row| row.counted_below == u64::MAX))
 }
 
-impl ChunkTotalsRow {
-    /// The ids in a range of this level differ in so many of their lowest bits.
-    pub fn bits(&self, level: u32) -> u32 {
-        self.range_bits * (DIGEST_LEVELS + 1 - level) / 2
-    }
-}
-
 /// The totals, and what is to be added to the digests.
-pub(in crate::namespace) struct Counts {
+pub(crate) struct Counts {
     pub totals: ChunkTotalsRow,
     pub digests: BTreeMap<<Digests as Table>::Key, u64>,
 }
@@ -68,7 +62,7 @@ impl State<'_> {
     pub(super) fn recount(&mut self, id: ChunkId, new: Option<&Chunk>) -> Outcome<()> {
         let totals = self.db.get::<ChunkTotals>(&0)?;
         let is_ahead =
-            |it: &ChunkTotalsRow| crate::guard!(CHUNK_COUNTED_TWICE, id.get() >= it.counted_below);
+            |it: &ChunkTotalsRow| guard!(CHUNK_COUNTED_TWICE, id.get() >= it.counted_below);
         let Some(mut counts) = totals.filter(|it| !is_ahead(it)).map(Counts::of) else {
             return Ok(());
         };

@@ -1,11 +1,12 @@
 //! Shows a removed name only to users who could reach it at its removal (rule X7).
 
-use crate::ids::{InodeId, ROOT};
-use crate::namespace::state::{Inode, Outcome, State, inode, settle};
-use crate::pb::{Attr, ClosedDir, Grant, Viewer};
-use crate::posix::Feature;
-use crate::posix::rights::{Guarded, READ, is_searchable, may_enter};
-use crate::tables::{Read, TableError};
+use crate::state::{Inode, Outcome, State, inode, settle};
+use mooseng_core::guard;
+use mooseng_core::ids::{InodeId, ROOT};
+use mooseng_core::pb::{Attr, ClosedDir, Grant, Viewer};
+use mooseng_core::posix::Feature;
+use mooseng_core::posix::rights::{Guarded, READ, is_searchable, may_enter};
+use mooseng_tables::{Read, TableError};
 use prost::Message;
 
 /// No path that Linux accepts has more directories.
@@ -40,7 +41,7 @@ impl State<'_> {
             }
             let Ok(above) = settle(self.inode(parent))? else { break };
             let new = described(&above);
-            if crate::guard!(TRASH_FORGETS_CLOSED_PARENT, !is_searchable(&above.attr))
+            if guard!(TRASH_FORGETS_CLOSED_PARENT, !is_searchable(&above.attr))
                 && !closed.iter().any(|old| has_same_rights(old, &new))
             {
                 closed.push(new);
@@ -63,7 +64,7 @@ pub(super) struct Judge {
 }
 
 impl Judge {
-    pub fn new(grant: &Grant, query: &crate::pb::Query) -> Judge {
+    pub fn new(grant: &Grant, query: &mooseng_core::pb::Query) -> Judge {
         let top = query.viewer.as_ref().map_or(0, |viewer| viewer.top);
         let mapped = grant.user(query.by_root);
         let mapped = mapped.map(|user| Viewer { uid: user.uid, groups: vec![user.gid], top });

@@ -4,18 +4,20 @@ use super::closed::{DEPTH_MAX, Judge};
 use super::removed;
 use super::snapshots::snapshots_of;
 use super::then::{Then, inode_then};
-use crate::errno::Errno;
-use crate::ids::{InodeId, ROOT, SessionId};
-use crate::namespace::rights::query_within;
-use crate::namespace::state::{Inode, Outcome, settle};
-use crate::namespace::tables::{Counters, Snapshots};
-use crate::namespace::volumes::outwards;
-use crate::pb::{
+use crate::Covers;
+use crate::rights::query_within;
+use crate::state::{Inode, Outcome, settle};
+use crate::tables::{Counters, Snapshots};
+use crate::volumes::outwards;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{InodeId, ROOT, SessionId};
+use mooseng_core::pb::{
     self, Attr, Grant, QueryResult, SnapshotRow, query::Query, query_result::Result as Found,
 };
-use crate::posix::rights::{is_searchable, subject};
-use crate::posix::{NLINK_OF_EMPTY, SNAPSHOT_BEFORE, trash};
-use crate::tables::{Read, TableError};
+use mooseng_core::posix::rights::{is_searchable, subject};
+use mooseng_core::posix::{NLINK_OF_EMPTY, SNAPSHOT_BEFORE, trash};
+use mooseng_core::{guard, shrunk};
+use mooseng_tables::{Read, TableError};
 use std::collections::BTreeSet;
 use time::UtcDateTime;
 
@@ -128,7 +130,7 @@ fn of_snapshots(grant: &Grant, read: &impl Read, query: &pb::Query) -> Outcome<Q
 fn shown(grant: &Grant, then: &Then<'_>, dir: InodeId) -> Result<Option<(Inode, u64)>, TableError> {
     let Ok(found) = settle(inode_then(then, dir))? else { return Ok(None) };
     let is_foreign = !grant.covers(then, found.0.attr.volume)?;
-    Ok((!crate::guard!(EXPORT_LISTS_OLDER_SNAPSHOT, is_foreign)).then_some(found))
+    Ok((!guard!(EXPORT_LISTS_OLDER_SNAPSHOT, is_foreign)).then_some(found))
 }
 
 fn attributes(
@@ -206,7 +208,7 @@ fn list(
     let mut listing =
         pb::ReaddirResult { entries: Vec::new(), end: true, parent: inode, next_cookie };
     for one in all.into_iter().filter(|one| cookie(one) > page.cookie) {
-        if listing.entries.len() >= (page.limit as usize).clamp(1, crate::shrunk!(ENTRIES_MAX)) {
+        if listing.entries.len() >= (page.limit as usize).clamp(1, shrunk!(ENTRIES_MAX)) {
             listing.end = false;
             break;
         }

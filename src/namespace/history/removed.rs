@@ -2,15 +2,19 @@
 
 use super::closed::Judge;
 use super::then::{Then, inode_then};
-use crate::errno::{Errno, refuse_if};
-use crate::ids::InodeId;
-use crate::namespace::rights::vet_query;
-use crate::namespace::state::{Inode, Outcome};
-use crate::namespace::tables::{Counters, Inodes, Trash};
-use crate::pb::{self, Attr, Grant, QueryResult, query::Query, query_result::Result as Found};
-use crate::posix::rights::WRITE;
-use crate::posix::trash;
-use crate::tables::{Read, TableError};
+use crate::Covers;
+use crate::rights::vet_query;
+use crate::state::{Inode, Outcome};
+use crate::tables::{Counters, Inodes, Trash};
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{
+    self, Attr, Grant, QueryResult, query::Query, query_result::Result as Found,
+};
+use mooseng_core::posix::rights::WRITE;
+use mooseng_core::posix::trash;
+use mooseng_core::shrunk;
+use mooseng_tables::{Read, TableError};
 
 /// Most entries in one answer.
 const ENTRIES_MAX: usize = 1024;
@@ -26,9 +30,8 @@ pub(super) fn row_of(now: &impl Read, id: InodeId) -> Result<Option<pb::InodeRow
     if attr.nlink == 0 {
         // Emptying the directory has changed its mtime.
         let from = u64::try_from(attr.ctime_ns).unwrap_or(0).saturating_sub(trash::MISTAKE_NS);
-        let mut rows = now
-            .range::<Trash>(&(id, from), Some(&(id, u64::MAX)))
-            .take(crate::shrunk!(ENTRIES_MAX));
+        let mut rows =
+            now.range::<Trash>(&(id, from), Some(&(id, u64::MAX))).take(shrunk!(ENTRIES_MAX));
         let first = rows
             .find(|it| !it.as_ref().is_ok_and(|(_, it)| is_routine(it, row.removed_by)))
             .transpose()?;
@@ -119,9 +122,9 @@ fn list(
     removed_by: u32,
     judge: &mut Judge,
 ) -> Outcome<pb::ReaddirResult> {
-    let (dir, most) =
-        (InodeId(page.inode), (page.limit as usize).clamp(1, crate::shrunk!(ENTRIES_MAX)));
-    let next_cookie = newest(grant, then, dir)?.unwrap_or(0).max(crate::posix::FIRST_COOKIE) + 1;
+    let (dir, most) = (InodeId(page.inode), (page.limit as usize).clamp(1, shrunk!(ENTRIES_MAX)));
+    let next_cookie =
+        newest(grant, then, dir)?.unwrap_or(0).max(mooseng_core::posix::FIRST_COOKIE) + 1;
     let mut listing =
         pb::ReaddirResult { entries: Vec::new(), end: true, parent: page.inode, next_cookie };
     for row in then.range::<Trash>(&(dir, page.cookie.saturating_add(1)), Some(&(dir, u64::MAX))) {

@@ -1,11 +1,11 @@
 //! What deleting a snapshot would free.
 
 use super::versions::{PAST, extent_of, split_key};
-use crate::ids::{ChunkId, InodeId};
-use crate::namespace::tables::{Kept, Past, Refs, Snapshots};
-use crate::namespace::volumes::outwards;
-use crate::pb::{self, extent::Source};
-use crate::tables::{Read, TableError};
+use crate::tables::{Kept, Past, Refs, Snapshots};
+use crate::volumes::outwards;
+use mooseng_core::ids::{ChunkId, InodeId};
+use mooseng_core::pb::{self, extent::Source};
+use mooseng_tables::{Read, TableError};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Most rows that one list reads.

@@ -1,13 +1,13 @@
 //! Takes, deletes and purges snapshots (rule X3).
 
 use super::versions::{Scope, split_key};
-use crate::errno::{Errno, refuse_if};
-use crate::guard;
-use crate::ids::InodeId;
-use crate::namespace::state::{Inode, Outcome, State, vet_name};
-use crate::namespace::tables::{Kept, Past, Purging, Schedules, Snapshots, Volumes};
-use crate::pb::{self, SnapshotRow, snapshot_cmd::Kind};
-use crate::tables::{Read, TableError};
+use crate::state::{Inode, Outcome, State, vet_name};
+use crate::tables::{Kept, Past, Purging, Schedules, Snapshots, Volumes};
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{self, SnapshotRow, snapshot_cmd::Kind};
+use mooseng_core::{guard, mark};
+use mooseng_tables::{Read, TableError};
 
 /// Most snapshots of one volume.
 pub const SNAPSHOTS_MAX: usize = 10_000;
@@ -20,7 +20,7 @@ pub fn snapshots_of(read: &impl Read, volume: u64) -> Result<Vec<SnapshotRow>, T
 
 impl State<'_> {
     /// Returns the id of the snapshot that the command is about, or 0.
-    pub(in crate::namespace) fn snapshot(&mut self, cmd: &pb::SnapshotCmd) -> Outcome<u64> {
+    pub(crate) fn snapshot(&mut self, cmd: &pb::SnapshotCmd) -> Outcome<u64> {
         let kind = cmd.kind.as_ref().ok_or(Errno::EINVAL)?;
         if cmd.volume != 0 && !self.db.contains::<Volumes>(&InodeId(cmd.volume))? {
             return Err(Errno::ESTALE.into());
@@ -42,8 +42,8 @@ impl State<'_> {
 
     fn take(&mut self, volume: u64, new: &SnapshotRow) -> Outcome<u64> {
         vet_name(&new.name)?;
-        if self.has(crate::posix::Feature::WholeVolumes)
-            && new.name == crate::namespace::snapshot_for(new.nonce)
+        if self.has(mooseng_core::posix::Feature::WholeVolumes)
+            && new.name == crate::snapshot_for(new.nonce)
         {
             // The end of the filling deletes such a snapshot, so a later one would stay.
             let clone = self.db.get::<Volumes>(&InodeId(new.nonce))?.unwrap_or_default();
@@ -57,7 +57,7 @@ impl State<'_> {
         // An earlier proposal of this command may have changed a directory.
         self.write_dir()?;
         let (id, mut used) = (self.next_id(), None);
-        if self.has(crate::posix::Feature::WholeVolumes) {
+        if self.has(mooseng_core::posix::Feature::WholeVolumes) {
             self.each_account(volume, |account| {
                 _ = used.get_or_insert(account.row.used.unwrap_or_default())
             })?;
@@ -107,7 +107,7 @@ impl State<'_> {
             let past = self.db.get::<Past>(&key)?.ok_or(Errno::EIO)?;
             let keeper = self.keeper(Scope { volume: past.volume, until: split_key(&key).1 })?;
             if guard!(PURGE_NEVER_HANDS_ON, past.since < keeper) {
-                crate::mark!("past row handed to an older snapshot");
+                mark!("past row handed to an older snapshot");
                 self.db.delete::<Kept>(&old)?;
                 self.db.insert::<Kept>(&(keeper, past.serial), &kept)?;
                 self.db.put::<Past>(&key, &pb::PastRow { keeper, ..past })?;
@@ -120,7 +120,7 @@ impl State<'_> {
 
     /// Refuses the removal of a volume that has snapshots (EBUSY), because no path would lead to them any more. Automatic ones go
     /// with it.
-    pub(in crate::namespace) fn vet_removal(&self, inode: &Inode) -> Outcome<()> {
+    pub(crate) fn vet_removal(&self, inode: &Inode) -> Outcome<()> {
         let volume = inode.attr.volume;
         let stays = |one: &SnapshotRow| one.period() != pb::Period::Automatic;
         if volume == inode.attr.inode && snapshots_of(self.db, volume)?.iter().any(stays) {
@@ -130,7 +130,7 @@ impl State<'_> {
     }
 
     /// Ends the history of a volume that is being removed.
-    pub(in crate::namespace) fn end_history(&mut self, volume: u64) -> Outcome<()> {
+    pub(crate) fn end_history(&mut self, volume: u64) -> Outcome<()> {
         for one in snapshots_of(self.db, volume)? {
             self.delete(volume, &one.name)?;
         }

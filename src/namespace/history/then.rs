@@ -1,26 +1,26 @@
 //! Reads the tables as a snapshot shows them.
 
 use super::versions::{Stamped, past_key, prefix, split_key};
-use crate::errno::Errno;
-use crate::guard;
-use crate::ids::InodeId;
-use crate::namespace::state::{Inode, Outcome, inode};
-use crate::namespace::tables::{Cookies, Cuts, Dentries, Extents, Inodes, Past, Snapshots, Xattrs};
-use crate::namespace::volumes::outwards;
-use crate::posix::trash;
-use crate::tables::{Key, KeyRow, Read, Scan, Table, TableError, View, decode_row, malformed};
+use crate::state::{Inode, Outcome, inode};
+use crate::tables::{Cookies, Cuts, Dentries, Extents, Inodes, Past, Snapshots, Xattrs};
+use crate::volumes::outwards;
+use mooseng_core::errno::Errno;
+use mooseng_core::guard;
+use mooseng_core::ids::InodeId;
+use mooseng_core::posix::trash;
+use mooseng_tables::{Key, KeyRow, Read, Scan, Table, TableError, View, decode_row, malformed};
 use std::iter::Peekable;
 
 /// The tables with the rows of files as they were at a snapshot. Other tables are the present ones. Only the rows of inodes
 /// that [`inode_then`] accepts are complete.
-pub(in crate::namespace) struct Then<'a> {
+pub(crate) struct Then<'a> {
     now: &'a View,
     snapshot: u64,
 }
 
 /// An inode that had a name when the snapshot was taken, and the volume of that snapshot. ESTALE if the snapshot is deleted,
 /// or does not show the inode.
-pub(in crate::namespace) fn inode_then(then: &Then<'_>, id: InodeId) -> Outcome<(Inode, u64)> {
+pub(crate) fn inode_then(then: &Then<'_>, id: InodeId) -> Outcome<(Inode, u64)> {
     let found = inode(then, id)?;
     if then.snapshot == trash::SNAPSHOT {
         return Ok((found, 0));

@@ -1,14 +1,15 @@
 //! Keeps removed names, and with them their inodes, until the leader lets them expire (rule X6).
 
-use crate::errno::{Errno, refuse_if};
-use crate::guard;
-use crate::ids::InodeId;
-use crate::namespace::state::{Inode, Outcome, State};
-use crate::namespace::tables::{Counters, Expiry, Inodes, Removals, Trash, Volumes};
-use crate::namespace::volumes::outwards;
-use crate::pb::{self, History};
-use crate::posix::Feature;
-use crate::tables::{Db, Read, TableError};
+use crate::Covers;
+use crate::state::{Inode, Outcome, State};
+use crate::tables::{Counters, Expiry, Inodes, Removals, Trash, Volumes};
+use crate::volumes::outwards;
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::guard;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{self, History};
+use mooseng_core::posix::Feature;
+use mooseng_tables::{Db, Read, TableError};
 
 /// A name is due when so many marks have followed the first one after its removal.
 pub const MARKS: u32 = 24;
@@ -25,7 +26,7 @@ pub fn history_of(read: &impl Read, volume: u64) -> Result<History, TableError> 
 }
 
 /// The clock was set back to the time in `counters`. Later removals get that time, and no earlier mark makes them due.
-pub(in crate::namespace) fn set_trash_back(
+pub(crate) fn set_trash_back(
     db: &mut Db,
     counters: &mut pb::CountersRow,
 ) -> Result<(), TableError> {
@@ -54,7 +55,7 @@ pub fn due_ahead(read: &impl Read, counters: &pb::CountersRow) -> Result<Option<
 }
 
 impl State<'_> {
-    pub(in crate::namespace) fn set_history(&mut self, volume: u64, history: i32) -> Outcome<u64> {
+    pub(crate) fn set_history(&mut self, volume: u64, history: i32) -> Outcome<u64> {
         self.write_accounts()?;
         match self.db.get::<Volumes>(&InodeId(volume))? {
             Some(row) => {
@@ -67,7 +68,7 @@ impl State<'_> {
 
     /// Puts a name into the trash, if its volume has one. Must be called before the removal changes directory and inode; the
     /// caller saves the inode.
-    pub(in crate::namespace) fn trash(
+    pub(crate) fn trash(
         &mut self,
         inode: &mut Inode,
         (dir, name): (&Inode, &[u8]),
@@ -147,7 +148,7 @@ impl State<'_> {
     }
 
     /// Takes a name out of the trash for the owner of its inode. The names in a removed directory must go first (ENOTEMPTY).
-    pub(in crate::namespace) fn discard(
+    pub(crate) fn discard(
         &mut self,
         op: &pb::DiscardOp,
         grant: pb::Grant,
@@ -169,16 +170,12 @@ impl State<'_> {
     }
 
     /// The inode of a name in the trash.
-    pub(in crate::namespace) fn trashed(&self, key: (InodeId, u64)) -> Outcome<Option<Inode>> {
+    pub(crate) fn trashed(&self, key: (InodeId, u64)) -> Outcome<Option<Inode>> {
         let Some(row) = self.db.get::<Trash>(&key)? else { return Ok(None) };
         Ok(Some(Inode::from_row(self.db.get::<Inodes>(&InodeId(row.inode))?.ok_or(Errno::EIO)?)))
     }
 
-    pub(in crate::namespace) fn untrash(
-        &mut self,
-        key: (InodeId, u64),
-        mut inode: Inode,
-    ) -> Outcome<()> {
+    pub(crate) fn untrash(&mut self, key: (InodeId, u64), mut inode: Inode) -> Outcome<()> {
         self.db.delete::<Trash>(&key)?;
         self.db.delete::<Removals>(&key.1)?;
         self.counters.trash_expired += 1;

@@ -1,26 +1,26 @@
 //! Writes the rows of files, and keeps those that snapshots show (rules X1 and X2).
 
-use crate::guard;
-use crate::ids::{ChunkId, InodeId};
-use crate::namespace::state::{Inode, State};
-use crate::namespace::tables::{Extents, Kept, Past, Refs, Snapshots};
-use crate::namespace::volumes::outwards;
-use crate::pb::{self, extent::Source};
-use crate::tables::{Key, Read, Table, TableError, decode_row};
+use crate::state::{Inode, State};
+use crate::tables::{Extents, Kept, Past, Refs, Snapshots};
+use crate::volumes::outwards;
 use bytes::{Buf, BufMut};
+use mooseng_core::guard;
+use mooseng_core::ids::{ChunkId, InodeId};
+use mooseng_core::pb::{self, extent::Source};
+use mooseng_tables::{Key, Read, Table, TableError, decode_row};
 use prost::encoding::{self, DecodeContext, WireType};
 use prost::{DecodeError, Message};
 use std::marker::PhantomData;
 
 /// Stands for the inode in the key of a past extent's reference. So every search for references finds these too.
-pub(in crate::namespace) const PAST: InodeId = InodeId(0);
+pub(crate) const PAST: InodeId = InodeId(0);
 /// The field of `since` in the rows of all tables with versions. Their messages do not declare it, because they are also
 /// sent to clients.
 const SINCE_FIELD: u32 = 63;
 
 /// A row with its `since`.
 #[derive(Clone, Default)]
-pub(in crate::namespace) struct Version<R> {
+pub(crate) struct Version<R> {
     pub since: u64,
     pub row: R,
 }
@@ -59,7 +59,7 @@ impl<R: Message> Message for Version<R> {
 }
 
 /// The table `T` with the `since` of each row.
-pub(in crate::namespace) struct Stamped<T>(PhantomData<T>);
+pub(crate) struct Stamped<T>(PhantomData<T>);
 
 impl<T: Table> Table for Stamped<T> {
     const ID: u8 = T::ID;
@@ -76,12 +76,12 @@ pub(super) fn prefix<T: Table>(key: &T::Key) -> Vec<u8> {
 }
 
 /// The key of a version in `Past`. No name has a NUL, so the versions of a name come before those of all longer ones.
-pub(in crate::namespace) fn past_key<T: Table>(key: &T::Key, until: u64) -> Vec<u8> {
+pub(crate) fn past_key<T: Table>(key: &T::Key, until: u64) -> Vec<u8> {
     [&prefix::<T>(key)[..], &[0], &until.to_be_bytes()].concat()
 }
 
 /// The [`prefix`] and the `until` in a key of `Past`.
-pub(in crate::namespace) fn split_key(key: &[u8]) -> (&[u8], u64) {
+pub(crate) fn split_key(key: &[u8]) -> (&[u8], u64) {
     match key.split_last_chunk() {
         Some(([prefix @ .., 0], until)) => (prefix, u64::from_be_bytes(*until)),
         _ => (&[], 0),
@@ -89,7 +89,7 @@ pub(in crate::namespace) fn split_key(key: &[u8]) -> (&[u8], u64) {
 }
 
 /// The extent in a row of `Past`, and its inode; `None` if the row is of another table.
-pub(in crate::namespace) fn extent_of(
+pub(crate) fn extent_of(
     key: &[u8],
     past: &pb::PastRow,
 ) -> Result<Option<(InodeId, pb::Extent)>, TableError> {
@@ -100,14 +100,14 @@ pub(in crate::namespace) fn extent_of(
 
 /// Which snapshots may show the rows of an inode: those of its volume and of the volumes around, up to an id.
 #[derive(Clone, Copy, PartialEq)]
-pub(in crate::namespace) struct Scope {
+pub(crate) struct Scope {
     pub volume: u64,
     pub until: u64,
 }
 
 impl State<'_> {
     /// No snapshot that was taken after an inode's removal keeps its rows.
-    pub(in crate::namespace) fn scope(&self, inode: &Inode) -> Scope {
+    pub(crate) fn scope(&self, inode: &Inode) -> Scope {
         let is_removed = inode.attr.nlink == 0;
         let until =
             if is_removed { inode.row.last_snapshot } else { self.counters.newest_snapshot };
@@ -115,7 +115,7 @@ impl State<'_> {
     }
 
     /// The newest snapshot of the scope; 0 if there is none. It keeps a row whose `since` is lower.
-    pub(in crate::namespace) fn keeper(&mut self, scope: Scope) -> Result<u64, TableError> {
+    pub(crate) fn keeper(&mut self, scope: Scope) -> Result<u64, TableError> {
         if self.counters.snapshots == 0 {
             return Ok(0);
         }
@@ -133,7 +133,7 @@ impl State<'_> {
     }
 
     /// Writes a row whose key has none.
-    pub(in crate::namespace) fn insert_row<T: Table>(
+    pub(crate) fn insert_row<T: Table>(
         &mut self,
         key: &T::Key,
         row: T::Row,
@@ -141,7 +141,7 @@ impl State<'_> {
         self.db.insert::<Stamped<T>>(key, &Version { since: self.counters.newest_snapshot, row })
     }
 
-    pub(in crate::namespace) fn put_row<T: Table>(
+    pub(crate) fn put_row<T: Table>(
         &mut self,
         scope: Scope,
         key: &T::Key,
@@ -151,7 +151,7 @@ impl State<'_> {
         self.db.put::<Stamped<T>>(key, &Version { since: self.counters.newest_snapshot, row })
     }
 
-    pub(in crate::namespace) fn delete_row<T: Table>(
+    pub(crate) fn delete_row<T: Table>(
         &mut self,
         scope: Scope,
         key: &T::Key,
@@ -161,7 +161,7 @@ impl State<'_> {
     }
 
     /// Copies a row to `Past` if a snapshot shows it. Must be called before the row is replaced or deleted.
-    pub(in crate::namespace) fn retire<T: Table>(
+    pub(crate) fn retire<T: Table>(
         &mut self,
         scope: Scope,
         key: &T::Key,
@@ -175,7 +175,7 @@ impl State<'_> {
     }
 
     /// Adds a row with its `since` to `Past`, if a snapshot shows it.
-    pub(in crate::namespace) fn keep<T: Table>(
+    pub(crate) fn keep<T: Table>(
         &mut self,
         scope: Scope,
         key: &T::Key,
@@ -211,7 +211,7 @@ impl State<'_> {
 
     /// Deletes a row of `Past`. Returns its extent, for which the
     /// caller calls [`State::note_unreferenced`].
-    pub(in crate::namespace) fn forget(
+    pub(crate) fn forget(
         &mut self,
         key: &Vec<u8>,
         past: &pb::PastRow,

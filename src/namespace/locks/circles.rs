@@ -2,10 +2,10 @@
 
 use super::claims::{Claim, FileLocks, Owner};
 use super::file_locks;
-use crate::ids::InodeId;
-use crate::namespace::state::{Outcome, State};
-use crate::namespace::tables::{LockWaits, Locks};
-use crate::tables::Read;
+use crate::state::{Outcome, State};
+use crate::tables::{LockWaits, Locks};
+use mooseng_core::ids::InodeId;
+use mooseng_tables::Read;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,8 @@
 //! The locks of one file and the requests that wait for them (rules F1 and F2). Nothing here reads a table.
 
-use crate::ids::SessionId;
-use crate::pb::{Lock, LockRow};
-use crate::posix::locks::{compete, same_program};
+use mooseng_core::ids::SessionId;
+use mooseng_core::pb::{Lock, LockRow};
+use mooseng_core::posix::locks::{compete, same_program};
 
 /// The owner of a lock. The mount's kernel assigns `number` to a process or to an open file description.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,10 +1,10 @@
 //! The keys with which clients of S3 sign their requests (rule W4).
 
-use crate::errno::{Errno, refuse_if};
-use crate::namespace::state::{Outcome, State};
-use crate::namespace::tables::{AccessKeys, Exports};
-use crate::pb;
-use crate::tables::{Read, TableError};
+use crate::state::{Outcome, State};
+use crate::tables::{AccessKeys, Exports};
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::pb;
+use mooseng_tables::{Read, TableError};
 
 /// Most keys of a cluster, so that one command can read all of them, and one reply list them.
 const KEYS_MAX: usize = 10_000;
@@ -23,7 +23,7 @@ pub fn secret_of(read: &impl Read, id: &str, export: &str) -> Result<pb::QueryRe
 impl State<'_> {
     /// ENOENT: there is no such export. EPERM: it is open, so that any machine could read the secret. EEXIST: another key has the
     /// id. ENOSPC: there are too many.
-    pub(in crate::namespace) fn add_access_key(&mut self, key: &pb::AccessKeyRow) -> Outcome<()> {
+    pub(crate) fn add_access_key(&mut self, key: &pb::AccessKeyRow) -> Outcome<()> {
         let export = self.db.get::<Exports>(&key.export.as_str().into())?.ok_or(Errno::ENOENT)?;
         refuse_if(export.key.is_empty(), Errno::EPERM)?;
         let id = key.id.as_str().into();
@@ -42,13 +42,13 @@ impl State<'_> {
         Ok(self.db.put::<AccessKeys>(&id, &row)?)
     }
 
-    pub(in crate::namespace) fn revoke_access_key(&mut self, id: &str) -> Outcome<()> {
+    pub(crate) fn revoke_access_key(&mut self, id: &str) -> Outcome<()> {
         refuse_if(!self.db.contains::<AccessKeys>(&id.into())?, Errno::ENOENT)?;
         Ok(self.db.delete::<AccessKeys>(&id.into())?)
     }
 
     /// A key must not wait for a later export of the same name.
-    pub(in crate::namespace) fn revoke_access_keys_of(&mut self, export: &str) -> Outcome<()> {
+    pub(crate) fn revoke_access_keys_of(&mut self, export: &str) -> Outcome<()> {
         if self.counters.has_objects {
             for (id, key) in self.db.first_rows::<AccessKeys>(&Vec::new(), None, KEYS_MAX)? {
                 if key.export == export {

@@ -1,13 +1,13 @@
 //! Makes, replaces and removes objects, each by one operation that also decides about its condition (rule W1).
 
-use crate::errno::{Errno, refuse_if};
-use crate::guard;
-use crate::namespace::state::{Inode, Outcome, State, vet_name};
-use crate::namespace::tables::Pins;
-use crate::pb::{self, Attr, DentryRow, FileKind, ObjectAction, ObjectOp, OpResult, Origin};
-use crate::posix::effects;
-use crate::posix::objects::{ABOUT, EMPTY_ETAG};
-use crate::tables::Read;
+use crate::state::{Inode, Outcome, State, vet_name};
+use crate::tables::Pins;
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::guard;
+use mooseng_core::pb::{self, Attr, DentryRow, FileKind, ObjectAction, ObjectOp, OpResult, Origin};
+use mooseng_core::posix::effects;
+use mooseng_core::posix::objects::{ABOUT, EMPTY_ETAG};
+use mooseng_tables::Read;
 
 /// Longest ETag, bytes.
 const ETAG_BYTES_MAX: usize = 64;
@@ -17,7 +17,7 @@ type Old = (DentryRow, Inode);
 
 impl State<'_> {
     /// In the result `attr` is what has the name afterwards, and `parent` is absent unless the directory has changed.
-    pub(in crate::namespace) fn object(&mut self, op: &ObjectOp) -> Outcome<OpResult> {
+    pub(crate) fn object(&mut self, op: &ObjectOp) -> Outcome<OpResult> {
         use ObjectAction::*;
         let dir = self.live_dir(op.parent)?;
         vet_name(&op.name)?;

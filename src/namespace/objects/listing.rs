@@ -2,15 +2,15 @@
 //! enters and each object that it shows, however many names there are.
 
 use super::Seeker;
-use crate::errno::{Errno, refuse_if};
-use crate::guard;
-use crate::ids::InodeId;
-use crate::namespace::state::{Fault, Inode, Outcome};
-use crate::namespace::tables::Dentries;
-use crate::pb::{FileKind, KeyEntry, KeysQuery, KeysResult};
-use crate::posix::objects::{KEY_BYTES_MAX, PAGE_KEYS_MAX, UPLOADS, after, common_prefix};
-use crate::posix::rights::{READ, SEARCH};
-use crate::tables::{Read, Scan};
+use crate::state::{Fault, Inode, Outcome};
+use crate::tables::Dentries;
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{FileKind, KeyEntry, KeysQuery, KeysResult};
+use mooseng_core::posix::objects::{KEY_BYTES_MAX, PAGE_KEYS_MAX, UPLOADS, after, common_prefix};
+use mooseng_core::posix::rights::{READ, SEARCH};
+use mooseng_core::{guard, shrunk};
+use mooseng_tables::{Read, Scan};
 use std::iter::Peekable;
 
 /// Most names that one query looks at. Not every name is a key.
@@ -88,11 +88,7 @@ struct Walk<'a, R> {
 impl<R: Read> Seeker<'_, R> {
     /// One page of keys. If other sessions hold some of its inodes, the error names one and `held` the others. EACCES if a
     /// directory with wanted keys may not be read, because a program that mirrors a shorter list would delete files.
-    pub(in crate::namespace) fn list(
-        &self,
-        query: &KeysQuery,
-        held: &mut Vec<u64>,
-    ) -> Outcome<KeysResult> {
+    pub(crate) fn list(&self, query: &KeysQuery, held: &mut Vec<u64>) -> Outcome<KeysResult> {
         let mut from = query.prefix.as_bytes().max(&query.from).to_vec();
         refuse_if(from.len() > 2 * KEY_BYTES_MAX, Errno::EINVAL)?;
         // The tables of a snapshot end a name with the byte 0.
@@ -125,8 +121,7 @@ impl<R: Read> Walk<'_, R> {
             seen += 1;
             let is_hidden =
                 name.strip_suffix(b"/") == Some(UPLOADS.as_bytes()) || key.len() > KEY_BYTES_MAX;
-            if (seen > crate::shrunk!(NAMES_MAX) || self.about_bytes > ABOUT_BYTES_MAX)
-                && key > self.from
+            if (seen > shrunk!(NAMES_MAX) || self.about_bytes > ABOUT_BYTES_MAX) && key > self.from
             {
                 self.page.next = key.into();
             } else if let (Ok(key), FileKind::Regular | FileKind::Directory, false) =
@@ -157,7 +152,7 @@ impl<R: Read> Walk<'_, R> {
             None if is_wanted && !etag.is_empty() => {
                 let about =
                     if self.query.with_about { seeker.about(&inode)? } else { Default::default() };
-                let crate::pb::Attr { size, mtime_ns, uid, .. } = inode.attr;
+                let mooseng_core::pb::Attr { size, mtime_ns, uid, .. } = inode.attr;
                 let is_bare = inode.is_dir() && inode.is_bare();
                 self.add(KeyEntry { key: key.clone(), etag, size, mtime_ns, uid, about, is_bare });
             }

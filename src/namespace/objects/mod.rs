@@ -9,13 +9,14 @@ pub use access_keys::secret_of;
 use super::query::Asker;
 use super::state::{Inode, Outcome, State};
 use super::tables::{Dentries, Xattrs};
-use crate::errno::{Errno, refuse_if};
-use crate::ids::InodeId;
-use crate::pb::{self, FileKind, Origin};
-use crate::posix::objects::{ABOUT, EMPTY_ETAG, KEY_BYTES_MAX, derived_etag};
-use crate::posix::rights::{Guarded, READ, SEARCH, User};
-use crate::tables::Read;
 use bytes::Bytes;
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::guard;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{self, FileKind, Origin};
+use mooseng_core::posix::objects::{ABOUT, EMPTY_ETAG, KEY_BYTES_MAX, derived_etag};
+use mooseng_core::posix::rights::{Guarded, READ, SEARCH, User};
+use mooseng_tables::Read;
 
 /// A user who owns nothing and is in no group.
 const STRANGER: User = User::Mapped(pb::Owner { uid: u32::MAX, gid: u32::MAX });
@@ -49,7 +50,7 @@ impl State<'_> {
     /// Counts that a program `chooses` the mtime of a file, which may then be that of an earlier content (rule W2).
     pub(super) fn redated(&self, inode: &mut Inode, chooses: bool) {
         let counts = chooses && self.counters.has_objects && inode.attr.kind() == FileKind::Regular;
-        inode.row.redated += u64::from(crate::guard!(ETAG_RETURNS_WITH_MTIME, counts));
+        inode.row.redated += u64::from(guard!(ETAG_RETURNS_WITH_MTIME, counts));
     }
 }
 

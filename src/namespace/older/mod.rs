@@ -3,10 +3,10 @@
 //! write the same rows (rule V1), and the other modules see only what the rules in use know.
 
 use super::tables::Counters;
-use crate::errno::{Errno, refuse_if};
-use crate::pb::{self, access_cmd, op::Op, proposal::Kind, usage_cmd};
-use crate::posix::{Feature, describe, vet_released};
-use crate::tables::{Table, TableError, decode_row, rows_of};
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::pb::{self, access_cmd, op::Op, proposal::Kind, usage_cmd};
+use mooseng_core::posix::{Feature, describe, vet_released};
+use mooseng_tables::{Table, TableError, decode_row, rows_of};
 use std::borrow::Cow;
 
 /// The proposal as masters with these rules understand it; EINVAL if they do not know it.
@@ -60,7 +60,7 @@ fn needed_by(kind: &Kind) -> Option<Feature> {
 /// The operation as masters with these rules understand it. One that they do not know gets EOPNOTSUPP, as it does from
 /// the leader if a mount sends it.
 pub(super) fn operation(op: &Op, rules: u32) -> Result<Cow<'_, Op>, Errno> {
-    if rules == crate::limits::RULES {
+    if rules == mooseng_core::limits::RULES {
         return Ok(Cow::Borrowed(op));
     }
     let lacks = |feature: Feature| !feature.is_in(rules);

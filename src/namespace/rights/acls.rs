@@ -1,18 +1,19 @@
 //! ACLs of inodes, and the volumes that allow them (rules Z1 and Z2).
 
-use crate::errno::{Errno, refuse_if};
-use crate::ids::{InodeId, SessionId};
-use crate::namespace::state::{Inode, Outcome, State};
-use crate::namespace::tables::{Sessions, Volumes};
-use crate::namespace::volumes::outwards;
-use crate::pb::{Acls, CreateOp, DefaultAcl, FileKind, Grant, OpResult, SetAclOp};
-use crate::posix::acl::Acl;
-use crate::posix::effects;
-use crate::tables::Read;
+use crate::Covers;
+use crate::state::{Inode, Outcome, State};
+use crate::tables::{Sessions, Volumes};
+use crate::volumes::outwards;
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::{InodeId, SessionId};
+use mooseng_core::pb::{Acls, CreateOp, DefaultAcl, FileKind, Grant, OpResult, SetAclOp};
+use mooseng_core::posix::acl::Acl;
+use mooseng_core::posix::effects;
+use mooseng_tables::Read;
 
 impl State<'_> {
     /// The inode that a create makes in the directory, with the ACLs that it inherits.
-    pub(in crate::namespace) fn new_inode(&self, dir: &Inode, op: &CreateOp) -> Outcome<Inode> {
+    pub(crate) fn new_inode(&self, dir: &Inode, op: &CreateOp) -> Outcome<Inode> {
         let mut inode = Inode::from_row(effects::new_inode(&dir.attr, op, self.at)?);
         let inherited =
             |has: bool| if has { dir.row.default_acl.clone() } else { Default::default() };
@@ -21,7 +22,7 @@ impl State<'_> {
         Ok(inode)
     }
 
-    pub(in crate::namespace) fn set_acl(&mut self, op: &SetAclOp) -> Outcome<OpResult> {
+    pub(crate) fn set_acl(&mut self, op: &SetAclOp) -> Outcome<OpResult> {
         let (mut inode, acl) = (self.unheld(op.inode)?, Acl::parse(&op.value)?);
         refuse_if(inode.attr.kind() == FileKind::Symlink, Errno::EOPNOTSUPP)?;
         refuse_if(op.default && acl.is_some() && !inode.is_dir(), Errno::EACCES)?;
@@ -53,7 +54,7 @@ impl State<'_> {
     }
 
     /// Raises the state of a volume's ACLs. ENOENT if there is no such volume.
-    pub(in crate::namespace) fn raise_acls(&mut self, volume: u64, to: Acls) -> Outcome<()> {
+    pub(crate) fn raise_acls(&mut self, volume: u64, to: Acls) -> Outcome<()> {
         if volume == 0 {
             self.counters.set_acls(self.counters.acls().max(to));
             return Ok(());
@@ -86,7 +87,7 @@ impl State<'_> {
     }
 
     /// Whether a mount with this grant can reach a volume that has ACLs.
-    pub(in crate::namespace) fn reaches_acls(&self, grant: &Grant) -> Outcome<bool> {
+    pub(crate) fn reaches_acls(&self, grant: &Grant) -> Outcome<bool> {
         for row in self.db.range::<Volumes>(&InodeId(0), None) {
             let volume = row?.1;
             if volume.acls() == Acls::Used && grant.covers(self.db, volume.volume)? {

@@ -1,6 +1,6 @@
 use super::*;
-use crate::limits::BLOCK_BYTES;
-use crate::posix::OPEN_CHUNKS_MAX;
+use mooseng_core::limits::BLOCK_BYTES;
+use mooseng_core::posix::OPEN_CHUNKS_MAX;
 
 impl Rig {
     pub fn open_chunk(&mut self, request: u64, servers: &[u64]) -> Result<pb::Chunk, Errno> {
@@ -199,8 +199,9 @@ fn repair_replaces_a_replica_by_epoch() {
     let copy = pb::Replica { r#gen: generation, shard: 1, server: servers[3] };
     rig.drop_replica(&whole, copy).unwrap();
     assert_eq!((rig.rows::<PendingReplicas>(), rig.rows::<Doomed>()), (0, 3));
-    let server = crate::ids::ServerId(copy.server);
-    let key = (server, crate::ids::ChunkId(chunk.id), crate::ids::Generation(generation));
+    let server = mooseng_core::ids::ServerId(copy.server);
+    let key =
+        (server, mooseng_core::ids::ChunkId(chunk.id), mooseng_core::ids::Generation(generation));
     let row = rig.ns.db().get::<Doomed>(&key).unwrap().unwrap();
     assert_eq!(
         (row.replica, row.data_shards),
@@ -215,7 +216,7 @@ fn uncommitted_blocks_between_commits_are_garbage() {
     let servers = rig.servers.clone();
     let f = rig.file(ROOT, "f");
     let chunk = rig.open_chunk(1, &servers[..2]).unwrap();
-    let id = crate::ids::ChunkId(chunk.id);
+    let id = mooseng_core::ids::ChunkId(chunk.id);
     let block = BLOCK_BYTES as u64;
     rig.commit(f, vec![piece(0, 100, (chunk.id, 0))], &chunk).unwrap();
     rig.commit(f, vec![piece(100, 50, (chunk.id, block))], &chunk).unwrap();
@@ -262,7 +263,8 @@ fn a_dead_server_gets_its_earlier_state_when_it_comes_back() {
     assert_eq!(state(&mut rig, servers[0], pb::ServerState::Dead), 0);
     assert_eq!(rig.open_chunk(2, &servers[..2]).unwrap_err(), Errno::EAGAIN);
     assert!(
-        !chunk_info(rig.ns.db(), crate::ids::ChunkId(chunk.id)).unwrap().unwrap().servers[0].alive
+        !chunk_info(rig.ns.db(), mooseng_core::ids::ChunkId(chunk.id)).unwrap().unwrap().servers[0]
+            .alive
     );
     let register = pb::RegisterServerCmd {
         uuid: vec![0; 16].into(),
@@ -276,7 +278,7 @@ fn a_dead_server_gets_its_earlier_state_when_it_comes_back() {
     assert_eq!(state(&mut rig, servers[0], pb::ServerState::Dead), 0);
     rig.ask(Kind::RegisterServer(register.clone()));
     let now = |rig: &Rig| {
-        let row = rig.ns.db().get::<Servers>(&crate::ids::ServerId(servers[0])).unwrap();
+        let row = rig.ns.db().get::<Servers>(&mooseng_core::ids::ServerId(servers[0])).unwrap();
         row.unwrap().state()
     };
     assert_eq!(now(&rig), pb::ServerState::Draining);
@@ -293,7 +295,7 @@ fn a_dead_server_is_removed_in_steps() {
     let (servers, lost) = (rig.servers.clone(), rig.servers[0]);
     let remove = |rig: &mut Rig| {
         let errno = rig.ask(Kind::RemoveServer(pb::RemoveServerCmd { server: lost })).errno;
-        let row = rig.ns.db().get::<Servers>(&crate::ids::ServerId(lost)).unwrap();
+        let row = rig.ns.db().get::<Servers>(&mooseng_core::ids::ServerId(lost)).unwrap();
         (errno, row.map(|row| row.state()))
     };
     let f = rig.file(ROOT, "f");

@@ -1,9 +1,9 @@
 //! Compares the locks of one file with a model that knows single bytes instead of ranges.
 
-use crate::ids::SessionId;
-use crate::namespace::locks::claims::{Claim, FileLocks};
-use crate::pb::{Lock, LockKind, LockRow};
-use crate::seam::testing::Dice;
+use crate::locks::claims::{Claim, FileLocks};
+use mooseng_core::ids::SessionId;
+use mooseng_core::pb::{Lock, LockKind, LockRow};
+use mooseng_core::seam::testing::Dice;
 use std::collections::BTreeMap;
 
 /// Bytes of the file.

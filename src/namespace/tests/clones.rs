@@ -1,5 +1,5 @@
 use super::*;
-use crate::pb::CloneOp;
+use mooseng_core::pb::CloneOp;
 
 impl Rig {
     /// Returns how many bytes the operation has covered.
@@ -84,7 +84,7 @@ fn squashed_root_clones_only_what_it_may_read_and_write() {
         let op = pb::SetattrOp { inode, mode: Some(mode), uid: Some(uid), ..Default::default() };
         rig.op(Op::Setattr(op)).unwrap();
     }
-    let id = crate::ids::SessionId(rig.session);
+    let id = mooseng_core::ids::SessionId(rig.session);
     let mut row = rig.ns.db().get::<Sessions>(&id).unwrap().unwrap();
     row.grant = Some(pb::Grant { squash: true, ..Default::default() });
     rig.ns.db_mut().put::<Sessions>(&id, &row).unwrap();
@@ -106,7 +106,7 @@ fn squashed_root_clones_only_what_it_may_read_and_write() {
 #[test]
 fn of_a_removal_and_an_export_of_one_volume_only_the_first_succeeds() {
     for first in 0..2 {
-        let mut rig = Rig::production().upgraded(crate::limits::RULES);
+        let mut rig = Rig::production().upgraded(mooseng_core::limits::RULES);
         let volume = rig.mkdir(ROOT, "v");
         rig.op(Op::MakeVolume(pb::MakeVolumeOp { inode: volume, ..Default::default() })).unwrap();
         let grant = Some(pb::Grant { volume, ..Default::default() });

@@ -1,5 +1,5 @@
 use super::*;
-use crate::limits::NAME_BYTES_MAX;
+use mooseng_core::limits::NAME_BYTES_MAX;
 
 #[test]
 fn create_gives_links_times_and_entries() {

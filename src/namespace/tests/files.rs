@@ -1,5 +1,5 @@
 use super::*;
-use crate::limits::FILE_BYTES_MAX;
+use mooseng_core::limits::FILE_BYTES_MAX;
 
 fn commit(inode: u64, extents: Vec<Extent>) -> Op {
     Op::Commit(pb::CommitOp { inode, extents, ..Default::default() })

@@ -1,7 +1,7 @@
 //! Inodes that a session holds, and operations that were answered early.
 
 use super::*;
-use crate::ids::SessionId;
+use mooseng_core::ids::SessionId;
 
 /// A mount: its session, the last sequence number, and the next inode id.
 struct Mount(u64, u64, u64);
@@ -264,7 +264,7 @@ fn a_session_ends_before_an_early_operation_that_fails() {
     assert_eq!(rig.names(ROOT), ["f", "one"], "what the session loses is a suffix");
     let again = rig.early(vec![one]);
     assert_eq!((again.errno, again.last_seq), (Errno::ESTALE.get(), before + 1));
-    let sealed = rig.ns.db().get::<Chunks>(&crate::ids::ChunkId(chunk.id)).unwrap().unwrap();
+    let sealed = rig.ns.db().get::<Chunks>(&mooseng_core::ids::ChunkId(chunk.id)).unwrap().unwrap();
     assert_eq!(sealed.state(), pb::ChunkState::Sealed);
     assert_eq!((rig.rows::<SessionPins>(), rig.rows::<Replies>()), (1, 0));
     rig.end_session(rig.session);

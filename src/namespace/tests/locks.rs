@@ -1,10 +1,10 @@
 //! Locks of programs on several mounts.
 
 use super::*;
-use crate::namespace::locks::LOCKS_MAX;
-use crate::pb::LockKind::{Exclusive, Shared};
-use crate::pb::{Lock, LockFamily, LockKind, LockOp, UnlockOp};
-use crate::seam::testing::Dice;
+use crate::locks::LOCKS_MAX;
+use mooseng_core::pb::LockKind::{Exclusive, Shared};
+use mooseng_core::pb::{Lock, LockFamily, LockKind, LockOp, UnlockOp};
+use mooseng_core::seam::testing::Dice;
 
 const WHOLE: (u64, u64) = (0, u64::MAX);
 
@@ -601,8 +601,7 @@ fn others_neither_lock_nor_test_a_held_file() {
         let test = Some(Query::Lock(pb::LockQuery { lock, session, request: 0 }));
         let test = pb::Query { query: test, ..Default::default() };
         let found =
-            crate::namespace::query_by(crate::ids::SessionId(session), m.rig.ns.db(), &test)
-                .unwrap();
+            crate::query_by(mooseng_core::ids::SessionId(session), m.rig.ns.db(), &test).unwrap();
         assert_eq!(found.held == m.f, rules == RULES_0_3);
         assert_eq!(m.lock(B, Shared, WHOLE).is_err(), rules == RULES_0_3);
         m.lock(A, Shared, WHOLE).unwrap();

@@ -1,7 +1,7 @@
 //! Tests of events, samples and maintenance.
 
 use super::*;
-use crate::ids::ServerId;
+use mooseng_core::ids::ServerId;
 
 const MINUTE_NS: u64 = 60_000_000_000;
 const DAY: u64 = 24 * 60;

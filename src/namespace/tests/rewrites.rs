@@ -1,5 +1,5 @@
 use super::*;
-use crate::posix::rewrites::{LOGGED_FACTOR, fingerprint};
+use mooseng_core::posix::rewrites::{LOGGED_FACTOR, fingerprint};
 
 impl Rig {
     fn log(&mut self, inode: u64, extents: Vec<Extent>) -> Result<(), Errno> {

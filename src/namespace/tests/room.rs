@@ -1,9 +1,9 @@
 //! Extended attributes in quotas, and the history that gives way.
 
 use super::*;
-use crate::namespace::room::{Lack, Place, Search, Verdict};
-use crate::pb::snapshot_cmd::Kind as History;
-use crate::pb::usage_cmd::Kind as Usage;
+use crate::room::{Lack, Place, Search, Verdict};
+use mooseng_core::pb::snapshot_cmd::Kind as History;
+use mooseng_core::pb::usage_cmd::Kind as Usage;
 
 const BLOCK: u64 = 4096;
 

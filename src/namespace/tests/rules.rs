@@ -1,7 +1,7 @@
 //! Tests of the rules that version 0.2.0 has changed. The other tests use rules 0, those of version 0.1.0.
 
 use super::*;
-use crate::limits::RULES;
+use mooseng_core::limits::RULES;
 
 const CAPABILITY: &[u8] = b"security.capability";
 
@@ -156,7 +156,7 @@ fn a_log_or_raft_snapshot_with_rules_of_no_release_is_refused_and_changes_nothin
         let counters = pb::CountersRow { rules, ..Default::default() };
         rig.ns.db_mut().put::<Counters>(&0, &counters).unwrap();
         let (piece, _) = rig.ns.db().view().piece(&[], usize::MAX).unwrap();
-        assert_eq!(crate::namespace::vet_piece(&piece).is_ok(), is_accepted);
+        assert_eq!(crate::vet_piece(&piece).is_ok(), is_accepted);
     }
 }
 

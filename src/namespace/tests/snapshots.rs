@@ -1,5 +1,5 @@
 use super::*;
-use crate::pb::snapshot_cmd::Kind as Command;
+use mooseng_core::pb::snapshot_cmd::Kind as Command;
 
 impl Rig {
     fn history(&mut self, volume: u64, kind: Command) -> Result<u64, Errno> {

@@ -1,6 +1,6 @@
 use super::*;
-use crate::pb::snapshot_cmd::Kind as Command;
-use crate::posix::trash;
+use mooseng_core::pb::snapshot_cmd::Kind as Command;
+use mooseng_core::posix::trash;
 
 const ANN: u32 = 1001;
 const EVE: u32 = 1002;

@@ -86,19 +86,19 @@ fn the_check_misses_no_row_of_a_file_or_an_index() {
         rig.store(file, &[(0, 100, 0), (500, 100, 4096)]);
     }
     let (rows, _) = rig.ns.db().view().piece(&[], usize::MAX).unwrap();
-    let rows: Vec<_> = crate::tables::rows_of(&rows).map(Result::unwrap).collect();
+    let rows: Vec<_> = mooseng_tables::rows_of(&rows).map(Result::unwrap).collect();
     let mut unnoticed = std::collections::BTreeSet::new();
     for (lost, _) in &rows {
         let (mut db, mut state_hash) = (Db::memory(), 0_u64);
         let mut install = db.begin_install().unwrap();
         for (key, row) in rows.iter().filter(|(key, _)| key != lost) {
             install.push(key, row).unwrap();
-            state_hash = state_hash.wrapping_add(crate::tables::row_hash(key, row));
+            state_hash = state_hash.wrapping_add(mooseng_tables::row_hash(key, row));
         }
         let meta = pb::CheckpointMeta { state_hash, ..Default::default() };
         drop(db.finish_install(install.write(meta).unwrap().publish().unwrap()));
         let table = ALL.iter().find(|(id, _)| *id == lost[0]).unwrap().1;
-        unnoticed.extend(violations(crate::tables::Read::levels(&db)).is_empty().then_some(table));
+        unnoticed.extend(violations(mooseng_tables::Read::levels(&db)).is_empty().then_some(table));
     }
     // No other row refers to these. A server without replicas looks like a removed one.
     assert_eq!(Vec::from_iter(unnoticed), ["ChunkRequests", "Cluster", "Servers"]);

@@ -1,15 +1,14 @@
 //! What each volume uses, its quota, and the allowances that let mounts answer early below it (rules Q1 to Q3).
 
-use crate::errno::{Errno, refuse_if};
-use crate::guard;
-use crate::ids::{InodeId, SessionId};
-use crate::namespace::state::{Outcome, State};
-use crate::namespace::tables::{
-    Accounts, Allowances, Counters, Inodes, OwnerAllowances, Owners, Volumes,
-};
-use crate::namespace::volumes::outwards;
-use crate::pb::{self, AccountRow, Amount, History};
-use crate::tables::{Read, TableError};
+use crate::Covers;
+use crate::state::{Outcome, State};
+use crate::tables::{Accounts, Allowances, Counters, Inodes, OwnerAllowances, Owners, Volumes};
+use crate::volumes::outwards;
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::{InodeId, SessionId};
+use mooseng_core::pb::{self, AccountRow, Amount, History};
+use mooseng_core::{guard, shrunk};
+use mooseng_tables::{Read, TableError};
 
 /// One request gets at most this part of the room that is left.
 const SHARE: u64 = 16;
@@ -18,20 +17,6 @@ const SHARE_MAX: Amount = Amount::new(256 << 20, 8192);
 
 /// Most volumes that [`is_limited`] looks at.
 const SEARCHED_MAX: usize = 64;
-
-impl AccountRow {
-    /// Whether the volume has a quota, or its users and groups may.
-    pub fn has_limit(&self) -> bool {
-        self.limit.is_some_and(|limit| limit != Amount::ZERO) || self.is_by_owner()
-    }
-
-    /// The bytes and inodes that the quota still allows if `taken` is not free.
-    pub(super) fn room(&self, taken: Option<Amount>) -> Amount {
-        let [limit, used, taken] = [self.limit, self.used, taken].map(Option::unwrap_or_default);
-        let left = limit.without(used).without(taken);
-        limit.with(left, |limit, left| if limit == 0 { u64::MAX } else { left })
-    }
-}
 
 /// What the volume uses and may use.
 pub fn account(read: &impl Read, volume: u64) -> Result<AccountRow, TableError> {
@@ -56,7 +41,7 @@ pub fn is_limited(read: &impl Read, grant: &pb::Grant) -> Result<bool, TableErro
                     volume == 0 || around.contains(&volume) || grant.covers(read, volume)?,
                 )
             };
-            if nth == crate::shrunk!(SEARCHED_MAX) || (row.has_limit() && is_met()?) {
+            if nth == shrunk!(SEARCHED_MAX) || (row.has_limit() && is_met()?) {
                 return Ok(true);
             }
         }
@@ -65,7 +50,7 @@ pub fn is_limited(read: &impl Read, grant: &pb::Grant) -> Result<bool, TableErro
 }
 
 /// What statfs(2) shows for the inode's volume. `total_bytes` has only the used bytes: the leader adds the free ones.
-pub(in crate::namespace) fn statfs(
+pub(crate) fn statfs(
     read: &impl Read,
     pb::StatfsQuery { inode, owner }: pb::StatfsQuery,
 ) -> Result<pb::StatfsResult, TableError> {
@@ -101,7 +86,7 @@ pub(in crate::namespace) fn statfs(
 }
 
 /// A volume as the present command knows it.
-pub(in crate::namespace) struct Account {
+pub(crate) struct Account {
     parent: Option<u64>,
     pub history: History,
     is_removed: bool,
@@ -132,7 +117,7 @@ impl State<'_> {
     }
 
     /// EROFS if the volume is being removed, so that the leader would take each new name away at once (rule Y6).
-    pub(in crate::namespace) fn vet_stage(&mut self, volume: u64) -> Outcome<()> {
+    pub(crate) fn vet_stage(&mut self, volume: u64) -> Outcome<()> {
         Ok(refuse_if(
             volume != 0 && self.account(volume)?.is_some_and(|it| it.is_removed),
             Errno::EROFS,
@@ -140,7 +125,7 @@ impl State<'_> {
     }
 
     /// Visits the volume and those around it, from the inside out. A removed volume has none.
-    pub(in crate::namespace) fn each_account(
+    pub(crate) fn each_account(
         &mut self,
         volume: u64,
         mut visit: impl FnMut(&mut Account),
@@ -154,7 +139,7 @@ impl State<'_> {
     }
 
     /// Must be called before a row of `Volumes` changes.
-    pub(in crate::namespace) fn write_accounts(&mut self) -> Result<(), TableError> {
+    pub(crate) fn write_accounts(&mut self) -> Result<(), TableError> {
         for (volume, account) in std::mem::take(&mut self.ledger.accounts) {
             if let Some(account) = account.filter(|account| account.row != account.stored) {
                 self.db.put::<Accounts>(&(volume, 0), &account.row)?;
@@ -164,7 +149,7 @@ impl State<'_> {
     }
 
     /// Must be called before the volume's row is deleted. Its files that are still open count nowhere from now on.
-    pub(in crate::namespace) fn close_account(&mut self, volume: u64) -> Result<(), TableError> {
+    pub(crate) fn close_account(&mut self, volume: u64) -> Result<(), TableError> {
         let Some(row) = self.account(volume)?.map(|account| account.row) else { return Ok(()) };
         let less = |all: Option<Amount>, part: Option<Amount>| {
             Some(all.unwrap_or_default().with(part.unwrap_or_default(), u64::wrapping_sub))
@@ -179,7 +164,7 @@ impl State<'_> {
     }
 
     /// EBUSY while names are not counted yet, ESTALE if the volume is gone.
-    pub(in crate::namespace) fn set_limit(&mut self, cmd: &pb::LimitCmd) -> Outcome<()> {
+    pub(crate) fn set_limit(&mut self, cmd: &pb::LimitCmd) -> Outcome<()> {
         refuse_if(!self.counters.counted, Errno::EBUSY)?;
         let row = &mut self.account(cmd.volume)?.ok_or(Errno::ESTALE)?.row;
         let (had, old) = (row.has_limit(), row.limit.unwrap_or_default());
@@ -193,7 +178,7 @@ impl State<'_> {
 
     /// The last check of an operation that adds so many bytes and inodes for this inode (EDQUOT). If the mount has promised them,
     /// or `promised` of the bytes, they are taken from its allowance.
-    pub(in crate::namespace) fn vet_quota(
+    pub(crate) fn vet_quota(
         &mut self,
         attr: &pb::Attr,
         need: Amount,
@@ -234,7 +219,7 @@ impl State<'_> {
         })?)
     }
 
-    pub(in crate::namespace) fn reserve(&mut self, op: &pb::ReserveOp) -> Outcome<pb::OpResult> {
+    pub(crate) fn reserve(&mut self, op: &pb::ReserveOp) -> Outcome<pb::OpResult> {
         refuse_if(self.account(op.volume)?.is_none(), Errno::ESTALE)?;
         let owner = op.owner.filter(|_| self.counters.has_owner_quotas);
         let old = self.allowance(op.volume, owner)?;
@@ -251,10 +236,7 @@ impl State<'_> {
     }
 
     /// Takes all allowances from a session that ends.
-    pub(in crate::namespace) fn end_allowances(
-        &mut self,
-        session: SessionId,
-    ) -> Result<(), TableError> {
+    pub(crate) fn end_allowances(&mut self, session: SessionId) -> Result<(), TableError> {
         let rows = self.db.range::<Allowances>(&(session, 0), Some(&(session, u64::MAX)));
         for ((_, volume), old) in rows.collect::<Result<Vec<_>, _>>()? {
             self.allow(session, (volume, None), old, Amount::ZERO)?;

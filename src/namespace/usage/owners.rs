@@ -1,36 +1,17 @@
 //! What each user and group uses in a volume, and its quota there (rule Q6).
 
 use super::Weight;
-use crate::errno::{Errno, refuse_if};
-use crate::guard;
-use crate::ids::InodeId;
-use crate::namespace::state::{Inode, Outcome, State};
-use crate::namespace::tables::{Inodes, Owners, Uncounted};
-use crate::pb::{self, AccountRow, Amount, Owner, OwnerRow};
-use crate::posix::owners::Who;
-use crate::tables::{Read, TableError};
+use crate::state::{Inode, Outcome, State};
+use crate::tables::{Inodes, Owners, Uncounted};
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::guard;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{self, AccountRow, Amount, Owner, OwnerRow};
+use mooseng_core::posix::owners::Who;
+use mooseng_tables::{Read, TableError};
 
 /// A step of counting reads so many times as many inodes as a purge frees extents.
 const COUNTED_PER_PURGED: usize = 4;
-
-impl AccountRow {
-    /// Whether the volume counts for users and groups.
-    pub fn is_by_owner(&self) -> bool {
-        self.owners_counted_to > 0
-    }
-
-    /// The account of a user or group in this volume, with the limit that is in effect.
-    pub fn of_owner(&self, who: Who, OwnerRow { used, promised, limit }: OwnerRow) -> AccountRow {
-        let usual = self
-            .user_limit
-            .filter(|_| who == Who::user(who.id()) && who.id() != 0)
-            .unwrap_or_default();
-        let limit = limit
-            .unwrap_or_default()
-            .with(usual, |own, usual| if own == 0 { usual } else { own } % u64::MAX);
-        AccountRow { used, promised, limit: Some(limit), ..AccountRow::default() }
-    }
-}
 
 impl State<'_> {
     /// Changes the row of a user or group, which goes when it says nothing.
@@ -111,11 +92,7 @@ impl State<'_> {
     }
 
     /// EDQUOT if the inode's new group has no room for it. Only root gives an inode to another user, and is never refused.
-    pub(in crate::namespace) fn vet_new_group(
-        &mut self,
-        inode: &Inode,
-        op: &pb::SetattrOp,
-    ) -> Outcome<()> {
+    pub(crate) fn vet_new_group(&mut self, inode: &Inode, op: &pb::SetattrOp) -> Outcome<()> {
         let Weight { volume, owner, bytes, .. } = inode.was;
         let new = op.gid.filter(|gid| {
             *gid != owner.gid && op.uid.is_none_or(|uid| uid == owner.uid) && !self.early

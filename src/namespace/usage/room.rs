@@ -1,17 +1,16 @@
 //! Finds the oldest history whose loss makes room where room is missing (rule X9). Names in the trash and automatic
 //! snapshots stay if their bytes lie elsewhere, or if a file or another snapshot would still keep these.
 
-use crate::errno::{Errno, refuse_if};
-use crate::ids::{ChunkId, InodeId};
-use crate::namespace::history::{PAST, Stamped, extent_of, past_key, split_key};
-use crate::namespace::hole_unit;
-use crate::namespace::state::{Inode, Outcome, State};
-use crate::namespace::tables::{
-    Chunks, Extents, Inodes, Kept, Past, Refs, Removals, Snapshots, Trash,
-};
-use crate::namespace::volumes::outwards;
-use crate::pb::{self, Period, SnapshotRow, extent::Source};
-use crate::tables::{Read, TableError};
+use crate::history::{PAST, Stamped, extent_of, past_key, split_key};
+use crate::hole_unit;
+use crate::state::{Inode, Outcome, State};
+use crate::tables::{Chunks, Extents, Inodes, Kept, Past, Refs, Removals, Snapshots, Trash};
+use crate::volumes::outwards;
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::{ChunkId, InodeId};
+use mooseng_core::pb::{self, Period, SnapshotRow, extent::Source};
+use mooseng_core::{guard, shrunk};
+use mooseng_tables::{Read, TableError};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -185,7 +184,7 @@ impl Search {
     pub fn step(&mut self, read: &impl Read) -> Result<Verdict, TableError> {
         self.rows_read = 0;
         while self.tallies.iter().filter(|tally| tally.is_met()).count() < self.count {
-            if self.rows_read >= crate::shrunk!(STEP_ROWS) {
+            if self.rows_read >= shrunk!(STEP_ROWS) {
                 return Ok(Verdict::Unfinished);
             }
             self.rows_read += 1;
@@ -285,7 +284,7 @@ impl Search {
             freed += u64::from(*left == 1);
             (*left, is_lasting) = (left.saturating_sub(1), false);
         }
-        if crate::guard!(HISTORY_GOES_FOR_NOTHING, is_lasting) {
+        if guard!(HISTORY_GOES_FOR_NOTHING, is_lasting) {
             return Ok(());
         }
         let data_shards = chunk.layout.map_or(1, |layout| layout.data.max(1));
@@ -318,7 +317,7 @@ impl Search {
                 let touched = units.get_mut(units_of(chunk, off, row.len)).unwrap_or_default();
                 touched.iter_mut().for_each(|count| *count = count.saturating_add(more));
             }
-            if self.units.len() == crate::shrunk!(CHUNKS_MAX) {
+            if self.units.len() == shrunk!(CHUNKS_MAX) {
                 self.units.pop_first();
             }
             self.units.insert(id, units);

@@ -4,46 +4,27 @@
 //! their rows in `Sums`.
 
 use super::Weight;
-use crate::errno::{Errno, refuse_if};
-use crate::guard;
-use crate::ids::InodeId;
-use crate::namespace::state::{Inode, Outcome, State};
-use crate::namespace::tables::{Census, Counters, Dentries, Links, Sums, Unsummed};
-use crate::pb::{self, SumRow};
-use crate::posix::Feature;
-use crate::tables::{Read, Table, TableError};
+use crate::state::{Inode, Outcome, State};
+use crate::tables::{Census, Counters, Dentries, Links, Sums, Unsummed};
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{self, SumRow};
+use mooseng_core::posix::Feature;
+use mooseng_core::{guard, shrunk};
+use mooseng_tables::{Read, Table, TableError};
 
 /// Most directories that one command sums up.
 const SUMMED_MAX: usize = 1024;
 
-impl SumRow {
-    // Sparse files can add up to any size, and their removal must take just as much away.
-    pub(in crate::namespace) fn plus(self, other: SumRow) -> SumRow {
-        SumRow {
-            size: self.size.wrapping_add(other.size),
-            bytes: self.bytes.wrapping_add(other.bytes),
-            inodes: self.inodes.wrapping_add(other.inodes),
-        }
-    }
-
-    pub(super) fn times(self, by: i64) -> SumRow {
-        SumRow {
-            size: self.size.wrapping_mul(by),
-            bytes: self.bytes.wrapping_mul(by),
-            inodes: self.inodes.wrapping_mul(by),
-        }
-    }
-}
-
 /// The inode with all below it. EBUSY while names are not counted yet.
-pub(in crate::namespace) fn sum_below(read: &impl Read, inode: &Inode) -> Outcome<SumRow> {
+pub(crate) fn sum_below(read: &impl Read, inode: &Inode) -> Outcome<SumRow> {
     refuse_if(!read.get::<Counters>(&0)?.unwrap_or_default().counted, Errno::EBUSY)?;
     let rows = [read.get::<Sums>(&inode.id())?, read.get::<Unsummed>(&inode.id())?];
     Ok(rows.into_iter().flatten().fold(inode.weight().own, SumRow::plus))
 }
 
 /// Whether the name counts. Those of an upgraded cluster do once the census has passed them.
-pub(in crate::namespace) fn is_counted(
+pub(crate) fn is_counted(
     read: &impl Read,
     counters: &pb::CountersRow,
     (dir, name): (InodeId, &[u8]),
@@ -56,7 +37,7 @@ pub(in crate::namespace) fn is_counted(
 
 impl State<'_> {
     /// Must be called for each name that an inode gets; the caller saves the inode.
-    pub(in crate::namespace) fn name_gained(
+    pub(crate) fn name_gained(
         &mut self,
         inode: &mut Inode,
         name: (InodeId, &[u8]),
@@ -78,7 +59,7 @@ impl State<'_> {
     }
 
     /// Must be called for each name that an inode loses, before its count of links falls; the caller saves the inode.
-    pub(in crate::namespace) fn name_lost(
+    pub(crate) fn name_lost(
         &mut self,
         inode: &mut Inode,
         name: (InodeId, &[u8]),
@@ -169,14 +150,14 @@ impl State<'_> {
         let rows = self
             .db
             .range::<Unsummed>(&InodeId(0), None)
-            .take(crate::shrunk!(SUMMED_MAX, 8) / 2)
+            .take(shrunk!(SUMMED_MAX, 8) / 2)
             .collect::<Result<Vec<_>, _>>()?;
-        let is_cut = rows.len() == crate::shrunk!(SUMMED_MAX, 8) / 2;
+        let is_cut = rows.len() == shrunk!(SUMMED_MAX, 8) / 2;
         for (dir, more) in rows {
             self.db.delete::<Unsummed>(&dir)?;
             self.add_below(dir.get(), more);
         }
-        for _ in 0..crate::shrunk!(SUMMED_MAX, 8) {
+        for _ in 0..shrunk!(SUMMED_MAX, 8) {
             // A directory is mostly newer than its parent, which then is summed up only once.
             let Some((dir, more)) = self.ledger.unsummed.pop_last() else { return Ok(is_cut) };
             self.add_to::<Sums>(dir, more)?;

@@ -2,12 +2,13 @@
 
 use super::Asked;
 use super::sides::{Database, Fit};
-use crate::posix::trash;
-use crate::seam::paths::{Entered, Stat, system};
-use crate::trees::attributes::{STICKY, is_more_open};
-use crate::trees::copy::{Entries, UNFINISHED};
-use crate::trees::paths::{directory_of, look, past_of, present, short, stat};
-use crate::trees::{Report, What, journals};
+use crate::attributes::{STICKY, is_more_open};
+use crate::copy::{Entries, UNFINISHED};
+use crate::paths::{directory_of, look, past_of, present, short, stat};
+use crate::{Report, What, journals};
+use mooseng_core::posix::trash;
+use mooseng_core::seam::paths::{Entered, Stat, system};
+use mooseng_core::{guard, mark};
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::io::{self, ErrorKind};
@@ -149,7 +150,7 @@ fn list(dir: Listing) -> io::Result<Removals> {
 
 fn keep_later(all: &mut Removals, name: OsString, mut later: Removed) {
     if let Some(mut earlier) = all.remove(&name) {
-        if !crate::guard!(UNDO_TAKES_OLDER_VERSION, later.time_ns >= earlier.time_ns) {
+        if !guard!(UNDO_TAKES_OLDER_VERSION, later.time_ns >= earlier.time_ns) {
             std::mem::swap(&mut later, &mut earlier);
         }
         // A journal has a version for each transaction, so the longer list is not copied.
@@ -346,7 +347,7 @@ impl Plan {
                 }
                 // The earlier directory has left the trash meanwhile.
                 Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ESTALE)) => {
-                    crate::mark!("undo meets a directory that has expired");
+                    mark!("undo meets a directory that has expired");
                 }
                 removed => {
                     removed?.into_iter().for_each(|(name, one)| keep_later(&mut all, name, one))

@@ -1,9 +1,9 @@
 //! Tells by their times whether a side file of SQLite belongs to a database in the trash.
 
 use super::plan::Removed;
-use crate::seam::paths::Stat;
-use crate::trees::journals;
-use crate::trees::paths::stat;
+use crate::journals;
+use crate::paths::stat;
+use mooseng_core::seam::paths::Stat;
 use std::io;
 use std::path::Path;
 

@@ -1,7 +1,7 @@
 //! Tests with bytes that a peer should not have sent.
 
 use super::*;
-use crate::wire::frame::{self, FrameError, HEADER_BYTES, body_buffer, finish};
+use crate::frame::{self, FrameError, HEADER_BYTES, body_buffer, finish};
 use bytes::BufMut;
 
 /// A frame whose header is valid but claims these lengths, although no bytes follow it.
@@ -83,7 +83,7 @@ fn a_compressed_payload_arrives_as_it_was_and_cannot_claim_much_memory() {
     let mut short = sent(calls::RaftAppend::METHOD, &[0; 1 << 20])[..HEADER_BYTES].to_vec();
     let bomb = zstd::bulk::compress(&[0; 1 << 20], 1).unwrap();
     short[28..32].copy_from_slice(&(bomb.len() as u32).to_le_bytes());
-    let crc = crate::checksum::crc32c(&short[..HEADER_BYTES - 4]);
+    let crc = mooseng_core::checksum::crc32c(&short[..HEADER_BYTES - 4]);
     short[HEADER_BYTES - 4..].copy_from_slice(&crc.to_le_bytes());
     assert!(matches!(received(&[short, bomb].concat()), Err(FrameError::Packed)));
 }
@@ -346,7 +346,7 @@ async fn requests_that_are_not_served_are_refused() {
 async fn random_bytes_do_no_harm() {
     let (server, address, _) = serve().await;
     let pool = pool();
-    let noise = crate::seam::testing::noise(1, 10_000_000);
+    let noise = mooseng_core::seam::testing::noise(1, 10_000_000);
     let mut raw = Raw::new(TcpStream::connect(&address).await.unwrap());
     let _ = raw.send(&noise).await;
     ask(&pool, &address).await.unwrap();

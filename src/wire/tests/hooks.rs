@@ -1,8 +1,8 @@
 //! Tests that each verdict of a simulation hook has its effect.
 
 use super::*;
-use crate::seam::Mutex;
-use crate::wire::hook::{FrameInfo, Hook, Verdict, install, uninstall};
+use crate::hook::{FrameInfo, Hook, Verdict, install, uninstall};
+use mooseng_core::seam::Mutex;
 
 /// A hook that gives each verdict of its lists once, to the first frame of that kind and method. It records all frames.
 #[derive(Clone, Default)]

@@ -1,7 +1,7 @@
 //! Tests of successful calls, payloads, deadlines, refusals and identities.
 
 use super::*;
-use crate::limits::FRAME_PAYLOAD_BYTES_MAX;
+use mooseng_core::limits::FRAME_PAYLOAD_BYTES_MAX;
 
 #[tokio::test]
 async fn a_call_and_its_payload_come_back() {
@@ -42,7 +42,7 @@ async fn many_calls_share_one_connection_and_finish_in_any_order() {
 async fn payloads_up_to_the_limit_arrive_whole() {
     let (_server, address, _) = serve().await;
     let pool = pool();
-    let max = crate::limits::REQUEST_PAYLOAD_BYTES_MAX;
+    let max = mooseng_core::limits::REQUEST_PAYLOAD_BYTES_MAX;
     for len in [0, 1, 4096, 40_000, 1 << 20, (3 << 20) + 5, max, FRAME_PAYLOAD_BYTES_MAX] {
         let data: Vec<u8> = (0..len.min(max)).map(|i| ((i * 31) >> 3) as u8).collect();
         let request = pb::AppendRequest { crcs: vec![crc32c(&data)], ..Default::default() };
@@ -104,11 +104,11 @@ async fn a_deadline_ends_a_call_but_not_its_connection() {
 async fn a_dropped_call_is_cancelled() {
     let (_server, address, echo) = serve().await;
     let pool = pool();
-    let before = crate::marks::hits().get("call cancelled").copied().unwrap_or(0);
+    let before = mooseng_core::marks::hits().get("call cancelled").copied().unwrap_or(0);
     let call = keepalive(&pool, &address, 300, LONG);
     assert!(tokio::time::timeout(ms(100), call).await.is_err());
     ask(&pool, &address).await.unwrap();
-    assert!(crate::marks::hits()["call cancelled"] > before);
+    assert!(mooseng_core::marks::hits()["call cancelled"] > before);
     tokio::time::sleep(ms(500)).await;
     assert_eq!(echo.running.load(Ordering::SeqCst), 0, "the handler ran to its end");
     ask(&pool, &address).await.unwrap();

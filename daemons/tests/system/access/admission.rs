@@ -6,7 +6,8 @@ use crate::common::{
     Stop, alone, free_ports, noise, one_line, pause, program, refused, run, text, turn,
     unprivileged, until,
 };
-use mooseng::pb::{self, admin_client::AdminClient};
+use mooseng_core::pb;
+use mooseng_master::admin::AdminClient;
 use std::fs::{self, Permissions};
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;

@@ -4,9 +4,9 @@
 use crate::common::cluster::{Cluster, Options};
 use crate::common::identity::{credential, pool};
 use crate::common::{json, noise, pause, turn, until};
-use mooseng::limits::Limits;
-use mooseng::pb::{self, Credential, NodeRole, admin_call::Call as Command};
-use mooseng::wire::{Call, CallError, Identity, Pool, RefusalCode, Role, calls};
+use mooseng_core::limits::Limits;
+use mooseng_core::pb::{self, Credential, NodeRole, admin_call::Call as Command};
+use mooseng_wire::{Call, CallError, Identity, Pool, RefusalCode, Role, calls};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -3,8 +3,8 @@
 use crate::common::cluster::{Cluster, Mount, Options, mounted};
 use crate::common::identity::{credential, pool};
 use crate::common::{noise, one_line, text, turn, unprivileged, until};
-use mooseng::pb::{self, query::Query, query_result::Result as Found};
-use mooseng::wire::calls;
+use mooseng_core::pb::{self, query::Query, query_result::Result as Found};
+use mooseng_wire::calls;
 use std::fs;
 use std::io::Write;
 use std::os::unix::fs::MetadataExt;

@@ -4,9 +4,9 @@
 use crate::common::cluster::{Cluster, Options};
 use crate::common::probe::{Peak, rss};
 use crate::common::{identity, knob, need_fuse, turn};
-use mooseng::ids::ROOT;
-use mooseng::pb::{self, op::Op};
-use mooseng::wire::{Pool, calls};
+use mooseng_core::ids::ROOT;
+use mooseng_core::pb::{self, op::Op};
+use mooseng_wire::{Pool, calls};
 use std::fs;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

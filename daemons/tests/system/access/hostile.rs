@@ -5,10 +5,10 @@ use crate::common;
 use crate::common::cluster::{Cluster, Options};
 use crate::common::probe::{Peak, counters, rss};
 use crate::common::{Daemon, Stop, need_fuse, pause, turn};
-use mooseng::checksum::crc32c;
-use mooseng::pb;
-use mooseng::wire::calls::{self, Call};
-use mooseng::wire::frame::{Decoder, FrameLimits, HEADER_BYTES, Head, Kind, encode};
+use mooseng_core::checksum::crc32c;
+use mooseng_core::pb;
+use mooseng_wire::calls::{self, Call};
+use mooseng_wire::frame::{Decoder, FrameLimits, HEADER_BYTES, Head, Kind, encode};
 use prost::Message;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -207,7 +207,7 @@ fn handshake(address: &str, own: &pb::Credential) -> bool {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let talk = async {
         let stream = tokio::net::TcpStream::connect(address).await?;
-        let (mut stream, _) = mooseng::wire::tls::connect(stream, own, &[]).await?;
+        let (mut stream, _) = mooseng_wire::tls::connect(stream, own, &[]).await?;
         let hello = pb::Hello { role: own.role, ..pb::Hello::default() };
         stream.write_all(&encode(Head::bare(Kind::Hello, 0), &hello.encode_to_vec())).await?;
         stream.flush().await?;

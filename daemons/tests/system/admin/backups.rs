@@ -6,8 +6,8 @@ use crate::common::image::Image;
 use crate::common::{
     free_ports, json, need_fuse, noise, one_line, refused, text, tree, turn, until,
 };
-use mooseng::codec::{decode_record, encode_record, kind};
-use mooseng::pb;
+use mooseng_core::codec::{decode_record, encode_record, kind};
+use mooseng_core::pb;
 use prost::Message;
 use serde_json::json;
 use std::fs;

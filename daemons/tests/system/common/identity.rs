@@ -2,10 +2,10 @@
 
 use super::cluster::Cluster;
 use super::{Daemon, json, program, until};
-use mooseng::limits::Limits;
-use mooseng::pb::Credential;
-use mooseng::trust::Trust;
-use mooseng::wire::{Identity, Pool, Role};
+use mooseng_core::limits::Limits;
+use mooseng_core::pb::Credential;
+use mooseng_core::trust::Trust;
+use mooseng_wire::{Identity, Pool, Role};
 use serde_json::Value;
 use std::path::Path;
 use std::process::Command;

@@ -10,7 +10,7 @@ pub mod image;
 pub mod probe;
 pub mod tree;
 
-use mooseng::seam::{Condvar, Mutex};
+use mooseng_core::seam::{Condvar, Mutex};
 use rustix::process::{Pid, Signal};
 use serde_json::Value;
 use std::fs::{File, Permissions};

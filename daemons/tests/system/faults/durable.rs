@@ -4,7 +4,7 @@
 
 use crate::common::cluster::{Cluster, Mount, Options};
 use crate::common::{knob, need_fuse, pause, turn, until};
-use mooseng::seam::Mutex;
+use mooseng_core::seam::Mutex;
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};

@@ -4,8 +4,8 @@
 
 use crate::common::cluster::{Cluster, Options};
 use crate::common::{Stop, alone, knob, need_fuse, pause, until};
-use mooseng::client::{Client, ClientConfig};
-use mooseng::limits::Limits;
+use mooseng_client::{Client, ClientConfig};
+use mooseng_core::limits::Limits;
 use std::fs::File;
 use std::io::Write;
 use std::sync::Arc;

@@ -4,8 +4,8 @@ use super::{CLUSTER, Known, ModelledStore, inspect_durable, open};
 use crate::disk::Outcome;
 use crate::plan::{self, FaultClass};
 use crate::rng::Ratio;
-use mooseng::ids::ServerId;
-use mooseng::store::{ReplicaId, Store, assemble};
+use mooseng_core::ids::ServerId;
+use mooseng_store::{ReplicaId, Store, assemble};
 
 impl ModelledStore {
     /// Kills the process or takes the machine's power, starts the store again, and checks all replicas.

@@ -4,9 +4,9 @@ use super::{Model, ModelledLog, Report, Step, limits, lose, may_survive, new_dis
 use crate::disk::{Outcome, SimDisk};
 use crate::plan::{self, FaultClass};
 use crate::rng::Rng;
-use mooseng::ids::LogIndex;
-use mooseng::seam::OpenMode;
-use mooseng::wal::{self, Recovered, Wal};
+use mooseng_core::ids::LogIndex;
+use mooseng_core::seam::OpenMode;
+use mooseng_wal::{Recovered, Wal};
 use std::sync::Arc;
 
 /// Files beside the live segments: the vote, two free segments, and one that was being prepared.
@@ -45,7 +45,8 @@ impl ModelledLog {
 
     /// After a sync an observer knows the log, and no segment stays that is not needed.
     fn observe(&self, seen: &mut Recovered) -> Result<(), String> {
-        let whole = wal::inspect(&*self.disk.durable()).map_err(|error| error.to_string())?;
+        let whole =
+            mooseng_wal::inspect(&*self.disk.durable()).map_err(|error| error.to_string())?;
         let segment = seen.newest_segment().and_then(|path| self.disk.durable_read(&path));
         let is_same = seen.live.keys().last() == whole.live.keys().last();
         require(self.wal.segments() == whole.live.len() as u64, "the log counts its segments")?;
@@ -98,7 +99,7 @@ pub fn read_everywhere(seed: u64, steps: usize) -> Result<(), String> {
         log.wal.segments() <= 2 && files(&disk).len() as u64 <= 2 + OTHER_FILES_MAX,
         "purged segments go",
     )?;
-    let found = wal::inspect(&*disk.durable()).map_err(|error| error.to_string())?;
+    let found = mooseng_wal::inspect(&*disk.durable()).map_err(|error| error.to_string())?;
     for entry in found.entries.iter().filter(|_| plan::strikes(FaultClass::Rot)) {
         disk.rot(&format!("wal/{:020}.log", found.live[&entry.generation].slot), entry.offset, 1);
         require(
@@ -114,8 +115,9 @@ pub fn read_everywhere(seed: u64, steps: usize) -> Result<(), String> {
 pub fn keep_files(seed: u64) -> Result<(), String> {
     let disk = new_disk(seed);
     let mut log = ModelledLog::open(&disk, 1, &[Model::default()])?;
-    let inspect =
-        |disk: &Arc<SimDisk>| wal::inspect(&*disk.durable()).map_err(|error| error.to_string());
+    let inspect = |disk: &Arc<SimDisk>| {
+        mooseng_wal::inspect(&*disk.durable()).map_err(|error| error.to_string())
+    };
     let changes = disk.counters().changes;
     log.run(&[Step::Append(1, 40), Step::Sync])?;
     require(disk.counters().changes == changes + 2, "a sync changes the disk twice")?;

@@ -2,8 +2,8 @@
 
 use super::{Cell, NAMES, NONE, Node, Sight, Tree};
 use crate::kernel::DirEntry;
-use mooseng::errno::Errno;
-use mooseng::pb::{Attr, FileKind};
+use mooseng_core::errno::Errno;
+use mooseng_core::pb::{Attr, FileKind};
 
 /// What a program has seen of one node.
 #[derive(Default)]

@@ -16,8 +16,8 @@ pub use judge::{Content, Seen};
 pub use sight::{Sight, Sights, Stops};
 
 use crate::trace;
-use mooseng::errno::Errno;
-use mooseng::pb::FileKind;
+use mooseng_core::errno::Errno;
+use mooseng_core::pb::FileKind;
 use std::collections::BTreeMap;
 
 /// The names that each directory may have.

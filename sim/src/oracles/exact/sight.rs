@@ -9,7 +9,7 @@
 //! The first two do not hold for the last name of an open that reaches the mount, nor for absent names.
 
 use crate::trace;
-use mooseng::seam::Mutex;
+use mooseng_core::seam::Mutex;
 use std::sync::Arc;
 
 const MS: u64 = 1_000_000;

@@ -20,8 +20,8 @@ pub use tree::{Change, Contents, Number, Seen, TARGET, Tree, View, parent};
 
 use crate::failure::violation;
 use crate::{stats, trace};
-use mooseng::pb::FileKind;
-use mooseng::seam::{Mutex, MutexGuard};
+use mooseng_core::pb::FileKind;
+use mooseng_core::seam::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -310,7 +310,7 @@ impl Journal {
         let contents = &self.state().contents;
         // As on ext4, a read takes the size and the bytes in two steps. Only a write after that close can come between.
         let is_whole = contents.find(file, closed, bytes).is_some();
-        mooseng::maybe!(!is_whole, "read ends at an old size");
+        mooseng_core::maybe!(!is_whole, "read ends at an old size");
         is_whole || contents.may_be_cut(file, closed, bytes)
     }
 }
@@ -362,7 +362,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mooseng::pb::FileKind::{Directory, Regular};
+    use mooseng_core::pb::FileKind::{Directory, Regular};
 
     fn make(kind: FileKind, path: &str) -> Change {
         Change::Make(kind, path.to_owned())

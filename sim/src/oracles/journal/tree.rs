@@ -1,6 +1,6 @@
 //! What a program has made: names, attributes, and the content of its files in all versions.
 
-use mooseng::pb::FileKind;
+use mooseng_core::pb::FileKind;
 use std::collections::BTreeMap;
 
 /// The target of all symbolic links. It does not exist.

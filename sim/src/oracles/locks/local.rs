@@ -4,8 +4,8 @@
 use super::{Hold, Locks, State};
 use crate::failure::violation;
 use crate::stats;
-use mooseng::pb::op::Op;
-use mooseng::pb::{Lock, LockKind, OpResult};
+use mooseng_core::pb::op::Op;
+use mooseng_core::pb::{Lock, LockKind, OpResult};
 use std::collections::BTreeMap;
 
 /// The holders of files, and what programs believe.

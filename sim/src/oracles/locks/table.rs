@@ -1,8 +1,8 @@
 //! The locks and waiting requests of all files, rebuilt from the log. This is a second implementation of the rules for
 //! locks, against which each result of the masters is checked.
 
-use mooseng::errno::Errno;
-use mooseng::pb::{Lock, LockGrant, LockKind, LockOp, SetLocksOp, UnlockOp};
+use mooseng_core::errno::Errno;
+use mooseng_core::pb::{Lock, LockGrant, LockKind, LockOp, SetLocksOp, UnlockOp};
 use std::collections::BTreeSet;
 
 /// A lock, or a request that waits for one.

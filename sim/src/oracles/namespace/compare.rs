@@ -1,6 +1,6 @@
 //! Compares answers of the masters' state machine with those of the model.
 
-use mooseng::pb;
+use mooseng_core::pb;
 use mooseng_proptests::Stat;
 
 /// The attributes that an answer must contain.

@@ -8,12 +8,12 @@
 
 use crate::failure::violation;
 use crate::stats;
-use mooseng::errno::Errno;
-use mooseng::pb::op::Op;
-use mooseng::pb::query::Query;
-use mooseng::pb::query_result::Result as Found;
-use mooseng::pb::{self, FileKind};
-use mooseng::posix::Feature;
+use mooseng_core::errno::Errno;
+use mooseng_core::pb::op::Op;
+use mooseng_core::pb::query::Query;
+use mooseng_core::pb::query_result::Result as Found;
+use mooseng_core::pb::{self, FileKind};
+use mooseng_core::posix::Feature;
 use mooseng_proptests::ModelFs;
 use std::collections::BTreeMap;
 use std::fmt::Debug;

@@ -24,15 +24,15 @@ use crate::failure::violation;
 use crate::world::World;
 use crate::world::frames::Watcher;
 use crate::{stats, trace};
-use mooseng::errno::Errno;
-use mooseng::pb::proposal::Kind as Proposal;
-use mooseng::pb::{self, outcome};
-use mooseng::raft::{Applied, Taken};
-use mooseng::seam::{Mutex, MutexGuard};
-use mooseng::wire::calls::{Query, SubmitBatch};
-use mooseng::wire::frame::Kind;
-use mooseng::wire::hook::FrameInfo;
-use mooseng::wire::{Call as _, Role};
+use mooseng_core::errno::Errno;
+use mooseng_core::pb::proposal::Kind as Proposal;
+use mooseng_core::pb::{self, outcome};
+use mooseng_core::seam::{Mutex, MutexGuard};
+use mooseng_raft::{Applied, Taken};
+use mooseng_wire::calls::{Query, SubmitBatch};
+use mooseng_wire::frame::Kind;
+use mooseng_wire::hook::FrameInfo;
+use mooseng_wire::{Call as _, Role};
 use prost::Message;
 use replay::{Act, Answer, Replay};
 use std::collections::BTreeMap;
@@ -182,7 +182,7 @@ impl State {
                 let Ok(reply) = pb::QueryReply::decode(body) else { return };
                 let invoked = self.before(invoked, reply.age_ms);
                 // A full reply answers only the first queries, and the client sends the others again.
-                mooseng::maybe!(
+                mooseng_core::maybe!(
                     reply.results.len() < queries.len(),
                     "full reply leaves queries out"
                 );

@@ -4,12 +4,12 @@ use super::compare::{Expect, Expected, agree};
 use super::holders::{Holders, left_by, needed};
 use crate::oracles::linear::Model;
 use crate::stats;
-use mooseng::errno::Errno;
-use mooseng::pb::op::Op;
-use mooseng::pb::query::Query;
-use mooseng::pb::query_result::Result as Found;
-use mooseng::pb::{self, FileKind};
-use mooseng::posix::Feature;
+use mooseng_core::errno::Errno;
+use mooseng_core::pb::op::Op;
+use mooseng_core::pb::query::Query;
+use mooseng_core::pb::query_result::Result as Found;
+use mooseng_core::pb::{self, FileKind};
+use mooseng_core::posix::Feature;
 use mooseng_proptests::{FsOp, FsOut, ModelFs, Stat};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -90,7 +90,7 @@ impl Model for Replay {
                     self.time
                 });
                 self.fs.horizon =
-                    self.time.saturating_add(AHEAD_NS_MAX + mooseng::posix::SET_BACK_NS);
+                    self.time.saturating_add(AHEAD_NS_MAX + mooseng_core::posix::SET_BACK_NS);
             }
             Act::Begin(session, range, knows_leases) => {
                 // The first rules have no leases, so masters that follow them do not record who knows leases.

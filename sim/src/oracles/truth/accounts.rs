@@ -3,11 +3,11 @@
 use super::Moment;
 use super::files::ACLS;
 use crate::failure::violation;
-use mooseng::ids::InodeId;
-use mooseng::namespace::account;
-use mooseng::namespace::tables::Orphans;
-use mooseng::pb::{self, op::Op};
-use mooseng::tables::{Read, View};
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{self, op::Op};
+use mooseng_namespace::account;
+use mooseng_namespace::tables::Orphans;
+use mooseng_tables::{Read, View};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Bytes and inodes.

@@ -3,7 +3,7 @@
 use super::{Content, Model, Node};
 use crate::trace;
 use bytes::Bytes;
-use mooseng::pb::{self, extent::Source, op::Op};
+use mooseng_core::pb::{self, extent::Source, op::Op};
 use std::sync::Arc;
 
 /// The flag of renameat2(2).
@@ -55,7 +55,7 @@ impl Model {
                 )
             }
             Op::Pin(op) => {
-                mooseng::maybe!(op.inode == super::ROOT, "root pinned");
+                mooseng_core::maybe!(op.inode == super::ROOT, "root pinned");
                 (op.inode, self.now.pins.insert((session, op.inode)).then(|| "pins".to_owned())?)
             }
             Op::Unpin(op) => {

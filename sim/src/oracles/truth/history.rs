@@ -5,7 +5,7 @@ use super::files::text;
 use crate::failure::violation;
 use crate::world::damage::DamageKind;
 use crate::{stats, trace};
-use mooseng::pb::{self, Period, snapshot_cmd::Kind};
+use mooseng_core::pb::{self, Period, snapshot_cmd::Kind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;

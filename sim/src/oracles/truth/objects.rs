@@ -7,8 +7,8 @@ use super::files::text;
 use super::{Model, Node, ROOT, Tree};
 use crate::failure::violation;
 use bytes::Bytes;
-use mooseng::objects::{Listing, Page};
-use mooseng::pb::{ObjectAction, ObjectOp, Origin};
+use mooseng_core::pb::{ObjectAction, ObjectOp, Origin};
+use mooseng_objects::{Listing, Page};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -149,7 +149,7 @@ impl Objects {
             .filter_map(entry);
         let found =
             Vec::from_iter(page.entries.iter().map(|it| (it.key.clone(), it.etag.is_empty())));
-        let has_etag = |it: &mooseng::pb::KeyEntry| {
+        let has_etag = |it: &mooseng_core::pb::KeyEntry| {
             let fits = |was: &Version| {
                 self.etags.get(&it.etag).is_none_or(|bytes| was.has(bytes))
                     && was.1.content.size() == it.size

@@ -4,10 +4,10 @@ use super::Moment;
 use super::accounts::{Use, parts};
 use crate::failure::violation;
 use crate::stats;
-use mooseng::namespace::tables::{self, Uncounted};
-use mooseng::pb::{self, Owner, op::Op};
-use mooseng::posix::owners::Who;
-use mooseng::tables::{Read, View};
+use mooseng_core::pb::{self, Owner, op::Op};
+use mooseng_core::posix::owners::Who;
+use mooseng_namespace::tables::{self, Uncounted};
+use mooseng_tables::{Read, View};
 use std::collections::BTreeMap;
 
 /// The counter of operations that only the quota of a user or group has refused.

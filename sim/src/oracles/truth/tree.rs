@@ -13,12 +13,12 @@ pub const ROOT: u64 = 1;
 pub struct Node {
     pub is_dir: bool,
     /// Whether a gateway has made it for keys or for an upload, and whether a directory was put as an object.
-    pub origin: mooseng::pb::Origin,
+    pub origin: mooseng_core::pb::Origin,
     pub is_folder: bool,
     /// The root directory of its volume; 0 outside of all volumes.
     pub volume: u64,
     /// As the masters have answered its creation and each chown.
-    pub owner: mooseng::pb::Owner,
+    pub owner: mooseng_core::pb::Owner,
     /// How many names it has.
     pub names: u32,
     pub content: Content,

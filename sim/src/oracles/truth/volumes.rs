@@ -2,7 +2,7 @@
 
 use super::{Model, Tree};
 use crate::stats;
-use mooseng::pb::{self, VolumeStage, op::Op};
+use mooseng_core::pb::{self, VolumeStage, op::Op};
 
 /// The counters of volumes that the leader has filled, and of those that it has removed.
 pub const CLONED: &str = "volumes cloned";

@@ -10,11 +10,11 @@ use crate::scenarios::support::calm_day::{CalmDay, Machine};
 use crate::scenarios::support::files::calm;
 use crate::scenarios::support::strikes::{masters_know_rules, strike_leaders};
 use crate::stats;
-use mooseng::client::{Client, NewNode, SetAttr, with_umask};
-use mooseng::errno::Errno;
-use mooseng::ids::{InodeId, ROOT};
-use mooseng::pb::FileKind;
-use mooseng::posix::acl::{ACCESS, DEFAULT};
+use mooseng_client::{Client, NewNode, SetAttr, with_umask};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{InodeId, ROOT};
+use mooseng_core::pb::FileKind;
+use mooseng_core::posix::acl::{ACCESS, DEFAULT};
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
@@ -145,7 +145,7 @@ async fn changes(machine: Machine) -> impl Sized {
 async fn reach(client: &Client, other: &Client, ino: InodeId) {
     let mut found = client.getattr_now(ino).await;
     if found == Err(Errno::ESTALE) {
-        mooseng::mark!("inode is asked for before its create");
+        mooseng_core::mark!("inode is asked for before its create");
         calm(other.fsync_dir(ROOT).await);
         found = client.getattr_now(ino).await;
     }

@@ -11,12 +11,12 @@ use crate::oracles::liveness::CONVERGED;
 use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
 use crate::stats;
 use crate::world::World;
-use mooseng::chunkserver::{Chunkserver, ChunkserverConfig};
-use mooseng::client::{Client, ClientConfig};
-use mooseng::ids::{ServerId, Uuid};
-use mooseng::master::{Master, MasterConfig};
-use mooseng::namespace::tables::Servers;
-use mooseng::tables::Read;
+use mooseng_chunkserver::{Chunkserver, ChunkserverConfig};
+use mooseng_client::{Client, ClientConfig};
+use mooseng_core::ids::{ServerId, Uuid};
+use mooseng_master::{Master, MasterConfig};
+use mooseng_namespace::tables::Servers;
+use mooseng_tables::Read;
 use std::sync::Arc;
 use std::time::Duration;
 

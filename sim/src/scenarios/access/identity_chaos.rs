@@ -12,8 +12,8 @@ use crate::scenarios::chaos::damage_chaos;
 use crate::stats;
 use crate::world::newcomers::Identified;
 use crate::world::{Role, World};
-use mooseng::pb::{Credential, EmptyRow, NodeRole, access_request::Kind};
-use mooseng::seam;
+use mooseng_core::pb::{Credential, EmptyRow, NodeRole, access_request::Kind};
+use mooseng_core::seam;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -7,7 +7,7 @@ use super::cluster_chaos;
 use crate::harness::Scenario;
 use crate::stats;
 use crate::world::Options;
-use mooseng::marks;
+use mooseng_core::marks;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {

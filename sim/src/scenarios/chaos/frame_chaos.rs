@@ -11,8 +11,8 @@ use crate::oracles::Applies;
 use crate::rng::{Ratio, Rng};
 use crate::stats;
 use crate::world::{FaultKind, Frames, NetOptions, Options};
-use mooseng::pb::{ServerState, proposal::Kind};
-use mooseng::raft::{Applied, Taken};
+use mooseng_core::pb::{ServerState, proposal::Kind};
+use mooseng_raft::{Applied, Taken};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -21,11 +21,11 @@ use crate::trace;
 use crate::world::damage::{DamageKind, DamageOptions, damage};
 use crate::world::inject::{Budget, chaos};
 use crate::world::{NodeContext, Options, Role, World};
-use mooseng::client::{Client, Handle, NewFile, NewNode, SetAttr, SetTime};
-use mooseng::errno::Errno;
-use mooseng::ids::{InodeId, ROOT};
-use mooseng::pb::FileKind;
-use mooseng::seam::{self, Mutex};
+use mooseng_client::{Client, Handle, NewFile, NewNode, SetAttr, SetTime};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{InodeId, ROOT};
+use mooseng_core::pb::FileKind;
+use mooseng_core::seam::{self, Mutex};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -110,7 +110,7 @@ struct Inodes {
 }
 
 impl Known {
-    fn add(&self, attr: &mooseng::pb::Attr) {
+    fn add(&self, attr: &mooseng_core::pb::Attr) {
         let mut known = self.0.lock();
         let list = match attr.kind() {
             FileKind::Directory => &mut known.directories,

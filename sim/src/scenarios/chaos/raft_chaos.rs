@@ -18,14 +18,13 @@ use crate::rng::Rng;
 use crate::world::inject::{Budget, chaos};
 use crate::world::{NodeContext, NodeSpec, Options, Role, World};
 use crate::{stats, trace};
-use mooseng::ids::ROOT;
-use mooseng::limits::Limits;
-use mooseng::namespace;
-use mooseng::pb::{self, op, query};
-use mooseng::seam;
-use mooseng::seam::Mutex;
-use mooseng::wire::calls::{OpenSession, SubmitBatch};
-use mooseng::wire::{CallError, Identity, Pool, RefusalCode, Role as WireRole};
+use mooseng_core::ids::ROOT;
+use mooseng_core::limits::Limits;
+use mooseng_core::pb::{self, op, query};
+use mooseng_core::seam;
+use mooseng_core::seam::Mutex;
+use mooseng_wire::calls::{OpenSession, SubmitBatch};
+use mooseng_wire::{CallError, Identity, Pool, RefusalCode, Role as WireRole};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -137,14 +136,14 @@ async fn converges(world: &World, masters: &Masters, healed: u64) {
 fn check(world: &World, masters: &Masters, ledger: &Ledger) {
     for name in world.names(Role::Master) {
         let view = masters.get(&name).expect("converged").view();
-        if let Err(broken) = namespace::check(&view) {
+        if let Err(broken) = mooseng_namespace::check(&view) {
             violation("O10", format!("{name}: {broken}"));
         }
         for (file, exists) in ledger.lock().iter() {
             let lookup = pb::LookupQuery { parent: ROOT.0, name: file.clone().into() };
             let query =
                 pb::Query { query: Some(query::Query::Lookup(lookup)), ..Default::default() };
-            let found = namespace::query(&view, &query).expect("tables");
+            let found = mooseng_namespace::query(&view, &query).expect("tables");
             let found = found.errno == 0;
             if exists.is_some_and(|exists| exists != found) {
                 let (done, state) =
@@ -208,7 +207,7 @@ impl Client {
     }
 
     /// Calls the leader until it answers.
-    async fn call<C: mooseng::wire::Call>(&mut self, request: &C::Request) -> C::Reply {
+    async fn call<C: mooseng_wire::Call>(&mut self, request: &C::Request) -> C::Reply {
         loop {
             let call =
                 self.pool.call::<C>(&self.leader, request, vec![], Duration::from_millis(800));

@@ -6,13 +6,13 @@ use crate::rng::Rng;
 use crate::scenarios::everything::about_history;
 use crate::world::NodeContext;
 use crate::{stats, trace};
-use mooseng::client::ClientConfig;
-use mooseng::pb::{
+use mooseng_client::ClientConfig;
+use mooseng_core::pb::{
     self, Credential, VolumeStage, admin_answer::Answer, admin_call::Call, snapshot_cmd,
     volume_request::Kind,
 };
-use mooseng::trust::Trust;
-use mooseng::wire::{self, Identity, Pool, Role, calls};
+use mooseng_core::trust::Trust;
+use mooseng_wire::{Identity, Pool, Role, calls};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -70,7 +70,7 @@ impl Claims {
     }
 
     /// Calls a master that believes that it leads.
-    pub(super) async fn call<C: wire::Call>(
+    pub(super) async fn call<C: mooseng_wire::Call>(
         &self,
         pool: &Arc<Pool>,
         request: &C::Request,

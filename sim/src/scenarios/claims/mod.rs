@@ -28,14 +28,14 @@ use crate::world::inject::{Budget, chaos};
 use crate::world::newcomers::Identified;
 use crate::world::{Options, World};
 use crate::{plan, trace};
-use mooseng::errno::Errno;
-use mooseng::namespace::tables::{Loans, Refs, Unready};
-use mooseng::pb::{
+use mooseng_core::errno::Errno;
+use mooseng_core::pb::{
     self, Credential, VolumeStage, access_request, admin_call::Call, snapshot_cmd,
     volume_request::Kind,
 };
-use mooseng::seam::{self, Mutex};
-use mooseng::tables::Read;
+use mooseng_core::seam::{self, Mutex};
+use mooseng_namespace::tables::{Loans, Refs, Unready};
+use mooseng_tables::Read;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};

@@ -15,11 +15,11 @@ use crate::scenarios::support::files::READ_ONLY;
 use crate::stats;
 use crate::world::inject::{Budget, chaos};
 use crate::world::{FaultKind, NodeContext, Options, Role, World};
-use mooseng::client::{Client, Handle, NewFile};
-use mooseng::errno::Errno;
-use mooseng::ids::{InodeId, ROOT};
-use mooseng::posix::RULES_0_2;
-use mooseng::seam::{self, Mutex, MutexGuard};
+use mooseng_client::{Client, Handle, NewFile};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{InodeId, ROOT};
+use mooseng_core::posix::RULES_0_2;
+use mooseng_core::seam::{self, Mutex, MutexGuard};
 use std::sync::Arc;
 use std::time::Duration;
 

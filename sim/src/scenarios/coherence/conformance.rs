@@ -12,9 +12,9 @@ use crate::scenarios::support::calm_day::{CalmDay, Machine};
 use crate::scenarios::support::files::calm;
 use crate::stats;
 use madsim::runtime::Runtime;
-use mooseng::errno::Errno;
-use mooseng::pb::Attr;
-use mooseng::seam::Mutex;
+use mooseng_core::errno::Errno;
+use mooseng_core::pb::Attr;
+use mooseng_core::seam::Mutex;
 use mooseng_proptests::Stat;
 use mooseng_proptests::conformance::{
     Answer, Call, Entry, PROCESSES, PROGRAMS, Position, Program, WAIT, expected_hash,

@@ -7,8 +7,8 @@ use crate::scenarios::support::calm_day::{CalmDay, Machine};
 use crate::scenarios::support::files::{READ_WRITE, calm};
 use crate::scenarios::support::strikes::masters_know_rules;
 use crate::stats;
-use mooseng::client::{NewFile, SetAttr};
-use mooseng::ids::{InodeId, ROOT};
+use mooseng_client::{NewFile, SetAttr};
+use mooseng_core::ids::{InodeId, ROOT};
 use std::time::Duration;
 use tokio::time::sleep;
 

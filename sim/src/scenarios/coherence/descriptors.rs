@@ -16,7 +16,7 @@ use crate::scenarios::support::strikes::masters_know_rules;
 use crate::{stats, trace};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use mooseng::errno::Errno;
+use mooseng_core::errno::Errno;
 use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;

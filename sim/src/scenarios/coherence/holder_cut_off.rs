@@ -12,11 +12,11 @@ use crate::scenarios::support::files::{FILE_BYTES, READ_ONLY, READ_WRITE, calm, 
 use crate::stats;
 use crate::world::{Role, World};
 use futures_util::future::join;
-use mooseng::client::{Client, Handle, NewFile, NewNode};
-use mooseng::errno::Errno;
-use mooseng::ids::{InodeId, ROOT};
-use mooseng::limits::Limits;
-use mooseng::pb::FileKind;
+use mooseng_client::{Client, Handle, NewFile, NewNode};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{InodeId, ROOT};
+use mooseng_core::limits::Limits;
+use mooseng_core::pb::FileKind;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};

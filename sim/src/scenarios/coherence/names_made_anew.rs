@@ -15,12 +15,12 @@ use crate::scenarios::support::files::{
 };
 use crate::stats;
 use futures_util::future::join_all;
-use mooseng::client::{Attempt, Client, NewFile, NewNode, SetAttr, SetTime, Way};
-use mooseng::errno::Errno;
-use mooseng::ids::{InodeId, ROOT};
-use mooseng::pb::FileKind;
-use mooseng::seam::Mutex;
-use mooseng::seam::{Mono, now};
+use mooseng_client::{Attempt, Client, NewFile, NewNode, SetAttr, SetTime, Way};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{InodeId, ROOT};
+use mooseng_core::pb::FileKind;
+use mooseng_core::seam::Mutex;
+use mooseng_core::seam::{Mono, now};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -15,9 +15,8 @@ use crate::scenarios::support::calm_day::{CalmDay, Day};
 use crate::scenarios::support::files::{MADE, READ, REPAIRED, makes_and_reads_long};
 use crate::scenarios::support::strikes::{masters_know_rules, strike_leaders};
 use crate::stats;
-use mooseng::ids::ServerId;
-use mooseng::pb::{self, admin_call::Call};
-use mooseng::store;
+use mooseng_core::ids::ServerId;
+use mooseng_core::pb::{self, admin_call::Call};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -64,7 +63,7 @@ async fn run(seed: u64) {
     world.kill(&name);
     let gone = [ids(world, &name)[index]];
     world.replace_disk(&name, index, SimDisk::new("new", DISK_BYTES, seed));
-    store::assemble(disks(world, &name), None, &gone).expect("the disk is forgotten");
+    mooseng_store::assemble(disks(world, &name), None, &gone).expect("the disk is forgotten");
     world.restart(&name).await;
     cluster.converge(world).await;
     steps.reach(REPAIRED);
@@ -83,7 +82,7 @@ async fn fullest(day: &Day) -> (pb::ServerStatus, usize, pb::DiskStatus) {
     let mut all = servers(day).await;
     // A new leader has not heard the servers yet.
     while all.is_empty() || all.iter().any(|server| server.disks.is_empty()) {
-        mooseng::mark!("drain waits for a new leader");
+        mooseng_core::mark!("drain waits for a new leader");
         sleep(Duration::from_millis(100)).await;
         all = servers(day).await;
     }

@@ -10,9 +10,9 @@ use crate::harness::Scenario;
 use crate::oracles::health::{Administrator, Truth};
 use crate::scenarios::support::calm_day::{CalmDay, Day};
 use crate::{stats, trace};
-use mooseng::chunkserver::ChunkserverConfig;
-use mooseng::limits::Limits;
-use mooseng::pb::{self, admin_call::Call, change_disk_request::Change, upkeep_cmd::Kind};
+use mooseng_chunkserver::ChunkserverConfig;
+use mooseng_core::limits::Limits;
+use mooseng_core::pb::{self, admin_call::Call, change_disk_request::Change, upkeep_cmd::Kind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -100,7 +100,7 @@ async fn drains(day: &Day) {
     let others = ["s1", "s2", "s3"].into_iter().filter(|name| *name != victim.machine);
     let others = Vec::from_iter(others.flat_map(|name| world.disks(name)));
     let reserve =
-        mooseng::placement::RESERVE_BYTES + world.limits().disk_reserve_bytes.min(DISK_BYTES / 20);
+        mooseng_placement::RESERVE_BYTES + world.limits().disk_reserve_bytes.min(DISK_BYTES / 20);
     others
         .iter()
         .for_each(|disk| disk.leave_free(reserve + DISK_BYTES / 20 + FILE_BYTES as u64 * 2, ""));

@@ -16,7 +16,7 @@ use crate::scenarios::support::files::{MADE, READ, REPAIRED, calm, makes_and_rea
 use crate::stats;
 use crate::trace;
 use crate::world::World;
-use mooseng::ids::ServerId;
+use mooseng_core::ids::ServerId;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {
@@ -107,7 +107,7 @@ pub(super) async fn are_whole_without(
 /// began before the files were read.
 async fn answers_again(began: u64) {
     within("ms until a disk answered again", 2 * HANGS, began, || {
-        let answers = mooseng::marks::hits().contains_key("store: disk answers again");
+        let answers = mooseng_core::marks::hits().contains_key("store: disk answers again");
         answers
             .then_some(())
             .ok_or_else(|| "the server has not noticed that its disk answers".to_owned())

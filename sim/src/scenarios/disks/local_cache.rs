@@ -11,7 +11,7 @@ use crate::rng::Rng;
 use crate::scenarios::support::calm_day::{CalmDay, Machine};
 use crate::scenarios::support::files::{READ_ONLY, calm, create, open};
 use crate::stats;
-use mooseng::client::Client;
+use mooseng_client::Client;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -12,16 +12,15 @@ use crate::harness::Scenario;
 use crate::rng::Rng;
 use crate::world::{NodeContext, NodeSpec, Options, Role, World};
 use crate::{stats, trace};
-use mooseng::erasure::Layout;
-use mooseng::ids::{LogIndex, NodeId, Uuid};
-use mooseng::limits::Limits;
-use mooseng::master::{Master, MasterConfig, format};
-use mooseng::pb;
-use mooseng::raft::{RESERVE, TABLES};
-use mooseng::seam::Mutex;
-use mooseng::seam::{Disk, OpenMode};
-use mooseng::tables::Db;
-use mooseng::{namespace, wal};
+use mooseng_core::erasure::Layout;
+use mooseng_core::ids::{LogIndex, NodeId, Uuid};
+use mooseng_core::limits::Limits;
+use mooseng_core::pb;
+use mooseng_core::seam::Mutex;
+use mooseng_core::seam::{Disk, OpenMode};
+use mooseng_master::{Master, MasterConfig, format};
+use mooseng_raft::{RESERVE, TABLES};
+use mooseng_tables::Db;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -165,7 +164,7 @@ struct GroupState {
 }
 
 impl Group {
-    fn state(&self) -> mooseng::seam::MutexGuard<'_, GroupState> {
+    fn state(&self) -> mooseng_core::seam::MutexGuard<'_, GroupState> {
         self.0.lock()
     }
 
@@ -325,7 +324,7 @@ impl Group {
                     format!("{name}: the rows hash to {hash:x?}, the state to {state:x}"),
                 );
             }
-            if let Err(broken) = namespace::check(&view) {
+            if let Err(broken) = mooseng_namespace::check(&view) {
                 violation("O10", format!("{name}: {broken}"));
             }
         }
@@ -628,8 +627,8 @@ impl StoppedDisk {
         expected
     }
 
-    fn log(&self) -> wal::Recovered {
-        wal::inspect(&*self.handle()).expect("an intact log")
+    fn log(&self) -> mooseng_wal::Recovered {
+        mooseng_wal::inspect(&*self.handle()).expect("an intact log")
     }
 
     /// The path of the live segment with this number, or of the last one.

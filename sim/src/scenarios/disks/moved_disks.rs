@@ -13,9 +13,9 @@ use crate::scenarios::support::calm_day::{CalmDay, Day};
 use crate::scenarios::support::files::{MADE, READ, REPAIRED, makes_and_reads_long};
 use crate::world::{Role, World};
 use crate::{stats, trace};
-use mooseng::ids::Uuid;
-use mooseng::seam::Disk;
-use mooseng::{codec, marks, pb, store};
+use mooseng_core::ids::Uuid;
+use mooseng_core::seam::Disk;
+use mooseng_core::{codec, marks, pb};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -109,8 +109,10 @@ pub(in crate::scenarios) fn prepare(world: &World, machine: &str, before: &[Uuid
         all.iter().filter(|id| !these.contains(id)).copied().collect()
     };
     let disks = disks(world, machine);
-    store::adopt(&disks, None, &without(&now, before), true).expect("the disks are adopted");
-    store::assemble(disks, None, &without(before, &now)).expect("the disks belong together");
+    mooseng_store::adopt(&disks, None, &without(&now, before), true)
+        .expect("the disks are adopted");
+    mooseng_store::assemble(disks, None, &without(before, &now))
+        .expect("the disks belong together");
 }
 
 /// Waits until all servers have reported, and none has two shards of a chunk.

@@ -13,9 +13,9 @@ use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
 use crate::scenarios::support::files::{READ_ONLY, calm, create};
 use crate::stats;
 use crate::world::World;
-use mooseng::client::Client;
-use mooseng::ids::InodeId;
-use mooseng::limits::CELL_BYTES;
+use mooseng_client::Client;
+use mooseng_core::ids::InodeId;
+use mooseng_core::limits::CELL_BYTES;
 use std::sync::Arc;
 use std::time::Duration;
 

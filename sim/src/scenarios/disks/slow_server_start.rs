@@ -19,7 +19,7 @@ use crate::scenarios::support::files::{make, names, read};
 use crate::stats;
 use crate::trace;
 use crate::world::World;
-use mooseng::client::Client;
+use mooseng_client::Client;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -67,7 +67,7 @@ async fn run(seed: u64) {
     .await;
     cluster.converge(world).await;
     for mark in ["chunkserver declared dead", "replica rebuilt"] {
-        if mooseng::marks::hits().contains_key(mark) {
+        if mooseng_core::marks::hits().contains_key(mark) {
             violation("O7", format!("while a chunkserver was starting: {mark}"));
         }
     }

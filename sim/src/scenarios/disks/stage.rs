@@ -11,8 +11,8 @@ use crate::scenarios::support::files::{make_long, read_long};
 use crate::scenarios::support::strikes::masters_know_rules;
 use crate::world::Options;
 use crate::world::newcomers::Identified;
-use mooseng::ids::ServerId;
-use mooseng::pb::{self, admin_call::Call};
+use mooseng_core::ids::ServerId;
+use mooseng_core::pb::{self, admin_call::Call};
 use std::time::Duration;
 use tokio::time::sleep;
 

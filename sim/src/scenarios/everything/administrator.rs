@@ -10,10 +10,10 @@ use crate::world::damage::victims;
 use crate::world::regions::REGIONS;
 use crate::world::{Power, Role};
 use crate::{stats, trace};
-use mooseng::namespace::DEFAULT_CLASS;
-use mooseng::pb::{
+use mooseng_core::pb::{
     self, access_request, admin_answer::Answer, admin_call::Call, snapshot_cmd::Kind,
 };
+use mooseng_namespace::DEFAULT_CLASS;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -241,7 +241,7 @@ impl Stage {
     /// Waits until a machine with new disks can have become a chunkserver. Its region may have no server left for a copy that was
     /// lost with the old disks, so the class gets no more copies.
     pub async fn after_lost_disk(&self) {
-        sleep(self.world.limits().server_dead + mooseng::chunkserver::REFUSED_PAUSE).await;
+        sleep(self.world.limits().server_dead + mooseng_chunkserver::REFUSED_PAUSE).await;
         if self.features.has(Feature::Regions) {
             self.insist(self.default_class(Some(pb::Policy::default()))).await;
         }
@@ -258,7 +258,7 @@ impl Stage {
             BTreeSet::from_iter(rows.map(|(_, row)| pb::region_of(&row.labels)))
         };
         if !regions(pb::ServerState::Draining).is_subset(&regions(pb::ServerState::Active)) {
-            mooseng::mark!("last chunkserver of a region drained");
+            mooseng_core::mark!("last chunkserver of a region drained");
             self.insist(self.default_class(Some(pb::Policy::default()))).await;
         }
     }

@@ -11,11 +11,11 @@ use crate::oracles::truth::{PURGED, ROOT, Snapshot};
 use crate::plan::{self, FaultClass};
 use crate::world::Role;
 use crate::{stats, trace};
-use mooseng::errno::Errno;
-use mooseng::namespace::tables::{Chunks, Inodes, Past, Refs};
-use mooseng::pb::{self, snapshot_cmd::Kind};
-use mooseng::posix::{SUMS, trash};
-use mooseng::tables::Read;
+use mooseng_core::errno::Errno;
+use mooseng_core::pb::{self, snapshot_cmd::Kind};
+use mooseng_core::posix::{SUMS, trash};
+use mooseng_namespace::tables::{Chunks, Inodes, Past, Refs};
+use mooseng_tables::Read;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -160,7 +160,7 @@ impl Stage {
             while self.ask(call.clone()).await.is_err()
                 && self.truth.model().now.history.snapshots.contains_key(id)
             {
-                mooseng::mark!("deletion of a snapshot meets a handover");
+                mooseng_core::mark!("deletion of a snapshot meets a handover");
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
         }
@@ -199,7 +199,7 @@ pub async fn purges_pause() {
         if stats::get(PURGED) == before {
             return;
         }
-        mooseng::maybe!(seconds == 30, "purging takes half a minute");
+        mooseng_core::maybe!(seconds == 30, "purging takes half a minute");
     }
 }
 

@@ -25,16 +25,16 @@ use crate::world::Role;
 use crate::world::newcomers::Identified;
 use crate::world::ports::PortOptions;
 use crate::{plan, stats, trace};
-use mooseng::backup::{self, Backup};
-use mooseng::errno::Errno;
-use mooseng::ids::{ROOT, ServerId};
-use mooseng::namespace::tables::Servers;
-use mooseng::pb::{self, access_request::Kind, admin_answer::Answer, admin_call::Call};
-use mooseng::posix::HISTORY_DIR;
-use mooseng::seam::OpenMode;
-use mooseng::tables::Read;
-use mooseng::trees::{clone, snapshots};
-use mooseng::wire::Direction;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{ROOT, ServerId};
+use mooseng_core::pb::{self, access_request::Kind, admin_answer::Answer, admin_call::Call};
+use mooseng_core::posix::HISTORY_DIR;
+use mooseng_core::seam::OpenMode;
+use mooseng_namespace::backup::{self, Backup};
+use mooseng_namespace::tables::Servers;
+use mooseng_tables::Read;
+use mooseng_trees::{clone, snapshots};
+use mooseng_wire::Direction;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -241,7 +241,7 @@ async fn moved_half_replica(plan: CalmDay) {
 /// O7: a read that needs many pages of extents ends, although another mount changes the file between any two of them.
 async fn restless_file(day: Day) {
     const PIECES: usize = 100;
-    plan::choose_point("size: mooseng::client::loader::EXTENTS_ASKED", Ratio::ALWAYS);
+    plan::choose_point("size: mooseng_client::loader::EXTENTS_ASKED", Ratio::ALWAYS);
     let program = day.program(1, |machine: Machine| async move {
         let (writer, reader) = (machine.mount().await, machine.mount().await);
         let (_, written) = create(&writer, "f").await;

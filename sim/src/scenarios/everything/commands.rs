@@ -8,10 +8,10 @@ use super::tenant::{Own, Tenant};
 use super::visits::{STALE_NS, Step, Trouble};
 use crate::oracles::truth::{Node, ROOT, Tree};
 use crate::trace;
-use mooseng::errno::Errno;
-use mooseng::pb::Period;
-use mooseng::trees::snapshots::{self, Change, Wanted};
-use mooseng::trees::{Fail, Report, clone, trash};
+use mooseng_core::errno::Errno;
+use mooseng_core::pb::Period;
+use mooseng_trees::snapshots::{self, Change, Wanted};
+use mooseng_trees::{Fail, Report, clone, trash};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -205,7 +205,7 @@ impl Tenant {
         };
         let asked = trash::Asked {
             since_ns: Some(since_ns),
-            now_ns: mooseng::seam::wall_ns(),
+            now_ns: mooseng_core::seam::wall_ns(),
             all: false,
             is_dry: false,
         };
@@ -294,7 +294,7 @@ impl Tenant {
             let is_right = match (old, new, found) {
                 (None, _, Some(Change::Added)) | (_, None, Some(Change::Removed)) => true,
                 (Some(old), Some(new), Some(Change::Changed)) => {
-                    mooseng::maybe!(
+                    mooseng_core::maybe!(
                         old.0 == new.0 && is_same(Some(old), Some(new)),
                         "snapshot lacks only the times of a file"
                     );

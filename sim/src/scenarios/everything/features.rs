@@ -113,7 +113,7 @@ impl Features {
 
 /// Gives every feature its counter, and adds the effects that only the masters' log and marks show.
 pub fn count_effects() {
-    let marked = |name| mooseng::marks::hits().get(name).copied().unwrap_or(0);
+    let marked = |name| mooseng_core::marks::hits().get(name).copied().unwrap_or(0);
     for feature in Feature::value_variants() {
         let more = match feature {
             Feature::Quotas => stats::get(truth::REFUSED),

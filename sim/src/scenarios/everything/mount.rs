@@ -3,10 +3,10 @@
 use crate::kernel::{Fd, FileLock, Kernel, LockCall, O_ACCMODE, O_CREAT, Process};
 use crate::rng::Rng;
 use bytes::Bytes;
-use mooseng::client::{Client, Handle, NewFile, NewNode, SetAttr};
-use mooseng::errno::Errno;
-use mooseng::ids::InodeId;
-use mooseng::pb::{FileKind, LockKind};
+use mooseng_client::{Client, Handle, NewFile, NewNode, SetAttr};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{FileKind, LockKind};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;

@@ -10,7 +10,7 @@ use crate::failure::violation;
 use crate::kernel::{LockCall, O_APPEND, O_CREAT, O_RDONLY, O_RDWR};
 use crate::oracles::truth::{Content, ROOT};
 use crate::world::Power;
-use mooseng::errno::Errno;
+use mooseng_core::errno::Errno;
 
 impl Tenant {
     fn visitor(&mut self) -> Visitor<'_> {
@@ -90,7 +90,7 @@ impl Tenant {
         let stays = || {
             let now = &truth.model().now;
             let is_same = now.tree.node(removed.ino).content.difference(&content.bytes()).is_none();
-            mooseng::maybe!(
+            mooseng_core::maybe!(
                 now.tree.find(ROOT, dir).is_some_and(|it| it != removed.dir),
                 "trash loses its directory"
             );

@@ -10,8 +10,8 @@ use crate::oracles::truth::{ACLS, Content, ROOT};
 use crate::rng::Rng;
 use crate::stats;
 use bytes::Bytes;
-use mooseng::errno::Errno;
-use mooseng::ids::InodeId;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
 use std::ops::Range;
 
 /// More than one stripe of each layout in the runs.

@@ -9,7 +9,7 @@ use crate::trace;
 use crate::world::absence::Why;
 use crate::world::damage::victims;
 use bytes::Bytes;
-use mooseng::pb::{self, admin_answer::Answer, admin_call::Call, change_disk_request::Change};
+use mooseng_core::pb::{self, admin_answer::Answer, admin_call::Call, change_disk_request::Change};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;

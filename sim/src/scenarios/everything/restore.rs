@@ -12,13 +12,13 @@ use crate::oracles::liveness::LEADER;
 use crate::oracles::truth::{Moment, may_lack_room};
 use crate::scenarios::disks::moved_disks;
 use crate::world::Role;
-use mooseng::backup::{self, Backup};
-use mooseng::ids::ServerId;
-use mooseng::master::RestorePlan;
-use mooseng::namespace::tables::Servers;
-use mooseng::pb::{self, admin_answer::Answer, admin_call::Call};
-use mooseng::seam::{Disk, OpenMode};
-use mooseng::tables::Read;
+use mooseng_core::ids::ServerId;
+use mooseng_core::pb::{self, admin_answer::Answer, admin_call::Call};
+use mooseng_core::seam::{Disk, OpenMode};
+use mooseng_master::RestorePlan;
+use mooseng_namespace::backup::{self, Backup};
+use mooseng_namespace::tables::Servers;
+use mooseng_tables::Read;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +37,7 @@ impl Stage {
             SimDisk::new("backups", DISK_BYTES, self.world.options.seed),
         );
         let (disk, last, rounds) = (machine.handle(0), rng.range(1, 3) as usize, rng.range(1, 3));
-        let foreign = pb::BackupHead::default().file_name();
+        let foreign = backup::file_name(&pb::BackupHead::default());
         disk.open(&foreign, OpenMode::Create).and_then(|_| disk.sync_dir("")).expect("room");
         let (mut right, mut saved) = (BTreeSet::from([foreign.clone()]), None);
         for _ in 0..rounds {
@@ -55,8 +55,10 @@ impl Stage {
                 }
             };
             machine.power_loss();
-            head.prune(&*disk, last).and_then(|()| Ok(disk.sync_dir("")?)).expect("the disk works");
-            let name = head.file_name();
+            backup::prune(&head, &*disk, last)
+                .and_then(|()| Ok(disk.sync_dir("")?))
+                .expect("the disk works");
+            let name = backup::file_name(&head);
             right.insert(name.clone());
             let older = Vec::from_iter(
                 right.range(..=name.clone()).rev().filter(|it| **it != foreign).skip(last).cloned(),
@@ -87,7 +89,8 @@ impl Stage {
         let first = ask(Default::default()).await.ok()?;
         let (head, kept) = (first.head.clone()?, self.truth.model().kept.take()?);
         let moment = kept.range(..=head.index).next_back()?.1.clone();
-        let written = backup::write((disk.clone(), &head.file_name()), first, ask).await.ok()?;
+        let written =
+            backup::write((disk.clone(), &backup::file_name(&head)), first, ask).await.ok()?;
         written.unwrap_or_else(|error| violation("O5", error.to_string()));
         Some((head, moment))
     }
@@ -137,7 +140,7 @@ impl Stage {
     /// The leader's rows of the chunkservers. Without any fault it may hand over to another region or a better clock.
     pub async fn servers(&self) -> Vec<(ServerId, pb::ServerRow)> {
         if self.cluster.leader(&self.world).is_none() {
-            mooseng::mark!("administrator meets a handover");
+            mooseng_core::mark!("administrator meets a handover");
             self.cluster.has_quorum(&self.world, LEADER).await;
         }
         self.cluster.calm_view(&self.world).range::<Servers>(&ServerId(0), None).flatten().collect()

@@ -5,9 +5,9 @@ use super::mount::{File, Mount};
 use crate::kernel::O_RDONLY;
 use crate::oracles::truth::{ACLS, Content, Node, ROOT, Removed, Snapshot, Truth};
 use crate::{stats, trace};
-use mooseng::errno::Errno;
-use mooseng::pb::Period;
-use mooseng::posix::{HISTORY_DIR, trash};
+use mooseng_core::errno::Errno;
+use mooseng_core::pb::Period;
+use mooseng_core::posix::{HISTORY_DIR, trash};
 
 /// The extended attribute that tenants set.
 pub const XATTR: &str = "user.note";

@@ -30,7 +30,7 @@ async fn run(seed: u64) {
     let day = CalmDay::new(seed).masters(3).clocks_off_ms(50).begin().await;
     let Day { world, cluster, steps } = &day;
     // A follower ends when its full disk cannot take the log, and the service manager starts it again.
-    mooseng::seam::spawn(world.clone().supervise());
+    mooseng_core::seam::spawn(world.clone().supervise());
     let program = day.program(1, writes);
     steps.wait_for(WRITING).await;
     let (full, mut rng) = (day.leader().await, world.rng("filler"));

@@ -16,12 +16,11 @@ use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
 use crate::scenarios::support::files::{READ_ONLY, try_create};
 use crate::world::{Role, World};
 use crate::{stats, trace};
-use mooseng::client::Client;
-use mooseng::errno::Errno;
-use mooseng::ids::{InodeId, ROOT};
-use mooseng::namespace;
-use mooseng::raft::RESERVE;
-use mooseng::seam;
+use mooseng_client::Client;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{InodeId, ROOT};
+use mooseng_core::seam;
+use mooseng_raft::RESERVE;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -113,11 +112,11 @@ async fn end(world: &World, cluster: &Cluster) {
     cluster.converge(world).await;
     for name in world.names(Role::Master) {
         let view = cluster.get(&name).expect("converged").view();
-        if let Err(broken) = namespace::check(&view) {
+        if let Err(broken) = mooseng_namespace::check(&view) {
             violation("O10", format!("{name}: {broken}"));
         }
     }
-    let again = mooseng::marks::hits().get("raft: checkpoint tried again").copied();
+    let again = mooseng_core::marks::hits().get("raft: checkpoint tried again").copied();
     stats::add("raft: checkpoint tried again", again.unwrap_or(0));
     if stats::get("processes that ended by themselves") > 0 {
         violation("O7", "a master ended because its disk was full".to_owned());

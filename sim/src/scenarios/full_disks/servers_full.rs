@@ -13,8 +13,8 @@ use crate::scenarios::support::files::try_create;
 use crate::stats;
 use crate::trace;
 use crate::world::{Role, World};
-use mooseng::client::{Client, Handle};
-use mooseng::errno::Errno;
+use mooseng_client::{Client, Handle};
+use mooseng_core::errno::Errno;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -14,9 +14,9 @@ use crate::stats;
 use crate::trace;
 use crate::world::{Role, World};
 use futures_util::future::join_all;
-use mooseng::client::Client;
-use mooseng::errno::Errno;
-use mooseng::ids::ROOT;
+use mooseng_client::Client;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::ROOT;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,7 +49,7 @@ async fn run(seed: u64) {
     // In half of the runs the removed files are in the trash, and in some of these also in automatic snapshots.
     let day = calm.production_limits().trash_s(seed / 2 % 2 * 86_400).begin().await;
     if seed % 8 >= 6 {
-        crate::scenarios::upkeep::set_history(&day, mooseng::pb::History::All).await;
+        crate::scenarios::upkeep::set_history(&day, mooseng_core::pb::History::All).await;
     }
     let writers = day.program(1, fill_twice);
     writers.ends(Duration::from_secs(200), "the writers do not end").await;
@@ -78,7 +78,7 @@ async fn fill_and_remove(machine: &Machine, mounts: &[Arc<Client>; 2], round: us
     check(&mounts[round], &files).await;
     // All writers go on at once, so the removal must free more than they need.
     let least = files.len().min(writers.len() + 1);
-    mooseng::maybe!(files.len() / 2 < least, "half of the files would free too little");
+    mooseng_core::maybe!(files.len() / 2 < least, "half of the files would free too little");
     let kept = files.split_off(least.max(files.len() / 2));
     join_all(files.iter().map(|name| remove(&mounts[1], name))).await;
     let removed = trace::now_ns();

@@ -21,11 +21,11 @@ use crate::scenarios::support::calm_day::CalmDay;
 use crate::stats;
 use crate::trace;
 use crate::world::{NodeContext, Options, Role};
-use mooseng::client::ClientConfig;
-use mooseng::errno::Errno;
-use mooseng::ids::ROOT;
-use mooseng::limits::Limits;
-use mooseng::seam;
+use mooseng_client::ClientConfig;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::ROOT;
+use mooseng_core::limits::Limits;
+use mooseng_core::seam;
 use mooseng_proptests::{App, FsOp, FsOut, ModelFs, OpGen, SplitMix, Weights, kernel_answers};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -125,7 +125,7 @@ fn striped(seed: u64) -> bool {
 /// A model with the rules that the masters follow.
 fn empty_model() -> ModelFs {
     let mut model = ModelFs::new(0);
-    (model.rules, model.frugal) = (mooseng::limits::RULES, true);
+    (model.rules, model.frugal) = (mooseng_core::limits::RULES, true);
     model
 }
 

@@ -9,7 +9,7 @@ use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::rng::Rng;
 use crate::{stats, trace};
-use mooseng::seam::{Disk, OpenMode};
+use mooseng_core::seam::{Disk, OpenMode};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ async fn run(seed: u64) {
             step(disk.as_ref(), &mut rng, &mut ledger);
             stats::count(stats::OPERATIONS);
         }
-        mooseng::seam::settle().await;
+        mooseng_core::seam::settle().await;
         trace::line("disk", &format!("power loss {round}"));
         sim.power_loss();
         sim.fence(round + 1);

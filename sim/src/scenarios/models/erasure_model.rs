@@ -8,7 +8,7 @@ use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::rng::Rng;
 use crate::stats;
-use mooseng::erasure::{Codec, Layout};
+use mooseng_core::erasure::{Codec, Layout};
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {

@@ -8,8 +8,8 @@
 use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::{stats, world};
-use mooseng::limits::Limits;
-use mooseng::marks;
+use mooseng_core::limits::Limits;
+use mooseng_core::marks;
 use mooseng_proptests::machine::run_seed;
 use std::panic::catch_unwind;
 use std::time::Duration;

@@ -9,9 +9,9 @@ use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::rng::Rng;
 use crate::stats;
-use mooseng::ids::{ReplicaKey, ServerId};
-use mooseng::pb;
-use mooseng::placement::{Candidate, Domains, Regions, Repair, ServerView, choose, health, plan};
+use mooseng_core::ids::{ReplicaKey, ServerId};
+use mooseng_core::pb;
+use mooseng_placement::{Candidate, Domains, Regions, Repair, ServerView, choose, health, plan};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -7,7 +7,7 @@ use crate::models::tables::{
     bad_disk, crash_everywhere, full_everywhere, full_for_long, read_for_long,
 };
 use crate::stats;
-use mooseng::marks;
+use mooseng_core::marks;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {

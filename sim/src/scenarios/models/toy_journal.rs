@@ -10,8 +10,8 @@ use crate::harness::Scenario;
 use crate::stats;
 use crate::world::inject::{Budget, chaos};
 use crate::world::{NodeContext, NodeSpec, Options, Role, World};
-use mooseng::seam::{self, Mutex};
-use mooseng::seam::{DiskFile, OpenMode};
+use mooseng_core::seam::{self, Mutex};
+use mooseng_core::seam::{DiskFile, OpenMode};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -129,7 +129,7 @@ async fn serve(context: NodeContext) {
     // Cuts off a torn record, because records behind it would not be read.
     file.set_len(*length.lock() as u64).expect("cut");
     file.sync_data().expect("sync");
-    mooseng::seam::settle().await;
+    mooseng_core::seam::settle().await;
     let listener = TcpListener::bind((context.ip, PORT)).await.expect("bind");
     while let Ok((stream, _)) = listener.accept().await {
         seam::spawn(answer(stream, file.clone(), length.clone()));
@@ -150,10 +150,10 @@ async fn answer(mut stream: TcpStream, file: Arc<dyn DiskFile>, length: Arc<Mute
         }
         // Leaves time for a power loss between write and sync.
         tokio::time::sleep(Duration::from_millis(4)).await;
-        if !mooseng::planted!(RECORD_ACKED_BEFORE_FSYNC) && file.sync_data().is_err() {
+        if !mooseng_core::planted!(RECORD_ACKED_BEFORE_FSYNC) && file.sync_data().is_err() {
             return;
         }
-        mooseng::seam::settle().await;
+        mooseng_core::seam::settle().await;
         let sent = stream.write_u64(number).await.is_ok() && stream.flush().await.is_ok();
         if !sent {
             return;

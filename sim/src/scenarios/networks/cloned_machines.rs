@@ -111,19 +111,19 @@ async fn old_copy_waits(day: &Day, original: &str, clone: &str) {
 /// The original has become the leader. Its followers refuse the clone until one of them leads. Afterwards the original
 /// runs again.
 async fn old_copy_does_not_vote(day: &Day, original: &str, clone: &str) {
-    mooseng::mark!("old copy of the leader starts");
+    mooseng_core::mark!("old copy of the leader starts");
     let world = &day.world;
     world.kill(original);
     world.restart(clone).await;
     sleep(Duration::from_millis(200)).await;
     world.kill(clone);
-    if !mooseng::marks::hits().contains_key("old copy of a master kept from moving") {
+    if !mooseng_core::marks::hits().contains_key("old copy of a master kept from moving") {
         violation("O7", "the followers have accepted an old copy of their leader");
     }
     sleep(Duration::from_secs(3)).await;
     world.restart(original).await;
     sleep(Duration::from_secs(3)).await;
-    mooseng::maybe!(
+    mooseng_core::maybe!(
         day.cluster.leader_name(world).as_deref() == Some(original),
         "original leads again"
     );

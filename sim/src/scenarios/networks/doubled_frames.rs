@@ -11,7 +11,7 @@ use crate::scenarios::support::calm_day::{CalmDay, Machine};
 use crate::scenarios::support::files::{make, names, read};
 use crate::world::Role;
 use futures_util::future::join_all;
-use mooseng::client::Client;
+use mooseng_client::Client;
 use std::sync::Arc;
 use std::time::Duration;
 

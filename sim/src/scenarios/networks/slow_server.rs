@@ -12,7 +12,7 @@ use crate::scenarios::support::files::{calm, create};
 use crate::world::Role;
 use crate::world::ports::PortOptions;
 use crate::{stats, trace};
-use mooseng::client::Client;
+use mooseng_client::Client;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -14,8 +14,8 @@ use crate::oracles::liveness::CONVERGED;
 use crate::scenarios::support::calm_day::{CalmDay, Day};
 use crate::scenarios::support::files::{MADE, READ, REPAIRED, makes_and_reads};
 use crate::world::Role;
-use mooseng::namespace::tables::Servers;
-use mooseng::tables::Read;
+use mooseng_namespace::tables::Servers;
+use mooseng_tables::Read;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {

@@ -6,13 +6,13 @@ use crate::rng::Rng;
 use crate::scenarios::everything::noise;
 use crate::stats;
 use bytes::Bytes;
-use mooseng::errno::Errno;
-use mooseng::objects::checksums::Hasher;
-use mooseng::objects::{
+use mooseng_core::errno::Errno;
+use mooseng_core::pb::{About, Condition};
+use mooseng_core::trust::hex;
+use mooseng_objects::checksums::Hasher;
+use mooseng_objects::{
     Bucket, Completion, Error, Listing, Object, Part, Result, Store, Stored, Sweeper, Writer,
 };
-use mooseng::pb::{About, Condition};
-use mooseng::trust::hex;
 use std::time::Duration;
 
 struct Gateway<'a> {

@@ -24,12 +24,12 @@ use crate::world::damage::damage;
 use crate::world::inject::{Budget, chaos};
 use crate::world::{NodeContext, Options, World};
 use crate::{plan, stats, trace};
-use mooseng::client::{Client, ClientConfig};
-use mooseng::errno::Errno;
-use mooseng::namespace::tables::{Inodes, Trash};
-use mooseng::objects::Store;
-use mooseng::seam::{self, Mutex};
-use mooseng::tables::Read;
+use mooseng_client::{Client, ClientConfig};
+use mooseng_core::errno::Errno;
+use mooseng_core::seam::{self, Mutex};
+use mooseng_namespace::tables::{Inodes, Trash};
+use mooseng_objects::Store;
+use mooseng_tables::Read;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -164,7 +164,7 @@ impl Process {
                 Err(Errno::ENOSPC) if lacks_servers => stats::count("error: too few chunkservers"),
                 // O11: the next descriptor of a closed file reports its loss, once. A step leaves one file dirty at most.
                 Err(Errno::EIO) if before.lost_bytes > reported => {
-                    mooseng::mark!("loss reported in a later step");
+                    mooseng_core::mark!("loss reported in a later step");
                     reported = before.lost_bytes;
                 }
                 // O22 judges each refusal of the masters.

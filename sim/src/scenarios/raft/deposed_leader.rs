@@ -16,11 +16,11 @@ use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
 use crate::stats;
 use crate::world::{Role, World};
 use crate::{plan, trace};
-use mooseng::client::{Client, NewNode};
-use mooseng::errno::Errno;
-use mooseng::ids::ROOT;
-use mooseng::pb::FileKind;
-use mooseng::seam;
+use mooseng_client::{Client, NewNode};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::ROOT;
+use mooseng_core::pb::FileKind;
+use mooseng_core::seam;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -14,7 +14,7 @@ use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
 use crate::scenarios::support::files::{calm, create};
 use crate::stats;
 use crate::trace;
-use mooseng::client::Client;
+use mooseng_client::Client;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -11,7 +11,7 @@ use crate::oracles::liveness::LEADER;
 use crate::plan::{self, FaultClass};
 use crate::scenarios::support::calm_day::{CalmDay, Day};
 use crate::stats;
-use mooseng::ids::NodeId;
+use mooseng_core::ids::NodeId;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {

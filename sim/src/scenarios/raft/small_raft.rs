@@ -19,14 +19,13 @@ use crate::oracles::persist::Persist;
 use crate::oracles::raft::Raft;
 use crate::stats;
 use crate::world::{NodeContext, NodeSpec, Options, Power, Role, World};
-use mooseng::ids::ROOT;
-use mooseng::limits::Limits;
-use mooseng::namespace;
-use mooseng::pb::{self, op, query};
-use mooseng::seam;
-use mooseng::seam::Mutex;
-use mooseng::wire::calls::{OpenSession, SubmitBatch};
-use mooseng::wire::{Call, CallError, Identity, Pool, RefusalCode, Role as WireRole};
+use mooseng_core::ids::ROOT;
+use mooseng_core::limits::Limits;
+use mooseng_core::pb::{self, op, query};
+use mooseng_core::seam;
+use mooseng_core::seam::Mutex;
+use mooseng_wire::calls::{OpenSession, SubmitBatch};
+use mooseng_wire::{Call, CallError, Identity, Pool, RefusalCode, Role as WireRole};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -208,14 +207,14 @@ fn check(world: &World, masters: &Masters, done: &Done) {
     let answered = progress(done, |progress| progress.answered.clone());
     for master in world.names(Role::Master) {
         let view = masters.get(&master).expect("converged").view();
-        if let Err(broken) = namespace::check(&view) {
+        if let Err(broken) = mooseng_namespace::check(&view) {
             violation("O10", format!("{master}: {broken}"));
         }
         for name in &answered {
             let lookup = pb::LookupQuery { parent: ROOT.0, name: name.clone().into() };
             let query =
                 pb::Query { query: Some(query::Query::Lookup(lookup)), ..Default::default() };
-            let found = namespace::query(&view, &query).expect("tables");
+            let found = mooseng_namespace::query(&view, &query).expect("tables");
             if found.errno != 0 {
                 violation("O3", format!("{master}: {name} was created, but does not exist"));
             }

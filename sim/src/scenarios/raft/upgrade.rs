@@ -16,9 +16,9 @@ use crate::scenarios::support::files::{calm, create, make, read};
 use crate::stats;
 use crate::trace;
 use crate::world::{Options, Role};
-use mooseng::client::Client;
-use mooseng::ids::ROOT;
-use mooseng::limits::RULES;
+use mooseng_client::Client;
+use mooseng_core::ids::ROOT;
+use mooseng_core::limits::RULES;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -40,7 +40,7 @@ pub const SCENARIO: Scenario = Scenario {
 };
 
 /// The rules of the versions 0.1.0, 0.3.0 and 0.2.0.
-const OLD: [u32; 3] = [0, mooseng::posix::RULES_0_3, mooseng::posix::RULES_0_2];
+const OLD: [u32; 3] = [0, mooseng_core::posix::RULES_0_3, mooseng_core::posix::RULES_0_2];
 /// Mounts that work during the upgrade.
 const MOUNTS: u32 = 2;
 /// The rules must be raised within this time after the last upgrade.
@@ -58,7 +58,7 @@ async fn run(seed: u64) {
     let old = OLD[(seed % OLD.len() as u64) as usize];
     machines.iter().for_each(|name| cluster.install(name, old));
     // Chunks change while the leader counts them.
-    let counted = "size: mooseng::master::chunkservers::digests::COUNTED_AT_ONCE";
+    let counted = "size: mooseng_master::chunkservers::digests::COUNTED_AT_ONCE";
     crate::plan::choose_point(counted, crate::rng::Ratio::ALWAYS);
     day.form().await;
     let ended = Arc::new(AtomicU32::new(0));

@@ -13,11 +13,11 @@ use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
 use crate::stats;
 use crate::trace;
 use crate::world::{NodeContext, Role, World};
-use mooseng::client::NewNode;
-use mooseng::errno::Errno;
-use mooseng::ids::ROOT;
-use mooseng::pb::FileKind;
-use mooseng::seam::Mutex;
+use mooseng_client::NewNode;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::ROOT;
+use mooseng_core::pb::FileKind;
+use mooseng_core::seam::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -71,7 +71,7 @@ struct Seen {
 }
 
 impl Watch {
-    fn seen(&self) -> mooseng::seam::MutexGuard<'_, Seen> {
+    fn seen(&self) -> mooseng_core::seam::MutexGuard<'_, Seen> {
         self.seen.lock()
     }
 

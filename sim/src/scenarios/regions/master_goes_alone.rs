@@ -18,12 +18,12 @@ use crate::world::newcomers::Identified;
 use crate::world::regions::{Distances, REGIONS};
 use crate::world::{Power, Role, World};
 use crate::{stats, trace};
-use mooseng::client::{Client, SetAttr};
-use mooseng::ids::{ChunkId, InodeId, ROOT};
-use mooseng::master::AloneError;
-use mooseng::namespace::tables::{Chunks, Inodes};
-use mooseng::raft::RaftNode;
-use mooseng::tables::Read;
+use mooseng_client::{Client, SetAttr};
+use mooseng_core::ids::{ChunkId, InodeId, ROOT};
+use mooseng_master::AloneError;
+use mooseng_namespace::tables::{Chunks, Inodes};
+use mooseng_raft::RaftNode;
+use mooseng_tables::Read;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -252,7 +252,7 @@ impl Run {
                 if let Ok(Ok(_)) = tokio::time::timeout(Duration::from_secs(15), untold).await {
                     violation("O17", "a mount follows one master of three without being told to");
                 }
-                let told = old.map(|old| mooseng::admission::Admission { survivor: key, ..old });
+                let told = old.map(|old| mooseng_admission::Admission { survivor: key, ..old });
                 Client::connect_with(machine.config.clone(), told).await.expect("the key is right");
             }
         };

@@ -12,10 +12,10 @@ use crate::scenarios::support::calm_day::{CalmDay, Day};
 use crate::scenarios::support::region_steps::{FAR_READS, FarReads, Synced, burns, read, write};
 use crate::world::regions::{Distances, REGIONS};
 use crate::{stats, trace};
-use mooseng::ids::{ChunkId, ServerId};
-use mooseng::namespace::tables::{Chunks, Servers};
-use mooseng::pb;
-use mooseng::tables::Read;
+use mooseng_core::ids::{ChunkId, ServerId};
+use mooseng_core::pb;
+use mooseng_namespace::tables::{Chunks, Servers};
+use mooseng_tables::Read;
 use std::time::Duration;
 use tokio::time::sleep;
 

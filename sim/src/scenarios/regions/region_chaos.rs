@@ -15,7 +15,7 @@ use crate::scenarios::chaos::namespace_chaos;
 use crate::stats;
 use crate::world::regions::REGIONS;
 use crate::world::{Options, Role, World};
-use mooseng::seam;
+use mooseng_core::seam;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;

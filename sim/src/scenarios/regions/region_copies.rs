@@ -16,7 +16,7 @@ use crate::scenarios::support::region_steps::{
 };
 use crate::world::regions::{Distances, REGIONS};
 use crate::{stats, trace};
-use mooseng::pb;
+use mooseng_core::pb;
 use std::time::Duration;
 use tokio::time::sleep;
 

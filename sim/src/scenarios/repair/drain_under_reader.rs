@@ -11,8 +11,8 @@ use crate::plan::{self, FaultClass};
 use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
 use crate::scenarios::support::files::{READ_ONLY, calm, create};
 use crate::stats;
-use mooseng::client::{Client, Handle};
-use mooseng::ids::InodeId;
+use mooseng_client::{Client, Handle};
+use mooseng_core::ids::InodeId;
 use std::sync::Arc;
 use std::time::Duration;
 

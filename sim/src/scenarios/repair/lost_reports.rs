@@ -12,7 +12,7 @@ use crate::rng::{Ratio, Rng};
 use crate::scenarios::chaos::cluster_chaos;
 use crate::stats;
 use crate::world::{NetOptions, Options, World};
-use mooseng::seam;
+use mooseng_core::seam;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -19,11 +19,11 @@ use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
 use crate::scenarios::support::files::{make, names, read};
 use crate::stats;
 use crate::world::World;
-use mooseng::client::Client;
-use mooseng::ids::ChunkId;
-use mooseng::namespace::tables::Chunks;
-use mooseng::pb::{Chunk, ChunkState};
-use mooseng::tables::Read;
+use mooseng_client::Client;
+use mooseng_core::ids::ChunkId;
+use mooseng_core::pb::{Chunk, ChunkState};
+use mooseng_namespace::tables::Chunks;
+use mooseng_tables::Read;
 use std::sync::Arc;
 
 pub const SCENARIO: Scenario = Scenario {
@@ -51,7 +51,7 @@ async fn run(seed: u64) {
     plan::choose_point("chunkserver: report begun anew", Ratio::one_in(1));
     let program = day.program(1, writes_and_stays);
     steps.wait_for(WRITTEN).await;
-    if mooseng::marks::hits().contains_key("chunk sealed by the master") {
+    if mooseng_core::marks::hits().contains_key("chunk sealed by the master") {
         violation("O6", "the masters sealed a chunk under its writer, although it has no damage");
     }
     let (chunk, [victim, other]) = open_chunk(world, cluster);

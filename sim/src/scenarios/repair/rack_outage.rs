@@ -14,8 +14,8 @@ use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
 use crate::scenarios::support::files::{FILE_BYTES, make_long, names, read_long};
 use crate::world::Options;
 use crate::{stats, trace};
-use mooseng::client::Client;
-use mooseng::limits::CELL_BYTES;
+use mooseng_client::Client;
+use mooseng_core::limits::CELL_BYTES;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -20,13 +20,12 @@ use crate::scenarios::support::files::{calm, make, names, read};
 use crate::stats;
 use crate::trace;
 use crate::world::World;
-use mooseng::chunkserver::REFUSED_PAUSE;
-use mooseng::client::Client;
-use mooseng::ids::{ChunkId, Generation, ROOT, ServerId};
-use mooseng::namespace;
-use mooseng::namespace::tables::{Chunks, Doomed, Servers};
-use mooseng::pb::ServerState;
-use mooseng::tables::Read;
+use mooseng_chunkserver::REFUSED_PAUSE;
+use mooseng_client::Client;
+use mooseng_core::ids::{ChunkId, Generation, ROOT, ServerId};
+use mooseng_core::pb::ServerState;
+use mooseng_namespace::tables::{Chunks, Doomed, Servers};
+use mooseng_tables::Read;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -169,7 +168,7 @@ async fn is_forgotten(world: &World, cluster: &Cluster, server: ServerId) {
     })
     .await;
     let view = cluster.calm_view(world);
-    let (left, sound) = (rows_of(&view, server), namespace::check(&view));
+    let (left, sound) = (rows_of(&view, server), mooseng_namespace::check(&view));
     if left > 0 || sound.is_err() {
         violation("O10", format!("{left} rows of {server} are left; {sound:?}"));
     }
@@ -194,7 +193,7 @@ async fn comes_back(world: &World, cluster: &Cluster, name: &str) {
     };
     world.restart(name).await;
     tokio::time::sleep(REFUSED_PAUSE * 2).await;
-    if is_known() || !mooseng::marks::hits().contains_key("removed chunkserver refused") {
+    if is_known() || !mooseng_core::marks::hits().contains_key("removed chunkserver refused") {
         violation("O10", format!("{name} was removed, and the masters accept its old disk"));
     }
     world.power_loss(name);

@@ -14,9 +14,9 @@ use crate::scenarios::support::calm_day::{CalmDay, Day};
 use crate::scenarios::support::files::{MADE, READ, REPAIRED, makes_and_reads};
 use crate::stats;
 use crate::world::World;
-use mooseng::ids::ServerId;
-use mooseng::namespace::tables::Servers;
-use mooseng::tables::Read;
+use mooseng_core::ids::ServerId;
+use mooseng_namespace::tables::Servers;
+use mooseng_tables::Read;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {

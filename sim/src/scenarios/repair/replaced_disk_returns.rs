@@ -16,10 +16,10 @@ use crate::scenarios::support::files::{MADE, READ, REPAIRED, makes_and_reads};
 use crate::stats;
 use crate::trace;
 use crate::world::World;
-use mooseng::ids::ServerId;
-use mooseng::namespace::tables::Servers;
-use mooseng::pb::ServerState;
-use mooseng::tables::Read;
+use mooseng_core::ids::ServerId;
+use mooseng_core::pb::ServerState;
+use mooseng_namespace::tables::Servers;
+use mooseng_tables::Read;
 
 pub const SCENARIO: Scenario = Scenario {
     name: "replaced_disk_returns",

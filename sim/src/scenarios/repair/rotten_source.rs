@@ -14,8 +14,8 @@ use crate::scenarios::support::calm_day::{CalmDay, Day};
 use crate::scenarios::support::files::{MADE, READ, REPAIRED, makes_and_reads_long};
 use crate::stats;
 use crate::world::World;
-use mooseng::ids::{ChunkId, ServerId};
-use mooseng::tables::Read;
+use mooseng_core::ids::{ChunkId, ServerId};
+use mooseng_tables::Read;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -67,7 +67,7 @@ async fn run(seed: u64) {
     world.restart(&name).await;
     cluster.converge(world).await;
     chunks::check(world, cluster).await;
-    let met = mooseng::marks::hits().get("chunkserver: corrupt source of a rebuild").copied();
+    let met = mooseng_core::marks::hits().get("chunkserver: corrupt source of a rebuild").copied();
     stats::add("rotten shards that repair met", met.unwrap_or(0));
 }
 

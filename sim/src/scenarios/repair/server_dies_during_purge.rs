@@ -13,11 +13,11 @@ use crate::stats;
 use crate::trace;
 use crate::world::Role;
 use futures_util::future::join_all;
-use mooseng::client::Client;
-use mooseng::ids::{ROOT, ServerId};
-use mooseng::namespace::tables::{Orphans, Servers};
-use mooseng::pb::ServerState;
-use mooseng::tables::Read;
+use mooseng_client::Client;
+use mooseng_core::ids::{ROOT, ServerId};
+use mooseng_core::pb::ServerState;
+use mooseng_namespace::tables::{Orphans, Servers};
+use mooseng_tables::Read;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -17,11 +17,11 @@ use crate::stats;
 use crate::trace;
 use crate::world::World;
 use futures_util::future::join_all;
-use mooseng::client::Client;
-use mooseng::ids::{ChunkId, Generation, ROOT, ServerId};
-use mooseng::namespace::tables::{Chunks, Doomed};
-use mooseng::pb::ChunkState;
-use mooseng::tables::Read;
+use mooseng_client::Client;
+use mooseng_core::ids::{ChunkId, Generation, ROOT, ServerId};
+use mooseng_core::pb::ChunkState;
+use mooseng_namespace::tables::{Chunks, Doomed};
+use mooseng_tables::Read;
 use std::sync::Arc;
 use std::time::Duration;
 

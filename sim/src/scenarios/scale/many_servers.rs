@@ -13,9 +13,9 @@ use crate::scenarios::support::files::{READ_ONLY, calm, create, open};
 use crate::trace;
 use bytes::Bytes;
 use futures_util::future::join_all;
-use mooseng::client::Client;
-use mooseng::namespace::tables::Extents;
-use mooseng::tables::Read;
+use mooseng_client::Client;
+use mooseng_namespace::tables::Extents;
+use mooseng_tables::Read;
 use std::sync::Arc;
 
 pub const SCENARIO: Scenario = Scenario {

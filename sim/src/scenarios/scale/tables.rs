@@ -11,11 +11,11 @@ use crate::scenarios::support::files::calm;
 use crate::stats;
 use crate::world::frames::Watcher;
 use futures_util::future::join_all;
-use mooseng::client::NewNode;
-use mooseng::ids::{InodeId, ROOT};
-use mooseng::pb::FileKind;
-use mooseng::wire::hook::FrameInfo;
-use mooseng::wire::{Call, calls};
+use mooseng_client::NewNode;
+use mooseng_core::ids::{InodeId, ROOT};
+use mooseng_core::pb::FileKind;
+use mooseng_wire::hook::FrameInfo;
+use mooseng_wire::{Call, calls};
 use std::time::Duration;
 use tokio::time::sleep;
 

@@ -12,10 +12,10 @@ use crate::scenarios::support::calm_day::{Day, Machine};
 use crate::scenarios::support::files::{calm, create};
 use crate::trace;
 use bytes::Bytes;
-use mooseng::ids::{ChunkId, InodeId, ROOT, ServerId};
-use mooseng::namespace::tables::Chunks;
-use mooseng::pb::{self, admin_call::Call};
-use mooseng::tables::Read;
+use mooseng_core::ids::{ChunkId, InodeId, ROOT, ServerId};
+use mooseng_core::pb::{self, admin_call::Call};
+use mooseng_namespace::tables::Chunks;
+use mooseng_tables::Read;
 use std::time::Duration;
 
 pub const SMALL: Scenario = Scenario {

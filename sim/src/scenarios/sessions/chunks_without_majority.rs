@@ -13,9 +13,9 @@ use crate::scenarios::support::files::{calm, create};
 use crate::stats;
 use crate::trace;
 use crate::world::Role;
-use mooseng::client::Client;
-use mooseng::namespace::tables::OpenChunks;
-use mooseng::tables::Read;
+use mooseng_client::Client;
+use mooseng_namespace::tables::OpenChunks;
+use mooseng_tables::Read;
 use std::sync::Arc;
 use std::time::Duration;
 

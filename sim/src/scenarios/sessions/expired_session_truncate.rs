@@ -12,8 +12,8 @@ use crate::harness::Scenario;
 use crate::scenarios::support::calm_day::{CalmDay, Machine};
 use crate::scenarios::support::files::{READ_ONLY, READ_WRITE, calm, create, open};
 use crate::stats;
-use mooseng::client::{Client, SetAttr};
-use mooseng::ids::InodeId;
+use mooseng_client::{Client, SetAttr};
+use mooseng_core::ids::InodeId;
 use std::sync::Arc;
 use std::time::Duration;
 

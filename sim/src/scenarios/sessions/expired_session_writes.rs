@@ -14,7 +14,7 @@ use crate::scenarios::support::calm_day::{CalmDay, Day, Machine, silence_client}
 use crate::scenarios::support::files::{READ_WRITE, calm, create, names, open};
 use crate::stats;
 use futures_util::future::join_all;
-use mooseng::client::{Client, Handle};
+use mooseng_client::{Client, Handle};
 use std::sync::Arc;
 use std::time::Duration;
 

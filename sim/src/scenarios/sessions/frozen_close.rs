@@ -15,8 +15,8 @@ use crate::scenarios::support::files::{
 };
 use crate::stats;
 use crate::world::Role;
-use mooseng::client::Client;
-use mooseng::ids::ROOT;
+use mooseng_client::Client;
+use mooseng_core::ids::ROOT;
 use std::sync::Arc;
 use std::time::Duration;
 

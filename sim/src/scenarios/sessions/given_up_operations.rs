@@ -13,11 +13,11 @@ use crate::stats;
 use crate::trace;
 use crate::world::Role;
 use futures_util::future::join_all;
-use mooseng::client::Client;
-use mooseng::errno::Errno;
-use mooseng::ids::ROOT;
-use mooseng::namespace::tables::{Pins, Sessions};
-use mooseng::tables::Read;
+use mooseng_client::Client;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::ROOT;
+use mooseng_namespace::tables::{Pins, Sessions};
+use mooseng_tables::Read;
 use std::sync::Arc;
 use std::time::Duration;
 

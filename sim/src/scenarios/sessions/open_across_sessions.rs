@@ -12,8 +12,8 @@ use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
 use crate::scenarios::support::files::{FILE_BYTES, READ_ONLY, calm, make, names, open, written};
 use crate::stats;
 use futures_util::future::join_all;
-use mooseng::client::{Client, Handle};
-use mooseng::ids::ROOT;
+use mooseng_client::{Client, Handle};
+use mooseng_core::ids::ROOT;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -12,10 +12,10 @@ use crate::scenarios::support::calm_day::{CalmDay, Machine};
 use crate::scenarios::support::files::{FILE_BYTES, calm, create, make, open, written};
 use crate::scenarios::support::strikes::masters_know_rules;
 use crate::stats;
-use mooseng::client::{Client, SetAttr};
-use mooseng::errno::Errno;
-use mooseng::ids::InodeId;
-use mooseng::pb::LockKind;
+use mooseng_client::{Client, SetAttr};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::LockKind;
 use std::sync::Arc;
 use std::time::Duration;
 

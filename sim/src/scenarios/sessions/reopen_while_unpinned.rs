@@ -11,8 +11,8 @@ use crate::scenarios::support::calm_day::{CalmDay, Machine};
 use crate::scenarios::support::files::{FILE_BYTES, READ_ONLY, calm, make, names, written};
 use crate::stats;
 use futures_util::future::join_all;
-use mooseng::client::{Client, Handle};
-use mooseng::ids::{InodeId, ROOT};
+use mooseng_client::{Client, Handle};
+use mooseng_core::ids::{InodeId, ROOT};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -11,9 +11,9 @@ use crate::scenarios::support::calm_day::{CalmDay, Day, Machine, silence_client}
 use crate::stats;
 use crate::trace;
 use crate::world::World;
-use mooseng::client::Client;
-use mooseng::pb::proposal::Kind;
-use mooseng::raft::{Applied, Taken};
+use mooseng_client::Client;
+use mooseng_core::pb::proposal::Kind;
+use mooseng_raft::{Applied, Taken};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;

@@ -10,7 +10,7 @@ use crate::plan::{self, FaultClass};
 use crate::rng::{Ratio, Rng};
 use crate::world::regions::Distances;
 use crate::world::{NetOptions, NodeContext, Options, Role, World};
-use mooseng::client::{Client, ClientConfig};
+use mooseng_client::{Client, ClientConfig};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
@@ -267,7 +267,7 @@ impl Machine {
                     .await;
             }
         };
-        self.world().options.takeovers.then(|| mooseng::seam::spawn(upgrades));
+        self.world().options.takeovers.then(|| mooseng_core::seam::spawn(upgrades));
     }
 
     pub fn world(&self) -> Arc<World> {

@@ -4,10 +4,10 @@ use super::calm_day::Machine;
 use crate::failure::violation;
 use crate::stats;
 use futures_util::future::join_all;
-use mooseng::client::{Client, Handle, NewFile};
-use mooseng::errno::Errno;
-use mooseng::ids::{InodeId, ROOT};
-use mooseng::pb::Attr;
+use mooseng_client::{Client, Handle, NewFile};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{InodeId, ROOT};
+use mooseng_core::pb::Attr;
 use std::sync::Arc;
 
 /// Open flags: O_RDONLY and O_RDWR.

@@ -6,7 +6,7 @@ use crate::plan::{self, FaultClass};
 use crate::rng::{Ratio, Rng};
 use crate::world::NetOptions;
 use crate::{stats, trace};
-use mooseng::limits::RULES;
+use mooseng_core::limits::RULES;
 use std::time::Duration;
 
 /// The leader must have raised the rules to the newest ones within this time.

@@ -12,8 +12,8 @@ use crate::scenarios::support::files::{FILE_BYTES, calm, create, make, read, wri
 use crate::scenarios::support::strikes::masters_know_rules;
 use crate::trace;
 use crate::world::Role;
-use mooseng::client::Client;
-use mooseng::pb::{self, admin_call::Call};
+use mooseng_client::Client;
+use mooseng_core::pb::{self, admin_call::Call};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -45,9 +45,8 @@ async fn run(seed: u64) {
     day.program(1, promises).ends(PATIENCE, "the mounts do not finish").await;
     sleep(Duration::from_secs(30)).await;
     super::rests(&day, 10, 2).await;
-    let promised = mooseng::namespace::account(&day.cluster.calm_view(&day.world), 0)
-        .expect("tables")
-        .promised;
+    let promised =
+        mooseng_namespace::account(&day.cluster.calm_view(&day.world), 0).expect("tables").promised;
     if promised.unwrap_or_default() != pb::Amount::ZERO {
         violation("O22", format!("{promised:?} stay promised to idle mounts"));
     }
@@ -91,7 +90,7 @@ async fn promises(mut machine: Machine) -> [Arc<Client>; 2] {
     }
     world.names(Role::Chunkserver).iter().for_each(|name| world.pause(name));
     store(&client, "promised").await;
-    let extends = mooseng::seam::spawn(extend(client.clone(), "extended"));
+    let extends = mooseng_core::seam::spawn(extend(client.clone(), "extended"));
     // The mount has asked for a smaller allowance by then.
     sleep(Duration::from_millis(2_500)).await;
     let mut size = len;

@@ -15,13 +15,13 @@ use crate::scenarios::support::files::{make, names};
 use crate::scenarios::support::strikes::masters_know_rules;
 use crate::stats;
 use crate::world::newcomers::Identified;
-use mooseng::backup::{self, Backup, BackupError};
-use mooseng::ids::Uuid;
-use mooseng::master::{self, RestoreError, RestorePlan};
-use mooseng::namespace::tables::Parties;
-use mooseng::pb::{self, BackupPiece, admin_call::Call, upkeep_cmd::Kind};
-use mooseng::seam::{Disk, OpenMode};
-use mooseng::tables::Read;
+use mooseng_core::ids::Uuid;
+use mooseng_core::pb::{self, BackupPiece, admin_call::Call, upkeep_cmd::Kind};
+use mooseng_core::seam::{Disk, OpenMode};
+use mooseng_master::{RestoreError, RestorePlan};
+use mooseng_namespace::backup::{self, Backup, BackupError};
+use mooseng_namespace::tables::Parties;
+use mooseng_tables::Read;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -166,7 +166,7 @@ async fn damage(disk: &Arc<SimDisk>, pieces: &[BackupPiece], seed: u64) {
     };
     let all = disk.written(NAME).expect("it is written");
     let end_of = |at| {
-        at + mooseng::codec::decode_record(mooseng::codec::kind::BACKUP_PIECE, &all[at..])
+        at + mooseng_core::codec::decode_record(mooseng_core::codec::kind::BACKUP_PIECE, &all[at..])
             .expect("whole")
             .1
     };
@@ -209,7 +209,7 @@ async fn damage(disk: &Arc<SimDisk>, pieces: &[BackupPiece], seed: u64) {
 fn prune(disk: &dyn Disk, head: &pb::BackupHead) {
     let name = |seconds: i64, end| {
         let time_ns = head.time_ns.saturating_add_signed(seconds * 1_000_000_000);
-        pb::BackupHead { time_ns, ..head.clone() }.file_name() + end
+        backup::file_name(&pb::BackupHead { time_ns, ..head.clone() }) + end
     };
     let stay = [
         NAME.to_owned(),
@@ -223,7 +223,7 @@ fn prune(disk: &dyn Disk, head: &pb::BackupHead) {
         disk.open(name, OpenMode::Create).expect("room");
     }
     require(
-        head.prune(disk, 2).is_ok() && disk.list("").is_ok_and(|left| left == stay),
+        backup::prune(head, disk, 2).is_ok() && disk.list("").is_ok_and(|left| left == stay),
         "the last two stay",
     );
 }
@@ -250,13 +250,13 @@ async fn restore(day: &Day, backup: Arc<Backup>) {
     }
     let spare = SimDisk::new("spare", DISK_BYTES, 0).handle(0);
     let plans = [RestorePlan { revoke: vec!["none".to_owned()], ..usual() }, usual(), usual()];
-    let ends = plans.map(|plan| master::restore(&backup, &spare, &plan, &world.limits()));
+    let ends = plans.map(|plan| mooseng_master::restore(&backup, &spare, &plan, &world.limits()));
     let is_right =
         matches!(ends, [Err(RestoreError::NoSuchKey(_)), Ok(_), Err(RestoreError::Directory(_))]);
     require(is_right, &format!("only a restore that succeeds takes its directory: {ends:?}"));
     let plan = RestorePlan {
         cluster: Some(backup.cluster),
-        revoke: vec![mooseng::trust::short(&revoked)],
+        revoke: vec![mooseng_core::trust::short(&revoked)],
         epoch: None,
     };
     let restored = cluster.survivors.restore(world, "m1", backup, plan, Default::default()).await;

@@ -10,7 +10,7 @@ use crate::harness::Scenario;
 use crate::scenarios::support::calm_day::{CalmDay, Day, Machine, silence_client};
 use crate::scenarios::support::strikes::masters_know_rules;
 use crate::{stats, trace};
-use mooseng::pb::{self, Period, admin_answer::Answer, snapshot_cmd::Kind};
+use mooseng_core::pb::{self, Period, admin_answer::Answer, snapshot_cmd::Kind};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -97,8 +97,11 @@ async fn run(seed: u64) {
 
 /// Sets the clocks ahead to the beginning of a later minute, and returns that.
 async fn pass(day: &Day, minutes: u64) -> u64 {
-    let now_ns =
-        day.world.run_on("m1", async { mooseng::seam::wall_ns() }).await.expect("the master runs");
+    let now_ns = day
+        .world
+        .run_on("m1", async { mooseng_core::seam::wall_ns() })
+        .await
+        .expect("the master runs");
     let by_ms = (minutes * MINUTE_NS - now_ns % MINUTE_NS) / 1_000_000 + 1_000;
     day.world.all_names().iter().for_each(|name| day.world.step_clock(name, by_ms.cast_signed()));
     now_ns / MINUTE_NS + minutes
@@ -107,7 +110,7 @@ async fn pass(day: &Day, minutes: u64) -> u64 {
 async fn compare(day: &Day, right: &BTreeSet<(Period, u64)>) {
     sleep(Duration::from_secs(11)).await;
     let all =
-        mooseng::namespace::snapshots_of(&day.cluster.calm_view(&day.world), 0).expect("tables");
+        mooseng_namespace::snapshots_of(&day.cluster.calm_view(&day.world), 0).expect("tables");
     let found = BTreeSet::from_iter(
         all.iter().map(|it| (it.period(), it.time_ns.cast_unsigned() / MINUTE_NS)),
     );

@@ -14,11 +14,11 @@ use crate::scenarios::support::files::{calm, make};
 use crate::scenarios::support::strikes::{masters_know_rules, strike_leaders};
 use crate::world::{Options, Role};
 use crate::{stats, trace};
-use mooseng::ids::ROOT;
-use mooseng::namespace::snapshots_of;
-use mooseng::namespace::tables::Removals;
-use mooseng::pb::{self, snapshot_cmd, upkeep_cmd::Kind};
-use mooseng::tables::Read;
+use mooseng_core::ids::ROOT;
+use mooseng_core::pb::{self, snapshot_cmd, upkeep_cmd::Kind};
+use mooseng_namespace::snapshots_of;
+use mooseng_namespace::tables::Removals;
+use mooseng_tables::Read;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -129,7 +129,7 @@ async fn changes(day: &Day, number: u32, name: &'static str) {
         let off_ns = times
             .iter()
             .flat_map(|it| [it.mtime_ns, it.ctime_ns])
-            .map(|ns| ns.cast_unsigned().abs_diff(mooseng::seam::wall_ns()));
+            .map(|ns| ns.cast_unsigned().abs_diff(mooseng_core::seam::wall_ns()));
         if name != "meanwhile" && off_ns.max() > Some(10_000_000_000) {
             violation("O23", format!("a new file and its directory have wrong times: {times:?}"));
         }

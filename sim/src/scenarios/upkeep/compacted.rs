@@ -15,11 +15,11 @@ use crate::scenarios::support::files::calm;
 use crate::scenarios::support::strikes::masters_know_rules;
 use crate::trace;
 use crate::world::regions::{Distances, REGIONS};
-use mooseng::ids::{ChunkId, ROOT};
-use mooseng::limits::{BLOCK_BYTES, CELL_BYTES};
-use mooseng::namespace::tables::{Chunks, Counters, Holes, Inodes, Refs};
-use mooseng::pb::{self, upkeep_cmd::Kind};
-use mooseng::tables::Read;
+use mooseng_core::ids::{ChunkId, ROOT};
+use mooseng_core::limits::{BLOCK_BYTES, CELL_BYTES};
+use mooseng_core::pb::{self, upkeep_cmd::Kind};
+use mooseng_namespace::tables::{Chunks, Counters, Holes, Inodes, Refs};
+use mooseng_tables::Read;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {

@@ -14,11 +14,11 @@ use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
 use crate::scenarios::support::files::{READ_WRITE, calm, open};
 use crate::scenarios::support::strikes::strike_leaders;
 use crate::{stats, trace};
-use mooseng::client::Client;
-use mooseng::ids::{InodeId, ROOT};
-use mooseng::namespace::tables::{Chunks, Dentries, Refs};
-use mooseng::pb::{self, admin_call::Call};
-use mooseng::tables::Read;
+use mooseng_client::Client;
+use mooseng_core::ids::{InodeId, ROOT};
+use mooseng_core::pb::{self, admin_call::Call};
+use mooseng_namespace::tables::{Chunks, Dentries, Refs};
+use mooseng_tables::Read;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -124,8 +124,9 @@ async fn holds(machine: Machine) -> Arc<Client> {
         // The old chunks are deleted meanwhile.
         sleep(Duration::from_secs(2)).await;
         for (attr, handle, content) in &held {
-            let restarts =
-                || mooseng::marks::hits().get("extents were out of date").copied().unwrap_or(0);
+            let restarts = || {
+                mooseng_core::marks::hits().get("extents were out of date").copied().unwrap_or(0)
+            };
             let (before, read) =
                 (restarts(), calm(client.read(*handle, 0, content.len()).await).concat());
             if restarts() > before + 8 {

@@ -13,9 +13,9 @@ use crate::rng::Rng;
 use crate::scenarios::support::calm_day::{CalmDay, Day};
 use crate::scenarios::support::files::calm;
 use crate::scenarios::support::strikes::masters_know_rules;
-use mooseng::ids::ROOT;
-use mooseng::marks;
-use mooseng::pb::upkeep_cmd::Kind;
+use mooseng_core::ids::ROOT;
+use mooseng_core::marks;
+use mooseng_core::pb::upkeep_cmd::Kind;
 use std::time::Duration;
 
 pub const SCENARIO: Scenario = Scenario {

@@ -13,12 +13,12 @@ use crate::scenarios::support::files::{READ_ONLY, calm, create, open};
 use crate::scenarios::support::strikes::masters_know_rules;
 use crate::stats;
 use crate::world::Role;
-use mooseng::errno::Errno;
-use mooseng::ids::{InodeId, ROOT};
-use mooseng::namespace::tables::{Events, Trash};
-use mooseng::pb::upkeep_cmd::Kind;
-use mooseng::placement::RESERVE_BYTES;
-use mooseng::tables::Read;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{InodeId, ROOT};
+use mooseng_core::pb::upkeep_cmd::Kind;
+use mooseng_namespace::tables::{Events, Trash};
+use mooseng_placement::RESERVE_BYTES;
+use mooseng_tables::Read;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -139,7 +139,7 @@ async fn write_beside(day: &Day, free: u64, expected: Result<(), Errno>) {
                 format!("with {free} free bytes on two servers, fsync gives {synced:?}"),
             );
         }
-        let empty = mooseng::client::SetAttr { size: Some(0), ..Default::default() };
+        let empty = mooseng_client::SetAttr { size: Some(0), ..Default::default() };
         calm(client.setattr(InodeId(calm(client.lookup(ROOT, b"new").await).inode), empty).await);
         client.release(handle).await;
     })

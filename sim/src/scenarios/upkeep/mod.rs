@@ -25,7 +25,7 @@ use super::support::calm_day::Day;
 use crate::cluster::administrator::Administrator;
 use crate::scenarios::support::strikes::masters_know_rules;
 use crate::world::newcomers::Identified;
-use mooseng::pb::{self, admin_answer::Answer, admin_call::Call, upkeep_cmd::Kind};
+use mooseng_core::pb::{self, admin_answer::Answer, admin_call::Call, upkeep_cmd::Kind};
 use std::time::Duration;
 
 pub(super) static SUBJECT: Subject = Subject {

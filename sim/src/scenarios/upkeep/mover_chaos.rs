@@ -8,9 +8,8 @@ use crate::harness::Scenario;
 use crate::scenarios::chaos::cluster_chaos;
 use crate::stats;
 use crate::world::{Options, World};
-use mooseng::marks;
-use mooseng::pb::{self, admin_call::Call};
-use mooseng::seam;
+use mooseng_core::pb::{self, admin_call::Call};
+use mooseng_core::{marks, seam};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,7 +42,7 @@ async fn run(seed: u64) {
 
 async fn let_data_age(world: Arc<World>, cluster: Cluster, later: pb::Layout) {
     let request = pb::CreateClassRequest {
-        name: mooseng::namespace::DEFAULT_CLASS.to_owned(),
+        name: mooseng_namespace::DEFAULT_CLASS.to_owned(),
         layout: Some(pb::Layout { data: world.options.data, parity: world.options.parity }),
         after: Some(pb::Aging { ms: world.rng("age").range(200, 2_000), layout: Some(later) }),
         policy: None,

@@ -12,13 +12,13 @@ use crate::rng::Ratio;
 use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
 use crate::scenarios::support::files::{calm, create};
 use crate::{plan, stats, trace};
-use mooseng::client::Client;
-use mooseng::ids::{InodeId, ROOT, SessionId};
-use mooseng::namespace::tables::{Chunks, Inodes, Refs, Sessions};
-use mooseng::pb::{self, admin_call::Call, upkeep_cmd::Kind};
-use mooseng::raft::Applied;
-use mooseng::seam::Mutex;
-use mooseng::tables::Read;
+use mooseng_client::Client;
+use mooseng_core::ids::{InodeId, ROOT, SessionId};
+use mooseng_core::pb::{self, admin_call::Call, upkeep_cmd::Kind};
+use mooseng_core::seam::Mutex;
+use mooseng_namespace::tables::{Chunks, Inodes, Refs, Sessions};
+use mooseng_raft::Applied;
+use mooseng_tables::Read;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -72,7 +72,7 @@ async fn run(seed: u64) {
         jobs: Arc::default(),
     };
     cases.day.cluster.appliers.add(cases.jobs.clone());
-    plan::choose_point("size: mooseng::mover::CHUNKS_AT_ONCE", Ratio::ALWAYS);
+    plan::choose_point("size: mooseng_mover::CHUNKS_AT_ONCE", Ratio::ALWAYS);
     super::form_with_movers(&cases.day, seed / 2).await;
     if seed % 2 == 1 { cases.compactions().await } else { cases.conversions().await }
 }

@@ -16,11 +16,11 @@ use crate::scenarios::support::files::{READ_ONLY, READ_WRITE, calm};
 use crate::scenarios::support::strikes::{masters_know_rules, strike_leaders};
 use crate::{stats, trace};
 use futures_util::future::join_all;
-use mooseng::client::{Client, NewFile, NewNode, SetAttr};
-use mooseng::errno::Errno;
-use mooseng::ids::{InodeId, ROOT};
-use mooseng::namespace::account;
-use mooseng::pb::{self, admin_call::Call};
+use mooseng_client::{Client, NewFile, NewNode, SetAttr};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{InodeId, ROOT};
+use mooseng_core::pb::{self, admin_call::Call};
+use mooseng_namespace::account;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -171,7 +171,7 @@ async fn writers(machine: Machine, limit: [u64; 2]) {
 /// O22: the file `whole` has taken all the room. What adds bytes fails at once, and what adds none succeeds.
 async fn full_volume_refuses(writer: &Writer, other: &Arc<Client>) {
     // A mount without shares may take a new name for absent until its time to live ends.
-    mooseng::maybe!(
+    mooseng_core::maybe!(
         other.lookup(writer.dir, b"whole").await.is_err(),
         "other mount lacks a new name"
     );
@@ -278,7 +278,7 @@ async fn sums_follow(client: &Arc<Client>, all: &[Writer]) {
             files().map(|(_, content)| content.len()).sum::<usize>(),
             files().count() + below.len() + own,
         );
-        let found = calm(client.computed_xattr(dir, mooseng::posix::SUMS.as_bytes()).await);
+        let found = calm(client.computed_xattr(dir, mooseng_core::posix::SUMS.as_bytes()).await);
         if !found.ends_with(format!(" {bytes} {inodes}").as_bytes()) {
             violation(
                 "O22",

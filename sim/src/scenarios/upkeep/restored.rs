@@ -20,14 +20,14 @@ use crate::scenarios::support::strikes::{masters_know_rules, strike_leaders};
 use crate::world::Role;
 use crate::world::newcomers::Identified;
 use crate::{stats, trace};
-use mooseng::backup::{self, Backup};
-use mooseng::errno::Errno;
-use mooseng::ids::{ROOT, ServerId};
-use mooseng::master::{RestoreError, RestorePlan};
-use mooseng::namespace::tables::Servers;
-use mooseng::pb::{self, admin_answer::Answer, admin_call::Call, upkeep_cmd::Kind};
-use mooseng::seam::{Disk, OpenMode};
-use mooseng::tables::Read;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{ROOT, ServerId};
+use mooseng_core::pb::{self, admin_answer::Answer, admin_call::Call, upkeep_cmd::Kind};
+use mooseng_core::seam::{Disk, OpenMode};
+use mooseng_master::{RestoreError, RestorePlan};
+use mooseng_namespace::backup::{self, Backup};
+use mooseng_namespace::tables::Servers;
+use mooseng_tables::Read;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -105,7 +105,7 @@ async fn run(seed: u64) {
     if !is_old && !lost.is_empty() {
         violation("O3", format!("a backup within the delay has lost {lost:?}"));
     }
-    mooseng::maybe!(has_trash && !lost.is_empty(), "files with lost bytes go into the trash");
+    mooseng_core::maybe!(has_trash && !lost.is_empty(), "files with lost bytes go into the trash");
     verify(&day, &newer.files, lost).await;
     go_on(&day, newer.files).await;
 }
@@ -218,7 +218,7 @@ async fn finish_when_reported(day: &Day, confirmed: bool) -> Vec<String> {
             Ok(lost) => return lost,
             Err(refusal) => why = refusal,
         }
-        mooseng::maybe!(!confirmed, "reading a restored cluster waits for reports");
+        mooseng_core::maybe!(!confirmed, "reading a restored cluster waits for reports");
         sleep(Duration::from_secs(1)).await;
     }
     stuck("O7", format!("the restore cannot be finished: {why}"))

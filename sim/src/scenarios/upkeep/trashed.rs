@@ -10,11 +10,11 @@ use crate::scenarios::support::calm_day::CalmDay;
 use crate::scenarios::support::files::{calm, make};
 use crate::scenarios::support::strikes::masters_know_rules;
 use crate::stats;
-use mooseng::client::{Client, NewNode, SetAttr, as_user};
-use mooseng::errno::Errno;
-use mooseng::ids::{InodeId, ROOT};
-use mooseng::pb;
-use mooseng::posix::{HISTORY_DIR, trash};
+use mooseng_client::{Client, NewNode, SetAttr, as_user};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{InodeId, ROOT};
+use mooseng_core::pb;
+use mooseng_core::posix::{HISTORY_DIR, trash};
 use std::sync::Arc;
 use std::time::Duration;
 

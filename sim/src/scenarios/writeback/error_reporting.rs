@@ -18,9 +18,9 @@ use crate::scenarios::support::calm_day::{CalmDay, Machine};
 use crate::scenarios::support::files::{READ_ONLY, READ_WRITE, calm, create, open};
 use crate::stats;
 use crate::world::Role;
-use mooseng::client::{Client, Handle};
-use mooseng::ids::{InodeId, ROOT};
-use mooseng::limits::Limits;
+use mooseng_client::{Client, Handle};
+use mooseng_core::ids::{InodeId, ROOT};
+use mooseng_core::limits::Limits;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
@@ -104,7 +104,10 @@ async fn run(seed: u64, loss: Loss) {
                 let term = || day.cluster.leader(world).map(|leader| leader.term());
                 let mut before = None;
                 while before.is_none() || before != term() {
-                    mooseng::maybe!(before.is_some(), "leader changes while a mount is frozen");
+                    mooseng_core::maybe!(
+                        before.is_some(),
+                        "leader changes while a mount is frozen"
+                    );
                     before = term();
                     tokio::time::sleep(ttl + Duration::from_secs(2)).await;
                 }

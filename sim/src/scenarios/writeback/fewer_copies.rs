@@ -14,9 +14,9 @@ use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
 use crate::scenarios::support::files::{calm, create, make, names, read};
 use crate::stats;
 use crate::world::{Role, World};
-use mooseng::client::Client;
-use mooseng::namespace::tables::Degraded;
-use mooseng::tables::Read;
+use mooseng_client::Client;
+use mooseng_namespace::tables::Degraded;
+use mooseng_tables::Read;
 use std::sync::Arc;
 use std::time::Duration;
 

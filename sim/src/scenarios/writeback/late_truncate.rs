@@ -11,8 +11,8 @@ use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
 use crate::scenarios::support::files::{READ_ONLY, calm, create};
 use crate::stats;
 use crate::world::Role;
-use mooseng::client::{Client, SetAttr};
-use mooseng::ids::InodeId;
+use mooseng_client::{Client, SetAttr};
+use mooseng_core::ids::InodeId;
 use std::sync::Arc;
 use std::time::Duration;
 

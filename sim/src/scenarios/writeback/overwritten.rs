@@ -13,12 +13,12 @@ use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
 use crate::scenarios::support::files::{READ_WRITE, calm, create, open};
 use crate::scenarios::support::strikes::masters_know_rules;
 use crate::{stats, trace};
-use mooseng::client::{Client, Handle};
-use mooseng::ids::InodeId;
-use mooseng::namespace::tables::Inodes;
-use mooseng::pb::InodeRow;
-use mooseng::seam::Mutex;
-use mooseng::tables::Read;
+use mooseng_client::{Client, Handle};
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::InodeRow;
+use mooseng_core::seam::Mutex;
+use mooseng_namespace::tables::Inodes;
+use mooseng_tables::Read;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -16,10 +16,10 @@ use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
 use crate::scenarios::support::files::{READ_WRITE, calm, make, open, read, written};
 use crate::stats;
 use crate::world::Role;
-use mooseng::client::Client;
-use mooseng::ids::ChunkId;
-use mooseng::namespace::tables::Chunks;
-use mooseng::tables::Read;
+use mooseng_client::Client;
+use mooseng_core::ids::ChunkId;
+use mooseng_namespace::tables::Chunks;
+use mooseng_tables::Read;
 use std::sync::Arc;
 use std::time::Duration;
 

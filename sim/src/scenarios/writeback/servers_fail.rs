@@ -20,10 +20,10 @@ use crate::scenarios::support::files::{READ_ONLY, calm, create};
 use crate::stats;
 use crate::trace;
 use crate::world::Role;
-use mooseng::client::Client;
-use mooseng::ids::InodeId;
-use mooseng::namespace::tables::OpenChunks;
-use mooseng::tables::Read;
+use mooseng_client::Client;
+use mooseng_core::ids::InodeId;
+use mooseng_namespace::tables::OpenChunks;
+use mooseng_tables::Read;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -11,9 +11,9 @@ use crate::rng::Rng;
 use crate::scenarios::support::calm_day::{CalmDay, Machine};
 use crate::scenarios::support::files::{calm, create};
 use crate::stats;
-use mooseng::client::{Client, Handle, SetAttr};
-use mooseng::ids::InodeId;
-use mooseng::limits::BLOCK_BYTES;
+use mooseng_client::{Client, Handle, SetAttr};
+use mooseng_core::ids::InodeId;
+use mooseng_core::limits::BLOCK_BYTES;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -9,9 +9,9 @@ use crate::scenarios::support::calm_day::{CalmDay, Machine};
 use crate::scenarios::support::files::try_create;
 use crate::stats;
 use crate::trace;
-use mooseng::client::{Client, SetAttr};
-use mooseng::errno::Errno;
-use mooseng::ids::InodeId;
+use mooseng_client::{Client, SetAttr};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -2,10 +2,10 @@
 //! the names get an index only when one does.
 
 use super::{Listed, Target};
-use crate::client::cache::cookies::Next;
-use crate::ids::InodeId;
-use crate::pb::DirEntry;
+use crate::cache::cookies::Next;
 use bytes::Bytes;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::DirEntry;
 use std::ops::Range;
 
 /// The names with the cookies after the start of `range`, up to and including its end.

@@ -3,8 +3,9 @@
 //! Names and attributes may be a second old in any case. But an open must find a file that another mount has just
 //! closed, so only an answer without an age shows that a name is absent.
 
-use crate::ids::InodeId;
-use crate::seam::{Mono, Mutex};
+use mooseng_core::ids::InodeId;
+use mooseng_core::seam::{Mono, Mutex};
+use mooseng_core::shrunk;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -44,7 +45,7 @@ impl Followers {
     /// Records that a follower has described the inode.
     pub fn add_unshared(&self, inode: InodeId) {
         let mut unshared = self.unshared.lock();
-        if unshared.len() < crate::shrunk!(UNSHARED_MAX) && unshared.insert(inode) {
+        if unshared.len() < shrunk!(UNSHARED_MAX) && unshared.insert(inode) {
             self.added.notify_one();
         }
     }

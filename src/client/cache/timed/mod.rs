@@ -5,11 +5,11 @@ mod followers;
 
 use super::Cache;
 use super::validity::{Reasons, Valid};
-use crate::client::masters::query::Basis;
-use crate::ids::InodeId;
-use crate::pb::Attr;
-use crate::seam::Mono;
+use crate::masters::query::Basis;
 use followers::Followers;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::Attr;
+use mooseng_core::seam::Mono;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 

@@ -4,8 +4,9 @@
 //! without gaps, at offsets that say nothing but their order.
 
 use super::{Flight, Uncommitted};
-use crate::client::types::Handle;
-use crate::seam::{self, Mono};
+use crate::types::Handle;
+use mooseng_core::seam::{self, Mono};
+use mooseng_core::{guard, mark};
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -62,7 +63,7 @@ impl Uncommitted {
 
     /// Whether such a write may enter the dirty map now.
     pub fn takes(&self, placing: Placing) -> bool {
-        let mixes = crate::guard!(
+        let mixes = guard!(
             WRITE_JOINS_FLOATING_BYTES,
             self.placing().is_some_and(|present| present != placing)
         );
@@ -127,7 +128,7 @@ impl Uncommitted {
     /// leave the dirty map only with their whole writes, so the flight reaches to the end of a write behind its stripes.
     pub(super) fn unit_of_flight(&mut self, stripe: u64) -> u64 {
         let (bytes, end) = (self.dirty.bytes() as u64, self.dirty.end());
-        if !crate::guard!(APPEND_CUT_AT_STRIPE, self.floats()) || bytes < stripe {
+        if !guard!(APPEND_CUT_AT_STRIPE, self.floats()) || bytes < stripe {
             return stripe;
         }
         let (start, stripes_end) = (end - bytes, end - bytes % stripe);
@@ -146,7 +147,7 @@ impl Uncommitted {
     /// Takes the flights behind a failed floating one back into the dirty map, so that none overtakes it (rule K2).
     pub(super) fn recall_flights_behind(&mut self, failed: &Flight) {
         while let Some(flight) = self.flights.pop_back_if(|flight| flight.number > failed.number) {
-            crate::mark!("appends wait behind failed ones");
+            mark!("appends wait behind failed ones");
             flight.pieces.iter().for_each(|(off, data)| _ = self.dirty.insert_under(*off, data));
         }
     }
@@ -160,7 +161,7 @@ impl Uncommitted {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::erasure::Layout;
+    use mooseng_core::erasure::Layout;
 
     fn append(file: &mut Uncommitted, data: &[u8], unfinished: Option<Handle>) {
         let size = file.floating_size().unwrap_or(1_000);

@@ -1,12 +1,13 @@
 //! This mount's lease of one inode: how it begins and ends, and what it lets the mount do without the masters.
 
 use super::{Fact, Valid};
-use crate::client::cache::Cache;
-use crate::client::cache::inode::InodeState;
-use crate::client::cache::leases::{Lease, Leases};
-use crate::ids::{InodeId, NthSession};
-use crate::pb::{Attr, FileKind, op};
-use crate::seam::{self, Mono};
+use crate::cache::Cache;
+use crate::cache::inode::InodeState;
+use crate::cache::leases::{Lease, Leases};
+use mooseng_core::ids::{InodeId, NthSession};
+use mooseng_core::pb::{Attr, FileKind, op};
+use mooseng_core::seam::{self, Mono};
+use mooseng_core::{fault, guard};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -37,7 +38,7 @@ pub(super) struct Hold {
 impl Hold {
     /// Whether the other mounts have dropped what they had cached of the inode (rule S6).
     fn is_known(&self) -> bool {
-        !crate::guard!(EARLY_ANSWER_BEFORE_HOLD_SETTLED, !self.lease.is_settled(self.taken_in))
+        !guard!(EARLY_ANSWER_BEFORE_HOLD_SETTLED, !self.lease.is_settled(self.taken_in))
     }
 
     /// Until when the lease makes the cached state of the inode valid.
@@ -77,20 +78,20 @@ impl InodeState {
     /// wait for the masters.
     pub fn may_answer(&self, now: Mono) -> Option<Arc<Lease>> {
         let lease = &self.validity.hold.as_ref().filter(|hold| hold.is_known())?.lease;
-        let unsure = crate::guard!(EARLY_ANSWER_AFTER_UNKNOWN_OP, self.ahead.unknown > 0);
-        let late = crate::fault!("client: nothing answered early");
+        let unsure = guard!(EARLY_ANSWER_AFTER_UNKNOWN_OP, self.ahead.unknown > 0);
+        let late = fault!("client: nothing answered early");
         let may = self.is_held(now) && lease.has_space() && !unsure && !late;
         may.then(|| lease.clone())
     }
 
     /// Whether no other mount can have changed the inode, because this mount relies on its lease.
-    pub(in crate::client::cache) fn is_alone(&self) -> bool {
+    pub(in crate::cache) fn is_alone(&self) -> bool {
         self.validity.hold.as_ref().is_some_and(Hold::is_alone)
     }
 
     /// Whether the inode is held, and its cached attributes are those that the masters have when all queued operations
     /// are applied.
-    pub(in crate::client::cache) fn is_predicted(&self) -> bool {
+    pub(in crate::cache) fn is_predicted(&self) -> bool {
         self.validity.hold.as_ref().is_some_and(|hold| hold.predicted)
     }
 
@@ -125,7 +126,7 @@ impl InodeState {
     /// session has held the file since creating it, and has not begun to give it back.
     pub fn keeps_others_out(&self, session: NthSession) -> bool {
         self.validity.hold.as_ref().is_some_and(|hold| {
-            let is_recalled = crate::guard!(APPEND_PLACED_DURING_RECALL, !hold.born);
+            let is_recalled = guard!(APPEND_PLACED_DURING_RECALL, !hold.born);
             !is_recalled && !hold.leaving && hold.lease.session == session
         })
     }

@@ -8,10 +8,11 @@ mod hold;
 use super::Cache;
 use super::inode::InodeState;
 use super::shares::Generation;
-use crate::ids::InodeId;
-use crate::pb::Attr;
-use crate::seam::{self, Mono};
 use hold::Hold;
+use mooseng_core::ids::InodeId;
+use mooseng_core::maybe;
+use mooseng_core::pb::Attr;
+use mooseng_core::seam::{self, Mono};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -218,7 +219,7 @@ impl InodeState {
     pub(super) fn noticed(&mut self, now: Mono) {
         (self.validity.attr, self.validity.noticed) = (Valid::default(), Some(now));
         self.dir.iter_mut().for_each(|dir| dir.outdate());
-        crate::maybe!(self.file.iter().any(|file| file.cut.is_some()), "notice ends an own cut");
+        maybe!(self.file.iter().any(|file| file.cut.is_some()), "notice ends an own cut");
         self.file.iter_mut().for_each(|file| file.cut = None);
     }
 

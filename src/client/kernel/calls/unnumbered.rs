@@ -6,11 +6,11 @@
 //! the kernel cache the answer. Every request about an inode that was found in this way counts as a second attempt.
 
 use super::{Kind, SECOND_ATTEMPT_MAX, way};
-use crate::client::{Attempt, Way};
-use crate::errno::Errno;
-use crate::ids::InodeId;
-use crate::pb::Attr;
-use crate::seam::{Mono, Mutex, now};
+use crate::{Attempt, Way};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::Attr;
+use mooseng_core::seam::{Mono, Mutex, now};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -143,7 +143,7 @@ impl Unnumbered {
     }
 }
 
-#[cfg(all(test, not(feature = "sim")))]
+#[cfg(test)]
 mod tests {
     use super::*;
     use futures_util::FutureExt;

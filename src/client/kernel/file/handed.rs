@@ -1,8 +1,9 @@
 //! The record of a file on its way to a successor (rule J2).
 
 use super::{FileState, Present, Shown, Sizes, Tail, Version};
-use crate::client::Handle;
-use crate::pb::{KernelPages, KernelSize};
+use crate::Handle;
+use mooseng_core::guard;
+use mooseng_core::pb::{KernelPages, KernelSize};
 
 impl Shown {
     /// A successor does not know which changes were this mount's, and counts losses anew.
@@ -51,7 +52,7 @@ impl FileState {
     pub fn taken(shown: Shown, from: &KernelPages) -> FileState {
         let sizes = |all: &[u64]| all.try_into().map_or(Sizes::only(shown.least), Sizes);
         FileState {
-            pages_to: if crate::guard!(SUCCESSOR_FORGETS_PAGES, true) { from.pages_to } else { 0 },
+            pages_to: if guard!(SUCCESSOR_FORGETS_PAGES, true) { from.pages_to } else { 0 },
             inherited: from.inherited.map(|opener| (opener != 0).then_some(Handle(opener))),
             tail: from.tail.map(|end| Tail { end, has_old_bytes: from.has_old_bytes }),
             is_read: from.is_read,
@@ -61,7 +62,7 @@ impl FileState {
             truncates_to: sizes(&from.truncates_to),
             run_from: from.run_from,
             has_failed: from.has_failed,
-            is_taken_over: crate::guard!(SUCCESSOR_TRUNCATES_WITHOUT_SHARE, true),
+            is_taken_over: guard!(SUCCESSOR_TRUNCATES_WITHOUT_SHARE, true),
             ..FileState::new(shown)
         }
     }

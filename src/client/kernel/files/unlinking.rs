@@ -2,9 +2,10 @@
 //! gets its answer. If other answers had lowered that count before, link(2) would take a file with one name for one with none.
 
 use super::Files;
-use crate::client::cache::truncated_tail::APPLIED_AFTER;
-use crate::ids::InodeId;
-use crate::pb::{Attr, FileKind};
+use crate::cache::truncated_tail::APPLIED_AFTER;
+use mooseng_core::guard;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{Attr, FileKind};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -32,7 +33,7 @@ impl Files {
     pub fn unlinking(self: &Arc<Self>, dir: InodeId, name: &[u8]) -> Option<Unlinking> {
         let attr = self.client.cache.hint(dir, name)?.lock().attr?;
         let has_others = attr.nlink > 1 && attr.kind() != FileKind::Directory;
-        crate::guard!(REMOVAL_COUNTS_TWICE, has_others).then(|| {
+        guard!(REMOVAL_COUNTS_TWICE, has_others).then(|| {
             let (sender, own) = watch::channel(());
             self.uncounted.lock().insert(InodeId(attr.inode), (attr.nlink, sender));
             Unlinking(self.clone(), InodeId(attr.inode), own)

@@ -1,11 +1,11 @@
 //! What `mooseng quota` and `mooseng snapshot list` ask about the volume of a path.
 
-use crate::client::Client;
-use crate::errno::{Errno, refuse_if};
-use crate::ids::InodeId;
-use crate::limits::XATTR_VALUE_BYTES_MAX;
-use crate::pb::{self, admin_answer::Answer, admin_call::Call};
-use crate::posix::{Feature, owners::Who};
+use crate::Client;
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::InodeId;
+use mooseng_core::limits::XATTR_VALUE_BYTES_MAX;
+use mooseng_core::pb::{self, admin_answer::Answer, admin_call::Call};
+use mooseng_core::posix::{Feature, owners::Who};
 use prost::Message;
 
 /// Read this extended attribute for the volume's quota, as the message `AdminAnswer`.

@@ -1,13 +1,13 @@
 //! Tells which names are *fleeting*: this mount has made them, and removes them before it has listed their directory (rule X7).
 
-use crate::checksum::crc32c;
-use crate::client::Client;
-use crate::client::cache::inode::InodeState;
-use crate::ids::InodeId;
+use crate::Client;
+use crate::cache::inode::InodeState;
+use mooseng_core::checksum::crc32c;
+use mooseng_core::ids::InodeId;
 
 impl InodeState {
     /// Records that this mount has made a name in this directory.
-    pub(in crate::client) fn made_name(&mut self, name: &[u8]) {
+    pub(crate) fn made_name(&mut self, name: &[u8]) {
         self.unlisted.get_or_insert_default().add(crc32c(name));
     }
 }
@@ -21,7 +21,7 @@ impl Client {
     }
 
     /// Records that a program lists the directory. Opening it does not count, because a database does that to sync it.
-    pub(in crate::client::ops) fn lists_names(&self, dir: InodeId) {
+    pub(in crate::ops) fn lists_names(&self, dir: InodeId) {
         if let Some(dir) = self.cache.table.peek(dir) {
             dir.lock().unlisted = None;
         }

@@ -1,22 +1,22 @@
 //! The calls of a gateway of S3. Each asks the leader, which follows whole paths and checks the permissions.
 
-use crate::client::cache::inode::Inode;
-use crate::client::operations::create_op;
-use crate::client::ops::attributes::data;
-use crate::client::session::Operation;
-use crate::client::{Client, Handle, NewNode};
-use crate::errno::Errno;
-use crate::ids::InodeId;
-use crate::pb::{self, Attr, op::Op, query::Query, query_result::Result as Found};
-use crate::posix::Feature;
-use crate::seam;
+use crate::cache::inode::Inode;
+use crate::operations::create_op;
+use crate::ops::attributes::data;
+use crate::session::Operation;
+use crate::{Client, Handle, NewNode};
 use bytes::Bytes;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{self, Attr, op::Op, query::Query, query_result::Result as Found};
+use mooseng_core::posix::Feature;
+use mooseng_core::{fault, guard, seam};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 impl Client {
     /// Makes this the client of the gateway at this URL. Returns whether the masters know objects.
-    pub(crate) fn serve_objects(&self, url: &str) -> bool {
+    pub fn serve_objects(&self, url: &str) -> bool {
         self.is_gateway.store(true, Ordering::Relaxed);
         self.set_mount_point(url);
         self.set_exact();
@@ -24,17 +24,17 @@ impl Client {
     }
 
     /// The leader's time as this client estimates it, nanoseconds since 1970.
-    pub(crate) fn time_ns(&self) -> i64 {
+    pub fn time_ns(&self) -> i64 {
         self.masters.clock.now_ns()
     }
 
     /// The secret of a key of this client's export; ENOENT if that has no such key.
-    pub(crate) async fn secret(&self, id: &str) -> Result<Bytes, Errno> {
+    pub async fn secret(&self, id: &str) -> Result<Bytes, Errno> {
         data(self.queries.ask(Query::AccessKey(id.to_owned())).await?)
     }
 
     /// Follows a path. With `opens` a readable file at its end is opened, and no read shows an older content.
-    pub(crate) async fn find_object(
+    pub async fn find_object(
         &self,
         query: pb::ObjectQuery,
         opens: bool,
@@ -52,7 +52,7 @@ impl Client {
     }
 
     /// One page of keys.
-    pub(crate) async fn list_keys(&self, query: pb::KeysQuery) -> Result<pb::KeysResult, Errno> {
+    pub async fn list_keys(&self, query: pb::KeysQuery) -> Result<pb::KeysResult, Errno> {
         match self.queries.ask(Query::Keys(Box::new(query))).await?.result.result {
             Some(Found::Keys(page)) => Ok(page),
             _ => Err(Errno::EIO),
@@ -60,7 +60,7 @@ impl Client {
     }
 
     /// Makes a directory unless there is one, and returns its attributes. ENOTDIR if another kind of inode has the name.
-    pub(crate) async fn ensure_dir(
+    pub async fn ensure_dir(
         &self,
         parent: InodeId,
         name: &str,
@@ -79,14 +79,14 @@ impl Client {
     }
 
     /// Gives a new inode a class.
-    pub(crate) async fn choose_class(&self, ino: InodeId, class: u32) -> Result<(), Errno> {
+    pub async fn choose_class(&self, ino: InodeId, class: u32) -> Result<(), Errno> {
         let op = pb::SetattrOp { inode: ino.get(), class: Some(class), ..Default::default() };
         self.session.run(Op::Setattr(op)).await.map(drop)
     }
 
     /// Makes a file with these bytes, and the object of it, in two durable steps instead of four. The directory must just have been
     /// found. Except after EIO no object has changed if this fails, and the error may hide that of an earlier step.
-    pub(crate) async fn put_object(
+    pub async fn put_object(
         &self,
         op: pb::ObjectOp,
         mode: u32,
@@ -98,7 +98,7 @@ impl Client {
         let dir =
             self.cache.table.get(InodeId(op.parent)).filter(knows_class).ok_or(Errno::EAGAIN)?;
         let (mut commit, placed) = self.writeback.store_ahead(&dir, bytes).await?;
-        if crate::fault!("client: commit of a small object refused") {
+        if fault!("client: commit of a small object refused") {
             commit.epochs.clear();
         }
         let mut outcome = Err(Errno::EAGAIN);
@@ -121,9 +121,9 @@ impl Client {
     }
 
     /// Changes an object. The bytes of a new one are committed first (rule B5).
-    pub(crate) async fn change_object(&self, op: pb::ObjectOp) -> Result<pb::OpResult, Errno> {
+    pub async fn change_object(&self, op: pb::ObjectOp) -> Result<pb::OpResult, Errno> {
         if let Some(inode) = self.cache.table.get(InodeId(op.inode))
-            && crate::guard!(OBJECT_NAMED_BEFORE_BYTES, true)
+            && guard!(OBJECT_NAMED_BEFORE_BYTES, true)
         {
             self.writeback.commit_to_name(&inode).await?;
         }

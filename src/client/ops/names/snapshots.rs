@@ -1,11 +1,11 @@
 //! The way into snapshots and the trash: the name `.snapshots`, and the names in that directory (rules X5, X7).
 
-use crate::client::Client;
-use crate::errno::{Errno, refuse_if};
-use crate::ids::InodeId;
-use crate::pb::{self, Attr, op::Op};
-use crate::posix::rights::WRITE;
-use crate::posix::{
+use crate::Client;
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{self, Attr, op::Op};
+use mooseng_core::posix::rights::WRITE;
+use mooseng_core::posix::{
     BY_TIME_DIR, Feature, HISTORY_DIR, NLINK_OF_EMPTY, PAST_DIRS, SNAPSHOTS_DIR, trash,
 };
 use std::time::Duration;
@@ -75,7 +75,7 @@ impl Client {
     }
 
     /// Refuses the present task a new name in this directory, which the kernel has not checked.
-    pub(in crate::client) async fn permit_unchecked(&self, dir: InodeId) -> Result<(), Errno> {
+    pub(crate) async fn permit_unchecked(&self, dir: InodeId) -> Result<(), Errno> {
         let dir = self.guarded(self.getattr(dir).await?).await?;
         refuse_if(!self.masters.may_enter(&[dir], WRITE), Errno::EACCES)
     }

@@ -1,19 +1,18 @@
 //! The client's part of a takeover: it makes all changes durable, gives its leases back, and hands over what is left (rule J1).
 
-use crate::client::Client;
-use crate::client::cache::dirty::Untold;
-use crate::client::cache::file::{Failures, Pin};
-use crate::client::cache::inode::Inode;
-use crate::client::cache::validity::Valid;
-use crate::guard;
-use crate::ids::{EPOCH_SHIFT, InodeId};
-use crate::pb::{self, Handover};
-use crate::seam;
+use crate::Client;
+use crate::cache::dirty::Untold;
+use crate::cache::file::{Failures, Pin};
+use crate::cache::inode::Inode;
+use crate::cache::validity::Valid;
+use mooseng_core::ids::{EPOCH_SHIFT, InodeId};
+use mooseng_core::pb::{self, Handover};
+use mooseng_core::{guard, seam};
 use std::sync::Arc;
 
 impl Client {
     /// Stores the changes so far, and begins to give all leases back.
-    pub(in crate::client) async fn unload(&self) {
+    pub(crate) async fn unload(&self) {
         let mut held = Vec::new();
         self.session.leases.sweep(|inode| {
             let is_held = inode.lock().has_hold();
@@ -26,7 +25,7 @@ impl Client {
     }
 
     /// [`Client::unload`] while no program makes requests. It also ends what only this process could use.
-    pub(in crate::client) async fn wind_up(&self) {
+    pub(crate) async fn wind_up(&self) {
         if guard!(SUCCESSOR_LACKS_DIRTY_BYTES, true) {
             self.unload().await;
         }
@@ -38,7 +37,7 @@ impl Client {
     }
 
     /// Stops the client without ending the session with this nonce. `None` if work is left; the client then goes on.
-    pub(in crate::client) fn hand_over(&self, nonce: u64) -> Option<Handover> {
+    pub(crate) fn hand_over(&self, nonce: u64) -> Option<Handover> {
         let (leases, now, mut inodes) = (&self.session.leases, seam::now(), self.handles.inodes());
         let is_cut = |inode: &Arc<Inode>| {
             inode.lock().file().cut.as_ref().is_some_and(|it| it.is_needed(now))
@@ -74,7 +73,7 @@ impl Client {
     }
 
     /// The reverse of [`Client::hand_over`]. The open directories must have been taken over.
-    pub(in crate::client) fn take_over(self: &Arc<Client>, from: &Handover) {
+    pub(crate) fn take_over(self: &Arc<Client>, from: &Handover) {
         let (now, seen) = (seam::now(), from.seen.unwrap_or_default());
         self.session.take_over(from);
         self.writers.skip_requests(from.last_chunk_request);

@@ -1,14 +1,14 @@
 //! Programs such as grep, tar and compilers read small files in about the order in which they were made. The client then
 //! fetches the extents and the bytes of the next ones together.
 
-use crate::client::Client;
-use crate::client::cache::inode::Inode;
-use crate::client::cache::parts::Part;
-use crate::client::cache::validity::Fact;
-use crate::ids::InodeId;
-use crate::pb::FileKind;
-use crate::seam;
+use crate::Client;
+use crate::cache::inode::Inode;
+use crate::cache::parts::Part;
+use crate::cache::validity::Fact;
 use futures_util::future::join_all;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::FileKind;
+use mooseng_core::{mark, seam};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -20,7 +20,7 @@ const NEIGHBOURS: u64 = 48;
 impl Client {
     /// Must be called when an open asks the masters. If the last such open was of an inode shortly before, this loads the
     /// extents of the next small files. The mount must share these, so that no other mount holds them and the answers last.
-    pub(in crate::client) fn load_neighbours(&self, ino: InodeId) {
+    pub(crate) fn load_neighbours(&self, ino: InodeId) {
         let last = self.last_loaded.swap(ino.get(), Ordering::Relaxed);
         if !(1..=NEIGHBOURS * 2).contains(&ino.get().wrapping_sub(last)) || ino.is_past() {
             return;
@@ -37,7 +37,7 @@ impl Client {
             (1..=NEIGHBOURS).filter_map(|nth| self.cache.table.peek(InodeId(ino.get() + nth)));
         let inodes: Vec<_> = next.filter(is_wanted).collect();
         let Some(me) = self.me.upgrade().filter(|_| !inodes.is_empty()) else { return };
-        crate::mark!("extents of neighbours loaded");
+        mark!("extents of neighbours loaded");
         self.runtime.spawn(async move {
             let age = me.cache.timed.followers.open_age();
             join_all(inodes.iter().map(|inode| me.loader.load_extents(inode, 0, age))).await;

@@ -1,11 +1,11 @@
 //! Who may enter a snapshot or a trash (rules X5, X7). If the mount cannot see the caller's groups, the kernel judges in
 //! its place (rule X11).
 
-use crate::client::Client;
-use crate::client::masters::caller::Person;
-use crate::errno::{Errno, refuse_if};
-use crate::ids::InodeId;
-use crate::posix::rights::{Guarded, UNSEEN_GROUPS, WRITE, groups_of, may_enter};
+use crate::Client;
+use crate::masters::caller::Person;
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::InodeId;
+use mooseng_core::posix::rights::{Guarded, UNSEEN_GROUPS, WRITE, groups_of, may_enter};
 
 /// Most directories above a snapshot's entered one that are compared with the present.
 const DEPTH_MAX: usize = 2048;
@@ -13,10 +13,7 @@ const DEPTH_MAX: usize = 2048;
 impl Client {
     /// Refuses the trash of this directory to a caller who may not write it. Returns the user and the groups for whom the
     /// trash must be shown; `None` for root. A group behind [`UNSEEN_GROUPS`] is one that the kernel must demand.
-    pub(in crate::client) fn permit_trash(
-        &self,
-        dirs: &[Guarded],
-    ) -> Result<Option<Person>, Errno> {
+    pub(crate) fn permit_trash(&self, dirs: &[Guarded]) -> Result<Option<Person>, Errno> {
         let Some(Person { uid, groups }) = self.masters.ordinary_caller() else { return Ok(None) };
         let allows = |groups: &Vec<u32>| dirs.iter().all(|dir| may_enter(dir, uid, groups, WRITE));
         let unseen = dirs.iter().filter(|_| groups.contains(&UNSEEN_GROUPS)).flat_map(groups_of);
@@ -26,7 +23,7 @@ impl Client {
     }
 
     /// Refuses a snapshot of the directory `dir` to a caller who could not pass the closed directories `above` it then.
-    pub(in crate::client) async fn permit_snapshot(
+    pub(crate) async fn permit_snapshot(
         &self,
         dir: InodeId,
         above: &[Guarded],

@@ -1,15 +1,15 @@
 //! Refuses a write for which a quota has no room, so that write(2) fails and not only close(2) (rule Q5). The commit
 //! remains the last check.
 
-use crate::client::Client;
-use crate::client::cache::allowances::Payer;
-use crate::client::cache::inode::{Inode, InodeState};
-use crate::client::cache::parts::{Part, plan};
-use crate::client::handles::OpenFile;
-use crate::errno::{Errno, refuse_if};
-use crate::ids::InodeId;
-use crate::seam;
+use crate::Client;
+use crate::cache::allowances::Payer;
+use crate::cache::inode::{Inode, InodeState};
+use crate::cache::parts::{Part, plan};
+use crate::handles::OpenFile;
 use futures_util::future::join_all;
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::InodeId;
+use mooseng_core::{guard, mark, seam};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ fn growth(state: &mut InodeState, (off, len): Span) -> (u64, u64) {
 /// Whether a close has promised uncommitted bytes of the file. A quota refuses a commit as a whole, so later bytes must not
 /// join these (rule Q2).
 fn has_promise(state: &mut InodeState) -> bool {
-    crate::guard!(WRITE_JOINS_PROMISED_BYTES, state.file().uncommitted.promised() > 0)
+    guard!(WRITE_JOINS_PROMISED_BYTES, state.file().uncommitted.promised() > 0)
 }
 
 fn volume_of(inode: &Inode) -> Option<u64> {
@@ -42,23 +42,19 @@ fn volume_of(inode: &Inode) -> Option<u64> {
 }
 
 impl Client {
-    pub(in crate::client) fn payer(&self, inode: &Inode) -> Payer {
+    pub(crate) fn payer(&self, inode: &Inode) -> Payer {
         let attr = inode.lock().attr.unwrap_or_default();
         self.session.leases.current().allowances.payer(&attr)
     }
 
     /// Whether a change of attributes must wait for the file's commits and for the masters, because of its owner (rule Q6). The new
     /// group may lack the room, and promised bytes draw on the old owner's allowance.
-    pub(in crate::client) fn moves_quota(
-        &self,
-        inode: &Inode,
-        set: &crate::client::SetAttr,
-    ) -> bool {
+    pub(crate) fn moves_quota(&self, inode: &Inode, set: &crate::SetAttr) -> bool {
         let Some(old) = set.uid.or(set.gid).and_then(|_| self.payer(inode).owner()) else {
             return false;
         };
         match set.uid.is_some_and(|uid| uid != old.uid) {
-            true => crate::guard!(CHOWN_OVERTAKES_PROMISED_BYTES, inode.lock().is_dirty()),
+            true => guard!(CHOWN_OVERTAKES_PROMISED_BYTES, inode.lock().is_dirty()),
             false => set.gid.is_some_and(|gid| gid != old.gid),
         }
     }
@@ -66,7 +62,7 @@ impl Client {
     /// Whether the write fits the room that this mount has lately heard of. Takes its bytes from that.
     pub(super) fn fits_quota(&self, open: &OpenFile, span: Span) -> bool {
         let lease = self.session.leases.current();
-        if !crate::guard!(WRITE_IGNORES_QUOTA, lease.allowances.are_needed()) || !open.writable() {
+        if !guard!(WRITE_IGNORES_QUOTA, lease.allowances.are_needed()) || !open.writable() {
             return true;
         }
         let mut state = open.inode.lock();
@@ -91,7 +87,7 @@ impl Client {
 
     async fn ask_quota(&self, open: &OpenFile, span: Span) -> Result<(), Errno> {
         if has_promise(&mut open.inode.lock()) {
-            crate::mark!("write waits for promised bytes");
+            mark!("write waits for promised bytes");
             // The file's descriptors report an error.
             let _ = self.writeback.commit_all(&open.inode).await;
             if self.fits_quota(open, span) {

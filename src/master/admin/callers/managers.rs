@@ -1,15 +1,16 @@
 //! The calls that the key of an export with `--manage` may make: those about the volumes inside its own (rule H6).
 
-use crate::guard;
-use crate::master::Shared;
-use crate::master::admin::failure::Failure;
-use crate::master::admin::files::{Walk, walk};
-use crate::namespace::tables::{Exports, Parties};
-use crate::pb::{
+use crate::Shared;
+use crate::admin::failure::Failure;
+use crate::admin::files::{Walk, walk};
+use bytes::Bytes;
+use mooseng_core::guard;
+use mooseng_core::pb::{
     self, access_request::Kind as Access, admin_call::Call, snapshot_cmd, volume_request,
 };
-use crate::tables::{Read, TableError, View};
-use bytes::Bytes;
+use mooseng_namespace::Covers;
+use mooseng_namespace::tables::{Exports, Parties};
+use mooseng_tables::{Read, TableError, View};
 use tonic::Code;
 
 pub(super) struct Manager<'a> {

@@ -2,10 +2,10 @@
 //! answered, by itself or by the leader.
 
 use super::Service;
-use crate::master::admin::Admin;
-use crate::pb::{self, admin_call::Call};
-use crate::seam::{self, Mono};
+use crate::admin::Admin;
 use futures_util::stream::{Stream, unfold};
+use mooseng_core::pb::{self, admin_call::Call};
+use mooseng_core::seam::{self, Mono};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status};
 /// The generated types.
 #[allow(missing_docs, clippy::all, clippy::pedantic, clippy::disallowed_types)]
 pub(super) mod v1 {
-    tonic::include_proto!("grpc.health.v1");
+    include!("../generated/health.rs");
 }
 
 use v1::health_check_response::ServingStatus;

@@ -1,19 +1,19 @@
 //! Counts the chunks by their state. In a small cluster `status` reads the row of each. In a large one it shows the last count of
 //! the background work, which takes the totals from the tables and reads only the chunks that may lack a replica.
 
-use crate::ids::{ChunkId, ReplicaKey, ServerId};
-use crate::master::Shared;
-use crate::master::chunks::replicas::shard_len;
-use crate::master::chunkservers;
-use crate::master::jobs::audit::{Auditor, Findings};
-use crate::master::jobs::scan::{Among, fold_chunks};
-use crate::namespace::chunk_totals;
-use crate::namespace::tables::Chunks;
-use crate::pb;
-use crate::placement::{self, ServerView};
-use crate::seam::{self, Mono};
-use crate::tables::{Read, TableError, View};
-use crate::wire::Refusal;
+use crate::Shared;
+use crate::chunks::replicas::shard_len;
+use crate::chunkservers;
+use crate::jobs::audit::{Auditor, Findings};
+use crate::jobs::scan::{Among, fold_chunks};
+use mooseng_core::ids::{ChunkId, ReplicaKey, ServerId};
+use mooseng_core::seam::{self, Mono};
+use mooseng_core::{guard, pb, shrunk};
+use mooseng_namespace::chunk_totals;
+use mooseng_namespace::tables::Chunks;
+use mooseng_placement::ServerView;
+use mooseng_tables::{Read, TableError, View};
+use mooseng_wire::Refusal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -53,10 +53,8 @@ pub(crate) struct Counting {
 fn is_small(shared: &Shared, view: &View) -> bool {
     let last = shared.leader_state().counting.last.as_ref().map(|last| last.chunks + last.deleting);
     match last {
-        Some(chunks) => chunks <= crate::shrunk!(COUNTED_AT_ONCE) as u64,
-        None => {
-            view.range::<Chunks>(&ChunkId(0), None).nth(crate::shrunk!(COUNTED_AT_ONCE)).is_none()
-        }
+        Some(chunks) => chunks <= shrunk!(COUNTED_AT_ONCE) as u64,
+        None => view.range::<Chunks>(&ChunkId(0), None).nth(shrunk!(COUNTED_AT_ONCE)).is_none(),
     }
 }
 
@@ -110,8 +108,7 @@ async fn count(
     for row in rows.iter().filter(|row| chunkservers::is_maintained(shared, row)) {
         returning.entry(ServerId(row.id)).and_modify(|server| server.alive = true);
     }
-    let is_away =
-        |it: &ServerView| crate::guard!(CENSUS_SKIPS_SILENT_SERVERS, !it.alive) || !it.counts();
+    let is_away = |it: &ServerView| guard!(CENSUS_SKIPS_SILENT_SERVERS, !it.alive) || !it.counts();
     let away = servers.iter().filter(|(_, it)| is_away(it)).map(|(id, _)| *id).collect();
     let auditor = Auditor::new(shared, view, servers)?;
     let among =
@@ -150,7 +147,7 @@ fn visit(
         let missing = ((data + parity) as usize).saturating_sub(good).max(1);
         census.by_missing.resize(census.by_missing.len().max(missing), 0);
         census.by_missing[missing - 1] += 1;
-        let due = placement::health(chunk, regions.servers, bad).missing;
+        let due = mooseng_placement::health(chunk, regions.servers, bad).missing;
         census.lacking_bytes +=
             if state == State::Unreadable { 0 } else { shard_len(chunk) * u64::from(due) };
     }
@@ -188,7 +185,9 @@ fn state_of(chunk: &pb::Chunk, servers: &Servers, bad: &BTreeSet<ReplicaKey>) ->
     let is_good = |replica: &&pb::Replica| is_good(replica, servers, bad);
     if chunk.state() == pb::ChunkState::Deleting {
         State::Deleting
-    } else if placement::distinct(chunk, chunk.stored().filter(is_good)) < layout.data as usize {
+    } else if mooseng_placement::distinct(chunk, chunk.stored().filter(is_good))
+        < layout.data as usize
+    {
         State::Unreadable
     } else if chunk.replicas.iter().filter(is_good).count() < (layout.data + layout.parity) as usize
     {
@@ -201,7 +200,7 @@ fn state_of(chunk: &pb::Chunk, servers: &Servers, bad: &BTreeSet<ReplicaKey>) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::Generation;
+    use mooseng_core::ids::Generation;
 
     fn chunk(data: u32, parity: u32, servers: &[u64]) -> pb::Chunk {
         let replica = |(shard, server): (usize, &u64)| pb::Replica {

@@ -2,9 +2,9 @@
 //! findings. Each check is a pure function of the status.
 
 use super::disk_checks::*;
-use crate::limits::Limits;
-use crate::pb::{self, ServerState, ServerStatus, Severity, StatusReply, region_of};
-use crate::placement::labels;
+use mooseng_core::limits::Limits;
+use mooseng_core::pb::{self, ServerState, ServerStatus, Severity, StatusReply, region_of};
+use mooseng_core::{guard, labels};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -166,7 +166,7 @@ fn master_silent(status: &StatusReply, _: &Limits) -> Vec<Found> {
     of_masters(status, |master| {
         let remedy =
             format!("start it, or replace it and run `mooseng master remove m{}`", master.node);
-        crate::guard!(SILENT_MASTER_NOT_NAMED, !master.answers)
+        guard!(SILENT_MASTER_NOT_NAMED, !master.answers)
             .then(|| ("does not answer".to_owned(), remedy))
     })
 }
@@ -279,7 +279,7 @@ pub(super) fn is_excused(status: &StatusReply, problem: &pb::Problem) -> bool {
     match problem.check.as_str() {
         "server_silent" => {
             let is_dead = subject.is_some_and(|it| it.state() == ServerState::Dead);
-            crate::guard!(DEATH_ENDS_SILENCE, is_dead) || off.any(|it| is_subject(&it))
+            guard!(DEATH_ENDS_SILENCE, is_dead) || off.any(|it| is_subject(&it))
         }
         "disk_failed" | "disk_out_of_inodes" | "server_full" | "server_slow" | "drain_stuck" => {
             subject.is_some_and(|it| !it.alive)

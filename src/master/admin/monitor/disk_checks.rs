@@ -1,9 +1,9 @@
 //! The checks about disks, their kinds and their drains. `checks` has their list.
 
 use super::checks::{Found, has_heard_all, of_servers, span, whole};
-use crate::limits::Limits;
-use crate::pb::{self, DiskStatus, DrainWait, ServerState, ServerStatus, StatusReply};
-use crate::placement;
+use mooseng_core::guard;
+use mooseng_core::limits::Limits;
+use mooseng_core::pb::{self, DiskStatus, DrainWait, ServerState, ServerStatus, StatusReply};
 
 /// The findings about the disks of chunkservers that answer. `find` returns the end of a sentence that begins with the disk, and
 /// the remedy.
@@ -31,7 +31,7 @@ fn removal(server: &ServerStatus, disk: &DiskStatus) -> String {
 /// Whether the disk gets new replicas now. The status has only its share of its file system.
 fn has_room(disk: &DiskStatus) -> bool {
     disk.takes_replicas()
-        && placement::has_room(disk.free_bytes.saturating_mul(u64::from(disk.sharers) + 1))
+        && mooseng_placement::has_room(disk.free_bytes.saturating_mul(u64::from(disk.sharers) + 1))
 }
 
 fn is_active(server: &ServerStatus) -> bool {
@@ -86,7 +86,7 @@ pub(super) fn server_full(status: &StatusReply, _: &Limits) -> Vec<Found> {
         let is_full = server.disks.iter().any(DiskStatus::takes_replicas)
             && !server.disks.iter().any(has_room);
         let remedy = "remove other files from its disks, or add a disk".to_owned();
-        crate::guard!(FULL_SERVER_NOT_NAMED, is_active(server) && is_full && status.free_bytes > 0)
+        guard!(FULL_SERVER_NOT_NAMED, is_active(server) && is_full && status.free_bytes > 0)
             .then(|| ("has no room for new replicas".to_owned(), remedy))
     })
 }

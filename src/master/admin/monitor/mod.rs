@@ -3,21 +3,21 @@
 //! Every master checks the cluster regularly. The leader logs each problem that begins or ends, commits it as an event,
 //! and commits a sample of space and load each minute. Other masters only notice that there is no leader.
 
-pub(in crate::master) mod census;
+pub(crate) mod census;
 pub mod checks;
 mod disk_checks;
 pub(super) mod status;
 
 use super::access;
 use super::failure::Failure;
-use crate::ids::Term;
-use crate::master::Shared;
-use crate::master::node::survey::Outage;
-use crate::namespace::tables::{Counters, Events, Samples};
-use crate::pb::{self, EventKind, EventRow, Problem, Severity, clip};
-use crate::posix::Feature;
-use crate::seam::{self, Mono, Mutex};
-use crate::tables::{Read, View};
+use crate::Shared;
+use crate::node::survey::Outage;
+use mooseng_core::ids::Term;
+use mooseng_core::pb::{self, EventKind, EventRow, Problem, Severity, clip};
+use mooseng_core::posix::Feature;
+use mooseng_core::seam::{self, Mono, Mutex};
+use mooseng_namespace::tables::{Counters, Events, Samples};
+use mooseng_tables::{Read, View};
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -49,7 +49,7 @@ impl Monitor {
     }
 
     /// Records something that has no end, such as an administrator's command.
-    pub(in crate::master) fn happened(&self, check: &str, severity: Severity, text: &str) {
+    pub(crate) fn happened(&self, check: &str, severity: Severity, text: &str) {
         tracing::info!("{}", text.escape_debug());
         let (check, text, severity) = (check.to_owned(), text.to_owned(), severity.into());
         let mut all = self.happened.lock();
@@ -137,7 +137,7 @@ struct Watcher {
 }
 
 /// Runs for as long as the master does.
-pub(in crate::master) async fn run(shared: Arc<Shared>) {
+pub(crate) async fn run(shared: Arc<Shared>) {
     if shared.limits.check_period.is_zero() {
         return;
     }
@@ -287,7 +287,7 @@ pub(super) fn events(shared: &Shared, view: &View) -> Result<pb::EventsReply, Fa
 pub(super) fn samples(shared: &Shared, view: &View) -> Result<pb::SamplesReply, Failure> {
     let mut samples = access::rows::<Samples>(shared, view, &0)?;
     // Those that a wrong clock has dated ahead are left out.
-    let horizon_ns = shared.raft.clock_ns().saturating_add_signed(crate::posix::SET_BACK_NS);
+    let horizon_ns = shared.raft.clock_ns().saturating_add_signed(mooseng_core::posix::SET_BACK_NS);
     samples.retain(|one| one.time_ns <= horizon_ns);
     Ok(pb::SamplesReply { samples })
 }

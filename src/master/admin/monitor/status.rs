@@ -1,19 +1,18 @@
 //! Gathers the status of the cluster: masters, chunkservers, mounts, and the redundancy of chunks.
 
 use super::{census, checks};
-use crate::ids::{ChunkId, InodeId, NodeId, ServerId, SessionId};
-use crate::master::Shared;
-use crate::master::admin::failure::Failure;
-use crate::master::admin::{access, linearizable_view, quotas, upkeep};
-use crate::master::chunkservers;
-use crate::master::mounts::statfs;
-use crate::master::node::survey;
-use crate::namespace::tables::{
+use crate::Shared;
+use crate::admin::failure::Failure;
+use crate::admin::{access, linearizable_view, quotas, upkeep};
+use crate::chunkservers;
+use crate::mounts::statfs;
+use crate::node::survey;
+use mooseng_core::ids::{ChunkId, InodeId, NodeId, ServerId, SessionId};
+use mooseng_core::{guard, pb, seam};
+use mooseng_namespace::tables::{
     Classes, Counters, Masters, RegionSettings, ServerChunks, SessionLocks, Sessions,
 };
-use crate::pb;
-use crate::seam;
-use crate::tables::{Read, TableError, View};
+use mooseng_tables::{Read, TableError, View};
 
 /// Most rows that are read to count the replicas of a server, or the locked files of a mount.
 const COUNTED_MAX: usize = 1_000;
@@ -21,9 +20,7 @@ const COUNTED_MAX: usize = 1_000;
 const WARNINGS: [&str; 3] = ["master_disk_full", "copies_late", "master_far"];
 
 /// The leader's answer.
-pub(in crate::master::admin) async fn of_cluster(
-    shared: &Shared,
-) -> Result<pb::StatusReply, Failure> {
+pub(in crate::admin) async fn of_cluster(shared: &Shared) -> Result<pb::StatusReply, Failure> {
     let view = linearizable_view(shared).await?;
     let broken = shared.stops();
     let mut status = local(shared, &view).map_err(broken)?;
@@ -31,7 +28,7 @@ pub(in crate::master::admin) async fn of_cluster(
     ask_masters(shared, &mut status.masters).await;
     let census = census::latest(shared, &view).await?;
     let is_unknown = census.as_ref().is_none_or(|census| !census.is_informed);
-    status.counted = !crate::guard!(UNKNOWN_COUNTS_SHOWN_AS_FINE, is_unknown);
+    status.counted = !guard!(UNKNOWN_COUNTS_SHOWN_AS_FINE, is_unknown);
     status.counted_ms = census.as_ref().map_or(0, |it| seam::now().since(it.at).as_millis() as u64);
     let mut census = census.unwrap_or_default();
     (status.chunks, status.deleting) = (census.chunks, census.deleting);
@@ -44,7 +41,7 @@ pub(in crate::master::admin) async fn of_cluster(
         census.policies.lag.of(&region).bytes_per_second = limit;
     }
     status.chunks_by_missing = census.by_missing;
-    status.history = Some(crate::master::jobs::history::status(shared, &view).map_err(broken)?);
+    status.history = Some(crate::jobs::history::status(shared, &view).map_err(broken)?);
     status.quotas = quotas::all(&view).map_err(broken)?;
     status.regions = census.policies.lag.regions();
     status.servers = servers(shared, &view, true).map_err(broken)?;
@@ -75,10 +72,7 @@ pub(in crate::master::admin) async fn of_cluster(
 }
 
 /// What this master knows by itself. It is the answer if the leader does not answer, for the reason `why`.
-pub(in crate::master::admin) async fn own(
-    shared: &Shared,
-    why: &str,
-) -> Result<pb::StatusReply, Failure> {
+pub(in crate::admin) async fn own(shared: &Shared, why: &str) -> Result<pb::StatusReply, Failure> {
     // Such a master hears no leader however healthy the cluster is, and must not recommend `--alone`.
     if survey::is_removed(shared).await {
         let text = format!("master {} was removed from its group: stop it", shared.raft.node());
@@ -161,7 +155,7 @@ pub(crate) async fn ask_masters(shared: &Shared, masters: &mut [pb::MasterStatus
 /// The chunkservers. Only a master that `leads` hears from them.
 fn servers(shared: &Shared, view: &View, leads: bool) -> Result<Vec<pb::ServerStatus>, TableError> {
     let (rows, now_ns) = (chunkservers::rows(shared)?, shared.raft.steady_ns());
-    let is_delayed = crate::master::leadership::upkeep(shared).keep_ms() > 0;
+    let is_delayed = crate::leadership::upkeep(shared).keep_ms() > 0;
     let leader = &mut *shared.leader_state();
     let is_current = leads && leader.term == shared.raft.term();
     let server = |row: pb::ServerRow| {
@@ -182,8 +176,7 @@ fn servers(shared: &Shared, view: &View, leads: bool) -> Result<Vec<pb::ServerSt
             view.range::<ServerChunks>(&from, Some(&to)).take(COUNTED_MAX).count() as u64
         };
         // Zero replicas would tell the administrator to stop a draining server.
-        let is_guessed =
-            crate::guard!(UNHEARD_SERVER_SHOWN_AS_EMPTY, disks.is_empty() && row.draining);
+        let is_guessed = guard!(UNHEARD_SERVER_SHOWN_AS_EMPTY, disks.is_empty() && row.draining);
         pb::ServerStatus {
             server: row.id,
             alive: beat.is_some() && leader.beats.alive(id, &shared.limits),

@@ -4,18 +4,18 @@
 //! steps have made, and repeats the others.
 
 use super::{Entries, PAGE, ask, row_of, set_stage};
-use crate::errno::{Errno, refuse_if};
-use crate::guard;
-use crate::master::jobs::snapshots;
-use crate::master::leadership::refusal;
-use crate::master::mounts::own_session::{OwnSession, Stop};
-use crate::master::mounts::space;
-use crate::pb::{
+use crate::jobs::snapshots;
+use crate::leadership::refusal;
+use crate::mounts::own_session::{OwnSession, Stop};
+use crate::mounts::space;
+use bytes::Bytes;
+use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::pb::{
     self, Attr, FileKind, VolumeRow, VolumeStage, op::Op, query::Query,
     query_result::Result as Found,
 };
-use crate::posix::acl;
-use bytes::Bytes;
+use mooseng_core::posix::acl;
+use mooseng_core::{fault, guard, maybe, shrunk};
 use std::collections::BTreeMap;
 
 /// The mode of an inode until it is complete. Such a directory passes nothing on, and keeps users out.
@@ -89,7 +89,7 @@ impl Walk<'_, '_> {
         let (shared, inode) = (self.session.shared, self.volume);
         if self.filling.snapshot == 0 {
             let new = pb::SnapshotRow {
-                name: crate::namespace::snapshot_for(inode),
+                name: mooseng_namespace::snapshot_for(inode),
                 nonce: inode,
                 ..Default::default()
             };
@@ -150,7 +150,7 @@ impl Walk<'_, '_> {
                 None => self.finish(open.pop().expect("the loop has a level")).await?,
             }
             self.steps += 1;
-            if self.making.len().max(self.finishing.len()) >= crate::shrunk!(PAGE) {
+            if self.making.len().max(self.finishing.len()) >= shrunk!(PAGE) {
                 self.flush().await?;
             }
         }
@@ -170,7 +170,7 @@ impl Walk<'_, '_> {
                 attr => found = Some(attr?),
             }
             refuse_if(found.is_some_and(|it| it.kind != source.kind), Errno::EEXIST)?;
-            crate::maybe!(found.is_some(), "clone of a volume goes on after an interruption");
+            maybe!(found.is_some(), "clone of a volume goes on after an interruption");
         }
         if let Some((inode, left)) = self.linked.remove(&source.inode) {
             self.linked.extend((left > 1).then_some((source.inode, (inode, left - 1))));
@@ -295,7 +295,7 @@ impl Walk<'_, '_> {
             };
             self.making = self.making.drain(..).zip(results).filter_map(rest).collect();
         }
-        refuse_if(crate::fault!("master: clone of a volume interrupted"), Errno::EAGAIN)?;
+        refuse_if(fault!("master: clone of a volume interrupted"), Errno::EAGAIN)?;
         self.session.run(&std::mem::take(&mut self.finishing)).await?;
         self.filling.done = self.filling.done.max(self.steps);
         self.record(0).await

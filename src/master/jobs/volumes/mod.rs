@@ -4,15 +4,16 @@
 mod filling;
 mod removing;
 
-use crate::errno::Errno;
-use crate::ids::InodeId;
-use crate::master::Shared;
-use crate::master::leadership::{is_restoring, refusal};
-use crate::master::mounts::own_session::{OwnSession, Stop};
-use crate::namespace::tables::{Unready, Volumes};
-use crate::pb::{self, VolumeRow, VolumeStage, query::Query, query_result::Result as Found};
-use crate::seam::{self, Mono, Mutex};
-use crate::tables::{Read, TableError, View};
+use crate::Shared;
+use crate::leadership::{is_restoring, refusal};
+use crate::mounts::own_session::{OwnSession, Stop};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{self, VolumeRow, VolumeStage, query::Query, query_result::Result as Found};
+use mooseng_core::seam::{self, Mono, Mutex};
+use mooseng_core::{mark, shrunk};
+use mooseng_namespace::tables::{Unready, Volumes};
+use mooseng_tables::{Read, TableError, View};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -87,7 +88,7 @@ async fn run(shared: Arc<Shared>, id: InodeId) {
         outcome.and(session.end().await)
     };
     if let Err(stop) = work.await {
-        crate::mark!("work on a volume stopped");
+        mark!("work on a volume stopped");
         tracing::debug!(volume = %id, ?stop, "the work on a volume has stopped, and is tried again");
     }
     let (running, resting) = &mut *shared.volume_work.0.lock();
@@ -115,8 +116,8 @@ async fn ask(session: &OwnSession<'_>, snapshot: Option<u64>, query: Query) -> R
     session.go_on()?;
     let (view, query) = (session.shared.raft.view(), pb::Query { snapshot, ..query.into() });
     let read = move || match snapshot {
-        Some(_) => crate::namespace::query_past(&pb::Grant::default(), &view, &query),
-        None => crate::namespace::query(&view, &query),
+        Some(_) => mooseng_namespace::query_past(&pb::Grant::default(), &view, &query),
+        None => mooseng_namespace::query(&view, &query),
     };
     let result = session.shared.aside(read).await?;
     Errno::check(result.errno)?;
@@ -140,7 +141,7 @@ impl Entries {
     /// Only the entries of a snapshot have attributes.
     async fn next(&mut self, session: &OwnSession<'_>) -> Result<Option<pb::DirEntry>, Stop> {
         if let Some(cookie) = self.cookie.filter(|_| self.page.len() == 0) {
-            let (limit, with_attrs) = (crate::shrunk!(PAGE) as u32, self.snapshot.is_some());
+            let (limit, with_attrs) = (shrunk!(PAGE) as u32, self.snapshot.is_some());
             let query = Query::Readdir(pb::ReaddirQuery {
                 inode: self.dir,
                 cookie,

@@ -1,21 +1,24 @@
 //! Removes the files of a volume as `rm -r` would, and the volume itself when no snapshot needs its directory (rule Y6).
 
 use super::{Entries, PAGE, row_of, set_stage, user_of};
-use crate::ids::InodeId;
-use crate::master::jobs::snapshots;
-use crate::master::mounts::own_session::{OwnSession, Stop};
-use crate::namespace::snapshots_of;
-use crate::namespace::tables::{Dentries, Inodes};
-use crate::pb::{self, FileKind, Period, VolumeRow, VolumeStage, op::Op, snapshot_cmd::Kind};
-use crate::tables::{Read, TableError, View};
+use crate::jobs::snapshots;
+use crate::mounts::own_session::{OwnSession, Stop};
 use bytes::Bytes;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::{
+    self, FileKind, Period, VolumeRow, VolumeStage, op::Op, snapshot_cmd::Kind,
+};
+use mooseng_core::{guard, shrunk};
+use mooseng_namespace::snapshots_of;
+use mooseng_namespace::tables::{Dentries, Inodes};
+use mooseng_tables::{Read, TableError, View};
 
 /// The names of the snapshots that go with the volume, and whether others stay: those that an administrator has taken, and those
 /// that other volumes use.
 fn snapshots_to_go(view: &View, volume: u64) -> Result<(Vec<Bytes>, bool), TableError> {
     let (mut names, mut others_stay) = (Vec::new(), false);
     for one in snapshots_of(view, volume)? {
-        let is_named = crate::guard!(SNAPSHOTS_GO_WITH_VOLUME, one.period() == Period::Unspecified);
+        let is_named = guard!(SNAPSHOTS_GO_WITH_VOLUME, one.period() == Period::Unspecified);
         if is_named || user_of(view, one.id)?.is_some() {
             others_stay = true
         } else {
@@ -73,7 +76,7 @@ async fn empty(session: &mut OwnSession<'_>, volume: u64) -> Result<(), Stop> {
                 }
             },
         }
-        if ops.len() >= crate::shrunk!(PAGE) || open.is_empty() {
+        if ops.len() >= shrunk!(PAGE) || open.is_empty() {
             session.run(&std::mem::take(&mut ops)).await?;
         }
     }

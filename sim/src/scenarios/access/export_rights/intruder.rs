@@ -9,9 +9,9 @@ use crate::scenarios::support::calm_day::Machine;
 use crate::world::World;
 use crate::{stats, trace};
 use bytes::Bytes;
-use mooseng::pb::{self, Credential, op::Op, query::Query, query_result::Result as Found};
-use mooseng::trust::{self, Trust};
-use mooseng::wire::{Call, CallError, Identity, Pool, RefusalCode, Role, calls};
+use mooseng_core::pb::{self, Credential, op::Op, query::Query, query_result::Result as Found};
+use mooseng_core::trust::{self, Trust};
+use mooseng_wire::{Call, CallError, Identity, Pool, RefusalCode, Role, calls};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -178,7 +178,7 @@ impl Intruder {
     }
 
     async fn ask(&self, query: Query, by_root: bool, volume: Volume) {
-        let subject = mooseng::posix::rights::subject(&query).map_or(0, |inode| inode.get());
+        let subject = mooseng_core::posix::rights::subject(&query).map_or(0, |inode| inode.get());
         let needs_root = [volume.secret, volume.closed].contains(&subject)
             || (by_root && subject == volume.private);
         let (since, queries) = (

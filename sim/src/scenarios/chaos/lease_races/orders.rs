@@ -6,9 +6,9 @@ use crate::failure::violation;
 use crate::kernel::O_RDWR;
 use crate::scenarios::support::files::calm;
 use futures_util::future::try_join;
-use mooseng::client::{Client, SetAttr};
-use mooseng::errno::Errno;
-use mooseng::ids::InodeId;
+use mooseng_client::{Client, SetAttr};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
 use std::sync::Arc;
 
 pub(super) async fn run(track: &Track) {

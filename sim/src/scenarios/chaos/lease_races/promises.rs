@@ -11,12 +11,12 @@ use crate::failure::violation;
 use crate::oracles::Applies;
 use crate::oracles::early::Early;
 use crate::{stats, trace};
-use mooseng::ids::InodeId;
-use mooseng::pb::op::Op;
-use mooseng::pb::proposal::Kind as Proposal;
-use mooseng::pb::{self, Attr, outcome};
-use mooseng::raft::{Applied, Taken};
-use mooseng::seam::Mutex;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::op::Op;
+use mooseng_core::pb::proposal::Kind as Proposal;
+use mooseng_core::pb::{self, Attr, outcome};
+use mooseng_core::seam::Mutex;
+use mooseng_raft::{Applied, Taken};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -14,9 +14,9 @@ use crate::scenarios::support::calm_day::{CalmDay, Machine};
 use crate::scenarios::support::files::calm;
 use crate::scenarios::support::strikes::masters_know_rules;
 use crate::stats;
-use mooseng::ids::InodeId;
-use mooseng::namespace::tables::Inodes;
-use mooseng::tables::Read;
+use mooseng_core::ids::InodeId;
+use mooseng_namespace::tables::Inodes;
+use mooseng_tables::Read;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -13,8 +13,8 @@ use crate::scenarios::support::calm_day::{CalmDay, Machine};
 use crate::scenarios::support::files::calm;
 use crate::scenarios::support::strikes::masters_know_rules;
 use crate::stats;
-use mooseng::errno::Errno;
-use mooseng::limits::FILE_BYTES_MAX;
+use mooseng_core::errno::Errno;
+use mooseng_core::limits::FILE_BYTES_MAX;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -2,8 +2,8 @@
 
 use crate::oracles::exact::{Cell, Change, Draft, NAMES, NONE, Node, Path, Sight, Tree};
 use crate::rng::Rng;
-use mooseng::errno::Errno;
-use mooseng::pb::FileKind;
+use mooseng_core::errno::Errno;
+use mooseng_core::pb::FileKind;
 use mooseng_proptests::conformance::CREATION_MODE;
 
 /// Most blocks of a file.

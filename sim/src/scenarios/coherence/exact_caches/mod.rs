@@ -31,9 +31,9 @@ use crate::scenarios::support::strikes::{disturb, masters_know_rules, strike_lea
 use crate::world::Role;
 use crate::{stats, trace};
 use futures_util::future::join_all;
-use mooseng::client::ClientConfig;
-use mooseng::limits::Limits;
-use mooseng::seam::Mutex;
+use mooseng_client::ClientConfig;
+use mooseng_core::limits::Limits;
+use mooseng_core::seam::Mutex;
 use program::Program;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

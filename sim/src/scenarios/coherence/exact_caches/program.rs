@@ -9,8 +9,8 @@ use crate::kernel::{
 use crate::oracles::exact::{Cell, Content, NAMES, Node, Path, Seen, Tree};
 use crate::rng::Rng;
 use crate::{stats, trace};
-use mooseng::errno::Errno;
-use mooseng::pb::FileKind;
+use mooseng_core::errno::Errno;
+use mooseng_core::pb::FileKind;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;

@@ -7,8 +7,8 @@ use crate::oracles::journal::{Change, End, Journal, Number, TARGET, View, parent
 use crate::rng::Rng;
 use crate::scenarios::support::files::calm;
 use crate::{stats, trace};
-use mooseng::errno::Errno;
-use mooseng::pb::FileKind;
+use mooseng_core::errno::Errno;
+use mooseng_core::pb::FileKind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -425,7 +425,7 @@ impl Program {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
             // The journal takes what it finds for durable, but after ENOSPC the mount may still hold it unwritten.
-            mooseng::maybe!(keeps_session, "program starts anew within its session");
+            mooseng_core::maybe!(keeps_session, "program starts anew within its session");
             while keeps_session && self.mount.kernel.write_back_all().await.is_err() {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }

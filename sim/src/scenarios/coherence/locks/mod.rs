@@ -24,7 +24,7 @@ use crate::scenarios::support::calm_day::{CalmDay, Day, Machine, Steps, Twist, s
 use crate::scenarios::support::strikes::{disturb, masters_know_rules, strike_leaders};
 use crate::trace;
 use futures_util::future::join_all;
-use mooseng::seam::{self, Mutex};
+use mooseng_core::seam::{self, Mutex};
 use numbers::Numbers;
 use program::{Lost, Program};
 use std::pin::Pin;

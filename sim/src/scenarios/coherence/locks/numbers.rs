@@ -7,7 +7,7 @@ use crate::kernel::{O_CREAT, O_RDWR};
 use crate::oracles::locks::{Hold, Locks};
 use crate::scenarios::support::files::calm;
 use crate::stats;
-use mooseng::seam::Mutex;
+use mooseng_core::seam::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

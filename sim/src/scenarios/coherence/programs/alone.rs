@@ -9,8 +9,8 @@
 use crate::failure::violation;
 use crate::kernel::{Fd, Kernel, O_CREAT, O_RDONLY, O_RDWR, O_WRONLY, Process};
 use crate::scenarios::support::files::calm;
-use mooseng::errno::Errno;
-use mooseng::limits::NAME_BYTES_MAX;
+use mooseng_core::errno::Errno;
+use mooseng_core::limits::NAME_BYTES_MAX;
 use std::sync::Arc;
 
 const TOP: &str = "alone";

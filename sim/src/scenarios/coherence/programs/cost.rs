@@ -12,9 +12,9 @@ use crate::kernel::{Kernel, O_CREAT, O_RDWR, Process};
 use crate::rng::Rng;
 use crate::scenarios::support::calm_day::Machine;
 use crate::scenarios::support::files::calm;
-use mooseng::client::ClientConfig;
-use mooseng::errno::Errno;
-use mooseng::limits::Limits;
+use mooseng_client::ClientConfig;
+use mooseng_core::errno::Errno;
+use mooseng_core::limits::Limits;
 use std::cell::Cell;
 use std::sync::Arc;
 

@@ -14,7 +14,7 @@ use crate::kernel::{Fd, Kernel, O_APPEND, O_CREAT, O_RDONLY, O_RDWR, O_TRUNC, O_
 use crate::rng::Rng;
 use crate::scenarios::support::files::calm;
 use crate::stats;
-use mooseng::seam::Mutex;
+use mooseng_core::seam::Mutex;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;

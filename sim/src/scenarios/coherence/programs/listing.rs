@@ -10,7 +10,7 @@ use crate::kernel::{DirEntry, Fd, Kernel, O_CREAT, O_WRONLY, Process};
 use crate::rng::Rng;
 use crate::scenarios::support::files::calm;
 use crate::stats;
-use mooseng::ids::ROOT;
+use mooseng_core::ids::ROOT;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

@@ -8,7 +8,7 @@ use crate::failure::violation;
 use crate::kernel::{Kernel, O_APPEND, O_CREAT, O_EXCL, O_RDONLY, O_TRUNC, O_WRONLY, Process};
 use crate::rng::Rng;
 use crate::stats;
-use mooseng::errno::Errno;
+use mooseng_core::errno::Errno;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -7,7 +7,7 @@ use crate::rng::Ratio;
 use crate::scenarios::support::calm_day::{Machine, silence};
 use crate::scenarios::support::files::calm;
 use crate::{plan, trace};
-use mooseng::errno::Errno;
+use mooseng_core::errno::Errno;
 
 /// After this time a mount no longer counts an inode as busy or contended, milliseconds.
 const CALM_MS: u64 = 2_100;

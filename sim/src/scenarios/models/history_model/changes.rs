@@ -3,10 +3,10 @@
 use super::{FULL, Run, expect, room};
 use crate::oracles::truth::ROOT;
 use bytes::Bytes;
-use mooseng::errno::Errno;
-use mooseng::namespace::{self, MARKS};
-use mooseng::pb::query_result::Result as Found;
-use mooseng::pb::{self, op::Op, query::Query, snapshot_cmd::Kind, usage_cmd::Kind as Usage};
+use mooseng_core::errno::Errno;
+use mooseng_core::pb::query_result::Result as Found;
+use mooseng_core::pb::{self, op::Op, query::Query, snapshot_cmd::Kind, usage_cmd::Kind as Usage};
+use mooseng_namespace::MARKS;
 
 /// One begins with another, because the keys of past rows begin with names.
 pub const NAMES: [&str; 4] = ["a", "ab", "b", "c"];
@@ -55,7 +55,7 @@ impl Run {
             }),
             96 | 97 => return self.reserve(volume),
             _ => {
-                let pins = super::rows::<namespace::tables::Pins>(&self.masters);
+                let pins = super::rows::<mooseng_namespace::tables::Pins>(&self.masters);
                 Op::Unpin(pb::UnpinOp {
                     inode: self.pick(pins).map_or(file, |(key, _)| key.0.get()),
                 })
@@ -163,7 +163,8 @@ impl Run {
     /// O22: an allowance is at most a sixteenth of the room, and counts as promised until the next request gives it back.
     fn reserve(&mut self, volume: u64) {
         let (now, want) = (self.now(), pb::Amount::new(self.rng.below(9_000), self.rng.below(3)));
-        let account = |run: &Run, volume| namespace::account(run.view(), volume).expect("tables");
+        let account =
+            |run: &Run, volume| mooseng_namespace::account(run.view(), volume).expect("tables");
         let promised = |run: &Run| account(run, volume).promised.unwrap_or_default().parts();
         _ = self
             .submit(0, Op::Reserve(pb::ReserveOp { volume, owner: None, keep: None, want: None }));
@@ -202,8 +203,10 @@ impl Run {
         }
         let tree = self.now().tree;
         let named = || tree.nodes.values().filter(|it| it.names > 0);
-        let query =
-            Query::Getxattr(pb::GetxattrQuery { inode: ROOT, name: mooseng::posix::SUMS.into() });
+        let query = Query::Getxattr(pb::GetxattrQuery {
+            inode: ROOT,
+            name: mooseng_core::posix::SUMS.into(),
+        });
         let found = self.ask((FULL, &Default::default()), query).map(|it| it.result);
         let ends = |text: &Bytes| text.ends_with(format!(" {}", named().count() + 1).as_bytes());
         expect(
@@ -216,8 +219,9 @@ impl Run {
     /// O22: statfs(2) shows a volume's use, and the least room of the quotas around it. A mount knows if it may meet a quota.
     pub fn compare_usage(&mut self) {
         let (inode, view) = (self.draw_inode(true), self.view());
-        let (now, account) =
-            (&self.truth.model().now, |volume| namespace::account(view, volume).expect("tables"));
+        let (now, account) = (&self.truth.model().now, |volume| {
+            mooseng_namespace::account(view, volume).expect("tables")
+        });
         let (volume, used) = (now.tree.node(inode).volume, |volume| {
             account(volume).used.unwrap_or_default().parts()
         });
@@ -247,11 +251,12 @@ impl Run {
         let is_inside = |inner, outer| now.tree.outwards(inner).any(|it| it == outer);
         let mut limited = Vec::from_iter(now.tree.volumes.keys().copied().chain([0]));
         limited.retain(|it| now.quota(*it) != [0; 2]);
-        expect("the number of quotas", namespace::quotas(view).count(), limited.len());
+        expect("the number of quotas", mooseng_namespace::quotas(view).count(), limited.len());
         let meets = limited.iter().any(|it| is_inside(*it, volume) || is_inside(volume, *it));
         // Among more volumes the masters may say so without a search.
         if meets || limited.is_empty() || now.tree.volumes.len() < 3 {
-            let found = namespace::is_limited(view, &pb::Grant { volume, ..FULL }).expect("tables");
+            let found =
+                mooseng_namespace::is_limited(view, &pb::Grant { volume, ..FULL }).expect("tables");
             expect(("whether quotas concern", volume), found, meets);
         }
     }

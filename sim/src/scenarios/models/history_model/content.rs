@@ -6,11 +6,11 @@ use crate::oracles::truth::{Content, ROOT};
 use crate::scenarios::everything::noise;
 use crate::stats;
 use bytes::Bytes;
-use mooseng::errno::Errno;
-use mooseng::limits::FILE_BYTES_MAX;
-use mooseng::namespace::tables::{Chunks, Refs};
-use mooseng::pb::query_result::Result as Found;
-use mooseng::pb::{self, extent::Source, op::Op, outcome, proposal::Kind, query::Query};
+use mooseng_core::errno::Errno;
+use mooseng_core::limits::FILE_BYTES_MAX;
+use mooseng_core::pb::query_result::Result as Found;
+use mooseng_core::pb::{self, extent::Source, op::Op, outcome, proposal::Kind, query::Query};
+use mooseng_namespace::tables::{Chunks, Refs};
 
 pub const MOVED: &str = "references moved";
 pub const COPIES: pb::Layout = pb::Layout { data: 1, parity: 1 };

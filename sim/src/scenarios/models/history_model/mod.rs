@@ -17,13 +17,13 @@ use crate::harness::Scenario;
 use crate::oracles::truth::{Moment, ROOT, Truth};
 use crate::rng::Rng;
 use crate::{stats, trace, world};
-use mooseng::errno::Errno;
-use mooseng::ids::{InodeId, LogIndex, Term};
-use mooseng::limits::{Limits, RULES};
-use mooseng::namespace::tables::{Counters, Inodes, Past, Xattrs};
-use mooseng::namespace::{self, Namespace};
-use mooseng::pb::{self, op::Op, outcome, proposal::Kind, query::Query};
-use mooseng::tables::{Db, KeyRow, Read, Table, View};
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{InodeId, LogIndex, Term};
+use mooseng_core::limits::{Limits, RULES};
+use mooseng_core::pb::{self, op::Op, outcome, proposal::Kind, query::Query};
+use mooseng_namespace::Namespace;
+use mooseng_namespace::tables::{Counters, Inodes, Past, Xattrs};
+use mooseng_tables::{Db, KeyRow, Read, Table, View};
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -122,7 +122,7 @@ fn run(seed: u64) {
     world::install_clocks();
     if seed % 2 == 1 {
         // A search for room that forgets chunks finds less than there is.
-        mooseng::marks::watch_faults(|name| {
+        mooseng_core::marks::watch_faults(|name| {
             name.starts_with("size") && !name.ends_with("CHUNKS_MAX")
         });
     }
@@ -249,7 +249,8 @@ impl Run {
             return;
         }
         let together = self.twin.apply(Term(1), index, last).expect("tables");
-        namespace::check(self.twin.db()).unwrap_or_else(|why| violation("O10", why.to_string()));
+        mooseng_namespace::check(self.twin.db())
+            .unwrap_or_else(|why| violation("O10", why.to_string()));
         expect_same(together, std::mem::take(&mut self.outcomes));
         expect_same(rows::<Inodes>(&self.twin), rows::<Inodes>(&self.masters));
         // A command writes its directory last, so past rows have other numbers, and a deleted snapshot may keep fewer.
@@ -308,8 +309,8 @@ impl Run {
     ) -> Result<pb::QueryResult, Errno> {
         let query = pb::Query { query: Some(query), ..asker.clone() };
         let result = match query.snapshot {
-            Some(_) => namespace::query_past(&grant, self.view(), &query),
-            None => namespace::query(self.view(), &query),
+            Some(_) => mooseng_namespace::query_past(&grant, self.view(), &query),
+            None => mooseng_namespace::query(self.view(), &query),
         };
         let result = result.expect("tables");
         Errno::check(result.errno).map(|()| result)

@@ -1,12 +1,12 @@
 //! After a restore the chunkservers report replicas that the lost masters have moved (rule U3).
 
 use super::{Run, SERVERS, expect, rows};
-use mooseng::errno::Errno;
-use mooseng::ids::{Generation, ServerId};
-use mooseng::namespace::first_id;
-use mooseng::namespace::tables::{Chunks, Doomed, Servers};
-use mooseng::pb::{self, proposal::Kind};
-use mooseng::tables::Read;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::{Generation, ServerId};
+use mooseng_core::pb::{self, proposal::Kind};
+use mooseng_namespace::first_id;
+use mooseng_namespace::tables::{Chunks, Doomed, Servers};
+use mooseng_tables::Read;
 
 impl Run {
     /// A replica of the old epoch takes its shard's place once, and the one that it replaces is doomed for good.
@@ -56,7 +56,7 @@ impl Run {
                     right,
                 );
             }
-            let (id, mut right) = (mooseng::ids::ChunkId(old.id), old.replicas);
+            let (id, mut right) = (mooseng_core::ids::ChunkId(old.id), old.replicas);
             right[new.shard as usize] = new;
             let is_doubled = right.iter().filter(|it| it.server == new.server).count() > 1;
             let doomed = (ServerId(replaced.server), id, Generation(replaced.r#gen));

@@ -3,13 +3,13 @@
 use super::{Run, SERVERS, copy_of, expect, rows};
 use crate::failure::stuck;
 use crate::stats;
-use mooseng::ids::{LogIndex, Term};
-use mooseng::limits::{BLOCK_BYTES, CELL_BYTES};
-use mooseng::namespace::Namespace;
-use mooseng::namespace::room::{Lack, Losses, Place, Search, Verdict};
-use mooseng::namespace::tables::{Chunks, Counters, Orphans, Purging, Refs, Removals};
-use mooseng::pb::{self, proposal::Kind, snapshot_cmd};
-use mooseng::tables::Read;
+use mooseng_core::ids::{LogIndex, Term};
+use mooseng_core::limits::{BLOCK_BYTES, CELL_BYTES};
+use mooseng_core::pb::{self, proposal::Kind, snapshot_cmd};
+use mooseng_namespace::Namespace;
+use mooseng_namespace::room::{Lack, Losses, Place, Search, Verdict};
+use mooseng_namespace::tables::{Chunks, Counters, Orphans, Purging, Refs, Removals};
+use mooseng_tables::Read;
 use std::collections::BTreeSet;
 
 pub const MADE: &str = "bytes that history has freed";
@@ -150,7 +150,7 @@ impl Run {
                 Verdict::Unfinished => {}
                 Verdict::Hopeless => return None,
                 Verdict::Found(losses) => {
-                    let is_shrunk = mooseng::marks::fault("size");
+                    let is_shrunk = mooseng_core::marks::fault("size");
                     expect(
                         "whether steps are short",
                         !is_shrunk || 3 * steps >= losses.names.len(),

@@ -3,12 +3,11 @@
 use super::{FULL, Run, expect, path_in};
 use crate::oracles::truth::{Moment, ROOT, Snapshot};
 use crate::stats;
-use mooseng::errno::Errno;
-use mooseng::namespace;
-use mooseng::pb::query_result::Result as Found;
-use mooseng::pb::{self, Period, query::Query, snapshot_cmd::Kind};
-use mooseng::posix::{SNAPSHOT_BEFORE, trash};
-use mooseng::tables::View;
+use mooseng_core::errno::Errno;
+use mooseng_core::pb::query_result::Result as Found;
+use mooseng_core::pb::{self, Period, query::Query, snapshot_cmd::Kind};
+use mooseng_core::posix::{SNAPSHOT_BEFORE, trash};
+use mooseng_tables::View;
 
 pub const COMPARED: &str = "inodes of snapshots compared";
 
@@ -109,8 +108,8 @@ impl Run {
             Query::Listxattr(pb::ListxattrQuery { inode }),
             Query::Getxattr(pb::GetxattrQuery { inode, name: "user.a".into() }),
         ] {
-            let then =
-                namespace::query(&self.taken[&id].view, &query.clone().into()).expect("tables");
+            let then = mooseng_namespace::query(&self.taken[&id].view, &query.clone().into())
+                .expect("tables");
             let right = snapshot.ok_or(Errno::ESTALE).and(Errno::check(then.errno));
             let right = right.map(|()| pb::QueryResult { snapshot: Some(id), ..then });
             expect((id, &query), self.ask((FULL, &asker), query.clone()), right);

@@ -4,10 +4,10 @@ use super::snapshots::attr_of;
 use super::{FULL, GRANTS, Run, USER, expect, path_in, row_in};
 use crate::oracles::truth::{Moment, ROOT, Removed};
 use crate::stats;
-use mooseng::errno::Errno;
-use mooseng::pb::{self, Attr, Owner, op::Op, query::Query};
-use mooseng::posix::trash::{Entry, MISTAKE_NS, SNAPSHOT};
-use mooseng::tables::View;
+use mooseng_core::errno::Errno;
+use mooseng_core::pb::{self, Attr, Owner, op::Op, query::Query};
+use mooseng_core::posix::trash::{Entry, MISTAKE_NS, SNAPSHOT};
+use mooseng_tables::View;
 
 pub const HIDDEN: &str = "removed names hidden from a user";
 

@@ -2,9 +2,9 @@
 
 use super::v1::health_client::HealthClient;
 use super::*;
-use crate::master::Master;
-use crate::master::admin::AdminServer;
-use crate::master::testing::{self, ANY, Dir};
+use crate::Master;
+use crate::admin::AdminServer;
+use crate::testing::{self, ANY, Dir};
 use tonic::transport::Channel;
 use tonic::{Code, Streaming};
 

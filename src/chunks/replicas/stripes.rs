@@ -1,0 +1,200 @@
+//! Reads chunks of k+m shards. The data shards are read directly, and a lost one is computed from any k others.
+
+use super::{Bad, Info, Replicas, Site, worse};
+use bytes::Bytes;
+use futures_util::future::{join_all, try_join3};
+use mooseng_core::erasure::{Codec, Layout, Piece};
+use mooseng_core::ids::ServerId;
+use mooseng_core::seam::Mutex;
+use mooseng_core::{guard, mark};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use tokio::sync::OnceCell;
+
+/// One read of a k+m chunk. The bytes of its data shards also serve to compute lost ones, so it fetches them once.
+#[derive(Default)]
+struct Stripes {
+    /// The range that the reader needs of each data shard.
+    wanted: BTreeMap<usize, (u64, u64)>,
+    /// By server and shard.
+    fetches: Mutex<BTreeMap<(ServerId, u32), Arc<Fetch>>>,
+}
+
+/// The first range that a read has asked of a replica.
+struct Fetch {
+    off: u64,
+    len: u64,
+    answer: OnceCell<Result<Bytes, Bad>>,
+}
+
+impl Replicas {
+    /// Reads blocks of a chunk of k+m shards: the needed range of each data shard, all at once.
+    pub(super) async fn striped(
+        &self,
+        info: &Info,
+        low: u64,
+        high: u64,
+    ) -> Result<Vec<(u64, Bytes)>, Bad> {
+        let mut stripes = Stripes::default();
+        for piece in info.layout.pieces(low, high - low) {
+            let range = stripes.wanted.entry(piece.shard).or_insert((piece.shard_off, 0));
+            range.1 = piece.shard_off + piece.len;
+        }
+        let stripes @ Stripes { wanted, .. } = &stripes;
+        let reads = wanted.iter().map(|(shard, (from, to))| async move {
+            (*shard, self.shard(info, stripes, *shard, (*from, to - from)).await)
+        });
+        let mut shards = BTreeMap::new();
+        for (shard, data) in join_all(reads).await {
+            shards.insert(shard, data?);
+        }
+        let cut = |piece: Piece| {
+            let from = (piece.shard_off - wanted[&piece.shard].0) as usize;
+            (piece.logical_off, shards[&piece.shard].slice(from..from + piece.len as usize))
+        };
+        Ok(info.layout.pieces(low, high - low).map(cut).collect())
+    }
+
+    /// Reads a range of one data shard, or computes it from k others.
+    async fn shard(
+        &self,
+        info: &Info,
+        stripes: &Stripes,
+        shard: usize,
+        range: (u64, u64),
+    ) -> Result<Bytes, Bad> {
+        let holds = |site: &&Site| site.replica.shard as usize == shard;
+        let is_doubtful = |site: &&Site| self.is_doubtful(info, site);
+        // The servers of the shard and of its copies, nearest first.
+        let mut holders: Vec<&Site> = info.sites.iter().filter(holds).collect();
+        if holders.len() > 1 {
+            let region = self.region();
+            holders.sort_by_key(|site| *site.region != *region);
+        }
+        let (doubtful, good): (Vec<&Site>, Vec<&Site>) = holders.into_iter().partition(is_doubtful);
+        let otherwise = || async {
+            let copies = self.any_of(info, good.get(1..).unwrap_or_default(), range).await;
+            let Err(first) = copies else { return copies };
+            let computed = self.degraded(info, stripes, shard, range).await;
+            let Err(second) = computed else { return computed };
+            // Fewer than k other shards could be read, so the servers are asked that were passed over as slow or dead.
+            let last = self.any_of(info, &doubtful, range).await;
+            last.map_err(|third| worse(worse(first, second), third))
+        };
+        match good.first() {
+            Some(site) => {
+                self.hedged(
+                    info,
+                    site,
+                    range.1,
+                    || self.read_once(info, stripes, site, range),
+                    otherwise,
+                )
+                .await
+            }
+            None => Box::pin(otherwise()).await,
+        }
+    }
+
+    /// Reads from one replica, except what the same read has asked of it before.
+    async fn read_once(
+        &self,
+        info: &Info,
+        stripes: &Stripes,
+        site: &Site,
+        (off, len): (u64, u64),
+    ) -> Result<Bytes, Bad> {
+        let new = || Arc::new(Fetch { off, len, answer: OnceCell::new() });
+        let first = stripes
+            .fetches
+            .lock()
+            .entry((site.server, site.replica.shard))
+            .or_insert_with(new)
+            .clone();
+        let fetched = || async {
+            first.answer.get_or_init(|| self.read(info, site, first.off, first.len)).await.clone()
+        };
+        let (from, to) = (off.max(first.off), (off + len).min(first.off + first.len));
+        if !guard!(DATA_SHARD_FETCHED_TWICE, from < to) {
+            return self.read(info, site, off, len).await;
+        }
+        let shared = (from - first.off) as usize..(to - first.off) as usize;
+        if to - from == len {
+            return Ok(fetched().await?.slice(shared));
+        }
+        mark!("shards of a read overlap in part");
+        let rest = |from, to| async move {
+            if from == to { Ok(Bytes::new()) } else { self.read(info, site, from, to - from).await }
+        };
+        // The box keeps the future of every read small.
+        let (head, data, tail) =
+            Box::pin(try_join3(rest(off, from), fetched(), rest(to, off + len))).await?;
+        Ok([head, data.slice(shared), tail].concat().into())
+    }
+
+    /// Computes a range of a data shard from k others.
+    async fn degraded(
+        &self,
+        info: &Info,
+        stripes: &Stripes,
+        shard: usize,
+        (off, len): (u64, u64),
+    ) -> Result<Bytes, Bad> {
+        mark!("degraded read");
+        let mut worst = Bad::Unlisted;
+        let k = info.layout.data();
+        let mut sources: Vec<(usize, Bytes)> = Vec::new();
+        let mut others = self.order(info);
+        let is_wanted = |site: &Site| stripes.wanted.contains_key(&(site.replica.shard as usize));
+        others.sort_by_cached_key(|site| !is_wanted(site) || self.is_doubtful(info, site));
+        while sources.len() < k {
+            let mut known: BTreeSet<usize> = sources.iter().map(|(other, _)| *other).collect();
+            known.insert(shard);
+            let is_new = |site: &mut &Site| known.insert(site.replica.shard as usize);
+            let next: Vec<&Site> = others.extract_if(.., is_new).take(k - sources.len()).collect();
+            if next.is_empty() {
+                return Err(worst);
+            }
+            let reads = next.iter().map(|site| async move {
+                let data = self.read_once(info, stripes, site, (off, len)).await;
+                (site.replica.shard as usize, data)
+            });
+            for (other, data) in join_all(reads).await {
+                match data {
+                    Ok(data) => sources.push((other, data)),
+                    Err(bad) => worst = worse(worst, bad),
+                }
+            }
+        }
+        self.counts.degraded.fetch_add(len, Ordering::Relaxed);
+        rebuild(info.layout, &sources, shard, len as usize).ok_or(Bad::Corrupt)
+    }
+}
+
+fn rebuild(layout: Layout, sources: &[(usize, Bytes)], target: usize, len: usize) -> Option<Bytes> {
+    let (shards, data): (Vec<usize>, Vec<&[u8]>) =
+        sources.iter().map(|(shard, data)| (*shard, &data[..])).unzip();
+    let combination = Codec::new(layout).combination(&shards, target).ok()?;
+    let mut out = vec![0; len];
+    combination.apply(&data, &mut out);
+    Some(out.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lost_shard_is_computed_from_any_k() {
+        let layout = Layout::new(3, 2).unwrap();
+        let cells: Vec<Vec<u8>> = (0..3u8).map(|i| vec![i * 31 + 1; 5000]).collect();
+        let slices: Vec<&[u8]> = cells.iter().map(Vec::as_slice).collect();
+        let parity = Codec::new(layout).encode(&slices);
+        let all: Vec<Bytes> = cells.into_iter().chain(parity).map(Bytes::from).collect();
+        let sources = [(4, all[4].clone()), (0, all[0].clone()), (3, all[3].clone())];
+        assert_eq!(rebuild(layout, &sources, 1, 5000).unwrap(), all[1]);
+        assert_eq!(rebuild(layout, &sources, 2, 5000).unwrap(), all[2]);
+        assert!(rebuild(layout, &sources[..2], 1, 5000).is_none());
+    }
+}

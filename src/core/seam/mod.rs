@@ -1,0 +1,48 @@
+//! All access to the operating system: clocks, disks, random numbers, and work that blocks. The simulator replaces
+//! each of them. Tasks, timers and sockets are tokio's, which the feature `sim` replaces by madsim's. Only this
+//! module and the simulator call the operating system. Locks are those of `parking_lot`: a panic does not poison
+//! them.
+
+pub mod clock;
+pub mod cost;
+pub mod disk;
+pub mod memory;
+pub mod paths;
+pub mod pulse;
+pub mod rng;
+pub mod work;
+
+#[cfg(not(feature = "sim"))]
+pub mod real;
+pub mod testing;
+
+pub use clock::{Mono, now, wall_ns};
+pub use disk::{
+    DIRECT_ALIGN, Device, Disk, DiskFile, DiskLock, OpenMode, Space, is_full, is_out_of_files,
+};
+pub use memory::{return_memory, reuse_buffers};
+pub use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
+pub use pulse::Pulse;
+pub use work::{
+    BoxFuture, Spawner, blocking, blocking_briefly, blocking_here, concurrently, poll_once, settle,
+    spawn, spawn_eager,
+};
+#[cfg(feature = "sim")]
+pub use work::{on_stall, owe, owed};
+
+/// The name of this machine. Simulated machines have none.
+pub fn host_name() -> String {
+    #[cfg(feature = "sim")]
+    return String::new();
+    #[cfg(not(feature = "sim"))]
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
+}
+
+/// The `main` of each program that was built with the feature `sim`, which has no real network and no real disks.
+#[cfg(feature = "sim")]
+pub fn refuse_simulated_build() -> std::process::ExitCode {
+    eprintln!(
+        "this program was built with the feature `sim`, for simulations only: build it without that feature"
+    );
+    2.into()
+}

@@ -1,0 +1,628 @@
+//! The replicated log: openraft over [`mooseng_wal`], [`mooseng_tables`] and [`mooseng_wire`]. Each master runs one
+//! [`RaftNode`].
+//!
+//! openraft's core, the log and the state machine run on the runtime that calls [`RaftNode::start`]. The log is
+//! synced on the runtime's own threads; checkpoints and snapshots are written on threads that may block for long.
+//!
+//! **A damaged master.** If the log or the tables are damaged, missing or older than they were, the master may have
+//! lost votes and entries that it acknowledged. It must not take part under its id again, so [`RaftNode::start`]
+//! fails. If [`StartError::is_damage`] is true, the master can enter its group again under a new id, because the other
+//! masters still have that data. [`RaftNode::corruption`] reports damage to the tables that was found after the start.
+//!
+//! **A full disk.** The module `space` decides when the leader may propose only commands that free space.
+
+// The unit tests run in the real world.
+#![cfg(not(all(test, feature = "sim")))]
+
+#[cfg(feature = "sim")]
+extern crate madsim_tokio as tokio;
+
+mooseng_core::assert_same_world!();
+
+mod clocks;
+mod contact;
+mod core;
+mod elections;
+mod epoch;
+mod following;
+mod handover;
+mod log;
+mod machine;
+mod members;
+mod network;
+mod propose;
+mod purge;
+mod reach;
+mod reads;
+mod receive;
+mod rehearsal;
+mod rules;
+mod runtime;
+mod space;
+mod steady;
+#[cfg(test)]
+mod tests;
+mod types;
+mod work;
+
+pub use self::core::FatalHook;
+pub use epoch::is_of_other_restore;
+pub use machine::{Applied, Observe, Taken};
+pub use members::{Joined, Member, NotJoined, join};
+pub use propose::Done;
+pub use space::RESERVE;
+
+use self::core::Core;
+use log::Log;
+use machine::{Applier, Shared};
+use mooseng_core::ids::{LogIndex, NodeId, Term, Uuid};
+use mooseng_core::limits::Limits;
+use mooseng_core::seam::Mutex;
+use mooseng_core::seam::{self, Disk};
+use mooseng_core::{guard, mark, maybe, pb};
+use mooseng_namespace::Namespace;
+use mooseng_tables::{Db, TableError, View};
+use mooseng_wal::{Wal, WalError};
+use mooseng_wire::{Incoming, Outgoing, Peer, Pool, Refusal, Role};
+use network::Peers;
+use openraft::{Config, SnapshotPolicy};
+use space::Space;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use types::Master;
+use work::DiskWork;
+
+/// The file of the tables on the master's disk.
+pub const TABLES: &str = "tables.redb";
+
+/// The configuration of a node.
+#[derive(Clone)]
+pub struct RaftConfig {
+    /// The node's id, assigned through the log (1 for the first master).
+    pub node: NodeId,
+    pub cluster: Uuid,
+    /// Incarnation of the data directory.
+    pub incarnation: Uuid,
+    /// host:port at which the other masters reach this one.
+    pub address: String,
+    pub limits: Arc<Limits>,
+    pub disk: Arc<dyn Disk>,
+    /// Whether to found a group with this node as its only member if the log is empty.
+    pub bootstrap: bool,
+    /// The epoch of the group (rule R4).
+    pub epoch: u64,
+    /// Whether this node has begun that epoch, as the only member of the group.
+    pub began_epoch: bool,
+    /// If the node has begun it from a backup: what the first command does besides (rule U2).
+    pub restore: Vec<pb::Proposal>,
+    /// Called once when the node has failed.
+    pub fatal: FatalHook,
+    /// Called for every applied entry and installed snapshot, in the order of the log. Nothing is applied meanwhile.
+    pub observe: Option<Observe>,
+}
+
+/// Why a node does not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    #[error(transparent)]
+    Log(#[from] WalError),
+    #[error(transparent)]
+    Tables(#[from] TableError),
+    /// The id joined the group with another data directory (rule B4), or this program cannot use the tables.
+    #[error("{0}")]
+    Identity(String),
+    /// Votes or entries that this id acknowledged are missing (rule B4).
+    #[error("{0}")]
+    Lost(String),
+    #[error("raft: {0}")]
+    Raft(String),
+}
+
+impl StartError {
+    /// Whether durable data of this node is lost or damaged. The node must not take part under its id again. The other
+    /// masters of its group, if there are any, still have that data.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            StartError::Log(error) => matches!(error, WalError::Corrupt { .. }),
+            StartError::Tables(error) => error.is_corrupt(),
+            StartError::Lost(_) => true,
+            StartError::Identity(_) | StartError::Raft(_) => false,
+        }
+    }
+}
+
+/// Why a proposal or a read was not answered.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ProposeError {
+    /// Certainly not executed. Holds the leader's address, if known.
+    #[error("not the leader")]
+    NotLeader(Option<String>),
+    /// Certainly not executed: the queue is full.
+    #[error("too many proposals are waiting")]
+    Busy,
+    /// Certainly not executed: the proposal is not allowed.
+    #[error("refused: {0}")]
+    Refused(String),
+    /// Perhaps executed, now or later.
+    #[error("outcome unknown: {0}")]
+    Unknown(String),
+    /// Perhaps executed, now or later.
+    #[error("no answer before the deadline")]
+    Deadline,
+}
+
+/// Counters since the start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RaftCounters {
+    /// fdatasync calls of the log.
+    pub fsyncs: u64,
+    /// Log entries appended.
+    pub entries: u64,
+    /// Operations applied; each operation of a batch counts.
+    pub operations: u64,
+    /// Bytes written to the log.
+    pub log_bytes: u64,
+}
+
+/// The remedy for a master that may have lost votes or entries that it acknowledged.
+const REPLACE: &str = "remove this master from the group and start a new one in an empty \
+                       directory with --join; a single master can go on only with an earlier copy of \
+                       its whole directory, and loses all later changes";
+
+/// Creates an empty log in a new data directory. Call this before the node id is written to the directory, because
+/// a node with an id and without a log refuses to start (rule B4).
+pub fn prepare(disk: &Arc<dyn Disk>, limits: &Limits) -> Result<(), WalError> {
+    Wal::open(disk.clone(), limits).map(drop)
+}
+
+/// [`prepare`] for tables that have the state after the entry `last`.
+pub fn prepare_after(
+    disk: &Arc<dyn Disk>,
+    limits: &Limits,
+    last: pb::RaftLogId,
+) -> Result<(), WalError> {
+    let (term, node, index) = (Term(last.term), NodeId(last.node), LogIndex(last.index));
+    let mut wal = Wal::open(disk.clone(), limits)?;
+    wal.purge(mooseng_wal::LogId { term, node, index })?;
+    wal.sync()?;
+    wal.close()
+}
+
+/// One master's part of the group.
+pub struct RaftNode {
+    core: Arc<Core>,
+    tasks: Mutex<Vec<JoinHandle<()>>>,
+}
+
+impl RaftNode {
+    /// Opens log and tables, applies the entries that are known to be committed, and joins the group.
+    pub async fn start(config: RaftConfig, pool: Arc<Pool>) -> Result<Arc<RaftNode>, StartError> {
+        check_present(&config)?;
+        let work = DiskWork::default();
+        let space = Space::new(config.disk.clone(), &config.limits, work.clone());
+        let mut wal = Wal::open(config.disk.clone(), &config.limits)?;
+        let (db, checkpoint) = Db::open(config.disk.clone(), TABLES, &config.limits)?;
+        seam::settle().await;
+        check_not_rolled_back(&config, &wal, checkpoint.as_ref())?;
+        if config.began_epoch {
+            epoch::begin(&config, &mut wal)?;
+        }
+        let (machine, observe) =
+            (Namespace::new(db, config.limits.clone()), config.observe.clone());
+        let (shared, checkpointed) =
+            Shared::new(machine, checkpoint.as_ref(), &config.limits, observe, work)
+                .map_err(StartError::Identity)?;
+        let at_start = (
+            Term(wal.vote().map_or(0, |vote| vote.term.0)),
+            wal.last().map_or(LogIndex(0), |id| id.index),
+        );
+        let mut log = Log::new(wal, &config.limits, checkpointed);
+        log.steps_down = has_led_others(&config, &log, &shared).await?;
+        maybe!(log.steps_down, "raft: a restarted leader ends its term");
+        let peers = Peers::new(&config, at_start.0, pool, log.clone(), shared.clone());
+        let raft = openraft::Raft::new(
+            config.node.0,
+            Arc::new(openraft_config(&config)?),
+            peers.clone(),
+            log.clone(),
+            Applier { shared: shared.clone(), log: log.clone(), rehearsal: Default::default() },
+        )
+        .await
+        .map_err(|e| start_error(&shared, e.to_string()))?;
+        // `peers` was passed to openraft before this handle existed.
+        let _ = peers.raft.set(raft.clone());
+        shared.set_running();
+        let waiting_max = config.limits.proposals_waiting_max;
+        let (proposals, proposal_queue) = mpsc::channel(waiting_max);
+        let (reads, read_queue) = mpsc::channel(waiting_max);
+        let core = Arc::new(Core {
+            node: config.node,
+            cluster: config.cluster,
+            incarnation: config.incarnation,
+            limits: config.limits.clone(),
+            raft,
+            shared,
+            log,
+            pool: peers.pool.clone(),
+            clocks: peers.clocks.clone(),
+            steady: Default::default(),
+            peers,
+            following: Default::default(),
+            turn: 0.into(),
+            slots: Arc::new(tokio::sync::Semaphore::new(propose::IN_FLIGHT_MAX as usize)),
+            receiving: tokio::sync::Mutex::default(),
+            changing: tokio::sync::Mutex::default(),
+            proposals,
+            reads,
+            fatal: config.fatal.clone(),
+            at_start,
+            space: space.state(),
+            stopping: AtomicBool::new(false),
+        });
+        let node = RaftNode { core, tasks: Mutex::default() };
+        node.enter_group(&config).await?;
+        *node.tasks.lock() = spawn_tasks(&node.core, proposal_queue, read_queue, space);
+        Ok(Arc::new(node))
+    }
+
+    /// Checks that this node belongs to its group, or creates the group. After an error nothing of the node runs.
+    async fn enter_group(&self, config: &RaftConfig) -> Result<(), StartError> {
+        let raft = &self.core.raft;
+        let entered = match check_membership(config, raft).await {
+            Ok(()) => create_group(config, raft).await,
+            refused => refused,
+        };
+        if entered.is_err() {
+            // openraft runs already. It would go on voting and writing to the log.
+            self.shutdown().await;
+        }
+        entered
+    }
+
+    /// A request of this peer takes long to arrive. If the peer leads, its heartbeats wait behind these bytes, and this
+    /// node must not take it for dead.
+    pub fn arriving(&self, peer: &Peer) {
+        let leader = self.core.raft.metrics().borrow().current_leader;
+        if peer.identity.role == Role::Master && leader == Some(peer.identity.node) {
+            self.core.peers.contact.hear();
+        }
+    }
+
+    /// The epoch of the group (rule R4).
+    pub fn epoch(&self) -> u64 {
+        self.core.peers.epoch.own
+    }
+
+    /// Whether a master of a later epoch has refused this one.
+    pub fn is_superseded(&self) -> bool {
+        self.core.peers.epoch.has_ended()
+    }
+
+    /// Sets how many regions may elect a leader before this node stands. While its clock is wrong, all may.
+    /// `None` if the regions have no order.
+    pub fn set_turn(&self, turn: Option<u32>) {
+        let is_off = self.core.clocks.off_by().is_some();
+        let turn = turn.map_or(0, |turn| if is_off { u32::MAX } else { turn });
+        self.core.turn.store(turn, Ordering::Relaxed);
+    }
+
+    /// On the leader: asks this voter to lead, and returns whether the term has ended. `None` if the voter's clock is
+    /// wrong, or its log too short.
+    pub async fn hand_over(&self, to: NodeId) -> Option<bool> {
+        handover::attempt(&self.core, &self.core.clocks.near(&[to.0])).await
+    }
+
+    /// On the leader: the usual time of a heartbeat to another master and back.
+    pub fn round_trip(&self, node: NodeId) -> Option<std::time::Duration> {
+        self.core.peers.contact.round_trip(node.0)
+    }
+
+    /// A view of the current state.
+    pub fn view(&self) -> View {
+        self.core.shared.lock().machine.db().view()
+    }
+
+    /// A view of the current state, and the index of the last entry applied to it.
+    pub fn view_at(&self) -> (LogIndex, View) {
+        let inner = self.core.shared.lock();
+        (LogIndex(inner.last.map_or(0, |id| id.index + 1)), inner.machine.db().view())
+    }
+
+    /// Notes that a query has arrived, so that the next ones need not wait for the syncs of the log.
+    pub fn queried(&self) {
+        self.core.log.queried();
+    }
+
+    /// Runs `read` on a thread that may wait for the disk. `None` if the node is stopping.
+    pub async fn read_aside<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        self.core.shared.work.run(read).await
+    }
+
+    /// Runs `look` on the namespace. It must be short, because nothing is applied meanwhile.
+    pub fn with_namespace<R>(&self, look: impl FnOnce(&Namespace) -> R) -> R {
+        look(&self.core.shared.lock().machine)
+    }
+
+    pub fn node(&self) -> NodeId {
+        self.core.node
+    }
+
+    /// Damage that was found in the table file.
+    pub fn corruption(&self) -> Option<String> {
+        self.core.shared.lock().machine.db().corruption()
+    }
+
+    /// Whether no leader has called this node for this time, or no majority has answered it as the leader.
+    pub fn is_unheard_for(&self, time: std::time::Duration) -> bool {
+        let contact = &self.core.peers.contact;
+        match self.core.leadership() {
+            Some((vote, members)) => !contact.is_confirmed(vote, &members, seam::now() - time),
+            None => contact.silence() > time,
+        }
+    }
+
+    /// Whether this node leads and has applied everything that was committed before its term.
+    pub fn is_leader_ready(&self) -> bool {
+        let term = self.core.term();
+        let last = self.core.shared.lock().last;
+        let own = last.is_some_and(|id| id.leader_id.term == term.0);
+        self.is_leader() && own && !self.core.is_replaying()
+    }
+
+    /// The time that a command proposed now would carry, nanoseconds since 1970.
+    pub fn clock_ns(&self) -> u64 {
+        self.core.clocks.stamp_ns()
+    }
+
+    /// On the leader: that time without the jumps of the clock.
+    pub fn steady_ns(&self) -> u64 {
+        self.core.time().steady_ns()
+    }
+
+    /// Whether the masters' clock has jumped so lately that it may still be wrong.
+    pub fn doubts_clock(&self) -> bool {
+        let (time, doubt) = (self.core.time(), self.core.limits.clock_doubt);
+        let since = Duration::from_nanos(time.steady_ns().saturating_sub(time.jumped_ns));
+        time.jumped_ns > 0 && since < doubt
+    }
+
+    /// Number of the rules that commands are applied by.
+    pub fn rules(&self) -> u32 {
+        self.core.shared.rules()
+    }
+
+    /// Whether the rules that commands are applied by have the feature.
+    pub fn has(&self, feature: mooseng_core::posix::Feature) -> bool {
+        feature.is_in(self.rules())
+    }
+
+    /// Removes a master from the group. Leader only.
+    pub async fn remove_master(&self, node: NodeId) -> Result<(), ProposeError> {
+        members::remove(&self.core, node).await
+    }
+
+    /// Answers the calls RaftVote, RaftAppend, RaftSnapshot, Committed, Join, Leader and StandForElection.
+    pub async fn handle(&self, peer: Arc<Peer>, request: Incoming) -> Result<Outgoing, Refusal> {
+        self.core.handle(&peer, request).await
+    }
+
+    /// Whether the disk is nearly full, so that only commands that free space should be proposed.
+    pub fn space_is_low(&self) -> bool {
+        self.core.space.is_low()
+    }
+
+    /// By how many bytes the rows must shrink before the tables need no more of the disk.
+    pub fn excess_row_bytes(&self) -> u64 {
+        self.core.shared.lock().machine.db().excess_row_bytes()
+    }
+
+    /// Disk space that new commands can use before space is low, bytes.
+    pub fn spare_disk_bytes(&self) -> u64 {
+        self.core.space.spare_bytes()
+    }
+
+    pub fn metrics(&self) -> RaftCounters {
+        let stats = self.core.log.with_wal(|wal| wal.stats());
+        RaftCounters {
+            fsyncs: stats.fsyncs,
+            entries: self.core.log.entries(),
+            operations: self.core.shared.operations(),
+            log_bytes: stats.bytes,
+        }
+    }
+
+    /// Stops this node. Everything that it acknowledged is durable already.
+    pub async fn shutdown(&self) {
+        self.core.stopping.store(true, Ordering::Relaxed);
+        for task in self.take_tasks() {
+            task.abort();
+            let _ = task.await;
+        }
+        self.core.shared.stop_checkpoints();
+        let _ = self.core.raft.shutdown().await;
+        self.core.shared.work.end().await;
+        self.core.stop_receiving().await;
+        // If an earlier error has fenced the log, that error was reported then.
+        let _ = self.core.log.with_wal(Wal::close);
+        // After this the node writes nothing to the directory, which may be opened again at once.
+        self.core.shared.lock().machine.db_mut().retire();
+    }
+
+    fn take_tasks(&self) -> Vec<JoinHandle<()>> {
+        std::mem::take(&mut *self.tasks.lock())
+    }
+}
+
+/// The node offers the public methods of its core.
+impl std::ops::Deref for RaftNode {
+    type Target = Core;
+
+    fn deref(&self) -> &Core {
+        &self.core
+    }
+}
+
+impl Drop for RaftNode {
+    fn drop(&mut self) {
+        self.take_tasks().iter().for_each(JoinHandle::abort);
+    }
+}
+
+fn spawn_tasks(
+    core: &Arc<Core>,
+    proposal_queue: mpsc::Receiver<propose::Waiting>,
+    read_queue: mpsc::Receiver<reads::Reader>,
+    space: Space,
+) -> Vec<JoinHandle<()>> {
+    vec![
+        seam::spawn(propose::run(core.clone(), proposal_queue)),
+        seam::spawn(reads::run(core.clone(), read_queue)),
+        seam::spawn(following::run(core.clone())),
+        seam::spawn(elections::run(core.clone())),
+        seam::spawn(self::core::watch(core.clone())),
+        seam::spawn(self::core::maintain(core.clone(), space)),
+        seam::spawn(members::run(core.clone())),
+        seam::spawn(handover::run(core.clone())),
+        seam::spawn(reach::run(core.clone())),
+        seam::spawn(rules::raise(core.clone())),
+    ]
+}
+
+/// Rule B4: an empty directory never starts under an existing id.
+fn check_present(config: &RaftConfig) -> Result<(), StartError> {
+    let found = mooseng_wal::inspect(&*config.disk)?;
+    if guard!(WIPED_MASTER_KEEPS_NUMBER, found.live.is_empty()) {
+        mark!("raft: empty directory refused");
+        return Err(StartError::Lost(format!(
+            "{} holds no log although it belongs to master {}: its votes and entries are lost; \
+             {REPLACE}",
+            config.disk.describe(),
+            config.node.0,
+        )));
+    }
+    Ok(())
+}
+
+/// Rule B4: log and tables must fit together. If the log ends before the checkpoint, an older copy of the log was
+/// restored, unless the log announces the snapshot that has replaced the tables. If the log does not begin right after
+/// the checkpoint or earlier, the entries between them are missing.
+fn check_not_rolled_back(
+    config: &RaftConfig,
+    wal: &Wal,
+    checkpoint: Option<&pb::CheckpointMeta>,
+) -> Result<(), StartError> {
+    let applied = checkpoint.and_then(|meta| meta.last_applied).map_or(0, |id| id.index);
+    let index = |id: Option<mooseng_wal::LogId>| id.map_or(0, |id| id.index.0);
+    let remedy = format!("an older copy of the log or the tables was restored: {REPLACE}");
+    let place = config.disk.describe();
+    if applied > index(wal.last()).max(index(wal.installing())) {
+        return Err(StartError::Lost(format!(
+            "{place}: the log ends at {}, before the checkpoint at {applied}; {remedy}",
+            index(wal.last()),
+        )));
+    }
+    if applied < index(wal.purged()) {
+        return Err(StartError::Lost(format!(
+            "{place}: the tables are at {applied}, but the log begins after {}; {remedy}",
+            index(wal.purged()),
+        )));
+    }
+    Ok(())
+}
+
+/// Rule B4: this must be the directory with which this node joined the group. A single voter may have got a new
+/// superblock, because no other master can give it back its state.
+async fn check_membership(
+    config: &RaftConfig,
+    raft: &openraft::Raft<types::Types>,
+) -> Result<(), StartError> {
+    let (node, incarnation) = (config.node.0, config.incarnation);
+    // openraft's metrics show no members until its core runs, so the core is asked.
+    let asked = raft.with_raft_state(move |state| {
+        let members = state.membership_state.effective();
+        let joined_as = members.get_node(&node).map(|member| member.incarnation);
+        members.voter_ids().any(|id| id != node) && joined_as.is_some_and(|id| id != incarnation)
+    });
+    // If the core has ended, `core::watch` reports why.
+    let is_other_directory = asked.await.unwrap_or(false);
+    if !is_other_directory {
+        return Ok(());
+    }
+    let dir = config.disk.describe();
+    Err(StartError::Identity(format!(
+        "{dir} is not the directory with which master {node} joined; {REPLACE}"
+    )))
+}
+
+/// Whether this node led a group with other masters when it stopped. It must not go on in that term (rule C1): its last entry
+/// may have been cut off as a torn tail, although it had rotted and others have it.
+async fn has_led_others(
+    config: &RaftConfig,
+    log: &Log,
+    shared: &Arc<Shared>,
+) -> Result<bool, StartError> {
+    let vote = log.with_wal(|wal| wal.vote());
+    if !vote.is_some_and(|vote| vote.committed && vote.node == config.node) {
+        return Ok(false);
+    }
+    let (mut log, mut applier) = (
+        log.clone(),
+        Applier { shared: shared.clone(), log: log.clone(), rehearsal: Default::default() },
+    );
+    let members = openraft::StorageHelper::new(&mut log, &mut applier).get_membership().await;
+    let members = members.map_err(|error| start_error(shared, error.to_string()))?;
+    Ok(members.effective().nodes().count() > 1)
+}
+
+/// The error for a node whose openraft did not start because of `why`. Damage to the tables, if some was found, is the
+/// cause of that.
+fn start_error(shared: &Shared, why: String) -> StartError {
+    let corruption = shared.lock().machine.db().corruption();
+    corruption.map_or(StartError::Raft(why), |what| StartError::Lost(format!("{what}; {REPLACE}")))
+}
+
+/// Creates a group with this node as its only member, if that is configured and the log is empty.
+async fn create_group(
+    config: &RaftConfig,
+    raft: &openraft::Raft<types::Types>,
+) -> Result<(), StartError> {
+    let failed = |e: &dyn std::fmt::Display| StartError::Raft(e.to_string());
+    if !config.bootstrap || raft.is_initialized().await.map_err(|e| failed(&e))? {
+        return Ok(());
+    }
+    let master = Master { address: config.address.clone(), incarnation: config.incarnation };
+    let members = BTreeMap::from([(config.node.0, master)]);
+    raft.initialize(members).await.map_err(|e| failed(&e))
+}
+
+fn openraft_config(config: &RaftConfig) -> Result<Config, StartError> {
+    let limits = &config.limits;
+    let ms =
+        |duration: std::time::Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+    Config {
+        cluster_name: config.cluster.to_string(),
+        // openraft sends heartbeats only every one and a half intervals, when it checks its timers.
+        heartbeat_interval: (ms(limits.heartbeat) * 2 / 3).max(1),
+        // Without its timer openraft uses the first of these times only as the deadline of a vote. For the second
+        // one after a leader's call it refuses votes.
+        enable_elect: false,
+        election_timeout_min: ms(limits.promise()).saturating_sub(1),
+        election_timeout_max: ms(limits.promise()),
+        install_snapshot_timeout: ms(limits.append_deadline),
+        max_payload_entries: 256,
+        snapshot_policy: SnapshotPolicy::Never,
+        // openraft must never purge the log by itself, because the module `purge` decides that.
+        max_in_snapshot_log_to_keep: u64::MAX,
+        purge_batch_size: 1,
+        ..Config::default()
+    }
+    .validate()
+    .map_err(|e| StartError::Raft(e.to_string()))
+}
