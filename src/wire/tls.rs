@@ -212,3 +212,29 @@ impl ClientCertVerifier for AnyKey {
 
     verifies_signatures!();
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mooseng_core::pb::{NodeRole, Roster};
+    use rustls::{CipherSuite, NamedGroup};
+
+    #[tokio::test]
+    async fn connections_resist_quantum_computers() {
+        let root = keys::new_root();
+        let new = Credential::draw(NodeRole::Client);
+        let certificate = keys::sign(&root.secret, &new.public_key(), NodeRole::Client).unwrap();
+        let own = new.signed(certificate, Roster { root: root.certificate, ..Roster::default() });
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let dialled = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let accepted = listener.accept().await.unwrap().0;
+
+        let ends = tokio::try_join!(connect(dialled, &own, GRPC), accept(accepted, &own, GRPC));
+        let ((stream, _), _) = ends.unwrap();
+        let state = stream.get_ref().1;
+        let group = state.negotiated_key_exchange_group().unwrap();
+        assert_eq!(group.name(), NamedGroup::X25519MLKEM768);
+        let suite = state.negotiated_cipher_suite().unwrap();
+        assert_eq!(suite.suite(), CipherSuite::TLS13_AES_128_GCM_SHA256);
+    }
+}
