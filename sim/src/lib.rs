@@ -2,6 +2,7 @@
 #![cfg(feature = "sim")]
 
 extern crate madsim_tokio as tokio;
+extern crate madsim_tonic as tonic;
 
 pub mod cluster;
 pub mod disk;

@@ -66,6 +66,8 @@ pub struct Cluster {
     founded: Arc<AtomicBool>,
     /// Whether masters run their movers. Most scenarios follow single chunks, which must not move.
     has_movers: Arc<AtomicBool>,
+    /// Whether masters serve gRPC.
+    has_grpc: Arc<AtomicBool>,
     /// Oracles that see every entry that the masters apply.
     pub appliers: Appliers,
     /// Masters that go on alone, and those that join them.
@@ -100,6 +102,7 @@ impl Cluster {
             drain_asked,
             versions,
             founded,
+            has_grpc: Arc::default(),
             has_movers: Arc::default(),
             appliers,
             survivors: Survivors::default(),
@@ -219,6 +222,11 @@ impl Cluster {
         if self.has_movers.load(Ordering::Relaxed) {
             seam::spawn(on_own_thread(mooseng_mover::run(master.mover_link())));
         }
+        if self.has_grpc.load(Ordering::Relaxed) {
+            let listen = (std::net::Ipv4Addr::UNSPECIFIED, super::GRPC_PORT).into();
+            let serving = mooseng_master::admin::serve(master.admin(), listen);
+            seam::spawn(async { serving.await.expect("the port is free") });
+        }
         let running = Running { raft: raft.clone(), admin: master.admin() };
         self.masters.lock().insert(context.name.clone(), running);
         context.say(&format!("runs as {}", master.node()));
@@ -234,6 +242,11 @@ impl Cluster {
                 before = now;
             }
         }
+    }
+
+    /// Makes the masters serve gRPC from their next start on.
+    pub fn serve_grpc(&self) {
+        self.has_grpc.store(true, Ordering::Relaxed);
     }
 
     /// The Raft node of this machine; `None` until it has started.

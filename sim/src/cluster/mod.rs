@@ -2,6 +2,7 @@
 
 pub mod administrator;
 pub mod full;
+pub mod grpc;
 pub mod hands;
 pub mod old_mount;
 pub mod raft_only;
@@ -18,6 +19,8 @@ use std::net::Ipv4Addr;
 pub const CLUSTER: Uuid = Uuid(*b"simulatedcluster");
 /// Port of masters.
 pub const MASTER_PORT: u16 = 9420;
+/// Port of the masters' gRPC service.
+pub const GRPC_PORT: u16 = 9421;
 
 /// Address of a master. Numbers begin at 1.
 pub fn master_ip(number: u32) -> Ipv4Addr {

@@ -26,7 +26,7 @@ pub(super) enum Caller {
     Trusted,
     /// A process in clear whose connection comes from root or the master's user on this machine. That may be a port
     /// forwarder which works for a stranger, so the caller may only read the status and the classes.
-    #[cfg_attr(feature = "sim", expect(dead_code, reason = "simulations have no gRPC"))]
+    #[cfg_attr(feature = "sim", expect(dead_code, reason = "simulated machines have no users"))]
     Neighbour,
     /// A process with this key, which is empty if it talks in clear.
     Key(Bytes),

@@ -15,6 +15,8 @@ mod failure;
 mod files;
 #[cfg(not(feature = "sim"))]
 mod grpc;
+#[cfg(feature = "sim")]
+mod grpc_sim;
 mod masters;
 pub(super) mod monitor;
 mod mounts;
@@ -32,6 +34,8 @@ mod volumes;
 
 #[cfg(not(feature = "sim"))]
 pub use grpc::AdminServer;
+#[cfg(feature = "sim")]
+pub use grpc_sim::serve;
 
 /// The client and the server of the gRPC service in `proto/admin.proto`.
 #[allow(missing_docs, clippy::all, clippy::pedantic, clippy::disallowed_types)]

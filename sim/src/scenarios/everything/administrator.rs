@@ -42,6 +42,9 @@ pub fn upkeep(kind: pb::upkeep_cmd::Kind) -> Call {
 impl Stage {
     /// Makes a call once. After an error it may have taken effect.
     pub async fn ask(&self, call: Call) -> Result<Answer, String> {
+        if let Some(console) = &self.console {
+            return console.ask(call).await;
+        }
         let asked = tokio::time::timeout(CALL_TIME, self.cluster.ask(&self.world, call)).await;
         asked.map_err(|_| "the leader is silent".to_owned())?
     }
@@ -57,7 +60,15 @@ impl Stage {
     /// The same for a call about volumes and exports.
     async fn manage(&self, kind: access_request::Kind) {
         loop {
-            if let Some((name, admin)) = self.cluster.admin(&self.world) {
+            if let Some(console) = &self.console {
+                let request = pb::AccessRequest { kind: Some(kind.clone()) };
+                match console.ask(Call::Access(request)).await {
+                    Err(why) if !why.contains("exists") => {
+                        trace::line("world", &format!("the administrator tries again: {why}"))
+                    }
+                    _ => return,
+                }
+            } else if let Some((name, admin)) = self.cluster.admin(&self.world) {
                 let kind = kind.clone();
                 match self.world.run_on(&name, async move { admin.manage(kind).await }).await {
                     Some(Ok(_)) => return,

@@ -42,6 +42,8 @@ pub enum Feature {
     Claims,
     /// New processes take over the mounts that have a kernel.
     Takeovers,
+    /// The administrator calls the masters by gRPC, from a machine of its own.
+    Grpc,
     /// These three commands need a kernel.
     CloneCommand,
     UndoCommand,
@@ -61,6 +63,7 @@ pub const LATER: &[Feature] = &[
     Feature::Claims,
     Feature::Takeovers,
     Feature::OwnerQuotas,
+    Feature::Grpc,
 ];
 
 impl Feature {
@@ -78,6 +81,7 @@ impl Feature {
         match self {
             Feature::Regions | Feature::ReplacedDisks | Feature::Buckets | Feature::Claims => 1,
             Feature::Exports
+            | Feature::Grpc
             | Feature::Tiers
             | Feature::MovedDisks
             | Feature::Backups
@@ -122,6 +126,7 @@ pub fn count_effects() {
             Feature::Rebalancing => marked("replica moves to an emptier server"),
             Feature::Buckets => stats::get(crate::scenarios::objects::STORED),
             Feature::OwnerQuotas => stats::get(truth::OWNERS_REFUSED),
+            Feature::Grpc => stats::get(crate::cluster::grpc::ANSWERED),
             Feature::Claims => stats::get(truth::CLONED),
             Feature::Drains => stats::get("chunkservers emptied"),
             Feature::MovedDisks => marked("replicas moved with their disk"),

@@ -33,6 +33,7 @@ use super::support::calm_day::Day;
 use super::support::strikes::masters_know_rules;
 use crate::cluster::administrator::Administrator;
 use crate::cluster::full::Cluster;
+use crate::cluster::grpc::{self, Console};
 use crate::harness::Scenario;
 use crate::oracles::liveness::{CONVERGED, within};
 use crate::oracles::persist_chunks::PersistChunks;
@@ -86,7 +87,7 @@ const LATER_FEATURES: Scenario = Scenario {
     name: "later_features",
     about: "the same with the features that the first hundred seeds of `everything` lack",
     seeds: 3,
-    must_count: &[stats::FSYNCS],
+    must_count: &[stats::FSYNCS, grpc::ANSWERED],
     run: |seed| Box::pin(run(seed, features::LATER, false)),
     ..SCENARIO
 };
@@ -118,6 +119,8 @@ pub struct Log {
 pub struct Stage {
     world: Arc<World>,
     cluster: Cluster,
+    /// The administrator's machine, in a run with gRPC.
+    console: Option<Console>,
     features: Features,
     truth: Truth,
     claims: Arc<Claims>,
@@ -257,6 +260,9 @@ async fn begin(day: &Day, features: Features, changes_modes: bool) -> (Arc<Stage
         // With settings the servers know their disks by mount points.
         _ = cluster.server_settings.set(Arc::new(|_, _| {}));
     }
+    if features.has(Feature::Grpc) {
+        cluster.serve_grpc();
+    }
     cluster.add(&world);
     world.frames.watch(PersistChunks::new(&world));
     cluster.form(&world).await;
@@ -267,6 +273,7 @@ async fn begin(day: &Day, features: Features, changes_modes: bool) -> (Arc<Stage
     let (homes, logs, lockers, stops, stopped) = Default::default();
     let stage = Arc::new(Stage {
         claims: Claims::new(&world, &cluster, &truth),
+        console: features.has(Feature::Grpc).then(|| Console::new(&world)),
         world,
         cluster,
         features,
