@@ -57,6 +57,18 @@ pub enum Privilege {
     Root,
 }
 
+/// When the leader accepts an operation in the batch of a mount.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Accepted {
+    /// Also while the cluster is being restored.
+    Anytime,
+    /// Not while the cluster is being restored. The operation changes or removes files, or takes a
+    /// lease, with which a client would answer changes early.
+    UnlessRestoring,
+    /// Only the administration proposes the operation.
+    Never,
+}
+
 /// What masters and clients must know about an operation without applying it.
 #[derive(Clone, Copy, Debug)]
 pub struct Description<'a> {
@@ -70,6 +82,8 @@ pub struct Description<'a> {
     pub privilege: Privilege,
     /// The feature without which a master does not know it.
     pub needs: Option<Feature>,
+    /// When a mount may submit it.
+    pub accepted: Accepted,
 }
 
 /// The space that an operation needs.
@@ -82,6 +96,7 @@ enum Space {
 /// Describes an operation.
 #[inline]
 pub fn describe(op: &Op) -> Description<'_> {
+    use Accepted::{Anytime, Never, UnlessRestoring};
     use Space::{Grows, Keeps};
     const ALWAYS: Option<Feature> = None;
     let (free, none) = (Privilege::None, [None; 4]);
@@ -89,65 +104,83 @@ pub fn describe(op: &Op) -> Description<'_> {
     let grows_if = |grows| if grows { Grows } else { Keeps };
     let one = |id, touch| [inode(id, touch), None, None, None];
     let named = |dir, other| [inode(dir, Touch::Names), other, None, None];
-    let (touches, space, privilege, needs) = match op {
+    let (touches, space, privilege, needs, accepted) = match op {
         Op::Create(op) => {
             let needs = (op.origin != 0).then_some(Feature::Objects);
-            (created(op), Grows, to_create(op), needs.or(op.nameless.then_some(Feature::Moves)))
+            let needs = needs.or(op.nameless.then_some(Feature::Moves));
+            (created(op), Grows, to_create(op), needs, UnlessRestoring)
         }
-        Op::Object(op) => (of_object(op), grows_if(op.puts()), free, Some(Feature::Objects)),
-        Op::Link(op) => (named(op.parent, inode(op.inode, Touch::Name)), Grows, free, ALWAYS),
+        Op::Object(op) => {
+            (of_object(op), grows_if(op.puts()), free, Some(Feature::Objects), UnlessRestoring)
+        }
+        Op::Link(op) => {
+            (named(op.parent, inode(op.inode, Touch::Name)), Grows, free, ALWAYS, UnlessRestoring)
+        }
         Op::Unlink(UnlinkOp { parent, name, .. }) | Op::Rmdir(RmdirOp { parent, name, .. }) => {
-            (named(*parent, entry(*parent, name, Touch::Name)), Keeps, free, ALWAYS)
+            let touches = named(*parent, entry(*parent, name, Touch::Name));
+            (touches, Keeps, free, ALWAYS, UnlessRestoring)
         }
         Op::Rename(op) if op.whiteout.is_some() => {
-            (renamed(op), Grows, Privilege::Root, Some(Feature::Whiteouts))
+            (renamed(op), Grows, Privilege::Root, Some(Feature::Whiteouts), UnlessRestoring)
         }
-        Op::Rename(op) => (renamed(op), Keeps, free, ALWAYS),
+        Op::Rename(op) => (renamed(op), Keeps, free, ALWAYS, UnlessRestoring),
         Op::Setattr(op) => {
             let touch = if op.size.is_some() { Touch::Content } else { Touch::Attributes };
-            (one(op.inode, touch), Keeps, to_set(op), op.converts.then_some(Feature::Moves))
+            let needs = op.converts.then_some(Feature::Moves);
+            (one(op.inode, touch), Keeps, to_set(op), needs, UnlessRestoring)
         }
         Op::Commit(op) => {
             let needs = op.logged.then_some(Feature::Rewrites);
-            (one(op.inode, Touch::Content), grows_if(!op.extents.is_empty()), free, needs)
+            let space = grows_if(!op.extents.is_empty());
+            (one(op.inode, Touch::Content), space, free, needs, UnlessRestoring)
         }
-        Op::Rewrite(op) => (one(op.inode, Touch::Content), Keeps, free, Some(Feature::Rewrites)),
+        Op::Rewrite(op) => {
+            (one(op.inode, Touch::Content), Keeps, free, Some(Feature::Rewrites), UnlessRestoring)
+        }
         Op::Clone(op) => {
             let needs = if op.across { Feature::WholeVolumes } else { Feature::Clones };
-            (one(op.inode, Touch::Content), grows_if(op.source != 0), free, Some(needs))
+            let accepted = if op.across { Never } else { UnlessRestoring };
+            (one(op.inode, Touch::Content), grows_if(op.source != 0), free, Some(needs), accepted)
         }
         Op::Setxattr(op) => {
-            (one(op.inode, Touch::Attributes), Grows, root_if(is_reserved(&op.name)), ALWAYS)
+            let privilege = root_if(is_reserved(&op.name));
+            (one(op.inode, Touch::Attributes), Grows, privilege, ALWAYS, UnlessRestoring)
         }
         Op::Removexattr(op) => {
             // The kernel removes the capabilities of a file before each user's write.
             let privilege = root_if(is_reserved(&op.name) && op.name != CAPABILITY);
-            (one(op.inode, Touch::Attributes), Keeps, privilege, ALWAYS)
+            (one(op.inode, Touch::Attributes), Keeps, privilege, ALWAYS, UnlessRestoring)
         }
-        Op::SetAcl(op) => (
-            one(op.inode, Touch::Attributes),
-            grows_if(!op.value.is_empty()),
-            free,
-            Some(Feature::Acls),
-        ),
+        Op::SetAcl(op) => {
+            let space = grows_if(!op.value.is_empty());
+            (one(op.inode, Touch::Attributes), space, free, Some(Feature::Acls), UnlessRestoring)
+        }
         Op::MakeVolume(op) => {
-            (one(op.inode, Touch::Attributes), Keeps, free, Some(Feature::Access))
+            (one(op.inode, Touch::Attributes), Keeps, free, Some(Feature::Access), Never)
         }
-        Op::Pin(op) => (one(op.inode, Touch::Uses), Keeps, free, ALWAYS),
-        Op::Unpin(op) => (one(op.inode, Touch::Uses), Keeps, free, ALWAYS),
+        Op::Pin(op) => (one(op.inode, Touch::Uses), Keeps, free, ALWAYS, Anytime),
+        Op::Unpin(op) => (one(op.inode, Touch::Uses), Keeps, free, ALWAYS, Anytime),
         Op::Lock(op) => {
             let touches = op.lock.as_ref().map_or(none, |lock| one(lock.inode, Touch::Uses));
-            (touches, Keeps, free, Some(Feature::Locks))
+            (touches, Keeps, free, Some(Feature::Locks), Anytime)
         }
-        Op::Unlock(op) => (one(op.inode, Touch::Uses), Keeps, free, Some(Feature::Locks)),
-        Op::SetLocks(op) => (one(op.inode, Touch::Uses), Keeps, free, Some(Feature::LocalLocks)),
-        Op::Hold(op) => (one(op.inode, Touch::Uses), Grows, free, Some(Feature::Leases)),
-        Op::Release(_) => (none, Keeps, free, Some(Feature::Leases)),
-        Op::Reserve(_) => (none, Keeps, free, Some(Feature::Quotas)),
-        Op::Discard(op) => (one(op.inode, Touch::Uses), Keeps, free, Some(Feature::PrivateTrash)),
-        Op::AllocInodes(_) | Op::SealOwn(_) | Op::Refused(_) => (none, Keeps, free, ALWAYS),
+        Op::Unlock(op) => (one(op.inode, Touch::Uses), Keeps, free, Some(Feature::Locks), Anytime),
+        Op::SetLocks(op) => {
+            (one(op.inode, Touch::Uses), Keeps, free, Some(Feature::LocalLocks), Anytime)
+        }
+        Op::Hold(op) => {
+            (one(op.inode, Touch::Uses), Grows, free, Some(Feature::Leases), UnlessRestoring)
+        }
+        Op::Release(_) => (none, Keeps, free, Some(Feature::Leases), Anytime),
+        Op::Reserve(_) => (none, Keeps, free, Some(Feature::Quotas), Anytime),
+        Op::Discard(op) => {
+            (one(op.inode, Touch::Uses), Keeps, free, Some(Feature::PrivateTrash), UnlessRestoring)
+        }
+        Op::AllocInodes(_) | Op::SealOwn(_) | Op::Refused(_) => {
+            (none, Keeps, free, ALWAYS, Anytime)
+        }
     };
-    Description { touches, further: further(op), grows: space == Grows, privilege, needs }
+    Description { touches, further: further(op), grows: space == Grows, privilege, needs, accepted }
 }
 
 fn further(op: &Op) -> (&[u64], Touch) {

@@ -15,7 +15,7 @@ mod rules;
 pub mod trash;
 pub mod xattrs;
 
-pub use describe::{Description, Privilege, Target, Touch, Touched, describe, touched};
+pub use describe::{Accepted, Description, Privilege, Target, Touch, Touched, describe, touched};
 pub use rules::*;
 
 use crate::pb::{ChunkRange, Extent, extent::Source};

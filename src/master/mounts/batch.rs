@@ -8,6 +8,7 @@ use crate::node::succession;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::{ChunkId, SessionId};
 use mooseng_core::pb;
+use mooseng_core::posix::{Accepted, Description, describe};
 use mooseng_wire::{Outgoing, Refusal, RefusalCode, calls};
 use std::sync::Arc;
 
@@ -64,9 +65,8 @@ pub(crate) async fn submit(shared: &Arc<Shared>, mut batch: pb::Batch) -> Answer
 fn refuse_unknown(shared: &Shared, batch: &mut pb::Batch) {
     use pb::op::Op;
     let is_known = |op: &Op| {
-        let needs = mooseng_core::posix::describe(op).needs;
-        !matches!(op, Op::MakeVolume(_) | Op::Clone(pb::CloneOp { across: true, .. }))
-            && needs.is_none_or(|feature| shared.raft.has(feature))
+        let Description { accepted, needs, .. } = describe(op);
+        accepted != Accepted::Never && needs.is_none_or(|feature| shared.raft.has(feature))
     };
     let is_unknown = |op: &&mut pb::Op| op.op.as_ref().is_some_and(|op| !is_known(op));
     for op in batch.ops.iter_mut().filter(is_unknown) {
@@ -76,14 +76,11 @@ fn refuse_unknown(shared: &Shared, batch: &mut pb::Batch) {
 
 /// Refuses all changes while the cluster is being restored. Without a lease no client answers one early.
 fn refuse_changes(shared: &Shared, batch: &mut pb::Batch) {
-    use mooseng_core::posix::{Touch, touched};
     use pb::op::Op;
     if !is_restoring(shared) {
         return;
     }
-    let changes = |op: &Op| {
-        matches!(op, Op::Hold(_) | Op::Discard(_)) || touched(op).any(|it| it.1 != Touch::Uses)
-    };
+    let changes = |op: &Op| describe(op).accepted != Accepted::Anytime;
     for op in batch.ops.iter_mut().filter(|op| op.op.as_ref().is_some_and(changes)) {
         op.op = Some(Op::Refused(pb::RefusedOp { errno: Errno::EROFS.get() }));
     }
