@@ -111,14 +111,47 @@ impl Caller {
             return Ok(true);
         }
         // Until `mooseng ca enforce` strangers may do what they could before, but get nothing that outlasts it.
-        let lasts = match call {
-            Call::Access(request) => !matches!(request.kind, Some(Kind::CreateAuthority(_))),
-            // A backup has the root's key.
-            Call::Backup(_) => true,
-            _ => false,
-        };
         Ok(!(authority::is_enforced(shared, &view)?
-            || lasts && authority::gate(shared, &view)?.is_some()))
+            || outlasts_enforcement(call) && authority::gate(shared, &view)?.is_some()))
+    }
+}
+
+/// Whether the call gives its caller access that `mooseng ca enforce` would not end. The match has
+/// no `_` arm, so a new call does not compile until this is decided for it.
+fn outlasts_enforcement(call: &Call) -> bool {
+    match call {
+        Call::Access(request) => !matches!(request.kind, Some(Kind::CreateAuthority(_))),
+        // A backup has the root's key.
+        Call::Backup(_) => true,
+        Call::AddMaster(_)
+        | Call::ChangeDisk(_)
+        | Call::CreateClass(_)
+        | Call::DrainDisk(_)
+        | Call::DrainServer(_)
+        | Call::Enrol(_)
+        | Call::Evict(_)
+        | Call::FileInfo(_)
+        | Call::FinishRestore(_)
+        | Call::LimitRegion(_)
+        | Call::ListAtRisk(_)
+        | Call::ListClasses(_)
+        | Call::ListEvents(_)
+        | Call::ListLocks(_)
+        | Call::ListSamples(_)
+        | Call::ListUnreadable(_)
+        | Call::LoseRegion(_)
+        | Call::Maintain(_)
+        | Call::OrderRegions(_)
+        | Call::Quota(_)
+        | Call::RemoveClass(_)
+        | Call::RemoveMaster(_)
+        | Call::RemoveServer(_)
+        | Call::Scrub(_)
+        | Call::SetClass(_)
+        | Call::SetUpkeep(_)
+        | Call::Snapshot(_)
+        | Call::Status(_)
+        | Call::Volume(_) => false,
     }
 }
 
