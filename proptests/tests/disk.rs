@@ -64,8 +64,11 @@ mod real {
 #[test]
 fn the_disk_in_memory_conforms() {
     use mooseng_core::seam::Disk;
-    let disk: std::sync::Arc<dyn Disk> = std::sync::Arc::new(mooseng_proptests::MemDisk::default());
-    mooseng_proptests::disk_conformance::conformance(&disk);
+    use mooseng_core::seam::mem_disk::MemDisk;
+    for disk in [MemDisk::default(), MemDisk::with_write_cache()] {
+        let disk: std::sync::Arc<dyn Disk> = std::sync::Arc::new(disk);
+        mooseng_proptests::disk_conformance::conformance(&disk);
+    }
 }
 
 #[cfg(feature = "sim")]

@@ -24,8 +24,6 @@ mod record;
 mod recover;
 mod segments;
 #[cfg(test)]
-mod testdisk;
-#[cfg(test)]
 mod tests;
 mod vote_file;
 

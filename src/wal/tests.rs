@@ -1,8 +1,8 @@
 //! Runs a script of changes against the log and a model of it, with a crash at every write. Then damages single files.
 
-use super::testdisk::{Keep, TestDisk};
 use super::*;
 use mooseng_core::seam::OpenMode;
+use mooseng_core::seam::mem_disk::{Keep, MemDisk};
 use mooseng_core::seam::{Mutex, MutexGuard};
 
 /// Held by every test of this module, because one of them plants a bug, which the whole process then has.
@@ -16,7 +16,7 @@ fn limits() -> Limits {
     Limits { wal_segment_bytes: 4 << 10, ..Limits::tiny() }
 }
 
-fn open(disk: &TestDisk) -> Result<Wal, WalError> {
+fn open(disk: &MemDisk) -> Result<Wal, WalError> {
     Wal::open(Arc::new(disk.clone()), &limits())
 }
 
@@ -172,7 +172,7 @@ struct Ran {
 }
 
 /// Runs the script until its end or until the disk fails. `start` is the content before it.
-fn run_script(wal: &mut Wal, disk: &TestDisk, start: Model, script: &[Op]) -> Ran {
+fn run_script(wal: &mut Wal, disk: &MemDisk, start: Model, script: &[Op]) -> Ran {
     let mut model = start.clone();
     let mut possible = vec![start];
     for op in script {
@@ -224,7 +224,7 @@ fn keeps() -> Vec<Keep> {
 fn crash_everywhere() -> Result<u64, String> {
     let mut crashes = 0;
     for changes in 0.. {
-        let disk = TestDisk::default();
+        let disk = MemDisk::with_write_cache();
         disk.fail_after(changes);
         let ran = match open(&disk) {
             Ok(mut wal) => run_script(&mut wal, &disk, Model::default(), &script()),
@@ -264,7 +264,7 @@ fn the_log_survives_a_crash_at_every_write() {
 }
 
 /// Runs the whole script on this disk and returns the content of the log.
-fn filled(disk: &TestDisk) -> Model {
+fn filled(disk: &MemDisk) -> Model {
     let mut wal = open(disk).expect("opens");
     let mut model = Model::default();
     for op in script() {
@@ -277,7 +277,7 @@ fn filled(disk: &TestDisk) -> Model {
 #[test]
 fn reopens_with_the_same_content_and_recycles_segments() {
     let _alone = alone();
-    let disk = TestDisk::default();
+    let disk = MemDisk::with_write_cache();
     let model = filled(&disk);
     for _ in 0..20 {
         let wal = open(&disk).expect("opens");
@@ -293,7 +293,7 @@ fn reopens_with_the_same_content_and_recycles_segments() {
 #[test]
 fn a_damaged_entry_below_the_watermark_is_refused_and_its_file_is_named() {
     let _alone = alone();
-    let disk = TestDisk::default();
+    let disk = MemDisk::with_write_cache();
     filled(&disk);
     drop(open(&disk).expect("opens"));
     let found = inspect(&disk).expect("readable");
@@ -318,7 +318,7 @@ fn a_damaged_entry_below_the_watermark_is_refused_and_its_file_is_named() {
 #[test]
 fn after_a_clean_end_damage_to_the_last_entry_is_corruption() {
     let _alone = alone();
-    let disk = TestDisk::default();
+    let disk = MemDisk::with_write_cache();
     let mut wal = open(&disk).expect("opens");
     wal.append(&[entry(1, 1, 64), entry(1, 2, 64)]).expect("appended");
     wal.close().expect("closed");
@@ -339,7 +339,7 @@ fn after_a_clean_end_damage_to_the_last_entry_is_corruption() {
 #[test]
 fn a_record_in_the_data_of_a_client_does_not_count() {
     let _alone = alone();
-    let disk = TestDisk::default();
+    let disk = MemDisk::with_write_cache();
     let mut wal = open(&disk).expect("opens");
     wal.append(&[entry(1, 1, 64)]).expect("appended");
     wal.sync().expect("synced");
@@ -364,7 +364,7 @@ fn a_record_in_the_data_of_a_client_does_not_count() {
 #[test]
 fn a_shortened_segment_is_refused() {
     let _alone = alone();
-    let disk = TestDisk::default();
+    let disk = MemDisk::with_write_cache();
     filled(&disk);
     let found = inspect(&disk).expect("readable");
     for live in found.live.values() {
@@ -383,7 +383,7 @@ fn a_shortened_segment_is_refused() {
 #[test]
 fn a_damaged_head_is_refused() {
     let _alone = alone();
-    let disk = TestDisk::default();
+    let disk = MemDisk::with_write_cache();
     filled(&disk);
     // Each start adds a record whose watermark covers the records before it.
     drop(open(&disk).expect("opens"));
@@ -400,7 +400,7 @@ fn a_damaged_head_is_refused() {
 #[test]
 fn a_missing_segment_is_refused() {
     let _alone = alone();
-    let disk = TestDisk::default();
+    let disk = MemDisk::with_write_cache();
     filled(&disk);
     let found = inspect(&disk).expect("readable");
     assert!(found.live.len() > 1, "several segments");
@@ -414,7 +414,7 @@ fn a_missing_segment_is_refused() {
 #[test]
 fn the_vote_survives_one_damaged_copy() {
     let _alone = alone();
-    let disk = TestDisk::default();
+    let disk = MemDisk::with_write_cache();
     let mut wal = open(&disk).expect("opens");
     wal.save_vote(vote(7, 3)).expect("saved");
     drop(wal);
@@ -435,7 +435,7 @@ fn the_vote_survives_one_damaged_copy() {
 #[test]
 fn a_full_disk_is_reported_while_the_log_has_room() {
     let _alone = alone();
-    let disk = TestDisk::default();
+    let disk = MemDisk::with_write_cache();
     let mut wal = open(&disk).expect("opens");
     let job = wal.spare_wanted().expect("wants a spare");
     assert!(wal.spare_wanted().is_none(), "one at a time");
@@ -459,7 +459,7 @@ fn a_full_disk_is_reported_while_the_log_has_room() {
 #[test]
 fn a_failure_to_prepare_a_segment_does_not_count_as_a_full_disk() {
     let _alone = alone();
-    let disk = TestDisk::default();
+    let disk = MemDisk::with_write_cache();
     let mut wal = open(&disk).expect("opens");
     let job = wal.spare_wanted().expect("wants a spare");
     disk.fail_after(0);
@@ -472,7 +472,7 @@ fn a_failure_to_prepare_a_segment_does_not_count_as_a_full_disk() {
 #[test]
 fn reading_a_damaged_entry_is_an_error() {
     let _alone = alone();
-    let disk = TestDisk::default();
+    let disk = MemDisk::with_write_cache();
     let mut wal = open(&disk).expect("opens");
     wal.append(&[entry(1, 1, 64), entry(1, 2, 64)]).expect("appended");
     assert_eq!(wal.read(LogIndex(1), LogIndex(3), 1).expect("reads").len(), 1);

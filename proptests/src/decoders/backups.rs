@@ -3,8 +3,8 @@
 //! An input whose checksums are corrected is only the rows. They get a head and records that match them.
 
 use super::{machine, split, with_first};
-use crate::mem_disk::MemDisk;
 use mooseng_core::pb;
+use mooseng_core::seam::mem_disk::MemDisk;
 use mooseng_core::seam::{Disk, OpenMode, poll_once};
 use mooseng_namespace::backup::{self, Backup};
 use mooseng_tables::{Db, row_hash, rows_of};

@@ -7,7 +7,6 @@
 use super::bytes::{put_number, set_u32, u32_at};
 use super::messages::{correct_record, disk_superblock};
 use super::{Reader, split, with_first};
-use crate::mem_disk::MemDisk;
 use bytes::Bytes;
 use mooseng_core::checksum::{block_crcs, crc32c_parts};
 use mooseng_core::codec::{self, kind};
@@ -15,6 +14,7 @@ use mooseng_core::ids::{ChunkId, Generation, LogIndex, NodeId, Term};
 use mooseng_core::limits::{BLOCK_BYTES, Limits};
 use mooseng_core::pb;
 use mooseng_core::seam::Disk;
+use mooseng_core::seam::mem_disk::MemDisk;
 use mooseng_store::{Append, ReplicaId, Status, Store, assemble, inspect};
 use mooseng_wal::{Entry, LogId, Vote, Wal};
 use std::sync::Arc;

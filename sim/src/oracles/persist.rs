@@ -27,7 +27,7 @@ use crate::world::{Role, World};
 use mooseng_core::limits::Limits;
 use mooseng_core::pb;
 use mooseng_core::seam::Mutex;
-use mooseng_proptests::MemDisk;
+use mooseng_core::seam::mem_disk::MemDisk;
 use mooseng_raft::TABLES;
 use mooseng_tables::Db;
 use mooseng_wal::{LogId, Recovered, Vote};

@@ -6,6 +6,7 @@
 pub mod clock;
 pub mod cost;
 pub mod disk;
+pub mod mem_disk;
 pub mod memory;
 pub mod paths;
 pub mod pulse;
