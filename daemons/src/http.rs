@@ -3,6 +3,7 @@
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
+use mooseng_core::backoff::Backoff;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -18,6 +19,7 @@ const HEAD_BYTES_MAX: usize = 16 << 10;
 
 /// The next connection.
 pub(crate) async fn accept(listener: &TcpListener) -> tokio::net::TcpStream {
+    let mut backoff = Backoff::constant(Duration::from_secs(5));
     loop {
         match listener.accept().await {
             Ok((stream, _)) => return stream,
@@ -25,7 +27,7 @@ pub(crate) async fn accept(listener: &TcpListener) -> tokio::net::TcpStream {
                 tracing::warn!(%error, "cannot accept an HTTP connection, trying again in 5 s")
             }
         }
-        tokio::time::sleep(Duration::from_secs(5)).await;
+        backoff.wait().await;
     }
 }
 

@@ -140,7 +140,7 @@ impl Keeper {
     /// no administrator has admitted the process within an hour.
     pub async fn enter(&mut self, patience: Duration) -> Result<(), NotAdmitted> {
         let (began, mut answered) = (seam::now(), seam::now());
-        let mut pause = self.process.limits.retry_pause;
+        let mut backoff = self.process.limits.backoff().growing_slowly();
         while !self.trust().is_usable() {
             match self.step().await {
                 _ if self.trust().is_usable() => break,
@@ -153,8 +153,7 @@ impl Keeper {
                 Err(NotAdmitted::Unreachable(_)) if seam::now().since(answered) < patience => {}
                 Err(error) => return Err(error),
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 3 / 2).min(self.process.limits.retry_pause_max);
+            backoff.wait().await;
         }
         Ok(())
     }
@@ -171,12 +170,13 @@ impl Keeper {
 
     async fn run(mut self, refused: impl Fn(String)) {
         let (limits, trust) = (self.process.limits.clone(), self.trust().clone());
-        let (mut pause, mut last) = (limits.retry_pause, String::new());
+        let mut backoff = limits.backoff().growing_slowly();
+        let mut last = String::new();
         let mut warning_due = seam::now() + WARNED_AFTER;
         loop {
             match self.step().await {
                 Ok(()) => {
-                    pause = limits.retry_pause;
+                    backoff.reset();
                     // Strangers can cause doubts, but not more than one round in this time.
                     tokio::time::sleep(limits.heartbeat).await;
                     let _ = tokio::time::timeout(limits.vouch_period, trust.doubted()).await;
@@ -194,8 +194,7 @@ impl Keeper {
                         warning_due = seam::now() + WARNED_EVERY;
                     }
                     tracing::debug!(%error, "the credential is not up to date; trying again");
-                    tokio::time::sleep(pause).await;
-                    pause = (pause * 3 / 2).min(limits.retry_pause_max);
+                    backoff.wait().await;
                 }
             }
         }

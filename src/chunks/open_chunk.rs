@@ -7,9 +7,10 @@ use super::encode::ShardPayload;
 use super::waits::{Patience, Waits};
 use bytes::Bytes;
 use futures_util::future::join_all;
+use mooseng_core::backoff::Backoff;
 use mooseng_core::erasure::Layout;
 use mooseng_core::ids::{ChunkId, Generation, NthSession, ServerId};
-use mooseng_core::limits::{Backoff, CHUNK_BYTES_MAX, Limits};
+use mooseng_core::limits::{CHUNK_BYTES_MAX, Limits};
 use mooseng_core::seam::Mutex;
 use mooseng_core::{fault, mark, pb};
 use mooseng_wire::{Call, CallError, Pool, RefusalCode, calls};
@@ -379,19 +380,18 @@ async fn call_again<C: Call>(
     payload: &[Bytes],
     deadline: Duration,
 ) -> Result<C::Reply, CallError> {
-    let until = mooseng_core::seam::now() + deadline;
-    let (mut lost, mut backoff) = (false, Backoff::new(BUSY_PAUSE, deadline));
+    let mut backoff = Backoff::new(BUSY_PAUSE, deadline).within(deadline);
+    let mut lost = false;
     loop {
-        let left = mooseng_core::seam::now().until(until);
-        match pool.call::<C>(address, &request, payload.to_vec(), left).await {
+        match pool.call::<C>(address, &request, payload.to_vec(), backoff.left()).await {
             Ok((reply, _)) => return Ok(reply),
             Err(CallError::Refused(refusal)) if refusal.code == RefusalCode::Busy => {
                 mark!("chunkserver was busy");
-                let left = mooseng_core::seam::now().until(until);
+                let left = backoff.left();
                 if left < BUSY_PAUSE * 2 {
                     return Err(CallError::Refused(refusal));
                 }
-                tokio::time::sleep(backoff.pause().min(left / 2)).await;
+                backoff.wait_at_most(left / 2).await;
             }
             Err(CallError::Lost(_) | CallError::NotSent(_)) if !lost => {
                 mark!("chunkserver called again");

@@ -9,6 +9,7 @@ compile_error!(
 #[cfg(feature = "sim")]
 extern crate madsim_tokio as tokio;
 
+pub mod backoff;
 pub mod checksum;
 pub mod codec;
 pub mod erasure;

@@ -4,10 +4,7 @@
 //! Daemons run with [`Limits::production`]. With [`Limits::tiny`] a short simulation reaches rare states: full
 //! segments, checkpoints, sealed chunks, forgotten replies.
 
-mod backoff;
 mod checks;
-
-pub use backoff::Backoff;
 
 use std::time::Duration;
 

@@ -5,7 +5,7 @@ use mooseng_client::{Client, Destination, Donor};
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::{ChunkId, ServerId, Term};
 use mooseng_core::pb::{self, MovedRun};
-use mooseng_core::seam::{self, Mutex};
+use mooseng_core::seam::Mutex;
 use mooseng_core::{guard, mark, maybe, shrunk};
 use mooseng_master::MoverLink;
 use std::collections::BTreeSet;
@@ -77,7 +77,7 @@ impl Jobs<'_> {
                     if errno != Errno::ECANCELED && failures < FAILURES_MAX =>
                 {
                     mark!("move goes on in another chunk");
-                    tokio::time::sleep(backoff.pause()).await;
+                    backoff.wait().await;
                 }
                 filled => filled?,
             }
@@ -124,12 +124,13 @@ impl Jobs<'_> {
     /// Waits until the donor's chunks are as safe as their class wants, and then gives them the references.
     async fn redirect(&self, Job { donor, runs, gone, .. }: &Job<'_>) -> Result<(), Stop> {
         let limits = self.link.limits();
-        let (give_up, mut backoff) = (seam::now() + limits.copy_seal * 20, limits.backoff());
+        let mut backoff = limits.backoff().within(limits.copy_seal * 20);
         for id in &donor.chunks {
             while guard!(MOVE_BEFORE_COPIES, !self.link.is_safe(ChunkId(*id))?) {
                 self.link.pace(self.term, 0).await?;
-                (seam::now() < give_up).then_some(()).ok_or(Errno::ETIMEDOUT)?;
-                tokio::time::sleep(backoff.pause()).await;
+                if !backoff.wait().await {
+                    return Err(Errno::ETIMEDOUT.into());
+                }
             }
         }
         maybe!(!gone.is_empty(), "bytes were freed before the mover read them");

@@ -18,9 +18,10 @@ mod plan;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use job::Jobs;
 use mooseng_client::{Client, ClientConfig, Destination};
+use mooseng_core::backoff::Backoff;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::{ChunkId, Term};
-use mooseng_core::limits::{Backoff, Limits};
+use mooseng_core::limits::Limits;
 use mooseng_core::pb::{self, MovedRun};
 use mooseng_core::seam::{self, Mono};
 use mooseng_core::{fault, guard, mark, shrunk};
@@ -139,7 +140,7 @@ impl Mover<'_> {
             let (work, busy) = self.search().await?;
             let mut pause = rest.max(busy * PAUSE_FACTOR);
             match self.carry_out(work).await {
-                Ok(()) => backoff = Backoff::new(rest, FAILED_PAUSE_MAX),
+                Ok(()) => backoff.reset(),
                 Err(Stop::Tables(error)) => return Err(error),
                 Err(Stop::Failed(Errno::ECANCELED)) => {}
                 Err(Stop::Failed(errno)) => {

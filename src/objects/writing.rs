@@ -6,9 +6,9 @@ use super::{ATTEMPTS_MAX, Bucket, Error, Object, Result, UMASK, as_gateway};
 use bytes::Bytes;
 use mooseng_client::connection::Opened;
 use mooseng_client::{Manner, NewFile, with_umask};
+use mooseng_core::backoff::Backoff;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
-use mooseng_core::limits::Backoff;
 use mooseng_core::pb::{self, About, Condition, FileKind, ObjectAction, ObjectResult};
 use mooseng_core::posix::objects::{EMPTY_ETAG, derived_etag};
 use mooseng_core::seam::BoxFuture;
@@ -231,7 +231,7 @@ impl Writer {
                 }
                 named => return named,
             }
-            tokio::time::sleep(backoff.pause()).await;
+            backoff.wait().await;
             self.dirs = self.bucket.place_of(&self.key).await?.dirs;
         }
         Err(Error::Changed)

@@ -12,6 +12,7 @@ use super::log::{Checkpointed, Log};
 use super::types::{Entry, LogId, Members, Types, id_from_pb, id_to_pb, membership_from_pb};
 use super::types::{Master, members_to_pb};
 use super::work::DiskWork;
+use mooseng_core::backoff::Backoff;
 use mooseng_core::ids::{LogIndex, NodeId, Term};
 use mooseng_core::limits::Limits;
 use mooseng_core::seam::{Mutex, MutexGuard};
@@ -331,9 +332,10 @@ impl Builder {
     /// The checkpoint to write. `None` if none could begin: openraft then gets the last durable one again. If there is
     /// no durable one yet, this waits until the disk has room.
     async fn begun(&mut self) -> Result<Option<Begun>, StorageError<u64>> {
+        let mut backoff = Backoff::constant(FULL_PAUSE);
         while self.begun.is_none() && self.shared.lock().durable.is_none() {
             mark!("raft: the first checkpoint waits for space");
-            tokio::time::sleep(FULL_PAUSE).await;
+            backoff.wait().await;
             // This work does nothing, but is refused if the node is stopping.
             self.shared.work.run(|| ()).await.ok_or_else(|| snapshot_error(STOPPING))?;
             self.begun = self.shared.begin();
@@ -344,6 +346,7 @@ impl Builder {
     /// Writes a checkpoint, and tries again while the disk is full. Commands that free space are applied meanwhile.
     async fn write(&self, checkpoint: Checkpoint) -> Result<Finished, StorageError<u64>> {
         let mut checkpoint = Box::new(checkpoint);
+        let mut backoff = Backoff::constant(FULL_PAUSE);
         loop {
             let write = move || {
                 let written = checkpoint.write();
@@ -363,7 +366,7 @@ impl Builder {
                 }
             }
             checkpoint = again;
-            tokio::time::sleep(FULL_PAUSE).await;
+            backoff.wait().await;
         }
     }
 }

@@ -8,6 +8,7 @@
 use super::ProposeError;
 use super::core::Core;
 use super::types::{Master, Types};
+use mooseng_core::backoff::Backoff;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::{LogIndex, NodeId, Uuid};
 use mooseng_core::limits::Limits;
@@ -92,6 +93,7 @@ pub async fn join(
     // An older leader would give an observer a vote.
     let rules = if request.observer { Feature::Regions.since() } else { 0 };
     let mut last_error = "no master is known".to_owned();
+    let mut backoff = Backoff::constant(limits.retry_pause_max);
     for master in masters {
         let mut target = master.clone();
         for _ in 0..CALLS_PER_MASTER {
@@ -127,7 +129,7 @@ pub async fn join(
                 }
                 Err(error) => last_error = format!("{target}: {error}"),
             }
-            tokio::time::sleep(limits.retry_pause_max).await;
+            backoff.wait().await;
         }
     }
     Err(NotJoined::Failed(last_error))
@@ -234,12 +236,15 @@ async fn change<F: Future<Output = Changed>>(
 ) -> Result<(), ProposeError> {
     let work = async {
         let _alone = core.changing.lock().await;
+        let mut backoff = Backoff::constant(core.limits.heartbeat);
         loop {
             match begin().await {
                 Ok(_) => return Ok(()),
                 Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
                     ChangeMembershipError::InProgress(_),
-                ))) => tokio::time::sleep(core.limits.heartbeat).await,
+                ))) => {
+                    backoff.wait().await;
+                }
                 Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
                     return Err(core.not_leader());
                 }

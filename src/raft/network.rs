@@ -14,6 +14,7 @@ use super::types::{
 };
 use bytes::Bytes;
 use futures_util::stream::{FuturesOrdered, StreamExt};
+use mooseng_core::backoff::Backoff;
 use mooseng_core::ids::{NodeId, Term, Uuid};
 use mooseng_core::limits::Limits;
 use mooseng_core::pb::raft_append_reply::Result as Appended;
@@ -25,7 +26,7 @@ use openraft::entry::EntryPayload;
 use openraft::error::{
     Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
 };
-use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
+use openraft::network::{RPCOption, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
 };
@@ -358,6 +359,7 @@ impl Link {
         is_worth: impl Fn() -> bool,
     ) -> Result<pb::RaftSnapshotReply, CallError> {
         let (mut retries, mut repeating) = (0, None);
+        let mut backoff = Backoff::constant(self.peers.limits.heartbeat);
         loop {
             let payload = if piece.is_empty() { Vec::new() } else { vec![piece.clone()] };
             // The majority may need this follower, so a lost piece is soon sent again. Its disk may be slow, though.
@@ -387,7 +389,7 @@ impl Link {
                 Err(_) => retries = SNAPSHOT_RETRIES.min(retries + 1),
             }
             let confirmed = repeating.insert(confirmed.subscribe());
-            tokio::time::sleep(self.peers.limits.heartbeat).await;
+            backoff.wait().await;
             // At the follower this piece would wait in the memory that the missing one needs.
             let _ = confirmed.wait_for(|bytes| *bytes >= request.offset).await;
         }
@@ -575,7 +577,7 @@ impl RaftNetwork<Types> for Link {
         }
     }
 
-    fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(self.peers.limits.heartbeat * 2))
+    fn backoff(&self) -> openraft::network::Backoff {
+        openraft::network::Backoff::new(std::iter::repeat(self.peers.limits.heartbeat * 2))
     }
 }

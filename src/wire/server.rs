@@ -3,6 +3,7 @@
 use super::hello::{self, Greeter, HelloError};
 use super::serve::Serving;
 use super::{Handshakes, Identity, Incoming, Outgoing, Peer, Refusal, transport};
+use mooseng_core::backoff::Backoff;
 use mooseng_core::limits::Limits;
 use mooseng_core::seam;
 use mooseng_core::seam::Mutex;
@@ -141,6 +142,7 @@ async fn accept(
     mut stopped: watch::Receiver<bool>,
 ) {
     let mut handshakes = Handshakes::new(HANDSHAKES_MAX);
+    let mut backoff = Backoff::constant(Duration::from_millis(50));
     loop {
         let accepted = tokio::select! {
             biased;
@@ -152,7 +154,7 @@ async fn accept(
             Err(error) => {
                 // Most likely the process has no file descriptors left. Some become free when connections end.
                 tracing::warn!(%error, "connection not accepted; tried again");
-                tokio::time::sleep(Duration::from_millis(50)).await;
+                backoff.wait().await;
                 continue;
             }
         };

@@ -4,6 +4,7 @@ use super::channel::{self, CONNECT, Login, TOOL};
 use crate::config::{self, Config, address};
 use crate::credentials;
 use crate::fail::Fail;
+use mooseng_core::backoff::Backoff;
 use mooseng_core::limits::Limits;
 use mooseng_core::pb;
 use mooseng_core::seam::{BoxFuture, Mono, Mutex, now};
@@ -21,8 +22,12 @@ use tonic::{Code, Response, Status};
 
 /// How often a call is tried at all masters.
 const ROUNDS: usize = 5;
-/// Pause between two rounds. An election takes less time than all pauses together.
-const PAUSE: Duration = Duration::from_millis(400);
+/// Pause after the first round. The pauses have jitter, because all gateways and CSI nodes lose the
+/// leader at the same moment.
+const FIRST_PAUSE: Duration = Duration::from_millis(400);
+/// Longest pause between two rounds. All pauses together last at least 1.6 s, which is longer than
+/// an election.
+const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Remedy for a wrong port.
 const USUAL_PORT: &str = "masters have port 9420 unless they are started with another one";
 
@@ -271,9 +276,10 @@ impl Masters {
     async fn ask_any(&self, send: &Sending<'_>) -> Result<Result<AnyReply, Refused>, Fail> {
         let mut last = Failure { line: String::new(), answered: true };
         let mut login = self.login.lock().await;
+        let mut backoff = Backoff::new(FIRST_PAUSE, PAUSE_MAX).with_jitter();
         for round in 0..ROUNDS {
             if round > 0 {
-                tokio::time::sleep(PAUSE).await;
+                backoff.wait().await;
             }
             // What a master has said explains more than the silence of a later one.
             let (mut said, mut refusal, mut has_shown) = (None, None, false);

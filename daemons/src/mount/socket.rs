@@ -2,6 +2,7 @@
 //! containers. `proto/takeover.proto` has its messages, each of which follows its length.
 
 use super::predecessors;
+use mooseng_core::backoff::Backoff;
 use mooseng_core::pb::Greeting;
 use prost::Message;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
@@ -36,11 +37,14 @@ pub(crate) fn listen(path: &std::path::Path) -> io::Result<tokio::net::UnixListe
 
 /// The next connection, for calls that block.
 pub(crate) async fn accept(listener: &tokio::net::UnixListener) -> UnixStream {
+    let mut backoff = Backoff::constant(Duration::from_millis(100));
     loop {
         let stream = listener.accept().await.and_then(|(stream, _)| stream.into_std());
         match stream.and_then(|stream| stream.set_nonblocking(false).map(|()| stream)) {
             Ok(stream) => return stream,
-            Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
+            Err(_) => {
+                backoff.wait().await;
+            }
         }
     }
 }

@@ -6,8 +6,8 @@
 use super::block_cache::BlockCache;
 use super::disk_cache::{self, DiskCache, SEGMENT_BYTES};
 use super::readahead::Readers;
+use crate::masters::Masters;
 use crate::masters::query::Queries;
-use crate::masters::{Masters, jitter};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use mooseng_chunks::open_chunk::learn_servers;
@@ -277,7 +277,7 @@ impl Fetcher {
         high: u64,
         until: Mono,
     ) -> Result<Vec<(u64, Bytes)>, ReadError> {
-        let mut backoff = self.limits.backoff();
+        let mut backoff = self.limits.backoff().with_jitter();
         // Whether the masters have been asked again where the replicas are.
         let mut fresh = false;
         let mut unreadable_since = None;
@@ -313,7 +313,7 @@ impl Fetcher {
                 return Err(ReadError::Failed);
             }
             if fresh {
-                tokio::time::sleep(jitter(backoff.pause())).await;
+                backoff.wait().await;
             }
             fresh = true;
         }

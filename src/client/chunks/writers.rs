@@ -13,7 +13,7 @@
 pub use super::jobs::Placed;
 use super::jobs::{Job, JobState, Segment, Taken};
 use super::lanes::{Group, LANES_MAX, Lane};
-use crate::masters::{MasterError, Masters, jitter};
+use crate::masters::{MasterError, Masters};
 use crate::session::{Current, Operation, Session};
 use mooseng_chunks::encode::{Packer, Rope, stripes};
 use mooseng_chunks::open_chunk::{ChunkFailed, NotAppended, OpenChunk, learn_servers, named};
@@ -181,7 +181,8 @@ impl Writers {
     /// Runs a lane while it has work.
     async fn work(self: Arc<Writers>, key: Key, lane: usize) {
         let codec = Codec::new(key.layout);
-        let (mut backoff, mut failures) = (self.limits.backoff(), 0);
+        let mut backoff = self.limits.backoff().with_jitter();
+        let mut failures = 0;
         let mut is_claimed = true;
         while std::mem::take(&mut is_claimed) || !self.stop_if_idle(key, lane) {
             let error = match self.chunk(key, lane).await {
@@ -189,7 +190,8 @@ impl Writers {
                 Ok(chunk) => {
                     let error = match self.append(key, lane, &codec, &chunk).await {
                         Appended::All => {
-                            (backoff, failures) = (self.limits.backoff(), 0);
+                            backoff.reset();
+                            failures = 0;
                             continue;
                         }
                         Appended::Failed => OpenError::Errno(Errno::EIO),
@@ -208,7 +210,7 @@ impl Writers {
             self.give_up_waiting(key, &error);
             self.groups.lock().entry(key).or_default().hand_over(lane);
             self.queue(key, std::iter::empty());
-            tokio::time::sleep(jitter(backoff.pause())).await;
+            backoff.wait().await;
         }
     }
 

@@ -15,6 +15,7 @@ use crate::{Client, Handle};
 use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, FutureExt, join_all};
 use futures_util::stream::FuturesUnordered;
+use mooseng_core::backoff::Backoff;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{Attr, FileKind};
@@ -338,6 +339,7 @@ impl Files {
     pub async fn lower(&self, ino: InodeId) -> bool {
         let is_longer = || self.is(ino, |file| file.is_longer_than(self.present(ino).size));
         let probes = async {
+            let mut backoff = Backoff::constant(TRIED_EVERY);
             while is_longer() {
                 self.until(ino, FileState::probes).await;
                 let probe = Until(self, ino, FileState::end_probe);
@@ -351,7 +353,7 @@ impl Files {
                 self.with(ino, |file| file.found(found));
                 drop(probe);
                 if is_longer() {
-                    sleep(TRIED_EVERY).await;
+                    backoff.wait().await;
                 }
             }
             true

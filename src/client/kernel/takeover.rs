@@ -7,6 +7,7 @@
 use super::Frontend;
 use super::files::TRIED_EVERY;
 use crate::cache::shares::{Revoke, Revoked};
+use mooseng_core::backoff::Backoff;
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{self, Handover};
 use mooseng_core::{guard, mark, seam};
@@ -111,6 +112,7 @@ impl Frontend {
     }
 
     async fn shed(&self) {
+        let mut backoff = Backoff::constant(REST);
         loop {
             self.client.unload().await;
             if guard!(PROMISES_OUTLIVE_THEIR_MOUNT, !self.revoker.is_clear()) {
@@ -118,7 +120,7 @@ impl Frontend {
             } else if !self.client.session.leases.any() {
                 return;
             }
-            sleep(REST).await;
+            backoff.wait().await;
         }
     }
 

@@ -202,13 +202,13 @@ impl Masters {
         request: &C::Request,
         until: Mono,
     ) -> Result<C::Reply, MasterError> {
-        let mut backoff = self.limits.backoff();
+        let mut backoff = self.limits.backoff().with_jitter().until(until);
         let (mut failures, began) = (0, seam::now());
         let bytes = prost::Message::encoded_len(request) as u64;
         let attempt_max =
             ATTEMPT_DEADLINE + Duration::from_secs(bytes / REPLICATED_BYTES_PER_SECOND);
         loop {
-            let left = seam::now().until(until);
+            let left = backoff.left();
             if fault!("client: leader forgotten") {
                 self.turn(&self.target());
             }
@@ -238,7 +238,7 @@ impl Masters {
             if self.is_closed() {
                 return Err(MasterError::Closed);
             }
-            if seam::now() >= until {
+            if backoff.left().is_zero() {
                 return Err(MasterError::TimedOut(error.to_string()));
             }
             self.retries.fetch_add(1, Ordering::Relaxed);
@@ -251,7 +251,7 @@ impl Masters {
             if !at_once {
                 backoff.most =
                     if searching { self.limits.heartbeat } else { self.limits.retry_pause_max };
-                tokio::time::sleep(jitter(backoff.pause()).min(seam::now().until(until))).await;
+                backoff.wait_at_most(backoff.left()).await;
             }
         }
     }
@@ -409,12 +409,6 @@ impl Masters {
     pub fn known(&self) -> Vec<String> {
         self.targets.lock().known.clone()
     }
-}
-
-/// A random time between half of `pause` and all of it, so that clients do not all come back at the same moment.
-pub fn jitter(pause: Duration) -> Duration {
-    let nanos = u64::try_from(pause.as_nanos()).unwrap_or(u64::MAX);
-    Duration::from_nanos(seam::rng::random_range(nanos / 2, nanos))
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! Recalls inodes that other mounts hold (rule G1). When the masters refuse an operation or query on such an inode, the
 //! client asks the leader to recall the lease, and then retries.
 
-use super::{Masters, jitter};
+use super::Masters;
+use mooseng_core::backoff::Backoff;
 use mooseng_core::{pb, seam, shrunk};
 use mooseng_wire::calls;
 use std::time::Duration;
@@ -20,7 +21,7 @@ impl Masters {
         let answer = self.call::<calls::Recall>(&request, seam::now() + ANSWER_TIME).await;
         // Without an answer, or if this mount's session is over, the caller must not repeat its operation at once.
         if answer.is_err() || answer.is_ok_and(|reply| reply.errno != 0) {
-            tokio::time::sleep(jitter(self.limits.retry_pause)).await;
+            Backoff::constant(self.limits.retry_pause).with_jitter().wait().await;
         }
     }
 }

@@ -2,9 +2,9 @@
 
 use crate::types::{Handle, NewFile};
 use crate::{Attempt, Client};
+use mooseng_core::backoff::Backoff;
 use mooseng_core::errno::{Errno, refuse_if};
 use mooseng_core::ids::InodeId;
-use mooseng_core::limits::Backoff;
 use mooseng_core::mark;
 use mooseng_core::pb::{Attr, FileKind};
 use std::time::Duration;
@@ -39,7 +39,7 @@ impl Client {
             }
             refuse_if(attempt == Attempt::First, Errno::ESTALE)?;
             mark!("file made by others at both attempts");
-            tokio::time::sleep(backoff.pause()).await;
+            backoff.wait().await;
         }
         Box::pin(self.open_found(parent, name, new)).await
     }

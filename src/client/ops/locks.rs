@@ -18,6 +18,7 @@ use crate::session::local_locks::Asking;
 use crate::session::{Lost, Operation, Session};
 use crate::types::Handle;
 use futures_util::future::{FusedFuture, FutureExt};
+use mooseng_core::backoff::Backoff;
 use mooseng_core::errno::{Errno, refuse_if};
 use mooseng_core::ids::{InodeId, NthSession};
 use mooseng_core::pb::op::Op;
@@ -423,6 +424,7 @@ pub(crate) async fn granted(
     let named = session.grants.expect(op.request);
     let asked = async {
         let mut known = op.request;
+        let mut backoff = Backoff::constant(ASK_AGAIN);
         loop {
             let anew = session.grants.anew_after(known).await;
             let query = pb::LockQuery { lock: op.lock, session: id, request: op.request };
@@ -430,7 +432,9 @@ pub(crate) async fn granted(
                 Ok(_) => return,
                 Err(Errno::EINPROGRESS) => known = anew,
                 // The program keeps waiting, however long the masters take to answer.
-                Err(_) => tokio::time::sleep(ASK_AGAIN).await,
+                Err(_) => {
+                    backoff.wait().await;
+                }
             }
         }
     };

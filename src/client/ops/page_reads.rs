@@ -6,6 +6,7 @@ use crate::cache::truncated_tail::PageRead;
 use crate::handles::OpenFile;
 use crate::types::{Handle, Pages};
 use bytes::Bytes;
+use mooseng_core::backoff::Backoff;
 use mooseng_core::errno::Errno;
 use mooseng_core::{guard, maybe};
 use std::time::Duration;
@@ -26,6 +27,7 @@ impl Client {
     ) -> Result<Pages, Errno> {
         let open = self.handles.get(handle)?;
         let read = PageRead::begin(off, len, thread);
+        let mut backoff = Backoff::constant(CHECK_AGAIN);
         loop {
             match plan_old(&open, read) {
                 None => {
@@ -39,7 +41,9 @@ impl Client {
                         return Ok(Pages { pieces, old: open.inode.lock().old_pages() });
                     }
                     // The kernel would fill a short answer with zeros: wait until it has the new size.
-                    None => tokio::time::sleep(CHECK_AGAIN).await,
+                    None => {
+                        backoff.wait().await;
+                    }
                 },
             }
         }

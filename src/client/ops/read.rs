@@ -12,6 +12,7 @@ use crate::handles::OpenFile;
 use crate::types::Handle;
 use bytes::Bytes;
 use futures_util::future::join_all;
+use mooseng_core::backoff::Backoff;
 use mooseng_core::errno::{Errno, refuse_if};
 use mooseng_core::ids::ChunkId;
 use mooseng_core::{guard, mark, seam};
@@ -87,6 +88,7 @@ impl Client {
     ) -> Result<Vec<Bytes>, Errno> {
         let (mut age, mut stale) = (self.limits.follower_age(), None);
         let (mut attempts, mut asked, mut head) = (0, None, Vec::new());
+        let mut backoff = Backoff::constant(self.limits.server_suspect / (ATTEMPTS_MAX / 2));
         while attempts < ATTEMPTS_MAX {
             let mut parts = plan(&mut inode.lock(), off, len);
             let unknown = parts.iter().find_map(|part| match part {
@@ -123,7 +125,7 @@ impl Client {
                         // The leader names a chunk that its servers deny. Their disks may have moved to servers that
                         // have yet to report them (rule A11). Each second attempt ends here.
                         mark!("read waits for a chunk that its servers deny");
-                        tokio::time::sleep(self.limits.server_suspect / (ATTEMPTS_MAX / 2)).await;
+                        backoff.wait().await;
                     }
                     // The mover changes the extents of many chunks at once, so all of the range are forgotten.
                     let mut state = inode.lock();

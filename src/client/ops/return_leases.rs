@@ -10,6 +10,7 @@ use crate::cache::held_locks::whole;
 use crate::cache::inode::{Inode, InodeState};
 use crate::session::Operation;
 use crate::writeback::closed::GIVEN_UP_AFTER;
+use mooseng_core::backoff::Backoff;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::op::Op;
@@ -157,9 +158,10 @@ impl Client {
         let mut errno = Errno::EIO;
         let committed = async {
             self.cache.locks.closed(&whole(inode.id)).await;
+            let mut backoff = Backoff::constant(self.limits.retry_pause_max);
             while let Err(failed) = self.writeback.commit_all(&inode).await {
                 errno = failed;
-                tokio::time::sleep(self.limits.retry_pause_max).await;
+                backoff.wait().await;
             }
         };
         // Limit the wait: the masters end the whole session if a recalled inode is not given back within 90 s, and a

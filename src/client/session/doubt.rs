@@ -3,6 +3,7 @@
 //! until the masters have said whether the session lives.
 
 use super::Session;
+use mooseng_core::backoff::Backoff;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::NthSession;
 use mooseng_core::limits::WATCH_ANSWER_TIME;
@@ -45,10 +46,11 @@ impl Session {
         }
         mark!("waited for a session in doubt");
         let _asking = self.confirmed.asking.lock().await;
+        let mut backoff = Backoff::constant(self.limits.retry_pause);
         while self.is_in_doubt() {
             self.keepalive().await;
             if self.is_in_doubt() {
-                tokio::time::sleep(self.limits.retry_pause).await;
+                backoff.wait().await;
             }
         }
     }

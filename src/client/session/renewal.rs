@@ -3,6 +3,7 @@
 use super::queue::Queued;
 use super::{Lost, Session};
 use crate::masters::{MasterError, Masters};
+use mooseng_core::backoff::Backoff;
 use mooseng_core::ids::NthSession;
 use mooseng_core::seam::{self, Mono};
 use mooseng_core::{mark, pb};
@@ -57,6 +58,7 @@ impl Session {
     /// Opens the next session. Returns `false` if the client is closed before that succeeds.
     pub(super) async fn reopen(&self) -> bool {
         let mut was_denied = false;
+        let mut backoff = Backoff::constant(self.limits.retry_pause_max);
         loop {
             if self.state.lock().closed {
                 return false;
@@ -83,13 +85,12 @@ impl Session {
                     }
                     let queued = self.state.lock().queue.drain(..).collect();
                     self.lose(queued, Lost::Denied);
-                    tokio::time::sleep(self.limits.retry_pause_max).await;
                 }
                 Err(error) => {
                     tracing::error!(%error, "the masters opened no session; trying again");
-                    tokio::time::sleep(self.limits.retry_pause_max).await;
                 }
             }
+            backoff.wait().await;
         }
     }
 

@@ -9,7 +9,7 @@
 
 use super::notices::Notices;
 use super::{Lost, Session};
-use crate::masters::{Masters, jitter};
+use crate::masters::Masters;
 use futures_util::future::{BoxFuture, OptionFuture};
 use mooseng_core::ids::NthSession;
 use mooseng_core::limits::{Limits, WATCH_ANSWER_TIME};
@@ -222,7 +222,7 @@ pub async fn run(
         flushed: 0,
         flushing: None,
     };
-    let mut backoff = limits.backoff();
+    let mut backoff = limits.backoff().with_jitter();
     loop {
         if fault!("client: keepalive late") {
             tokio::time::sleep(limits.keepalive / 2).await;
@@ -230,7 +230,7 @@ pub async fn run(
         let master = watcher.masters.target();
         match watcher.watch(&master, &limits).await {
             Ended::InOrder => {
-                backoff = limits.backoff();
+                backoff.reset();
                 continue;
             }
             Ended::Early => {}
@@ -244,7 +244,7 @@ pub async fn run(
                 continue;
             }
         }
-        tokio::time::sleep(jitter(backoff.pause())).await;
+        backoff.wait().await;
     }
 }
 

@@ -193,7 +193,7 @@ impl WriteBack {
                 // tear a record, so the commit waits for the purge.
                 Err(Errno::E2BIG) if self.masters.pool.clock().now() < until => {
                     mark!("append waited for a purge");
-                    tokio::time::sleep(backoff.pause()).await;
+                    backoff.wait().await;
                 }
                 Err(Errno::E2BIG) => return Err(Errno::EIO),
                 outcome => return outcome,

@@ -5,6 +5,7 @@ use super::{Mount, WriteBack};
 use crate::cache::file::FileData;
 use crate::cache::inode::{Inode, InodeState};
 use crate::cache::uncommitted::Fate;
+use mooseng_core::backoff::Backoff;
 use mooseng_core::errno::Errno;
 use mooseng_core::seam;
 use std::sync::{Arc, Weak};
@@ -72,15 +73,13 @@ impl WriteBack {
     /// Writes all dirty bytes back before the client shuts down. After a failure the client retries for up to a minute
     /// if close(2) has already returned for some of these bytes. Returns the last error.
     pub async fn commit_at_end(&self) -> Result<(), Errno> {
-        let began = seam::now();
+        let mut backoff = Backoff::constant(self.limits.retry_pause_max).within(GIVEN_UP_AFTER);
         loop {
             let committed = self.commit_everything().await;
             let promised = self.cache.dirty.all().iter().any(|inode| was_closed_early(inode));
-            let is_late = seam::now().since(began) >= GIVEN_UP_AFTER;
-            if committed.is_ok() || !promised || is_late {
+            if committed.is_ok() || !promised || !backoff.wait().await {
                 return committed;
             }
-            tokio::time::sleep(self.limits.retry_pause_max).await;
         }
     }
 

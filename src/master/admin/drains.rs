@@ -7,6 +7,7 @@ use super::{linearizable_view, vet_rules};
 use crate::chunks::replicas;
 use crate::jobs::audit::Policies;
 use crate::{Shared, chunkservers};
+use mooseng_core::backoff::Backoff;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::ServerId;
 use mooseng_core::pb::{self, change_disk_request::Change, proposal, region_of};
@@ -276,16 +277,15 @@ pub(super) async fn change_disk(
         ))
     };
     // After the removal of a disk the server has a new key, which it registers with its next heartbeat.
-    let give_up = seam::now() + shared.limits.server_suspect;
+    let mut backoff =
+        Backoff::constant(shared.limits.heartbeat).within(shared.limits.server_suspect);
     let reply = loop {
         let address = replicas::address(shared, server).ok_or_else(unknown)?;
         let call =
             shared.pool.call::<calls::ChangeDisk>(&address, &request, vec![], CHANGE_DEADLINE);
-        match call.await {
-            Err(CallError::NotSent(_)) if seam::now() < give_up => {
-                tokio::time::sleep(shared.limits.heartbeat).await;
-            }
-            reply => break reply,
+        let reply = call.await;
+        if !matches!(reply, Err(CallError::NotSent(_))) || !backoff.wait().await {
+            break reply;
         }
     };
     let refusal = match reply {

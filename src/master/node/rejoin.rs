@@ -18,6 +18,7 @@
 
 use super::superblock::{self, IdentityError, KEPT};
 use crate::MasterConfig;
+use mooseng_core::backoff::Backoff;
 use mooseng_core::ids::Uuid;
 use mooseng_core::limits::Limits;
 use mooseng_core::pb;
@@ -85,7 +86,7 @@ pub(crate) async fn rejoin(
         observer: successor.observer,
         is_unattended: false,
     };
-    let give_up = seam::now() + patience;
+    let mut backoff = Backoff::constant(config.limits.retry_pause_max).within(patience);
     loop {
         match mooseng_raft::join(&pool, &asked, &mut request, &config.limits).await {
             Ok(mooseng_raft::Joined { node, epoch, .. }) => {
@@ -98,10 +99,9 @@ pub(crate) async fn rejoin(
             }
             Err(error) => tracing::warn!("the group has not admitted this master anew: {error}"),
         }
-        if seam::now() >= give_up {
+        if !backoff.wait().await {
             return Ok(false);
         }
-        tokio::time::sleep(config.limits.retry_pause_max).await;
     }
     start_empty(disk, member, &config.limits)?;
     tracing::warn!(

@@ -1,6 +1,7 @@
 //! A master's data directory: its lock, its superblock, and the admission of a new master to the group (rule B4).
 
 use crate::MasterConfig;
+use mooseng_core::backoff::Backoff;
 use mooseng_core::erasure::Layout;
 use mooseng_core::ids::{ServerId, Uuid};
 use mooseng_core::limits::Limits;
@@ -480,6 +481,7 @@ pub(crate) async fn join(
         is_unattended: config.admission.as_ref().is_some_and(|it| it.is_unattended),
     };
     let mut last = String::from("none of them answered");
+    let mut backoff = Backoff::constant(config.limits.retry_pause_max);
     while seam::now() < give_up {
         match mooseng_raft::join(pool, &config.join, &mut request, &config.limits).await {
             Ok(mooseng_raft::Joined { node, cluster, epoch }) => {
@@ -494,7 +496,7 @@ pub(crate) async fn join(
             }
             Err(error) => last = error.to_string(),
         }
-        tokio::time::sleep(config.limits.retry_pause_max).await;
+        backoff.wait().await;
     }
     Err(IdentityError::NotAdmitted { asked: config.join.clone(), last })
 }
