@@ -3,15 +3,19 @@
 use super::Report;
 use super::copy::{self, Job};
 use super::paths::{directory_of, is_on_mount, present, short, stat};
+use super::place::Place;
 use crate::Fail;
-use mooseng_core::seam::paths::system;
+use mooseng_core::seam::paths::{Stat, system};
 use std::io;
 use std::path::Path;
 
 /// Makes `target` a copy of `source`. After errors it leaves what it has made.
 pub fn tree(source: &Path, target: &Path) -> Result<Report, Fail> {
-    vet(source, target)?;
-    let (report, has_stopped) = copy::run(vec![(source.into(), target.into())], &Job::default());
+    let found = vet(source, target)?;
+    // The name of a new directory may end with a slash.
+    let new = if found.is_dir() { target.components().as_path() } else { target };
+    let top = |path| Place::top(path).map_err(|error| named(path, error));
+    let (report, has_stopped) = copy::run(vec![(top(source)?, top(new)?)], &Job::default());
     let error = if has_stopped { report.errors().next_back() } else { report.errors().next() };
     let failure = error.map(|(at, error)| {
         let (at, to) = (super::paths::moved(at, target, source), target.display());
@@ -25,9 +29,12 @@ pub fn tree(source: &Path, target: &Path) -> Result<Report, Fail> {
     Ok(Report { failure, ..report })
 }
 
-/// Refuses paths between which no clone is possible.
-fn vet(source: &Path, target: &Path) -> Result<(), Fail> {
-    let named = |path: &Path, error: io::Error| Fail::new(format!("{}: {error}", path.display()));
+fn named(path: &Path, error: io::Error) -> Fail {
+    Fail::new(format!("{}: {error}", path.display()))
+}
+
+/// Refuses paths between which no clone is possible. Returns the source's attributes.
+fn vet(source: &Path, target: &Path) -> Result<Stat, Fail> {
     let found = stat(source).map_err(|error| named(source, error))?;
     let (from, to, dir) = (source.display(), target.display(), directory_of(target));
     if present(target).is_ok_and(|it| it.is_some()) {
@@ -45,5 +52,5 @@ fn vet(source: &Path, target: &Path) -> Result<(), Fail> {
     if system().is_inside(dir, &found).map_err(|error| named(dir, error))? {
         return Err(Fail::new(format!("{to} lies inside {from}; name a path outside of it")));
     }
-    Ok(())
+    Ok(found)
 }

@@ -1,15 +1,19 @@
-//! Copies trees. It follows no link, leaves the directories of other mounts empty, and goes on after an error that concerns one name.
+//! Copies trees. It follows no link, leaves the directories of other mounts empty, and goes on
+//! after an error that concerns one name.
+//!
+//! It does not use [`crate::walk`], which holds a descriptor for each level and has no fixed order.
+//! A copy must manage any depth, and its order decides which of several hard links is kept.
 
 use super::attributes::{self, Found, is_more_open, open_to_owner};
 use super::compare::{Version, is_equal, is_unchanged, version};
-use super::paths::{self, directory_of, present, short, stat};
+use super::paths::{self, directory_of};
+use super::place::Place;
 use super::{Report, What, files, journals};
 use mooseng_core::guard;
-use mooseng_core::seam::paths::{Entered, Stat, system};
+use mooseng_core::seam::paths::{Stat, system};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::io::{self, ErrorKind};
-use std::path::{Path, PathBuf};
 
 /// A file with more bytes that may have changed is cloned again, which is quicker than reading it twice.
 const COMPARED_MAX: u64 = 16 << 20;
@@ -22,7 +26,7 @@ const BATCH: usize = 256;
 pub(super) const UNFINISHED: &str = ".mooseng-undo";
 
 /// A source and its target.
-pub(super) type Pair = (PathBuf, PathBuf);
+pub(super) type Pair = (Place, Place);
 /// The entries of a source directory by the names of their copies.
 pub(super) type Entries = BTreeMap<OsString, OsString>;
 
@@ -52,8 +56,8 @@ pub(super) struct Job {
 
 /// A directory that still lacks its attributes.
 struct Dir {
-    source: Entered,
-    target: PathBuf,
+    source: Place,
+    target: Place,
     found: Stat,
     entries: Entries,
     /// The target's attributes, if it was there before.
@@ -77,7 +81,7 @@ enum Step {
     Finish(Box<Dir>),
 }
 
-struct Copier<'a> {
+pub(super) struct Copier<'a> {
     job: &'a Job,
     /// Of the mount.
     device: u64,
@@ -85,7 +89,7 @@ struct Copier<'a> {
     steps: Vec<Step>,
     has_stopped: bool,
     /// The first target of each inode that has several names.
-    linked: BTreeMap<Version, PathBuf>,
+    linked: BTreeMap<Version, Place>,
     /// The inodes with several names that the target has kept.
     kept: BTreeSet<u64>,
 }
@@ -93,20 +97,13 @@ struct Copier<'a> {
 /// Copies each source to its target. Also returns whether the report's last error has stopped the work.
 pub(super) fn run(pairs: Vec<Pair>, job: &Job) -> (Report, bool) {
     let Some((source, target)) = pairs.first().cloned() else { return Default::default() };
-    let mut copier = Copier::new(job, stat(&source).map_or(0, |found| found.dev));
+    let mut copier = Copier::new(job, source.stat().map_or(0, |found| found.dev));
     copier.add(pairs, false);
-    while let Some(step) = copier.steps.pop().filter(|_| !copier.has_stopped) {
-        match step {
-            Step::Names { pairs, is_new } => copier.at_once(&pairs, is_new),
-            Step::Name { pair, is_new } => {
-                copier.attempt(&pair.1, |it| it.one(&pair, is_new, true))
-            }
-            Step::Finish(dir) => copier.attempt(&dir.target, |it| it.finish(&dir)),
-        }
-    }
+    while copier.step() {}
+    let is_dir = target.stat().is_ok_and(|it| it.is_dir());
+    let target = target.path();
     // The mount's root has no parent on the mount.
-    let dir =
-        if stat(&target).is_ok_and(|it| it.is_dir()) { &target } else { directory_of(&target) };
+    let dir = if is_dir { &target } else { directory_of(&target) };
     if !copier.has_stopped
         && let Err(error) = paths::sync(dir)
     {
@@ -122,12 +119,12 @@ fn allocated(found: &Stat) -> u64 {
 }
 
 impl<'a> Copier<'a> {
-    fn new(job: &'a Job, device: u64) -> Copier<'a> {
+    pub fn new(job: &'a Job, device: u64) -> Copier<'a> {
         let (report, steps, linked, kept) = Default::default();
         Copier { job, device, report, steps, has_stopped: false, linked, kept }
     }
 
-    fn add(&mut self, mut pairs: Vec<Pair>, is_new: bool) {
+    pub fn add(&mut self, mut pairs: Vec<Pair>, is_new: bool) {
         while !pairs.is_empty() {
             self.steps.push(Step::Names {
                 pairs: pairs.split_off(pairs.len().saturating_sub(BATCH)),
@@ -136,8 +133,19 @@ impl<'a> Copier<'a> {
         }
     }
 
+    /// Takes the next step. Returns false if the work has ended.
+    pub fn step(&mut self) -> bool {
+        let Some(step) = self.steps.pop().filter(|_| !self.has_stopped) else { return false };
+        match step {
+            Step::Names { pairs, is_new } => self.at_once(&pairs, is_new),
+            Step::Name { pair, is_new } => self.attempt(&pair.1, |it| it.one(&pair, is_new, true)),
+            Step::Finish(dir) => self.attempt(&dir.target, |it| it.finish(&dir)),
+        }
+        true
+    }
+
     /// Does the work for one target, and reports its error. Only an error that all others would meet too stops them.
-    fn attempt(&mut self, target: &Path, work: impl FnOnce(&mut Self) -> io::Result<()>) {
+    fn attempt(&mut self, target: &Place, work: impl FnOnce(&mut Self) -> io::Result<()>) {
         use ErrorKind::{NotConnected, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
         if !self.has_stopped
             && let Err(error) = work(self)
@@ -146,7 +154,7 @@ impl<'a> Copier<'a> {
                 error.kind(),
                 NotConnected | QuotaExceeded | ReadOnlyFilesystem | StorageFull
             );
-            self.report.failed(target, &error);
+            self.report.failed(&target.path(), &error);
         }
     }
 
@@ -169,16 +177,16 @@ impl<'a> Copier<'a> {
 
     /// Copies one name. Directories and hard links wait until no other thread works: until this one `is_alone`.
     fn one(&mut self, pair: &Pair, is_new: bool, is_alone: bool) -> io::Result<()> {
-        let source = short(&pair.0)?;
+        let source = pair.0.reach()?;
         let found = system().stat(&source)?;
         let is_first = self.job.existing == Existing::Refused || is_new;
-        let mut old = if is_first { None } else { present(&pair.1)? };
+        let mut old = if is_first { None } else { pair.1.find()?.map(|(_, old)| old) };
         if !is_alone && (found.is_dir() || found.nlink > 1) {
             self.steps.push(Step::Name { pair: pair.clone(), is_new });
             return Ok(());
         }
         if old.as_ref().is_some_and(|old| old.dev != self.device) {
-            self.report.note(&pair.1, What::Mount);
+            self.report.note(&pair.1.path(), What::Mount);
             return Ok(());
         }
         if old.take_if(|old| old.is_dir() != found.is_dir()).is_some() {
@@ -190,14 +198,14 @@ impl<'a> Copier<'a> {
             self.delete(&pair.1)?;
         }
         if self.job.is_dry && !is_first && old.is_none() {
-            self.report.note(&pair.1, What::Missing);
+            self.report.note(&pair.1.path(), What::Missing);
         }
         if found.is_dir() {
             return self.enter(pair, (&source, &found), old);
         }
         match old {
             None => self.make((&source, &found), &pair.1)?,
-            Some(old) if self.keeps((&source, &found), (&short(&pair.1)?, &old)) => {}
+            Some(old) if self.keeps((&source, &found), (&pair.1.reach()?, &old)) => {}
             Some(old) => self.replace((&source, &found), (&pair.1, &old))?,
         }
         if guard!(CLONE_SPLITS_HARD_LINKS, found.nlink > 1) {
@@ -206,25 +214,26 @@ impl<'a> Copier<'a> {
         Ok(())
     }
 
-    fn delete(&mut self, target: &Path) -> io::Result<()> {
+    fn delete(&mut self, target: &Place) -> io::Result<()> {
         if !self.job.is_dry {
             files::remove(target, self.device)?;
         }
-        self.report.note(target, What::Deleted);
+        self.report.note(&target.path(), What::Deleted);
         Ok(())
     }
 
-    fn entries(&mut self, (source, target): &Pair, found: &Stat) -> io::Result<Entries> {
+    fn entries(&mut self, (source, target): &Pair, (at, found): Found) -> io::Result<Entries> {
         match &self.job.chosen {
             Some(chosen) => {
+                let source = source.path();
                 Ok(source.file_name().and_then(|it| chosen.get(it)).cloned().unwrap_or_default())
             }
             None if found.dev != self.device => {
-                self.report.note(target, What::Mount);
+                self.report.note(&target.path(), What::Mount);
                 Ok(Entries::new())
             }
             None => {
-                let mut names = paths::names(source)?;
+                let mut names = paths::names(at)?;
                 // A snapshot may have the half file of an earlier undo, under the name that this one works with.
                 let is_past = self.job.existing != Existing::Refused;
                 let is_half =
@@ -237,11 +246,12 @@ impl<'a> Copier<'a> {
 
     /// Makes or opens the copy of a directory, and plans the rest of it.
     fn enter(&mut self, pair: &Pair, (at, found): Found, old: Option<Stat>) -> io::Result<()> {
-        let (source, target) = (Entered::plain(pair.0.clone()).descend(), pair.1.clone());
-        let entries = match self.entries(pair, found) {
+        let source = pair.0.descend();
+        let target = pair.1.clone();
+        let entries = match self.entries(pair, (at, found)) {
             // As with `cp -a`, the copy of a closed directory is empty.
             Err(error) if self.job.existing == Existing::Refused => {
-                self.report.failed(&target, &error);
+                self.report.failed(&target.path(), &error);
                 Entries::new()
             }
             entries => entries?,
@@ -249,10 +259,10 @@ impl<'a> Copier<'a> {
         let mut is_closed = false;
         if let Some(old) = &old {
             is_closed =
-                !is_unchanged(found, old) && is_more_open((at, found), (&short(&target)?, old))?;
+                !is_unchanged(found, old) && is_more_open((at, found), (&target.reach()?, old))?;
         }
         if !self.job.is_dry {
-            let to = short(&target)?;
+            let to = target.reach()?;
             if old.is_none() {
                 system().mkdir(&to)?;
             }
@@ -260,10 +270,8 @@ impl<'a> Copier<'a> {
             open_to_owner((&to, &system().stat(&to)?), 0o700)?;
         }
         self.report.names += u64::from(old.is_none());
-        let pairs = entries
-            .iter()
-            .map(|(name, entry)| (source.path.join(entry), target.join(name)))
-            .collect();
+        let pairs =
+            entries.iter().map(|(name, entry)| (source.join(entry), target.join(name))).collect();
         let (is_new, found) = (old.is_none(), found.clone());
         self.steps.push(Step::Finish(Box::new(Dir {
             source,
@@ -279,19 +287,19 @@ impl<'a> Copier<'a> {
 
     /// New entries change a directory's mtime, and need a mode that allows them. So its attributes come last.
     fn finish(&mut self, dir: &Dir) -> io::Result<()> {
-        let copy =
-            || attributes::copy((&short(&dir.source.path)?, &dir.found), &short(&dir.target)?);
+        let copy = || attributes::copy((&dir.source.reach()?, &dir.found), &dir.target.reach()?);
         let Some(old) = &dir.old else { return if self.job.is_dry { Ok(()) } else { copy() } };
         let has_newer = self.newer_names(dir)?;
         let reopens = self.job.reopens || (self.job.existing == Existing::Deleted && !has_newer);
         if dir.is_closed {
-            self.report.note(&dir.target, if reopens { What::Opened } else { What::StaysClosed });
+            self.report
+                .note(&dir.target.path(), if reopens { What::Opened } else { What::StaysClosed });
         }
-        let is = stat(&dir.target)?;
+        let is = dir.target.stat()?;
         let set = match dir.is_closed && !reopens {
             _ if self.job.is_dry || is_unchanged(&dir.found, &is) => Ok(()),
             true if is.mode == old.mode => Ok(()),
-            true => system().chmod(&short(&dir.target)?, old.mode),
+            true => system().chmod(&dir.target.reach()?, old.mode),
             false => copy(),
         };
         // A user may get files back in a directory that belongs to another one.
@@ -302,7 +310,7 @@ impl<'a> Copier<'a> {
 
     /// Removes or reports the names that the source lacks. Returns whether any stay.
     fn newer_names(&mut self, dir: &Dir) -> io::Result<bool> {
-        let names = match paths::names(&dir.target) {
+        let names = match dir.target.reach().and_then(|at| paths::names(&at)) {
             Err(error)
                 if error.kind() == ErrorKind::PermissionDenied
                     && self.job.existing != Existing::Deleted =>
@@ -313,10 +321,12 @@ impl<'a> Copier<'a> {
         };
         let mut any_stay = false;
         for name in names.into_iter().filter(|name| !dir.entries.contains_key(name)) {
-            let (path, mut stays) = (dir.target.join(&name), true);
+            let place = dir.target.join(&name);
+            let mut stays = true;
             if guard!(UNDO_KEEPS_NEWER_NAMES, self.job.existing == Existing::Deleted) {
-                self.attempt(&path, |it| it.delete(&path).map(|()| stays = false));
+                self.attempt(&place, |it| it.delete(&place).map(|()| stays = false));
             } else {
+                let path = place.path();
                 self.report.note(&path, What::Newer);
                 if journals::database_of(&name).is_some_and(|db| dir.entries.contains_key(db)) {
                     self.report.failure =
@@ -332,7 +342,7 @@ impl<'a> Copier<'a> {
     fn keeps(&mut self, source: Found, target: Found) -> bool {
         let (found, old) = (source.1, target.1);
         if let Some(first) = self.linked.get(&version(found)) {
-            return stat(first).is_ok_and(|first| first.ino == old.ino)
+            return first.stat().is_ok_and(|first| first.ino == old.ino)
                 && (!self.job.is_dry || self.kept.contains(&old.ino));
         }
         let is_same = is_unchanged(found, old)
@@ -343,26 +353,26 @@ impl<'a> Copier<'a> {
     }
 
     /// Makes anything but a directory.
-    fn make(&mut self, source: Found, target: &Path) -> io::Result<()> {
+    fn make(&mut self, source: Found, target: &Place) -> io::Result<()> {
         let first = self.linked.get(&version(source.1));
         self.report.bytes += match (first, self.job.is_dry) {
             (Some(_), true) => 0,
-            (Some(first), false) => system().link(&short(first)?, &short(target)?).map(|()| 0)?,
+            (Some(first), false) => system().link(&first.reach()?, &target.reach()?).map(|()| 0)?,
             (None, true) if source.1.is_file() => {
                 files::open(source.0).map(|_| allocated(source.1))?
             }
             (None, true) => 0,
-            (None, false) => files::make(source, &short(target)?)?,
+            (None, false) => files::make(source, &target.reach()?)?,
         };
         self.report.names += 1;
         Ok(())
     }
 
     /// Puts a copy of the source in the target's place. If the caller may write the file but not its directory, only the content changes.
-    fn replace(&mut self, source: Found, (target, old): Found) -> io::Result<()> {
+    fn replace(&mut self, source: Found, (target, old): (&Place, &Stat)) -> io::Result<()> {
         let (found, before) = (source.1, (self.report.names, self.report.bytes));
         let opens =
-            !found.is_symlink() && is_more_open(source, (&short(target)?, old)).unwrap_or(false);
+            !found.is_symlink() && is_more_open(source, (&target.reach()?, old)).unwrap_or(false);
         let new = target.with_file_name(format!("{UNFINISHED}-{}", found.ino as u32));
         let replaced = if self.job.is_dry {
             self.make(source, target)
@@ -370,13 +380,13 @@ impl<'a> Copier<'a> {
             files::remove(&new, self.device)?;
             let renamed = self
                 .make(source, &new)
-                .and_then(|()| system().rename(&short(&new)?, &short(target)?, true));
+                .and_then(|()| system().rename(&new.reach()?, &target.reach()?, true));
             // A rename between two names of one inode leaves both.
             renamed.and(files::remove(&new, self.device))
         };
         if let Err(error) = replaced {
             (self.report.names, self.report.bytes) = before;
-            let at = short(target)?;
+            let at = target.reach()?;
             let fits = found.is_file() && old.is_file() && old.nlink <= found.nlink;
             if error.kind() != ErrorKind::PermissionDenied
                 || self.job.is_dry
@@ -388,10 +398,12 @@ impl<'a> Copier<'a> {
             self.report.bytes += files::overwrite(source, &at)?;
             self.report.names += 1;
         }
-        self.report
-            .note(target, What::Replaced { present_ns: old.mtime_ns, version_ns: found.mtime_ns });
+        self.report.note(
+            &target.path(),
+            What::Replaced { present_ns: old.mtime_ns, version_ns: found.mtime_ns },
+        );
         if opens {
-            self.report.note(target, What::Opened);
+            self.report.note(&target.path(), What::Opened);
         }
         Ok(())
     }

@@ -2,7 +2,8 @@
 
 use super::attributes::{self, Found, open_to_owner};
 use super::copy::UNFINISHED;
-use super::paths::{names, present, short};
+use super::paths::names;
+use super::place::Place;
 use mooseng_core::guard;
 use mooseng_core::seam::paths::{OpenFile, Purpose, system};
 use std::io;
@@ -60,21 +61,19 @@ fn content(from: &dyn OpenFile, to: Box<dyn OpenFile>) -> io::Result<u64> {
 }
 
 /// Removes a name with all below it, but nothing of another mount.
-pub(super) fn remove(top: &Path, device: u64) -> io::Result<()> {
-    let mut left = vec![(top.to_owned(), false)];
-    while let Some((path, is_emptied)) = left.pop() {
-        let at = short(&path)?;
-        match present(&at)? {
-            Some(found) if found.dev != device => {
-                return Err(io::Error::other(format!("{} is a mount point", path.display())));
-            }
-            Some(found) if found.is_dir() && !is_emptied => {
-                open_to_owner((&at, &found), 0o700)?;
-                left.push((path.clone(), true));
-                left.extend(names(&at)?.into_iter().map(|name| (path.join(name), false)));
-            }
-            Some(found) => system().remove(&at, found.is_dir())?,
-            None => {}
+pub(super) fn remove(top: &Place, device: u64) -> io::Result<()> {
+    let mut left = vec![(top.clone(), false)];
+    while let Some((place, is_emptied)) = left.pop() {
+        let Some((at, found)) = place.find()? else { continue };
+        if found.dev != device {
+            return Err(io::Error::other(format!("{} is a mount point", place.path().display())));
+        }
+        if found.is_dir() && !is_emptied {
+            open_to_owner((&at, &found), 0o700)?;
+            left.push((place.clone(), true));
+            left.extend(names(&at)?.into_iter().map(|name| (place.join(name), false)));
+        } else {
+            system().remove(&at, found.is_dir())?;
         }
     }
     Ok(())

@@ -1,4 +1,5 @@
-//! `clone`, `undo` and `diff`. They work through a mount, with the caller's rights, and block. Their system calls are those of
+//! `clone`, `undo` and `diff`, and the walker of the other commands that visit a tree. They work
+//! through a mount, with the caller's rights, and block. Their system calls are those of
 //! `seam::paths`, so the simulator runs them too.
 
 // The unit tests run in the real world.
@@ -13,11 +14,16 @@ mod copy;
 mod files;
 mod journals;
 mod paths;
+mod place;
 pub mod snapshots;
+#[cfg(test)]
+mod tests;
 pub mod trash;
+pub mod walk;
 
 pub use attributes::{Xattrs, xattrs};
 pub use paths::{is_on_mount, present, sync};
+pub use place::{hold, reach};
 
 use serde::Serialize;
 use std::path::{Path, PathBuf};

@@ -3,6 +3,7 @@
 use super::compare::is_equal;
 use super::copy::{self, Existing, Job};
 use super::paths::{self, dirs_on_mount, look, past_of, present, short};
+use super::place::Place;
 use super::{Report, What, files, journals};
 use crate::Fail;
 use mooseng_core::guard;
@@ -113,17 +114,19 @@ pub fn undo(typed: &Path, snapshot: &str, asked: Asked) -> Result<Report, Fail> 
     paths::need_directory(&path)?;
     let past = then(&path, snapshot)?;
     let source = &past.path;
-    let (mut pairs, mut newer) = (vec![(source.clone(), path.clone())], Vec::new());
+    let failed = |error| Fail::new(format!("cannot undo {}: {error}", typed.display()));
+    let from = Place::top(source).map_err(failed)?;
+    let to = Place::top(&path).map_err(failed)?;
+    let mut pairs = vec![(from.clone(), to.clone())];
+    let mut newer = Vec::new();
     let file = |at: &Path| match look(at) {
-        Err(error) if error.kind() != io::ErrorKind::InvalidFilename => {
-            Err(Fail::new(format!("cannot undo {}: {error}", typed.display())))
-        }
+        Err(error) if error.kind() != io::ErrorKind::InvalidFilename => Err(failed(error)),
         found => Ok(found.unwrap_or(None).filter(Stat::is_file)),
     };
     for side in file(source)?.and(path.file_name()).into_iter().flat_map(journals::sides_of) {
         let (was, is) = (source.with_file_name(&side), path.with_file_name(&side));
         match file(&was)? {
-            Some(_) => pairs.push((was, is)),
+            Some(_) => pairs.push((from.with_file_name(&side), to.with_file_name(&side))),
             None => newer.extend(file(&is)?.map(|found| (is, found.dev))),
         }
     }
@@ -132,7 +135,7 @@ pub fn undo(typed: &Path, snapshot: &str, asked: Asked) -> Result<Report, Fail> 
     let (mut report, has_stopped) = copy::run(pairs, &job);
     let deletes = asked.deletes && report.errors().next().is_none();
     for (side, device) in newer {
-        if deletes && (asked.is_dry || files::remove(&side, device).is_ok()) {
+        if deletes && (asked.is_dry || files::remove(&to.locate(&side), device).is_ok()) {
             report.note(&side, What::Deleted);
         } else {
             report.note(&side, What::Newer);

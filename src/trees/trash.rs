@@ -5,8 +5,9 @@ mod sides;
 
 use super::attributes::is_more_open;
 use super::compare::is_equal;
-use super::copy::{self, Existing, Job, Pair, UNFINISHED};
+use super::copy::{self, Existing, Job, UNFINISHED};
 use super::paths::{self, directory_of, is_past, look, present, short, stat};
+use super::place::Place;
 use super::{Report, What, files, journals};
 use crate::Fail;
 use mooseng_core::posix::trash;
@@ -114,6 +115,7 @@ pub fn undo(typed: &Path, asked: Asked) -> Result<(PathBuf, Report), Fail> {
         Fail::new(format!("{}: {error}; the command can be repeated", typed.display()))
     })?;
     let named = origin.as_ref().map(|_| Removed::at(&given)).transpose().map_err(failed)?;
+    let top = Place::top(path).map_err(failed)?;
     let mut plan = Plan::new(asked);
     make_plan(&mut plan, path, named).map_err(failed)?;
     plan.choose();
@@ -129,7 +131,7 @@ pub fn undo(typed: &Path, asked: Asked) -> Result<(PathBuf, Report), Fail> {
     {
         report.note(name, What::Back { removed_ns: removed.time_ns });
     }
-    let mut has_stopped = restore(&mut plan, path, asked.is_dry, &mut report);
+    let mut has_stopped = restore(&mut plan, &top, asked.is_dry, &mut report);
     if !has_stopped && let Err(error) = paths::sync(dir) {
         report.failed(path, &error);
         has_stopped = true;
@@ -144,11 +146,11 @@ pub fn undo(typed: &Path, asked: Asked) -> Result<(PathBuf, Report), Fail> {
 
 /// Makes each missing name under another one first, so that a repeated undo can tell what an interrupted one has left unfinished.
 /// Returns whether an error has stopped the work.
-fn restore(plan: &mut Plan, path: &Path, is_dry: bool, report: &mut Report) -> bool {
+fn restore(plan: &mut Plan, top: &Place, is_dry: bool, report: &mut Report) -> bool {
     let unfinished = |(removed, name): &(Removed, PathBuf)| {
         (removed.entry.clone(), name.with_file_name(format!("{UNFINISHED}-{}", removed.time_ns)))
     };
-    let pairs: Vec<Pair> = plan.missing.iter().map(unfinished).collect();
+    let pairs: Vec<_> = plan.missing.iter().map(unfinished).collect();
     let names: std::collections::BTreeMap<&Path, &Path> =
         pairs.iter().zip(&plan.missing).map(|(pair, it)| (&*pair.1, &*it.1)).collect();
     let job = Job {
@@ -157,12 +159,13 @@ fn restore(plan: &mut Plan, path: &Path, is_dry: bool, report: &mut Report) -> b
         is_dry,
         chosen: Some(std::mem::take(&mut plan.chosen)),
     };
-    let (mut copied, has_stopped) = copy::run(pairs.clone(), &job);
+    let places = pairs.iter().map(|(entry, new)| (Place::in_trash(entry), top.locate(new)));
+    let (mut copied, has_stopped) = copy::run(places.collect(), &job);
     copied.notes.retain(|note| matches!(note.what, What::Failed { .. }));
     for note in &mut copied.notes {
-        let top = note.path.ancestors().find_map(|new| names.get_key_value(new));
+        let part = note.path.ancestors().find_map(|new| names.get_key_value(new));
         note.path =
-            top.map_or(note.path.clone(), |(new, name)| paths::moved(&note.path, new, name));
+            part.map_or(note.path.clone(), |(new, name)| paths::moved(&note.path, new, name));
     }
     report.add(copied);
     // The parts stay, because the trash may lose its versions before the user has made room.
@@ -173,7 +176,7 @@ fn restore(plan: &mut Plan, path: &Path, is_dry: bool, report: &mut Report) -> b
     let mut names: Vec<_> = names.into_iter().filter(|_| !has_stopped && !is_dry).collect();
     names.sort_by_key(|(_, name)| *name);
     for (new, name) in names {
-        let replaces = name == path && !plan.replaced.is_empty();
+        let replaces = name == top.path() && !plan.replaced.is_empty();
 
         let database =
             name.file_name().and_then(journals::database_of).map(|it| name.with_file_name(it));
@@ -181,7 +184,7 @@ fn restore(plan: &mut Plan, path: &Path, is_dry: bool, report: &mut Report) -> b
             if database.is_some_and(|database| report.errors().any(|(at, _)| at == database)) {
                 return Err(io::Error::other("its database has not come back"));
             }
-            system().rename(&short(new)?, &short(name)?, replaces)
+            system().rename(&top.locate(new).reach()?, &top.locate(name).reach()?, replaces)
         };
         match rename() {
             // The copy has reported why it has left the name out.
@@ -189,7 +192,8 @@ fn restore(plan: &mut Plan, path: &Path, is_dry: bool, report: &mut Report) -> b
                 if error.kind() == ErrorKind::NotFound && report.errors().next().is_some() => {}
             Err(error) => {
                 report.failed(name, &error);
-                let removed = look(new).ok().flatten().map(|found| files::remove(new, found.dev));
+                let found = look(new).ok().flatten();
+                let removed = found.map(|found| files::remove(&top.locate(new), found.dev));
                 removed.and_then(Result::err).inspect(|error| report.failed(new, error));
             }
             Ok(()) => {}

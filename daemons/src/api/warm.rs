@@ -2,12 +2,14 @@
 
 use super::stats_of_mount;
 use crate::fail::Fail;
+use mooseng_core::seam::Mutex;
+use mooseng_core::seam::paths::{below, system};
+use mooseng_trees::walk::{self, Dir, Entry, Visitor};
 use rustix::fs::OFlags;
 use std::fs::{self, File};
-use std::io::{self, Read};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
-use std::sync::Mutex;
+use std::io::{self, ErrorKind, Read};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
 
 /// Files that are read at once, and the bytes of each read.
 const THREADS: usize = 8;
@@ -30,40 +32,53 @@ pub(crate) struct Warmed {
     pub first_error: Option<String>,
 }
 
-/// The regular files of a tree on one filesystem, each directory in its own order: so neighbours are read together.
-struct Walk {
+/// Reads the regular files of a tree on one filesystem. They get their turns in the order of their
+/// listing, so neighbours are read together.
+struct Warmer<'a> {
+    top: &'a Path,
     device: u64,
-    /// The directories that are being listed, outermost first.
-    open: Vec<(PathBuf, fs::ReadDir)>,
-    root: Option<PathBuf>,
+    /// The buffers that no thread uses now.
+    buffers: Mutex<Vec<Vec<u8>>>,
+    warmed: Mutex<Warmed>,
 }
 
-impl Iterator for Walk {
-    type Item = (PathBuf, io::Result<()>);
+impl Warmer<'_> {
+    fn warm_file(&self, path: &Path) -> io::Result<()> {
+        let mut buffer = self.buffers.lock().pop().unwrap_or_else(|| vec![0; READ_BYTES]);
+        let outcome = read(path, &mut buffer);
+        self.buffers.lock().push(buffer);
+        let mut warmed = self.warmed.lock();
+        warmed.bytes += outcome?;
+        warmed.files += 1;
+        Ok(())
+    }
+}
 
-    fn next(&mut self) -> Option<Self::Item> {
-        loop {
-            let path = match self.root.take() {
-                Some(root) => root,
-                None => match self.open.last_mut()?.1.next() {
-                    Some(Ok(entry)) => entry.path(),
-                    Some(Err(error)) => return Some((self.open.pop()?.0, Err(error))),
-                    None => {
-                        self.open.pop();
-                        continue;
-                    }
-                },
-            };
-            match fs::symlink_metadata(&path) {
-                Ok(found) if found.dev() != self.device => {}
-                Ok(found) if found.is_file() => return Some((path, Ok(()))),
-                Ok(found) if found.is_dir() => match fs::read_dir(&path) {
-                    Ok(listing) => self.open.push((path, listing)),
-                    Err(error) => return Some((path, Err(error))),
-                },
-                Ok(_) => {}
-                Err(error) => return Some((path, Err(error))),
-            }
+impl Visitor for Warmer<'_> {
+    type Own = ();
+    type Single = Entry;
+
+    fn batch(&self, _: &Dir<()>, mut entries: Vec<Entry>) -> io::Result<Vec<Entry>> {
+        entries
+            .retain(|it| it.found.dev == self.device && (it.found.is_file() || it.found.is_dir()));
+        Ok(entries)
+    }
+
+    fn single(&self, dir: &Dir<()>, entry: Entry) -> io::Result<Option<()>> {
+        if entry.found.is_dir() {
+            return Ok(Some(()));
+        }
+        self.warm_file(&dir.source.join(entry.name))?;
+        Ok(None)
+    }
+
+    fn failed(&self, path: &Path, error: io::Error) {
+        // The descriptor of a directory that another mount has removed is stale.
+        if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::StaleNetworkFileHandle) {
+            let path = below(self.top, path);
+            let mut warmed = self.warmed.lock();
+            warmed.unreadable += 1;
+            warmed.first_error.get_or_insert(format!("{}: {error}", path.display()));
         }
     }
 }
@@ -90,30 +105,19 @@ pub(crate) fn warm(path: &Path) -> Result<Warmed, Fail> {
             "its mount has no cache on a disk: mount it with -o cache_dir=DIR",
         ));
     }
-    let root = fs::canonicalize(path).map_err(|error| Fail::at(path, error))?;
-    let device = fs::metadata(&root).map_err(|error| Fail::at(path, error))?.dev();
-    let walk = Mutex::new(Walk { device, open: Vec::new(), root: Some(root) });
+    let top = fs::canonicalize(path).map_err(|error| Fail::at(path, error))?;
+    let found = system().stat(&top).map_err(|error| Fail::at(path, error))?;
     let warmed = Warmed { path: path.display().to_string(), cache_size, ..Warmed::default() };
-    let warmed = Mutex::new(warmed);
-    let work = || {
-        let mut buffer = vec![0; READ_BYTES];
-        let next = || walk.lock().expect("no thread panics").next();
-        while let Some((file, found)) = next() {
-            let outcome = found.and_then(|()| read(&file, &mut buffer));
-            let mut warmed = warmed.lock().expect("no thread panics");
-            match outcome {
-                Ok(bytes) => {
-                    (warmed.files, warmed.bytes) = (warmed.files + 1, warmed.bytes + bytes)
-                }
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(error) => {
-                    warmed.unreadable += 1;
-                    warmed.first_error.get_or_insert(format!("{}: {error}", file.display()));
-                }
-            }
-        }
+    let warmer =
+        Warmer { top: &top, device: found.dev, buffers: Mutex::default(), warmed: warmed.into() };
+    let outcome = if found.is_dir() {
+        walk::run(&warmer, &top, (), THREADS)
+    } else if found.is_file() {
+        warmer.warm_file(&top)
+    } else {
+        Ok(())
     };
-    std::thread::scope(|scope| (0..THREADS).for_each(|_| drop(scope.spawn(work))));
+    outcome.unwrap_or_else(|error| warmer.failed(Path::new(""), error));
     let dropped = stat("cache_dropped_bytes")?.saturating_sub(dropped_before);
-    Ok(Warmed { dropped, ..warmed.into_inner().expect("no thread panics") })
+    Ok(Warmed { dropped, ..warmer.warmed.into_inner() })
 }

@@ -1,11 +1,12 @@
 //! Copies and compares the bytes of files. Zeros become holes, and chunks that MooseFS shares become clones.
 
+use super::entry::Entry;
 use super::ledger::{Key, Record};
 use super::moosefs::CHUNK_BYTES;
 use super::pass::Pass;
 use super::tally::changed;
-use super::walk::Entry;
 use mooseng_core::seam::paths::{OpenFile, Stat, system};
+use mooseng_trees::reach;
 use rustix::fs::{Advice, Mode, OFlags};
 use std::ffi::OsStr;
 use std::fs::File;
@@ -120,12 +121,12 @@ impl Pass<'_> {
             .ledger
             .get(Key::Chunk(*source.1.chunks.get((chunk.start / CHUNK_BYTES) as usize)?))?;
         let path = Path::new(OsStr::from_bytes(&known.data));
-        let donor = open(&self.target.reach(path).ok()?.1).ok()?;
+        let donor = open(&reach(&self.target, path).ok()?).ok()?;
         let is = donor.stat().ok().filter(|it| {
             it.ino == known.copy && it.size >= known.offset + chunk.end - chunk.start
         })?;
         // MooseFS writes a chunk in place while only one file has it, so its number alone proves nothing.
-        let first = self.source.reach(path).and_then(|(_dir, at)| system().stat(&at));
+        let first = reach(self.source, path).and_then(|at| system().stat(&at));
         let is_same = first.is_ok_and(|it| {
             (it.ino, it.ctime_ns) == (known.source, known.ctime_ns) && self.is_recorded(&it, &is)
         }) || self.has_bytes(source, chunk, (&donor, known.offset)).ok()?;

@@ -4,6 +4,7 @@
 
 mod attributes;
 mod content;
+mod entry;
 mod ledger;
 mod moosefs;
 mod names;
@@ -12,7 +13,6 @@ mod pass;
 mod plan;
 mod survey;
 mod tally;
-mod walk;
 
 pub use moosefs::parse_as_all;
 
@@ -20,10 +20,12 @@ use crate::api::Locator;
 use crate::cli::out::{self, say};
 use crate::cli::wait;
 use crate::fail::Fail;
+use entry::Entry;
 use ledger::{Key, Ledger, Record};
-use mooseng_core::seam::paths::{Stat, system};
+use mooseng_core::seam::paths::{Entered, Stat, system};
 use mooseng_core::seam::{Mutex, wall_ns};
 use mooseng_core::trust::{fingerprint, hex};
+use mooseng_trees::{hold, walk};
 use pace::{Clock, Rate};
 use pass::Pass;
 use plan::Plan;
@@ -31,7 +33,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use tally::{Counts, Tally};
-use walk::{Entry, Opened};
 
 /// After a kill, the next pass compares the copies of about this time with their sources.
 const RECORDED_EVERY: Duration = Duration::from_secs(1);
@@ -84,7 +85,7 @@ fn part(text: &str) -> Result<(u32, u32), &'static str> {
 
 struct Source {
     real: PathBuf,
-    top: Opened,
+    top: Entered,
     found: Stat,
     /// As the mount table names it.
     filesystem: String,
@@ -96,7 +97,7 @@ impl Source {
     fn at(args: &Args) -> io::Result<Source> {
         let real = args.source.canonicalize()?;
         let (top, mount) = (
-            Opened::at(&real)?,
+            hold(&real)?,
             mooseng_fuse::mountinfo::containing(&real)?.ok_or(io::ErrorKind::NotFound)?,
         );
         let is_moosefs = mount.source.starts_with("mfs#") || mount.kind == "fuse.mfs";
@@ -293,7 +294,7 @@ pub(crate) fn run(locator: &Locator, json: bool, args: &Args) -> Result<(), Fail
         ledger: &ledger,
         clock: &clock,
         source: &source.top,
-        target: Opened::at(&target).map_err(of_target)?,
+        target: hold(&target).map_err(of_target)?,
         tally: Tally::new(&args.source, plan.names, plan.bytes),
         rate: Rate(args.limit, Mutex::new(Instant::now())),
         room: Default::default(),

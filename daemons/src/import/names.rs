@@ -2,12 +2,12 @@
 
 use super::attributes::{self, differs, looks_alike, shape, vet_unchanged};
 use super::content;
+use super::entry::Entry;
 use super::ledger::{Key, Record};
 use super::pass::{Pass, Place};
-use super::walk::Entry;
 use mooseng_core::posix::xattrs::{CLASS, CONVERT};
 use mooseng_core::seam::paths::{OpenFile, Stat, system};
-use mooseng_trees::{Xattrs, present};
+use mooseng_trees::{Xattrs, present, reach};
 use std::ffi::OsStr;
 use std::io::{self, ErrorKind};
 use std::os::unix::{ffi::OsStrExt, fs::OpenOptionsExt};
@@ -138,14 +138,14 @@ impl Pass<'_> {
         first: &Path,
         old: Option<&Stat>,
     ) -> io::Result<bool> {
-        let Ok((_dir, first)) = self.target.reach(first) else { return Ok(false) };
+        let Ok(first) = reach(&self.target, first) else { return Ok(false) };
         let is_of_it = |is: &Stat| {
             self.ledger.get(Key::Copy(is.ino)).is_some_and(|it| it.source == entry.found.ino)
         };
         let Some(is) = present(&first)?.filter(is_of_it) else { return Ok(false) };
         let is_right = self.adopt(dir, entry, (&first, &is))?;
         if is_right && old.is_none_or(|old| old.ino != is.ino) {
-            self.put(dir, entry, |new| fs::hard_link(&first, new))?;
+            self.put(dir, entry, |new| system().link(&first, new))?;
         }
         Ok(is_right)
     }
@@ -214,9 +214,8 @@ impl Pass<'_> {
                 .map_while(|nth| self.ledger.get(Key::Linked(found.ino, nth))),
         );
         let is_first = |it: &Record| {
-            self.target
-                .reach(Path::new(OsStr::from_bytes(&it.data)))
-                .is_ok_and(|at| system().stat(&at.1).is_ok_and(|it| it.ino == is.ino))
+            reach(&self.target, Path::new(OsStr::from_bytes(&it.data)))
+                .is_ok_and(|at| system().stat(&at).is_ok_and(|it| it.ino == is.ino))
         };
         Err(differs(if !looks_alike(found, &is) {
             "the target has another kind, size, mtime, owner or mode"

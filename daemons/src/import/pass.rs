@@ -2,16 +2,17 @@
 
 use super::Args;
 use super::attributes::{self, differs, is_moved, vet_unchanged};
+use super::entry::Entry;
 use super::ledger::{Key, Ledger, Record};
 use super::moosefs::{self, CHUNK_BYTES};
 use super::pace::{Clock, Rate, Room, Turns};
 use super::plan::Plan;
 use super::tally::Tally;
-use super::walk::{Dir, Entry, Opened, Visitor};
 use mooseng_core::posix::acl;
 use mooseng_core::posix::xattrs::CLASS;
-use mooseng_core::seam::paths::{Stat, system};
-use mooseng_trees::present;
+use mooseng_core::seam::paths::{Entered, Stat, system};
+use mooseng_trees::walk::{self, Dir, Visitor};
+use mooseng_trees::{hold, present};
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
@@ -31,8 +32,8 @@ pub struct Pass<'a> {
     pub ledger: &'a Ledger,
     pub clock: &'a Clock,
     /// The tops.
-    pub source: &'a Opened,
-    pub target: Opened,
+    pub source: &'a Entered,
+    pub target: Entered,
     pub tally: Tally,
     pub rate: Rate,
     pub room: Room,
@@ -46,7 +47,7 @@ pub struct Pass<'a> {
 
 /// The copy of a directory.
 pub struct Copy {
-    pub target: Opened,
+    pub target: Entered,
     /// The attributes that it is to get.
     pub found: Stat,
     /// The source's class in MooseFS.
@@ -84,7 +85,7 @@ impl Pass<'_> {
         is_new: bool,
         above: Option<&Copy>,
     ) -> io::Result<Copy> {
-        let target = Opened::at(target)?;
+        let target = hold(target)?;
         let (is, xattrs) = (system().stat(&target.path)?, system().xattr_names(&target.path)?);
         let has = |name: &[u8]| xattrs.iter().any(|it| it == name);
         let old = self.ledger.get(Key::Copy(is.ino)).unwrap_or_default();
@@ -137,7 +138,7 @@ impl Pass<'_> {
             ));
         }
         if is.is_dir() {
-            let dir = Opened::at(target)?;
+            let dir = hold(target)?;
             dir.path.read_dir()?.try_for_each(|it| self.delete(&it?.path(), device))?;
         }
         system().remove(target, is.is_dir()).map(|()| self.tally.counts.lock().deleted += 1)
@@ -148,7 +149,7 @@ impl Pass<'_> {
         let minds = (self.args.delete || self.args.verify)
             && !copy.is_moved
             && self.is_mine(path.as_os_str().as_bytes());
-        let (source, device) = (Opened::at(source)?, system().stat(&copy.target.path)?.dev);
+        let (source, device) = (hold(source)?, system().stat(&copy.target.path)?.dev);
         // A listing brings the answers about many names at once.
         let listed =
             minds.then(|| source.path.read_dir()).transpose()?.into_iter().flatten().take(10_000);
@@ -251,15 +252,12 @@ impl Pass<'_> {
             self.files(dir, new)
         })
     }
-}
 
-impl Visitor for Pass<'_> {
-    type Own = Copy;
-
-    fn batch(&self, dir: &Place, entries: Vec<Entry>) -> io::Result<Vec<Entry>> {
+    /// Brings the small files up to date. Returns the entries that need a turn of their own.
+    fn visit_batch(&self, dir: &Place, entries: Vec<walk::Entry>) -> io::Result<Vec<Entry>> {
         let (has_dir, mut due, mut singles) =
             (self.is_mine(dir.path.as_os_str().as_bytes()), Vec::new(), Vec::new());
-        for entry in entries {
+        for entry in entries.into_iter().map(|it| Entry::new(it.name, it.found)) {
             let found = &entry.found;
             self.clock.saw(found.ctime_ns);
             let is_mine = found.is_dir()
@@ -292,7 +290,8 @@ impl Visitor for Pass<'_> {
         self.files(dir, due).map(|()| singles)
     }
 
-    fn single(&self, dir: &Place, entry: Entry) -> io::Result<Option<Copy>> {
+    /// Brings a file up to date, or prepares the copy of a directory.
+    fn visit_single(&self, dir: &Place, entry: Entry) -> io::Result<Option<Copy>> {
         if !entry.found.is_dir() {
             return if self.args.r#move && entry.found.nlink > 1 {
                 self.move_linked(dir, entry)
@@ -316,7 +315,7 @@ impl Visitor for Pass<'_> {
     }
 
     /// New entries change a directory's mtime, and would inherit its default ACL. So its attributes come last.
-    fn finish(&self, dir: &Place) -> io::Result<()> {
+    fn finish_dir(&self, dir: &Place) -> io::Result<()> {
         let (source, target, found) = (&dir.source.path, &dir.own.target.path, &dir.own.found);
         let is = system().stat(target)?;
         if self.args.verify {
@@ -332,6 +331,31 @@ impl Visitor for Pass<'_> {
             );
         }
         if dir.own.is_moved { Ok(()) } else { vet_unchanged(source, found) }
+    }
+}
+
+/// Does the work in a thread that has listed nothing. MooseFS answers the thread that has opened a
+/// listing from that listing, even for AT_STATX_FORCE_SYNC. That makes the first look at its
+/// entries quick, but would hide all later changes.
+fn afresh<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+    std::thread::scope(|scope| scope.spawn(work).join())
+        .unwrap_or_else(|it| std::panic::resume_unwind(it))
+}
+
+impl Visitor for Pass<'_> {
+    type Own = Copy;
+    type Single = Entry;
+
+    fn batch(&self, dir: &Place, entries: Vec<walk::Entry>) -> io::Result<Vec<Entry>> {
+        afresh(|| self.visit_batch(dir, entries))
+    }
+
+    fn single(&self, dir: &Place, entry: Entry) -> io::Result<Option<Copy>> {
+        afresh(|| self.visit_single(dir, entry))
+    }
+
+    fn finish(&self, dir: &Place) -> io::Result<()> {
+        afresh(|| self.finish_dir(dir))
     }
 
     fn failed(&self, path: &Path, error: io::Error) {

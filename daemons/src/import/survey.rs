@@ -4,12 +4,12 @@ use super::moosefs::{self, Quota, classes, exports};
 use super::pace::Clock;
 use super::plan::{Archive, Class, Export, INLINE_BYTES, Plan, Volume};
 use super::tally::Tally;
-use super::walk::{self, Dir, Entry, Opened, Visitor};
 use super::{Args, Source, attributes};
 use crate::units;
 use mooseng_core::seam::Mutex;
-use mooseng_core::seam::paths::system;
+use mooseng_core::seam::paths::{Entered, system};
 use mooseng_core::trust::{fingerprint, hex};
+use mooseng_trees::walk::{self, Dir, Entry, Visitor};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -25,6 +25,7 @@ struct Survey<'a> {
 
 impl Visitor for Survey<'_> {
     type Own = ();
+    type Single = Entry;
 
     fn batch(&self, dir: &Dir<()>, mut entries: Vec<Entry>) -> io::Result<Vec<Entry>> {
         for Entry { found, .. } in &entries {
@@ -60,10 +61,6 @@ impl Visitor for Survey<'_> {
 
     fn single(&self, _: &Dir<()>, _: Entry) -> io::Result<Option<()>> {
         Ok(Some(()))
-    }
-
-    fn finish(&self, _: &Dir<()>) -> io::Result<()> {
-        Ok(())
     }
 
     fn failed(&self, path: &Path, error: io::Error) {
@@ -251,10 +248,8 @@ impl Plan {
     }
 
     /// Plans a volume. `None` if the source has no such directory, or if its path is no text.
-    fn volume(&mut self, top: &Opened, path: &Path) -> io::Result<Option<(&mut Volume, Opened)>> {
-        let (Some(text), Ok(dir)) =
-            (path.to_str(), top.reach(path).and_then(|(_above, at)| Opened::at(&at)))
-        else {
+    fn volume(&mut self, top: &Entered, path: &Path) -> io::Result<Option<(&mut Volume, Entered)>> {
+        let (Some(text), Ok(dir)) = (path.to_str(), system().hold(top, path)) else {
             return Ok(None);
         };
         let has_trash = moosefs::trash_seconds(&dir.path)? > 0;
@@ -266,7 +261,7 @@ impl Plan {
         )))
     }
 
-    fn add_quota(&mut self, top: &Opened, path: &Path, quota: &Quota) -> io::Result<()> {
+    fn add_quota(&mut self, top: &Entered, path: &Path, quota: &Quota) -> io::Result<()> {
         self.not_kept
             .extend(quota.has_soft.then(|| format!("the soft quota of ./{}", path.display())));
         let copies = BTreeMap::from_iter(
@@ -292,7 +287,7 @@ impl Plan {
     /// `prefix` is the source's path in MooseFS.
     fn add_export(
         &mut self,
-        (top, prefix): (&Opened, &Path),
+        (top, prefix): (&Entered, &Path),
         number: usize,
         line: exports::Line,
     ) -> io::Result<()> {

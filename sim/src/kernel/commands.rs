@@ -11,7 +11,9 @@ use futures_util::future::LocalBoxFuture;
 use mooseng_client::{SetAttr, SetTime};
 use mooseng_core::errno::Errno;
 use mooseng_core::pb::{Attr, FileKind};
-use mooseng_core::seam::paths::{Entered, OpenFile, Purpose, SIMULATED, Stat, System};
+use mooseng_core::seam::paths::{
+    Entered, Listed, Listing, OpenFile, Purpose, SIMULATED, Stat, System, below,
+};
 use std::any::Any;
 use std::cell::OnceCell;
 use std::ffi::OsString;
@@ -217,6 +219,19 @@ impl OpenFile for Open {
     }
 }
 
+/// A name of a listing, by its path.
+struct Named(PathBuf);
+
+impl Listed for Named {
+    fn name(&self) -> OsString {
+        self.0.file_name().unwrap_or_default().to_owned()
+    }
+
+    fn stat(&self, _: bool) -> io::Result<Stat> {
+        Model.stat(&self.0)
+    }
+}
+
 /// The system calls of root. Paths begin at the root of the mount, and have no links or `..` in them.
 struct Model;
 
@@ -253,6 +268,11 @@ impl System for Model {
         entered.ok().flatten()
     }
 
+    /// No scenario swaps a directory for a link, so the joined path is enough.
+    fn hold(&self, start: &Path, rest: &Path) -> io::Result<Entered> {
+        Ok(Entered::plain(below(start, rest)))
+    }
+
     fn real(&self, path: &Path) -> PathBuf {
         path.to_owned()
     }
@@ -272,6 +292,12 @@ impl System for Model {
     fn list(&self, dir: &Path) -> io::Result<Vec<(OsString, bool)>> {
         let entries = at!(p, dir, p.list(&dir).await)?.into_iter();
         Ok(entries.map(|it| (it.name.into(), it.kind == FileKind::Directory)).collect())
+    }
+
+    fn open_listing(&self, dir: &Path) -> io::Result<Listing> {
+        let names = self.list(dir)?.into_iter();
+        let dir = dir.to_owned();
+        Ok(Box::new(names.map(move |(name, _)| Ok(Box::new(Named(dir.join(name))) as _))))
     }
 
     fn read_link(&self, path: &Path) -> io::Result<PathBuf> {

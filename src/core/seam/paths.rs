@@ -77,9 +77,14 @@ impl Entered {
         system().enter(&self.path).unwrap_or(self)
     }
 
+    /// Whether the path has so many names that a directory there should be entered.
+    pub fn is_long(&self) -> bool {
+        self.path.iter().nth(NAMES_MAX).is_some()
+    }
+
     /// [`Entered::enter`] if the path has grown long.
     pub fn descend(self) -> Entered {
-        if self.path.iter().nth(NAMES_MAX).is_some() { self.enter() } else { self }
+        if self.is_long() { self.enter() } else { self }
     }
 }
 
@@ -120,6 +125,17 @@ pub trait OpenFile: Any {
     fn close(self: Box<Self>) -> io::Result<()>;
 }
 
+/// A name in a [`Listing`]. It keeps the listing open.
+pub trait Listed {
+    /// The name.
+    fn name(&self) -> OsString;
+    /// lstat(2). If it `is_exact`, a network filesystem asks its server instead of its cache.
+    fn stat(&self, is_exact: bool) -> io::Result<Stat>;
+}
+
+/// An open directory, which is read as the iterator advances.
+pub type Listing = Box<dyn Iterator<Item = io::Result<Box<dyn Listed>>> + Send>;
+
 /// The system calls with paths.
 pub trait System: Sync {
     /// The caller's effective user id.
@@ -130,6 +146,10 @@ pub trait System: Sync {
     fn short(&self, path: &Path) -> io::Result<Entered>;
     /// The directory by a descriptor of its own, if the process can spare one.
     fn enter(&self, dir: &Path) -> Option<Entered>;
+    /// The directory `rest` below `start`, by a descriptor. Both paths may have any length. Fails
+    /// with ENOTDIR if a name of `rest` is a link. A machine without `/proc` gets the joined path,
+    /// in which later calls follow links.
+    fn hold(&self, start: &Path, rest: &Path) -> io::Result<Entered>;
     /// The path without links and `..`, of which only the beginning need exist. It stays as it is below a working directory
     /// that the caller cannot reach from the root.
     fn real(&self, path: &Path) -> PathBuf;
@@ -141,6 +161,8 @@ pub trait System: Sync {
     fn stat_target(&self, path: &Path) -> io::Result<Stat>;
     /// The names in a directory, each with whether it is a directory.
     fn list(&self, dir: &Path) -> io::Result<Vec<(OsString, bool)>>;
+    /// opendir(3), for a directory whose names need not fit into memory.
+    fn open_listing(&self, dir: &Path) -> io::Result<Listing>;
     /// readlink(2).
     fn read_link(&self, path: &Path) -> io::Result<PathBuf>;
     /// Opens a file. It does not wait if another user has replaced the file by a pipe.
@@ -157,7 +179,7 @@ pub trait System: Sync {
     fn rename(&self, from: &Path, to: &Path, replaces: bool) -> io::Result<()>;
     /// rmdir(2) or unlink(2).
     fn remove(&self, path: &Path, is_dir: bool) -> io::Result<()>;
-    /// chmod(2), which follows a link.
+    /// fchmodat(2) with AT_SYMLINK_NOFOLLOW.
     fn chmod(&self, path: &Path, mode: u32) -> io::Result<()>;
     /// lchown(2).
     fn chown(&self, path: &Path, uid: Option<u32>, gid: Option<u32>) -> io::Result<()>;

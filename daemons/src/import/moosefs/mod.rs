@@ -3,7 +3,7 @@
 pub mod classes;
 pub mod exports;
 
-use super::walk::Entry;
+use super::entry::Entry;
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;

@@ -2,10 +2,11 @@
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "the seam itself")]
 
 use crate::limits::XATTR_VALUE_BYTES_MAX;
-use crate::seam::paths::{Entered, OpenFile, Purpose, Stat, System};
+use crate::seam::paths::{Entered, Listed, Listing, OpenFile, Purpose, Stat, System, below};
 use rustix::buffer::spare_capacity;
 use rustix::fs::{
-    AtFlags, CWD, FileType, Mode, OFlags, RenameFlags, SeekFrom, Timespec, Timestamps, XattrFlags,
+    AtFlags, CWD, FileType, Mode, OFlags, RenameFlags, SeekFrom, StatxFlags, Timespec, Timestamps,
+    XattrFlags,
 };
 use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -46,9 +47,29 @@ impl Drop for Held {
     }
 }
 
-fn open_dir(from: Option<&OwnedFd>, path: &[u8]) -> io::Result<OwnedFd> {
-    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+fn open_path(from: Option<&OwnedFd>, path: &[u8], flags: OFlags) -> io::Result<OwnedFd> {
+    let flags = flags | OFlags::PATH | OFlags::CLOEXEC;
     Ok(rustix::fs::openat(from.map_or(CWD, AsFd::as_fd), path, flags, Mode::empty())?)
+}
+
+/// Follows a link at the end of the path.
+fn open_dir(from: Option<&OwnedFd>, path: &[u8]) -> io::Result<OwnedFd> {
+    open_path(from, path, OFlags::DIRECTORY)
+}
+
+/// Fails with ENOTDIR for a link at the end of the path.
+fn open_real_dir(from: Option<&OwnedFd>, path: &OsStr) -> io::Result<OwnedFd> {
+    open_path(from, path.as_bytes(), OFlags::DIRECTORY | OFlags::NOFOLLOW)
+}
+
+/// Keeps a system call from following a link at the end of its path: `/proc/self/fd` leads to the
+/// link itself, and no further.
+fn unfollowed<T>(path: &Path, call: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
+    if !*HAS_PROC {
+        return call(path);
+    }
+    let inode = open_path(None, path.as_os_str().as_bytes(), OFlags::NOFOLLOW)?;
+    call(format!("/proc/self/fd/{}", inode.as_raw_fd()).as_ref())
 }
 
 fn through(dir: &OwnedFd) -> PathBuf {
@@ -81,6 +102,24 @@ fn stat(found: Metadata) -> Stat {
 impl From<Metadata> for Stat {
     fn from(found: Metadata) -> Stat {
         stat(found)
+    }
+}
+
+/// An entry of a listing, with the path of its directory.
+struct Named(fs::DirEntry, Arc<Path>);
+
+impl Listed for Named {
+    fn name(&self) -> OsString {
+        self.0.file_name()
+    }
+
+    fn stat(&self, is_exact: bool) -> io::Result<Stat> {
+        if is_exact {
+            // This call only refreshes the cache. The next one reports errors.
+            let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::STATX_FORCE_SYNC;
+            _ = rustix::fs::statx(CWD, self.1.join(self.name()), flags, StatxFlags::BASIC_STATS);
+        }
+        self.0.metadata().map(stat)
     }
 }
 
@@ -153,9 +192,21 @@ impl System for Linux {
         // The threads that copy need the remaining descriptors.
         let has_room = *HAS_PROC && ENTERED.load(Relaxed) < *DESCRIPTORS / 8;
         let dir = has_room.then(|| self.short(dir))?.ok()?;
-        let held = Held(open_dir(None, dir.as_os_str().as_bytes()).ok()?);
+        let held = Held(open_real_dir(None, dir.as_os_str()).ok()?);
         ENTERED.fetch_add(1, Relaxed);
         Some(Entered { path: through(&held.0), held: Some(Arc::new(held)) })
+    }
+
+    fn hold(&self, start: &Path, rest: &Path) -> io::Result<Entered> {
+        if !*HAS_PROC {
+            return Ok(Entered::plain(below(start, rest)));
+        }
+        let start = if start.as_os_str().is_empty() { Path::new(".") } else { start };
+        let mut dir = open_real_dir(None, self.short(start)?.as_os_str())?;
+        for name in rest {
+            dir = open_real_dir(Some(&dir), name)?;
+        }
+        Ok(Entered { path: through(&dir), held: Some(Arc::new(dir)) })
     }
 
     fn real(&self, path: &Path) -> PathBuf {
@@ -201,7 +252,13 @@ impl System for Linux {
 
     fn list(&self, dir: &Path) -> io::Result<Vec<(OsString, bool)>> {
         let named = |entry: fs::DirEntry| Ok((entry.file_name(), entry.file_type()?.is_dir()));
-        dir.read_dir()?.map(|entry| named(entry?)).collect()
+        unfollowed(dir, Path::read_dir)?.map(|entry| named(entry?)).collect()
+    }
+
+    fn open_listing(&self, dir: &Path) -> io::Result<Listing> {
+        let entries = unfollowed(dir, Path::read_dir)?;
+        let dir = Arc::<Path>::from(dir);
+        Ok(Box::new(entries.map(move |entry| Ok(Box::new(Named(entry?, dir.clone())) as _))))
     }
 
     fn read_link(&self, path: &Path) -> io::Result<PathBuf> {
@@ -245,7 +302,7 @@ impl System for Linux {
     }
 
     fn chmod(&self, path: &Path, mode: u32) -> io::Result<()> {
-        Ok(rustix::fs::chmod(path, Mode::from_raw_mode(mode & 0o7777))?)
+        unfollowed(path, |path| Ok(rustix::fs::chmod(path, Mode::from_raw_mode(mode & 0o7777))?))
     }
 
     fn chown(&self, path: &Path, uid: Option<u32>, gid: Option<u32>) -> io::Result<()> {
