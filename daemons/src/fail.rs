@@ -54,12 +54,6 @@ impl From<Fail> for tonic::Status {
     }
 }
 
-impl From<mooseng_trees::Fail> for Fail {
-    fn from(fail: mooseng_trees::Fail) -> Fail {
-        if fail.is_usage { Fail::usage(fail.line) } else { Fail::new(fail.line) }
-    }
-}
-
 fn one_line(text: &str) -> String {
     text.split(['\n', '\r'])
         .map(str::trim)

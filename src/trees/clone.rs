@@ -4,13 +4,12 @@ use super::Report;
 use super::copy::{self, Job};
 use super::paths::{directory_of, is_on_mount, present, short, stat};
 use super::place::Place;
-use crate::Fail;
 use mooseng_core::seam::paths::{Stat, system};
 use std::io;
 use std::path::Path;
 
 /// Makes `target` a copy of `source`. After errors it leaves what it has made.
-pub fn tree(source: &Path, target: &Path) -> Result<Report, Fail> {
+pub fn tree(source: &Path, target: &Path) -> io::Result<Report> {
     let found = vet(source, target)?;
     // The name of a new directory may end with a slash.
     let new = if found.is_dir() { target.components().as_path() } else { target };
@@ -24,33 +23,35 @@ pub fn tree(source: &Path, target: &Path) -> Result<Report, Fail> {
             true => format!("remove {to} before you try again"),
             false => format!("{to} has all names but {}", report.errors().count()),
         };
-        Fail::new(format!("cannot clone {}: {error}; {rest}", at.display()))
+        io::Error::other(format!("cannot clone {}: {error}; {rest}", at.display()))
     });
     Ok(Report { failure, ..report })
 }
 
-fn named(path: &Path, error: io::Error) -> Fail {
-    Fail::new(format!("{}: {error}", path.display()))
+fn named(path: &Path, error: io::Error) -> io::Error {
+    io::Error::other(format!("{}: {error}", path.display()))
 }
 
 /// Refuses paths between which no clone is possible. Returns the source's attributes.
-fn vet(source: &Path, target: &Path) -> Result<Stat, Fail> {
+fn vet(source: &Path, target: &Path) -> io::Result<Stat> {
     let found = stat(source).map_err(|error| named(source, error))?;
     let (from, to, dir) = (source.display(), target.display(), directory_of(target));
     if present(target).is_ok_and(|it| it.is_some()) {
-        return Err(Fail::new(format!("{to} exists; name a path that does not")));
+        return Err(io::Error::other(format!("{to} exists; name a path that does not")));
     }
     let device = short(dir)
         .and_then(|dir| system().stat_target(&dir))
         .map_err(|error| named(dir, error))?
         .dev;
     if device != found.dev || !is_on_mount(dir) {
-        return Err(Fail::new(format!(
+        return Err(io::Error::other(format!(
             "{from} and {to} are not on one MooseNG mount; use `cp -a`"
         )));
     }
     if system().is_inside(dir, &found).map_err(|error| named(dir, error))? {
-        return Err(Fail::new(format!("{to} lies inside {from}; name a path outside of it")));
+        return Err(io::Error::other(format!(
+            "{to} lies inside {from}; name a path outside of it"
+        )));
     }
     Ok(found)
 }

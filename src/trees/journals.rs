@@ -2,8 +2,8 @@
 
 use super::files;
 use super::paths::{short, stat};
-use crate::Fail;
 use std::ffi::{OsStr, OsString};
+use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
@@ -69,10 +69,10 @@ pub(super) fn has_changes(side: &Path) -> bool {
 }
 
 /// The failure for a side file that is newer than its database, if SQLite would read changes from it.
-pub(super) fn warning(side: &Path) -> Option<Fail> {
+pub(super) fn warning(side: &Path) -> Option<io::Error> {
     let database = side.with_file_name(database_of(side.file_name()?)?);
     (has_changes(side) && !stat(&database).is_ok_and(|it| it.is_dir())).then(|| {
-        Fail::new(format!(
+        io::Error::other(format!(
             "{} is newer than the restored {}, and would damage it: move it away before a program opens the database",
             side.display(),
             database.file_name().unwrap_or_default().display()

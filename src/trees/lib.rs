@@ -1,6 +1,9 @@
 //! `clone`, `undo` and `diff`, and the walker of the other commands that visit a tree. They work
 //! through a mount, with the caller's rights, and block. Their system calls are those of
 //! `seam::paths`, so the simulator runs them too.
+//!
+//! The text of a command's error is one line for the user, with the remedy. Its kind is
+//! `InvalidInput` if the command line is wrong.
 
 // The unit tests run in the real world.
 #![cfg(not(all(test, feature = "sim")))]
@@ -26,26 +29,8 @@ pub use paths::{is_on_mount, present, sync};
 pub use place::{hold, reach};
 
 use serde::Serialize;
+use std::io;
 use std::path::{Path, PathBuf};
-
-/// Why a command fails, as one line with the remedy.
-#[derive(Debug)]
-pub struct Fail {
-    /// The line.
-    pub line: String,
-    /// The command line is wrong.
-    pub is_usage: bool,
-}
-
-impl Fail {
-    fn new(line: String) -> Fail {
-        Fail { line, is_usage: false }
-    }
-
-    fn usage(line: &str) -> Fail {
-        Fail { line: line.to_owned(), is_usage: true }
-    }
-}
 
 /// A time in nanoseconds since 1970 as the commands read it, to the second.
 pub fn date(ns: i64) -> String {
@@ -66,7 +51,7 @@ pub struct Report {
     pub notes: Vec<Note>,
     /// Why the work is incomplete.
     #[serde(skip)]
-    pub failure: Option<Fail>,
+    pub failure: Option<io::Error>,
 }
 
 /// What the user must know of one name.
@@ -150,7 +135,7 @@ impl Report {
         self.failure = self.failure.take().or(other.failure);
     }
 
-    fn failed(&mut self, path: &Path, error: &std::io::Error) {
+    fn failed(&mut self, path: &Path, error: &io::Error) {
         self.note(path, What::Failed { error: error.to_string() });
     }
 
@@ -173,8 +158,9 @@ impl Report {
                 (self.errors().next(), format!("all names but {} are back", self.errors().count()))
             }
         };
-        let failure = error
-            .map(|(at, error)| Fail::new(format!("cannot undo {}: {error}; {rest}", at.display())));
+        let failure = error.map(|(at, error)| {
+            io::Error::other(format!("cannot undo {}: {error}; {rest}", at.display()))
+        });
         Report { failure: failure.or(self.failure), ..self }
     }
 }

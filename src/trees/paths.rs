@@ -1,6 +1,5 @@
 //! Paths of any length, and the way from a directory into its past.
 
-use crate::Fail;
 use mooseng_core::ids::InodeId;
 use mooseng_core::posix::xattrs::{MOUNT, SYNC};
 use mooseng_core::posix::{HISTORY_DIR, SNAPSHOTS_DIR};
@@ -56,12 +55,12 @@ pub(super) fn moved(path: &Path, from: &Path, to: &Path) -> PathBuf {
 }
 
 /// Refuses a real path whose directory does not exist.
-pub(super) fn need_directory(path: &Path) -> Result<(), Fail> {
+pub(super) fn need_directory(path: &Path) -> io::Result<()> {
     let is_gone = |dir: &&Path| {
         short(dir).is_ok_and(|dir| !system().stat_target(&dir).is_ok_and(|it| it.is_dir()))
     };
     match directory_of(path).ancestors().take_while(is_gone).last() {
-        Some(dir) => Err(Fail::new(format!(
+        Some(dir) => Err(io::Error::other(format!(
             "{} is gone too: undo that directory, or create it",
             dir.display()
         ))),
@@ -84,9 +83,9 @@ pub(super) fn xattr_of(dir: &Path, name: &str) -> io::Result<Vec<u8>> {
 }
 
 /// The directories of a real path that exist on its mount, the innermost first. There is at least one.
-pub(super) fn dirs_on_mount(path: &Path) -> Result<Vec<&Path>, Fail> {
+pub(super) fn dirs_on_mount(path: &Path) -> io::Result<Vec<&Path>> {
     let shown = path.display();
-    look(path).map_err(|error| Fail::new(format!("{shown}: {error}")))?;
+    look(path).map_err(|error| io::Error::other(format!("{shown}: {error}")))?;
     let is_name = |part| matches!(part, Component::Normal(_));
     // Only names lead down from an ancestor.
     let above = path.components().rev().take_while(|part| is_name(*part)).count();
@@ -103,13 +102,13 @@ pub(super) fn dirs_on_mount(path: &Path) -> Result<Vec<&Path>, Fail> {
         .skip(skipped)
         .any(|at| stat(at).is_ok_and(|it| is_past(&it)) && is_on_mount(directory_of(at)))
     {
-        return Err(Fail::new(format!(
+        return Err(io::Error::other(format!(
             "{shown} lies in a snapshot: name its path without {SNAPSHOTS_DIR}"
         )));
     }
     let dirs: Vec<&Path> = all().filter(is_there).collect();
     if dirs.is_empty() {
-        return Err(Fail::new(format!("{shown}: not on a MooseNG mount")));
+        return Err(io::Error::other(format!("{shown}: not on a MooseNG mount")));
     }
     Ok(dirs)
 }

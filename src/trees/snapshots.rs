@@ -5,7 +5,6 @@ use super::copy::{self, Existing, Job};
 use super::paths::{self, dirs_on_mount, look, past_of, present, short};
 use super::place::Place;
 use super::{Report, What, files, journals};
-use crate::Fail;
 use mooseng_core::guard;
 use mooseng_core::posix::{SNAPSHOT_BEFORE, SNAPSHOTS_DIR, trash};
 use mooseng_core::seam::paths::{Entered, Stat, system};
@@ -24,13 +23,14 @@ pub struct Wanted<'a> {
 }
 
 /// The snapshot that has this name, or else the last one before this time. Fails if the path lies on no mount.
-pub fn snapshot_at(path: &Path, Wanted { word, time_ns }: Wanted) -> Result<String, Fail> {
+pub fn snapshot_at(path: &Path, Wanted { word, time_ns }: Wanted) -> io::Result<String> {
     let path = system().real(path);
     let dir = dirs_on_mount(&path)?[0];
     let listing = past_of(dir).ok().flatten().unwrap_or(dir.join(SNAPSHOTS_DIR));
     let named = look(&listing.join(word)).ok().flatten();
     if word == trash::NAME && named.as_ref().is_some_and(|it| it.nlink == 1) {
-        return Err(Fail::usage(
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidInput,
             "the trash is no snapshot: `mooseng undo` without --to takes names from it",
         ));
     }
@@ -43,7 +43,7 @@ pub fn snapshot_at(path: &Path, Wanted { word, time_ns }: Wanted) -> Result<Stri
     };
     let found = paths::xattr_of(&listing, &format!("{SNAPSHOT_BEFORE}{time_ns}"));
     let name = found.map_err(|_| {
-        Fail::new(format!(
+        io::Error::other(format!(
             "{} has no snapshot {word}, and none up to that time: {}",
             path.display(),
             how_to_list(dir)
@@ -79,7 +79,7 @@ fn find(top: PathBuf, rest: &Path) -> io::Result<Option<Entered>> {
 
 /// Where the snapshot has what was at this path. The outermost directory comes first, because those below it may have been
 /// made anew or renamed since.
-fn then(path: &Path, snapshot: &str) -> Result<Entered, Fail> {
+fn then(path: &Path, snapshot: &str) -> io::Result<Entered> {
     let (dirs, shown) = (dirs_on_mount(path)?, path.display());
     let mut why = format!(
         "has no snapshot {snapshot}, and that is no past time such as 2h, 'yesterday 14:00' or '2026-12-24 10:00 +0100'"
@@ -90,11 +90,11 @@ fn then(path: &Path, snapshot: &str) -> Result<Entered, Fail> {
             Ok(Some(past)) => return Ok(past),
             Ok(None) => why = format!("did not exist at snapshot {snapshot}"),
             Err(error) => {
-                return Err(Fail::new(format!("{shown} in snapshot {snapshot}: {error}")));
+                return Err(io::Error::other(format!("{shown} in snapshot {snapshot}: {error}")));
             }
         }
     }
-    Err(Fail::new(format!("{shown} {why}: {}", how_to_list(dirs[0]))))
+    Err(io::Error::other(format!("{shown} {why}: {}", how_to_list(dirs[0]))))
 }
 
 /// How to go back to a snapshot.
@@ -108,13 +108,13 @@ pub struct Asked {
 }
 
 /// Gives the path the files that it had at the snapshot. A database comes back with its side files.
-pub fn undo(typed: &Path, snapshot: &str, asked: Asked) -> Result<Report, Fail> {
+pub fn undo(typed: &Path, snapshot: &str, asked: Asked) -> io::Result<Report> {
     let path = system().real(typed);
     dirs_on_mount(&path)?;
     paths::need_directory(&path)?;
     let past = then(&path, snapshot)?;
     let source = &past.path;
-    let failed = |error| Fail::new(format!("cannot undo {}: {error}", typed.display()));
+    let failed = |error| io::Error::other(format!("cannot undo {}: {error}", typed.display()));
     let from = Place::top(source).map_err(failed)?;
     let to = Place::top(&path).map_err(failed)?;
     let mut pairs = vec![(from.clone(), to.clone())];
@@ -161,7 +161,7 @@ pub fn diff(
     from: Wanted,
     to: Option<Wanted>,
     mut report: impl FnMut(Change, &Path),
-) -> Result<Vec<Fail>, Fail> {
+) -> io::Result<Vec<io::Error>> {
     let now = system().real(path);
     let then = |word| then(&now, &snapshot_at(&now, word)?);
     let tops = [then(from)?, to.map_or(Ok(Entered::plain(now.clone())), then)?];
@@ -182,9 +182,8 @@ pub fn diff(
                     (shown.join(&name), inside, names.each_ref().map(|all| all.contains(&name)))
                 }));
             }
-            Err(error) => {
-                failures.push(Fail::new(format!("cannot compare {}: {error}", shown.display())))
-            }
+            Err(error) => failures
+                .push(io::Error::other(format!("cannot compare {}: {error}", shown.display()))),
         }
     }
     Ok(failures)

@@ -9,7 +9,6 @@ use super::copy::{self, Existing, Job, UNFINISHED};
 use super::paths::{self, directory_of, is_past, look, present, short, stat};
 use super::place::Place;
 use super::{Report, What, files, journals};
-use crate::Fail;
 use mooseng_core::posix::trash;
 use mooseng_core::seam::paths::{Stat, system};
 use plan::{Plan, Removed};
@@ -103,16 +102,16 @@ fn make_plan(plan: &mut Plan, path: &Path, named: Option<Removed>) -> io::Result
 
 /// Brings back a path that was removed or replaced, and the names below it that were removed with it. The path may be an entry
 /// of the trash. Also returns the path as the user should see it.
-pub fn undo(typed: &Path, asked: Asked) -> Result<(PathBuf, Report), Fail> {
+pub fn undo(typed: &Path, asked: Asked) -> io::Result<(PathBuf, Report)> {
     let given = system().real(typed);
     let origin = origin(&given);
     let (path, typed) = origin.as_ref().map_or((&given, typed), |path| (path, path));
-    let failed = |error| Fail::new(format!("cannot undo {}: {error}", typed.display()));
+    let failed = |error| io::Error::other(format!("cannot undo {}: {error}", typed.display()));
     let dir = paths::dirs_on_mount(path)?[0];
     paths::need_directory(path)?;
     // The mount may still be storing files that were removed just after their close.
     paths::sync(dir).map_err(|error| {
-        Fail::new(format!("{}: {error}; the command can be repeated", typed.display()))
+        io::Error::other(format!("{}: {error}; the command can be repeated", typed.display()))
     })?;
     let named = origin.as_ref().map(|_| Removed::at(&given)).transpose().map_err(failed)?;
     let top = Place::top(path).map_err(failed)?;
@@ -121,7 +120,7 @@ pub fn undo(typed: &Path, asked: Asked) -> Result<(PathBuf, Report), Fail> {
     plan.choose();
     let mut report = std::mem::take(&mut plan.report);
     if plan.missing.is_empty() && !plan.has_found && report.routine == 0 {
-        report.failure = Some(Fail::new(format!(
+        report.failure = Some(io::Error::other(format!(
             "the trash has nothing of {} from that time: try --since or --to, and see whether `mooseng history` is off",
             typed.display()
         )));

@@ -7,6 +7,7 @@ use crate::units::moment_ns;
 use mooseng_trees::snapshots::{self, Change, Wanted};
 use mooseng_trees::{Note, Report, What, clone, date, trash};
 use std::collections::BTreeSet;
+use std::io::{self, ErrorKind};
 use std::mem::discriminant;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -16,6 +17,11 @@ const NOTES_SHOWN: usize = 5;
 
 fn shown(path: &Path) -> String {
     out::path(path.as_os_str().as_bytes())
+}
+
+/// Gives the error of a command its exit code.
+fn fail(error: io::Error) -> Fail {
+    if error.kind() == ErrorKind::InvalidInput { Fail::usage(error) } else { Fail::new(error) }
 }
 
 fn wanted(word: &str) -> Wanted<'_> {
@@ -101,20 +107,21 @@ fn print(path: &Path, report: &Report, is_dry: bool, how: &str) {
 }
 
 /// Prints all failures but the last one, which ends the program.
-fn end(mut failures: Vec<Fail>) -> Result<(), Fail> {
+fn end(failures: Vec<io::Error>) -> Result<(), Fail> {
+    let mut failures: Vec<Fail> = failures.into_iter().map(fail).collect();
     let last = failures.pop();
     failures.iter().for_each(|fail| eprintln!("mooseng: {fail}"));
     last.map_or(Ok(()), Err)
 }
 
 pub(super) fn clone(common: &Common, source: &Path, target: &Path) -> Result<(), Fail> {
-    let report = clone::tree(source, target)?;
+    let report = clone::tree(source, target).map_err(fail)?;
     if common.json {
         out::json(&report)
     } else {
         print(target, &report, false, "cloned")
     }
-    Ok(report.failure.map_or(Ok(()), Err)?)
+    report.failure.map(fail).map_or(Ok(()), Err)
 }
 
 #[derive(clap::Args)]
@@ -141,7 +148,7 @@ pub(super) struct UndoArgs {
 
 impl UndoArgs {
     /// Undoes one path. Returns it as the user should see it, and the end of its last line.
-    fn undo(&self, path: &Path, since_ns: Option<u64>) -> Result<(PathBuf, Report, String), Fail> {
+    fn undo(&self, path: &Path, since_ns: Option<u64>) -> io::Result<(PathBuf, Report, String)> {
         let Some(word) = &self.to else {
             let (now_ns, all, is_dry) = (mooseng_core::seam::wall_ns(), self.all, self.dry_run);
             let (path, report) = trash::undo(path, trash::Asked { since_ns, now_ns, all, is_dry })?;
@@ -172,10 +179,10 @@ pub(super) fn undo(common: &Common, args: &UndoArgs) -> Result<(), Fail> {
                 if !common.json {
                     print(&path, &report, args.dry_run, &how);
                 }
-                failures.extend(report.failure.take().map(Fail::from));
+                failures.extend(report.failure.take());
                 reports.push(Undone { path: path.to_string_lossy().into_owned(), report });
             }
-            Err(fail) => failures.push(fail),
+            Err(error) => failures.push(error),
         }
     }
     match &reports[..] {
@@ -217,9 +224,10 @@ pub(super) fn diff(common: &Common, path: &Path, from: &str, to: Option<&str>) -
             Change::Changed => 'M',
         };
         say!("{sign} {}", shown(path));
-    })?;
+    });
+    let failures = failures.map_err(fail)?;
     if common.json {
         out::json(&all);
     }
-    end(failures.into_iter().map(Fail::from).collect())
+    end(failures)
 }

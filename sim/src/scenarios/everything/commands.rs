@@ -11,7 +11,7 @@ use crate::trace;
 use mooseng_core::errno::Errno;
 use mooseng_core::pb::Period;
 use mooseng_trees::snapshots::{self, Change, Wanted};
-use mooseng_trees::{Fail, Report, clone, trash};
+use mooseng_trees::{Report, clone, trash};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -137,11 +137,12 @@ impl Tenant {
     async fn run_command(
         &mut self,
         what: String,
-        command: impl FnOnce() -> Result<Report, Fail> + Send + 'static,
+        command: impl FnOnce() -> std::io::Result<Report> + Send + 'static,
     ) -> Step<Ended> {
         self.calls(0, what);
         let (outcome, errors) = self.mount.process().run(self.rng.chance(3, 4), command).await;
-        let failure = outcome.map_or_else(Some, |report| report.failure).map(|fail| fail.line);
+        let failure =
+            outcome.map_or_else(Some, |report| report.failure).map(|fail| fail.to_string());
         if failure.is_some() {
             self.mount.client.sync_all().await.map_err(|lost| lost.errno)?;
         }
@@ -286,7 +287,7 @@ impl Tenant {
         let ((found, failure), errors) =
             self.mount.process().run(self.rng.chance(3, 4), diff).await;
         if let Some(fail) = failure {
-            return Ok(Some(Ended { failure: Some(fail.line), errors }));
+            return Ok(Some(Ended { failure: Some(fail.to_string()), errors }));
         }
         for path in was.keys().chain(is.keys()) {
             let (old, new, found) =
