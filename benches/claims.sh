@@ -34,7 +34,7 @@ soon "test -S csi"
 timed "$volumes claims made" /usr/bin/python3 - "$volumes" <<'END'
 import concurrent.futures, grpc, sys
 create = grpc.insecure_channel("unix:csi", [("grpc.default_authority", "localhost")]).unary_unary("/csi.v1.Controller/CreateVolume")
-# A NewVolume of proto/csi.proto: a name of 40 letters, 1 GiB, for many writers.
+# A CreateVolumeRequest of proto/csi.proto: a name of 40 letters, 1 GiB, for many writers.
 claim = lambda number: b"\x0a\x28pvc-%036d" % number + bytes.fromhex("1206 088080808004 1a06 1200 1a020805")
 list(concurrent.futures.ThreadPoolExecutor(32).map(create, map(claim, range(int(sys.argv[1])))))
 END

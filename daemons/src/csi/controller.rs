@@ -1,8 +1,11 @@
 //! The controller's calls about volumes.
 
 use super::cluster::{Claims, Cluster, SNAPSHOTS, exports_of, file_name, size, stage, viewed};
+use super::pb::controller_service_capability::{Rpc, rpc};
+use super::pb::validate_volume_capabilities_response::Confirmed;
+use super::pb::volume_content_source::Type as Source;
 use super::pb::{self, *};
-use super::{Result, capabilities, given, if_found};
+use super::{Result, given, if_found};
 use crate::api::volumes::{Details, WAIT_MS};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as TOKEN, Engine};
 use mooseng_core::pb::{self as masters, History, VolumeStage, volume_request::Kind};
@@ -11,33 +14,35 @@ use tonic::{Code, Status};
 pub struct Controller(pub Cluster);
 
 service! { pb::controller_server::Controller, Controller:
-    controller_get_capabilities(Empty) -> Capabilities;
-    create_volume(NewVolume) -> OneVolume;
-    delete_volume(Id) -> Empty;
-    validate_volume_capabilities(Validation) -> Verdict;
-    list_volumes(Listing) -> Volumes;
-    controller_expand_volume(Expansion) -> Expanded;
-    create_snapshot(NewSnapshot) -> OneSnapshot;
-    delete_snapshot(Id) -> Empty;
-    list_snapshots(Listing) -> Snapshots;
+    controller_get_capabilities(ControllerGetCapabilitiesRequest) -> ControllerGetCapabilitiesResponse;
+    create_volume(CreateVolumeRequest) -> CreateVolumeResponse;
+    delete_volume(DeleteVolumeRequest) -> DeleteVolumeResponse;
+    validate_volume_capabilities(ValidateVolumeCapabilitiesRequest) -> ValidateVolumeCapabilitiesResponse;
+    list_volumes(ListVolumesRequest) -> ListVolumesResponse;
+    controller_expand_volume(ControllerExpandVolumeRequest) -> ControllerExpandVolumeResponse;
+    create_snapshot(CreateSnapshotRequest) -> CreateSnapshotResponse;
+    delete_snapshot(DeleteSnapshotRequest) -> DeleteSnapshotResponse;
+    list_snapshots(ListSnapshotsRequest) -> ListSnapshotsResponse;
 }
 
-impl Size {
+impl CapacityRange {
     /// The quota for this size, bytes; 0 for none.
     fn quota(self) -> Result<u64> {
-        let bytes = if self.least == 0 { self.most } else { self.least };
+        let bytes = if self.required_bytes == 0 { self.limit_bytes } else { self.required_bytes };
         let wrong = || Status::invalid_argument("the size is negative, or above its own limit");
         bytes.try_into().ok().filter(|_| self.has(bytes)).ok_or_else(wrong)
     }
 
     fn has(self, bytes: i64) -> bool {
-        bytes >= self.least && (self.most == 0 || bytes <= self.most)
+        bytes >= self.required_bytes && (self.limit_bytes == 0 || bytes <= self.limit_bytes)
     }
 }
 
-fn vet_uses(uses: &[Use]) -> Result<()> {
-    uses.first().ok_or_else(|| Status::invalid_argument("the request names no access mode"))?;
-    uses.iter().try_for_each(|one| one.mount().map(drop))
+fn vet_capabilities(capabilities: &[VolumeCapability]) -> Result<()> {
+    if capabilities.is_empty() {
+        return Err(Status::invalid_argument("the request names no access mode"));
+    }
+    capabilities.iter().try_for_each(|one| one.mount().map(drop))
 }
 
 /// Takes a parameter of a StorageClass.
@@ -70,27 +75,29 @@ fn configure(new: &mut masters::NewVolume, name: &str, value: &str) -> Result<()
 }
 
 /// The volume that the masters must make for a claim.
-async fn wanted(claims: &Claims<'_>, request: &NewVolume) -> Result<masters::NewVolume> {
-    let mut new = match &request.source {
-        Some(Source { snapshot: Some(Id { id }), .. }) => {
+async fn wanted(claims: &Claims<'_>, request: &CreateVolumeRequest) -> Result<masters::NewVolume> {
+    let mut new = match request.volume_content_source.as_ref().map(|it| &it.r#type) {
+        Some(Some(Source::Snapshot(source))) => {
+            let id = &source.snapshot_id;
             let parts = id.rsplit_once(SNAPSHOTS).filter(|(_, name)| !name.is_empty());
             let (volume, name) =
                 parts.ok_or_else(|| Status::not_found(format!("there is no snapshot {id:?}")))?;
             masters::NewVolume {
-                is_view: request.uses.iter().all(Use::only_reads),
+                is_view: request.volume_capabilities.iter().all(VolumeCapability::only_reads),
                 ..claims.at(volume)?.as_source(name)
             }
         }
-        Some(Source { volume, .. }) => {
-            let id = volume.clone().unwrap_or_default().id;
+        Some(Some(Source::Volume(source))) => {
+            let id = source.volume_id.clone();
             let (id, snapshot) =
                 claims.find(&id).await?.as_ref().and_then(viewed).unwrap_or((id, String::new()));
             claims.at(&id)?.as_source(&snapshot)
         }
+        Some(None) => return Err(Status::invalid_argument("the request names no volume")),
         None => masters::NewVolume::default(),
     };
-    (new.mode, new.limit) =
-        (Some(0o777), Some(masters::Amount::new(request.size.unwrap_or_default().quota()?, 0)));
+    new.mode = Some(0o777);
+    new.limit = Some(masters::Amount::new(request.capacity_range.unwrap_or_default().quota()?, 0));
     request
         .parameters
         .iter()
@@ -99,14 +106,27 @@ async fn wanted(claims: &Claims<'_>, request: &NewVolume) -> Result<masters::New
 }
 
 impl Controller {
-    /// Making volumes, listing them, making snapshots, listing them, cloning, and expanding.
-    async fn controller_get_capabilities(&self, _: Empty) -> Result<Capabilities> {
-        Ok(capabilities(&[1, 3, 5, 6, 7, 9]))
+    async fn controller_get_capabilities(
+        &self,
+        _: ControllerGetCapabilitiesRequest,
+    ) -> Result<ControllerGetCapabilitiesResponse> {
+        let calls = [
+            rpc::Type::CreateDeleteVolume,
+            rpc::Type::ListVolumes,
+            rpc::Type::CreateDeleteSnapshot,
+            rpc::Type::ListSnapshots,
+            rpc::Type::CloneVolume,
+            rpc::Type::ExpandVolume,
+        ];
+        let capability = |call: rpc::Type| ControllerServiceCapability {
+            r#type: Some(controller_service_capability::Type::Rpc(Rpc { r#type: call.into() })),
+        };
+        Ok(ControllerGetCapabilitiesResponse { capabilities: calls.map(capability).into() })
     }
 
-    async fn create_volume(&self, request: NewVolume) -> Result<OneVolume> {
+    async fn create_volume(&self, request: CreateVolumeRequest) -> Result<CreateVolumeResponse> {
         let id = file_name(given(&request.name, "name")?);
-        vet_uses(&request.uses)?;
+        vet_capabilities(&request.volume_capabilities)?;
         let claims = self.0.claims().await?;
         let target = claims.at(&id)?;
         let made = target
@@ -124,22 +144,25 @@ impl Controller {
             return Err(Status::aborted(format!(
                 "the clone is under way, and has {used_inodes} files so far"
             )));
-        } else if !request.size.unwrap_or_default().has(bytes) {
+        } else if !request.capacity_range.unwrap_or_default().has(bytes) {
             return Err(Status::already_exists(format!(
                 "volume {id} exists with a size of {bytes} bytes"
             )));
         }
-        Ok(OneVolume { volume: Some(Volume { bytes, id, source: request.source }) })
+        let content_source = request.volume_content_source;
+        let volume = Volume { capacity_bytes: bytes, volume_id: id, content_source };
+        Ok(CreateVolumeResponse { volume: Some(volume) })
     }
 
-    async fn delete_volume(&self, Id { id }: Id) -> Result<Empty> {
+    async fn delete_volume(&self, request: DeleteVolumeRequest) -> Result<DeleteVolumeResponse> {
+        let id = request.volume_id;
         if given(&id, "volume")?.contains('/') {
             return Err(Status::failed_precondition(
                 "the driver removes only volumes that it has made: use `mooseng volume remove`",
             ));
         }
         let claims = self.0.claims().await?;
-        let Some(mut found) = claims.find(&id).await? else { return Ok(Empty {}) };
+        let Some(mut found) = claims.find(&id).await? else { return Ok(DeleteVolumeResponse {}) };
         if let Some((source, _)) = viewed(&found) {
             found = claims.find(&source).await?.unwrap_or_default();
         }
@@ -150,56 +173,74 @@ impl Controller {
         if_found(
             claims.at(&id)?.volume(Some(Kind::Remove(masters::EmptyRow {})), WAIT_MS / 10).await,
         )
-        .map(|_| Empty {})
+        .map(|_| DeleteVolumeResponse {})
     }
 
     async fn validate_volume_capabilities(
         &self,
-        Validation { volume, uses }: Validation,
-    ) -> Result<Verdict> {
-        let verdict = vet_uses(&uses);
-        uses.is_empty().then(|| verdict.clone()).transpose()?;
-        let found = self.0.claims().await?.get(&volume).await?;
-        let refused = |message: &str| Verdict { confirmed: None, message: message.to_owned() };
+        request: ValidateVolumeCapabilitiesRequest,
+    ) -> Result<ValidateVolumeCapabilitiesResponse> {
+        let ValidateVolumeCapabilitiesRequest { volume_id, volume_capabilities } = request;
+        let verdict = vet_capabilities(&volume_capabilities);
+        volume_capabilities.is_empty().then(|| verdict.clone()).transpose()?;
+        let found = self.0.claims().await?.get(&volume_id).await?;
+        let only_reads = volume_capabilities.iter().all(VolumeCapability::only_reads);
+        let refused = |message: &str| ValidateVolumeCapabilitiesResponse {
+            confirmed: None,
+            message: message.to_owned(),
+        };
         Ok(match verdict {
             Err(status) => refused(status.message()),
-            Ok(()) if viewed(&found).is_some() && !uses.iter().all(Use::only_reads) => {
-                refused("a snapshot is read-only")
-            }
-            Ok(()) => Verdict { confirmed: Some(Confirmed { uses }), message: String::new() },
+            Ok(()) if viewed(&found).is_some() && !only_reads => refused("a snapshot is read-only"),
+            Ok(()) => ValidateVolumeCapabilitiesResponse {
+                confirmed: Some(Confirmed { volume_capabilities }),
+                message: String::new(),
+            },
         })
     }
 
-    async fn list_volumes(&self, Listing { limit, from, .. }: Listing) -> Result<Volumes> {
-        let (claims, limit) = (self.0.claims().await?, limit.unsigned_abs());
+    async fn list_volumes(&self, request: ListVolumesRequest) -> Result<ListVolumesResponse> {
+        let claims = self.0.claims().await?;
+        let limit = request.max_entries.unsigned_abs();
         let unknown = || Status::aborted("no page begins at this token: list from the start");
-        let (mut from, mut all) = (TOKEN.decode(from).map_err(|_| unknown())?.into(), Vec::new());
+        let mut from = TOKEN.decode(request.starting_token).map_err(|_| unknown())?.into();
+        let mut entries = Vec::new();
         loop {
-            let page =
-                masters::Page { from, limit: limit.saturating_sub(all.len() as u32), within: 0 };
+            let page = masters::Page {
+                from,
+                limit: limit.saturating_sub(entries.len() as u32),
+                within: 0,
+            };
             let page = claims.masters.volume_page(page, "").await;
             let page = page.map_err(|fail| {
                 if fail.refusal == Some(Code::InvalidArgument) { unknown() } else { fail.into() }
             })?;
             let present = page.volumes.iter().filter(|it| stage(it) != VolumeStage::Removing);
-            all.extend(present.map(|it| OneVolume {
-                volume: Some(Volume { bytes: size(it), id: claims.id_of(it), source: None }),
+            entries.extend(present.map(|it| list_volumes_response::Entry {
+                volume: Some(Volume {
+                    capacity_bytes: size(it),
+                    volume_id: claims.id_of(it),
+                    content_source: None,
+                }),
             }));
             from = page.next;
-            if from.is_empty() || (1..=all.len()).contains(&(limit as usize)) {
-                return Ok(Volumes { all, next: TOKEN.encode(from) });
+            if from.is_empty() || (1..=entries.len()).contains(&(limit as usize)) {
+                return Ok(ListVolumesResponse { entries, next_token: TOKEN.encode(from) });
             }
         }
     }
 
-    async fn controller_expand_volume(&self, request: Expansion) -> Result<Expanded> {
+    async fn controller_expand_volume(
+        &self,
+        request: ControllerExpandVolumeRequest,
+    ) -> Result<ControllerExpandVolumeResponse> {
         let bytes = request
-            .size
+            .capacity_range
             .ok_or_else(|| Status::invalid_argument("the request names no size"))?
             .quota()?;
         let claims = self.0.claims().await?;
-        let bytes = bytes.max(size(&claims.get(&request.volume).await?).cast_unsigned());
-        claims.at(&request.volume)?.quota(Some(bytes), None).await?;
-        Ok(Expanded { bytes: bytes.cast_signed() })
+        let bytes = bytes.max(size(&claims.get(&request.volume_id).await?).cast_unsigned());
+        claims.at(&request.volume_id)?.quota(Some(bytes), None).await?;
+        Ok(ControllerExpandVolumeResponse { capacity_bytes: bytes.cast_signed() })
     }
 }

@@ -35,6 +35,8 @@ use crate::config::Config;
 use crate::fail::Fail;
 use crate::signals::Stop;
 use crate::{credentials, logging, mount::socket};
+use pb::plugin_capability::{self, Service, VolumeExpansion, service, volume_expansion};
+use pb::volume_capability::{AccessType, MountVolume, access_mode::Mode};
 use pb::{
     controller_server::ControllerServer, identity_server::IdentityServer, node_server::NodeServer,
 };
@@ -173,21 +175,19 @@ fn if_found<T>(outcome: Result<T, Fail>) -> Result<Option<T>> {
     }
 }
 
-/// The groups of calls with these numbers.
-fn capabilities(numbers: &[i32]) -> pb::Capabilities {
-    let one = |&number| pb::Capability { calls: Some(pb::Number { number }), expansion: None };
-    pb::Capabilities { all: numbers.iter().map(one).collect() }
-}
-
-impl pb::Use {
+impl pb::VolumeCapability {
     fn only_reads(&self) -> bool {
-        matches!(self.mode, Some(pb::Number { number: 2 | 3 }))
+        let mode = self.access_mode.unwrap_or_default().mode();
+        matches!(mode, Mode::SingleNodeReaderOnly | Mode::MultiNodeReaderOnly)
     }
 
-    fn mount(&self) -> Result<&pb::Mount> {
-        self.mount.as_ref().ok_or_else(|| {
-            Status::invalid_argument("a volume is no block device: use volumeMode Filesystem")
-        })
+    fn mount(&self) -> Result<&MountVolume> {
+        match &self.access_type {
+            Some(AccessType::Mount(mount)) => Ok(mount),
+            Some(AccessType::Block(_)) | None => Err(Status::invalid_argument(
+                "a volume is no block device: use volumeMode Filesystem",
+            )),
+        }
     }
 }
 
@@ -196,28 +196,38 @@ struct Identity {
 }
 
 service! { pb::identity_server::Identity, Identity:
-    get_plugin_info(pb::Empty) -> pb::PluginInfo;
-    get_plugin_capabilities(pb::Empty) -> pb::Capabilities;
-    probe(pb::Empty) -> pb::Empty;
+    get_plugin_info(pb::GetPluginInfoRequest) -> pb::GetPluginInfoResponse;
+    get_plugin_capabilities(pb::GetPluginCapabilitiesRequest) -> pb::GetPluginCapabilitiesResponse;
+    probe(pb::ProbeRequest) -> pb::ProbeResponse;
 }
 
 impl Identity {
-    async fn get_plugin_info(&self, _: pb::Empty) -> Result<pb::PluginInfo> {
-        Ok(pb::PluginInfo {
+    async fn get_plugin_info(
+        &self,
+        _: pb::GetPluginInfoRequest,
+    ) -> Result<pb::GetPluginInfoResponse> {
+        Ok(pb::GetPluginInfoResponse {
             name: self.name.clone(),
-            version: mooseng_core::limits::VERSION.to_owned(),
+            vendor_version: mooseng_core::limits::VERSION.to_owned(),
         })
     }
 
-    /// The driver has a controller, and expands volumes that are in use.
-    async fn get_plugin_capabilities(&self, _: pb::Empty) -> Result<pb::Capabilities> {
-        let mut found = capabilities(&[1]);
-        found.all.push(pb::Capability { calls: None, expansion: Some(pb::Number { number: 1 }) });
-        Ok(found)
+    async fn get_plugin_capabilities(
+        &self,
+        _: pb::GetPluginCapabilitiesRequest,
+    ) -> Result<pb::GetPluginCapabilitiesResponse> {
+        let controller = Service { r#type: service::Type::ControllerService.into() };
+        let online = VolumeExpansion { r#type: volume_expansion::Type::Online.into() };
+        let kinds = [
+            plugin_capability::Type::Service(controller),
+            plugin_capability::Type::VolumeExpansion(online),
+        ];
+        let capabilities = kinds.map(|kind| pb::PluginCapability { r#type: Some(kind) }).into();
+        Ok(pb::GetPluginCapabilitiesResponse { capabilities })
     }
 
     /// A restart would not bring silent masters back, so the answer is only about this process.
-    async fn probe(&self, empty: pb::Empty) -> Result<pb::Empty> {
-        Ok(empty)
+    async fn probe(&self, _: pb::ProbeRequest) -> Result<pb::ProbeResponse> {
+        Ok(pb::ProbeResponse {})
     }
 }

@@ -4,9 +4,11 @@
 
 use super::cluster::{Cluster, SNAPSHOTS, digest, exports_of, viewed};
 use super::keeper::Keeper;
+use super::pb::node_service_capability::{Rpc, rpc};
+use super::pb::volume_usage::Unit;
 use super::pb::{self, *};
 use super::staged::Record;
-use super::{Result, capabilities, given};
+use super::{Result, given};
 use crate::api::exports::RightsChange;
 use crate::credentials;
 use crate::mount::unmounting;
@@ -32,13 +34,13 @@ pub struct Node {
 }
 
 service! { pb::node_server::Node, Node:
-    node_get_capabilities(Empty) -> Capabilities;
-    node_get_info(Empty) -> Id;
-    node_stage_volume(Staging) -> Empty;
-    node_unstage_volume(Place) -> Empty;
-    node_publish_volume(Publication) -> Empty;
-    node_unpublish_volume(Place) -> Empty;
-    node_get_volume_stats(Place) -> Figures;
+    node_get_capabilities(NodeGetCapabilitiesRequest) -> NodeGetCapabilitiesResponse;
+    node_get_info(NodeGetInfoRequest) -> NodeGetInfoResponse;
+    node_stage_volume(NodeStageVolumeRequest) -> NodeStageVolumeResponse;
+    node_unstage_volume(NodeUnstageVolumeRequest) -> NodeUnstageVolumeResponse;
+    node_publish_volume(NodePublishVolumeRequest) -> NodePublishVolumeResponse;
+    node_unpublish_volume(NodeUnpublishVolumeRequest) -> NodeUnpublishVolumeResponse;
+    node_get_volume_stats(NodeGetVolumeStatsRequest) -> NodeGetVolumeStatsResponse;
 }
 
 fn failed<E: std::fmt::Display>(path: &Path) -> impl Fn(E) -> Status {
@@ -99,49 +101,83 @@ impl Node {
         task.await.flatten().map_err(|error| Status::internal(error.to_string()))?
     }
 
-    /// Staging, figures, and the group of `fsGroup`.
-    async fn node_get_capabilities(&self, _: Empty) -> Result<Capabilities> {
-        Ok(capabilities(&[1, 2, 6]))
+    async fn node_get_capabilities(
+        &self,
+        _: NodeGetCapabilitiesRequest,
+    ) -> Result<NodeGetCapabilitiesResponse> {
+        let calls =
+            [rpc::Type::StageUnstageVolume, rpc::Type::GetVolumeStats, rpc::Type::VolumeMountGroup];
+        let capability = |call: rpc::Type| NodeServiceCapability {
+            r#type: Some(node_service_capability::Type::Rpc(Rpc { r#type: call.into() })),
+        };
+        Ok(NodeGetCapabilitiesResponse { capabilities: calls.map(capability).into() })
     }
 
-    async fn node_get_info(&self, _: Empty) -> Result<Id> {
-        Ok(Id { id: self.name.clone() })
+    async fn node_get_info(&self, _: NodeGetInfoRequest) -> Result<NodeGetInfoResponse> {
+        Ok(NodeGetInfoResponse { node_id: self.name.clone() })
     }
 
-    async fn node_stage_volume(&self, request: Staging) -> Result<Empty> {
-        self.alone(request.staged.clone(), move |node| node.stage(&request)).await.map(|_| Empty {})
+    async fn node_stage_volume(
+        &self,
+        request: NodeStageVolumeRequest,
+    ) -> Result<NodeStageVolumeResponse> {
+        self.alone(request.staging_target_path.clone(), move |node| node.stage(&request)).await?;
+        Ok(NodeStageVolumeResponse {})
     }
 
-    async fn node_unstage_volume(&self, Place { volume, path }: Place) -> Result<Empty> {
-        self.alone(path.clone(), move |node| node.unstage(&volume, &path)).await.map(|()| Empty {})
+    async fn node_unstage_volume(
+        &self,
+        request: NodeUnstageVolumeRequest,
+    ) -> Result<NodeUnstageVolumeResponse> {
+        let NodeUnstageVolumeRequest { volume_id, staging_target_path: path } = request;
+        self.alone(path.clone(), move |node| node.unstage(&volume_id, &path)).await?;
+        Ok(NodeUnstageVolumeResponse {})
     }
 
-    /// The kubelet does not stage again what it has staged once, so this call does if the mount is missing or dead.
-    async fn node_publish_volume(&self, request: Publication) -> Result<Empty> {
-        let Publication { volume, staged, target, usage, .. } = request.clone();
-        given(&target, "target")?;
+    /// The kubelet does not stage again what it has staged once, so this call does if the mount is
+    /// missing or dead.
+    async fn node_publish_volume(
+        &self,
+        request: NodePublishVolumeRequest,
+    ) -> Result<NodePublishVolumeResponse> {
+        given(&request.target_path, "target")?;
+        let staging = NodeStageVolumeRequest {
+            volume_id: request.volume_id.clone(),
+            staging_target_path: request.staging_target_path.clone(),
+            volume_capability: request.volume_capability.clone(),
+        };
         let staged = self
-            .alone(staged.clone(), move |node| node.stage(&Staging { volume, staged, usage }))
+            .alone(staging.staging_target_path.clone(), move |node| node.stage(&staging))
             .await?;
-        self.alone(target, move |_| publish(&staged, &request)).await.map(|()| Empty {})
+        self.alone(request.target_path.clone(), move |_| publish(&staged, &request)).await?;
+        Ok(NodePublishVolumeResponse {})
     }
 
-    async fn node_unpublish_volume(&self, Place { volume, path }: Place) -> Result<Empty> {
-        let (volume, dir) = (given(&volume, "volume")?.to_owned(), point(given(&path, "target")?));
-        self.alone(path, move |_| {
+    async fn node_unpublish_volume(
+        &self,
+        request: NodeUnpublishVolumeRequest,
+    ) -> Result<NodeUnpublishVolumeResponse> {
+        let volume = given(&request.volume_id, "volume")?.to_owned();
+        let dir = point(given(&request.target_path, "target")?);
+        self.alone(request.target_path, move |_| {
             while mount_at(&dir, &volume)?.is_some() {
                 detach(&dir)?;
             }
             match fs::remove_dir(&dir) {
                 Err(error) if error.kind() != ErrorKind::NotFound => Err(failed(&dir)(error)),
-                _ => Ok(Empty {}),
+                _ => Ok(NodeUnpublishVolumeResponse {}),
             }
         })
         .await
     }
 
-    async fn node_get_volume_stats(&self, Place { volume, path }: Place) -> Result<Figures> {
-        let (volume, dir) = (given(&volume, "volume")?, point(given(&path, "path")?));
+    async fn node_get_volume_stats(
+        &self,
+        request: NodeGetVolumeStatsRequest,
+    ) -> Result<NodeGetVolumeStatsResponse> {
+        let volume = given(&request.volume_id, "volume")?;
+        let path = given(&request.volume_path, "path")?;
+        let dir = point(path);
         mount_at(&dir, volume)
             .ok()
             .flatten()
@@ -151,14 +187,14 @@ impl Node {
                 rustix::fs::statvfs(&dir).map_err(failed(&dir))
             })
             .await?;
-        let figure = |unit, total: u64, free: u64| {
+        let usage = |unit: Unit, total: u64, free: u64| {
             let [total, free] = [total, free].map(|it| it.try_into().unwrap_or(i64::MAX));
-            Figure { free, total, used: total - free, unit }
+            VolumeUsage { available: free, total, used: total - free, unit: unit.into() }
         };
-        Ok(Figures {
-            all: vec![
-                figure(1, it.f_blocks * it.f_frsize, it.f_bfree * it.f_frsize),
-                figure(2, it.f_files, it.f_ffree),
+        Ok(NodeGetVolumeStatsResponse {
+            usage: vec![
+                usage(Unit::Bytes, it.f_blocks * it.f_frsize, it.f_bfree * it.f_frsize),
+                usage(Unit::Inodes, it.f_files, it.f_ffree),
             ],
         })
     }
@@ -169,10 +205,14 @@ impl Node {
     }
 
     /// Makes sure that the volume is mounted at its staging path.
-    fn stage(&self, Staging { volume, staged, usage }: &Staging) -> Result<MountEntry> {
-        let (export, shelf, dir) =
-            (self.export_for(volume, staged)?, &self.keeper.shelf, point(staged));
-        let mount = usage
+    fn stage(&self, request: &NodeStageVolumeRequest) -> Result<MountEntry> {
+        let volume = &request.volume_id;
+        let staged = &request.staging_target_path;
+        let export = self.export_for(volume, staged)?;
+        let shelf = &self.keeper.shelf;
+        let dir = point(staged);
+        let mount = request
+            .volume_capability
             .as_ref()
             .ok_or_else(|| Status::invalid_argument("the request names no access mode"))?
             .mount()?;
@@ -181,7 +221,7 @@ impl Node {
             Some(_) => detach(&dir)?,
             None => fs::create_dir_all(&dir).map_err(failed(&dir))?,
         }
-        let mut options = Vec::from_iter(mount.options.iter().flat_map(|it| split_options(it)));
+        let mut options = Vec::from_iter(mount.mount_flags.iter().flat_map(|it| split_options(it)));
         if let Some(own) = options.iter().find(|it| {
             matches!(
                 it.split('=').next(),
@@ -258,17 +298,19 @@ impl Node {
     }
 }
 
-fn publish(staged: &MountEntry, request: &Publication) -> Result<()> {
-    let (usage, dir) = (request.usage.clone().unwrap_or_default(), point(&request.target));
+fn publish(staged: &MountEntry, request: &NodePublishVolumeRequest) -> Result<()> {
+    let capability = request.volume_capability.clone().unwrap_or_default();
+    let dir = point(&request.target_path);
     let has = |entry: &MountEntry, option| entry.options.split(',').any(|it| it == option);
-    let read_only = request.read_only || usage.only_reads() || has(staged, "ro");
-    if let Some(group) = Some(&usage.mount()?.group).filter(|it| !it.is_empty() && !read_only) {
+    let read_only = request.readonly || capability.only_reads() || has(staged, "ro");
+    let group = &capability.mount()?.volume_mount_group;
+    if !group.is_empty() && !read_only {
         let group = group
             .parse()
             .map_err(|_| Status::invalid_argument(format!("the group {group:?} is no number")))?;
         open_to(&staged.point, group).map_err(failed(&staged.point))?;
     }
-    match mount_at(&dir, &request.volume)? {
+    match mount_at(&dir, &request.volume_id)? {
         Some(old) if has(&old, "ro") && !read_only => {
             return Err(Status::already_exists("the volume is published read-only there"));
         }
@@ -277,7 +319,7 @@ fn publish(staged: &MountEntry, request: &Publication) -> Result<()> {
             old.map_or_else(|| fs::create_dir_all(&dir).map_err(failed(&dir)), |_| detach(&dir))?;
             rustix::mount::mount_bind(&staged.point, &dir).map_err(failed(&dir))?;
             // The staged mount may just have ended, and the pod must not get the directory below it.
-            mount_at(&point(&request.target), &request.volume)
+            mount_at(&point(&request.target_path), &request.volume_id)
                 .inspect_err(|_| drop(detach(&dir)))?;
         }
     }

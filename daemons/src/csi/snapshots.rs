@@ -7,20 +7,16 @@ use super::{Result, given, if_found};
 use mooseng_core::pb::{Page, SnapshotRow, VolumeInfo, snapshot_cmd::Kind};
 use tonic::Status;
 
-fn shown(volume: &str, row: &SnapshotRow) -> OneSnapshot {
-    let taken = Some(Time {
-        seconds: row.time_ns / 1_000_000_000,
-        nanos: (row.time_ns % 1_000_000_000) as i32,
-    });
-    let id = [volume, SNAPSHOTS, &String::from_utf8_lossy(&row.name)].concat();
-    OneSnapshot {
-        snapshot: Some(Snapshot {
-            bytes: row.used_bytes.cast_signed(),
-            id,
-            volume: volume.to_owned(),
-            taken,
-            is_ready: true,
+fn shown(volume: &str, row: &SnapshotRow) -> Snapshot {
+    Snapshot {
+        size_bytes: row.used_bytes.cast_signed(),
+        snapshot_id: [volume, SNAPSHOTS, &String::from_utf8_lossy(&row.name)].concat(),
+        source_volume_id: volume.to_owned(),
+        creation_time: Some(Timestamp {
+            seconds: row.time_ns / 1_000_000_000,
+            nanos: (row.time_ns % 1_000_000_000) as i32,
         }),
+        ready_to_use: true,
     }
 }
 
@@ -38,11 +34,16 @@ async fn having(claims: &Claims<'_>, name: &str) -> Result<Vec<VolumeInfo>> {
 }
 
 impl Controller {
-    pub(super) async fn create_snapshot(&self, request: NewSnapshot) -> Result<OneSnapshot> {
-        let (name, claims) = (file_name(given(&request.name, "name")?), self.0.claims().await?);
-        let known = claims.find(&request.volume).await?.unwrap_or_default();
+    pub(super) async fn create_snapshot(
+        &self,
+        request: CreateSnapshotRequest,
+    ) -> Result<CreateSnapshotResponse> {
+        let name = file_name(given(&request.name, "name")?);
+        let volume = &request.source_volume_id;
+        let claims = self.0.claims().await?;
+        let known = claims.find(volume).await?.unwrap_or_default();
         if let Some(old) = known.snapshots.iter().find(|old| old.name == name) {
-            return Ok(shown(&request.volume, old));
+            return Ok(CreateSnapshotResponse { snapshot: Some(shown(volume, old)) });
         }
         let number = |it: &VolumeInfo| it.row.as_ref().map(|row| row.volume);
         if let Some(other) =
@@ -53,19 +54,21 @@ impl Controller {
                 claims.id_of(other)
             )));
         }
-        claims.get(&request.volume).await?;
+        claims.get(volume).await?;
         // With one nonce for all calls, a repeated one finds its snapshot.
         let new = Kind::Take(SnapshotRow { name: name.into(), nonce: 1, ..Default::default() });
-        let taken = claims.at(&request.volume)?.change_snapshot(new).await?;
-        Ok(shown(
-            &request.volume,
-            &taken.ok_or_else(|| Status::aborted("the snapshot was deleted meanwhile"))?,
-        ))
+        let taken = claims.at(volume)?.change_snapshot(new).await?;
+        let taken = taken.ok_or_else(|| Status::aborted("the snapshot was deleted meanwhile"))?;
+        Ok(CreateSnapshotResponse { snapshot: Some(shown(volume, &taken)) })
     }
 
-    pub(super) async fn delete_snapshot(&self, Id { id }: Id) -> Result<Empty> {
-        let Some((volume, name)) = given(&id, "snapshot")?.rsplit_once(SNAPSHOTS) else {
-            return Ok(Empty {});
+    pub(super) async fn delete_snapshot(
+        &self,
+        request: DeleteSnapshotRequest,
+    ) -> Result<DeleteSnapshotResponse> {
+        let Some((volume, name)) = given(&request.snapshot_id, "snapshot")?.rsplit_once(SNAPSHOTS)
+        else {
+            return Ok(DeleteSnapshotResponse {});
         };
         let claims = self.0.claims().await?;
         if claims.find(volume).await?.is_some() {
@@ -73,19 +76,21 @@ impl Controller {
                 claims.at(volume)?.change_snapshot(Kind::Delete(name.to_owned().into())).await,
             )?;
         }
-        Ok(Empty {})
+        Ok(DeleteSnapshotResponse {})
     }
 
     /// The snapshots in the order in which they were taken, without those of schedules. A token is the number of the next one.
     pub(super) async fn list_snapshots(
         &self,
-        Listing { limit, from, volume, snapshot }: Listing,
-    ) -> Result<Snapshots> {
-        let from = if from.is_empty() { Ok(0) } else { from.parse() };
+        request: ListSnapshotsRequest,
+    ) -> Result<ListSnapshotsResponse> {
+        let ListSnapshotsRequest { max_entries, starting_token, source_volume_id, snapshot_id } =
+            request;
+        let from = if starting_token.is_empty() { Ok(0) } else { starting_token.parse() };
         let from: u64 =
             from.map_err(|_| Status::aborted("no page begins at this token: list from the start"))?;
-        let (claims, (of, name)) =
-            (self.0.claims().await?, snapshot.rsplit_once(SNAPSHOTS).unwrap_or((&volume, "")));
+        let claims = self.0.claims().await?;
+        let (of, name) = snapshot_id.rsplit_once(SNAPSHOTS).unwrap_or((&source_volume_id, ""));
         let volumes = match of {
             "" => Vec::from_iter(
                 having(&claims, "").await?.into_iter().map(|it| (claims.id_of(&it), it)),
@@ -96,11 +101,16 @@ impl Controller {
             volumes.iter().flat_map(|(id, it)| it.snapshots.iter().map(move |row| (id, row))),
         );
         all.retain(|(_, row)| {
-            row.id >= from && if snapshot.is_empty() { row.period == 0 } else { row.name == name }
+            row.id >= from
+                && if snapshot_id.is_empty() { row.period == 0 } else { row.name == name }
         });
         all.sort_by_key(|(_, row)| row.id);
-        let rest = all.split_off(if limit > 0 { all.len().min(limit as usize) } else { all.len() });
-        let next = rest.first().map(|(_, row)| row.id.to_string()).unwrap_or_default();
-        Ok(Snapshots { all: all.into_iter().map(|(id, row)| shown(id, row)).collect(), next })
+        let limit = if max_entries > 0 { max_entries as usize } else { usize::MAX };
+        let next_token = all.get(limit).map(|(_, row)| row.id.to_string()).unwrap_or_default();
+        let entries = all
+            .into_iter()
+            .take(limit)
+            .map(|(id, row)| list_snapshots_response::Entry { snapshot: Some(shown(id, row)) });
+        Ok(ListSnapshotsResponse { entries: entries.collect(), next_token })
     }
 }

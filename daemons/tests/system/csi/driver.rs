@@ -2,6 +2,7 @@
 
 use crate::common::cluster::{Cluster, Mount, Options};
 use crate::common::{Daemon, need_fuse, until};
+use mooseng_daemons::csi::pb::volume_capability::{AccessMode, AccessType, access_mode::Mode};
 use mooseng_daemons::csi::pb::*;
 use std::path::PathBuf;
 use tonic::Status;
@@ -18,19 +19,23 @@ pub struct Driver {
 pub struct Pod {
     pub target: Mount,
     pub staged: Mount,
-    pub request: Publication,
+    pub request: NodePublishVolumeRequest,
 }
 
-/// The access mode 5 is for many writers, and 3 for many readers.
-pub fn usage(mode: i32) -> Use {
-    Use { mount: Some(Default::default()), mode: Some(Number { number: mode }) }
+/// A pod's wish to mount a volume in this mode.
+pub fn capability(mode: Mode) -> VolumeCapability {
+    VolumeCapability {
+        access_type: Some(AccessType::Mount(Default::default())),
+        access_mode: Some(AccessMode { mode: mode.into() }),
+    }
 }
 
-pub fn claim(name: &str, least: i64) -> NewVolume {
-    NewVolume {
+/// A claim for many writers.
+pub fn claim(name: &str, required_bytes: i64) -> CreateVolumeRequest {
+    CreateVolumeRequest {
         name: name.into(),
-        size: Some(Size { least, most: 0 }),
-        uses: vec![usage(5)],
+        capacity_range: Some(CapacityRange { required_bytes, limit_bytes: 0 }),
+        volume_capabilities: vec![capability(Mode::MultiNodeMultiWriter)],
         ..Default::default()
     }
 }
@@ -115,42 +120,39 @@ impl Driver {
         &self,
         method: &str,
         request: impl prost::Message + Clone + 'static,
-    ) -> Result<Empty, Status> {
+    ) -> Result<(), Status> {
         self.call(method, request)
     }
 
-    pub fn pod(&self, name: &str, volume: &str, usage: Use) -> Pod {
+    pub fn pod(&self, name: &str, volume: &str, capability: VolumeCapability) -> Pod {
         let mounts = [name, &format!("staged-{volume}")]
             .map(|name| Mount { dir: self.file(name), daemon: None });
         let [target, staged] = mounts.each_ref().map(|it| it.dir.to_str().unwrap().to_owned());
-        let request = Publication {
-            volume: volume.into(),
-            staged: staged.clone(),
-            target,
-            usage: Some(usage),
-            read_only: false,
+        let request = NodePublishVolumeRequest {
+            volume_id: volume.into(),
+            staging_target_path: staged.clone(),
+            target_path: target,
+            volume_capability: Some(capability.clone()),
+            readonly: false,
         };
-        self.ask(
-            "NodeStageVolume",
-            Staging { volume: volume.into(), staged, usage: request.usage.clone() },
-        )
-        .unwrap();
+        let staging = NodeStageVolumeRequest {
+            volume_id: volume.into(),
+            staging_target_path: staged,
+            volume_capability: Some(capability),
+        };
+        self.ask("NodeStageVolume", staging).unwrap();
         self.ask("NodePublishVolume", request.clone()).unwrap();
         let [target, staged] = mounts;
         Pod { target, staged, request }
     }
 
     /// Ends a pod, and tries to end its staged mount.
-    pub fn end(&self, Pod { request, .. }: &Pod) -> Result<Empty, Status> {
-        self.ask(
-            "NodeUnpublishVolume",
-            Place { volume: request.volume.clone(), path: request.target.clone() },
-        )
-        .unwrap();
-        self.ask(
-            "NodeUnstageVolume",
-            Place { volume: request.volume.clone(), path: request.staged.clone() },
-        )
+    pub fn end(&self, Pod { request, .. }: &Pod) -> Result<(), Status> {
+        let NodePublishVolumeRequest { volume_id, staging_target_path, target_path, .. } =
+            request.clone();
+        let unpublish = NodeUnpublishVolumeRequest { volume_id: volume_id.clone(), target_path };
+        self.ask("NodeUnpublishVolume", unpublish).unwrap();
+        self.ask("NodeUnstageVolume", NodeUnstageVolumeRequest { volume_id, staging_target_path })
     }
 }
 

@@ -4,7 +4,14 @@ mod driver;
 
 use crate::common::cluster::mounted;
 use crate::common::{noise, one_line, text, tree, turn, until};
-use driver::{Driver, claim, usage};
+use driver::{Driver, capability, claim};
+use mooseng_daemons::csi::pb::volume_capability::access_mode::Mode::{
+    MultiNodeMultiWriter, MultiNodeReaderOnly,
+};
+use mooseng_daemons::csi::pb::volume_capability::{AccessType, MountVolume};
+use mooseng_daemons::csi::pb::volume_content_source::{
+    SnapshotSource, Type as Source, VolumeSource,
+};
 use mooseng_daemons::csi::pb::*;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File};
@@ -13,8 +20,15 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use tonic::Code;
 
-fn id(id: &str) -> Id {
-    Id { id: id.into() }
+fn deletion(volume_id: &str) -> DeleteVolumeRequest {
+    DeleteVolumeRequest { volume_id: volume_id.into() }
+}
+
+/// A claim of 1 GiB that gets the files of another volume.
+fn clone_of(volume_id: &str, name: &str) -> CreateVolumeRequest {
+    let source = Source::Volume(VolumeSource { volume_id: volume_id.into() });
+    let volume_content_source = Some(VolumeContentSource { r#type: Some(source) });
+    CreateVolumeRequest { volume_content_source, ..claim(name, 1 << 30) }
 }
 
 fn store(path: &Path, len: usize) -> io::Result<()> {
@@ -37,22 +51,23 @@ fn pods_share_a_claim_within_its_size() {
         driver.ask("CreateVolume", claim("a", 2 << 20)).unwrap_err().code(),
         Code::AlreadyExists
     );
-    let wrong = NewVolume { parameters: [("clas".into(), "x".into())].into(), ..claim("b", 1) };
+    let wrong =
+        CreateVolumeRequest { parameters: [("clas".into(), "x".into())].into(), ..claim("b", 1) };
     assert!(driver.ask("CreateVolume", wrong).unwrap_err().message().contains("class, history"));
-    let of_group =
-        Use { mount: Some(Mount { group: "77".into(), options: Vec::new() }), ..usage(5) };
-    let (writer, reader) =
-        (driver.pod("writer", "a", of_group), driver.pod("reader", "a", usage(3)));
+    let mount = MountVolume { volume_mount_group: "77".into(), mount_flags: Vec::new() };
+    let of_group = VolumeCapability {
+        access_type: Some(AccessType::Mount(mount)),
+        ..capability(MultiNodeMultiWriter)
+    };
+    let writer = driver.pod("writer", "a", of_group);
+    let reader = driver.pod("reader", "a", capability(MultiNodeReaderOnly));
     assert_eq!(
         store(&writer.target.path("f"), 3 << 20).unwrap_err().kind(),
         io::ErrorKind::QuotaExceeded
     );
-    driver
-        .ask(
-            "ControllerExpandVolume",
-            Expansion { volume: "a".into(), size: claim("", 8 << 20).size },
-        )
-        .unwrap();
+    let capacity_range = claim("", 8 << 20).capacity_range;
+    let expansion = ControllerExpandVolumeRequest { volume_id: "a".into(), capacity_range };
+    driver.ask("ControllerExpandVolume", expansion).unwrap();
     until("the claim has grown", 10, || store(&writer.target.path("f"), 3 << 20).ok());
     assert_eq!(
         reader.target.path("f").metadata().map(|it| (it.len(), it.gid())).unwrap(),
@@ -62,15 +77,19 @@ fn pods_share_a_claim_within_its_size() {
         store(&reader.target.path("g"), 1).unwrap_err().kind(),
         io::ErrorKind::ReadOnlyFilesystem
     );
-    let place = Place { volume: "a".into(), path: writer.request.target.clone() };
+    let request = NodeGetVolumeStatsRequest {
+        volume_id: "a".into(),
+        volume_path: writer.request.target_path.clone(),
+    };
     until("the figures follow", 10, || {
-        let Figure { total, used, .. } =
-            driver.call::<_, Figures>("NodeGetVolumeStats", place.clone()).unwrap().all[0];
+        let stats: NodeGetVolumeStatsResponse =
+            driver.call("NodeGetVolumeStats", request.clone()).unwrap();
+        let VolumeUsage { total, used, .. } = stats.usage[0];
         ((total, used) == (8 << 20, 3 << 20)).then_some(())
     });
 
     driver.ask("CreateVolume", claim("b", 1 << 20)).unwrap();
-    let confused = Publication { volume: "b".into(), ..writer.request.clone() };
+    let confused = NodePublishVolumeRequest { volume_id: "b".into(), ..writer.request.clone() };
     assert_eq!(driver.ask("NodePublishVolume", confused).unwrap_err().code(), Code::AlreadyExists);
     assert_eq!(driver.end(&writer).unwrap_err().code(), Code::FailedPrecondition);
     driver.end(&reader).unwrap();
@@ -79,8 +98,10 @@ fn pods_share_a_claim_within_its_size() {
     driver.ask("NodePublishVolume", writer.request.clone()).unwrap();
     assert!(writer.target.path("f").exists());
     driver.end(&writer).unwrap();
-    driver.ask("DeleteVolume", id("a")).unwrap();
-    assert_eq!(driver.call::<_, Volumes>("ListVolumes", Listing::default()).unwrap().all.len(), 1);
+    driver.ask("DeleteVolume", deletion("a")).unwrap();
+    let listed: ListVolumesResponse =
+        driver.call("ListVolumes", ListVolumesRequest::default()).unwrap();
+    assert_eq!(listed.entries.len(), 1);
     assert_eq!(driver.cluster.admin("export list").as_array().unwrap().len(), 1);
     for words in [
         "status",
@@ -100,7 +121,7 @@ fn pods_share_a_claim_within_its_size() {
 fn a_snapshot_outlives_its_claim_and_becomes_others() {
     let (_turn, Some(driver)) = (turn(), Driver::start("restore")) else { return };
     driver.ask("CreateVolume", claim("a", 1 << 30)).unwrap();
-    let first = driver.pod("first", "a", usage(5));
+    let first = driver.pod("first", "a", capability(MultiNodeMultiWriter));
     tree::make(&first.target.dir, 60);
     shell(
         &first.target.dir,
@@ -109,15 +130,14 @@ fn a_snapshot_outlives_its_claim_and_becomes_others() {
     let state = |dir: &Path| {
         (tree::hash(dir), shell(dir, "find . -printf '%p %M %U %G %n %T@ %l\\n' | sort"))
     };
-    let taken: OneSnapshot = driver
-        .call("CreateSnapshot", NewSnapshot { volume: "a".into(), name: "s".into() })
-        .unwrap();
-    let (before, snapshot) = (state(&first.target.dir), id(&taken.snapshot.unwrap().id));
-    let of_volume = Some(Source { volume: Some(id("a")), snapshot: None });
-    driver.ask("CreateVolume", NewVolume { source: of_volume, ..claim("clone", 1 << 30) }).unwrap();
+    let request = CreateSnapshotRequest { source_volume_id: "a".into(), name: "s".into() };
+    let taken: CreateSnapshotResponse = driver.call("CreateSnapshot", request).unwrap();
+    let before = state(&first.target.dir);
+    let snapshot_id = taken.snapshot.unwrap().snapshot_id;
+    driver.ask("CreateVolume", clone_of("a", "clone")).unwrap();
     fs::write(first.target.path("g"), "later").unwrap();
     driver.end(&first).unwrap();
-    driver.ask("DeleteVolume", id("a")).unwrap();
+    driver.ask("DeleteVolume", deletion("a")).unwrap();
     let outside = driver.cluster.mount("outside");
     assert_eq!(
         store(&outside.path("k8s/a/late"), 1).unwrap_err().kind(),
@@ -128,28 +148,35 @@ fn a_snapshot_outlives_its_claim_and_becomes_others() {
             .contains("was removed")
     );
 
-    let source = Some(Source { snapshot: Some(snapshot.clone()), volume: None });
+    let source = Source::Snapshot(SnapshotSource { snapshot_id: snapshot_id.clone() });
     let restore = |name, bytes, mode| {
-        driver.ask(
-            "CreateVolume",
-            NewVolume { source: source.clone(), uses: vec![usage(mode)], ..claim(name, bytes) },
-        )
+        let request = CreateVolumeRequest {
+            volume_content_source: Some(VolumeContentSource { r#type: Some(source.clone()) }),
+            volume_capabilities: vec![capability(mode)],
+            ..claim(name, bytes)
+        };
+        driver.ask("CreateVolume", request)
     };
-    assert_eq!(restore("small", 100, 5).unwrap_err().code(), Code::OutOfRange);
-    restore("restored", 1 << 30, 5).unwrap();
-    restore("view", 1 << 30, 3).unwrap();
+    assert_eq!(restore("small", 100, MultiNodeMultiWriter).unwrap_err().code(), Code::OutOfRange);
+    restore("restored", 1 << 30, MultiNodeMultiWriter).unwrap();
+    restore("view", 1 << 30, MultiNodeReaderOnly).unwrap();
+    let snapshot = DeleteSnapshotRequest { snapshot_id };
     assert_eq!(
         driver.ask("DeleteSnapshot", snapshot.clone()).unwrap_err().code(),
         Code::FailedPrecondition
     );
-    let of_view = Some(Source { volume: Some(id("view")), snapshot: None });
-    driver.ask("CreateVolume", NewVolume { source: of_view, ..claim("second", 1 << 30) }).unwrap();
-    for (name, mode) in [("clone", 5), ("second", 5), ("restored", 5), ("view", 3)] {
-        let pod = driver.pod(name, name, usage(mode));
+    driver.ask("CreateVolume", clone_of("view", "second")).unwrap();
+    for (name, mode) in [
+        ("clone", MultiNodeMultiWriter),
+        ("second", MultiNodeMultiWriter),
+        ("restored", MultiNodeMultiWriter),
+        ("view", MultiNodeReaderOnly),
+    ] {
+        let pod = driver.pod(name, name, capability(mode));
         assert_eq!(state(&pod.target.dir), before, "{name}");
-        assert_eq!(fs::write(pod.target.path("g"), name).is_ok(), mode == 5);
+        assert_eq!(fs::write(pod.target.path("g"), name).is_ok(), mode == MultiNodeMultiWriter);
         driver.end(&pod).unwrap();
-        driver.ask("DeleteVolume", id(name)).unwrap();
+        driver.ask("DeleteVolume", deletion(name)).unwrap();
     }
     driver.ask("DeleteSnapshot", snapshot).unwrap();
     until("all volumes have gone", 30, || {
@@ -161,7 +188,8 @@ fn a_snapshot_outlives_its_claim_and_becomes_others() {
 fn a_pod_outlives_each_process_of_the_driver() {
     let (_turn, Some(mut driver)) = (turn(), Driver::start("outlive")) else { return };
     driver.ask("CreateVolume", claim("a", 1 << 30)).unwrap();
-    let (pod, outside) = (driver.pod("pod", "a", usage(5)), driver.cluster.mount("outside"));
+    let pod = driver.pod("pod", "a", capability(MultiNodeMultiWriter));
+    let outside = driver.cluster.mount("outside");
     let mut file = File::create(pod.target.path("f")).unwrap();
     file.lock().unwrap();
     driver.parts.remove(1).kill();
