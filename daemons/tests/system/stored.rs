@@ -4,13 +4,16 @@
 //! files in them. Version 0.1.0 has a master (`m`) and a chunkserver (`c`). Version 0.2.0 (commit 7cbee66, rules 3) has
 //! three masters, of which the last was killed, two chunkservers, the export `home`, a mount that was admitted like it,
 //! and their credentials. Version 0.3.0 (commit 5362a23d, rules 14) has such a group too, and a volume with a quota, a snapshot,
-//! a trash, an ACL and a clone. These keys belong to no other cluster.
+//! a trash, an ACL and a clone. Version 0.4.0 (commit c4317619, rules 15) has such a group with
+//! table files, a user's quota, a cloned volume with its export, and an object of S3 with its key.
+//! These keys belong to no other cluster.
 
 use crate::common::cluster::{Mount, count, mounted};
 use crate::common::{
     Daemon, TempDir, free_ports, json, need_fuse, ok, program, text, turn, until, xattr,
 };
 use std::fs;
+use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
 use std::process::Command;
@@ -91,6 +94,100 @@ fn data_of_version_0_3_0_opens_whole() {
     });
 }
 
+#[test]
+fn data_of_version_0_4_0_opens_whole() {
+    with_stored_group("0.4.0.tar.xz", |temp| {
+        let _daemons = start_group(&temp);
+        let all = mount(&temp, "all", "127.0.0.1:9420");
+        has_files_of_0_4_0(&all);
+        user_has_quota(&all);
+        // This mount may read only the cloned volume, whose bytes lie in the source's chunk.
+        let copy = mount(&temp, "copy", "copy.credential");
+        assert_eq!(fs::read(copy.path("file")).unwrap(), [b'o'; 20_000]);
+        key_reads_object(&temp);
+        assert_eq!(count(&admin(&temp, "check")["violations"], |_| true), 0);
+    });
+}
+
+#[test]
+fn a_group_of_version_0_4_0_is_upgraded_master_by_master() {
+    with_stored_group("0.4.0.tar.xz", |temp| {
+        let [first, second, last, chunkservers @ ..] = DAEMONS;
+        let start = |(name, port)| start_daemon(&temp, name, port);
+        let mut masters = vec![start(first), start(second)];
+        let _chunkservers = chunkservers.map(start);
+        until_chunkservers_serve(&temp);
+        let all = mount(&temp, "all", "127.0.0.1:9420");
+        has_files_of_0_4_0(&all);
+        fs::write(all.path("early"), [b'e'; 20_000]).unwrap();
+        fs::File::open(all.path("early")).unwrap().sync_all().unwrap();
+        let has_raised = |master: &Daemon| master.log().contains("all masters know rules");
+        assert!(!masters.iter().any(has_raised), "the last master may still run 0.4.0");
+
+        masters.push(start(last));
+        until_rules_are_newest(&masters);
+        // Each master also reads what this version has added to its files.
+        for (name, port) in [first, second, last] {
+            masters.remove(0).stop();
+            masters.push(start((name, port)));
+            fs::write(all.path(name), name).unwrap();
+        }
+        let fresh = mount(&temp, "fresh", "127.0.0.1:9420");
+        has_files_of_0_4_0(&fresh);
+        assert_eq!(fs::read(fresh.path("early")).unwrap(), [b'e'; 20_000]);
+        assert_eq!(count(&admin(&temp, "check")["violations"], |_| true), 0);
+    });
+}
+
+fn has_files_of_0_4_0(all: &Mount) {
+    has_all_files(&all.dir);
+    for (name, byte) in [
+        ("home/file", b'n'),
+        ("home/.snapshots/before/file", b'o'),
+        ("copy/file", b'o'),
+        ("data/pail/a/object", b's'),
+    ] {
+        assert_eq!(fs::read(all.path(name)).unwrap(), [byte; 20_000], "{name}");
+    }
+    for name in ["home/file", "copy/file"] {
+        assert_eq!(xattr(&all.path(name), "system.posix_acl_access").len(), 44, "{name}");
+    }
+    let trash = fs::read_dir(all.path("home/.snapshots/trash")).unwrap();
+    let removed = trash.map(|entry| fs::read(entry.unwrap().path()).unwrap());
+    assert_eq!(Vec::from_iter(removed), [[b'r'; 20_000]]);
+}
+
+/// The owner of `home/file` may store 1 MiB in that volume, which has room for more.
+fn user_has_quota(all: &Mount) {
+    let append = |name: &str, bytes: usize| {
+        let mut file = fs::File::options().append(true).create(true).open(all.path(name))?;
+        file.write_all(&vec![b'q'; bytes]).and_then(|()| file.sync_all())
+    };
+    append("home/of-root", 2 << 20).unwrap();
+    // These bytes would fit if the stored 20,000 did not count.
+    let refused = append("home/file", (1 << 20) - 10_000).unwrap_err();
+    assert_eq!(refused.kind(), ErrorKind::QuotaExceeded);
+}
+
+/// A gateway accepts the stored key, and gives the object with the ETag and metadata of its PUT.
+fn key_reads_object(temp: &TempDir) {
+    if !crate::programs::is_installed("boto3", "/usr/bin/python3 -c 'import boto3'") {
+        return;
+    }
+    let _gateway = start(temp, "s3", "mooseng", "s3 serve data.credential");
+    until("the gateway listens", 30, || std::net::TcpStream::connect("127.0.0.1:9426").ok());
+    let script = "import boto3, hashlib
+got = boto3.client('s3', endpoint_url='http://127.0.0.1:9426').get_object(Bucket='pail', Key='a/object')
+body = b's' * 20000
+assert got['Body'].read() == body
+assert got['ETag'].strip('\"') == hashlib.md5(body).hexdigest(), got
+assert got['Metadata'] == {'colour': 'blue'}, got";
+    let mut bash = Command::new("bash");
+    bash.args(["-ec", ". ./key.env; /usr/bin/python3 -c \"$0\"", script]);
+    let output = bash.current_dir(temp.path()).output().unwrap();
+    assert!(output.status.success(), "{}", text(&output.stderr));
+}
+
 /// Runs a test on an unpacked archive, in a network of its own, because a stored group has fixed addresses.
 fn with_stored_group(archive: &'static str, test: fn(TempDir)) {
     let _turn = turn();
@@ -145,13 +242,21 @@ fn start_daemon(temp: &TempDir, name: &str, port: u16) -> Daemon {
 /// Starts the daemons of a stored group, and waits until they serve and follow the newest rules.
 fn start_group(temp: &TempDir) -> Vec<Daemon> {
     let daemons = DAEMONS.map(|(name, port)| start_daemon(temp, name, port));
+    until_rules_are_newest(&daemons);
+    until_chunkservers_serve(temp);
+    daemons.into()
+}
+
+fn until_rules_are_newest(daemons: &[Daemon]) {
     let raised = format!("all masters know rules {}", mooseng_core::limits::RULES);
     until(&raised, 30, || daemons.iter().find(|daemon| daemon.log().contains(&raised)));
+}
+
+fn until_chunkservers_serve(temp: &TempDir) {
     until("the chunkservers serve", 30, || {
         (count(&admin(temp, "status")["servers"], |server| server["alive"] == true) == 2)
             .then_some(())
     });
-    daemons.into()
 }
 
 fn mount(temp: &TempDir, name: &str, source: &str) -> Mount {
