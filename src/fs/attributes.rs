@@ -147,6 +147,16 @@ impl Filesystem {
     }
 
     /// Sets an extended attribute of at most 64 KiB, as setxattr(2) does.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(files: mooseng::fs::Filesystem) -> std::io::Result<()> {
+    /// files.set_xattr("/photo.jpg", "user.place", "Oslo").await?;
+    /// assert_eq!(files.xattr("/photo.jpg", "user.place").await?, b"Oslo");
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn set_xattr(
         &self,
         path: impl AsRef<Path>,

@@ -7,6 +7,24 @@ use mooseng_core::posix::rights::{SEARCH, UNSEEN_GROUPS, User, WRITE, groups_of}
 use std::sync::Arc;
 
 /// A user with its groups and its umask.
+///
+/// # Examples
+///
+/// A server acts for each of its users, with an export that has no `--all-as`:
+///
+/// ```no_run
+/// # async fn example(files: mooseng::fs::Filesystem) -> std::io::Result<()> {
+/// use mooseng::fs::Caller;
+///
+/// let ann = files.as_caller(Caller::new(1000, 1000).groups([2000]).umask(0o077));
+/// ann.write("/home/ann/diary", "private").await?;
+///
+/// let ben = files.as_caller(Caller::new(1001, 1001));
+/// let refused = ben.read("/home/ann/diary").await.unwrap_err();
+/// assert_eq!(refused.kind(), std::io::ErrorKind::PermissionDenied);
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
     pub(super) uid: u32,

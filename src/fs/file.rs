@@ -26,6 +26,26 @@ enum Done {
 /// As with `tokio::fs`, a write may go on in the background, and the next call reports its error. After `flush` or
 /// [`File::close`] every client that opens the file finds the bytes; [`File::sync_all`] makes them durable. A file that is dropped
 /// is closed in the background, and only [`Filesystem::sync_all`](super::Filesystem::sync_all) could report an error of that.
+///
+/// # Examples
+///
+/// ```no_run
+/// # async fn example(files: mooseng::fs::Filesystem) -> std::io::Result<()> {
+/// use std::io::SeekFrom;
+/// use tokio::io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt};
+///
+/// let mut file = files.create("/greeting").await?;
+/// file.write_all(b"hello, world").await?;
+/// file.close().await?;
+///
+/// let mut file = files.open("/greeting").await?;
+/// let mut end = String::new();
+/// file.seek(SeekFrom::End(-5)).await?;
+/// file.read_to_string(&mut end).await?;
+/// assert_eq!(end, "world");
+/// # Ok(())
+/// # }
+/// ```
 pub struct File {
     pub(super) open: Arc<Opened>,
     pub(super) is_writable: bool,

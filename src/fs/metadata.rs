@@ -51,6 +51,18 @@ fn time(ns: i64) -> SystemTime {
 }
 
 /// The attributes of a file.
+///
+/// # Examples
+///
+/// ```no_run
+/// # async fn example(files: mooseng::fs::Filesystem) -> std::io::Result<()> {
+/// let found = files.metadata("/reports/today").await?;
+/// if found.is_file() {
+///     println!("{} bytes of user {}", found.len(), found.uid());
+/// }
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug)]
 pub struct Metadata(pub(super) Attr);
 
@@ -157,6 +169,18 @@ impl DirEntry {
 }
 
 /// The entries of a directory without `.` and `..`, in no particular order. A name that stays meanwhile comes exactly once.
+///
+/// # Examples
+///
+/// ```no_run
+/// # async fn example(files: mooseng::fs::Filesystem) -> std::io::Result<()> {
+/// let mut entries = files.read_dir("/reports").await?;
+/// while let Some(entry) = entries.next_entry().await? {
+///     println!("{}: {} bytes", entry.path().display(), entry.metadata()?.len());
+/// }
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug)]
 pub struct ReadDir {
     files: Filesystem,

@@ -27,6 +27,21 @@ use std::sync::Arc;
 const ATTEMPTS_MAX: u32 = 8;
 
 /// The files of one export, as one [`Caller`] may use them. Clones share their session and their caches.
+///
+/// # Examples
+///
+/// Each task takes a clone, and the program closes the session once:
+///
+/// ```no_run
+/// # async fn example(files: mooseng::fs::Filesystem) -> std::io::Result<()> {
+/// let other = files.clone();
+/// let task = tokio::spawn(async move { other.write("/b", "second").await });
+/// files.write("/a", "first").await?;
+/// task.await??;
+/// files.close().await?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct Filesystem {
     connection: Connection,
@@ -39,6 +54,18 @@ impl Filesystem {
     ///
     /// Fails with `NotFound` or `InvalidData` for the file, with `TimedOut` if no master answers within 30 s, and with
     /// `PermissionDenied` if the masters refuse the credential.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example() -> std::io::Result<()> {
+    /// use mooseng::fs::Filesystem;
+    ///
+    /// let files = Filesystem::connect("data.credential").await?;
+    /// println!("{}", files.read_to_string("/notes/today").await?);
+    /// files.close().await
+    /// # }
+    /// ```
     #[cfg(not(feature = "sim"))]
     pub async fn connect(credential: impl AsRef<std::path::Path>) -> io::Result<Filesystem> {
         let client = mooseng_client::connection::connect(
@@ -64,6 +91,20 @@ impl Filesystem {
     }
 
     /// Returns when all earlier changes of all clones are durable. Fails once for each loss of changes whose calls had succeeded.
+    ///
+    /// # Examples
+    ///
+    /// One call makes many files durable:
+    ///
+    /// ```no_run
+    /// # async fn example(files: mooseng::fs::Filesystem) -> std::io::Result<()> {
+    /// for number in 0..100 {
+    ///     files.write(format!("/parts/{number}"), "content").await?;
+    /// }
+    /// files.sync_all().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn sync_all(&self) -> io::Result<()> {
         let written = self.connection.settled().await;
         Ok(self.client().sync_all().await.map_err(|lost| lost.errno).and(written)?)

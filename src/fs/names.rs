@@ -159,6 +159,19 @@ impl Filesystem {
     }
 
     /// Moves a name and replaces `to`, as rename(2) does. After a crash `to` never shows an older content of the moved file.
+    ///
+    /// # Examples
+    ///
+    /// Readers find the old content or the new one, and never a part:
+    ///
+    /// ```no_run
+    /// # async fn example(files: mooseng::fs::Filesystem) -> std::io::Result<()> {
+    /// files.write("/settings.new", "colour = blue\n").await?;
+    /// files.rename("/settings.new", "/settings").await?;
+    /// files.sync_all().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn rename(&self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
         let (from, to) = (from.as_ref(), to.as_ref());
         self.call(|| async {

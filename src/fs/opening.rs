@@ -11,6 +11,23 @@ use std::path::Path;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// How [`Filesystem::open_with`] opens a file. The options mean what those of `std::fs` do.
+///
+/// # Examples
+///
+/// Programs on several machines can append to one log:
+///
+/// ```no_run
+/// # async fn example(files: mooseng::fs::Filesystem) -> std::io::Result<()> {
+/// use mooseng::fs::OpenOptions;
+/// use tokio::io::AsyncWriteExt;
+///
+/// let options = OpenOptions::new().append(true).create(true).mode(0o640);
+/// let mut log = files.open_with("/events.log", options).await?;
+/// log.write_all(b"started\n").await?;
+/// log.close().await?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Copy, Debug)]
 pub struct OpenOptions {
     read: bool,
