@@ -95,7 +95,7 @@ impl Patience {
         answer: impl Future<Output = T>,
     ) -> Option<T> {
         let left = self.0.lock().get(nth).copied().flatten();
-        let Some(left) = left.filter(|_| guard!(WRITER_WAITS_FOR_SLOW_SERVER, true)) else {
+        let Some(left) = left else {
             return Some(answer.await);
         };
         let (began, mut given, mut answer) = (seam::now(), free(), std::pin::pin!(answer));

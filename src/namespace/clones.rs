@@ -49,9 +49,7 @@ impl State<'_> {
         let added: u64 = pieces.iter().map(|piece| piece.len).sum();
         self.vet_quota(&file.attr, Amount::new(added.saturating_sub(lost.bytes), 0), 0)?;
         self.counters.has_lent |= op.across;
-        if op.source == 0 || guard!(CLONE_KEEPS_BYTES_UNDER_HOLE, true) {
-            self.clear_range(&mut file, (op.off, end))?;
-        }
+        self.clear_range(&mut file, (op.off, end))?;
         for piece in pieces {
             self.place(&mut file, piece)?;
         }

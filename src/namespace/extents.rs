@@ -10,9 +10,9 @@ use super::tables::{Cuts, Deletable, Extents, Inodes, Orphans, Refs, Xattrs};
 use super::usage::Charge;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::{ChunkId, InodeId};
+use mooseng_core::mark;
 use mooseng_core::pb::{self, Attr, ChunkRange, Extent, extent::Source};
 use mooseng_core::posix::clip;
-use mooseng_core::{guard, mark};
 use mooseng_tables::Read;
 
 pub(super) fn end_of(extent: &Extent) -> u64 {
@@ -442,7 +442,7 @@ impl State<'_> {
             inode.row.lingers = false;
             self.free_locks(id)?;
         }
-        if inode.is_gone() && (inode.row.trashed == 0 || !guard!(TRASHED_FILE_IS_PURGED, true)) {
+        if inode.is_gone() && inode.row.trashed == 0 {
             let freed = self.free_all(&mut inode, max)?;
             if !self.remove_if_empty(&inode, true)? {
                 self.save(inode)?;

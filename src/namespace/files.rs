@@ -106,8 +106,7 @@ impl State<'_> {
         let inline = inline.saturating_mul(if logged { LOGGED_FACTOR } else { 1 });
         let extents = extents.saturating_add((inode.attr.allocated + grown) / SECTOR_BYTES);
         // The pieces that one writer has logged must not stop the commits of another.
-        let kept = if guard!(LOGGED_BYTES_STOP_WRITERS, true) { inode.row.inline_bytes } else { 0 };
-        (inline.max(kept), extents)
+        (inline.max(inode.row.inline_bytes), extents)
     }
 
     /// What the inode loses when `[from, to)` is cleared. Each replaced extent is subtracted from `replaceable`; E2BIG if
@@ -319,9 +318,7 @@ impl State<'_> {
     }
 
     fn content_changed(&self, inode: &mut Inode) {
-        if guard!(ETAG_OUTLIVES_CONTENT, true) {
-            inode.row.etag.clear();
-        }
+        inode.row.etag.clear();
         if self.squashed {
             inode.attr.mode = effects::without_privileges(inode.attr.mode);
         }

@@ -3,7 +3,6 @@
 use super::state::{Outcome, State};
 use super::tables::{Cluster, Gate, Masters, RegionSettings};
 use mooseng_core::errno::{Errno, refuse_if};
-use mooseng_core::guard;
 use mooseng_core::ids::{EPOCH_SHIFT, NodeId};
 use mooseng_core::pb::{self, regions_cmd::Kind};
 use mooseng_tables::Read;
@@ -43,9 +42,7 @@ impl State<'_> {
     pub fn begin_epoch(&mut self, epoch: u64) -> Outcome<()> {
         let row = self.db.get::<Cluster>(&0)?.ok_or(Errno::ENOENT)?;
         refuse_if(epoch <= row.cluster_epoch, Errno::EINVAL)?;
-        if guard!(NEW_EPOCH_REUSES_IDS, true) {
-            self.raise_ids(epoch)?;
-        }
+        self.raise_ids(epoch)?;
         self.db.put::<Cluster>(&0, &pb::ClusterRow { cluster_epoch: epoch, ..row.clone() })?;
         if let Some(mut gate) = self.db.get::<Gate>(&0)? {
             // A chunkserver takes no key with a lower number than one that it has.

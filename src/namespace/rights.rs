@@ -211,9 +211,7 @@ fn conceal(found: &mut pb::ExtentsResult) {
 fn lend(info: &mut pb::ChunkInfo, ranges: Vec<pb::Hole>) {
     let open_to = ranges.first().filter(|first| first.from == 0).map_or(0, |first| first.end);
     info.chunk.iter_mut().for_each(|chunk| chunk.committed_len = chunk.committed_len.min(open_to));
-    if guard!(CLONE_OPENS_WHOLE_CHUNK, true) {
-        info.lent = ranges;
-    }
+    info.lent = ranges;
 }
 
 /// Restricts the tickets for those chunks of a file that belong to a volume outside of the grant (rule Y5).

@@ -9,10 +9,10 @@ use mooseng_client::{Manner, NewFile, with_umask};
 use mooseng_core::backoff::Backoff;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
+use mooseng_core::mark;
 use mooseng_core::pb::{self, About, Condition, FileKind, ObjectAction, ObjectResult};
 use mooseng_core::posix::objects::{EMPTY_ETAG, derived_etag};
 use mooseng_core::seam::BoxFuture;
-use mooseng_core::{guard, mark};
 use prost::Message;
 use std::ops::Range;
 use std::time::Duration;
@@ -199,7 +199,7 @@ impl Writer {
     ) -> Result<()> {
         let Some(from) = source.open.as_ref().filter(|_| !range.is_empty()) else { return Ok(()) };
         as_gateway(self.file()?.copy_from(from, range, to)).await?;
-        if guard!(COPY_MIXES_CONTENTS, true) { source.vet().await } else { Ok(()) }
+        source.vet().await
     }
 
     /// Gives the object its key, with the ETag in `about`. Every gateway and mount finds it afterwards.

@@ -152,12 +152,12 @@ impl Contact {
     /// `node` has accepted `vote` in an append that left at `sent`, and has promised to vote for no other master for
     /// this time.
     pub fn note_answer(&self, vote: Vote, node: u64, sent: Mono, promise: Duration) {
-        let percent = if guard!(LEADER_LEASE_WITHOUT_MARGIN, true) { LEASE_PERCENT } else { 100 };
+        let lease = promise * LEASE_PERCENT / 100;
         let mut state = self.state.lock();
         if state.note_vote(vote) {
             let follower = state.followers.entry(node).or_default();
             follower.confirmed = follower.confirmed.max(Some(sent));
-            follower.loyal_until = follower.loyal_until.max(Some(sent + promise * percent / 100));
+            follower.loyal_until = follower.loyal_until.max(Some(sent + lease));
         }
         drop(state);
         self.changed.notify_waiters();

@@ -9,7 +9,6 @@ use mooseng_core::{guard, pb};
 use mooseng_wal::{Wal, WalError};
 use mooseng_wire::{CallError, Refusal, RefusalCode};
 use openraft::{EntryPayload, Membership};
-use std::cmp::Ordering as Is;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -35,10 +34,12 @@ impl Epoch {
     /// Refuses a caller of another epoch. The refusal names no term: the caller would stand above it, and its entries
     /// would replace those of this master.
     pub fn check(&self, callers: u64) -> Result<(), Refusal> {
-        let code = match callers.cmp(&self.own) {
-            Is::Less if guard!(EPOCHS_EXCHANGE_ENTRIES, true) => RefusalCode::Superseded,
-            Is::Greater => RefusalCode::WrongNode,
-            _ => return Ok(()),
+        let code = if guard!(EPOCHS_EXCHANGE_ENTRIES, callers < self.own) {
+            RefusalCode::Superseded
+        } else if callers > self.own {
+            RefusalCode::WrongNode
+        } else {
+            return Ok(());
         };
         Err(Refusal::new(
             code,

@@ -116,9 +116,7 @@ async fn hand_over(core: &Core, near: &[u64]) {
         }
     };
     // The follower stands in spite of its promise, and the call may reach it at any later time (rule L1).
-    if guard!(LEADER_LEASE_KEPT_IN_HANDOVER, true) {
-        core.peers.contact.renounce(term.0);
-    }
+    core.peers.contact.renounce(term.0);
     // After any other error the follower may have received the call, so its election may come.
     if let Err(CallError::Refused(refusal)) = ask_to_stand(core, term, node, last).await {
         tracing::info!(node, %refusal, "a follower refused to stand for election");

@@ -385,9 +385,7 @@ impl Core {
     async fn handle_committed(&self, peer: &Peer, request: &Incoming) -> Result<Outgoing, Refusal> {
         let request = request.decode::<calls::Committed>()?;
         self.check(peer, &envelope!(request))?;
-        if guard!(DEPOSED_LEADER_CONFIRMS_INDEX, true) {
-            self.read_index().await.map_err(refusal)?;
-        }
+        self.read_index().await.map_err(refusal)?;
         Ok(Outgoing::new::<calls::Committed>(&pb::CommittedReply { index: self.applied().0 }))
     }
 

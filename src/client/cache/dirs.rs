@@ -297,10 +297,7 @@ impl Dir {
 
     /// Must be called before a name is recorded.
     fn unpack(&mut self) {
-        let Some(packed) = self.packed.take_if(|_| guard!(PACKED_NAME_OUTLIVES_REMOVAL, true))
-        else {
-            return;
-        };
+        let Some(packed) = self.packed.take() else { return };
         packed.names(0).for_each(|it| self.put(it.cookie, &it.name, it.target));
         self.order.join(packed.range.start, packed.range.end);
         self.complete |= self.order.is_whole();

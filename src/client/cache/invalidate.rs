@@ -2,7 +2,6 @@
 
 use super::Cache;
 use super::inode::{Inode, InodeState};
-use mooseng_core::guard;
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{self, op};
 
@@ -92,10 +91,8 @@ impl Cache {
     /// The cluster has begun a new epoch, whose change counters may be lower than the cached ones, or equal for other
     /// content (rule R4). That counts as a loss, so that the kernel drops its pages.
     pub fn forget_history(&self) {
-        if guard!(OLD_EPOCH_BYTES_KEPT, true) {
-            for inode in self.table.all() {
-                inode.lock().attr.iter_mut().for_each(|attr| attr.change = 0);
-            }
+        for inode in self.table.all() {
+            inode.lock().attr.iter_mut().for_each(|attr| attr.change = 0);
         }
         self.drop_clean();
         self.dirty.lose();

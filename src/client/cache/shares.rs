@@ -132,9 +132,7 @@ impl Shares {
                 let _ = tokio::time::timeout(left, self.changed.notified()).await;
                 continue;
             }
-            if guard!(KERNEL_KEEPS_LAPSED_SHARES, true) {
-                self.revoke(Revoked::All).into_iter().for_each(|rest| drop(seam::spawn(rest)));
-            }
+            self.revoke(Revoked::All).into_iter().for_each(|rest| drop(seam::spawn(rest)));
             self.changed.notified().await;
         }
     }

@@ -9,7 +9,7 @@ use mooseng_core::ids::InodeId;
 use mooseng_core::pb::Attr;
 use mooseng_core::posix::rights::is_searchable;
 use mooseng_core::seam::{Mono, now};
-use mooseng_core::{guard, mark, shrunk};
+use mooseng_core::{mark, shrunk};
 use std::collections::BTreeMap;
 use std::mem::take;
 use std::sync::atomic::Ordering;
@@ -225,9 +225,7 @@ impl Frontend {
                 mark!("renamed name was out of date in the kernel");
                 wrong.push(to.clone());
             }
-            if guard!(RENAME_LOSES_PROMISE, true) {
-                promises.names.insert(to.clone(), Promise { revoked_by: 0, ..promise });
-            }
+            promises.names.insert(to.clone(), Promise { revoked_by: 0, ..promise });
         }
         drop(promises);
         self.revoker.doubt(&wrong);

@@ -9,7 +9,7 @@ use mooseng_core::ids::LogIndex;
 use mooseng_core::pb::query::Query as Kind;
 use mooseng_core::posix::rights::subject;
 use mooseng_core::seam::{self, Mono, Mutex, MutexGuard};
-use mooseng_core::{guard, mark, maybe, pb, shrunk};
+use mooseng_core::{mark, maybe, pb, shrunk};
 use mooseng_wire::{Direction, calls};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -260,7 +260,7 @@ impl Queries {
                 self.masters.clock.heard(reply.time_ns, sent);
                 self.masters.nearest.heard(request.session, reply.term, reply.index);
                 let age = Duration::from_millis(reply.age_ms.into());
-                let asked = if guard!(TTL_IGNORES_ANSWER_AGE, true) { sent - age } else { sent };
+                let asked = sent - age;
                 let basis = Basis { asked, index: LogIndex(reply.index), shares: reply.shares };
                 let mut batch = batch.into_iter();
                 for (result, waiting) in reply.results.into_iter().zip(batch.by_ref()) {

@@ -7,7 +7,6 @@ use crate::handles::reported_errors::Reporter;
 use crate::session::Operation;
 use crate::types::Handle;
 use mooseng_core::errno::{Errno, refuse_if};
-use mooseng_core::guard;
 use mooseng_core::ids::{InodeId, NthSession};
 use mooseng_core::pb::{CloneOp, op::Op};
 use mooseng_core::posix::Feature;
@@ -31,9 +30,7 @@ impl Client {
         refuse_if(!source.readable(), Errno::EBADF)?;
         let session = self.prepare_range(&target).await?;
         source.check_lock(|| session)?;
-        if guard!(CLONE_MISSES_DIRTY_SOURCE, true) {
-            self.writeback.commit_all(&source.inode).await?;
-        }
+        self.writeback.commit_all(&source.inode).await?;
         if source.inode.id == target.inode.id {
             // The first steps may move the end of the source.
             self.refresh_size(&source.inode).await?;
@@ -86,9 +83,7 @@ impl Client {
         refuse_if(!self.session.masters_have(Feature::Clones), Errno::EOPNOTSUPP)?;
         let session = self.session.for_writing().await?;
         open.check_lock(|| session)?;
-        if guard!(DIRTY_BYTES_COVER_CLONE, true)
-            && let Err(errno) = self.writeback.commit_all(&open.inode).await
-        {
+        if let Err(errno) = self.writeback.commit_all(&open.inode).await {
             // This call reports the failure, so that a later fsync does not repeat it.
             return open.failure(&open.inode.lock(), Reporter::SyncOrWrite).and(Err(errno));
         }

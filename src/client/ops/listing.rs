@@ -394,7 +394,7 @@ impl Client {
             (first, answer, cookie) = (Some(page), next, end);
         }
         let page = self.record_page(ino, cookie, answer);
-        first.filter(|_| guard!(LISTING_SKIPS_PAGES_READ_AHEAD, true)).map_or(page, Ok)
+        first.map_or(page, Ok)
     }
 
     async fn ask_page(

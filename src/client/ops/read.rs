@@ -130,9 +130,7 @@ impl Client {
                     // The mover changes the extents of many chunks at once, so all of the range are forgotten.
                     let mut state = inode.lock();
                     state.file().extents.forget_chunk(chunk);
-                    if guard!(READ_FORGETS_ONE_CHUNK, true) {
-                        state.file().extents.forget_stored(off, len);
-                    }
+                    state.file().extents.forget_stored(off, len);
                     // A follower may name the same extents again.
                     age = Duration::ZERO;
                 }

@@ -77,7 +77,7 @@ impl Notices {
         let rest = (!rest.is_empty()).then(|| seam::spawn(join_all(rest).map(drop)));
         cache.shares.renew(relied_from(&news, asked));
         self.heard.received = news.last;
-        match rest.filter(|_| guard!(NOTICE_ACKNOWLEDGED_BEFORE_KERNEL, true)) {
+        match rest {
             Some(task) => self.dropping.push_back((news.last, task)),
             None if self.dropping.is_empty() => self.heard.acknowledged = news.last,
             None => {}

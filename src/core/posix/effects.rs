@@ -123,8 +123,7 @@ pub fn new_inode(dir: &Attr, op: &CreateOp, at: Moment) -> Result<InodeRow, Errn
         attr.rdev = op.rdev;
     }
     if let Some(default) = dir.default_acl.filter(|_| kind != FileKind::Symlink) {
-        let umasked =
-            if guard!(UMASK_BINDS_UNDER_DEFAULT_ACL, true) { op.umasked & 0o777 } else { 0 };
+        let umasked = op.umasked & 0o777;
         attr.mode = (attr.mode | umasked) & (default.mode | !0o777);
         attr.default_acl = is_dir.then_some(default);
         attr.has_acl = (default.extended || is_dir).then_some(default.extended);

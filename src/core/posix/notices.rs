@@ -39,7 +39,6 @@ pub fn caused(op: &Op, result: &OpResult, index: LogIndex) -> impl Iterator<Item
         Unlink(op) => [dir, lost(victim.or(attr), op.parent, &op.name), None, None],
         Rmdir(op) => [dir, lost(victim.or(attr), op.parent, &op.name), None, None],
         Rename(op) => {
-            let victim = victim.filter(|_| crate::guard!(REPLACED_FILE_NOT_NOTICED, true));
             let moved = lost(attr, op.parent, &op.name);
             [dir, changed(result.new_parent), moved, lost(victim, op.new_parent, &op.new_name)]
         }

@@ -1,7 +1,6 @@
 //! Claims let one task at a time work on a chunk, and bound the number of such tasks.
 
 use crate::Shared;
-use mooseng_core::guard;
 use mooseng_core::ids::{ServerId, Term};
 use mooseng_core::limits::Limits;
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,10 +42,8 @@ pub(crate) enum Load {
 impl Load {
     fn most(&self, limits: &Limits) -> usize {
         match self {
-            Load::Repair if guard!(REPAIRS_BOUND_FOR_CLUSTER, true) => {
-                (CLAIMS_MAX * 3 / 4).min(limits.proposals_waiting_max / 2)
-            }
-            Load::Repair | Load::Target(_) => limits.repairs_at_once,
+            Load::Repair => (CLAIMS_MAX * 3 / 4).min(limits.proposals_waiting_max / 2),
+            Load::Target(_) => limits.repairs_at_once,
             Load::Source(_) => limits.repairs_at_once * READS_PER_REPAIR,
             Load::CopyInto(_) => limits.repairs_at_once * 2,
         }

@@ -78,7 +78,7 @@ fn read(
         sums.insert(range, row.sum);
     }
     // A replica that counts as bad may be good again, which only its entry in a report shows.
-    for chunk in bad.iter().filter(|_| guard!(DIGEST_HIDES_RECOVERED_REPLICA, true)) {
+    for chunk in bad {
         if let Some(sum) = sums.get_mut(&(chunk >> bits))
             && view.contains::<ServerChunks>(&(server, ChunkId(*chunk)))?
         {

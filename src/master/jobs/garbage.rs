@@ -47,7 +47,6 @@ const SERVERS: usize = 8;
 /// A bound of a round for this cluster. It grows `times_max` times at most, to leave claims and the leader's thread to others.
 fn scaled(shared: &Shared, bound: usize, times_max: usize) -> usize {
     let servers = shared.leader_state().beats.count(&shared.limits);
-    let times_max = if guard!(DELETIONS_BOUND_FOR_CLUSTER, true) { times_max } else { 1 };
     (bound * servers / SERVERS).clamp(bound, bound * times_max)
 }
 

@@ -8,7 +8,6 @@ use crate::leadership::upkeep;
 use crate::{Shared, chunkservers};
 use mooseng_core::erasure::Layout;
 use mooseng_core::errno::Errno;
-use mooseng_core::guard;
 use mooseng_core::ids::{ChunkId, ServerId, Term};
 use mooseng_core::limits::{Limits, MOVE_BYTES_PER_SECOND};
 use mooseng_core::pb::{self, proposal::Kind};
@@ -128,8 +127,7 @@ impl MoverLink {
         let paced = (pace::limit(&self.shared) / MOVE_BYTES_PER_SECOND) as usize;
         let leader = self.shared.leader_state();
         let workers = leader.beats.all().filter(|(_, beat)| beat.copies).count();
-        let most = if guard!(MOVER_RUNS_ONE_JOB, true) { JOBS_MAX } else { 1 };
-        (workers / 2).min(paced).clamp(1, most)
+        (workers / 2).min(paced).clamp(1, JOBS_MAX)
     }
 
     /// The server that should fill this chunk: one in its region that is not to `avoid`, and that is least often among the

@@ -10,7 +10,7 @@ use mooseng_core::ids::{InodeId, SessionId, Term};
 use mooseng_core::limits::Limits;
 use mooseng_core::pb::{self, Attr, FileKind, op::Op, query_result::Result as Found};
 use mooseng_core::seam::{self, Mono, Mutex};
-use mooseng_core::{guard, shrunk};
+use mooseng_core::shrunk;
 use mooseng_raft::{Applied, Taken};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -111,9 +111,7 @@ impl DirectoryReaders {
     /// A follower is about to get a confirmed index, by which it answers queries that this record does not see. What
     /// mounts learn from them expires as if they had asked now.
     pub(crate) fn lose_track(&self) {
-        if guard!(FOLLOWER_READERS_IGNORED, true) {
-            self.state.lock().complete_since = seam::now();
-        }
+        self.state.lock().complete_since = seam::now();
     }
 
     fn with<T>(&self, term: Term, act: impl FnOnce(&mut State, Mono) -> T) -> T {

@@ -145,7 +145,7 @@ impl Shares {
         if std::mem::replace(&mut self.has_inherited, true) {
             return;
         }
-        for session in sessions.iter().filter(|_| guard!(NEW_LEADER_FORGETS_SHARES, true)) {
+        for session in sessions {
             self.begin(*session, self.began);
             self.unknown.insert(*session, self.began + NOTICE_WAIT_MAX);
         }
@@ -171,10 +171,8 @@ impl Shares {
         mark!("all shares of a session taken back");
         self.begin(session, old.watched);
         self.sharers.entry(session).and_modify(|new| new.has_watched = old.has_watched);
-        if guard!(SHARES_DROPPED_WITHOUT_NOTICE, true) {
-            let until = self.unknown.entry(session).or_default();
-            *until = old.deadline().max(*until);
-        }
+        let until = self.unknown.entry(session).or_default();
+        *until = old.deadline().max(*until);
     }
 
     /// The session's client has said that it relies on no share.

@@ -18,7 +18,7 @@ use mooseng_core::ids::ServerId;
 use mooseng_core::pb::{self, op};
 use mooseng_core::posix::Feature;
 use mooseng_core::seam::Mono;
-use mooseng_core::{guard, mark, maybe, posix};
+use mooseng_core::{mark, maybe, posix};
 use mooseng_namespace::tables::{Counters, Removals, Snapshots};
 use mooseng_tables::{Read, TableError};
 use mooseng_wire::Refusal;
@@ -60,9 +60,7 @@ pub(super) fn refused(shared: &Shared, needed: usize) -> Result<Option<Duration>
         || upkeep(shared).keep_ms() > 0;
     let has_job = shared.raft.has(Feature::History);
     let (demand, now) = (&mut shared.leader_state().demand, clock());
-    if guard!(HISTORY_IGNORES_WRITERS, true) {
-        demand.refused.insert(needed, now);
-    }
+    demand.refused.insert(needed, now);
     let has_hope = may_hold_room || demand.gave_way.is_some_and(|(at, _)| now.since(at) < patience);
     Ok((has_job && has_hope && demand.hopeless.is_none_or(|from| needed < from))
         .then_some(patience))

@@ -30,8 +30,7 @@ impl State<'_> {
             for ((_, off, inode, at), row) in
                 self.to_move(ChunkId(run.chunk), (run.off, end), cmd.class, most - moved)?
             {
-                let skip = if guard!(MOVE_FORGETS_OFFSET, true) { off - run.off } else { 0 };
-                let from = run.donor_off.saturating_add(skip);
+                let from = run.donor_off.saturating_add(off - run.off);
                 match inode {
                     PAST => self.redirect_past(row, &donor, from)?,
                     _ => self.redirect((inode, at), &donor, from)?,
@@ -79,11 +78,6 @@ impl State<'_> {
         let mut inode = Inode::from_row(self.db.get::<Inodes>(&key.0)?.ok_or(Errno::EIO)?);
         let parts = self.in_donor(&old, inode.attr.volume, donor, from)?;
         refuse_if(inode.id() == donor.id(), Errno::EINVAL)?;
-        let since = if guard!(MOVE_HIDES_EXTENT_FROM_SNAPSHOTS, true) {
-            since
-        } else {
-            self.counters.newest_snapshot
-        };
         self.unlink_extent(&mut inode, &old)?;
         for part in &parts {
             self.link_extent(&mut inode, part, since)?;

@@ -5,7 +5,6 @@ use crate::state::{Inode, Outcome, State};
 use crate::tables::{Counters, Expiry, Inodes, Removals, Trash, Volumes};
 use crate::volumes::outwards;
 use mooseng_core::errno::{Errno, refuse_if};
-use mooseng_core::guard;
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{self, History};
 use mooseng_core::posix::Feature;
@@ -84,8 +83,7 @@ impl State<'_> {
             })?;
         }
         let has_others = inode.attr.nlink > 1 && !inode.is_dir();
-        if history < History::Removals || (has_others && !guard!(TRASH_KEEPS_ONLY_LAST_NAME, true))
-        {
+        if history < History::Removals {
             return Ok(());
         }
         let mut time_ns = self.counters.time_ns.max(self.counters.trash_ns + 1);

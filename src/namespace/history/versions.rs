@@ -4,7 +4,6 @@ use crate::state::{Inode, State};
 use crate::tables::{Extents, Kept, Past, Refs, Snapshots};
 use crate::volumes::outwards;
 use bytes::{Buf, BufMut};
-use mooseng_core::guard;
 use mooseng_core::ids::{ChunkId, InodeId};
 use mooseng_core::pb::{self, extent::Source};
 use mooseng_tables::{Key, Read, Table, TableError, decode_row};
@@ -196,9 +195,7 @@ impl State<'_> {
         };
         if let Some((inode, extent)) = extent_of(&key, &past)? {
             self.counters.past_bytes += extent.len;
-            if let Some(Source::Chunk(at)) =
-                extent.source.filter(|_| guard!(PAST_EXTENT_HAS_NO_REFERENCE, true))
-            {
+            if let Some(Source::Chunk(at)) = extent.source {
                 let (inode, file_off) = (inode.get(), extent.file_off);
                 let row = pb::RefRow { len: extent.len, inode, file_off, until: scope.until };
                 self.db.insert::<Refs>(&(ChunkId(at.chunk), at.off, PAST, serial), &row)?;

@@ -32,9 +32,7 @@ impl State<'_> {
         };
         refuse_if(old.as_ref().is_some_and(|(entry, _)| entry.kind() != kind), wrong)?;
         let etag = old.as_ref().map(|(_, inode)| inode.etag()).unwrap_or_default();
-        if let Some(condition) =
-            op.condition.as_ref().filter(|_| guard!(CONDITION_LEFT_TO_GATEWAY, true))
-        {
+        if let Some(condition) = &op.condition {
             condition.vet(&etag)?;
         }
         match (op.action(), old) {

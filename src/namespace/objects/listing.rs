@@ -40,7 +40,6 @@ impl<'a> Level<'a> {
         for (at, _) in first.iter().enumerate().filter(|(_, byte)| **byte <= b'/') {
             if let Some(entry) = read.get::<Dentries>(&(dir, first[..at].to_vec()))?
                 && entry.kind() == FileKind::Directory
-                && (first[at] == b'/' || guard!(PAGE_FORGETS_WAITING_DIR, true))
             {
                 waiting.push(([&first[..at], b"/"].concat(), InodeId(entry.inode), entry.kind()));
             }

@@ -208,10 +208,7 @@ impl State<'_> {
             None => true,
         };
         self.each_account(volume, |Account { row, .. }| {
-            fits &= fits_in(
-                row,
-                row.room(row.promised.filter(|_| guard!(PROMISED_ROOM_IS_FREE, true))),
-            );
+            fits &= fits_in(row, row.room(row.promised));
         })?;
         refuse_if(!fits, Errno::EDQUOT)?;
         Ok(allowed.into_iter().try_for_each(|(owner, old, new)| {

@@ -85,9 +85,7 @@ impl State<'_> {
         all.iter().try_fold(Amount::new(u64::MAX, u64::MAX), |room, who| {
             let own = account
                 .of_owner(*who, self.db.get::<Owners>(&(volume, who.0))?.unwrap_or_default());
-            Ok(room.least(
-                own.room(own.promised.filter(|_| guard!(OWNERS_PROMISED_ROOM_IS_FREE, true))),
-            ))
+            Ok(room.least(own.room(own.promised)))
         })
     }
 

@@ -52,7 +52,7 @@ impl FileState {
     pub fn taken(shown: Shown, from: &KernelPages) -> FileState {
         let sizes = |all: &[u64]| all.try_into().map_or(Sizes::only(shown.least), Sizes);
         FileState {
-            pages_to: if guard!(SUCCESSOR_FORGETS_PAGES, true) { from.pages_to } else { 0 },
+            pages_to: from.pages_to,
             inherited: from.inherited.map(|opener| (opener != 0).then_some(Handle(opener))),
             tail: from.tail.map(|end| Tail { end, has_old_bytes: from.has_old_bytes }),
             is_read: from.is_read,

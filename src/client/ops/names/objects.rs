@@ -10,7 +10,7 @@ use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{self, Attr, op::Op, query::Query, query_result::Result as Found};
 use mooseng_core::posix::Feature;
-use mooseng_core::{fault, guard, seam};
+use mooseng_core::{fault, seam};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -122,9 +122,7 @@ impl Client {
 
     /// Changes an object. The bytes of a new one are committed first (rule B5).
     pub async fn change_object(&self, op: pb::ObjectOp) -> Result<pb::OpResult, Errno> {
-        if let Some(inode) = self.cache.table.get(InodeId(op.inode))
-            && guard!(OBJECT_NAMED_BEFORE_BYTES, true)
-        {
+        if let Some(inode) = self.cache.table.get(InodeId(op.inode)) {
             self.writeback.commit_to_name(&inode).await?;
         }
         self.session.run(Op::Object(op)).await

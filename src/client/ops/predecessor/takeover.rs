@@ -91,10 +91,8 @@ impl Client {
         }));
         self.handles.take_over(self.session.current().nth, from, &self.cache.table, now);
         self.handles.dirs.recount(now);
-        if guard!(SUCCESSOR_FORGETS_LOCKS, true) {
-            from.locks.iter().for_each(|lock| self.cache.locks.inherit(*lock, false));
-            from.doubtful_locks.iter().for_each(|lock| self.cache.locks.inherit(*lock, true));
-        }
+        from.locks.iter().for_each(|lock| self.cache.locks.inherit(*lock, false));
+        from.doubtful_locks.iter().for_each(|lock| self.cache.locks.inherit(*lock, true));
         from.losses.iter().for_each(|inode| self.cache.losses.add(InodeId(*inode)));
         *self.cache.dirty.untold.lock() =
             Untold { bytes: from.untold_bytes, changes: from.untold_changes };

@@ -4,7 +4,6 @@ use crate::Shared;
 use crate::admin::failure::Failure;
 use crate::admin::files::{Walk, walk};
 use bytes::Bytes;
-use mooseng_core::guard;
 use mooseng_core::pb::{
     self, access_request::Kind as Access, admin_call::Call, snapshot_cmd, volume_request,
 };
@@ -47,9 +46,7 @@ impl<'a> Manager<'a> {
                     ..
                 })) => {
                     self.vet_path(it.base, &it.path)?;
-                    if guard!(MANAGER_CLONES_ANY_VOLUME, true) {
-                        self.vet_path(*source_base, &source.path)?;
-                    }
+                    self.vet_path(*source_base, &source.path)?;
                 }
                 _ => self.vet_path(it.base, &it.path)?,
             },
