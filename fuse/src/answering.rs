@@ -25,7 +25,7 @@ const TICK: Duration = Duration::from_millis(250);
 /// The result of a request's work.
 pub(crate) trait Outcome: Send + 'static {
     /// What the kernel would have closed later, had it got this result.
-    fn opened(&self, _: Call) -> Option<Opened> {
+    fn opened(&self, _: Call) -> Option<OpenHandle> {
         None
     }
 }
@@ -34,7 +34,7 @@ pub(crate) trait Outcome: Send + 'static {
 type Work<T> = Pin<Box<dyn Future<Output = Result<T, Errno>> + Send>>;
 
 /// A file or directory that the client has opened for the kernel.
-pub(crate) enum Opened {
+pub(crate) enum OpenHandle {
     File(InodeId, Handle),
     Directory(u64),
 }
@@ -209,18 +209,18 @@ impl MooseFilesystem {
 impl Shared {
     /// An orphan has ended. The client believes that the kernel has applied its result, so the kernel must drop what
     /// it has cached of the inode.
-    async fn clear_up(&self, call: Call, opened: Option<Opened>) {
+    async fn clear_up(&self, call: Call, opened: Option<OpenHandle>) {
         if matches!(call.kind, Kind::Write | Kind::Setattr | Kind::Other | Kind::Open | Kind::Lock)
         {
             self.frontend.orphaned(call.ino).await;
         }
         match opened {
-            Some(Opened::File(ino, handle)) => {
+            Some(OpenHandle::File(ino, handle)) => {
                 let mut call = call;
                 call.ino = ino;
                 self.frontend.release(call, handle).await;
             }
-            Some(Opened::Directory(handle)) => self.frontend.close_directory(call, handle),
+            Some(OpenHandle::Directory(handle)) => self.frontend.close_directory(call, handle),
             None => {}
         }
     }

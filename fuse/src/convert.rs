@@ -2,7 +2,7 @@
 
 use fuser::{FileAttr, FileType, FopenFlags, INodeNo, StatxAttr, TimeOrNow};
 use mooseng_client::SetTime;
-use mooseng_client::kernel::{Cacheable, Opened};
+use mooseng_client::kernel::{Cacheable, OpenedFile};
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{Attr, FileKind};
@@ -106,7 +106,7 @@ pub(crate) fn set_time(time: TimeOrNow) -> SetTime {
     SetTime::At(at.clamp(i128::from(i64::MIN), i128::from(i64::MAX)) as i64)
 }
 
-pub(crate) fn open_flags(file: &Opened) -> FopenFlags {
+pub(crate) fn open_flags(file: &OpenedFile) -> FopenFlags {
     let mut out = FopenFlags::empty();
     if file.direct {
         out |= FopenFlags::FOPEN_DIRECT_IO | FopenFlags::FOPEN_PARALLEL_DIRECT_WRITES;

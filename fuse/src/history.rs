@@ -1,4 +1,4 @@
-//! Requests about snapshots whose answer depends on the system call behind them (rules X5, X10). The kernel does not name that
+//! Requests about snapshots whose answer depends on the system call behind them (invariants X5, X10). The kernel does not name that
 //! call, so this reads it from `/proc`. That needs the right to trace the caller; without it the call counts as one that only reads.
 
 use crate::callers;

@@ -1,6 +1,6 @@
 //! Opens directories and lists them.
 
-use crate::answering::{Opened, Outcome};
+use crate::answering::{OpenHandle, Outcome};
 use crate::convert::{errno, file_attr, file_type};
 use crate::filesystem::MooseFilesystem;
 use crate::shared::Shared;
@@ -58,8 +58,8 @@ impl ListReply for ReplyDirectoryPlus {
 impl Outcome for Vec<ListedEntry> {}
 
 impl Outcome for OpenedDir {
-    fn opened(&self, _: Call) -> Option<Opened> {
-        Some(Opened::Directory(self.handle))
+    fn opened(&self, _: Call) -> Option<OpenHandle> {
+        Some(OpenHandle::Directory(self.handle))
     }
 }
 

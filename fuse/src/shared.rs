@@ -10,7 +10,7 @@ use bytes::Bytes;
 use fuser::{FileHandle, Generation, ReplyAttr, ReplyCreate, ReplyData, ReplyEmpty};
 use fuser::{ReplyEntry, ReplyOpen, ReplyStatx, ReplyWrite, ReplyXattr};
 use mooseng_client::Client;
-use mooseng_client::kernel::{Cacheable, Call, Frontend, Opened};
+use mooseng_client::kernel::{Cacheable, Call, Frontend, OpenedFile};
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
 use mooseng_core::seam::Mutex;
@@ -82,15 +82,15 @@ impl Outcome for u64 {}
 impl Outcome for Bytes {}
 impl Outcome for Vec<Bytes> {}
 
-impl Outcome for Opened {
-    fn opened(&self, call: Call) -> Option<answering::Opened> {
-        Some(answering::Opened::File(call.ino, self.handle))
+impl Outcome for OpenedFile {
+    fn opened(&self, call: Call) -> Option<answering::OpenHandle> {
+        Some(answering::OpenHandle::File(call.ino, self.handle))
     }
 }
 
-impl Outcome for (Cacheable, Opened) {
-    fn opened(&self, _: Call) -> Option<answering::Opened> {
-        Some(answering::Opened::File(InodeId(self.0.attr.inode), self.1.handle))
+impl Outcome for (Cacheable, OpenedFile) {
+    fn opened(&self, _: Call) -> Option<answering::OpenHandle> {
+        Some(answering::OpenHandle::File(InodeId(self.0.attr.inode), self.1.handle))
     }
 }
 
@@ -138,14 +138,14 @@ pub(crate) fn attr_with_birth(reply: ReplyStatx, outcome: Result<Cacheable, Errn
     }
 }
 
-pub(crate) fn opened(reply: ReplyOpen, outcome: Result<Opened, Errno>) {
+pub(crate) fn opened(reply: ReplyOpen, outcome: Result<OpenedFile, Errno>) {
     match outcome {
         Ok(file) => reply.opened(FileHandle(file.handle.0), open_flags(&file)),
         Err(error) => reply.error(errno(error)),
     }
 }
 
-pub(crate) fn created(reply: ReplyCreate, outcome: Result<(Cacheable, Opened), Errno>) {
+pub(crate) fn created(reply: ReplyCreate, outcome: Result<(Cacheable, OpenedFile), Errno>) {
     match outcome {
         Ok((new, file)) => {
             let (handle, flags) = (FileHandle(file.handle.0), open_flags(&file));

@@ -482,9 +482,9 @@ impl Machine {
         }
         loop {
             match self.commit_to_chunk(client, inode, (off, data)) {
-                // The chunk was sealed or repaired meanwhile (rule A3), so the bytes go into another one.
+                // The chunk was sealed or repaired meanwhile (invariant A3), so the bytes go into another one.
                 Err(Errno::ECANCELED) => self.clients[client].chunk = None,
-                // The commit would replace too many extents (rule A9), so it is split.
+                // The commit would replace too many extents (invariant A9), so it is split.
                 Err(Errno::E2BIG) => {
                     let (first, rest) = data.split_at(data.len() / 2);
                     self.write(client, inode, (off, first), draw)?;

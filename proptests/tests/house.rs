@@ -1,5 +1,5 @@
 //! Rules for sources and docs that the compiler does not check: imports inside the client and the master, sizes of files and folders,
-//! marks of open work, vague words, references to the protocol's rules, and the form of the manual.
+//! marks of open work, vague words, references to the protocol's invariants, and the form of the manual.
 #![expect(clippy::disallowed_methods, reason = "these tests read the repository")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,12 +20,12 @@ const LINES_MAX: usize = 800;
 const FILES_MAX: usize = 25;
 /// Most words in a cell of a table.
 const CELL_WORDS_MAX: usize = 25;
-/// The pages that state the rules of the protocol.
-const RULES_PAGES: [&str; 4] = [
-    "docs/internals/rules.md",
-    "docs/internals/file-rules.md",
-    "docs/internals/sharing-rules.md",
-    "docs/internals/upkeep-rules.md",
+/// The pages that state the invariants of the protocol.
+const INVARIANTS_PAGES: [&str; 4] = [
+    "docs/internals/invariants.md",
+    "docs/internals/file-invariants.md",
+    "docs/internals/sharing-invariants.md",
+    "docs/internals/upkeep-invariants.md",
 ];
 
 /// Words that hide who does what. They are written in two parts here, because this file is checked too.
@@ -248,15 +248,15 @@ fn cells_of_tables_are_short() {
 }
 
 #[test]
-fn the_guide_names_no_test_rule_or_commit() {
+fn the_guide_names_no_test_invariant_or_commit() {
     let mut guide = pages();
-    let rules = RULES_PAGES.map(|page| guide[page].as_str()).concat();
+    let invariants = INVARIANTS_PAGES.map(|page| guide[page].as_str()).concat();
     guide.retain(|path, _| path.starts_with("docs/guide/"));
-    let rules = stated_rules(&rules);
+    let invariants = stated_invariants(&invariants);
     let is_internal = |word: &str| {
         let is_test = word.contains("::") && word.contains('_');
         let is_hex = word.len() == 7 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
-        is_test || rules.contains(word) || (is_hex && word.parse::<u32>().is_err())
+        is_test || invariants.contains(word) || (is_hex && word.parse::<u32>().is_err())
     };
     let found = lines_that(&guide, |line| {
         line.split(|c: char| !c.is_alphanumeric() && !"_:".contains(c)).any(is_internal)
@@ -340,33 +340,34 @@ fn vague_words_are_found() {
     assert_eq!(found("liquid for USER"), Some(UNIX_USER));
 }
 
-/// The rules that a page states. Each has a heading, as in `### A1: ...`.
-fn stated_rules(page: &str) -> BTreeSet<&str> {
+/// The invariants that a page states. Each has a heading, as in `### A1: ...`.
+fn stated_invariants(page: &str) -> BTreeSet<&str> {
     page.lines()
         .filter_map(|line| line.strip_prefix("### ")?.split(':').next())
-        .filter(|tag| is_rule(tag))
+        .filter(|tag| is_invariant(tag))
         .collect()
 }
 
-/// Whether a word is the name of a rule: a letter and a number.
-fn is_rule(word: &str) -> bool {
+/// Whether a word is the name of an invariant: a letter and a number.
+fn is_invariant(word: &str) -> bool {
     let number = word.strip_prefix(|c: char| c.is_ascii_uppercase()).unwrap_or_default();
     !number.is_empty() && number.bytes().all(|b| b.is_ascii_digit())
 }
 
-/// The names that follow the word "rule" or "rules" in a text, with their line numbers. A list of names may have
+/// The names that follow the word "invariant" or "invariants" in a text, with their line numbers. A list of names may have
 /// commas, "and", "or" and "to", and may go on in the next line of a comment.
-fn named_rules(text: &str) -> Vec<(usize, &str)> {
+fn named_invariants(text: &str) -> Vec<(usize, &str)> {
     let (mut named, mut expected) = (Vec::new(), false);
     for (number, line) in (1..).zip(text.lines()) {
         for text in line.split_whitespace() {
             let word = text.trim_matches(|c: char| !c.is_alphanumeric());
-            if is_rule(word) {
+            if is_invariant(word) {
                 named.extend(expected.then_some((number, word)));
                 expected &= text.ends_with(|c: char| c.is_alphanumeric() || c == ',');
             } else if !word.is_empty() {
                 let goes_on = expected && matches!(word, "and" | "or" | "to");
-                expected = goes_on || matches!(word, "rule" | "rules" | "Rule" | "Rules");
+                expected = goes_on
+                    || matches!(word, "invariant" | "invariants" | "Invariant" | "Invariants");
             }
         }
     }
@@ -374,27 +375,30 @@ fn named_rules(text: &str) -> Vec<(usize, &str)> {
 }
 
 #[test]
-fn named_rules_are_stated_in_the_protocol() {
+fn named_invariants_are_stated_in_the_protocol() {
     let files = files(&["rs", "md", "proto"]);
-    let rules = RULES_PAGES.map(|page| files[page].as_str()).concat();
-    let stated = stated_rules(&rules);
-    assert!(stated.len() > 15, "rules of {RULES_PAGES:?}: {stated:?}");
+    let invariants = INVARIANTS_PAGES.map(|page| files[page].as_str()).concat();
+    let stated = stated_invariants(&invariants);
+    assert!(stated.len() > 15, "invariants of {INVARIANTS_PAGES:?}: {stated:?}");
     let mut unknown = Vec::new();
     for (path, text) in &files {
-        let named = named_rules(text).into_iter().filter(|(_, rule)| !stated.contains(rule));
-        unknown.extend(named.map(|(line, rule)| format!("{path}:{line}: rule {rule}")));
+        let named =
+            named_invariants(text).into_iter().filter(|(_, invariant)| !stated.contains(invariant));
+        unknown
+            .extend(named.map(|(line, invariant)| format!("{path}:{line}: invariant {invariant}")));
     }
     assert!(
         unknown.is_empty(),
-        "{RULES_PAGES:?} do not state these rules:\n{}",
+        "{INVARIANTS_PAGES:?} do not state these invariants:\n{}",
         unknown.join("\n")
     );
 }
 
 #[test]
-fn references_to_rules_are_found() {
+fn references_to_invariants_are_found() {
     let page = "## Chunks\n### A1: A sync names what it covers\n### Reasons\n";
-    assert_eq!(stated_rules(page), BTreeSet::from(["A1"]));
-    let comment = "/// Plants M26 (rules A1, A2\n    /// and B1): O7. Rule A3 holds, A4 too.";
-    assert_eq!(named_rules(comment), [(1, "A1"), (1, "A2"), (2, "B1"), (2, "A3")]);
+    assert_eq!(stated_invariants(page), BTreeSet::from(["A1"]));
+    let comment =
+        "/// Plants M26 (invariants A1, A2\n    /// and B1): O7. Invariant A3 holds, A4 too.";
+    assert_eq!(named_invariants(comment), [(1, "A1"), (1, "A2"), (2, "B1"), (2, "A3")]);
 }

@@ -35,7 +35,7 @@ fn planted_bugs_are_caught() {
     }
     let hits = marks::hits();
     for mark in [
-        "commit refused by rule A3",
+        "commit refused by invariant A3",
         "truncation left to the purge",
         "inode left to the purge",
         "chunk opened again by request",

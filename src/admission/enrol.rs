@@ -1,4 +1,4 @@
-//! The newcomer's side of an admission (rule H3).
+//! The newcomer's side of an admission (invariant H3).
 
 use super::{Keeper, NotAdmitted, master_credential, refresh};
 use bytes::Bytes;
@@ -203,7 +203,7 @@ impl Keeper {
         for master in self.masters() {
             match self.call(&self.pool, &master, &request_for(&credential)).await {
                 Ok(reply) => {
-                    // The word of one master does not change the roster (rule H2).
+                    // The word of one master does not change the roster (invariant H2).
                     let roster = self.trust().credential().roster.clone();
                     return Ok(Credential { roster, ..signed(&credential, reply)? });
                 }

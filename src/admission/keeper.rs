@@ -373,7 +373,7 @@ fn check_fits(credential: &Credential, process: &Process) -> Result<(), String> 
     }
 }
 
-/// Asks the masters at these addresses for their roster, and takes the one that rule H2 allows. `survivor` is
+/// Asks the masters at these addresses for their roster, and takes the one that invariant H2 allows. `survivor` is
 /// [`Admission::survivor`].
 pub async fn refresh(
     pool: &Arc<Pool>,
@@ -453,7 +453,7 @@ pub async fn refresh(
 }
 
 /// Takes the roster of a restored master, which is in no earlier roster. So an administrator must have named its whole
-/// key (rule U2). Returns whether the roster was taken.
+/// key (invariant U2). Returns whether the roster was taken.
 fn follow_restored(
     trust: &Trust,
     answers: &vouch::Answers,

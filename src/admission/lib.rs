@@ -30,12 +30,12 @@ pub struct Admission {
     /// The token of `--join`.
     pub token: Option<pb::JoinToken>,
     /// The daemon joins by its settings alone, as at every boot. Its directory may then be an empty mount point, so it takes the
-    /// place of no daemon that the cluster knows (rule A2).
+    /// place of no daemon that the cluster knows (invariant A2).
     pub is_unattended: bool,
     /// The open export that a mount wants; empty for any.
     pub export: String,
     /// The short key of a master that has gone on alone, and that an administrator wants the process to follow; the
-    /// whole key of a restored one; or empty (rules R4 and U2).
+    /// whole key of a restored one; or empty (invariants R4 and U2).
     pub survivor: String,
     /// The credentials that this user has on this machine.
     pub shelf: Option<Shelf>,

@@ -1,4 +1,4 @@
-//! Copies ranges of chunks into an open one, for the mover (rule U5). It runs in a chunkserver, and has no session: the leader's
+//! Copies ranges of chunks into an open one, for the mover (invariant U5). It runs in a chunkserver, and has no session: the leader's
 //! command brings the tickets for exactly these chunks.
 
 use super::encode::{Packer, Rope, ShardPayload, stripes};
@@ -89,7 +89,7 @@ impl Copier<'_> {
         Ok(())
     }
 
-    /// The range of the append that begins at `at`. It suits the slowest link (rule N2).
+    /// The range of the append that begins at `at`. It suits the slowest link (invariant N2).
     fn piece(&self, at: u64, end: u64) -> Range<u64> {
         let (layout, sites) = (self.target.layout, self.target.sites().iter());
         let paced =

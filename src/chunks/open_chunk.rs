@@ -46,7 +46,7 @@ struct State {
     len: u64,
     /// Number of logical bytes that are durable on every server.
     durable: u64,
-    /// The incarnation of each server when it acknowledged the appends (rule A1).
+    /// The incarnation of each server when it acknowledged the appends (invariant A1).
     incarnations: Vec<Option<u64>>,
     /// Whether the client has given the chunk up.
     failed: bool,
@@ -68,7 +68,7 @@ struct State {
 pub struct OpenChunk {
     /// Its number.
     pub id: ChunkId,
-    /// The epoch of its set of replicas when it was opened. Commits name it (rule A3).
+    /// The epoch of its set of replicas when it was opened. Commits name it (invariant A3).
     pub epoch: u64,
     /// How it is stored.
     pub layout: Layout,

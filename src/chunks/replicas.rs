@@ -2,7 +2,7 @@
 //!
 //! Every block is checked against its CRC, which covers chunk, shard and block number, before it is used. If a
 //! replica fails, is too short or does not match its CRCs, the client reads another one; a damaged one is also reported
-//! for repair. If a server takes much longer than reads usually do, the client asks the others meanwhile (rule N3).
+//! for repair. If a server takes much longer than reads usually do, the client asks the others meanwhile (invariant N3).
 
 mod stripes;
 
@@ -26,7 +26,7 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
-/// Most pieces under way on links that are crowded or unknown, because these may all be this machine's own (rule N2).
+/// Most pieces under way on links that are crowded or unknown, because these may all be this machine's own (invariant N2).
 const PIECES_MAX: usize = 8;
 /// Most long reads under way on one slow link. The second one keeps it busy between two calls of the first.
 const TURNS_MAX: usize = 2;
@@ -55,7 +55,7 @@ pub enum Bad {
     Unreadable,
     /// The server did not answer, is busy, or wants a newer ticket.
     Silent,
-    /// The range is a hole, so the reader's extents are out of date (rule A6).
+    /// The range is a hole, so the reader's extents are out of date (invariant A6).
     Hole,
 }
 
@@ -175,7 +175,7 @@ impl Replicas {
         }
     }
 
-    /// How many bytes the link of the last read carries in a moment (rule N2).
+    /// How many bytes the link of the last read carries in a moment (invariant N2).
     pub fn piece(&self) -> u64 {
         self.piece.load(Ordering::Relaxed)
     }
@@ -194,7 +194,7 @@ impl Replicas {
         info.sites.iter().for_each(|site| _ = self.queue(site));
     }
 
-    /// How many windows a long stream should read ahead to keep all servers busy (rule N4). One window suffices for three, and
+    /// How many windows a long stream should read ahead to keep all servers busy (invariant N4). One window suffices for three, and
     /// for any number behind a slow link of this machine.
     pub fn windows(&self) -> u64 {
         let is_roomy = guard!(READER_KEEPS_ONE_WINDOW, self.is_roomy.load(Ordering::Relaxed));
@@ -561,7 +561,7 @@ impl Replicas {
 
 /// Which of two replicas' failures decides what the reader does. A hole is certain, and ends the read. After a silent
 /// server or a disk error the reader tries again, because these may pass, even if another replica is damaged for good.
-/// So it does if a replica is missing beside a damaged one, because its disk may just have moved (rule A11). The chunk is
+/// So it does if a replica is missing beside a damaged one, because its disk may just have moved (invariant A11). The chunk is
 /// gone only if every replica is.
 fn worse(a: Bad, b: Bad) -> Bad {
     let may_have_moved = (a.min(b), a.max(b)) == (Bad::Gone, Bad::Corrupt);

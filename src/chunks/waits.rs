@@ -1,6 +1,6 @@
 //! Finds the chunkservers that delay this mount's writes. A write goes to several servers at once, so their times can be
 //! compared whatever its size is. The leader adds up the findings of all mounts, and a writer leaves a server that
-//! holds it up (rule N3).
+//! holds it up (invariant N3).
 
 use super::open_chunk::Site;
 use futures_util::stream::FuturesUnordered;

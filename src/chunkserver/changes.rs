@@ -1,4 +1,4 @@
-//! Adds and removes the disks of a running chunkserver, and takes back those that were missing at its start (rules D1 and D3).
+//! Adds and removes the disks of a running chunkserver, and takes back those that were missing at its start (invariants D1 and D3).
 
 use super::drives::{Drive, Drives};
 use super::starting::{self, Opening};

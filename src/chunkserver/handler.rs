@@ -107,7 +107,7 @@ fn check_ticket(
     shared.tickets.check(peer, ticket, &replica.unwrap_or_default(), right)
 }
 
-/// Refuses a master's command if a command of a higher term has arrived before (rule A2).
+/// Refuses a master's command if a command of a higher term has arrived before (invariant A2).
 fn obey(shared: &Shared, term: u64) -> Result<(), Refusal> {
     if shared.terms.obey(Term(term)) {
         return Ok(());
@@ -118,7 +118,7 @@ fn obey(shared: &Shared, term: u64) -> Result<(), Refusal> {
     Err(Refusal::new(RefusalCode::StaleTerm, what))
 }
 
-/// Refuses an append that was meant for another server, or for an earlier incarnation of this one (rule A2).
+/// Refuses an append that was meant for another server, or for an earlier incarnation of this one (invariant A2).
 ///
 /// This address may have belonged to another server before, for example until the machine got a new disk. The masters
 /// would never look for that server's replica here, but the client would count it as stored.
@@ -163,7 +163,7 @@ async fn append(shared: &Shared, peer: &Peer, request: Incoming) -> Result<Outgo
 }
 
 /// Makes a replica durable. Refused if another incarnation of this server acknowledged the bytes, or if the replica is
-/// shorter than the client needs (rule A1).
+/// shorter than the client needs (invariant A1).
 async fn sync(shared: &Shared, peer: &Peer, request: &Incoming) -> Result<Outgoing, Refusal> {
     let question = request.decode::<calls::Sync>()?;
     check_ticket(shared, peer, &question.ticket, question.replica, Right::Write)?;

@@ -1,4 +1,4 @@
-//! Opens a disk for a chunkserver, and probes it regularly (rule D2).
+//! Opens a disk for a chunkserver, and probes it regularly (invariant D2).
 
 use super::drives::{Drive, State};
 use mooseng_core::limits::Limits;

@@ -1,6 +1,6 @@
 //! Builds a shard from the replicas of other servers: by copying one, or for k+m chunks by combining any `k` shards.
 //! Every block is verified when it is read from a source, and again after it was written, before the new replica counts
-//! (rule A7). The shard is built in pieces, so that memory is bounded for every layout.
+//! (invariant A7). The shard is built in pieces, so that memory is bounded for every layout.
 //!
 //! Between regions the leader asks for one *slice* at a time, and the rebuild rests in between. Within a
 //! region it rests only if a slow link has used up most of the command's time.
@@ -229,7 +229,7 @@ impl Rebuild<'_> {
         Ok(Some(seam::blocking(move || build.finish()).await.map_err(refusal)?))
     }
 
-    /// Length of the piece that begins at `at`. It suits the slowest link to a chosen source (rule N2).
+    /// Length of the piece that begins at `at`. It suits the slowest link to a chosen source (invariant N2).
     fn piece_bytes(&self, chosen: &Chosen, at: u64) -> usize {
         let piece =
             |index: &usize| self.shared.pool.piece(&self.sources[*index].address, Direction::In);
@@ -363,7 +363,7 @@ fn verified(id: ReplicaId, at: u64, data: &[u8], crcs: &[u32]) -> Option<Vec<boo
 
 /// Computes a piece of the target and adds it to the build. A block that is a hole in one source becomes a hole of the
 /// target, even if other servers have not punched it yet: holes are whole stripes, and committed before any server
-/// punches them (rule A6).
+/// punches them (invariant A6).
 fn write(
     mut build: Build,
     combination: &Combination,

@@ -1,5 +1,5 @@
 //! A report of this server's replicas. It first narrows the chunk ids down to the ranges in which the leader's digests differ from
-//! the server's own, and then lists the replicas in these (rule A13).
+//! the server's own, and then lists the replicas in these (invariant A13).
 
 use super::{Shared, handler};
 use mooseng_core::checksum::{DIGEST_LEVELS, REPORT_RANGES_MAX, replica_digest};

@@ -1,5 +1,5 @@
 //! Replicas that should leave their disks: all those of a disk that an administrator drains, and some of a disk that is fuller
-//! than its neighbours (rule D3). The heartbeats name them, and the leader has them rebuilt.
+//! than its neighbours (invariant D3). The heartbeats name them, and the leader has them rebuilt.
 
 use super::Shared;
 use super::drives::Drive;

@@ -1,4 +1,4 @@
-//! Claims and opens the disks at a start. A disk that fails or does not answer stops no server that has another one (rule D1).
+//! Claims and opens the disks at a start. A disk that fails or does not answer stops no server that has another one (invariant D1).
 
 use super::ChunkserverConfig;
 use super::drives::Drive;

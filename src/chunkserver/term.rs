@@ -1,4 +1,4 @@
-//! The highest Raft term that a master has named to this server. The server refuses commands of lower terms (rule A2),
+//! The highest Raft term that a master has named to this server. The server refuses commands of lower terms (invariant A2),
 //! so that a deposed leader cannot delete or cut replicas that its successor has just created.
 
 use super::drives::Drives;

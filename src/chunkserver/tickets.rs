@@ -1,4 +1,4 @@
-//! The ticket keys of this server, and the check of tickets (rule H5). The keys come with the leader's answers and are
+//! The ticket keys of this server, and the check of tickets (invariant H5). The keys come with the leader's answers and are
 //! never stored.
 
 use mooseng_core::limits::Limits;

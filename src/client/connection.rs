@@ -71,8 +71,8 @@ impl Connection {
     }
 
     /// Takes over an open file.
-    pub fn opened(&self, inode: u64, handle: Handle) -> Opened {
-        Opened { connection: self.clone(), inode: InodeId(inode), handle }
+    pub fn opened(&self, inode: u64, handle: Handle) -> OwnedFile {
+        OwnedFile { connection: self.clone(), inode: InodeId(inode), handle }
     }
 
     /// Waits until the client has all accepted writes. Returns the first error that no file has reported.
@@ -85,20 +85,20 @@ impl Connection {
 }
 
 /// An open file, which is closed when it is dropped.
-pub struct Opened {
+pub struct OwnedFile {
     pub connection: Connection,
     pub inode: InodeId,
     pub handle: Handle,
 }
 
-impl Opened {
+impl OwnedFile {
     pub fn client(&self) -> &Client {
         &self.connection.client
     }
 
     /// Starts a write that goes on when the file is dropped. The last one must have ended.
     pub fn write_behind(
-        self: Arc<Opened>,
+        self: Arc<OwnedFile>,
         at: u64,
         bytes: Bytes,
         manner: Manner,
@@ -118,7 +118,7 @@ impl Opened {
     /// number, which is smaller at the end of the source.
     pub async fn copy_from(
         &self,
-        source: &Opened,
+        source: &OwnedFile,
         range: Range<u64>,
         to: u64,
     ) -> Result<u64, Errno> {
@@ -155,7 +155,7 @@ impl Opened {
     }
 }
 
-impl Drop for Opened {
+impl Drop for OwnedFile {
     fn drop(&mut self) {
         let _ = self.connection.dropped.send(self.handle);
     }

@@ -72,7 +72,7 @@ pub fn block_crcs(chunk: ChunkId, shard: u8, first_block: u32, data: &[u8]) -> V
         .collect()
 }
 
-/// Levels of ranges that have a digest (rule A13). Part of the disk format.
+/// Levels of ranges that have a digest (invariant A13). Part of the disk format.
 pub const DIGEST_LEVELS: u32 = 3;
 /// Most ranges in which a report lists replicas.
 pub const REPORT_RANGES_MAX: usize = 16 << 10;

@@ -17,7 +17,7 @@ use std::io;
 const MAGIC: [u8; 4] = *b"MNGr";
 const VERSION: u16 = 1;
 /// Version of a master's superblock record if its tables follow apply rules that version 0.1.0 of the program does not
-/// know (rule V3). That program refuses such a record, and so does not apply the log by older rules.
+/// know (invariant V3). That program refuses such a record, and so does not apply the log by older rules.
 pub const SUPERBLOCK_WITH_RULES: u16 = 2;
 /// Bytes before a record's body.
 pub const HEADER_BYTES: usize = 16;

@@ -1,4 +1,4 @@
-//! How full a server or a disk is, and from which difference on replicas move (rule U4).
+//! How full a server or a disk is, and from which difference on replicas move (invariant U4).
 
 /// Moves begin when a server or a disk is this much fuller than another, in millionths.
 pub const BEGIN_PPM: u64 = 50_000;

@@ -68,11 +68,11 @@ ids! {
 }
 
 /// The bits from this one on of a Raft term, of a roster's version and of a ticket key's number are the cluster's
-/// epoch. So each of them is higher than all that masters of earlier epochs can reach (rule R4).
+/// epoch. So each of them is higher than all that masters of earlier epochs can reach (invariant R4).
 pub const EPOCH_SHIFT: u32 = 32;
 
 impl Term {
-    /// The epoch of the cluster that this term belongs to (rule R4).
+    /// The epoch of the cluster that this term belongs to (invariant R4).
     pub const fn epoch(self) -> u64 {
         self.0 >> EPOCH_SHIFT
     }

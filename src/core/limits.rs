@@ -45,18 +45,18 @@ pub const DIRS_EXAMINED_AT_ONCE: usize = 16;
 /// How long a client waits for the leader's answer to a Watch beyond the time that the call may wait for news. The
 /// leader ends its wait so early that half of this time is left to confirm its lead and to answer.
 pub const WATCH_ANSWER_TIME: Duration = Duration::from_secs(1);
-/// A mount relies on its shares for this long after it has sent a Watch that the leader has answered (rule S9).
+/// A mount relies on its shares for this long after it has sent a Watch that the leader has answered (invariant S9).
 pub const SHARES_RELIED_ON: Duration = Duration::from_secs(2);
 /// The leader waits this long at most for a mount to acknowledge a notice. The time beyond [`SHARES_RELIED_ON`] is for
 /// that mount to empty its kernel's caches, and for clocks that differ in speed.
 pub const NOTICE_WAIT_MAX: Duration = Duration::from_millis(2500);
 
-/// Number of the newest apply rules that this program knows (rule V1). docs/internals/rules.md lists what each number
+/// Number of the newest apply rules that this program knows (invariant V1). docs/internals/invariants.md lists what each number
 /// changed. Version 0.1.0 of the program has no such number and counts as 0.
 pub const RULES: u32 = 16;
 /// Most holes of a chunk. If more of its ranges are unreferenced, only the largest become holes.
 pub const HOLES_MAX: usize = 1024;
-/// A gateway uses the secret of a key for so long after it has asked for it (rule W4).
+/// A gateway uses the secret of a key for so long after it has asked for it (invariant W4).
 pub const SECRET_RELIED_ON: Duration = Duration::from_secs(1);
 /// How fast bytes move for balance, compaction and conversion for each chunkserver, unless an administrator says.
 pub const MOVE_BYTES_PER_SECOND: u64 = 8 << 20;
@@ -87,12 +87,12 @@ pub struct Limits {
     pub election_min: Duration,
     /// Election timeout, upper end.
     pub election_max: Duration,
-    /// Whether the leader answers reads by its lease (rule L1). Otherwise it asks a majority for each, which is right
+    /// Whether the leader answers reads by its lease (invariant L1). Otherwise it asks a majority for each, which is right
     /// even if its clock stands still, as that of a virtual machine does while its host stops it.
     pub leader_lease: bool,
     /// Deadline of one append call between masters.
     pub append_deadline: Duration,
-    /// A master whose wall clock is further than this from the masters' median should not lead (rule B3).
+    /// A master whose wall clock is further than this from the masters' median should not lead (invariant B3).
     pub clock_off_max: Duration,
     /// Time between two checks of the cluster's health by a master. With 0 there are no events, samples and metrics of
     /// the cluster.

@@ -2,7 +2,7 @@
 
 use super::{Caller, Metadata};
 use bytes::Bytes;
-use mooseng_client::connection::{Opened, PIECE_BYTES};
+use mooseng_client::connection::{OwnedFile, PIECE_BYTES};
 use mooseng_client::{Manner, SetAttr};
 use mooseng_core::errno::{Errno, refuse_if};
 use mooseng_core::seam::{BoxFuture, Mutex};
@@ -47,7 +47,7 @@ enum Done {
 /// # }
 /// ```
 pub struct File {
-    pub(super) open: Arc<Opened>,
+    pub(super) open: Arc<OwnedFile>,
     pub(super) is_writable: bool,
     caller: Arc<Caller>,
     appends: bool,
@@ -57,7 +57,7 @@ pub struct File {
 }
 
 impl File {
-    pub(super) fn new(open: Opened, caller: Arc<Caller>, appends: bool) -> File {
+    pub(super) fn new(open: OwnedFile, caller: Arc<Caller>, appends: bool) -> File {
         File {
             open: Arc::new(open),
             is_writable: true,
@@ -70,7 +70,7 @@ impl File {
 
     fn begin<F: Future<Output = Result<Done, Errno>> + Send + 'static>(
         &mut self,
-        step: impl FnOnce(Arc<Opened>) -> F,
+        step: impl FnOnce(Arc<OwnedFile>) -> F,
     ) {
         *self.step.get_mut() = Some(Box::pin(self.caller.runs(step(self.open.clone()))));
     }

@@ -57,7 +57,7 @@ pub(super) fn upkeep(shared: &Shared) -> pb::UpkeepRow {
 pub(crate) const RESTORING_WATCH: std::time::Duration = std::time::Duration::from_millis(250);
 
 /// Whether the cluster is being restored. Then no byte on a chunkserver may change, because the administrator may yet
-/// choose another backup (rule U2).
+/// choose another backup (invariant U2).
 pub(super) fn is_restoring(shared: &Shared) -> bool {
     guard!(RESTORE_DELETES_AT_ONCE, upkeep(shared).restoring)
 }
@@ -69,7 +69,7 @@ pub(super) async fn confirm_lead(shared: &Shared) -> Result<(), Refusal> {
 }
 
 /// Whether this process has stood still since the last call. Servers and sessions then only seemed to be silent, and
-/// their times to live start anew (rule B2).
+/// their times to live start anew (invariant B2).
 ///
 /// Call this before each server is declared dead and each session is expired: the process may have stood still while
 /// it waited for the last of these commands to be committed.
@@ -84,13 +84,13 @@ pub(super) fn noticed_stall(shared: &Shared) -> bool {
     stalled
 }
 
-/// Measures all silences anew (rule B2).
+/// Measures all silences anew (invariant B2).
 pub(super) fn restart_clocks(shared: &Shared) {
     shared.leader_state().restart_clocks(clock());
     shared.watches.restart_clocks();
 }
 
-/// The clock that measures silence and times to live (rule B2).
+/// The clock that measures silence and times to live (invariant B2).
 pub(super) fn clock() -> Mono {
     seam::now()
 }

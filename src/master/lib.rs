@@ -170,7 +170,7 @@ pub struct Latencies {
 /// found out. Each part belongs to the file that declares its type.
 ///
 /// A new term begins with an empty state. All times to live then start anew, so that a new leader does not expire a
-/// session that the old one has just kept alive (rule B2).
+/// session that the old one has just kept alive (invariant B2).
 #[derive(Default)]
 struct LeaderState {
     /// Raft term in which this state was collected; it is discarded when the term changes.
@@ -227,7 +227,7 @@ impl LeaderState {
         self.restart_clocks(now);
     }
 
-    /// Starts the times to live of all servers and sessions anew (rule B2).
+    /// Starts the times to live of all servers and sessions anew (invariant B2).
     fn restart_clocks(&mut self, now: Mono) {
         self.beats.restart_clocks(now);
         self.sessions.restart_clocks(now);
@@ -324,7 +324,7 @@ impl Shared {
         self.raft.read_aside(read).await.ok_or_else(stopping)?.map_err(self.stops())
     }
 
-    /// Ends this master because its tables could not be read. The error itself is never sent as a reply (rule C2).
+    /// Ends this master because its tables could not be read. The error itself is never sent as a reply (invariant C2).
     pub(crate) fn broken(&self, error: &TableError) -> Refusal {
         (self.fatal)(&format!("tables: {error}"));
         Refusal::new(RefusalCode::ShuttingDown, "this master's tables failed; it is shutting down")

@@ -1,4 +1,4 @@
-//! One job of the mover: a chunkserver copies runs into the chunks of a donor, and the masters redirect their references (rule U5).
+//! One job of the mover: a chunkserver copies runs into the chunks of a donor, and the masters redirect their references (invariant U5).
 
 use super::{Stop, plan};
 use mooseng_client::{Client, Destination, Donor};

@@ -1,4 +1,4 @@
-//! The mover compacts chunks and converts them to other classes and layouts (rules U5 and U6). It runs beside each master,
+//! The mover compacts chunks and converts them to other classes and layouts (invariants U5 and U6). It runs beside each master,
 //! and works while that one leads: it has chunkservers copy live bytes into new chunks, and has their references
 //! redirected. Garbage collection then frees the old bytes.
 //!

@@ -1,5 +1,5 @@
 //! Finds the bytes that should move: those that waste space in their chunk, and those of another class or layout than
-//! they should have (rule U6). It only reads the tables.
+//! they should have (invariant U6). It only reads the tables.
 
 use mooseng_client::Destination;
 use mooseng_core::erasure::Layout;
@@ -23,7 +23,7 @@ pub(super) struct Group {
     pub to: Destination,
     /// They stay where they are if they are too few to save space as k+m.
     pub is_optional: bool,
-    /// The other volumes that may read them. No block or stripe gets bytes that some of its readers may not have (rule Y5).
+    /// The other volumes that may read them. No block or stripe gets bytes that some of its readers may not have (invariant Y5).
     pub lent_to: Vec<u64>,
 }
 

@@ -2,7 +2,7 @@
 //!
 //! The replicas that make up a chunk are its *set*. Each change of the set of a chunk in use raises the chunk's epoch.
 //! The command that creates replicas gives them a generation, a number that is never given again, so that their names
-//! stay unique (rule A2).
+//! stay unique (invariant A2).
 
 mod adoption;
 mod copies;
@@ -79,7 +79,7 @@ impl State<'_> {
 
     /// Opens a chunk on the given servers, one for each shard in order. A repeated request gets the chunk that the
     /// first one opened; EPROTO if that is forgotten. Copies may be fewer than the layout asks for, but at least two,
-    /// or one if it asks for one; k+m chunks need all shards (rule A8).
+    /// or one if it asks for one; k+m chunks need all shards (invariant A8).
     pub fn open_chunk(&mut self, cmd: &pb::OpenChunkCmd) -> Outcome<Chunk> {
         let id = SessionId(cmd.session);
         let mut session = self.db.get::<Sessions>(&id)?.ok_or(Errno::ESTALE)?;
@@ -170,7 +170,7 @@ impl State<'_> {
     }
 
     /// Seals a chunk at its committed length, if it is open. Bytes that its servers hold beyond this length never
-    /// become part of a file (rule A3).
+    /// become part of a file (invariant A3).
     pub fn seal(&mut self, id: ChunkId) -> Outcome<()> {
         let mut chunk = self.chunk(id.get())?;
         if chunk.state() != ChunkState::Open {
@@ -191,7 +191,7 @@ impl State<'_> {
         Ok(OpResult::default())
     }
 
-    /// Begins to delete a sealed chunk. EBUSY if the reverse index still has a reference to it (rule A6). Unfinished
+    /// Begins to delete a sealed chunk. EBUSY if the reverse index still has a reference to it (invariant A6). Unfinished
     /// repair replicas are deleted too.
     pub fn delete_chunk(&mut self, cmd: &pb::DeleteChunkCmd) -> Outcome<Chunk> {
         let id = ChunkId(cmd.chunk);
@@ -316,7 +316,7 @@ impl State<'_> {
             .put::<Doomed>(&key, &PendingReplicaRow { since_ns, ..pending_row(chunk, replica) })?)
     }
 
-    /// Adds a verified repair replica to the set of a sealed chunk (rule A7). It takes the place of the replica with
+    /// Adds a verified repair replica to the set of a sealed chunk (invariant A7). It takes the place of the replica with
     /// the same shard and the generation `old_gen`. If `old_gen` is 0, the set must not have this shard yet.
     ///
     /// - EBUSY: the chunk is not sealed.

@@ -1,4 +1,4 @@
-//! Clones: a range of a file gets the extents of another range, or none (rules Y1 and Y2).
+//! Clones: a range of a file gets the extents of another range, or none (invariants Y1 and Y2).
 //!
 //! A clone refers only to bytes to which its source refers at that moment. So it revives no chunk and no hole, and leaves
 //! every map of holes valid.
@@ -17,7 +17,7 @@ use mooseng_core::{guard, maybe};
 use mooseng_tables::Read;
 
 impl State<'_> {
-    /// Carries out as much of the operation as one command may (rule A9).
+    /// Carries out as much of the operation as one command may (invariant A9).
     pub fn clone_range(&mut self, op: &CloneOp) -> Outcome<OpResult> {
         refuse_if(op.keep_size && op.source != 0, Errno::EINVAL)?;
         let mut file = self.unheld(op.inode)?;

@@ -153,7 +153,7 @@ impl State<'_> {
     }
 
     /// Takes a name from a file or an empty directory. If the mount of the session `pin` may have the inode open, the
-    /// same command pins it, so that it can not be purged between removal and pin (rule D6). The mount still sees an
+    /// same command pins it, so that it can not be purged between removal and pin (invariant E3). The mount still sees an
     /// open directory, empty and with nlink 0.
     pub fn lose_name(
         &mut self,

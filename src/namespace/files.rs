@@ -17,7 +17,7 @@ use mooseng_tables::Read;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-/// Most extents that one operation may replace, as a multiple of those that one purge may free (rule A9). A file that
+/// Most extents that one operation may replace, as a multiple of those that one purge may free (invariant A9). A file that
 /// was written in small pieces has so many extents that replacing all of them at once would hold up other operations.
 const REPLACED_PER_PURGE: usize = 8;
 /// A file may have one more extent for so many of its bytes, so that no writes of whole sectors meet the limit.
@@ -30,7 +30,7 @@ pub(super) struct Content<'a> {
     pub epochs: &'a [ChunkEpoch],
     /// The file is at least this long afterwards.
     pub size: u64,
-    /// The client will move the inline pieces into a chunk (rule A12).
+    /// The client will move the inline pieces into a chunk (invariant A12).
     pub logged: bool,
 }
 
@@ -52,8 +52,8 @@ impl State<'_> {
     ///
     /// - EINVAL: the extents are malformed, out of order, or overlap.
     /// - EFBIG: the file would be too long, or have too many extents or too much inline content.
-    /// - ECANCELED: rule A3 forbids the session to refer to a range of a chunk.
-    /// - E2BIG: the content would replace too many extents at once; the client can commit it in steps (rule A9).
+    /// - ECANCELED: invariant A3 forbids the session to refer to a range of a chunk.
+    /// - E2BIG: the content would replace too many extents at once; the client can commit it in steps (invariant A9).
     pub fn vet_content(
         &self,
         session: SessionId,
@@ -135,7 +135,7 @@ impl State<'_> {
     }
 
     /// Refuses a range of a chunk unless this session opened the chunk, and the chunk is either sealed with the range
-    /// within its sealed length, or open with the same replica set that the client synced against (rule A3).
+    /// within its sealed length, or open with the same replica set that the client synced against (invariant A3).
     fn vet_range(
         &self,
         session: SessionId,
@@ -161,7 +161,7 @@ impl State<'_> {
         };
         let (sealed, id) = (chunk.state() == ChunkState::Sealed, ChunkId(chunk.id));
         if chunk.session != session.get() || !held {
-            mark!("commit refused by rule A3");
+            mark!("commit refused by invariant A3");
             return Err(Errno::ECANCELED.into());
         }
         if sealed && self.overlaps_hole(id, (range.off, end))? {
@@ -186,7 +186,7 @@ impl State<'_> {
                 if let Some(chunk) = chunks.get_mut(&range.chunk) {
                     // The client stored the bytes between the last committed ones and these, but committed no extent
                     // for them. They count as garbage, although a later commit may still refer to them: the leader
-                    // looks for references before it makes holes. A gap shorter than a block is padding (rule A4).
+                    // looks for references before it makes holes. A gap shorter than a block is padding (invariant A4).
                     let gap = range.off.saturating_sub(chunk.committed_len);
                     if gap >= BLOCK_BYTES as u64 {
                         self.add_garbage(ChunkId(chunk.id), gap)?;
@@ -226,7 +226,7 @@ impl State<'_> {
         } else {
             op
         };
-        // The client has copied the file's inline content to a chunk (rule A4). If the file has changed since the
+        // The client has copied the file's inline content to a chunk (invariant A4). If the file has changed since the
         // client read that content, this commit would bring old bytes back.
         if guard!(
             INLINE_MOVED_OVER_NEWER_DATA,
@@ -244,7 +244,7 @@ impl State<'_> {
         self.save_content(inode, op)
     }
 
-    /// Points ranges whose content is still what the client has read at its copies of them (rule A12). What other mounts have
+    /// Points ranges whose content is still what the client has read at its copies of them (invariant A12). What other mounts have
     /// cached or hold stays right, so they get no notice and no recall.
     ///
     /// EPERM: the file has privileges, which it would keep if a client lied about the content.
@@ -333,7 +333,7 @@ impl State<'_> {
     }
 }
 
-/// The commit with the offsets at which an append puts its extents now (rule K1). Counts the append in the inode.
+/// The commit with the offsets at which an append puts its extents now (invariant K1). Counts the append in the inode.
 ///
 /// Appends change no bytes that the file has. So if only appends have followed `op.if_change`, the moved pieces are
 /// still the file's content. Otherwise they stay inline, and the append succeeds without them.

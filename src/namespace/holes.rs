@@ -1,4 +1,4 @@
-//! Holes: ranges of sealed chunks to which no file refers, so that the servers may free their blocks (rule A6).
+//! Holes: ranges of sealed chunks to which no file refers, so that the servers may free their blocks (invariant A6).
 //!
 //! The map of holes is committed before any server frees a block. A client that reads a freed block therefore has
 //! outdated extents, and fetches them again.

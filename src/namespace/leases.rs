@@ -1,4 +1,4 @@
-//! Leases (rules G1 to G5): a session holds an inode. Until it gives the inode back or ends, operations and queries of
+//! Leases (invariants G1 to G5): a session holds an inode. Until it gives the inode back or ends, operations and queries of
 //! other sessions about the inode are refused, and change nothing.
 //!
 //! The holder is stored in the inode's row, which every operation reads anyway. So a check reads no other row, unless
@@ -76,7 +76,7 @@ impl State<'_> {
     ///
     /// While a mount without lease support is connected, a session gets leases only for inodes that it creates in a
     /// directory that it still holds (`holds_parent`), because its client may already have given early answers about
-    /// them. The older mount has to wait until nothing is held any more (rule G5).
+    /// them. The older mount has to wait until nothing is held any more (invariant G5).
     pub fn begin_lease(&mut self, inode: &mut Inode, holds_parent: bool) -> bool {
         let are_given = self.counters.old_sessions == 0 || holds_parent;
         let possible = self.has(Feature::Leases) && are_given;
@@ -90,7 +90,7 @@ impl State<'_> {
     pub fn hold(&mut self, op: &pb::HoldOp) -> Outcome<OpResult> {
         let mut inode = self.unheld(op.inode)?;
         refuse_if(inode.attr.nlink == 0, Errno::ESTALE)?;
-        // The holder of a file decides alone about its locks (rule F6).
+        // The holder of a file decides alone about its locks (invariant F6).
         let keeps_locks = self.has(Feature::LocalLocks) && inode.attr.kind() == FileKind::Regular;
         let is_used = keeps_locks && self.is_used_by_others(inode.id())?;
         if is_used || !self.begin_lease(&mut inode, false) {
@@ -115,9 +115,9 @@ impl State<'_> {
         Ok(OpResult::default())
     }
 
-    /// Whether the client has answered this operation early, and the operation has failed (rule G4). ESTALE from a
+    /// Whether the client has answered this operation early, and the operation has failed (invariant G4). ESTALE from a
     /// change of a file does not count: another mount has removed the file and the masters have freed it, so no program
-    /// can notice the loss. SetLocks always counts as answered early (rule F6).
+    /// can notice the loss. SetLocks always counts as answered early (invariant F6).
     pub fn is_broken_promise(&self, op: &pb::Op, result: &OpResult) -> bool {
         use pb::op::Op;
         let has_granted = self.has(Feature::LocalLocks) && matches!(op.op, Some(Op::SetLocks(_)));
@@ -131,7 +131,7 @@ impl State<'_> {
     }
 
     /// Whether the operation has failed and the rest of its batch depends on it. For example, a rename must not be
-    /// applied without the preceding commit of the file's data (rule B5).
+    /// applied without the preceding commit of the file's data (invariant B5).
     pub fn is_missing(&self, op: &pb::Op, result: &OpResult) -> bool {
         op.needed && self.has(Feature::Leases) && result.errno != 0
     }

@@ -4,13 +4,13 @@
 //!
 //! **Invariant:** `apply` is a pure function of state and command. It reads no clock and draws no random numbers; time
 //! and ids arrive inside the command, and the bounds that it obeys are in the tables. If a table can not be read, the
-//! result is a [`TableError`], which must end the process and never becomes a reply (rule C2).
+//! result is a [`TableError`], which must end the process and never becomes a reply (invariant C2).
 //!
 //! A client's operation checks everything before it writes, so an operation that fails changes nothing. Each operation
 //! of a batch succeeds or fails by itself, because a batch mixes independent calls of many threads. Where one operation
 //! depends on another, the client waits for the reply to the first before it sends the second. Only if the client has
-//! told a program that an operation succeeded, and that fails after all, the session ends there (rule G4). And if the
-//! commit fails that a rename of the same file needs, the rename and the rest of the batch are refused (rule B5).
+//! told a program that an operation succeeded, and that fails after all, the session ends there (invariant G4). And if the
+//! commit fails that a rename of the same file needs, the rename and the rest of the batch are refused (invariant B5).
 
 // The unit tests run in the real world.
 #![cfg(not(all(test, feature = "sim")))]

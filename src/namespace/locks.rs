@@ -1,4 +1,4 @@
-//! Locks on ranges of files for the programs of all mounts (rules F1 to F6). The kernel's locks by flock(2), fcntl(2)
+//! Locks on ranges of files for the programs of all mounts (invariants F1 to F6). The kernel's locks by flock(2), fcntl(2)
 //! and open file descriptions all come here, unless the mount holds the file.
 
 mod circles;
@@ -72,7 +72,7 @@ pub fn sessions_in_the_way(
 }
 
 /// Fails with EINPROGRESS while the request in the query waits for its lock, and with ESTALE if its session has ended
-/// (rule F5).
+/// (invariant F5).
 fn vet_granted(read: &impl Read, q: &pb::LockQuery) -> Outcome<()> {
     let (session, owner) = (SessionId(q.session), q.lock.ok_or(Errno::EINVAL)?.owner);
     refuse_if(read.get::<Sessions>(&session)?.is_none_or(|row| row.ended), Errno::ESTALE)?;
@@ -167,7 +167,7 @@ impl State<'_> {
         Ok(OpResult::default())
     }
 
-    /// Replaces the session's locks on a file (rule F6).
+    /// Replaces the session's locks on a file (invariant F6).
     pub fn set_locks(&mut self, session: SessionId, op: &pb::SetLocksOp) -> Outcome<OpResult> {
         refuse_if(op.locks.len() > SET_MAX, Errno::E2BIG)?;
         self.write_dir()?;
@@ -197,7 +197,7 @@ impl State<'_> {
     }
 
     /// Cancels a waiting request. EALREADY if the request does not wait any more: then it was granted, even if its
-    /// owner has unlocked the range since (rule F5).
+    /// owner has unlocked the range since (invariant F5).
     fn take_back(&mut self, session: SessionId, id: InodeId, request: u64) -> Outcome<OpResult> {
         let mut file = file_locks(self.db, id)?;
         file.remove(|claim| claim.waits && claim.is_request(session, request));

@@ -33,7 +33,7 @@ pub(super) enum Asker {
 }
 
 impl Asker {
-    /// Refuses an inode that another session than the asker holds (rule G1).
+    /// Refuses an inode that another session than the asker holds (invariant G1).
     pub fn vet(self, read: &impl Read, inode: &Inode) -> Outcome<()> {
         match self {
             Asker::Administrator => Ok(()),
@@ -172,7 +172,7 @@ fn answer(
     })
 }
 
-/// The holder of a file may have locks that the tables do not show (rule F6).
+/// The holder of a file may have locks that the tables do not show (invariant F6).
 fn lock(asker: Asker, read: &impl Read, q: &pb::LockQuery) -> Outcome<pb::Lock> {
     let rules = read.get::<Counters>(&0)?.map_or(0, |row| row.rules);
     if let Some(lock) = q.lock.filter(|_| q.request == 0 && Feature::LocalLocks.is_in(rules)) {

@@ -1,4 +1,4 @@
-//! What the tables say about regions, and the epochs of the cluster (rule R4).
+//! What the tables say about regions, and the epochs of the cluster (invariant R4).
 
 use super::state::{Outcome, State};
 use super::tables::{Cluster, Gate, Masters, RegionSettings};
@@ -13,7 +13,7 @@ const CLASS_SHIFT: u32 = 16;
 /// Epochs end below this, so that they fit into the numbers of classes.
 pub const EPOCHS: u64 = 1 << (u32::BITS - CLASS_SHIFT);
 
-/// The lowest id of an epoch. It is above all that masters of earlier epochs have given or will give (rule B4).
+/// The lowest id of an epoch. It is above all that masters of earlier epochs have given or will give (invariant B4).
 pub fn first_id(epoch: u64) -> u64 {
     (epoch << ID_SHIFT) + 1
 }

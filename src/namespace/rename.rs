@@ -119,10 +119,10 @@ impl State<'_> {
     }
 
     /// The inode with this name in the directory; `None` if there is none. A file may lose its name while another
-    /// session holds it, a directory may not (rule G1).
+    /// session holds it, a directory may not (invariant G1).
     ///
     /// `moves` tells whether the inode gets another name. Then the holder of a file must first commit what was written
-    /// to it, because a new name must not lead to old content (rule B5). A client answers a rename early only if it has
+    /// to it, because a new name must not lead to old content (invariant B5). A client answers a rename early only if it has
     /// looked the file up, so that its maker has given it back. There a refusal would end the session for nothing.
     fn side(&self, dir: &Inode, name: &[u8], moves: bool) -> Outcome<Option<Side>> {
         let Some(entry) = self.dentry(dir, name)? else { return Ok(None) };

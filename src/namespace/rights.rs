@@ -1,4 +1,4 @@
-//! Checks operations and queries against the grant of their export (rule H4), by the permissions of [`mooseng_core::posix::rights`].
+//! Checks operations and queries against the grant of their export (invariant H4), by the permissions of [`mooseng_core::posix::rights`].
 
 mod acls;
 
@@ -92,7 +92,7 @@ impl State<'_> {
             (Op::Rename(pb::RenameOp { whiteout: Some(new), .. }), User::Mapped(user)) => {
                 refuse_if(new.uid != user.uid || new.gid != user.gid, Errno::EPERM)
             }
-            // A holder answers its programs early, and a refusal afterwards would end its session (rule G4).
+            // A holder answers its programs early, and a refusal afterwards would end its session (invariant G4).
             (Op::Hold(op), User::Ordinary { .. }) => {
                 refuse_if(self.inode(op.inode)?.attr.uid == 0, Errno::EBUSY)
             }
@@ -214,7 +214,7 @@ fn lend(info: &mut pb::ChunkInfo, ranges: Vec<pb::Hole>) {
     info.lent = ranges;
 }
 
-/// Restricts the tickets for those chunks of a file that belong to a volume outside of the grant (rule Y5).
+/// Restricts the tickets for those chunks of a file that belong to a volume outside of the grant (invariant Y5).
 fn narrow(
     grant: &Grant,
     read: &impl Read,

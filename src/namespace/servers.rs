@@ -82,7 +82,7 @@ impl State<'_> {
     }
 
     /// Gives a master's data directory an id, or confirms the one that it has. The incarnation identifies the
-    /// directory. EEXIST if the directory claims an id that belongs to another one (rule B4).
+    /// directory. EEXIST if the directory claims an id that belongs to another one (invariant B4).
     pub fn register_master(&mut self, cmd: &pb::RegisterMasterCmd) -> Outcome<u64> {
         refuse_if(cmd.incarnation.is_empty(), Errno::EINVAL)?;
         let known = self.db.get::<MasterIncarnations>(&cmd.incarnation.to_vec())?;
@@ -197,7 +197,7 @@ impl State<'_> {
         Ok(cmd.server)
     }
 
-    /// One bounded step of removing a chunkserver that will never come back (rule A2). The command is repeated until
+    /// One bounded step of removing a chunkserver that will never come back (invariant A2). The command is repeated until
     /// the server's row is gone.
     ///
     /// 1. While the server is only dead, it may still come back. So its replicas of chunks that are being deleted are

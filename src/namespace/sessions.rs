@@ -1,4 +1,4 @@
-//! Sessions: each applies its operations exactly once and in order (rule B1), pins the files that its mount has open,
+//! Sessions: each applies its operations exactly once and in order (invariant B1), pins the files that its mount has open,
 //! and owns ranges of inode ids.
 
 use super::state::{Fault, Inode, Outcome, State};
@@ -74,7 +74,7 @@ impl State<'_> {
 
     /// Ends a session for good. Its open chunks are sealed at their committed length, and its pins and locks are
     /// dropped. A tombstone stays, whose `last_seq` tells the client which of its unanswered operations were applied
-    /// (rule B1).
+    /// (invariant B1).
     ///
     /// One command drops a bounded number of pins and locks, and returns how many pins. The leader repeats it while the
     /// session has any of them.
@@ -164,9 +164,9 @@ impl State<'_> {
         Ok(())
     }
 
-    /// Applies a batch exactly once and in order (rule B1). A new operation must have the number after the session's
+    /// Applies a batch exactly once and in order (invariant B1). A new operation must have the number after the session's
     /// last one. An operation that was applied before is not applied again: its reply is the remembered one, or EPROTO
-    /// if that is forgotten. If an operation fails that was answered early, the session ends before it (rule G4). If an
+    /// if that is forgotten. If an operation fails that was answered early, the session ends before it (invariant G4). If an
     /// operation fails that is needed, those after it are refused.
     pub fn batch(&mut self, batch: &pb::Batch) -> Outcome<BatchReply> {
         let id = SessionId(batch.session);

@@ -19,7 +19,7 @@ use mooseng_tables::{Db, Read, TableError};
 pub(super) enum Fault {
     /// The reply.
     Errno(Errno),
-    /// Another session holds this inode (rule G1). The reply names it, with EAGAIN.
+    /// Another session holds this inode (invariant G1). The reply names it, with EAGAIN.
     Held(InodeId),
     /// A broken table, which ends the process.
     Table(TableError),
@@ -129,7 +129,7 @@ pub(super) fn vet_name(name: &[u8]) -> Result<(), Errno> {
     Ok(())
 }
 
-/// Takes the time of a command. Its steady part never runs backwards (rule B3).
+/// Takes the time of a command. Its steady part never runs backwards (invariant B3).
 fn advance_time(
     db: &mut Db,
     counters: &mut pb::CountersRow,
@@ -171,9 +171,9 @@ pub(super) struct State<'a> {
     pub term: Term,
     pub index: LogIndex,
     /// The command's time, or that of an earlier command if that was later, nanoseconds. It only fills timestamps
-    /// (rule B3).
+    /// (invariant B3).
     pub now: i64,
-    /// Number of the rules by which this command is applied: the highest of all commands so far (rule V2).
+    /// Number of the rules by which this command is applied: the highest of all commands so far (invariant V2).
     pub rules: u32,
     /// The session whose operation is being applied.
     pub session: SessionId,

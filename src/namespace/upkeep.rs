@@ -40,12 +40,12 @@ impl State<'_> {
         Ok(self.db.put::<Upkeep>(&0, &row)?)
     }
 
-    /// The time from which the delay counts for bytes that this command gives up (rule U1).
+    /// The time from which the delay counts for bytes that this command gives up (invariant U1).
     pub(super) fn given_up(&self) -> pb::SinceRow {
         pb::SinceRow { ns: if self.has(Feature::Upkeep) { self.counters.steady_ns() } else { 0 } }
     }
 
-    /// Puts replicas that masters of an earlier epoch have built in the places of their shards (rule U3). Returns how
+    /// Puts replicas that masters of an earlier epoch have built in the places of their shards (invariant U3). Returns how
     /// many.
     pub fn inherit_replicas(&mut self, cmd: &pb::AdoptReplicasCmd) -> Outcome<u64> {
         self.vet_server(cmd.to)?;

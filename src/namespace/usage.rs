@@ -81,7 +81,7 @@ impl State<'_> {
         }
     }
 
-    /// Books what has changed since the inode was read or last weighed (rule Q1).
+    /// Books what has changed since the inode was read or last weighed (invariant Q1).
     pub(super) fn weigh(&mut self, inode: &mut Inode) -> Result<(), TableError> {
         if !self.has(Feature::Quotas) {
             return Ok(());

@@ -60,7 +60,7 @@ impl State<'_> {
         self.db.put::<Volumes>(&InodeId(row.volume), row)
     }
 
-    /// Records how far the leader's work on a volume has come (rules Y4 and Y6). ESTALE if the volume is gone,
+    /// Records how far the leader's work on a volume has come (invariants Y4 and Y6). ESTALE if the volume is gone,
     /// EBUSY if an export has overtaken its removal.
     pub fn set_stage(&mut self, cmd: &pb::StageCmd) -> Outcome<()> {
         use VolumeStage::*;
@@ -118,7 +118,7 @@ impl State<'_> {
             };
             self.put_volume(&row)?;
             if let Some(pb::Amount { bytes, inodes }) = op.limit {
-                // A mount that sees the new volume may not know yet that there are quotas (rule Q3).
+                // A mount that sees the new volume may not know yet that there are quotas (invariant Q3).
                 self.set_limit(&pb::LimitCmd {
                     volume: op.inode,
                     bytes: Some(bytes),

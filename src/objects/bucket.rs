@@ -2,7 +2,7 @@
 
 use super::{Error, Result, Store, as_gateway};
 use bytes::Bytes;
-use mooseng_client::connection::Opened;
+use mooseng_client::connection::OwnedFile;
 use mooseng_core::errno::{Errno, refuse_if};
 use mooseng_core::ids::InodeId;
 use mooseng_core::limits::NAME_BYTES_MAX;
@@ -115,7 +115,7 @@ impl Bucket {
         &self,
         key: &str,
         opens: bool,
-    ) -> Result<(Box<ObjectResult>, Option<Opened>)> {
+    ) -> Result<(Box<ObjectResult>, Option<OwnedFile>)> {
         let Bucket { store, top, path, is_anonymous, .. } = self;
         let query = pb::ObjectQuery {
             inode: top.get(),

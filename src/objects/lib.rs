@@ -1,4 +1,4 @@
-//! What the operations of S3 mean for files, without HTTP (rules W1 to W4). A bucket is a directory in the root of an export, and
+//! What the operations of S3 mean for files, without HTTP (invariants W1 to W4). A bucket is a directory in the root of an export, and
 //! an object is a file below it.
 //!
 //! **Invariant:** a gateway keeps no state that matters. It takes no leases and no shares, so it asks the leader for each request,

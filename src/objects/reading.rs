@@ -1,10 +1,10 @@
-//! Reads objects. All bytes that a reader gets belong to one ETag (rule W2).
+//! Reads objects. All bytes that a reader gets belong to one ETag (invariant W2).
 
 use super::bucket::{about, vet_key};
 use super::checksums::Hasher;
 use super::{Bucket, Error, Result, as_gateway};
 use bytes::Bytes;
-use mooseng_client::connection::Opened;
+use mooseng_client::connection::OwnedFile;
 use mooseng_core::errno::{Errno, refuse_if};
 use mooseng_core::pb::{self, About, Attr};
 use mooseng_core::posix::objects::ABOUT;
@@ -32,7 +32,7 @@ pub struct Object {
     /// Its headers, tags and checksum.
     pub about: About,
     /// `None` for a directory.
-    pub(super) open: Option<Opened>,
+    pub(super) open: Option<OwnedFile>,
 }
 
 impl Bucket {

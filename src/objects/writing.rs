@@ -1,10 +1,10 @@
 //! Writes objects. The bytes go into a file without a name, which ends with the gateway's session. One operation of the masters
-//! then gives it its key (rule W1).
+//! then gives it its key (invariant W1).
 
 use super::bucket::vet_new_key;
 use super::{ATTEMPTS_MAX, Bucket, Error, Object, Result, UMASK, as_gateway};
 use bytes::Bytes;
-use mooseng_client::connection::Opened;
+use mooseng_client::connection::OwnedFile;
 use mooseng_client::{Manner, NewFile, with_umask};
 use mooseng_core::backoff::Backoff;
 use mooseng_core::errno::Errno;
@@ -46,7 +46,7 @@ pub struct Writer {
     /// The directories of the key that exist, from the bucket on.
     dirs: Vec<u64>,
     /// `None` if the key is that of a directory.
-    file: Option<Opened>,
+    file: Option<OwnedFile>,
     len: u64,
 }
 
@@ -162,7 +162,7 @@ impl Bucket {
 }
 
 impl Writer {
-    pub(super) fn file(&self) -> Result<&Opened> {
+    pub(super) fn file(&self) -> Result<&OwnedFile> {
         self.file.as_ref().ok_or(Error::BadKey(
             "a key that ends with a slash is a directory, so its object has no bytes",
         ))

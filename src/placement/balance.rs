@@ -1,4 +1,4 @@
-//! Which replicas move so that the servers of a region are equally full (rule U4).
+//! Which replicas move so that the servers of a region are equally full (invariant U4).
 
 use super::regions::{Regions, servers_of};
 use super::repair::{Bad, Repair};

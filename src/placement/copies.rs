@@ -1,4 +1,4 @@
-//! Which copies a chunk gets in other regions, and what becomes of them (rule R3). A region *has* a chunk if it can be
+//! Which copies a chunk gets in other regions, and what becomes of them (invariant R3). A region *has* a chunk if it can be
 //! read there without any other region.
 
 use super::choose::choose_one;

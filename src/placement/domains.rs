@@ -1,4 +1,4 @@
-//! Failure domains (rule A10). Each label of a server names one, such as `rack=a` or `room=2`, and so does its
+//! Failure domains (invariant A10). Each label of a server names one, such as `rack=a` or `room=2`, and so does its
 //! machine. A chunk is *crowded* if
 //! moving one of its shards to another server would lower the number of labels that its shards share pair by pair.
 //!

@@ -1,4 +1,4 @@
-//! Which layout the bytes of a chunk should have by now (rule U6).
+//! Which layout the bytes of a chunk should have by now (invariant U6).
 
 use mooseng_core::guard;
 use mooseng_core::pb::{Chunk, Layout, StorageClass};

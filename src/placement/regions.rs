@@ -1,5 +1,5 @@
-//! In which regions the shards of a chunk lie (rule R1). This narrows the choices of `choose` and `repair`, and moves
-//! shards that lie in the wrong region or crowd a failure domain (rule A10).
+//! In which regions the shards of a chunk lie (invariant R1). This narrows the choices of `choose` and `repair`, and moves
+//! shards that lie in the wrong region or crowd a failure domain (invariant A10).
 
 use super::choose::{Candidate, NoRoom, choose, choose_one};
 use super::domains::Domains;

@@ -109,7 +109,7 @@ pub enum Repair {
     },
     /// Seal the chunk if its writer does not, because only a sealed chunk is copied to other regions.
     SealToCopy,
-    /// As `Rebuild`, but the new replica is a copy in another region, and `old` is one too (rule R3).
+    /// As `Rebuild`, but the new replica is a copy in another region, and `old` is one too (invariant R3).
     Copy {
         /// The data shard to copy.
         shard: u32,

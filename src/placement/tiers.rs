@@ -1,4 +1,4 @@
-//! On which kind of disk a chunk should lie (rule D4).
+//! On which kind of disk a chunk should lie (invariant D4).
 
 use mooseng_core::guard;
 use mooseng_core::pb::{DiskWish, Layout, StorageClass};

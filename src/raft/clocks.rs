@@ -1,4 +1,4 @@
-//! Rule B3: how far this node's wall clock is from the median of the masters' wall clocks.
+//! Invariant B3: how far this node's wall clock is from the median of the masters' wall clocks.
 //!
 //! Each answer to an append names the clock of the follower. The leader computes the median and sends it to the
 //! followers, so that a new leader can judge its own clock at once. Readings are kept for a while: this node's

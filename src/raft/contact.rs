@@ -1,5 +1,5 @@
-//! When this master last heard a leader, and what the others have answered while it leads. Its lease (rule L1) and its
-//! elections (rule L2) follow from that.
+//! When this master last heard a leader, and what the others have answered while it leads. Its lease (invariant L1) and its
+//! elections (invariant L2) follow from that.
 
 use super::types::{Members, Vote};
 use mooseng_core::guard;

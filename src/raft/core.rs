@@ -200,7 +200,7 @@ impl Core {
         }
     }
 
-    /// Holds proposals back until a checkpoint is written (rule C3) if the changed rows take too much memory, or if the
+    /// Holds proposals back until a checkpoint is written (invariant C3) if the changed rows take too much memory, or if the
     /// checkpoint of still more rows might not fit on the disk.
     ///
     /// While space is low, the leader proposes only commands that free space. The second reason does not hold them

@@ -1,4 +1,4 @@
-//! When a master stands for election (rule L2), and the heartbeats that keep the others from it. openraft's own timer
+//! When a master stands for election (invariant L2), and the heartbeats that keep the others from it. openraft's own timer
 //! is off, because it raises the term of a master that is cut off, which then deposes the leader when it returns.
 
 use super::contact::is_majority;
@@ -28,7 +28,7 @@ fn patience(limits: &Limits) -> Duration {
 }
 
 /// How much longer this node waits than those of a region that is to lead: for each turn, as long as an election takes.
-/// A master whose large packets vanish lets all others go first (rule L4).
+/// A master whose large packets vanish lets all others go first (invariant L4).
 fn deference(core: &Core) -> Duration {
     if core.peers.reach.is_unfit() {
         return super::reach::election_time(&core.limits);
@@ -72,7 +72,7 @@ pub async fn run(core: Arc<Core>) {
     }
 }
 
-/// After a handover (rule B3), the other followers keep their promise to the old leader. Among more than three voters
+/// After a handover (invariant B3), the other followers keep their promise to the old leader. Among more than three voters
 /// the chosen master needs their votes. So it stands again when the promises end, which is before their patience does.
 async fn stand_again(core: &Core, members: &Members) {
     let (limits, contact) = (&core.limits, &core.peers.contact);

@@ -1,5 +1,5 @@
 //! The epoch of a group. A master that goes on alone begins a new one, and from then on there are two histories, which
-//! must never meet (rule R4).
+//! must never meet (invariant R4).
 
 use super::RaftConfig;
 use super::types::{LogCommand, Master, entry_bytes};

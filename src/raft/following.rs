@@ -1,4 +1,4 @@
-//! A follower knows the age of its state, because it keeps asking the leader what is committed (rule L3). When it has
+//! A follower knows the age of its state, because it keeps asking the leader what is committed (invariant L3). When it has
 //! applied the index of an answer, it has everything that was committed before it asked. No clocks are compared.
 
 use super::ProposeError;
@@ -63,7 +63,7 @@ impl Following {
 }
 
 impl Core {
-    /// Waits until this node has applied `at_least`, and everything that was committed `age_max` before this call (rule
+    /// Waits until this node has applied `at_least`, and everything that was committed `age_max` before this call (invariant
     /// L3). Returns the age of a view that is taken afterwards: at most `age_max`, and at most 1 s.
     /// Names the leader if that takes longer than a round trip to it may.
     pub async fn follow(

@@ -1,4 +1,4 @@
-//! Rule B3: a leader whose wall clock is far from the masters' median hands the leadership over to a master whose clock
+//! Invariant B3: a leader whose wall clock is far from the masters' median hands the leadership over to a master whose clock
 //! is near the median. The order of the regions is another reason to hand over.
 //!
 //! A group without a leader is worse than a leader with a wrong clock. So the leader continues until it finds a
@@ -115,7 +115,7 @@ async fn hand_over(core: &Core, near: &[u64]) {
             None => tokio::time::sleep(poll).await,
         }
     };
-    // The follower stands in spite of its promise, and the call may reach it at any later time (rule L1).
+    // The follower stands in spite of its promise, and the call may reach it at any later time (invariant L1).
     core.peers.contact.renounce(term.0);
     // After any other error the follower may have received the call, so its election may come.
     if let Err(CallError::Refused(refusal)) = ask_to_stand(core, term, node, last).await {

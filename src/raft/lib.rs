@@ -93,11 +93,11 @@ pub struct RaftConfig {
     pub disk: Arc<dyn Disk>,
     /// Whether to found a group with this node as its only member if the log is empty.
     pub bootstrap: bool,
-    /// The epoch of the group (rule R4).
+    /// The epoch of the group (invariant R4).
     pub epoch: u64,
     /// Whether this node has begun that epoch, as the only member of the group.
     pub began_epoch: bool,
-    /// If the node has begun it from a backup: what the first command does besides (rule U2).
+    /// If the node has begun it from a backup: what the first command does besides (invariant U2).
     pub restore: Vec<pb::Proposal>,
     /// Called once when the node has failed.
     pub fatal: FatalHook,
@@ -112,10 +112,10 @@ pub enum StartError {
     Log(#[from] WalError),
     #[error(transparent)]
     Tables(#[from] TableError),
-    /// The id joined the group with another data directory (rule B4), or this program cannot use the tables.
+    /// The id joined the group with another data directory (invariant B4), or this program cannot use the tables.
     #[error("{0}")]
     Identity(String),
-    /// Votes or entries that this id acknowledged are missing (rule B4).
+    /// Votes or entries that this id acknowledged are missing (invariant B4).
     #[error("{0}")]
     Lost(String),
     #[error("raft: {0}")]
@@ -174,7 +174,7 @@ const REPLACE: &str = "remove this master from the group and start a new one in 
                        its whole directory, and loses all later changes";
 
 /// Creates an empty log in a new data directory. Call this before the node id is written to the directory, because
-/// a node with an id and without a log refuses to start (rule B4).
+/// a node with an id and without a log refuses to start (invariant B4).
 pub fn prepare(disk: &Arc<dyn Disk>, limits: &Limits) -> Result<(), WalError> {
     Wal::open(disk.clone(), limits).map(drop)
 }
@@ -292,7 +292,7 @@ impl RaftNode {
         }
     }
 
-    /// The epoch of the group (rule R4).
+    /// The epoch of the group (invariant R4).
     pub fn epoch(&self) -> u64 {
         self.core.peers.epoch.own
     }
@@ -495,7 +495,7 @@ fn spawn_tasks(
     ]
 }
 
-/// Rule B4: an empty directory never starts under an existing id.
+/// Invariant B4: an empty directory never starts under an existing id.
 fn check_present(config: &RaftConfig) -> Result<(), StartError> {
     let found = mooseng_wal::inspect(&*config.disk)?;
     if guard!(WIPED_MASTER_KEEPS_NUMBER, found.live.is_empty()) {
@@ -510,7 +510,7 @@ fn check_present(config: &RaftConfig) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Rule B4: log and tables must fit together. If the log ends before the checkpoint, an older copy of the log was
+/// Invariant B4: log and tables must fit together. If the log ends before the checkpoint, an older copy of the log was
 /// restored, unless the log announces the snapshot that has replaced the tables. If the log does not begin right after
 /// the checkpoint or earlier, the entries between them are missing.
 fn check_not_rolled_back(
@@ -537,7 +537,7 @@ fn check_not_rolled_back(
     Ok(())
 }
 
-/// Rule B4: this must be the directory with which this node joined the group. A single voter may have got a new
+/// Invariant B4: this must be the directory with which this node joined the group. A single voter may have got a new
 /// superblock, because no other master can give it back its state.
 async fn check_membership(
     config: &RaftConfig,
@@ -561,7 +561,7 @@ async fn check_membership(
     )))
 }
 
-/// Whether this node led a group with other masters when it stopped. It must not go on in that term (rule C1): its last entry
+/// Whether this node led a group with other masters when it stopped. It must not go on in that term (invariant C1): its last entry
 /// may have been cut off as a torn tail, although it had rotted and others have it.
 async fn has_led_others(
     config: &RaftConfig,

@@ -66,7 +66,7 @@ impl super::RaftNode {
 pub struct Joined {
     pub node: NodeId,
     pub cluster: Uuid,
-    /// The epoch of the group (rule R4).
+    /// The epoch of the group (invariant R4).
     pub epoch: u64,
 }
 
@@ -304,7 +304,7 @@ pub async fn run(core: Arc<Core>) {
     }
 }
 
-/// On the leader: the members whose addresses in the membership must change (rule B6). A member at whose address
+/// On the leader: the members whose addresses in the membership must change (invariant B6). A member at whose address
 /// another one has arrived loses it, because two members at one address mean that the newer replaces the older.
 fn moved_members(core: &Core) -> BTreeMap<u64, Master> {
     if !core.is_leader() || core.is_between_memberships() {

@@ -40,7 +40,7 @@ use std::time::Duration;
 /// How often one piece is sent again before the whole snapshot is given up.
 const SNAPSHOT_RETRIES: u32 = 8;
 
-/// Most pieces of a snapshot under way. Together they are at most as long as one piece of the link (rule N2).
+/// Most pieces of a snapshot under way. Together they are at most as long as one piece of the link (invariant N2).
 const SNAPSHOT_PIECES_MAX: usize = 16;
 
 type AppendError = RPCError<u64, Master, RaftError<u64>>;
@@ -159,7 +159,7 @@ impl Peers {
         Ok(reply)
     }
 
-    /// Most bytes that one call should carry to the master `node`, whose address in the membership is `listed` (rule N2).
+    /// Most bytes that one call should carry to the master `node`, whose address in the membership is `listed` (invariant N2).
     pub fn piece(&self, node: NodeId, listed: &str) -> usize {
         let address = self.pool.trust().routes().for_raft(node.0, listed);
         address.map_or(FIRST_PIECE_BYTES, |address| self.pool.piece(&address, Direction::Out))
@@ -253,7 +253,7 @@ fn rules_of(entry: &Entry) -> u32 {
     }
 }
 
-/// Drops the entries of an append that do not fit into `piece` bytes (rule N2), but not the first one.
+/// Drops the entries of an append that do not fit into `piece` bytes (invariant N2), but not the first one.
 fn shortened(
     mut request: pb::RaftAppendRequest,
     mut payload: Vec<Bytes>,

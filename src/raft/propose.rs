@@ -89,7 +89,7 @@ pub async fn run(core: Arc<Core>, mut queue: mpsc::Receiver<Waiting>) {
     }
 }
 
-/// The longest piece that the links to a majority carry (rule N2), bytes.
+/// The longest piece that the links to a majority carry (invariant N2), bytes.
 fn piece_of_majority(core: &Core) -> usize {
     let members = core.members();
     let others = members.iter().filter(|member| member.voter && member.node != core.node);

@@ -1,4 +1,4 @@
-//! Rule L4: a leader whose large packets vanish gives way. With a wrong MTU on its port its heartbeats pass, but log
+//! Invariant L4: a leader whose large packets vanish gives way. With a wrong MTU on its port its heartbeats pass, but log
 //! entries, clients' batches and long replies do not. The leader may never see a request that it cannot commit, so it
 //! sends large pings to find out.
 

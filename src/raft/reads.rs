@@ -1,5 +1,5 @@
 //! The leader makes sure that it still leads before it answers a read: by its lease, or else by one round of empty
-//! appends for all reads that wait (rule L1). openraft's own confirmation fails beyond a round trip of 66 ms.
+//! appends for all reads that wait (invariant L1). openraft's own confirmation fails beyond a round trip of 66 ms.
 //!
 //! It suffices that the master leads at one moment after the read has arrived, and has applied all that it has named to
 //! followers as committed. Every change that a client knew of before is then part of any view that is taken later.
@@ -49,7 +49,7 @@ impl Core {
         (is_own && !self.is_replaying()).then_some(LogIndex(last.index + 1))
     }
 
-    /// Makes sure that this node still leads after this call began (rule L1), and waits until it has applied
+    /// Makes sure that this node still leads after this call began (invariant L1), and waits until it has applied
     /// everything that was acknowledged before the call. A view taken afterwards answers linearizable reads.
     /// Returns the term, and the last entry applied.
     pub async fn read_index(&self) -> Result<(Term, LogIndex), ProposeError> {
@@ -79,7 +79,7 @@ impl Core {
         waited.unwrap_or(Err(ProposeError::Deadline))
     }
 
-    /// The term and the age of the state of a leader whose majority is so far that it has no lease just now (rule L3).
+    /// The term and the age of the state of a leader whose majority is so far that it has no lease just now (invariant L3).
     /// `None` if it has one, or if [`Core::read_index`] is needed: the leader has not applied `at_least`, or no
     /// majority has followed it within `age_max`.
     pub fn without_lease(&self, at_least: LogIndex, age_max: Duration) -> Option<(Term, Duration)> {

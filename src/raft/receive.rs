@@ -129,7 +129,7 @@ impl Core {
         }
     }
 
-    /// Rule B4: a master is its id together with the incarnation of its data directory. Refuses a call that is meant
+    /// Invariant B4: a master is its id together with the incarnation of its data directory. Refuses a call that is meant
     /// for another master. Refuses a caller whose id joined the group with another incarnation, because that caller has
     /// lost votes and entries that it acknowledged. Also refuses a caller that does not know the rules (V3), or is
     /// of another epoch (R4).
@@ -195,7 +195,7 @@ impl Core {
             leader_commit: opt_id_from_pb(&request.commit).map_err(bad)?,
             entries: entries(&request, prev_log_id, &incoming.payload).map_err(bad)?,
         };
-        // Also before openraft answers: this node must not decide to stand while its promise is on the way (rule L2).
+        // Also before openraft answers: this node must not decide to stand while its promise is on the way (invariant L2).
         let contact = &self.peers.contact;
         contact.note_vote(rpc.vote);
         if rpc.vote >= self.raft.metrics().borrow().vote {
@@ -349,7 +349,7 @@ impl Core {
         self.shared.lock().last.is_some_and(|last| last.index >= id.index)
     }
 
-    /// The leader asks this node to take over the leadership (rule B3).
+    /// The leader asks this node to take over the leadership (invariant B3).
     async fn handle_stand(&self, peer: &Peer, request: &Incoming) -> Result<Outgoing, Refusal> {
         let request = request.decode::<calls::StandForElection>()?;
         self.check(peer, &envelope!(request))?;
@@ -381,7 +381,7 @@ impl Core {
         Ok(())
     }
 
-    /// Tells a follower an index up to which everything is committed that was before the call (rule L3).
+    /// Tells a follower an index up to which everything is committed that was before the call (invariant L3).
     async fn handle_committed(&self, peer: &Peer, request: &Incoming) -> Result<Outgoing, Refusal> {
         let request = request.decode::<calls::Committed>()?;
         self.check(peer, &envelope!(request))?;

@@ -1,4 +1,4 @@
-//! The number of the *rules* that commands are applied by (V1 to V3 in docs/internals/rules.md).
+//! The number of the *rules* that commands are applied by (V1 to V3 in docs/internals/invariants.md).
 //!
 //! Programs of two versions might apply the same command in two ways, and the tables of their masters would differ. So
 //! each command carries the number of its rules. The leader raises the number only when every member has said that it

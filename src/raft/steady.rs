@@ -1,4 +1,4 @@
-//! Rule B3: the leader's steady time, which is its wall clock without the jumps. Delays count in it.
+//! Invariant B3: the leader's steady time, which is its wall clock without the jumps. Delays count in it.
 
 use super::core::Core;
 use mooseng_core::guard;

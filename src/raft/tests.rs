@@ -190,7 +190,7 @@ async fn a_single_master_keeps_its_state_and_does_not_start_without_its_log() {
     assert_eq!(again.node.with_namespace(|namespace| namespace.db().hash()), hash);
     again.stop().await;
 
-    // Rule B4: the master does not start if its log is missing or older than its tables, or if all files are missing.
+    // Invariant B4: the master does not start if its log is missing or older than its tables, or if all files are missing.
     remove(&place.dir.join("wal")).expect("removed");
     let refused = place.start(true).await.err().expect("refused");
     assert!(matches!(refused, StartError::Lost(_)), "{refused}");
@@ -294,7 +294,7 @@ async fn masters_join_fail_over_and_leave() {
     let refused = follower.node.propose(session(2001)).await.expect_err("refused");
     assert_eq!(refused, ProposeError::NotLeader(Some(leader.address.clone())));
 
-    // Rule B4: the first master does not start with the identity of another directory, and leaves nothing running.
+    // Invariant B4: the first master does not start with the identity of another directory, and leaves nothing running.
     let other = Place { incarnation: Uuid([66; 16]), ..first_home.clone() };
     let disk = other.disk();
     let refused = other.start_on(disk.clone(), false).await.err().expect("refused");

@@ -33,7 +33,7 @@ pub(super) const BUILD_ENDING: &str = ".build";
 // The CRC table of a copy has 64 KiB. The disk format depends on that.
 const _: () = assert!(CHUNK_BYTES_MAX / BLOCK_BYTES * 4 == 64 << 10);
 
-/// Names the bytes of one shard on one server; no id is ever used twice (rule A2). It consists of the chunk, the log
+/// Names the bytes of one shard on one server; no id is ever used twice (invariant A2). It consists of the chunk, the log
 /// index of the command that created the replica, and the shard. `data_shards` is the layout's `k`, which determines
 /// the longest length and the seed of the CRCs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

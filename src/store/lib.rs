@@ -12,7 +12,7 @@
 //! durable bytes without durable CRCs. The table has its full size from the start (64 KiB for copies), so the data
 //! is contiguous in the file and aligned to 4 KiB.
 //!
-//! A replica grows only by appends at its current length, and the bytes below that length never change (rule A4). So
+//! A replica grows only by appends at its current length, and the bytes below that length never change (invariant A4). So
 //! the store needs no journal: after a crash it trusts everything up to the length recorded in the header, checks the
 //! blocks beyond against their CRCs, and cuts the file at the first block that does not match.
 //!

@@ -1,4 +1,4 @@
-//! The list of a chunkserver's disks, of which each superblock has a copy, and which of them are missing at a start (rule D1).
+//! The list of a chunkserver's disks, of which each superblock has a copy, and which of them are missing at a start (invariant D1).
 
 use super::superblock::{Claimed, DiskError, SUPERBLOCK, Unclaimed};
 use mooseng_core::guard;

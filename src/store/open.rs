@@ -60,7 +60,7 @@ impl Store {
     /// Opens the store on a disk that [`assemble`](super::assemble) claimed, and recovers it from a crash. The bytes of
     /// a replica up to its recorded length count without a check. Blocks beyond must match their CRCs: the file is cut
     /// at the first that does not, and those before it are made durable. Half-built replicas are removed. Other files
-    /// that are not replicas are left alone (rule A2).
+    /// that are not replicas are left alone (invariant A2).
     pub fn open(claimed: Claimed, limits: Arc<Limits>) -> Result<Store, DiskError> {
         let store = Store {
             claimed,

@@ -1,4 +1,4 @@
-//! Probes a disk, so that a fault shows although no client uses the disk (rule D2). Each probe writes the disk's record.
+//! Probes a disk, so that a fault shows although no client uses the disk (invariant D2). Each probe writes the disk's record.
 
 use super::Store;
 use super::format::{CHUNKS, ReplicaId};

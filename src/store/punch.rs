@@ -1,4 +1,4 @@
-//! Turns blocks of a sealed replica into holes, because no file refers to them any more (rule A6).
+//! Turns blocks of a sealed replica into holes, because no file refers to them any more (invariant A6).
 
 use super::format::{self, BLOCK, ReplicaId};
 use super::{Store, StoreError};

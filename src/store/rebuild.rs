@@ -119,7 +119,7 @@ impl Build {
         Ok(())
     }
 
-    /// Makes the replica durable, reads it back from the disk and checks every block (rule A7). Only then the file gets
+    /// Makes the replica durable, reads it back from the disk and checks every block (invariant A7). Only then the file gets
     /// the replica's name, and that is made durable too. Returns the replica's length.
     pub fn finish(mut self) -> Result<u64, StoreError> {
         let (store, id, length) = (self.store.clone(), self.id, self.length());

@@ -1,5 +1,5 @@
 //! The superblock of a disk: which cluster, chunkserver and disk it is, and which other disks the server has. So an
-//! unmounted or foreign disk never looks like an empty one (rule A2).
+//! unmounted or foreign disk never looks like an empty one (invariant A2).
 
 use super::list::{DiskList, MissingDisk};
 use mooseng_core::codec::{self, CodecError, kind};
@@ -171,7 +171,7 @@ pub fn assemble(
 /// Checks the directories of one chunkserver. Empty ones become its own. A disk is refused if a live process uses it, if it
 /// belongs to another server or another cluster than `cluster`, or if its superblock is of an unknown version.
 ///
-/// The server goes without a registered disk if that disk's directory is there but empty or unusable (rule D1), or if `forget`
+/// The server goes without a registered disk if that disk's directory is there but empty or unusable (invariant D1), or if `forget`
 /// names the disk. Any other unusable directory is refused.
 pub fn assemble_claims(
     claims: Vec<Result<Claimed, Unclaimed>>,
@@ -219,7 +219,7 @@ pub fn assemble_claims(
     Ok(Assembled { uuid, server, cluster, disks, missing, list })
 }
 
-/// Makes the disks whose ids are in `moved` leave their server (rule A11). They join the server of the other disks, or
+/// Makes the disks whose ids are in `moved` leave their server (invariant A11). They join the server of the other disks, or
 /// if these have none, form a new one. Each keeps its replicas and its cluster, loses the credential of its former
 /// server, and gets a new id, so a second call does nothing. [`assemble`] completes the move.
 ///

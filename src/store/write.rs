@@ -105,8 +105,8 @@ impl Append {
 
 impl Store {
     /// Appends, but not durably; returns the replica's new length. An append is accepted only at the current length,
-    /// and an exact duplicate is answered as done (rule A1). Every append begins a new block, so that no block is ever
-    /// written twice (rule A4).
+    /// and an exact duplicate is answered as done (invariant A1). Every append begins a new block, so that no block is ever
+    /// written twice (invariant A4).
     pub fn append(&self, append: &Append) -> Result<u64, StoreError> {
         self.usable()?;
         let replica = match self.find(append.id) {
@@ -198,7 +198,7 @@ impl Store {
     }
 
     /// Answers an append that does not begin at the end of the replica, or comes after the seal: done if exactly these
-    /// bytes are there already, else refused (rule A1).
+    /// bytes are there already, else refused (invariant A1).
     fn answer_duplicate(
         &self,
         replica: &Arc<Replica>,

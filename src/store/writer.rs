@@ -217,7 +217,7 @@ impl Writer {
         }
     }
 
-    /// Makes the replica durable, up to `up_to` at least (rule A1). Returns its durable length.
+    /// Makes the replica durable, up to `up_to` at least (invariant A1). Returns its durable length.
     pub async fn sync(self: &Arc<Writer>, id: ReplicaId, up_to: u64) -> Answer {
         self.submit(Job::Sync(id, up_to)).await
     }

@@ -7,7 +7,7 @@
 //!             base             redb, over a file whose blocks carry CRCs   (on disk)
 //! ```
 //! A scan merges the levels lazily. A [`View`] shows all levels at one moment. After any error of a table the process
-//! ends; the error is never sent as a reply (rule C2).
+//! ends; the error is never sent as a reply (invariant C2).
 //!
 //! **A full disk.** A checkpoint or a received snapshot that finds no room changes nothing and can be tried again:
 //! see [`Checkpoint`], [`Install`] and the module `blocks`.

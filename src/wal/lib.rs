@@ -2,7 +2,7 @@
 //! numbers. They are written one after the other to segment files, which are filled with zeros once and then reused.
 //! One fdatasync makes all records written so far durable.
 //!
-//! Rule C1: each record carries a watermark, the highest sequence number that was known to be durable when the record
+//! Invariant C1: each record carries a watermark, the highest sequence number that was known to be durable when the record
 //! was written. A damaged record at or below the highest watermark is corruption, and the log refuses to open. A
 //! damaged record above it counts as never acknowledged: it is a torn tail, and recovery cuts it off. The vote is
 //! also stored in a file of its own and in the first record of every segment.
@@ -328,7 +328,7 @@ impl Wal {
     }
 
     /// Records durably that a snapshot up to `upto` is about to replace the tables. Without this record the next start
-    /// would find a checkpoint ahead of the log, and take the log for an older copy (rule B4).
+    /// would find a checkpoint ahead of the log, and take the log for an older copy (invariant B4).
     pub fn announce_install(&mut self, upto: LogId) -> Result<(), WalError> {
         self.push(Kind::Install, upto.index.0, &[&record::encode_id(&upto)])?;
         self.installing = Some(upto);

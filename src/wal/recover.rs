@@ -1,5 +1,5 @@
 //! Reads a log directory and decides which segments are live, where the log ends, and whether a damaged record is a
-//! torn tail or corruption (rule C1).
+//! torn tail or corruption (invariant C1).
 //!
 //! **Invariant:** this module never writes, so [`super::inspect`] can read any disk image at any time.
 

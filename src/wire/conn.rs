@@ -336,7 +336,7 @@ impl Conn {
 }
 
 impl Waiting<'_> {
-    /// Waits for the reply, until nothing has moved for this call for the time `patience` (rule N1).
+    /// Waits for the reply, until nothing has moved for this call for the time `patience` (invariant N1).
     pub async fn answer(mut self, patience: Duration) -> Answer {
         let answer = match self.while_request_moves(patience).await {
             // The box keeps the future of every call small.

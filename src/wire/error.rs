@@ -45,12 +45,12 @@ codes! {
     WrongNode = 5 "wrong node";
     /// The command comes from a master whose term is over.
     StaleTerm = 6 "stale term";
-    /// The server does not have the replica. The reader fetches the extents again (rule A5).
+    /// The server does not have the replica. The reader fetches the extents again (invariant A5).
     NoSuchReplica = 7 "no such replica";
     /// The append does not begin at the replica's current length.
     WrongOffset = 8 "wrong offset";
     /// The request was meant for another incarnation. The chunkserver has restarted, so acknowledged bytes may be gone
-    /// (rule A1); or the master has another data directory (rule B4).
+    /// (invariant A1); or the master has another data directory (invariant B4).
     WrongIncarnation = 9 "wrong incarnation";
     /// Bytes do not match their CRC.
     Corrupt = 10 "corrupt";
@@ -70,7 +70,7 @@ codes! {
 Denied = 17 "not allowed";
 /// The caller has shown no credential or no valid ticket, or the process that was called does not know its key yet.
 Unproven = 18 "no valid credential or ticket";
-/// The calling master belongs to an epoch that has ended, because another master has gone on alone (rule R4).
+/// The calling master belongs to an epoch that has ended, because another master has gone on alone (invariant R4).
 Superseded = 19 "the caller's epoch has ended";
 }
 

@@ -5,7 +5,7 @@
 //! another node than the expected one has answered.
 //!
 //! Every call has a deadline, and its request carries the time that is left. The deadline begins anew whenever bytes of
-//! the call move, or bytes that it waits behind (rule N1). A call ends in a reply or in a [`CallError`] that tells
+//! the call move, or bytes that it waits behind (invariant N1). A call ends in a reply or in a [`CallError`] that tells
 //! whether the peer may have executed it. This layer never sends a call twice.
 
 #[cfg(feature = "sim")]
@@ -89,7 +89,7 @@ pub struct Identity {
 pub struct Peer {
     /// How the peer introduced itself.
     pub identity: Identity,
-    /// The highest apply rules that a master knows (rule V1); 0 if its hello did not name them, and for other roles.
+    /// The highest apply rules that a master knows (invariant V1); 0 if its hello did not name them, and for other roles.
     pub rules: u32,
     /// The dialled address, or the socket address from which the peer connected.
     pub address: String,

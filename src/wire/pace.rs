@@ -1,4 +1,4 @@
-//! Learns from finished calls how fast the link to a peer is (rule N2).
+//! Learns from finished calls how fast the link to a peer is (invariant N2).
 //!
 //! A caller that has much to send or to fetch cuts it into *pieces*, and has one of them under way at a time. The piece
 //! is as long as the link carries in a short time. So the link's queue stays short, and heartbeats, handshakes and

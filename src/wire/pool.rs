@@ -201,7 +201,7 @@ impl Pool {
         let _ = self.connect(address, C::BULK).await;
     }
 
-    /// Most bytes that one call should carry to or from the peer at `address`, by the speed of the link (rule N2). At
+    /// Most bytes that one call should carry to or from the peer at `address`, by the speed of the link (invariant N2). At
     /// least 8 KiB.
     pub fn piece(&self, address: &str, direction: Direction) -> usize {
         self.of_link(address, |pace| pace.piece(direction)).unwrap_or(FIRST_PIECE_BYTES)
@@ -250,7 +250,7 @@ impl Pool {
         self.call_knowing::<C>(address, 0, request, payload, deadline).await
     }
 
-    /// Like [`Pool::call`], but fails with `NotSent` if the peer does not know the apply rules `rules` (rule V3).
+    /// Like [`Pool::call`], but fails with `NotSent` if the peer does not know the apply rules `rules` (invariant V3).
     pub async fn call_knowing<C: Call>(
         self: &Arc<Pool>,
         address: &str,
@@ -284,7 +284,7 @@ impl Pool {
         ))
     }
 
-    /// Keeps a call from a peer that has not proved to be a master or chunkserver of this cluster (rule H1).
+    /// Keeps a call from a peer that has not proved to be a master or chunkserver of this cluster (invariant H1).
     fn check_callee(&self, peer: &Peer, method: u16) -> Result<(), CallError> {
         let (proof, address) = (peer.proof.as_ref(), &peer.address);
         let pings_server = method == PING && peer.identity.role == Role::Chunkserver;

@@ -30,7 +30,7 @@ const BULK_WEIGHT: usize = 16;
 const LONG_BYTES: usize = 64 << 10;
 /// Interval at which deadlines and silence are checked.
 const TICK: Duration = Duration::from_secs(1);
-/// While a request takes long to arrive, the peer is told at this interval that it moves (rule N1).
+/// While a request takes long to arrive, the peer is told at this interval that it moves (invariant N1).
 const TOLD_EVERY: Duration = Duration::from_millis(100);
 /// A request of at most so many bytes may keep its memory while others wait, if it arrives with [`MODEST_BYTES_PER_SECOND`].
 const MODEST_BYTES: usize = 512 << 10;

@@ -1,4 +1,4 @@
-//! Keeps the kernel's connection of each mount open, so that another process can serve the pods after a crash (rule J3). This runs
+//! Keeps the kernel's connection of each mount open, so that another process can serve the pods after a crash (invariant J3). This runs
 //! in `csi node`, because the kernel may kill all processes of the mounts' container together.
 
 use super::staged::Shelf;

@@ -1,4 +1,4 @@
-//! Decides which requests are served, and from which export (rule W4).
+//! Decides which requests are served, and from which export (invariant W4).
 
 use super::answers::{Answer, custom};
 use super::bodies::{Exchange, XML_BYTES_MAX};

@@ -85,7 +85,7 @@ fn chunkservers_and_masters_sync_before_fsync_returns() {
         let (logs, chunks) = Synced::now(&cluster).since(&before);
         assert!(chunks >= COPIES && logs >= majority, "overwritten: {chunks} and {logs} synced");
 
-        // A short overwrite goes through the log, and into a chunk a second later (rule A12).
+        // A short overwrite goes through the log, and into a chunk a second later (invariant A12).
         let before = quiet(&cluster);
         again.write_all_at(&[round + 2; 8192], 4096).unwrap();
         again.sync_data().unwrap();

@@ -60,7 +60,7 @@ impl Machine {
         assert_eq!(found.map(|session| session.get()), Some(self.clients[holder].session));
     }
 
-    /// Another client asks twice for a lock that `owner` has. The request must wait only once (rule F5).
+    /// Another client asks twice for a lock that `owner` has. The request must wait only once (invariant F5).
     fn repeat_lock_request(&mut self, owner: usize, inode: u64) {
         let kind = pb::LockKind::Exclusive.into();
         let lock = Some(pb::Lock { inode, owner: 1, kind, ..Default::default() });

@@ -29,7 +29,7 @@ impl Cluster {
             let view = self.leader_view(world)?;
             let row = view.get::<Servers>(&server).expect("tables").unwrap_or_default();
             let mut chunks = view.range::<Chunks>(&ChunkId(0), None).flatten();
-            // A deleted chunk needs no repair. Its row names the replica until the server is back (rule A2).
+            // A deleted chunk needs no repair. Its row names the replica until the server is back (invariant A2).
             let has_replicas = chunks.any(|(_, chunk)| {
                 chunk.state() != mooseng_core::pb::ChunkState::Deleting
                     && homes(&chunk).any(|home| home == server)

@@ -9,7 +9,7 @@ use super::requests::Reading;
 use super::{Fault, Kernel, O_APPEND, O_DIRECT, O_DSYNC, O_RDONLY, O_WRONLY};
 use bytes::Bytes;
 use mooseng_client::Handle;
-use mooseng_client::kernel::{Opened, Route};
+use mooseng_client::kernel::{OpenedFile, Route};
 use mooseng_core::errno::Errno;
 use mooseng_core::seam;
 use std::sync::Arc;
@@ -180,7 +180,7 @@ impl Kernel {
     async fn write_pages(
         &self,
         file: &OpenFile,
-        opened: Opened,
+        opened: OpenedFile,
         thread: u32,
         off: u64,
         data: &[u8],

@@ -5,7 +5,7 @@ use super::inode::PAGE;
 use super::{Fd, Kernel, O_RDONLY, O_WRONLY, Process};
 use bytes::Bytes;
 use mooseng_client::Handle;
-use mooseng_client::kernel::{Opened, Route};
+use mooseng_client::kernel::{OpenedFile, Route};
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
 use std::sync::{Arc, Weak};
@@ -26,7 +26,7 @@ impl Process {
     /// Reads one byte through a mapping of the file.
     pub async fn load(&self, fd: Fd, off: u64) -> Result<u8, Errno> {
         let file = self.file(fd)?;
-        let (Opened { handle, direct, .. }, page) = (file.opened(O_WRONLY)?, off / PAGE);
+        let (OpenedFile { handle, direct, .. }, page) = (file.opened(O_WRONLY)?, off / PAGE);
         if direct && self.kernel.is_old {
             return Err(Errno::new(libc::ENODEV));
         }

@@ -8,7 +8,7 @@ use super::{
     O_TRUNC, O_WRONLY,
 };
 use mooseng_client::SetAttr;
-use mooseng_client::kernel::{Opened, OpenedDir};
+use mooseng_client::kernel::{OpenedDir, OpenedFile};
 use mooseng_core::errno::Errno;
 use mooseng_core::pb::FileKind;
 use mooseng_core::seam;
@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering};
 /// What the client has opened.
 #[derive(Clone, Copy)]
 pub enum Target {
-    File(Opened),
+    File(OpenedFile),
     Directory(OpenedDir),
 }
 
@@ -53,7 +53,7 @@ impl OpenFile {
     }
 
     /// What the client has opened, if this is a file that was not opened with the access mode `refused`.
-    pub fn opened(&self, refused: i32) -> Result<Opened, Errno> {
+    pub fn opened(&self, refused: i32) -> Result<OpenedFile, Errno> {
         match self.target {
             Target::File(opened) if self.flags() & O_ACCMODE != refused => Ok(opened),
             Target::Directory(_) if refused == O_WRONLY => Err(Errno::EISDIR),
@@ -115,7 +115,7 @@ impl Kernel {
         path: &str,
         flags: i32,
         attempt: Try,
-    ) -> Result<(Arc<Inode>, Option<Opened>), Errno> {
+    ) -> Result<(Arc<Inode>, Option<OpenedFile>), Errno> {
         let exclusive = flags & O_EXCL != 0;
         let mut walk = self.walk(path, attempt);
         loop {
@@ -143,7 +143,7 @@ impl Kernel {
         name: &str,
         flags: i32,
         attempt: Try,
-    ) -> Result<(Arc<Inode>, Option<Opened>), Errno> {
+    ) -> Result<(Arc<Inode>, Option<OpenedFile>), Errno> {
         let thread = attempt.thread;
         let _names = dir.lock.write().await;
         if dir.state().removed {

@@ -8,7 +8,7 @@ use super::connection::Sent;
 use super::locks::process_owner;
 use super::{Kernel, O_CREAT, O_EXCL, O_TRUNC};
 use bytes::Bytes;
-use mooseng_client::kernel::{Cacheable, Call, Caller, Opened, OpenedDir, Request};
+use mooseng_client::kernel::{Cacheable, Call, Caller, OpenedDir, OpenedFile, Request};
 use mooseng_client::kernel::{ReadRequest, Route, WriteRequest};
 use mooseng_client::{Handle, ListedEntry, NewFile, NewNode, SetAttr};
 use mooseng_core::errno::Errno;
@@ -278,7 +278,7 @@ impl Kernel {
         dir: InodeId,
         name: &str,
         flags: i32,
-    ) -> Result<(Cacheable, Opened), Errno> {
+    ) -> Result<(Cacheable, OpenedFile), Errno> {
         let (sent, call) = self.begin(thread, Request::Create, dir).await;
         let new = NewFile { mode: CREATION_MODE, uid: 0, gid: 0, flags };
         let answer = async {
@@ -294,7 +294,7 @@ impl Kernel {
         thread: u32,
         ino: InodeId,
         flags: i32,
-    ) -> Result<Opened, Errno> {
+    ) -> Result<OpenedFile, Errno> {
         let (sent, call) = self.begin(thread, Request::Open, ino).await;
         let flags = flags & !(O_CREAT | O_EXCL | O_TRUNC);
         sent.waited(sent.frontend.open(call, flags)).await

@@ -1,4 +1,4 @@
-//! O1, the part about ages: an answer to a query is no older than it says, and no older than the query accepts (rule
+//! O1, the part about ages: an answer to a query is no older than it says, and no older than the query accepts (invariant
 //! L3). Sources: the frames at the clients' machines, and the true time at which a master first applied each entry.
 //!
 //! Not checked: that the answer fits its index (`namespace`).

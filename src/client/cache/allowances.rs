@@ -1,4 +1,4 @@
-//! What a session may still add to each volume by operations that it answers early (rule Q2).
+//! What a session may still add to each volume by operations that it answers early (invariant Q2).
 
 use mooseng_core::pb::{Amount, Attr, Owner};
 use mooseng_core::seam::{self, Mono, Mutex};
@@ -46,7 +46,7 @@ pub struct Allowances {
     are_needed: AtomicBool,
     are_by_owner: AtomicBool,
     payers: Mutex<BTreeMap<Payer, Allowance>>,
-    /// The bytes that the quotas of each payer had left, less those written since, and until when that counts (rule Q5).
+    /// The bytes that the quotas of each payer had left, less those written since, and until when that counts (invariant Q5).
     rooms: Mutex<BTreeMap<Payer, (u64, Mono)>>,
     /// Held from the making of a request until its answer is recorded, because a request names all that the client has.
     pub requesting: tokio::sync::Mutex<()>,

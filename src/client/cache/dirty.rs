@@ -87,7 +87,7 @@ impl Dirty {
 }
 
 impl Cache {
-    /// The session has ended. No other session may commit the bytes that were written in it (rule B1), so these are
+    /// The session has ended. No other session may commit the bytes that were written in it (invariant B1), so these are
     /// lost, and every open file description reports that. A file that was clean at the end and was written since
     /// keeps its bytes, because they belong to the next session.
     pub fn session_lost(&self, session: NthSession) {

@@ -1,4 +1,4 @@
-//! The locks on files that this mount has: those that the masters have given, and local ones (rule F6).
+//! The locks on files that this mount has: those that the masters have given, and local ones (invariant F6).
 //!
 //! This list lets the client close files without locks with no call to the masters, and tells through which open file
 //! descriptions a program has locks. It may contain a lock that has just ended, but never omits a lock that is held.
@@ -244,7 +244,7 @@ impl HeldLocks {
         }
     }
 
-    /// If a close may be about to end a lock that conflicts with `lock`, returns the wait for that (rule F7).
+    /// If a close may be about to end a lock that conflicts with `lock`, returns the wait for that (invariant F7).
     pub fn closed_soon(&self, lock: Lock) -> Option<impl Future<Output = ()> + use<'_>> {
         let inode = InodeId(lock.inode);
         let until = self.ask(inode, |file| file.released_by(&lock))?;

@@ -89,7 +89,7 @@ impl Cache {
     }
 
     /// The cluster has begun a new epoch, whose change counters may be lower than the cached ones, or equal for other
-    /// content (rule R4). That counts as a loss, so that the kernel drops its pages.
+    /// content (invariant R4). That counts as a loss, so that the kernel drops its pages.
     pub fn forget_history(&self) {
         for inode in self.table.all() {
             inode.lock().attr.iter_mut().for_each(|attr| attr.change = 0);

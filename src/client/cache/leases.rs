@@ -86,7 +86,7 @@ impl Lease {
         self.full.store(!has_space, Ordering::Relaxed);
     }
 
-    /// Whether the uncommitted bytes of a file must be stored although it has lost its last name (rule X6).
+    /// Whether the uncommitted bytes of a file must be stored although it has lost its last name (invariant X6).
     pub fn stores_removed(&self, file: &super::file::FileData) -> bool {
         guard!(TRASH_LACKS_CLOSED_BYTES, self.has_trash.load(Ordering::Relaxed))
             && file.uncommitted.was_closed_early()

@@ -149,7 +149,7 @@ impl Cache {
     }
 
     /// The position in the stream of the only operation that `op` must not overtake; `None` if it must not overtake
-    /// any. Queued operations may wait for data (rule B5). The seal of a chunk need not wait behind them, nor need the
+    /// any. Queued operations may wait for data (invariant B5). The seal of a chunk need not wait behind them, nor need the
     /// pin of a file, which other mounts could remove meanwhile.
     pub fn follows_only(&self, op: &op::Op) -> Option<u64> {
         match op {
@@ -221,7 +221,7 @@ impl Cache {
             && let Some(inode) = self.table.get(InodeId(op.inode))
         {
             // While a mount without lease support is connected, the masters grant leases only on inodes that a session
-            // creates in directories that it holds (rule G5).
+            // creates in directories that it holds (invariant G5).
             inode.lock().lose_hold();
         }
         self.pins_changed(op, result);
@@ -284,7 +284,7 @@ impl Losses {
     }
 }
 
-/// The rename that waits for the data which an operation commits (rule B5).
+/// The rename that waits for the data which an operation commits (invariant B5).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WaitingRename {
     /// Its place in the stream.

@@ -122,7 +122,7 @@ impl Shares {
         inodes.into_iter().for_each(|inode| recent.add(index, inode));
     }
 
-    /// Empties the caches above the client whenever the shares cannot be relied on any more (rule S9). Never ends.
+    /// Empties the caches above the client whenever the shares cannot be relied on any more (invariant S9). Never ends.
     pub async fn guard(&self) {
         loop {
             let until =

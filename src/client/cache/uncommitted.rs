@@ -62,7 +62,7 @@ impl Flight {
     }
 }
 
-/// A rename that was answered before the data was committed which the program had written before (rule B5).
+/// A rename that was answered before the data was committed which the program had written before (invariant B5).
 #[derive(Clone, Copy, Debug)]
 struct Renamed {
     /// Its place in the session's stream.
@@ -91,7 +91,7 @@ pub struct Uncommitted {
     flights: VecDeque<Flight>,
     /// Session in which the oldest uncommitted byte was written. Only this session may commit the uncommitted bytes.
     session: NthSession,
-    /// So many of the oldest bytes were promised to fit the quota (rule Q2).
+    /// So many of the oldest bytes were promised to fit the quota (invariant Q2).
     promised: u64,
     /// The payer whose allowance all of these were taken from, if there is one.
     payer: Option<Payer>,

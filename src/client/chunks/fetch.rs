@@ -39,7 +39,7 @@ const QUIET: Duration = Duration::from_secs(2);
 /// Why a chunk cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadError {
-    /// The chunk or the range is gone, so the extents are out of date (rules A5 and A6).
+    /// The chunk or the range is gone, so the extents are out of date (invariants A5 and A6).
     Stale,
     /// Too many shards are lost or damaged, or did not answer before the deadline.
     Failed,

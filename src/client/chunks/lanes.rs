@@ -1,4 +1,4 @@
-//! Decides which lane writes which waiting bytes (rule N4).
+//! Decides which lane writes which waiting bytes (invariant N4).
 //!
 //! Each stream keeps a lane, so that its extents are long. Short runs share the first lane. A lane without work of its own
 //! helps if its servers would be idle otherwise. A lane takes bytes in the order of their arrival, so no job starves. Only

@@ -3,7 +3,7 @@
 //! Each volume, class and layout has a queue and lanes. A lane has one open chunk and one append under way, so the appends
 //! of a chunk stay in order while all lanes work at the same time. When a server of a chunk fails, the client gives
 //! the chunk up. Bytes that were not acknowledged go back into the queue, and from there into another chunk. Bytes that
-//! were acknowledged and not committed are placed again by their flight, which keeps them until the commit (rule A3).
+//! were acknowledged and not committed are placed again by their flight, which keeps them until the commit (invariant A3).
 //!
 //! When the disk of a server is full, the client does not give the chunk up. The chunk takes no more bytes, but those
 //! that were acknowledged stay in it and are committed, and only the others go into another chunk. If all bytes were
@@ -31,7 +31,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// A mount keeps at most so many pieces dirty for each lane but one, which its links carry in about five seconds (rule N2). It must commit
+/// A mount keeps at most so many pieces dirty for each lane but one, which its links carry in about five seconds (invariant N2). It must commit
 /// them within a minute when another mount wants their file.
 const PIECES_DIRTY_MAX: usize = 32;
 /// So many bytes may be dirty on any link: two flights.
@@ -116,7 +116,7 @@ impl Writers {
         if is_leaving { most.min(self.limits.flush_bytes * 8) } else { most }
     }
 
-    /// Logical bytes that suit the slowest link to a server of the chunk (rule N2).
+    /// Logical bytes that suit the slowest link to a server of the chunk (invariant N2).
     fn piece(&self, chunk: &OpenChunk) -> usize {
         let pool = &self.masters.pool;
         let pieces = chunk.sites().iter().map(|site| pool.piece(&site.address, Direction::Out));
@@ -411,7 +411,7 @@ impl Writers {
         retired.iter().for_each(|chunk| self.retire(chunk));
     }
 
-    /// Seals the chunks whose time is over, so that the masters can copy them to other regions (rule R3).
+    /// Seals the chunks whose time is over, so that the masters can copy them to other regions (invariant R3).
     pub fn retire_due(&self) {
         let now = seam::now();
         self.retire_if(|chunk| chunk.seal_at.is_some_and(|at| at <= now));

@@ -1,11 +1,11 @@
-//! Operations that the client answers before the masters have applied them (rule G4). Such an operation takes its place
+//! Operations that the client answers before the masters have applied them (invariant G4). Such an operation takes its place
 //! in the session's stream at once, and its effect is in the caches when the program gets the answer.
 //!
 //! An operation is answered early only if its result is certain:
 //! - This mount holds every inode that the operation changes, and has cached what the operation depends on. A file may
 //!   gain, lose or change a name without being held.
 //! - No operation with an unknown result is under way on these inodes.
-//! - No other mount can still have cached the name of a file that is removed or replaced (rule G6).
+//! - No other mount can still have cached the name of a file that is removed or replaced (invariant G6).
 //! - The masters have room for all that may be under way, and the stream is not full.
 //!
 //! Written data is committed in the usual way, and only the commit of a small new file is certain to succeed. A change

@@ -1,7 +1,7 @@
 //! Renaming files and directories.
 //!
 //! If a file's data is not committed yet, the program gets its answer at once. The rename and the operations after it
-//! wait in the session's stream until the client can send them after the commit of the data (rule B5).
+//! wait in the session's stream until the client can send them after the commit of the data (invariant B5).
 
 use super::names::is_name;
 use super::{Early, When, changes};
@@ -25,7 +25,7 @@ struct Moved {
     in_held_dir: bool,
     /// The attributes that the inode has afterwards are known.
     predicted: bool,
-    /// The file has dirty bytes, which must be committed before the rename (rule B5).
+    /// The file has dirty bytes, which must be committed before the rename (invariant B5).
     unwritten: bool,
 }
 

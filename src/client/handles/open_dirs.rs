@@ -9,7 +9,7 @@ use mooseng_core::seam::{Mono, Mutex};
 use std::sync::{Arc, Weak};
 
 #[derive(Debug)]
-struct Opened {
+struct DirUse {
     inode: Arc<Inode>,
     since: Mono,
     /// Alive as long as the directory is open.
@@ -18,7 +18,7 @@ struct Opened {
     counted: bool,
 }
 
-impl Opened {
+impl DirUse {
     /// Counts the directory as an open inode if it was opened no later than `before`, and stops counting it once it is
     /// closed. Returns whether it is open.
     fn recount(&mut self, before: Mono) -> bool {
@@ -35,13 +35,13 @@ impl Opened {
 
 /// The open directories.
 #[derive(Debug, Default)]
-pub struct OpenDirs(Mutex<Vec<Opened>>);
+pub struct OpenDirs(Mutex<Vec<DirUse>>);
 
 impl OpenDirs {
     /// Records that a directory was opened. It is open until the returned value is dropped.
     pub fn open(&self, inode: Arc<Inode>, now: Mono) -> Arc<()> {
         let open = Arc::new(());
-        let opened = Opened { inode, since: now, open: Arc::downgrade(&open), counted: false };
+        let opened = DirUse { inode, since: now, open: Arc::downgrade(&open), counted: false };
         self.0.lock().push(opened);
         open
     }

@@ -1,4 +1,4 @@
-//! Makes the kernel drop its cached listing of an open directory that changes (rule P1). An open compares versions.
+//! Makes the kernel drop its cached listing of an open directory that changes (invariant P1). An open compares versions.
 
 use super::{Call, KernelCache};
 use crate::Handle;

@@ -22,7 +22,7 @@ pub struct Cacheable {
 
 impl Cacheable {
     /// How long the kernel may cache the attributes in the answer to a name. There it keeps the ACLs that it has cached,
-    /// and it drops them only when it asks for attributes by themselves (rule Z3).
+    /// and it drops them only when it asks for attributes by themselves (invariant Z3).
     pub fn ttl_beside_name(&self) -> Duration {
         if self.attr.has_acl.is_some() || is_always_asked(&self.attr) {
             Duration::ZERO
@@ -95,14 +95,14 @@ impl Frontend {
         self.attributes(call, found)
     }
 
-    /// Whether the kernel asks for the size at which a read ends, and might keep a wrong one (rule P3).
+    /// Whether the kernel asks for the size at which a read ends, and might keep a wrong one (invariant P3).
     fn is_for_unsure_read(&self, call: Call) -> bool {
         let is_shared = || self.files.is(call.ino, |file| file.is_shared());
         call.handle.is_some() && (is_shared() || self.reader_of_appends(call).is_some())
     }
 
     /// The open file for whose read the kernel asks for the size, if the file has floating bytes. The read ends at that
-    /// size, so it must include them wherever they come to lie (rule K3).
+    /// size, so it must include them wherever they come to lie (invariant K3).
     fn reader_of_appends(&self, call: Call) -> Option<Handle> {
         let open = self.client.handles.get(call.handle?).ok()?;
         let reads_pages = open.readable() && !self.bypasses_pages(call.handle?);
@@ -156,7 +156,7 @@ impl Frontend {
         Ok(Cacheable { attr, ttl: self.ttl.min(self.client.cache.timed_for(None, call.ino)) })
     }
 
-    /// The descriptor and size of a truncation that must not change the size (rule P4). After a failed direct write the kernel
+    /// The descriptor and size of a truncation that must not change the size (invariant P4). After a failed direct write the kernel
     /// truncates the file to the size that it has, and its request looks like that of ftruncate(2).
     fn kept_size(&self, call: Call, set: &SetAttr) -> Option<(Handle, u64)> {
         let (handle, size) = (call.handle?, set.size?);
@@ -330,9 +330,9 @@ impl Frontend {
             self.names_in(name, &attr);
         }
         self.view.shows(&attr, self.client.losses());
-        let is_fleeting =
+        let is_uncached =
             if name.is_some() { self.is_virtual(&attr) } else { is_always_asked(&attr) };
-        let ttl = if is_fleeting { Duration::ZERO } else { self.ttl_of(call, name, &attr) };
+        let ttl = if is_uncached { Duration::ZERO } else { self.ttl_of(call, name, &attr) };
         Cacheable { attr: self.as_seen(call, attr), ttl }
     }
 }

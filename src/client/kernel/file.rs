@@ -1,4 +1,4 @@
-//! The one record of what the kernel has of a file: a size, and pages (rules P). This file decides, and
+//! The one record of what the kernel has of a file: a size, and pages (invariants P). This file decides, and
 //! [`super::files`] acts.
 //!
 //! While only this mount changes a file, the kernel follows each change by itself. Another mount's change makes the record
@@ -167,13 +167,13 @@ pub struct FileState {
     reads: Vec<(Option<u32>, Range<u64>)>,
     /// An append has come through the pages.
     pub has_paged_appends: bool,
-    /// The latest sizes that the kernel may have taken (rule K6).
+    /// The latest sizes that the kernel may have taken (invariant K6).
     pub sizes: Sizes,
-    /// Those that it may have now, or have put into a truncation that is on its way (rule P4).
+    /// Those that it may have now, or have put into a truncation that is on its way (invariant P4).
     truncates_to: Sizes,
     /// Where the present run of long direct writes began, which may be the parts of one call.
     run_from: Option<u64>,
-    /// A direct write has failed, and the kernel may be about to truncate the file (rule P4).
+    /// A direct write has failed, and the kernel may be about to truncate the file (invariant P4).
     has_failed: bool,
     /// The record is a predecessor's, and no truncation has come since.
     pub is_taken_over: bool,
@@ -346,7 +346,7 @@ impl FileState {
     }
 
     /// Whether a truncation to `size` through a descriptor may be the kernel's own, after a failed direct write, and
-    /// so must not change the size (rule P4). `is_current` says that the client has heard of every change that has returned.
+    /// so must not change the size (invariant P4). `is_current` says that the client has heard of every change that has returned.
     pub fn keeps_size(&self, size: u64, now: &Present, is_current: bool) -> bool {
         // A refresh that has raised the size still waits for truncations to the former one.
         let is_raised = self.is_refreshing && self.is_shared() && self.has_former_size();
@@ -429,7 +429,7 @@ impl FileState {
 
     // ---- writes ----
 
-    /// Whether the pages of a write through them may have their old content (rule P2). The kernel unlocks them before it
+    /// Whether the pages of a write through them may have their old content (invariant P2). The kernel unlocks them before it
     /// sends the request, so they may have been dropped and read again, but not by the writer's own thread. Such a read
     /// that still waits is repeated.
     pub fn may_be_reread(&mut self, bytes: &Range<u64>, thread: u32) -> bool {
@@ -446,7 +446,7 @@ impl FileState {
         self.is_read
     }
 
-    /// The bytes whose pages must go before the kernel gets the answer to a write (rule P2).
+    /// The bytes whose pages must go before the kernel gets the answer to a write (invariant P2).
     pub fn spoiled_by(&mut self, write: &Write) -> Option<Range<u64>> {
         let whole_to = write.end - write.end % PAGE_BYTES;
         if write.route == Route::Pages && whole_to > write.off.next_multiple_of(PAGE_BYTES) {

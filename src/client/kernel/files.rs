@@ -1,4 +1,4 @@
-//! Keeps the kernel's size and pages of open files up to date (rules P). [`super::file`] has the rule and its terms.
+//! Keeps the kernel's size and pages of open files up to date (invariants P). [`super::file`] has the rule and its terms.
 //!
 //! A refresh comes before the mount acknowledges a notice, and before an open, a lock or attributes show another mount's
 //! change. A check every [`CHECKED_EVERY`] finds the changes for which no notice comes. The times here only bound waits.
@@ -161,7 +161,7 @@ impl Files {
     }
 
     /// Before a successor's first truncation of a file: waits for a share or a notice, without which it would take the kernel's own
-    /// truncation for a program's (rule P4). Returns whether it has waited.
+    /// truncation for a program's (invariant P4). Returns whether it has waited.
     pub async fn regain_share(&self, ino: InodeId) -> bool {
         let is_first = self.is(ino, |file| file.is_taken_over);
         if is_first {
@@ -198,7 +198,7 @@ impl Files {
         let ino = InodeId(attr.inode);
         self.is(ino, |file| {
             let opens = self.opens(ino);
-            // tar takes a file without blocks for one hole, so the pages of a mapping must be written back (rule P5).
+            // tar takes a file without blocks for one hole, so the pages of a mapping must be written back (invariant P5).
             let may_hide = attr.allocated == 0 && attr.size > 0 && opens.any_mapper();
             opens.any()
                 && (file.is_outdated(&self.present(ino))
@@ -296,7 +296,7 @@ impl Files {
         if self.is(ino, |file| file.is_shared() && !file.has_waiting(Wait::Resize)) {
             self.raise(ino, size).await;
             self.lower(ino).await;
-            // The kernel's truncation to a former size may be on its way, and must find that size on record (rule P4).
+            // The kernel's truncation to a former size may be on its way, and must find that size on record (invariant P4).
             let may_truncate =
                 self.opens(ino).any_writer() && self.is(ino, |it| it.has_former_size());
             if guard!(FORMER_SIZE_FORGOTTEN_EARLY, may_truncate) {

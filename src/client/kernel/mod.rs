@@ -35,7 +35,7 @@ pub use calls::Call;
 pub use entries::Cacheable;
 pub use file::Route;
 pub use listing::OpenedDir;
-pub use opening::Opened;
+pub use opening::OpenedFile;
 pub use reads::ReadRequest;
 pub use requests::{Counters, Request};
 pub use snapshots::is_always_asked;

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 
 /// An open file, and how the kernel must treat it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Opened {
+pub struct OpenedFile {
     pub handle: Handle,
     /// Reads and writes bypass the page cache.
     pub direct: bool,
@@ -36,7 +36,7 @@ fn flushes(flags: i32) -> bool {
 
 impl Frontend {
     /// Opens a file. The client makes sure that it has the file's current attributes, and the kernel drops what is older.
-    pub async fn open(&self, mut call: Call, flags: i32) -> Result<Opened, Errno> {
+    pub async fn open(&self, mut call: Call, flags: i32) -> Result<OpenedFile, Errno> {
         let may_repeat = call.caller.thread == 0 && call.attempt == Attempt::First;
         if may_repeat && self.callers.unnumbered.reopens(call.ino).await {
             call.attempt = Attempt::Second;
@@ -53,7 +53,7 @@ impl Frontend {
         call: Call,
         name: &[u8],
         new: NewFile,
-    ) -> Result<(Cacheable, Opened), Errno> {
+    ) -> Result<(Cacheable, OpenedFile), Errno> {
         let _locked = self.revoker.lock(call.ino, true);
         self.listings.drop_listing(call.ino).await;
         let created = self.client.create_by_path(call.ino, name, new, call.attempt).await;
@@ -67,7 +67,7 @@ impl Frontend {
         &self,
         call: Call,
         new: NewFile,
-    ) -> Result<(Cacheable, Opened), Errno> {
+    ) -> Result<(Cacheable, OpenedFile), Errno> {
         let created = self.client.create_nameless(call.ino, new).await;
         let (attr, handle) = self.settle(call, created)?;
         let ino = InodeId(attr.inode);
@@ -76,11 +76,11 @@ impl Frontend {
     }
 
     /// Decides how the kernel treats a descriptor, and records that.
-    async fn opened(&self, ino: InodeId, handle: Handle, flags: i32) -> Opened {
+    async fn opened(&self, ino: InodeId, handle: Handle, flags: i32) -> OpenedFile {
         let needs_pages =
             guard!(WRITE_LEAVES_STALE_PAGES, !self.files.direct_io.load(Ordering::Relaxed));
         let direct = if needs_pages {
-            // The page cache would split records (rule K5). No program can map such a descriptor, and its appends change
+            // The page cache would split records (invariant K5). No program can map such a descriptor, and its appends change
             // no page but the last one, which the mount drops itself.
             let only_appends = libc::O_WRONLY | libc::O_APPEND;
             flags & (libc::O_ACCMODE | libc::O_APPEND) == only_appends
@@ -91,7 +91,7 @@ impl Frontend {
         if let Ok(open) = self.client.handles.get(handle) {
             open.direct.store(direct, Ordering::Relaxed);
         }
-        Opened {
+        OpenedFile {
             handle,
             direct,
             flushes: flushes(flags),

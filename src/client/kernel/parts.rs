@@ -1,4 +1,4 @@
-//! Keeps the parts of an asynchronous append in order (rule K6).
+//! Keeps the parts of an asynchronous append in order (invariant K6).
 //!
 //! The kernel splits a long asynchronous write into requests that it sends all at once, and the mount's threads take them
 //! in any order. An append goes to the end of the file whatever its offset. But the offset tells its place among the parts:

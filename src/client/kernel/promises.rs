@@ -112,7 +112,7 @@ impl Promises {
 /// What the client's cache says of an answer at the moment when the kernel gets it.
 enum Standing {
     /// The answer is out of date, or about to be.
-    Fleeting,
+    Stale,
     /// A share covers the answer until this time, unless the leader renews it.
     Shared(Mono),
     /// A share covers it, but this mount's pending changes may alter the attributes unseen by the kernel.
@@ -151,7 +151,7 @@ impl Frontend {
         let (mut promises, now) = (self.revoker.promises.lock(), now());
         let has_room = promises.has_room(self.client.limits.inodes_cached_max, now);
         let ttl = match self.standing(name, attr, now) {
-            Standing::Fleeting => return Duration::ZERO,
+            Standing::Stale => return Duration::ZERO,
             Standing::Unshared => return self.ttl.min(self.client.cache.timed_for(dir, ino)),
             _ if self.client.session.leases.is_leaving.load(Ordering::Relaxed) => {
                 return Duration::ZERO;
@@ -171,23 +171,23 @@ impl Frontend {
     fn standing(&self, name: Option<(InodeId, &[u8])>, attr: &Attr, now: Mono) -> Standing {
         let is_busy = |noticed: Option<Mono>| noticed.is_some_and(|at| now.since(at) < BUSY_FOR);
         let (table, ino) = (&self.client.cache.table, InodeId(attr.inode));
-        let Some(inode) = table.peek(ino) else { return Standing::Fleeting };
+        let Some(inode) = table.peek(ino) else { return Standing::Stale };
         let state = inode.lock();
-        // The size is an estimate, and a read must ask for the real one (rule K3).
+        // The size is an estimate, and a read must ask for the real one (invariant K3).
         if state.floats() {
-            return Standing::Fleeting;
+            return Standing::Stale;
         }
         let (mut until, is_changing) =
             (state.reasons(Fact::Attributes).share, state.is_dirty() || state.ahead.early > 0);
         let is_newest = state.attr.is_some_and(|known| known.change == attr.change);
         if now < until && ((name.is_some() && is_busy(state.last_notice())) || !is_newest) {
-            return Standing::Fleeting;
+            return Standing::Stale;
         }
         drop(state);
         if let Some((dir, name)) = name {
-            let Some(dir) = table.peek(dir) else { return Standing::Fleeting };
+            let Some(dir) = table.peek(dir) else { return Standing::Stale };
             let state = dir.lock();
-            let Some(names) = &state.dir else { return Standing::Fleeting };
+            let Some(names) = &state.dir else { return Standing::Stale };
             let is_lasting = names.lasting.get(name, now) == Some(ino);
             until = until.min(if is_lasting {
                 names.lasting.until()
@@ -195,10 +195,10 @@ impl Frontend {
                 state.reasons(Fact::Names).share
             });
             let is_right = is_lasting || names.hint(name) == Some(ino);
-            // While both mounts change the directory, its lock would often keep a removed name from going (rule S4).
+            // While both mounts change the directory, its lock would often keep a removed name from going (invariant S4).
             let is_changed_here = || self.client.session.leases.is_watched(dir.id, now);
             if now < until && (!is_right || (is_busy(state.last_notice()) && is_changed_here())) {
-                return Standing::Fleeting;
+                return Standing::Stale;
             }
         }
         match (now < until, is_changing) {

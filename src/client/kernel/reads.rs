@@ -65,7 +65,7 @@ impl Frontend {
     }
 
     /// Reads bytes, fewer than requested only at the end of the file. A read for pages waits until the kernel's size is
-    /// not above that end, because programs would read zeros up to that size (rule P3).
+    /// not above that end, because programs would read zeros up to that size (invariant P3).
     pub async fn read(&self, call: Call, read: ReadRequest) -> Result<Vec<Bytes>, Errno> {
         let (ReadRequest { handle, off, len, for_pages }, ino) = (read, call.ino);
         let locked = if for_pages { read.bytes() } else { 0..0 };
@@ -110,7 +110,7 @@ impl Frontend {
         let (inode, client) = (self.client.cache.table.get_or_new(call.ino), &self.client);
         let load = || client.loader.load_extents(&inode, off, client.limits.follower_age());
         let mut loaded = load().await;
-        // Without a share no notice would end the pages (rule P1). The masters answer again, so a Watch comes soon.
+        // Without a share no notice would end the pages (invariant P1). The masters answer again, so a Watch comes soon.
         let is_unshared = loaded.is_ok() && !inode.lock().reasons(Fact::Content).is_valid(now());
         if guard!(PAGES_FILLED_WITHOUT_SHARE, is_unshared) && client.cache.shares.are_offered() {
             let until = now() + SHARES_BACK_WITHIN;
@@ -168,7 +168,7 @@ impl Frontend {
     }
 
     /// lseek(2) with `SEEK_DATA` or `SEEK_HOLE`. A mapping may have filled a hole, so the kernel first writes back its
-    /// pages there (rule P5).
+    /// pages there (invariant P5).
     pub async fn seek(
         &self,
         call: Call,

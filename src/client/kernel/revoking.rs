@@ -1,4 +1,4 @@
-//! Takes back what the kernel has cached under shares (rule S4).
+//! Takes back what the kernel has cached under shares (invariant S4).
 //!
 //! Attributes go at once. A name goes only under the lock of its directory, which a system call may hold while it waits
 //! for another mount, and that mount may wait for this one. So the client acknowledges the notice before such a name is

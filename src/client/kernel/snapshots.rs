@@ -1,4 +1,4 @@
-//! Lets the virtual `.snapshots` give way to a real entry of that name (rule X10).
+//! Lets the virtual `.snapshots` give way to a real entry of that name (invariant X10).
 //!
 //! The kernel looks a name up before it creates it, and the request does not say why. So there are three ways:
 //!

@@ -196,7 +196,7 @@ impl Frontend {
         self.client.take_over(from);
     }
 
-    /// Goes on with a mount of which so many processes have crashed. Their open files get EIO (rule J3).
+    /// Goes on with a mount of which so many processes have crashed. Their open files get EIO (invariant J3).
     pub fn follow_crashes(&self, crashes: u32) {
         let (client, last) = (&self.client, u64::from(crashes).wrapping_mul(HANDLES_MAX));
         let lost = Handover { last_file: last, last_lost_file: last, ..Handover::default() };

@@ -1,4 +1,4 @@
-//! The threads whose latest answer had a name that the kernel may not have applied yet (rule S4). A thread has applied
+//! The threads whose latest answer had a name that the kernel may not have applied yet (invariant S4). A thread has applied
 //! its answers when it sends the next request, and in any case after [`APPLIED_AFTER`].
 
 use super::Request;

@@ -1,4 +1,4 @@
-//! Writes, and the pages that the kernel must drop before it gets their answers (rule P2).
+//! Writes, and the pages that the kernel must drop before it gets their answers (invariant P2).
 
 use super::file::{FileState, PAGE_BYTES, Route, Wait, Write};
 use super::parts::PART_BYTES_MIN;
@@ -118,7 +118,7 @@ impl Frontend {
                 self.client.write_part(writing.handle, off, kept, how).await.map(|_| data.len())
             }
         };
-        // A write through the page cache keeps its page locked, which a notice may need (rule S4). The kernel's FSYNC
+        // A write through the page cache keeps its page locked, which a notice may need (invariant S4). The kernel's FSYNC
         // follows such a write, and waits instead.
         if writing.manner.synchronous && self.bypasses_pages(writing.handle) {
             self.client.session.settled().await;
@@ -132,7 +132,7 @@ impl Frontend {
     }
 
     /// How many of a write's bytes count. A page that the kernel writes back must not undo another mount's truncation, which
-    /// would have discarded it on one machine (rule P5).
+    /// would have discarded it on one machine (invariant P5).
     fn kept(&self, writing: Writing, off: u64, len: usize) -> usize {
         let ino = writing.call.ino;
         let attr = (writing.route == Route::Back).then(|| self.client.known_attr(ino)).flatten();
@@ -141,7 +141,7 @@ impl Frontend {
         cut.map_or(len, |attr| attr.size.saturating_sub(off).min(len as u64) as usize)
     }
 
-    /// How the client does a write, and whether the rest of a record may follow (rule K5). In the page cache the kernel
+    /// How the client does a write, and whether the rest of a record may follow (invariant K5). In the page cache the kernel
     /// ends a request with the first page, unless that page is cached or written as a whole.
     fn how(&self, writing: Writing, off: u64, len: usize) -> (Manner, bool) {
         let fills_page =

@@ -1,4 +1,4 @@
-//! The program that the present task works for, and which user the mount's export takes it for (rule H4).
+//! The program that the present task works for, and which user the mount's export takes it for (invariant H4).
 
 use super::Masters;
 use mooseng_core::pb::op::Op;

@@ -164,7 +164,7 @@ impl Masters {
         SessionId(self.session.load(Ordering::Relaxed))
     }
 
-    /// The epoch of the cluster in which that session was opened (rule R4).
+    /// The epoch of the cluster in which that session was opened (invariant R4).
     pub fn epoch(&self) -> u64 {
         self.epoch.load(Ordering::Relaxed)
     }
@@ -309,7 +309,7 @@ impl Masters {
         targets.leader.as_ref().unwrap_or(turn).clone()
     }
 
-    /// Whether one call should carry so many bytes on the link to the leader (rule N2).
+    /// Whether one call should carry so many bytes on the link to the leader (invariant N2).
     pub fn carries(&self, direction: Direction, bytes: usize) -> bool {
         bytes <= BYTES_ON_ANY_LINK || bytes <= self.pool.piece(&self.target(), direction)
     }

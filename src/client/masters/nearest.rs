@@ -1,5 +1,5 @@
 //! The nearest master. A mount needs no label: it is in the region of the master that answers fastest. If there are
-//! several regions, that master answers the queries whose answers may be a moment old (rule L3).
+//! several regions, that master answers the queries whose answers may be a moment old (invariant L3).
 
 use super::Masters;
 use futures_util::future::join_all;

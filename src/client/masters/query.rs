@@ -281,7 +281,7 @@ fn fail(batch: Vec<Waiting>, errno: Errno) {
     }
 }
 
-/// The top of a trash, and the group that the kernel must demand there because the mount has only assumed it (rule X11).
+/// The top of a trash, and the group that the kernel must demand there because the mount has only assumed it (invariant X11).
 fn demanded_group(viewer: &pb::Viewer) -> Option<(u64, u32)> {
     match viewer.groups[..] {
         [.., mooseng_core::posix::rights::UNSEEN_GROUPS, gid] => Some((viewer.top, gid)),

@@ -1,4 +1,4 @@
-//! Recalls inodes that other mounts hold (rule G1). When the masters refuse an operation or query on such an inode, the
+//! Recalls inodes that other mounts hold (invariant G1). When the masters refuse an operation or query on such an inode, the
 //! client asks the leader to recall the lease, and then retries.
 
 use super::Masters;

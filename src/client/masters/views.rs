@@ -1,5 +1,5 @@
 //! Gives the inodes of snapshots numbers of their own, so that caches and kernel take them for other inodes than the present
-//! ones (rule X5).
+//! ones (invariant X5).
 //!
 //! A *view* is a snapshot, entered by one directory's `.snapshots`. Each has its own numbers, so no directory has two paths in
 //! the kernel. The trash has a view for each user, because the masters show each user other names. A number has

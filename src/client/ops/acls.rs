@@ -13,7 +13,7 @@ pub(super) fn names(attr: &Attr) -> impl Iterator<Item = &'static [u8]> + use<> 
     [attr.has_acl().then_some(ACCESS), attr.default_acl.map(|_| DEFAULT)].into_iter().flatten()
 }
 
-/// An ACL as programs see it (rule Z1).
+/// An ACL as programs see it (invariant Z1).
 fn shown(name: &[u8], attr: &Attr, stored: &[u8]) -> Result<Bytes, Errno> {
     let acl = Acl::parse(stored)?.ok_or(Errno::ENODATA)?;
     Ok(if name == ACCESS { acl.with_mode(attr.mode) } else { acl }.value())

@@ -1,5 +1,5 @@
 //! Which appends float, and what other calls do about floating bytes: these have no offsets yet, so a call that needs
-//! offsets commits them first (rule K3).
+//! offsets commits them first (invariant K3).
 
 use crate::Client;
 use crate::cache::inode::{Inode, InodeState};
@@ -37,7 +37,7 @@ impl Client {
     }
 
     /// How a new append finds its place. The client chooses the offset only while no other mount can write before the
-    /// commit (rule K4).
+    /// commit (invariant K4).
     pub(crate) fn placing_of_append(&self, state: &InodeState) -> Placing {
         let is_alone = || state.keeps_others_out(self.session.writing());
         let floats = state.floats() || (!is_alone() && self.masters_append());
@@ -113,7 +113,7 @@ impl Client {
     }
 
     /// The kernel has no write through this open file under way, or with `None` through any. So the last append was a
-    /// whole record (rule K5).
+    /// whole record (invariant K5).
     pub(super) fn finish_record(&self, inode: &Arc<Inode>, through: Option<Handle>) {
         if inode.lock().file().uncommitted.finish_record(through) {
             self.writeback.advance(inode);

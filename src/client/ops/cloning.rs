@@ -1,5 +1,5 @@
 //! Changes of a range of a file that store no bytes: the range gets the extents of another one, or becomes a hole. The
-//! masters must have all that was written before, and no program is answered early (rule Y1).
+//! masters must have all that was written before, and no program is answered early (invariant Y1).
 
 use crate::Client;
 use crate::handles::OpenFile;

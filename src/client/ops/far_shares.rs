@@ -1,4 +1,4 @@
-//! Gets shares for a mount that is far from the leader (rule S8).
+//! Gets shares for a mount that is far from the leader (invariant S8).
 //!
 //! The nearest master answers such a mount, and only the leader can grant a share. So the client afterwards asks the
 //! leader about the same inodes, while no program waits. It leaves out those that have changed lately: their writers

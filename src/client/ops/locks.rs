@@ -413,7 +413,7 @@ impl Client {
 /// Waits until a request that the masters have queued has got its lock.
 ///
 /// The leader reports the grant in an answer to Watch. But a new leader reports only grants made since this client
-/// began to watch it. So this function also queries each new leader about the request (rule F5).
+/// began to watch it. So this function also queries each new leader about the request (invariant F5).
 pub(crate) async fn granted(
     session: &Session,
     queries: &Arc<Queries>,

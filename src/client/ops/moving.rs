@@ -1,4 +1,4 @@
-//! Files without a name: those of `O_TMPFILE`, and the donors of the mover (rule U5).
+//! Files without a name: those of `O_TMPFILE`, and the donors of the mover (invariant U5).
 
 use crate::Client;
 use crate::operations::create_op;

@@ -218,7 +218,7 @@ impl Client {
         Ok(attr)
     }
 
-    /// Gives an inode another name. Data that was written to it is committed first (rule B5).
+    /// Gives an inode another name. Data that was written to it is committed first (invariant B5).
     pub async fn link(&self, ino: InodeId, parent: InodeId, name: &[u8]) -> Result<Attr, Errno> {
         self.permit_link(ino, parent).await?;
         if let Some(inode) = self.cache.table.get(ino) {
@@ -274,7 +274,7 @@ impl Client {
     }
 
     /// Renames a file or directory. `flags` may contain Linux's `RENAME_NOREPLACE` or `RENAME_EXCHANGE`. Data that was
-    /// written to the file is committed first (rule B5), so that after a crash the new name never leads to old data.
+    /// written to the file is committed first (invariant B5), so that after a crash the new name never leads to old data.
     pub async fn rename(
         &self,
         parent: InodeId,

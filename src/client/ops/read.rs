@@ -21,7 +21,7 @@ use std::time::Duration;
 
 /// How often a read starts again because its extents were out of date.
 const ATTEMPTS_MAX: u32 = 32;
-/// The client reads at most so many pieces ahead (rule N2): on a slow link about five seconds.
+/// The client reads at most so many pieces ahead (invariant N2): on a slow link about five seconds.
 const PIECES_AHEAD_MAX: u64 = 32;
 /// A read of at most this length mostly needs few extents.
 const SHORT_BYTES: u64 = 64 << 10;
@@ -118,12 +118,12 @@ impl Client {
                     (off, len, attempts) = (at, len - (at - off), ATTEMPTS_MAX / 2);
                 }
                 Err((chunk, ReadError::Stale)) => {
-                    // These bytes are gone from the chunk, but the file may refer to other ones by now (rules A5 and
+                    // These bytes are gone from the chunk, but the file may refer to other ones by now (invariants A5 and
                     // A6). So the read starts again with new extents.
                     mark!("extents were out of date");
                     if stale.replace(chunk) == Some(chunk) {
                         // The leader names a chunk that its servers deny. Their disks may have moved to servers that
-                        // have yet to report them (rule A11). Each second attempt ends here.
+                        // have yet to report them (invariant A11). Each second attempt ends here.
                         mark!("read waits for a chunk that its servers deny");
                         backoff.wait().await;
                     }

@@ -1,9 +1,9 @@
-//! Ends this mount's leases: those that other mounts want (rule G2), and those that are not used any more.
+//! Ends this mount's leases: those that other mounts want (invariant G2), and those that are not used any more.
 //!
 //! The operation that gives an inode back follows all operations on that inode in the stream. The client first commits
 //! a file's dirty bytes, so that the next mount reads them. When the client gives back a directory, it also gives back
 //! the closed files that it created there, so that a listing with attributes on another mount needs only one recall.
-//! The locks that the client has kept go to the masters before their file (rule F6).
+//! The locks that the client has kept go to the masters before their file (invariant F6).
 
 use crate::Client;
 use crate::cache::held_locks::whole;

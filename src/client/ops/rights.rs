@@ -1,4 +1,4 @@
-//! The rights of the mount's export (rule H4). The masters enforce them. The client checks too where it answers a
+//! The rights of the mount's export (invariant H4). The masters enforce them. The client checks too where it answers a
 //! program without the masters, and tells the masters which operations and queries root has asked for. Only the client
 //! knows which ordinary user calls, so it decides which bits of the mode count on an inode of uid 0 or gid 0.
 

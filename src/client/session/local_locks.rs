@@ -1,4 +1,4 @@
-//! Local locks (rule F6): while this mount holds a file, no other mount can lock it, so the client decides alone.
+//! Local locks (invariant F6): while this mount holds a file, no other mount can lock it, so the client decides alone.
 //!
 //! Either the client keeps all locks of a file, or the masters do. The operation SetLocks moves them: it takes them from
 //! the masters when the client decides its first call, and hands them over before the client gives the file back or asks

@@ -2,7 +2,7 @@
 //!
 //! The operations of all callers wait in one queue. One batch is under way at a time, and the operations that come
 //! meanwhile form the next one. A batch without an answer is sent again, with the same sequence numbers, until a
-//! leader answers (rule B1): callers give up at the operation deadline, but the stream cannot go on before it knows
+//! leader answers (invariant B1): callers give up at the operation deadline, but the stream cannot go on before it knows
 //! the outcome. When the masters end the session, the outcome of the batch under way stays unknown, and its
 //! operations never move to another session. The client opens a new session for the rest.
 //!

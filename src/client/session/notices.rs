@@ -86,7 +86,7 @@ impl Notices {
     }
 }
 
-/// If a close is about to end locks on the file, returns the wait for that (rule F7).
+/// If a close is about to end locks on the file, returns the wait for that (invariant F7).
 fn closing(cache: &Arc<Cache>, inode: InodeId) -> Option<BoxFuture<'static, ()>> {
     let (cache, all) = (cache.clone(), whole(inode));
     let is_closing = guard!(CLOSED_FLOCK_REFUSES_OTHERS, cache.locks.closed_soon(all).is_some());

@@ -213,7 +213,7 @@ impl Stream {
     }
 
     /// Why an operation of this session cannot be queued, if that is so. An operation that belongs to a session must
-    /// not be sent in a later one (rule B1): it is refused here if its session is over, and [`Session::expire`] removes
+    /// not be sent in a later one (invariant B1): it is refused here if its session is over, and [`Session::expire`] removes
     /// it if the session ends while it waits.
     ///
     /// [`Session::expire`]: crate::session::Session::expire

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 impl Session {
-    /// Leaves the session with this nonce to a successor, unless it is over or an operation has not ended (rule J1).
+    /// Leaves the session with this nonce to a successor, unless it is over or an operation has not ended (invariant J1).
     pub fn leave(&self, nonce: u64) -> Option<pb::Handover> {
         let mut state = self.state.lock();
         let handed = (state.nonce == nonce).then(|| state.hand_over())??;

@@ -1,4 +1,4 @@
-//! Requests allowances from the masters, and gives them back (rule Q2).
+//! Requests allowances from the masters, and gives them back (invariant Q2).
 
 use super::{Operation, Session};
 use crate::cache::allowances::Payer;
@@ -82,7 +82,7 @@ impl Session {
                     && file.uncommitted.is_unpaid_by(lease.allowances.payer(&attr))
             });
         }
-        // The masters would take bytes that were promised before the quota from the new allowance, unnoticed here (rule Q3).
+        // The masters would take bytes that were promised before the quota from the new allowance, unnoticed here (invariant Q3).
         let waits = guard!(OLD_PROMISE_TAKES_NEW_ALLOWANCE, owes);
         // An inode that is kept without need would be missing from the quota until the mount is idle.
         keep.inodes += lease.allowances.creating();

@@ -1,4 +1,4 @@
-//! The wait of a program until the other mounts know its change (rule S1). It lies outside the stream, so that a slow
+//! The wait of a program until the other mounts know its change (invariant S1). It lies outside the stream, so that a slow
 //! mount delays neither write-backs nor the return of leases.
 
 use super::Session;
@@ -47,7 +47,7 @@ impl Session {
     }
 
     /// This lock was refused. Lets this mount or the others end the locks of descriptors that their programs have
-    /// closed (rule F7), and returns whether the lock is free then.
+    /// closed (invariant F7), and returns whether the lock is free then.
     pub async fn is_free_after_closes(&self, lock: pb::Lock) -> bool {
         if let Some(closed) = self.cache.locks.closed_soon(lock) {
             closed.await;

@@ -1,4 +1,4 @@
-//! Renames in the stream that wait for the data of their files (rule B5).
+//! Renames in the stream that wait for the data of their files (invariant B5).
 
 use super::{Batch, Lost, Session};
 use mooseng_core::mark;

@@ -204,7 +204,7 @@ fn a_renamed_file_has_its_data() {
         for round in 0..5 {
             let (_, handle) = create(&a, "new").await;
             write(&a, handle, 0, &data).await.unwrap();
-            // Not closed and not synced: the rename itself has to commit the data first (rule B5).
+            // Not closed and not synced: the rename itself has to commit the data first (invariant B5).
             a.rename(ROOT, b"new", ROOT, b"kept", 0).await.unwrap();
             assert!(contents(&b, "kept").await.unwrap() == data, "round {round}");
             assert_eq!(b.lookup(ROOT, b"new").await, Err(Errno::ENOENT));

@@ -1,9 +1,9 @@
 //! Storing and committing a flight of floating bytes. One commit has all of them, and the masters put them at the end
-//! of the file (rule K1). A second such commit would append them twice, so the client sends it only after the masters
-//! have refused the first one (rule K2).
+//! of the file (invariant K1). A second such commit would append them twice, so the client sends it only after the masters
+//! have refused the first one (invariant K2).
 //!
 //! Short flights become inline pieces. A flight that goes into a chunk takes the file's inline pieces with it, those of
-//! other mounts too. So a log that several mounts sync line by line still gets few extents (rule A4).
+//! other mounts too. So a log that several mounts sync line by line still gets few extents (invariant A4).
 
 use super::WriteBack;
 use super::commit::{RUNS_WITH_INLINE_MAX, chunk_extent, commit_op, epochs_of, inline_extents};
@@ -168,7 +168,7 @@ impl WriteBack {
         Ok(moved)
     }
 
-    /// Most runs of inline pieces that one commit moves. It must not replace too many extents (rule A9).
+    /// Most runs of inline pieces that one commit moves. It must not replace too many extents (invariant A9).
     fn moved_runs_max(&self) -> usize {
         RUNS_WITH_INLINE_MAX.min(self.limits.purge_extents as usize * 4)
     }
@@ -201,7 +201,7 @@ impl WriteBack {
         }
     }
 
-    /// Waits for the result of a floating flight's commit for as long as the client has the flight (rule K2). After
+    /// Waits for the result of a floating flight's commit for as long as the client has the flight (invariant K2). After
     /// each deadline the callers that wait for the bytes get an error, as after a failed write-back.
     pub(super) async fn await_append(
         &self,

@@ -1,4 +1,4 @@
-//! Write-back that no program waits for: of closed files, and of files whose rename waits in the stream (rule B5).
+//! Write-back that no program waits for: of closed files, and of files whose rename waits in the stream (invariant B5).
 //! If the client cannot commit such data for too long, it discards the data.
 
 use super::{Mount, WriteBack};

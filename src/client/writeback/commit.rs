@@ -26,7 +26,7 @@ use std::sync::atomic::Ordering;
 const COMMIT_EXTENTS_MAX: usize = 512;
 /// If a flight has more runs than this, the inline pieces before it stay in the metadata. With them it must fit into
 /// one commit, although a run may become several extents: the first commit of several would change the file, and the
-/// others would fail (rule A4).
+/// others would fail (invariant A4).
 pub(super) const RUNS_WITH_INLINE_MAX: usize = COMMIT_EXTENTS_MAX / 4;
 /// How far before the end of a growing file the client looks for inline pieces, as a multiple of the inline bytes that
 /// a file may have. It is more than 1, because holes and chunk extents may lie between the pieces.
@@ -85,7 +85,7 @@ impl WriteBack {
     }
 
     /// Stores everything in chunks and commits it. No append begins after `until`. With `change` the commit fails with
-    /// EAGAIN if the file has changed since its change counter had that value (rule A4).
+    /// EAGAIN if the file has changed since its change counter had that value (invariant A4).
     async fn store_in_chunks(
         &self,
         inode: &Arc<Inode>,
@@ -196,7 +196,7 @@ impl WriteBack {
             if let Some(beside) = file.extents.inline_bytes_beside(&runs) {
                 return beside + bytes <= total;
             }
-            // Whole blocks go into a chunk: they need no padding there (rule A4), and neighbours share an extent.
+            // Whole blocks go into a chunk: they need no padding there (invariant A4), and neighbours share an extent.
             if file.inline_full || flight.bytes.is_multiple_of(BLOCK_BYTES) {
                 return false;
             }
@@ -238,7 +238,7 @@ impl WriteBack {
         known(&mut inode.lock())
     }
 
-    /// The flight with the inline pieces before it added, so that all of them go into the chunk in one piece (rule A4).
+    /// The flight with the inline pieces before it added, so that all of them go into the chunk in one piece (invariant A4).
     /// This makes room in the metadata for the next inline pieces. So a log that is synced line by line gets one extent
     /// for many lines.
     async fn with_inline_pieces(
@@ -319,7 +319,7 @@ impl WriteBack {
     // ---- committing ----
 
     /// Commits durable placements. Returns those that the masters refused because their chunk was sealed without them
-    /// or has another replica set by now (rule A3).
+    /// or has another replica set by now (invariant A3).
     async fn commit_placed(
         &self,
         inode: &Inode,
@@ -368,7 +368,7 @@ impl WriteBack {
         }
     }
 
-    /// Commits everything at once, or one half after the other if the commit would replace too many extents (rule A9).
+    /// Commits everything at once, or one half after the other if the commit would replace too many extents (invariant A9).
     /// For `is_all` see [`WriteBack::commit`].
     async fn commit_in_steps(
         &self,

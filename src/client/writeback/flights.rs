@@ -2,7 +2,7 @@
 //! commits them; flights of one inode commit in their order. Until its commit the flight keeps the bytes in memory,
 //! where reads find them and from where they are sent again if a server fails.
 //!
-//! **Invariant:** written bytes leave memory only after their commit was applied (rule A3), or after their loss was
+//! **Invariant:** written bytes leave memory only after their commit was applied (invariant A3), or after their loss was
 //! recorded.
 
 use super::WriteBack;
@@ -154,7 +154,7 @@ impl WriteBack {
         if let Err(errno) = outcome
             && flight.session != self.session.writing()
         {
-            // No later session may commit these bytes (rule B1). They are given up here, so that the loss is reported
+            // No later session may commit these bytes (invariant B1). They are given up here, so that the loss is reported
             // once: `Cache::session_lost` then finds nothing dirty in this inode.
             self.cache.give_up(state, errno);
         } else {
@@ -217,7 +217,7 @@ impl WriteBack {
         done.unwrap_or(Err(Errno::EIO))
     }
 
-    /// Commits what was written to an inode before it is renamed or linked (rule B5). If written bytes were lost,
+    /// Commits what was written to an inode before it is renamed or linked (invariant B5). If written bytes were lost,
     /// this fails once, even if close() has reported the loss: this stops an application that ignored that error from
     /// replacing a good file with a damaged one.
     pub async fn commit_to_name(&self, inode: &Arc<Inode>) -> Result<(), Errno> {

@@ -1,5 +1,5 @@
 //! A short write that a program waits for goes into the masters' log as inline pieces: one durable step instead of two. The
-//! client moves these pieces into a chunk afterwards (rule A12).
+//! client moves these pieces into a chunk afterwards (invariant A12).
 
 use super::WriteBack;
 use super::commit::{commit_op, inline_extents};

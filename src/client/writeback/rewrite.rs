@@ -1,4 +1,4 @@
-//! Stores committed bytes a second time, in the background: logged pieces, and ranges of many short extents (rule A12). No
+//! Stores committed bytes a second time, in the background: logged pieces, and ranges of many short extents (invariant A12). No
 //! program waits for that, and a failure loses nothing.
 
 use super::WriteBack;
@@ -53,7 +53,7 @@ impl WriteBack {
         u64::from(self.limits.purge_extents) * 4
     }
 
-    /// Most extents that one operation replaces (rule A9).
+    /// Most extents that one operation replaces (invariant A9).
     fn replaced_max(&self) -> usize {
         (self.limits.purge_extents as usize * 4).min(256)
     }

@@ -25,7 +25,7 @@ impl Chunk {
 }
 
 impl Roster {
-    /// The epoch of the cluster in which this roster was made (rule R4).
+    /// The epoch of the cluster in which this roster was made (invariant R4).
     pub fn epoch(&self) -> u64 {
         self.version >> crate::ids::EPOCH_SHIFT
     }
@@ -145,7 +145,7 @@ pub fn disk_kind(word: &str) -> Option<String> {
 pub const HANGS: &str = "it does not answer";
 
 impl CountersRow {
-    /// The time of the last command without the jumps of the clock (rule B3), nanoseconds.
+    /// The time of the last command without the jumps of the clock (invariant B3), nanoseconds.
     pub fn steady_ns(&self) -> u64 {
         self.time_ns.saturating_add_signed(self.skew_ns.saturating_neg())
     }

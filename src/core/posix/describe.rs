@@ -46,7 +46,7 @@ fn entry(dir: u64, name: &[u8], touch: Touch) -> Option<Touched<'_>> {
     Some((Target::Entry(InodeId(dir), name), touch))
 }
 
-/// What an export that squashes root refuses (rule H4).
+/// What an export that squashes root refuses (invariant H4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Privilege {
     /// Every user may do it.

@@ -1,4 +1,4 @@
-//! Which locks exclude each other (rule F1). The masters decide by this, and so does a client that keeps locks (F6).
+//! Which locks exclude each other (invariant F1). The masters decide by this, and so does a client that keeps locks (F6).
 
 use crate::guard;
 use crate::pb::{Lock, LockFamily, LockKind};

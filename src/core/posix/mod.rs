@@ -25,7 +25,7 @@ pub const OPEN_CHUNKS_MAX: usize = 32;
 /// How far the time of an operation may be ahead of its command's time, nanoseconds. The mount takes the operation's
 /// time from the leader's time, which it advances by its own clock. The next leader's clock may be behind.
 pub const TIME_AHEAD_NS_MAX: i64 = 5_000_000_000;
-/// A clock that is further behind a time than this was set back, nanoseconds. Nearer times never run backwards (rule B3).
+/// A clock that is further behind a time than this was set back, nanoseconds. Nearer times never run backwards (invariant B3).
 pub const SET_BACK_NS: i64 = 120_000_000_000;
 /// The extended attribute with a file's capabilities. Every change of the content or the owner removes it.
 pub const CAPABILITY: &[u8] = b"security.capability";

@@ -52,7 +52,7 @@ pub fn caused(op: &Op, result: &OpResult, index: LogIndex) -> impl Iterator<Item
 }
 
 /// The latest changes of inodes. An answer and a later change travel on different ways, so the change may be known
-/// first. Such an answer must not be cached (rule S2).
+/// first. Such an answer must not be cached (invariant S2).
 #[derive(Debug, Default)]
 pub struct RecentChanges {
     /// Indexes never fall.

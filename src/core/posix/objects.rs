@@ -1,4 +1,4 @@
-//! What makes a file an object of S3, for masters and gateways alike (rules W1 to W3).
+//! What makes a file an object of S3, for masters and gateways alike (invariants W1 to W3).
 
 use crate::errno::{Errno, refuse_if};
 use crate::pb::{Attr, Condition};

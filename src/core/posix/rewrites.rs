@@ -1,4 +1,4 @@
-//! What masters and clients agree on about bytes that a client stores a second time (rule A12).
+//! What masters and clients agree on about bytes that a client stores a second time (invariant A12).
 
 use crate::pb::{Extent, extent::Source};
 use bytes::Bytes;

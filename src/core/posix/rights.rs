@@ -1,4 +1,4 @@
-//! What the grant of an export allows (rule H4). The masters check every operation and query. A client uses the same
+//! What the grant of an export allows (invariant H4). The masters check every operation and query. A client uses the same
 //! functions before it answers a program from its caches.
 //!
 //! A mount's kernel checks owners and modes for ordinary users, but lets root pass, and any thread with the right

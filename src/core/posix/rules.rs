@@ -1,5 +1,5 @@
 //! Which release has brought which feature of `apply`. No other code compares the number of the rules with that of a
-//! release: it asks for a [`Feature`]. docs/internals/rules.md says how a group raises its number.
+//! release: it asks for a [`Feature`]. docs/internals/invariants.md says how a group raises its number.
 
 use crate::limits::RULES;
 

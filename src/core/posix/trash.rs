@@ -1,4 +1,4 @@
-//! How mounts show the trash (rule X7): `DIR/.snapshots/trash` has an [`Entry`] for each name that was removed from `DIR`.
+//! How mounts show the trash (invariant X7): `DIR/.snapshots/trash` has an [`Entry`] for each name that was removed from `DIR`.
 
 use time::{Date, Month, Time, UtcDateTime};
 

@@ -59,7 +59,7 @@ pub fn now() -> Mono {
 }
 
 /// The calling node's wall clock, nanoseconds since 1970. It only fills timestamps. The one decision that reads it
-/// is the comparison of the masters' clocks (rule B3).
+/// is the comparison of the masters' clocks (invariant B3).
 pub fn wall_ns() -> u64 {
     source().wall_ns()
 }

@@ -1,7 +1,7 @@
 //! Identity: keys, certificates, credentials, tokens and tickets, and what a process believes about its cluster.
 //!
 //! A handshake only proves which key the peer has ([`Proof`]). What that key may do stands in the masters' tables, and
-//! which keys are masters in the *roster* that each credential holds (rule H1). No decision depends on a wall clock.
+//! which keys are masters in the *roster* that each credential holds (invariant H1). No decision depends on a wall clock.
 
 pub mod credential;
 #[cfg_attr(feature = "sim", path = "model.rs")]

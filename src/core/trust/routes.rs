@@ -1,4 +1,4 @@
-//! Where a process finds peers that have several addresses, or that have moved (rule B6).
+//! Where a process finds peers that have several addresses, or that have moved (invariant B6).
 
 use crate::seam::RwLock;
 use std::collections::{BTreeMap, BTreeSet};

@@ -41,7 +41,7 @@ pub struct Trust {
 struct State {
     stage: Stage,
     credential: Arc<Credential>,
-    /// The process believes its roster until then (rule H2).
+    /// The process believes its roster until then (invariant H2).
     sure_until: Mono,
     /// The process has learnt that its cluster refuses calls in clear.
     closed: bool,

@@ -1,4 +1,4 @@
-//! Tickets (rule H5). A ticket lets the holder of one key read or write one replica on one chunkserver. Its bytes are
+//! Tickets (invariant H5). A ticket lets the holder of one key read or write one replica on one chunkserver. Its bytes are
 //! the epoch of the ticket key (8, little-endian) and a keyed BLAKE3 hash (32). If it opens only some ranges of the
 //! replica, the first block and the end of each follow (2 and 2).
 

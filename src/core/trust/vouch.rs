@@ -1,4 +1,4 @@
-//! Which roster a process believes after it has asked the masters that it knows (rule H2).
+//! Which roster a process believes after it has asked the masters that it knows (invariant H2).
 
 use crate::pb::Roster;
 use bytes::Bytes;
@@ -29,7 +29,7 @@ pub fn by_half<'a>(known: &'a Roster, answers: &'a Answers) -> Option<&'a Roster
     if let [only] = &camps[..] { Some(only.newest) } else { None }
 }
 
-/// The roster of a later epoch that a master of `known` names, with that master's key (rule R4).
+/// The roster of a later epoch that a master of `known` names, with that master's key (invariant R4).
 pub fn by_survivor<'a>(known: &Roster, answers: &'a Answers) -> Option<(&'a Bytes, &'a Roster)> {
     let is_later =
         |(key, roster): &(&Bytes, &Roster)| known.has_key(key) && roster.epoch() > known.epoch();

@@ -1,5 +1,5 @@
 //! The cluster as its own certificate authority. The leader keeps the roster equal to the group, draws a new root when
-//! a master's key leaves it (rule H2), and draws ticket keys (rule H5). Each master copies the roster from its tables
+//! a master's key leaves it (invariant H2), and draws ticket keys (invariant H5). Each master copies the roster from its tables
 //! into its credential.
 
 use crate::Shared;

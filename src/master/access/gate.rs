@@ -1,4 +1,4 @@
-//! Who may make which call to a master (rule H1). docs/internals/protocol.md has the list.
+//! Who may make which call to a master (invariant H1). docs/internals/protocol.md has the list.
 
 use super::authority;
 use crate::Shared;
@@ -129,7 +129,7 @@ fn unknown_server(shared: &Shared, view: &View, peer: &Peer) -> Result<Refusal, 
     }))
 }
 
-/// The refusal of a chunkserver that has its number from another history (rule R4).
+/// The refusal of a chunkserver that has its number from another history (invariant R4).
 pub(crate) fn never_known(server: ServerId) -> String {
     keep_disks(&format!(
         "chunkserver {server} is newer than the backup or log that the masters have gone on with"

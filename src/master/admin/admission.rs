@@ -1,4 +1,4 @@
-//! The masters' side of an admission (rule H3).
+//! The masters' side of an admission (invariant H3).
 
 use super::failure::Failure;
 use super::{Admin, linearizable_view};

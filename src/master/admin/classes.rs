@@ -135,7 +135,7 @@ fn find(shared: &Shared, view: &View, name: &str) -> Result<u64, Failure> {
 }
 
 /// Whether a file needs more chunkservers with the new layout than with the present one. k+m with k > 1 needs all of
-/// its servers, while copies can be written with fewer (rule A8).
+/// its servers, while copies can be written with fewer (invariant A8).
 fn needs_more(present: Option<pb::Layout>, new: pb::Layout) -> bool {
     let present = present.unwrap_or_default();
     let is_wider = new.data + new.parity > present.data + present.parity;

@@ -41,7 +41,7 @@ pub(super) async fn add_master(shared: &Shared, address: &str) -> Result<u64, Fa
         }
         match found {
             Some(member) if member.voter => {
-                // A chunkserver that knows only the earlier voters is locked out if these are lost (rule H2).
+                // A chunkserver that knows only the earlier voters is locked out if these are lost (invariant H2).
                 chunkservers::await_servers(shared).await?;
                 return Ok(member.node.get());
             }

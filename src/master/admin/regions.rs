@@ -149,7 +149,7 @@ fn new_homes(
     Ok(commands)
 }
 
-/// Sets which regions lead if they can (rule R5). An empty order lets any master lead.
+/// Sets which regions lead if they can (invariant R5). An empty order lets any master lead.
 pub(super) async fn order(shared: &Shared, request: pb::RegionOrder) -> Result<u64, Failure> {
     let view = linearizable_view(shared).await?;
     let mut masters = status::masters(shared, &view).map_err(shared.stops())?;

@@ -32,7 +32,7 @@ type Lost = Vec<(ChunkId, Hole)>;
 type Holes = Vec<(pb::ReplicaId, Hole)>;
 
 /// The files with bytes in chunks that have too few good shards, or in ranges that masters of an earlier epoch have
-/// freed (rule R4).
+/// freed (invariant R4).
 pub(super) async fn list(
     shared: &Shared,
     risk: &pb::AtRiskRequest,

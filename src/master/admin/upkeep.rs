@@ -168,7 +168,7 @@ pub(super) async fn finish_restore(
     Ok(pb::FinishRestoreReply { files: Some(files), unknown_bytes })
 }
 
-/// Declares those of these servers dead that are silent. The leader would never do that for a whole region (rule R2), and
+/// Declares those of these servers dead that are silent. The leader would never do that for a whole region (invariant R2), and
 /// until then their machines cannot bring their disks back as new servers.
 async fn give_up(shared: &Shared, lost: &[u64]) -> Result<(), Failure> {
     for row in chunkservers::rows(shared).map_err(shared.stops())? {

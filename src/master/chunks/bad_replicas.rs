@@ -20,7 +20,7 @@ const VERIFY_DEADLINE: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(crate) struct BadReplicas {
     by_chunk: BTreeMap<u64, BTreeSet<ReplicaKey>>,
-    /// Those of them that can still be read, on a disk that takes no writes. They are sources of last resort (rule D1).
+    /// Those of them that can still be read, on a disk that takes no writes. They are sources of last resort (invariant D1).
     readable: BTreeSet<(u64, ReplicaKey)>,
     next: Cursor<u64>,
 }

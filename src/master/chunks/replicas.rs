@@ -27,7 +27,7 @@ pub(crate) fn replica_id(chunk: &pb::Chunk, replica: &pb::Replica) -> pb::Replic
 
 /// The address of an active or draining server. The master does not call a dead server before it has registered again.
 ///
-/// After this call the connection pool accepts only this server at the address (rule A2). A machine that has lost its
+/// After this call the connection pool accepts only this server at the address (invariant A2). A machine that has lost its
 /// disk answers there as well, but as another server, which has no replicas.
 pub(crate) fn address(shared: &Shared, server: ServerId) -> Option<String> {
     let row = shared.raft.view().get::<mooseng_namespace::tables::Servers>(&server);

@@ -1,4 +1,4 @@
-//! Disks that have moved to another chunkserver (rule A11), and replicas that masters of an earlier epoch have moved (rule
+//! Disks that have moved to another chunkserver (invariant A11), and replicas that masters of an earlier epoch have moved (invariant
 //! U3). Only full reports tell which replicas lie on a disk, so the leader compares each page with its tables.
 
 use crate::Shared;

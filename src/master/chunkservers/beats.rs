@@ -105,7 +105,7 @@ pub(crate) struct Beats {
 }
 
 impl Beats {
-    /// Starts the silence of all servers anew (rule B2).
+    /// Starts the silence of all servers anew (invariant B2).
     pub(crate) fn restart_clocks(&mut self, now: Mono) {
         self.since = now;
         self.last.values_mut().for_each(|beat| beat.at = now);

@@ -1,4 +1,4 @@
-//! Tells a copy of a running chunkserver from a server that has restarted or moved (rule B6).
+//! Tells a copy of a running chunkserver from a server that has restarted or moved (invariant B6).
 //!
 //! Both show the same uuid and key. The leader refuses the one that registers if the other one answers at the
 //! registered address. It needs no memory for that, so a change of the leader does not help a copy. Heartbeats only

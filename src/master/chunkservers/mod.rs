@@ -181,7 +181,7 @@ pub(crate) fn sample(shared: &Shared) -> Result<Outgoing, Refusal> {
 }
 
 /// The refusal of a server that has obeyed another history in this epoch or a later one, while this one is being restored.
-/// Both would give the same ids (rule U2).
+/// Both would give the same ids (invariant U2).
 fn knows_other_restore(shared: &Shared, term: u64) -> Option<String> {
     let is_other = mooseng_raft::is_of_other_restore(Term(term), shared.raft.term());
     (is_other && leadership::is_restoring(shared)).then(|| {
@@ -194,7 +194,7 @@ fn knows_other_restore(shared: &Shared, term: u64) -> Option<String> {
     })
 }
 
-/// Ends the only voter of a group if a chunkserver has seen a higher term (rule B4). No other master can have led since
+/// Ends the only voter of a group if a chunkserver has seen a higher term (invariant B4). No other master can have led since
 /// this one, so its directory is an old copy, and what it acknowledged would be lost when the real one returns.
 fn stop_if_old_copy(shared: &Shared, server: u64, term: u64) -> Result<(), Refusal> {
     let own = shared.raft.term();
@@ -255,7 +255,7 @@ fn contradiction(row: &pb::ServerRow, request: &pb::RegisterRequest) -> Option<S
     None
 }
 
-/// Refuses a server that an administrator removed (rule A2): it may hold replicas that it should have deleted. Of a
+/// Refuses a server that an administrator removed (invariant A2): it may hold replicas that it should have deleted. Of a
 /// server that was removed some time ago only the uuid is still known.
 fn refuse_removed(
     shared: &Shared,
@@ -286,7 +286,7 @@ fn holds_address(row: &pb::ServerRow, request: &pb::RegisterRequest, is_new: boo
 }
 
 /// Refuses a server at the address of the one in `row`. Most likely it is that other server, and its disk is not
-/// mounted: with an empty mount point it looks like a new server (rule A2).
+/// mounted: with an empty mount point it looks like a new server (invariant A2).
 fn address_taken(row: &pb::ServerRow) -> String {
     mark!("another chunkserver at a known one's address refused");
     format!(
@@ -377,7 +377,7 @@ pub(crate) fn heartbeat(
 }
 
 /// Takes a client's report that it could not use a chunk. If the client was writing the chunk, the leader seals it at
-/// its committed length, so that repair can begin (rule A3). Otherwise it has the replicas verified that the client
+/// its committed length, so that repair can begin (invariant A3). Otherwise it has the replicas verified that the client
 /// could not read.
 pub(crate) async fn report_chunk(
     shared: &std::sync::Arc<Shared>,

@@ -1,5 +1,5 @@
 //! Takes the reports of chunkservers, and finds replicas that a server should hold but did not name. Other threads read the rows,
-//! for a few servers at a time, because a report without digests may name millions of replicas (rule A13).
+//! for a few servers at a time, because a report without digests may name millions of replicas (invariant A13).
 //!
 //! Before such a replica counts as missing or too short, the leader asks the server for it. The server may have created
 //! or extended the replica after it had sent that page of the report which would name it.
@@ -292,7 +292,7 @@ fn take_good(
 
 /// Takes one page of a server's report, and handles the replicas that are corrupt, too short or not sealed yet.
 /// After the last page the background rounds look for missing replicas ([`step`]). Replicas that belong to no
-/// chunk are left alone: only a committed command deletes a replica (rule A2).
+/// chunk are left alone: only a committed command deletes a replica (invariant A2).
 ///
 /// A replica of an open chunk that is too short may have grown after the server wrote the page. It is treated as if the
 /// page did not name it, so that the leader asks the server for it later.

@@ -1,4 +1,4 @@
-//! Regions that are silent as a whole (rule R2).
+//! Regions that are silent as a whole (invariant R2).
 
 use crate::Shared;
 use mooseng_core::ids::ServerId;

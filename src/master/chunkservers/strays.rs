@@ -1,4 +1,4 @@
-//! Reported replicas that no row names. After a restore or `--alone` most of them are of the other history (rule R4).
+//! Reported replicas that no row names. After a restore or `--alone` most of them are of the other history (invariant R4).
 
 use crate::Shared;
 use crate::chunks::replicas;

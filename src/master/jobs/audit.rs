@@ -1,4 +1,4 @@
-//! The policies of the classes, and the leader's search for chunks that are not as their policy wants them (rules A10,
+//! The policies of the classes, and the leader's search for chunks that are not as their policy wants them (invariants A10,
 //! R1 and R3).
 //!
 //! A new chunk is due from its opening on. All others are found by an *audit*. It reads the rows of all chunks when classes or

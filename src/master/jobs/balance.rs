@@ -1,4 +1,4 @@
-//! Moves replicas from the fuller servers of a region to the emptier ones (rule U4). A move is a rebuild that replaces
+//! Moves replicas from the fuller servers of a region to the emptier ones (invariant U4). A move is a rebuild that replaces
 //! a good replica.
 
 use super::audit::Policies;

@@ -1,4 +1,4 @@
-//! The delay before chunkservers free bytes, so that a recent backup finds all of its own (rule U1).
+//! The delay before chunkservers free bytes, so that a recent backup finds all of its own (invariant U1).
 
 use crate::Shared;
 use crate::leadership::{refusal, upkeep};

@@ -4,7 +4,7 @@
 //! - purges the rows of removed chunkservers, and the pins and locks of ended sessions,
 //! - deletes chunks that no file refers to, and replicas that a committed command took out of their chunk.
 //!
-//! A replica is deleted only by its id, and only by a leader that has applied an entry of its own term (rule A2).
+//! A replica is deleted only by its id, and only by a leader that has applied an entry of its own term (invariant A2).
 
 use super::delay::Delay;
 use crate::Shared;

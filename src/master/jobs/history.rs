@@ -1,5 +1,5 @@
 //! The history that volumes keep without being asked: lets names leave the trash, and takes and thins automatic snapshots
-//! (rules X6 and X8).
+//! (invariants X6 and X8).
 
 use super::room;
 use super::snapshots::{PURGE_TIME, commit, name_at, thinned};

@@ -1,4 +1,4 @@
-//! The order of the regions decides which master leads (rule R5). Masters with a region ask each other once a second:
+//! The order of the regions decides which master leads (invariant R5). Masters with a region ask each other once a second:
 //! the leader learns their regions from that, and which of them hear all others.
 
 use crate::Shared;

@@ -169,7 +169,7 @@ async fn found_cluster(shared: &Shared) -> Result<(), Refusal> {
         return Ok(());
     }
     // A session from before the newest rules has neither locks nor leases, and as long as it lives, no session gets
-    // leases (rule G5). Clients get sessions only when the cluster is founded.
+    // leases (invariant G5). Clients get sessions only when the cluster is founded.
     if !known && shared.raft.rules() < shared.limits.rules_known {
         return Err(Refusal::new(RefusalCode::Busy, "the newest rules come first"));
     }

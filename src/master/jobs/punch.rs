@@ -1,5 +1,5 @@
 //! Frees parts of chunks that are still in use. In the reverse index the leader finds the *dead* ranges of a chunk, to
-//! which no file refers. It commits them as holes, and then has every server of the chunk free their blocks (rule A6).
+//! which no file refers. It commits them as holes, and then has every server of the chunk free their blocks (invariant A6).
 
 use super::delay::Delay;
 use crate::Shared;

@@ -1,5 +1,5 @@
 //! Brings chunks back to full redundancy. The leader seals open chunks that have lost a server, and has chunkservers
-//! rebuild missing and bad replicas. A new replica becomes part of its chunk only after it was verified (rule A7).
+//! rebuild missing and bad replicas. A new replica becomes part of its chunk only after it was verified (invariant A7).
 
 use super::audit::{self, Policies};
 use super::pace::{Meter, Pace};

@@ -1,4 +1,4 @@
-//! Lets the trash and automatic snapshots give way where room is missing, and only as far as that makes room (rule X9).
+//! Lets the trash and automatic snapshots give way where room is missing, and only as far as that makes room (invariant X9).
 
 use super::punch;
 use super::snapshots::{commit, name_at};
@@ -190,7 +190,7 @@ fn of_margin(shared: &Shared, servers: &Servers) -> Option<Need> {
     }
     let mut margin = total / FREE_PART;
     if is_delayed {
-        // Only nearly full servers free what history gives up (rule U1).
+        // Only nearly full servers free what history gives up (invariant U1).
         margin =
             margin.min(servers.len() as u64 * shared.limits.chunk_bytes as u64 * FULL_CHUNKS / 2);
     }

@@ -1,4 +1,4 @@
-//! Takes snapshots after the mounts have committed their changes (rule X4), follows the schedules, and purges deleted
+//! Takes snapshots after the mounts have committed their changes (invariant X4), follows the schedules, and purges deleted
 //! snapshots.
 
 use crate::Shared;
@@ -187,7 +187,7 @@ async fn follow(
 
 /// Those of these snapshots, which are in their order, that should go. `kept` gives the ids of those that stay.
 ///
-/// A snapshot that a wrong clock has caused displaces no other one (rule B3). While the clock may still be wrong, none goes.
+/// A snapshot that a wrong clock has caused displaces no other one (invariant B3). While the clock may still be wrong, none goes.
 pub(super) fn thinned(
     shared: &Shared,
     all: &[pb::SnapshotRow],

@@ -1,4 +1,4 @@
-//! Moves replicas to other disks: to the kind that their class wants (rule D4), and to the emptier disks of their server (rule D3).
+//! Moves replicas to other disks: to the kind that their class wants (invariant D4), and to the emptier disks of their server (invariant D3).
 //!
 //! The tables do not say on which disk a replica lies. So a search goes through the chunks again and again, and asks the servers
 //! that have several kinds.

@@ -1,5 +1,5 @@
 //! Rebuilds between regions. The leader has them made slice by slice, so that it can limit their rate, and so that a
-//! slow link or a failure loses one slice only (rule R3).
+//! slow link or a failure loses one slice only (invariant R3).
 
 use super::repair::{self, Rebuild};
 use crate::Shared;

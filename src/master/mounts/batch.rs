@@ -47,7 +47,7 @@ pub(crate) async fn submit(shared: &Arc<Shared>, mut batch: pb::Batch) -> Answer
         sessions::renew(shared, session);
         seals::send_seals(shared, &sealing);
     } else if reply.errno == Errno::ESTALE.get() {
-        // Perhaps an operation of this batch has ended the session (rule G4), and so sealed its chunks.
+        // Perhaps an operation of this batch has ended the session (invariant G4), and so sealed its chunks.
         sessions::ended(shared, session);
         let sealed: Vec<ChunkId> = outcome.sealed.into_iter().map(ChunkId).collect();
         seals::send_seals(shared, &sealed);
@@ -61,7 +61,7 @@ pub(crate) async fn submit(shared: &Arc<Shared>, mut batch: pb::Batch) -> Answer
 }
 
 /// Refuses operations that older masters in the group do not know: those would remember another errno in their tables
-/// than this master (rule V1). Also refuses to make or clone a volume, which only the administration may.
+/// than this master (invariant V1). Also refuses to make or clone a volume, which only the administration may.
 fn refuse_unknown(shared: &Shared, batch: &mut pb::Batch) {
     use pb::op::Op;
     let is_known = |op: &Op| {

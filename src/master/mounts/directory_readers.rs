@@ -1,6 +1,6 @@
 //! Records which sessions have recently received names or attributes of each directory from the leader.
 //!
-//! A client must not answer the removal of a file early while another mount may have cached the file's name (rule G6).
+//! A client must not answer the removal of a file early while another mount may have cached the file's name (invariant G6).
 //! So a client that gets the lease of a directory would have to wait until such names have expired. With this record
 //! the leader can mostly spare it the wait, because no other session has heard of the directory. Attributes of a
 //! directory count too, because they revalidate the names that a client has cached.

@@ -1,5 +1,5 @@
 //! Finds out whether programs on other mounts want a lock of a silent session. The leader ends such a session sooner
-//! than other silent ones (rule G3).
+//! than other silent ones (invariant G3).
 
 use crate::Shared;
 use mooseng_core::errno::Errno;

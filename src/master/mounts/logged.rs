@@ -1,4 +1,4 @@
-//! Bounds the bytes that synced writes send through the log (rule A12). Each master writes them, and names wait behind them.
+//! Bounds the bytes that synced writes send through the log (invariant A12). Each master writes them, and names wait behind them.
 
 use crate::Shared;
 use mooseng_core::errno::Errno;

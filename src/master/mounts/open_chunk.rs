@@ -35,7 +35,7 @@ const BUSY_MAX: usize = 256;
 const WARN_AGAIN: Duration = Duration::from_secs(10);
 
 /// The servers that have last got chunks, each with the writer's session. By chance alone, the streams of many
-/// mounts would leave a quarter of the ports idle (rule N4).
+/// mounts would leave a quarter of the ports idle (invariant N4).
 #[derive(Default)]
 pub(crate) struct Streams(VecDeque<(ServerId, u64)>);
 
@@ -94,7 +94,7 @@ pub(crate) async fn open_chunk(
         request: request.request,
         layout: Some(layout),
         class: request.class,
-        // Older masters would ignore the field (rule V1).
+        // Older masters would ignore the field (invariant V1).
         volume: if key.is_some() { request.volume } else { 0 },
         servers: chosen.iter().map(|s| s.get()).collect(),
     };
@@ -190,7 +190,7 @@ fn choose(
     }))
 }
 
-/// Lowers the weights of the servers that the writer keeps busy (rule N4). Returns those that take part: a server with little
+/// Lowers the weights of the servers that the writer keeps busy (invariant N4). Returns those that take part: a server with little
 /// weight gains none by being idle, or it would fill as fast as the others. If some servers are `of_kind`, only they take part.
 fn prefer_idle(
     views: &mut BTreeMap<ServerId, ServerView>,
@@ -246,7 +246,7 @@ fn refuse(errno: Errno, patience: Duration) -> Answer {
 /// For how long the client should repeat its request.
 ///
 /// - There are enough servers, but their disks are full: `server_suspect`. In this time the space of files that were
-///   just removed becomes free. The time is longer while history may make the room (rule X9).
+///   just removed becomes free. The time is longer while history may make the room (invariant X9).
 /// - Servers are missing for copies: 2 × `server_suspect`. In this time a slow server answers again.
 /// - Servers are missing for k+m: the whole `operation_deadline`, because such a chunk needs all its shards.
 fn patience(shared: &Shared, layout: &pb::Layout, no_room: NoRoom) -> Result<Duration, Refusal> {

@@ -1,4 +1,4 @@
-//! Answers the queries of mounts: the leader from the present state, a follower from one of known age (rule L3).
+//! Answers the queries of mounts: the leader from the present state, a follower from one of known age (invariant L3).
 
 use super::reading::Asked;
 use super::{directory_readers, recall, settle, statfs};
@@ -99,7 +99,7 @@ async fn answer(
         (bytes, kept) = (bytes + result.encoded_len(), kept + 1);
     }
     results.truncate(kept);
-    // After the clock was set back a little, commands keep the time from before (rule B3), and so must the clients.
+    // After the clock was set back a little, commands keep the time from before (invariant B3), and so must the clients.
     let latest = mooseng_namespace::time_ns(&view).map_err(shared.stops())?;
     let clock_ns = shared.raft.clock_ns();
     let is_set_back = shared.raft.has(mooseng_core::posix::Feature::Clocks)

@@ -1,4 +1,4 @@
-//! Leases that other sessions want back (rules G2 and G3).
+//! Leases that other sessions want back (invariants G2 and G3).
 //!
 //! A client that hears that an inode is held calls Recall, and then repeats its operation. The leader names the inode
 //! in its answers to the holder's Watch until the holder has given it back. The tables say who holds an inode; only the
@@ -86,7 +86,7 @@ impl Recalled {
         self.inodes.values().filter(waits).map(|wanted| now.since(wanted.since)).max()
     }
 
-    /// Restarts the waiting time of each recalled inode (rule B2).
+    /// Restarts the waiting time of each recalled inode (invariant B2).
     pub(crate) fn restart_clocks(&mut self, now: Mono) {
         self.inodes.values_mut().for_each(|wanted| wanted.since = now);
     }
@@ -211,7 +211,7 @@ impl Cleared {
     }
 }
 
-/// Recalls all leases of all sessions, for a mount without lease support (rule G5). That mount's session must be open
+/// Recalls all leases of all sessions, for a mount without lease support (invariant G5). That mount's session must be open
 /// already, because then the masters give leases only for new inodes in held directories. Refuses as Busy after
 /// [`CLEAR_MAX`] or shortly before `deadline`; the next call resumes the search.
 pub(crate) async fn clear(shared: &Shared, deadline: Mono) -> Result<(), Refusal> {

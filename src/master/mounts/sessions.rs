@@ -1,4 +1,4 @@
-//! Client sessions: the leader opens them, keeps them alive, and commits the expiry of silent ones (rule B2).
+//! Client sessions: the leader opens them, keeps them alive, and commits the expiry of silent ones (invariant B2).
 
 use super::{lock_waits, recall, settle, terms};
 use crate::Shared;
@@ -52,7 +52,7 @@ impl LiveSessions {
         self.0.keys().copied()
     }
 
-    /// Starts the time to live of each session anew (rule B2).
+    /// Starts the time to live of each session anew (invariant B2).
     pub(crate) fn restart_clocks(&mut self, now: Mono) {
         self.0.values_mut().for_each(|last| *last = now);
     }
@@ -79,7 +79,7 @@ pub(crate) async fn open(
         ));
     }
     alone::vet_epoch(shared, request.epoch)?;
-    // Such a session would take the leases of all other mounts away (rule G5).
+    // Such a session would take the leases of all other mounts away (invariant G5).
     if !request.leases && !pass.export.is_empty() {
         return Err(Refusal::new(
             RefusalCode::BadRequest,
@@ -132,7 +132,7 @@ pub(crate) async fn keepalive(
 
 /// Renews a session. Returns the leader's term, and the errno for the client: ESTALE if the session is over. The result
 /// comes only after a majority has confirmed the lead since this call began: a deposed leader must not make a client
-/// believe that its session is alive (rule B2).
+/// believe that its session is alive (invariant B2).
 pub(crate) async fn confirm(shared: &Shared, session: SessionId) -> Result<(Term, i32), Refusal> {
     let (term, _) = shared.raft.read_index().await.map_err(refusal)?;
     must_lead(shared)?;
@@ -159,7 +159,7 @@ pub(crate) async fn close(
     Ok(Outgoing::new::<calls::CloseSession>(&pb::CloseSessionReply { errno: outcome.errno }))
 }
 
-/// Commits the expiry of sessions that were silent for too long, or have kept what others want for too long (rules B2
+/// Commits the expiry of sessions that were silent for too long, or have kept what others want for too long (invariants B2
 /// and G3).
 pub(crate) async fn expire(shared: &Arc<Shared>) -> Result<(), Refusal> {
     settle::expire(shared)?;

@@ -151,7 +151,7 @@ fn attrs_in(result: &pb::QueryResult) -> impl Iterator<Item = &Attr> {
 }
 
 /// Completes the reply to a batch that was applied, or repeated, at `index`. If notices are open, and unless the client
-/// `settles` by itself, the reply waits for them (rule S7).
+/// `settles` by itself, the reply waits for them (invariant S7).
 pub(crate) async fn finish(
     shared: &Shared,
     (session, settles): (SessionId, bool),
@@ -183,7 +183,7 @@ pub(crate) async fn settled(shared: &Shared, request: pb::SettledRequest) -> Ans
 }
 
 /// Settled for a session that was refused this lock: the kernel reports the last close of a descriptor only after
-/// close(2) has returned, so a conflicting lock may be about to end (rule F7).
+/// close(2) has returned, so a conflicting lock may be about to end (invariant F7).
 pub(crate) async fn closed(shared: &Shared, session: SessionId, lock: pb::Lock) -> Answer {
     must_lead(shared)?;
     let others = || {

@@ -60,7 +60,7 @@ struct Sharer {
 }
 
 impl Sharer {
-    /// From this time on the mount relies on its shares no more, unless it acknowledges or watches before (rule S9).
+    /// From this time on the mount relies on its shares no more, unless it acknowledges or watches before (invariant S9).
     fn deadline(&self) -> Mono {
         let oldest = self.open.front().map_or(self.watched, |(queued, _)| *queued);
         oldest.min(self.watched) + NOTICE_WAIT_MAX
@@ -123,7 +123,7 @@ impl Shares {
     }
 
     /// This master has won the election of `term`. Between regions its first commit may take a second more, which then
-    /// counts towards the wait of rule S5.
+    /// counts towards the wait of invariant S5.
     pub fn elected(&mut self, term: Term, now: Mono) {
         if self.elected.is_none_or(|(won, _)| won < term) {
             self.elected = Some((term, now));
@@ -140,7 +140,7 @@ impl Shares {
         !self.has_inherited && now < self.began + NOTICE_WAIT_MAX
     }
 
-    /// These sessions may rely on shares that earlier leaders have granted (rule S5).
+    /// These sessions may rely on shares that earlier leaders have granted (invariant S5).
     pub fn inherit(&mut self, sessions: &[SessionId]) {
         if std::mem::replace(&mut self.has_inherited, true) {
             return;
@@ -303,7 +303,7 @@ impl Shares {
         crowded.into_iter().for_each(|session| self.restart(session));
     }
 
-    /// Asks these sessions to end the locks of their closed descriptors of a file (rule F7). Leaves out a session with
+    /// Asks these sessions to end the locks of their closed descriptors of a file (invariant F7). Leaves out a session with
     /// many open notices, so that these notices never cost it its shares.
     pub fn ask_for_closes(
         &mut self,

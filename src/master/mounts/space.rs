@@ -38,7 +38,7 @@ const ROOM_KNOWN_FOR: Duration = Duration::from_millis(200);
 /// A writer waits for history to give way for so many times `server_suspect`.
 const PATIENCE: u32 = 20;
 
-/// What the mounts want of the job that lets history give way, and what it has achieved (rule X9).
+/// What the mounts want of the job that lets history give way, and what it has achieved (invariant X9).
 #[derive(Default)]
 pub(crate) struct Demand {
     /// When a writer last found fewer servers with room than this number.
@@ -127,7 +127,7 @@ pub(crate) fn vet_growth(shared: &Shared) -> Result<(), Errno> {
 }
 
 /// While this master's disk is nearly full, replaces each operation of a batch that grows the metadata by a
-/// `RefusedOp`. That one keeps the sequence number, so that the session's stream goes on (rule B1). If the operation
+/// `RefusedOp`. That one keeps the sequence number, so that the session's stream goes on (invariant B1). If the operation
 /// was applied earlier, the client still gets the remembered reply.
 pub(super) fn refuse_growth(shared: &Shared, batch: &mut pb::Batch) {
     // While a snapshot keeps the old rows, a removal needs space too.
@@ -160,7 +160,7 @@ fn removes(op: &op::Op) -> bool {
     ) || matches!(op, op::Op::Object(op) if !op.puts())
 }
 
-/// Whether all snapshots give way to a removal (rule X9).
+/// Whether all snapshots give way to a removal (invariant X9).
 fn are_all_automatic(shared: &Shared) -> bool {
     let view = shared.raft.view();
     let mut all = view.range::<Snapshots>(&(0, 0), None);

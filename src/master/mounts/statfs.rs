@@ -80,7 +80,7 @@ fn room(servers: &[Candidate], layout: pb::Layout) -> u64 {
     let mut free: Vec<u128> = usable.map(|server| server.free_bytes.into()).collect();
     free.sort_unstable_by(|a, b| b.cmp(a));
     let wanted = (layout.data + layout.parity).max(1) as usize;
-    // Of three copies or more, two are enough for a new file; repair adds the others later (rule A8).
+    // Of three copies or more, two are enough for a new file; repair adds the others later (invariant A8).
     let width = if layout.data <= 1 { wanted.min(free.len().max(2)) } else { wanted };
     if free.len() < width {
         return 0;

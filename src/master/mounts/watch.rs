@@ -3,7 +3,7 @@
 //!
 //! [`Watches`] remembers each grant since the session's first Watch, until the client acknowledges it. The leader may
 //! drop this state at any time. Each answer names the log index after which grants are remembered; when that index
-//! changes, the client asks about its earlier lock requests (rule F5). Dropped recalls come back, because clients that
+//! changes, the client asks about its earlier lock requests (invariant F5). Dropped recalls come back, because clients that
 //! want an inode keep asking for it (see `recall`).
 
 use super::recall::{self, Recalled, TELL_AGAIN};
@@ -160,7 +160,7 @@ impl Watches {
 
     // ---- flushes ----
 
-    /// Asks the session's client to commit all its changes, under this number; 0 takes the request back (rule X4).
+    /// Asks the session's client to commit all its changes, under this number; 0 takes the request back (invariant X4).
     pub(crate) fn ask_flush(&self, session: SessionId, number: u64) {
         let mut state = self.0.lock();
         let entry = state.sessions.entry(session).or_default();
@@ -234,7 +234,7 @@ impl Watches {
         self.0.lock().sessions.get(&session)?.recalled.wanted_for(now)
     }
 
-    /// Restarts the waiting time of all pending recalls (rule B2).
+    /// Restarts the waiting time of all pending recalls (invariant B2).
     pub(crate) fn restart_clocks(&self) {
         let now = clock();
         for entry in self.0.lock().sessions.values_mut() {
@@ -287,7 +287,7 @@ impl State {
 /// Answers when there is news for the session, and at the latest after `wait_ms`, [`Limits::keepalive`], or shortly
 /// before `deadline`.
 ///
-/// The call renews the session twice (rule B2). When it arrives, the leader only notes that it has heard from the
+/// The call renews the session twice (invariant B2). When it arrives, the leader only notes that it has heard from the
 /// client. That is safe even if another master leads by now, because the client is told nothing yet. After the wait a
 /// majority confirms the leadership, and only then the leader checks that the session is alive, renews it and answers.
 /// A confirmation from before the wait would not do: if the leader was deposed meanwhile, the next leader may have

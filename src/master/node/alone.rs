@@ -1,4 +1,4 @@
-//! A master goes on alone when the majority of its group is gone for good (rule R4).
+//! A master goes on alone when the majority of its group is gone for good (invariant R4).
 //!
 //! It takes a new number and a new incarnation, and begins a new epoch as the only member of the group. The other
 //! masters have another history from then on. They stop as soon as they learn of the epoch, and do not start again.

@@ -1,4 +1,4 @@
-//! Masters follow their addresses, and a copy of a running master is refused (rule B6).
+//! Masters follow their addresses, and a copy of a running master is refused (invariant B6).
 //!
 //! A master whose addresses are not those that its group knows tells each other master by the call Meet. That needs no
 //! leader, so a group whose members have all moved can elect one. The callee accepts the new address if the caller

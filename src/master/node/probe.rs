@@ -1,4 +1,4 @@
-//! Finds out which process listens at an address, to tell a daemon that has moved from a copy of it (rule B6).
+//! Finds out which process listens at an address, to tell a daemon that has moved from a copy of it (invariant B6).
 
 use crate::Shared;
 use mooseng_wire::{Peer, Pool};

@@ -1,4 +1,4 @@
-//! Rejoining the group with a damaged log or damaged tables, without an operator (rule C1).
+//! Rejoining the group with a damaged log or damaged tables, without an operator (invariant C1).
 //!
 //! Such a master can not go on under its number, because it may have forgotten a vote or an entry that it
 //! acknowledged.

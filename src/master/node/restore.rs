@@ -1,4 +1,4 @@
-//! Makes a master's data directory from a backup (rule U2). The master begins a later epoch, as one that goes on alone.
+//! Makes a master's data directory from a backup (invariant U2). The master begins a later epoch, as one that goes on alone.
 
 use super::superblock::{self, IdentityError};
 use mooseng_core::ids::Uuid;
@@ -154,7 +154,7 @@ fn write(
 }
 
 /// A new key that the backup's root has signed. When the master has admitted it, the keys of the old masters leave the
-/// roster, and so the cluster draws a new root (rule H2).
+/// roster, and so the cluster draws a new root (invariant H2).
 fn new_credential(authority: pb::AuthorityRow) -> Option<Credential> {
     let new = Credential::draw(NodeRole::Master);
     let certificate = keys::sign(&authority.root_secret, &new.public_key(), new.role())?;

@@ -1,4 +1,4 @@
-//! A master's data directory: its lock, its superblock, and the admission of a new master to the group (rule B4).
+//! A master's data directory: its lock, its superblock, and the admission of a new master to the group (invariant B4).
 
 use crate::MasterConfig;
 use mooseng_core::backoff::Backoff;
@@ -83,7 +83,7 @@ pub enum IdentityError {
         /// The configured cluster.
         wanted: Uuid,
     },
-    /// The tables follow apply rules that this program does not know (rule V3).
+    /// The tables follow apply rules that this program does not know (invariant V3).
     #[error(
         "{dir} was used by a newer version (its tables follow rules {rules}, this program knows \
          rules up to {known}): start that version"
@@ -104,7 +104,7 @@ pub enum IdentityError {
         /// Its rules.
         why: mooseng_core::posix::UnreleasedRules,
     },
-    /// Another master has begun a later epoch (rule R4).
+    /// Another master has begun a later epoch (invariant R4).
     #[error(
         "{dir} holds a history that was given up when another master went on alone: start this \
          master in an empty directory with --join"
@@ -113,7 +113,7 @@ pub enum IdentityError {
         /// The directory.
         dir: String,
     },
-    /// The master has gone on in another copy of the directory, so this one lacks votes and entries (rule B6).
+    /// The master has gone on in another copy of the directory, so this one lacks votes and entries (invariant B6).
     #[error(
         "{dir} was refused as a copy of a running master's data directory, and is out of date since: \
          start the other copy, or a new master in an empty directory with --join"
@@ -310,7 +310,7 @@ impl Superblock {
     }
 
     /// Records which apply rules the tables follow, so that a program that does not know them refuses to start here
-    /// (rule V3).
+    /// (invariant V3).
     pub(crate) async fn note_rules(
         self: &Arc<Superblock>,
         rules: u32,
@@ -323,7 +323,7 @@ impl Superblock {
 }
 
 /// Makes the empty log. This must come before the node's number is stored. Then a master that has a number but no log
-/// must have lost it, and does not start (rule B4).
+/// must have lost it, and does not start (invariant B4).
 pub(super) fn prepare(disk: &Arc<dyn Disk>, limits: &Limits) -> Result<(), IdentityError> {
     mooseng_raft::prepare(disk, limits)
         .map_err(|error| IdentityError::Log { dir: disk.describe(), what: error.to_string() })

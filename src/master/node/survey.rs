@@ -1,4 +1,4 @@
-//! Asks the other masters about themselves, and remembers which of them have answered without a gap (rule R5).
+//! Asks the other masters about themselves, and remembers which of them have answered without a gap (invariant R5).
 
 use crate::Shared;
 use futures_util::future::join_all;

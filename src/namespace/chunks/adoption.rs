@@ -1,4 +1,4 @@
-//! Replicas whose disk has moved to another chunkserver (rule A11). They keep their names and change their server.
+//! Replicas whose disk has moved to another chunkserver (invariant A11). They keep their names and change their server.
 
 use crate::state::{Outcome, State};
 use crate::tables::{Chunks, Doomed, PendingReplicas, ServerChunks, Servers};

@@ -1,4 +1,4 @@
-//! The copies of a chunk in other regions (rule R3). They stand beside the chunk's set: no writer knows them, so no
+//! The copies of a chunk in other regions (invariant R3). They stand beside the chunk's set: no writer knows them, so no
 //! sync and no commit counts them.
 
 use crate::state::{Outcome, State};

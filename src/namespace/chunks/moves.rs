@@ -1,4 +1,4 @@
-//! Redirects references from ranges of chunks to a copy of these ranges (rule U5).
+//! Redirects references from ranges of chunks to a copy of these ranges (invariant U5).
 //!
 //! The copy is the content of a *donor*, a file without a name that keeps the new chunk alive meanwhile. No attribute of
 //! the other files changes, and no lease is recalled: a client with old extents reads the same bytes, or learns that
@@ -45,7 +45,7 @@ impl State<'_> {
     }
 
     /// At most `most` references that lie wholly in `[from, end)` of the chunk. With a class, only
-    /// those whose bytes belong into it (rule Y3).
+    /// those whose bytes belong into it (invariant Y3).
     fn to_move(
         &self,
         chunk: ChunkId,

@@ -1,4 +1,4 @@
-//! What the leader would otherwise read all chunks for: their numbers, and the *digests* of each server's replicas (rule A13).
+//! What the leader would otherwise read all chunks for: their numbers, and the *digests* of each server's replicas (invariant A13).
 //!
 //! A digest is the sum of [`replica_digest`] over a range of chunk ids. There are three levels of ranges, the widest first.
 

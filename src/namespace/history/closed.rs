@@ -1,4 +1,4 @@
-//! Shows a removed name only to users who could reach it at its removal (rule X7).
+//! Shows a removed name only to users who could reach it at its removal (invariant X7).
 
 use crate::state::{Inode, Outcome, State, inode, settle};
 use mooseng_core::guard;

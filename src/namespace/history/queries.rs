@@ -1,4 +1,4 @@
-//! Answers queries about snapshots, with the permissions of their time (rule X5). No lease concerns them.
+//! Answers queries about snapshots, with the permissions of their time (invariant X5). No lease concerns them.
 
 use super::closed::{DEPTH_MAX, Judge};
 use super::removed;

@@ -1,4 +1,4 @@
-//! Shows the trash like a snapshot (rule X7). Its directories list the names that were removed from them.
+//! Shows the trash like a snapshot (invariant X7). Its directories list the names that were removed from them.
 
 use super::closed::Judge;
 use super::then::{Then, inode_then};

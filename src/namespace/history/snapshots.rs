@@ -1,4 +1,4 @@
-//! Takes, deletes and purges snapshots (rule X3).
+//! Takes, deletes and purges snapshots (invariant X3).
 
 use super::versions::{Scope, split_key};
 use crate::state::{Inode, Outcome, State, vet_name};

@@ -1,4 +1,4 @@
-//! Keeps removed names, and with them their inodes, until the leader lets them expire (rule X6).
+//! Keeps removed names, and with them their inodes, until the leader lets them expire (invariant X6).
 
 use crate::Covers;
 use crate::state::{Inode, Outcome, State};

@@ -1,4 +1,4 @@
-//! Writes the rows of files, and keeps those that snapshots show (rules X1 and X2).
+//! Writes the rows of files, and keeps those that snapshots show (invariants X1 and X2).
 
 use crate::state::{Inode, State};
 use crate::tables::{Extents, Kept, Past, Refs, Snapshots};

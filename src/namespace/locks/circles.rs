@@ -1,4 +1,4 @@
-//! Deadlock detection: the search for a cycle of programs that wait for each other's locks (rule F3).
+//! Deadlock detection: the search for a cycle of programs that wait for each other's locks (invariant F3).
 
 use super::claims::{Claim, FileLocks, Owner};
 use super::file_locks;

@@ -1,4 +1,4 @@
-//! The locks of one file and the requests that wait for them (rules F1 and F2). Nothing here reads a table.
+//! The locks of one file and the requests that wait for them (invariants F1 and F2). Nothing here reads a table.
 
 use mooseng_core::ids::SessionId;
 use mooseng_core::pb::{Lock, LockRow};

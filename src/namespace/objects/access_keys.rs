@@ -1,4 +1,4 @@
-//! The keys with which clients of S3 sign their requests (rule W4).
+//! The keys with which clients of S3 sign their requests (invariant W4).
 
 use crate::state::{Outcome, State};
 use crate::tables::{AccessKeys, Exports};

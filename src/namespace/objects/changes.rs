@@ -1,4 +1,4 @@
-//! Makes, replaces and removes objects, each by one operation that also decides about its condition (rule W1).
+//! Makes, replaces and removes objects, each by one operation that also decides about its condition (invariant W1).
 
 use crate::state::{Inode, Outcome, State, vet_name};
 use crate::tables::Pins;

@@ -1,4 +1,4 @@
-//! Lists the keys below a directory in the order of their bytes (rule W3). A page costs one search for each directory that it
+//! Lists the keys below a directory in the order of their bytes (invariant W3). A page costs one search for each directory that it
 //! enters and each object that it shows, however many names there are.
 
 use super::Seeker;

@@ -1,4 +1,4 @@
-//! Files and directories as the objects of S3 (rules W1 to W4).
+//! Files and directories as the objects of S3 (invariants W1 to W4).
 
 mod access_keys;
 mod changes;
@@ -47,7 +47,7 @@ impl Inode {
 }
 
 impl State<'_> {
-    /// Counts that a program `chooses` the mtime of a file, which may then be that of an earlier content (rule W2).
+    /// Counts that a program `chooses` the mtime of a file, which may then be that of an earlier content (invariant W2).
     pub(super) fn redated(&self, inode: &mut Inode, chooses: bool) {
         let counts = chooses && self.counters.has_objects && inode.attr.kind() == FileKind::Regular;
         inode.row.redated += u64::from(guard!(ETAG_RETURNS_WITH_MTIME, counts));

@@ -1,6 +1,6 @@
 //! Commands under the rules of an older release. A master of that release refuses a command that it does not know, and
 //! drops a field that it does not know. This module does the same before a command is applied, so that all masters
-//! write the same rows (rule V1), and the other modules see only what the rules in use know.
+//! write the same rows (invariant V1), and the other modules see only what the rules in use know.
 
 use super::tables::Counters;
 use mooseng_core::errno::{Errno, refuse_if};

@@ -1,4 +1,4 @@
-//! ACLs of inodes, and the volumes that allow them (rules Z1 and Z2).
+//! ACLs of inodes, and the volumes that allow them (invariants Z1 and Z2).
 
 use crate::Covers;
 use crate::state::{Inode, Outcome, State};

@@ -1,4 +1,4 @@
-//! What each volume uses, its quota, and the allowances that let mounts answer early below it (rules Q1 to Q3).
+//! What each volume uses, its quota, and the allowances that let mounts answer early below it (invariants Q1 to Q3).
 
 use crate::Covers;
 use crate::state::{Outcome, State};
@@ -116,7 +116,7 @@ impl State<'_> {
         Ok(self.ledger.accounts.get_mut(&volume).and_then(Option::as_mut))
     }
 
-    /// EROFS if the volume is being removed, so that the leader would take each new name away at once (rule Y6).
+    /// EROFS if the volume is being removed, so that the leader would take each new name away at once (invariant Y6).
     pub(crate) fn vet_stage(&mut self, volume: u64) -> Outcome<()> {
         Ok(refuse_if(
             volume != 0 && self.account(volume)?.is_some_and(|it| it.is_removed),

@@ -1,4 +1,4 @@
-//! What each user and group uses in a volume, and its quota there (rule Q6).
+//! What each user and group uses in a volume, and its quota there (invariant Q6).
 
 use super::Weight;
 use crate::state::{Inode, Outcome, State};

@@ -1,4 +1,4 @@
-//! Finds the oldest history whose loss makes room where room is missing (rule X9). Names in the trash and automatic
+//! Finds the oldest history whose loss makes room where room is missing (invariant X9). Names in the trash and automatic
 //! snapshots stay if their bytes lie elsewhere, or if a file or another snapshot would still keep these.
 
 use crate::history::{PAST, Stamped, extent_of, past_key, split_key};

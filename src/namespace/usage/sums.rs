@@ -1,4 +1,4 @@
-//! What lies below each directory (rule Q4). A file with several names counts in only one of their directories.
+//! What lies below each directory (invariant Q4). A file with several names counts in only one of their directories.
 //!
 //! **Invariant:** a directory's rows in `Sums` and `Unsummed` together are the inodes that count in it, and
 //! their rows in `Sums`.

@@ -3,7 +3,7 @@
 //!
 //! At the end the committed log is replayed once through the model filesystem. Each result and errno of each
 //! operation and query, and every attribute that stat shows, must be the model's. [`linear`] handles real
-//! time, unknown outcomes and refusals. This file checks rule B1 of sessions: an operation takes effect once
+//! time, unknown outcomes and refusals. This file checks invariant B1 of sessions: an operation takes effect once
 //! and in order, a repeated one gets the first answer again, and none takes effect after its session has ended.
 //! [`holders`] checks which session holds which inode (O16).
 //!
@@ -303,7 +303,7 @@ struct Session {
     results: Vec<pb::OpResult>,
 }
 
-/// The effects of commands, in order: an independent implementation of rule B1.
+/// The effects of commands, in order: an independent implementation of invariant B1.
 #[derive(Default)]
 struct Effects {
     log: Vec<Effect<Key, Act, Answer>>,

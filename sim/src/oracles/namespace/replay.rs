@@ -203,8 +203,8 @@ impl Replay {
         Ok(())
     }
 
-    /// A commit that names a change counter (rule A4) must fail if the file has changed since. An append succeeds
-    /// in any case (rule K1).
+    /// A commit that names a change counter (invariant A4) must fail if the file has changed since. An append succeeds
+    /// in any case (invariant K1).
     fn check_change(&self, op: &Op, seen: &[pb::OpResult]) -> Result<(), String> {
         let Op::Commit(pb::CommitOp { inode, if_change: Some(named), append: false, .. }) = op
         else {
@@ -465,7 +465,7 @@ impl Replay {
     }
 
     /// Carries out an operation that removes a name of `victim`. If `pin` names a session, that session pins
-    /// the inode first, so that the inode outlives its last name (rule D6).
+    /// the inode first, so that the inode outlives its last name (invariant E3).
     fn remove_name(
         &mut self,
         pin: Option<u64>,

@@ -272,7 +272,7 @@ impl Player {
 
     /// Closes the only descriptor, which also ends the lock of flock(2).
     async fn closes(&mut self, fd: Fd, model: &mut Model) {
-        // A flock stays until its file is written back, for which other mounts wait only a moment (rule F7).
+        // A flock stays until its file is written back, for which other mounts wait only a moment (invariant F7).
         if !self.write_backs_fail && model.turns % TURNS_PER_FILE < TURNS_PER_FILE / 2 {
             calm(self.process.close(fd).await);
             self.open = None;
@@ -280,7 +280,7 @@ impl Player {
         }
     }
 
-    /// Stops the other mount for longer than the masters wait for a lock that programs want (rule G3). Meanwhile this
+    /// Stops the other mount for longer than the masters wait for a lock that programs want (invariant G3). Meanwhile this
     /// process locks a byte that is free.
     async fn stops_other_mount(&mut self, fd: Fd, model: &mut Model) {
         let has_locks = model.locks.keys().any(|(owner, _)| owner.0 != self.who.0);

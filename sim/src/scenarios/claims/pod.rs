@@ -113,7 +113,7 @@ async fn change(mount: &mut Mount, rng: &mut Rng) -> Step {
 }
 
 /// O17: the tickets for the chunks of another volume open no block that has only a secret. With erasure coding they open whole
-/// stripes (rule Y5), and no secret is so long.
+/// stripes (invariant Y5), and no secret is so long.
 async fn pry(
     driver: &Driver,
     claim: &Claim,

@@ -32,7 +32,7 @@ pub const SCENARIO: Scenario = Scenario {
 
 /// Long enough for a call to the masters, and far shorter than a mount relies on its leases.
 const MOMENT: Duration = Duration::from_millis(100);
-/// A mount relies on its leases for 2 s (rule G3), by a clock that may be slow.
+/// A mount relies on its leases for 2 s (invariant G3), by a clock that may be slow.
 const LEASE_OVER: Duration = Duration::from_millis(2_300);
 /// Within this time lost calls are repeated, and a living holder has given back what another mount wants.
 const GIVEN_BACK: Duration = Duration::from_secs(14);

@@ -164,7 +164,7 @@ impl Stage {
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
         }
-        // The trash waits for a clock that was set back (rule X6).
+        // The trash waits for a clock that was set back (invariant X6).
         if self.world.options.clock.offset_ms_max > 5_000
             || plan::struck().contains_key(&FaultClass::ClockStep)
             || self.hurries
@@ -175,7 +175,7 @@ impl Stage {
             let (view, history) =
                 (self.cluster.leader_view(&self.world)?, &self.truth.model().now.history);
             let mut chunks = view.range::<Chunks>(&Default::default(), None).flatten();
-            // The row of a deleted chunk stays while a server that was lost for good has a replica (rule A2).
+            // The row of a deleted chunk stays while a server that was lost for good has a replica (invariant A2).
             let chunk = chunks.find(|(_, chunk)| chunk.state() != pb::ChunkState::Deleting);
             let (past, removed) =
                 (view.range::<Past>(&Vec::new(), None).count(), history.trash.len());

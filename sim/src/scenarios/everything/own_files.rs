@@ -387,7 +387,7 @@ impl Tenant {
         }
         for (at, own) in self.home.files.iter().enumerate().filter(|(_, own)| !own.is_void) {
             let node = now.tree.nodes.get(&own.ino).filter(|node| node.names > 0);
-            // The bytes of a removed file come too late if it has stopped lingering (rule X6).
+            // The bytes of a removed file come too late if it has stopped lingering (invariant X6).
             let is_in_trash = now.history.trash.values().any(|removed| removed.ino == own.ino)
                 && !self.stage.truth.model().was_refused(own.ino, Errno::ESTALE);
             if node.is_some() || is_in_trash {

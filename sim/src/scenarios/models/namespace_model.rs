@@ -21,7 +21,7 @@ pub const SCENARIO: Scenario = Scenario {
     limit: Duration::from_secs(60),
     must_count: &[
         stats::OPERATIONS,
-        "commit refused by rule A3",
+        "commit refused by invariant A3",
         "session expired",
         "retry answered from the reply table",
         "deletion of a referenced chunk refused",

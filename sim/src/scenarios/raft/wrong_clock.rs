@@ -1,7 +1,7 @@
 //! The wall clocks of masters jump by an hour, ahead or back, and later return. Either only the leader's clock jumps,
 //! or two of three clocks in the same direction. A client makes directories all the time. No other fault strikes.
 //!
-//! Checked (rule B3): a leader whose clock alone has jumped hands over to another master within ten seconds, and stays
+//! Checked (invariant B3): a leader whose clock alone has jumped hands over to another master within ten seconds, and stays
 //! a follower. Leaders do not change again and again. The client sees no error, and waits at most two seconds (O7). The
 //! time of a new directory is within ten seconds of the median of the masters' clocks (O10). Not
 //! checked: clocks that differ while faults strike (`raft_chaos`, `frame_chaos`).

@@ -4,7 +4,7 @@
 //! Checked: `--alone` is refused while a majority answers, and without the lost regions' names; the survivor has all
 //! its names, and the bytes of its region (O3); no id is given twice; a mount forgets what it has cached of the other
 //! history (O2); old masters stop; exactly the files that give EIO are listed; a process that starts with an old
-//! credential follows the survivor only if it is told to (rule H2); O4, O6, O10.
+//! credential follows the survivor only if it is told to (invariant H2); O4, O6, O10.
 
 use crate::cluster::administrator::Administrator;
 use crate::failure::violation;

@@ -3,7 +3,7 @@
 //!
 //! Checked: the age of every answer (O1), and what docs/reference/sharing.md promises about freshness (O2): a mount
 //! sees its own changes, and those of others after a second; an open finds the file that another mount has closed, and
-//! none that it has removed (rule G6). O7: `open_age` and a moved mount get near answers.
+//! none that it has removed (invariant G6). O7: `open_age` and a moved mount get near answers.
 
 use crate::failure::violation;
 use crate::harness::Scenario;
@@ -167,7 +167,7 @@ async fn sees_changes(writer: &Mount<'_>, reader: &Mount<'_>, file: InodeId, uid
     }
 }
 
-/// The observer answers about a file that has not changed for long, and the reader then gets its share (rule S8).
+/// The observer answers about a file that has not changed for long, and the reader then gets its share (invariant S8).
 async fn shares_quiet_file(writer: &Mount<'_>, reader: &Mount<'_>, file: InodeId) {
     sleep(Duration::from_secs(11)).await;
     reader.run(async |client| client.drop_caches()).await;

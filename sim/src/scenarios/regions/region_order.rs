@@ -57,7 +57,7 @@ async fn run(seed: u64) {
     world.step_clock(&master, 3_600_000);
     sleep(quiet * 3).await;
     leads(&day, second, "the first has a wrong clock");
-    // One silent chunkserver would count as dead after a while, but a whole silent region does not (rule R2).
+    // One silent chunkserver would count as dead after a while, but a whole silent region does not (invariant R2).
     let mut servers = world.names(Role::Chunkserver);
     servers.retain(|server| there.contains(server));
     let masters = world.names(Role::Master);

@@ -47,7 +47,7 @@ async fn run(seed: u64) {
     let others = day.followers();
     if plan::strikes(FaultClass::Kill) {
         others.iter().for_each(|name| world.kill(name));
-        // A restarted chunkserver has another incarnation, so the mount gives its open chunk up (rule A1).
+        // A restarted chunkserver has another incarnation, so the mount gives its open chunk up (invariant A1).
         for name in world.names(Role::Chunkserver) {
             world.kill(&name);
             world.restart(&name).await;

@@ -1,7 +1,7 @@
 //! A mount is cut off from all other machines. It truncates a file, gets no answer, and gives up. Its session expires,
 //! and another mount rewrites the file before the first one is connected again.
 //!
-//! Checked: the truncation is not carried out in the mount's next session (rule B1): the file is as the other mount
+//! Checked: the truncation is not carried out in the mount's next session (invariant B1): the file is as the other mount
 //! left it (O3). Not checked: a truncation that reaches the masters in time (`late_truncate`); other faults.
 
 use super::expired_session_writes::{

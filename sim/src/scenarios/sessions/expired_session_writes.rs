@@ -1,7 +1,7 @@
 //! A mount is cut off from all other machines until its session has expired. Meanwhile it writes to more small files
 //! than its session's stream takes, and another mount rewrites the same files. Then the first mount is connected again.
 //!
-//! Checked: the writes of the expired session are not committed in the mount's next session (rule B1): each file holds
+//! Checked: the writes of the expired session are not committed in the mount's next session (invariant B1): each file holds
 //! what the other mount wrote (O3). Not checked: larger files, whose chunks belong to a session (`damage_chaos`); other
 //! faults.
 

@@ -1,4 +1,4 @@
-//! The mover meets one case after another in a quiet cluster (rule U6).
+//! The mover meets one case after another in a quiet cluster (invariant U6).
 //!
 //! Checked (O6, O18): it moves the bytes that should move, once, in jobs of about a chunk and within the limit of speed, and no
 //! others; `status` says what waits; it leaves no session behind. Not checked: faults (`mover_chaos`, `everything`).

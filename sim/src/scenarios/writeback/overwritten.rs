@@ -3,7 +3,7 @@
 //!
 //! Checked: each mount reads its own pages at all times, and a new mount reads all (O3). A lone writer sends most pages through
 //! the log. When the writers are quiet, their pieces leave the masters, the extents are merged, and the
-//! file's times stay (rule A12). Not checked: faults; `cluster_chaos` has them.
+//! file's times stay (invariant A12). Not checked: faults; `cluster_chaos` has them.
 
 use crate::failure::violation;
 use crate::harness::Scenario;

@@ -3,7 +3,7 @@
 //! choose the offsets of the lines.
 //!
 //! Checked: no mark and no line is lost (O3). Many lines share an extent, because the number of a file's extents is
-//! limited (rule A9). A single write may replace many small extents (O7). Not checked: faults.
+//! limited (invariant A9). A single write may replace many small extents (O7). Not checked: faults.
 
 use crate::failure::violation;
 use crate::harness::Scenario;

@@ -1,4 +1,4 @@
-//! Which answers of a follower the client believes (rule L3).
+//! Which answers of a follower the client believes (invariant L3).
 //!
 //! Names and attributes may be a second old in any case. But an open must find a file that another mount has just
 //! closed, so only an answer without an age shows that a name is absent.

@@ -1,4 +1,4 @@
-//! Times to live (rule E4). They make the answers valid that come without a share: all answers if the leader grants
+//! Times to live (invariant E4). They make the answers valid that come without a share: all answers if the leader grants
 //! this mount none, and those of followers.
 
 mod followers;

@@ -1,4 +1,4 @@
-//! Appended bytes that *float*: they have an order, but no offset until the masters apply their commit (rule K1).
+//! Appended bytes that *float*: they have an order, but no offset until the masters apply their commit (invariant K1).
 //!
 //! The uncommitted bytes of a file either all float, or all have offsets. Floating bytes lie in the dirty map too,
 //! without gaps, at offsets that say nothing but their order.
@@ -82,7 +82,7 @@ impl Uncommitted {
 
     /// Must be called before a write of `len` bytes enters the dirty map. `off` is its offset in the file, or for a
     /// floating write the size that the file has at least. `unfinished` names the open file if the rest of the record
-    /// may follow (rule K5). Returns the write's offset in the dirty map.
+    /// may follow (invariant K5). Returns the write's offset in the dirty map.
     pub fn make_place(
         &mut self,
         placing: Placing,
@@ -144,7 +144,7 @@ impl Uncommitted {
         appends.ends.retain(|end| *end > flight.end());
     }
 
-    /// Takes the flights behind a failed floating one back into the dirty map, so that none overtakes it (rule K2).
+    /// Takes the flights behind a failed floating one back into the dirty map, so that none overtakes it (invariant K2).
     pub(super) fn recall_flights_behind(&mut self, failed: &Flight) {
         while let Some(flight) = self.flights.pop_back_if(|flight| flight.number > failed.number) {
             mark!("appends wait behind failed ones");

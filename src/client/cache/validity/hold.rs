@@ -36,7 +36,7 @@ pub(super) struct Hold {
 }
 
 impl Hold {
-    /// Whether the other mounts have dropped what they had cached of the inode (rule S6).
+    /// Whether the other mounts have dropped what they had cached of the inode (invariant S6).
     fn is_known(&self) -> bool {
         !guard!(EARLY_ANSWER_BEFORE_HOLD_SETTLED, !self.lease.is_settled(self.taken_in))
     }

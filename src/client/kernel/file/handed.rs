@@ -1,4 +1,4 @@
-//! The record of a file on its way to a successor (rule J2).
+//! The record of a file on its way to a successor (invariant J2).
 
 use super::{FileState, Present, Shown, Sizes, Tail, Version};
 use crate::Handle;

@@ -1,4 +1,4 @@
-//! Tells which names are *fleeting*: this mount has made them, and removes them before it has listed their directory (rule X7).
+//! Tells which names are *fleeting*: this mount has made them, and removes them before it has listed their directory (invariant X7).
 
 use crate::Client;
 use crate::cache::inode::InodeState;

@@ -120,7 +120,7 @@ impl Client {
         outcome
     }
 
-    /// Changes an object. The bytes of a new one are committed first (rule B5).
+    /// Changes an object. The bytes of a new one are committed first (invariant B5).
     pub async fn change_object(&self, op: pb::ObjectOp) -> Result<pb::OpResult, Errno> {
         if let Some(inode) = self.cache.table.get(InodeId(op.inode)) {
             self.writeback.commit_to_name(&inode).await?;

@@ -1,4 +1,4 @@
-//! The way into snapshots and the trash: the name `.snapshots`, and the names in that directory (rules X5, X7).
+//! The way into snapshots and the trash: the name `.snapshots`, and the names in that directory (invariants X5, X7).
 
 use crate::Client;
 use mooseng_core::errno::{Errno, refuse_if};

@@ -1,4 +1,4 @@
-//! The client's part of a takeover: it makes all changes durable, gives its leases back, and hands over what is left (rule J1).
+//! The client's part of a takeover: it makes all changes durable, gives its leases back, and hands over what is left (invariant J1).
 
 use crate::Client;
 use crate::cache::dirty::Untold;

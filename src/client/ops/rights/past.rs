@@ -1,5 +1,5 @@
-//! Who may enter a snapshot or a trash (rules X5, X7). If the mount cannot see the caller's groups, the kernel judges in
-//! its place (rule X11).
+//! Who may enter a snapshot or a trash (invariants X5, X7). If the mount cannot see the caller's groups, the kernel judges in
+//! its place (invariant X11).
 
 use crate::Client;
 use crate::masters::caller::Person;

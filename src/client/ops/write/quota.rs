@@ -1,4 +1,4 @@
-//! Refuses a write for which a quota has no room, so that write(2) fails and not only close(2) (rule Q5). The commit
+//! Refuses a write for which a quota has no room, so that write(2) fails and not only close(2) (invariant Q5). The commit
 //! remains the last check.
 
 use crate::Client;
@@ -32,7 +32,7 @@ fn growth(state: &mut InodeState, (off, len): Span) -> (u64, u64) {
 }
 
 /// Whether a close has promised uncommitted bytes of the file. A quota refuses a commit as a whole, so later bytes must not
-/// join these (rule Q2).
+/// join these (invariant Q2).
 fn has_promise(state: &mut InodeState) -> bool {
     guard!(WRITE_JOINS_PROMISED_BYTES, state.file().uncommitted.promised() > 0)
 }
@@ -47,7 +47,7 @@ impl Client {
         self.session.leases.current().allowances.payer(&attr)
     }
 
-    /// Whether a change of attributes must wait for the file's commits and for the masters, because of its owner (rule Q6). The new
+    /// Whether a change of attributes must wait for the file's commits and for the masters, because of its owner (invariant Q6). The new
     /// group may lack the room, and promised bytes draw on the old owner's allowance.
     pub(crate) fn moves_quota(&self, inode: &Inode, set: &crate::SetAttr) -> bool {
         let Some(old) = set.uid.or(set.gid).and_then(|_| self.payer(inode).owner()) else {

@@ -113,7 +113,7 @@ pub struct TrashRow {
     /// as in the removal
     #[prost(uint32, tag = "5")]
     pub writer: u32,
-    /// of its path at that time, innermost first (rule X7)
+    /// of its path at that time, innermost first (invariant X7)
     #[prost(message, repeated, tag = "10")]
     pub closed: ::prost::alloc::vec::Vec<ClosedDir>,
 }
@@ -497,7 +497,7 @@ impl EventKind {
         }
     }
 }
-/// Changes the object that has a name, if its ETag meets the condition (rule W1). EEXIST: it does not. ENODATA: there is no
+/// Changes the object that has a name, if its ETag meets the condition (invariant W1). EEXIST: it does not. ENODATA: there is no
 /// such object. EISDIR, ENOTDIR: the name belongs to another kind of inode than the action is for.
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -550,7 +550,7 @@ pub struct ObjectQuery {
     #[prost(bool, tag = "3")]
     pub is_anonymous: bool,
 }
-/// The keys below a directory that have the prefix, in the order of their bytes from `from` on (rule W3).
+/// The keys below a directory that have the prefix, in the order of their bytes from `from` on (invariant W3).
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeysQuery {
@@ -1793,7 +1793,7 @@ pub struct Chunk {
     /// only this volume writes it. The files of others need a LoanRow
     #[prost(uint64, tag = "9")]
     pub volume: u64,
-    /// data shards once more, in other regions; made after the seal (rule R3)
+    /// data shards once more, in other regions; made after the seal (invariant R3)
     #[prost(message, repeated, tag = "10")]
     pub copies: ::prost::alloc::vec::Vec<Replica>,
     /// time of the command that opened it; 0 before rules 3
@@ -1808,7 +1808,7 @@ pub struct ChunkInfo {
     pub chunk: ::core::option::Option<Chunk>,
     #[prost(message, repeated, tag = "2")]
     pub servers: ::prost::alloc::vec::Vec<ServerAddr>,
-    /// if there are any, the tickets open only these ranges (rule Y5)
+    /// if there are any, the tickets open only these ranges (invariant Y5)
     #[prost(message, repeated, tag = "3")]
     pub lent: ::prost::alloc::vec::Vec<Hole>,
 }
@@ -2031,7 +2031,7 @@ pub struct LinkOp {
     #[prost(bytes = "bytes", tag = "3")]
     pub name: ::prost::bytes::Bytes,
 }
-/// pin: the mount has the file open. writer: 0 unless the name is fleeting (rule X7); mounts of 0.3.0 send a thread's id.
+/// pin: the mount has the file open. writer: 0 unless the name is fleeting (invariant X7); mounts of 0.3.0 send a thread's id.
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UnlinkOp {
@@ -2120,7 +2120,7 @@ pub struct SetattrOp {
 /// Makes stored bytes part of a file. The extents replace what the file had in their ranges; they are in order and do
 /// not overlap. ECANCELED: the session did not open one of the chunks, or the chunk was sealed at a shorter length, or
 /// its replica set has changed since the sync. Nothing was changed then; the client writes the bytes to another chunk
-/// and commits again (rule A3).
+/// and commits again (invariant A3).
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CommitOp {
@@ -2148,18 +2148,18 @@ pub struct CommitOp {
     /// concerns only `moved`, and never fails the commit.
     #[prost(bool, tag = "9")]
     pub append: bool,
-    /// close(2) has returned for so many of its bytes, which the allowance covers (rule Q2)
+    /// close(2) has returned for so many of its bytes, which the allowance covers (invariant Q2)
     #[prost(uint64, tag = "15")]
     pub promised: u64,
     /// With append: ranges of chunks that hold inline pieces of the file as they were at if_change, with offsets from the
     /// beginning of the file. They replace these pieces if only appends have changed the file since.
     #[prost(message, repeated, tag = "10")]
     pub moved: ::prost::alloc::vec::Vec<Extent>,
-    /// the client will move the inline pieces into a chunk, so the file may have more (rule A12)
+    /// the client will move the inline pieces into a chunk, so the file may have more (invariant A12)
     #[prost(bool, tag = "16")]
     pub logged: bool,
 }
-/// Stores ranges of a file elsewhere, and changes neither its content nor its attributes (rule A12). An extent takes the place
+/// Stores ranges of a file elsewhere, and changes neither its content nor its attributes (invariant A12). An extent takes the place
 /// of those in its range only if these have the fingerprint at the same position of `was`. At most 64 extents, all in chunks.
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2175,7 +2175,7 @@ pub struct RewriteOp {
 }
 /// Makes a range of a file refer to the bytes of a range of the source, or without a source makes it a hole. One operation
 /// covers only the beginning of a range with many extents, and nothing behind the end of the source. EINVAL: the ranges
-/// overlap in one file. EXDEV: the files cannot share the first bytes, so the caller must copy them (rule Y2).
+/// overlap in one file. EXDEV: the files cannot share the first bytes, so the caller must copy them (invariant Y2).
 #[allow(clippy::all)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CloneOp {
@@ -2231,7 +2231,7 @@ pub struct RemovexattrOp {
     pub name: ::prost::bytes::Bytes,
 }
 /// value: in the form of Linux's extended attribute; empty removes the ACL. An access ACL also sets the mode.
-/// EOPNOTSUPP: the volume allows no ACLs. EBUSY: a mount that ignores ACLs can reach the volume (rule Z2).
+/// EOPNOTSUPP: the volume allows no ACLs. EBUSY: a mount that ignores ACLs can reach the volume (invariant Z2).
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetAclOp {
@@ -2453,7 +2453,7 @@ pub struct BatchReply {
     /// log index at which the batch took effect
     #[prost(uint64, tag = "3")]
     pub index: u64,
-    /// One for each operation. If the session ended because an operation failed that was answered early (rule G4), the
+    /// One for each operation. If the session ended because an operation failed that was answered early (invariant G4), the
     /// results up to that one, whose number is last_seq + 1.
     #[prost(message, repeated, tag = "4")]
     pub results: ::prost::alloc::vec::Vec<OpResult>,
@@ -2534,7 +2534,7 @@ pub struct WatchReply {
     /// as in OpenSessionReply
     #[prost(bool, tag = "10")]
     pub restoring: bool,
-    /// above 0: a snapshot waits until the client has committed all changes so far (rule X4)
+    /// above 0: a snapshot waits until the client has committed all changes so far (invariant X4)
     #[prost(uint64, tag = "11")]
     pub flush: u64,
     /// a quota concerns the mount, so what grows is answered early only within an allowance
@@ -2731,7 +2731,7 @@ pub struct QueryRequest {
     pub session: u64,
     #[prost(message, repeated, tag = "2")]
     pub queries: ::prost::alloc::vec::Vec<Query>,
-    /// With this a follower answers too, from a state that is at most so old (rule L3). Absent: only the leader answers.
+    /// With this a follower answers too, from a state that is at most so old (invariant L3). Absent: only the leader answers.
     #[prost(uint32, optional, tag = "3")]
     pub age_ms: ::core::option::Option<u32>,
     /// the newest state that the client has seen
@@ -3084,7 +3084,7 @@ pub struct StorageClass {
     #[prost(message, optional, tag = "6")]
     pub tiers: ::core::option::Option<Tiers>,
 }
-/// The kinds of disk of a class's chunks, before and after their age (rule D4); empty for any.
+/// The kinds of disk of a class's chunks, before and after their age (invariant D4); empty for any.
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Tiers {
@@ -3104,7 +3104,7 @@ pub struct Aging {
     #[prost(message, optional, tag = "2")]
     pub layout: ::core::option::Option<Layout>,
 }
-/// In which regions the chunks of a class lie (rule R1).
+/// In which regions the chunks of a class lie (invariant R1).
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Policy {
@@ -3127,7 +3127,7 @@ pub struct ClassesResult {
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Command {
-    /// the leader's wall clock; fills timestamps and decides nothing (rule B3)
+    /// the leader's wall clock; fills timestamps and decides nothing (invariant B3)
     #[prost(uint64, tag = "1")]
     pub time_ns: u64,
     /// each has its own outcome, in order
@@ -3139,7 +3139,7 @@ pub struct Command {
     /// the leader's disk is nearly full: inodes do not linger, but are freed at once
     #[prost(bool, tag = "4")]
     pub frugal: bool,
-    /// the sum of the wall clock's jumps: time_ns without it is the steady time (rule B3)
+    /// the sum of the wall clock's jumps: time_ns without it is the steady time (invariant B3)
     #[prost(sint64, tag = "5")]
     pub skew_ns: i64,
     /// time_ns counts although earlier commands had a later one
@@ -3202,7 +3202,7 @@ pub mod proposal {
         Access(super::AccessCmd),
         #[prost(message, tag = "21")]
         Regions(super::RegionsCmd),
-        /// the first command of a master that goes on alone (rule R4)
+        /// the first command of a master that goes on alone (invariant R4)
         #[prost(uint64, tag = "22")]
         BeginEpoch(u64),
         #[prost(message, tag = "23")]
@@ -3220,7 +3220,7 @@ pub mod proposal {
         DrainDisk(super::DrainDiskCmd),
         #[prost(message, tag = "33")]
         Upkeep(super::UpkeepCmd),
-        /// masters of an earlier epoch have built them; `from` is not used (rule U3)
+        /// masters of an earlier epoch have built them; `from` is not used (invariant U3)
         #[prost(message, tag = "34")]
         InheritReplicas(super::AdoptReplicasCmd),
         #[prost(message, tag = "35")]
@@ -3615,7 +3615,7 @@ pub struct InodeRow {
     /// all its bytes belong into its class, also those that were written before it got that
     #[prost(bool, tag = "17")]
     pub converts: bool,
-    /// as it was set; the mode replaces the permissions of owner, mask and others (rule Z1)
+    /// as it was set; the mode replaces the permissions of owner, mask and others (invariant Z1)
     #[prost(bytes = "bytes", tag = "18")]
     pub acl: ::prost::bytes::Bytes,
     #[prost(bytes = "bytes", tag = "19")]
@@ -3635,7 +3635,7 @@ pub struct InodeRow {
     /// of a directory in the trash: `writer` of its removal
     #[prost(uint32, tag = "24")]
     pub removed_by: u32,
-    /// from the ObjectOp that has named it, until its content changes (rule W2)
+    /// from the ObjectOp that has named it, until its content changes (invariant W2)
     #[prost(string, tag = "25")]
     pub etag: ::prost::alloc::string::String,
     /// how often a program has chosen the file's mtime, since `has_objects`
@@ -3724,7 +3724,7 @@ pub struct ReplicaId {
     #[prost(uint32, tag = "4")]
     pub data_shards: u32,
 }
-/// The server `to` holds replicas that `from` had. With `from` = 0 it holds replicas that are in no chunk (rule A11).
+/// The server `to` holds replicas that `from` had. With `from` = 0 it holds replicas that are in no chunk (invariant A11).
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AdoptReplicasCmd {
@@ -4505,7 +4505,7 @@ pub struct RaftEntryHead {
 }
 /// Every call between masters names the data directories of the sender and of the receiver. A master that lost its
 /// directory, or another one that now listens at its address, must not answer in its place. It also names the sender's
-/// epoch (rule R4).
+/// epoch (invariant R4).
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftVoteRequest {
@@ -4573,7 +4573,7 @@ pub struct RaftAppendReply {
     /// the follower's wall clock, ms since 1970
     #[prost(uint64, tag = "4")]
     pub clock_ms: u64,
-    /// for so long the follower neither stands nor votes for another master (rule L1)
+    /// for so long the follower neither stands nor votes for another master (invariant L1)
     #[prost(uint32, tag = "5")]
     pub promise_ms: u32,
 }
@@ -4675,7 +4675,7 @@ pub struct RaftSnapshotReply {
     #[prost(bytes = "bytes", tag = "4")]
     pub last_key: ::prost::bytes::Bytes,
 }
-/// From a leader that wants to hand over, to a follower that has the whole log: stand for election (rule B3).
+/// From a leader that wants to hand over, to a follower that has the whole log: stand for election (invariant B3).
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StandRequest {
@@ -4700,7 +4700,7 @@ pub struct StandRequest {
 #[allow(clippy::all)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StandReply {}
-/// From a follower that answers queries, to the leader: what is committed? (rule L3)
+/// From a follower that answers queries, to the leader: what is committed? (invariant L3)
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CommittedRequest {
@@ -4719,7 +4719,7 @@ pub struct CommittedReply {
     #[prost(uint64, tag = "1")]
     pub index: u64,
 }
-/// From master to master: the caller is at these addresses (rule B6). Without addresses it only asks which process answers.
+/// From master to master: the caller is at these addresses (invariant B6). Without addresses it only asks which process answers.
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MeetRequest {
@@ -4987,7 +4987,7 @@ pub struct RebuildReply {
     #[prost(uint64, tag = "3")]
     pub built: u64,
 }
-/// Appends whole stripes to an open chunk on all its servers: the runs, and zeros between them (rule U5).
+/// Appends whole stripes to an open chunk on all its servers: the runs, and zeros between them (invariant U5).
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CopyRequest {
@@ -5289,7 +5289,7 @@ pub struct ChunkIds {
     #[prost(uint64, tag = "2")]
     pub end: u64,
 }
-/// The leader's digests of the server's replicas among these ids, for ranges of this level (rule A13).
+/// The leader's digests of the server's replicas among these ids, for ranges of this level (invariant A13).
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DigestsRequest {
@@ -5333,7 +5333,7 @@ pub struct ReportRequest {
     pub last: bool,
     #[prost(bool, tag = "6")]
     pub first: bool,
-    /// one of the disks came from another server (rule A11)
+    /// one of the disks came from another server (invariant A11)
     #[prost(bool, tag = "7")]
     pub has_adopted: bool,
     /// of the digests; 0 if the report lists all replicas

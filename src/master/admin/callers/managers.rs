@@ -1,4 +1,4 @@
-//! The calls that the key of an export with `--manage` may make: those about the volumes inside its own (rule H6).
+//! The calls that the key of an export with `--manage` may make: those about the volumes inside its own (invariant H6).
 
 use crate::Shared;
 use crate::admin::failure::Failure;

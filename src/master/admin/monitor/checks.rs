@@ -441,7 +441,7 @@ fn server_maintained(status: &StatusReply, _: &Limits) -> Vec<Found> {
 
 // ---- space and data ----
 
-/// How many servers could take shards, and how many a new file needs (rule A8).
+/// How many servers could take shards, and how many a new file needs (invariant A8).
 fn servers_for_files(status: &StatusReply, layout: Option<pb::Layout>) -> (usize, usize) {
     let pb::Layout { data, parity } = layout.unwrap_or_default();
     let works = |server: &&ServerStatus| {

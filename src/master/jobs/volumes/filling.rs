@@ -1,4 +1,4 @@
-//! Makes the tree of a snapshot again in a new volume, whose files refer to the same bytes (rule Y4).
+//! Makes the tree of a snapshot again in a new volume, whose files refer to the same bytes (invariant Y4).
 //!
 //! The walk through a snapshot always has the same steps. After an interruption it begins anew, only looks up what the recorded
 //! steps have made, and repeats the others.

@@ -1,4 +1,4 @@
-//! Removes the files of a volume as `rm -r` would, and the volume itself when no snapshot needs its directory (rule Y6).
+//! Removes the files of a volume as `rm -r` would, and the volume itself when no snapshot needs its directory (invariant Y6).
 
 use super::{Entries, PAGE, row_of, set_stage, user_of};
 use crate::jobs::snapshots;

@@ -20,7 +20,7 @@ pub async fn audit(world: &Arc<World>, cluster: &Cluster, ledger: &Ledger, numbe
     let (ledger, finished) = (ledger.clone(), done.clone());
     let (weak, cluster) = (Arc::downgrade(world), cluster.clone());
     let blocks_max = Sizes::of(&world.options).file;
-    // A killed mount may still hold inodes, and the shortest deadline of a run ends before rule G3 frees them
+    // A killed mount may still hold inodes, and the shortest deadline of a run ends before invariant G3 frees them
     // (`erasure_chaos`, seed 1551).
     let mut limits = (*world.limits()).clone();
     limits.operation_deadline += limits.holder_silence_max();

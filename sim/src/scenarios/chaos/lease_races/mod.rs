@@ -105,7 +105,7 @@ async fn run(seed: u64) {
     masters_know_rules(&day).await;
     let racing = [Mount::on(&day, 1, 1_000).await, Mount::on(&day, 2, 1_000).await];
     let bystander = Mount::on(&day, 3, 0).await;
-    // A new leader vouches for no directory at first (rule G6).
+    // A new leader vouches for no directory at first (invariant G6).
     tokio::time::sleep(day.world.limits().name_use_max()).await;
     let track = Track { day, racing, bystander, promises, write_backs_fail };
     orders::run(&track).await;

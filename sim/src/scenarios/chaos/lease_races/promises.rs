@@ -1,10 +1,10 @@
 //! O3 for files that only grow. Sources: the racers' calls, and the masters' results in the log. The log shows a broken
 //! promise at once, while a program would have to look in the right millisecond.
 //!
-//! - A mount gives a file back only after the masters have all bytes that it has closed (rule G2).
-//! - A rename that was answered early is applied after all bytes that its mount wrote before (rule B5).
+//! - A mount gives a file back only after the masters have all bytes that it has closed (invariant G2).
+//! - A rename that was answered early is applied after all bytes that its mount wrote before (invariant B5).
 //! - An open finds all bytes that were closed before, and a read returns only bytes that were written.
-//! - No open finds a file after the call that removed its last name has returned (rule G6).
+//! - No open finds a file after the call that removed its last name has returned (invariant G6).
 
 use crate::cluster::full::Cluster;
 use crate::failure::violation;

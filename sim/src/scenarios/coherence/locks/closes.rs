@@ -1,7 +1,7 @@
 //! Programs on two mounts take turns with a file, as those do that use HDF5: each locks it with flock(2) without
 //! waiting, closes it without an unlock, and then tells the other one. Both mounts are busy with other work.
 //!
-//! Checked: no program is refused its lock, although the kernel reports a close only after close(2) has returned (rule
+//! Checked: no program is refused its lock, although the kernel reports a close only after close(2) has returned (invariant
 //! F7), and each reads what the other one wrote (O3). Not checked: faults and far mounts, with which the lock may stay.
 
 use crate::failure::violation;

@@ -1,4 +1,4 @@
-//! Stories about the pages and the size of a file that stays open (rules P).
+//! Stories about the pages and the size of a file that stays open (invariants P).
 
 use super::{B, Mount, Stage, pause};
 use crate::kernel::{Fd, O_APPEND, O_WRONLY};

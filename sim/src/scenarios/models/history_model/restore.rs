@@ -1,4 +1,4 @@
-//! After a restore the chunkservers report replicas that the lost masters have moved (rule U3).
+//! After a restore the chunkservers report replicas that the lost masters have moved (invariant U3).
 
 use super::{Run, SERVERS, expect, rows};
 use mooseng_core::errno::Errno;

@@ -1,4 +1,4 @@
-//! The search for history that makes room, against copies of the masters that really give it up (rule X9).
+//! The search for history that makes room, against copies of the masters that really give it up (invariant X9).
 
 use super::{Run, SERVERS, copy_of, expect, rows};
 use crate::failure::stuck;
