@@ -112,7 +112,8 @@ fn run(cli: Cli) -> Result<(), Fail> {
 
 /// Whether one of these directories has a credential, or may have one but does not answer.
 fn has_credential(dirs: &[PathBuf]) -> bool {
-    let ((found, answer), dirs) = (std::sync::mpsc::channel(), dirs.to_vec());
+    let (found, answer) = std::sync::mpsc::channel();
+    let dirs = dirs.to_vec();
     std::thread::spawn(move || {
         found.send(dirs.iter().any(|dir| dir.join(mooseng_core::trust::credential::FILE).exists()))
     });

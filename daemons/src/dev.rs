@@ -436,7 +436,8 @@ async fn mount_cluster(
     let client = client.await.map_err(Fail::new)?;
     if !plan.ready && !geteuid().is_root() {
         // The root of a new cluster belongs to root, so its user could make nothing there.
-        let (uid, gid) = (Some(geteuid().as_raw()), Some(getegid().as_raw()));
+        let uid = Some(geteuid().as_raw());
+        let gid = Some(getegid().as_raw());
         let given = client.setattr(client.root(), SetAttr { uid, gid, ..SetAttr::default() }).await;
         given.map_err(|errno| {
             Fail::new(format!("cannot give the filesystem to this user: {errno}"))

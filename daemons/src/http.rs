@@ -33,7 +33,8 @@ pub(crate) async fn accept(listener: &TcpListener) -> tokio::net::TcpStream {
 
 /// Answers requests until the future is dropped.
 pub(crate) async fn serve(listener: TcpListener, router: axum::Router) -> Infallible {
-    let (mut tasks, mut open) = (JoinSet::new(), VecDeque::<tokio::task::AbortHandle>::new());
+    let mut tasks = JoinSet::new();
+    let mut open = VecDeque::<tokio::task::AbortHandle>::new();
     loop {
         let stream = accept(&listener).await;
         while tasks.try_join_next().is_some() {}

@@ -128,8 +128,8 @@ async fn serve(
         signal = stop.wait() => return Err(Fail::new(format!("stopped by {signal} while starting"))),
         running = RunningMaster::start(plan) => running?,
     };
-    let (master, listener) =
-        (running.master(), metrics::listen(metrics, "`metrics` in [node]").await?);
+    let master = running.master();
+    let listener = metrics::listen(metrics, "`metrics` in [node]").await?;
     signals::notify_ready();
     nodes::warn_if_open(master.trust());
     tracing::info!(

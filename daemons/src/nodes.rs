@@ -79,7 +79,8 @@ struct MoverThread {
 
 impl MoverThread {
     fn start(link: mooseng_master::MoverLink) -> io::Result<MoverThread> {
-        let ((stop, stopped), (alive, ended)) = (oneshot::channel(), oneshot::channel());
+        let (stop, stopped) = oneshot::channel();
+        let (alive, ended) = oneshot::channel();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         std::thread::Builder::new().name("mover".to_owned()).spawn(move || {
             runtime.block_on(async {
@@ -139,7 +140,8 @@ pub async fn start_chunkserver(
     dirs: &[PathBuf],
 ) -> Result<Chunkserver, Fail> {
     let opener = Some(Opener(Arc::new(|dir| open(dir).map_err(|fail| fail.to_string()))));
-    let (dirs, machine) = (dirs.to_vec(), mooseng_core::seam::real::boot_id());
+    let dirs = dirs.to_vec();
+    let machine = mooseng_core::seam::real::boot_id();
     Chunkserver::start(
         ChunkserverConfig { dirs, opener, unfit: Some(unfit), machine, ..config },
         Vec::new(),

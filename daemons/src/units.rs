@@ -13,7 +13,8 @@ fn split(text: &str) -> Option<(f64, String)> {
 
 /// Milliseconds of a time with a unit, such as `30s`, `1.5 h` or `1h30m`. Only 0 needs no unit.
 pub(crate) fn time_ms(text: &str) -> Option<u64> {
-    let (mut rest, mut sum) = (text, 0_u64);
+    let mut rest = text;
+    let mut sum = 0_u64;
     loop {
         let unit = rest.find(char::is_alphabetic).unwrap_or(rest.len());
         let next = rest[unit..].find(|c: char| c.is_ascii_digit() || c == '.');

@@ -182,7 +182,8 @@ impl MooseFilesystem {
             // A panic ends the request, not this thread.
             None => return,
         }
-        let (shared, since) = (self.shared.clone(), seam::now());
+        let shared = self.shared.clone();
+        let since = seam::now();
         let waiting = shared.gate.waiting.clone();
         let answer = async move {
             let _counted = waiting;

@@ -126,7 +126,8 @@ fn mount_directly(point: &Path, source: &str, options: &Options) -> Result<Owned
     // The kernel uses only the type.
     let mode = libc::S_IFDIR;
     let device = OpenOptions::new().read(true).write(true).open("/dev/fuse").map_err(errno)?;
-    let (uid, gid) = (rustix::process::getuid(), rustix::process::getgid());
+    let uid = rustix::process::getuid();
+    let gid = rustix::process::getgid();
     let mut data =
         format!("fd={},rootmode={mode:o},user_id={uid},group_id={gid}", device.as_raw_fd());
     let other = options.allow_other.is_some_and(|other| other).then_some("allow_other");

@@ -61,9 +61,11 @@ fn send_space(reply: ReplyStatfs, outcome: Result<StatfsResult, mooseng_core::er
         Err(error) => return reply.error(errno(error)),
     };
     let blocks = |bytes: u64| bytes / u64::from(STATFS_BLOCK);
-    let (total, free) = (blocks(space.total_bytes), blocks(space.free_bytes));
+    let total = blocks(space.total_bytes);
+    let free = blocks(space.free_bytes);
     let files_free = space.max_inodes.saturating_sub(space.inodes);
     let name = NAME_BYTES_MAX as u32;
-    let (files, block) = (space.max_inodes, STATFS_BLOCK);
+    let files = space.max_inodes;
+    let block = STATFS_BLOCK;
     reply.statfs(total, free, free, files, files_free, block, name, block);
 }

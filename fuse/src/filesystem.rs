@@ -243,7 +243,8 @@ impl Filesystem for MooseFilesystem {
         reply: ReplyEntry,
     ) {
         let (call, _turn) = self.begin(request, parent, Kind::Symlink);
-        let (name, target) = (bytes(link_name), bytes(target.as_os_str()));
+        let name = bytes(link_name);
+        let target = bytes(target.as_os_str());
         self.spawn_for(call, (reply, entry), move |shared| async move {
             shared
                 .frontend
@@ -270,7 +271,9 @@ impl Filesystem for MooseFilesystem {
             (false, _) => None,
         };
         let flags = flags.difference(RenameFlags::RENAME_WHITEOUT).bits();
-        let (name, new_name, gid) = (bytes(name), bytes(new_name), group(request));
+        let name = bytes(name);
+        let new_name = bytes(new_name);
+        let gid = group(request);
         self.spawn_for(call, (reply, done), move |shared| async move {
             let new = (shared.changed(call, gid, shared.root.inner(new_parent)).await?, new_name);
             shared.frontend.rename(call, name, new, flags, whiteout).await
@@ -286,7 +289,8 @@ impl Filesystem for MooseFilesystem {
         reply: ReplyEntry,
     ) {
         let (call, _turn) = self.begin(request, ino, Kind::Link);
-        let (name, gid) = (bytes(new_name), group(request));
+        let name = bytes(new_name);
+        let gid = group(request);
         self.spawn_for(call, (reply, entry), move |shared| async move {
             let parent = shared.changed(call, gid, shared.root.inner(new_parent)).await?;
             shared.frontend.link(call, parent, &name).await
@@ -321,7 +325,8 @@ impl Filesystem for MooseFilesystem {
     ) {
         let (call, _turn) = self.begin(request, ino, Kind::Read);
         // The kernel names the owner of locks in exactly those requests that bypass its pages.
-        let (handle, for_pages) = (Handle(handle.0), owner.is_none());
+        let handle = Handle(handle.0);
+        let for_pages = owner.is_none();
         self.read_file(
             call,
             ReadRequest { handle, off: offset, len: size as usize, for_pages },
@@ -635,7 +640,8 @@ impl Filesystem for MooseFilesystem {
         reply: ReplyEmpty,
     ) {
         let (call, _turn) = self.begin(request, ino, Kind::Other);
-        let (handle, clears_setid) = (Handle(handle.0), !capable(call.caller, CAP_FSETID));
+        let handle = Handle(handle.0);
+        let clears_setid = !capable(call.caller, CAP_FSETID);
         self.spawn(call, (reply, done), move |shared| async move {
             shared.frontend.allocate(call, handle, (offset, length), mode, clears_setid).await
         });
@@ -675,9 +681,11 @@ impl Filesystem for MooseFilesystem {
         reply: ReplyWrite,
     ) {
         let (call, _turn) = self.begin(request, ino_out, Kind::Other);
-        let (from, to) = ((Handle(handle_in.0), offset_in), (Handle(handle_out.0), offset_out));
+        let from = (Handle(handle_in.0), offset_in);
+        let to = (Handle(handle_out.0), offset_out);
         // The answer has 32 bits for the number of bytes.
-        let (len, clears_setid) = (len.min(1 << 31), !capable(call.caller, CAP_FSETID));
+        let len = len.min(1 << 31);
+        let clears_setid = !capable(call.caller, CAP_FSETID);
         self.spawn(call, (reply, written), move |shared| async move {
             Ok(shared.frontend.copy_range(call, from, to, len, clears_setid).await? as usize)
         });

@@ -51,7 +51,8 @@ pub(crate) struct Pausing(pub(crate) Arc<Shared>, pub(crate) Arc<OwnedFd>);
 
 impl Requests for Pausing {
     fn set_paused(&self, is_paused: bool) {
-        let (Pausing(shared, root), _no_turn) = (self.clone(), self.0.gate.reading());
+        let Pausing(shared, root) = self.clone();
+        let _no_turn = self.0.gate.reading();
         shared.gate.is_closed.store(is_paused, SeqCst);
         shared.gate.opened.notify_all();
         std::thread::spawn(move || {

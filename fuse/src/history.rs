@@ -124,7 +124,8 @@ impl Shared {
         gid: u32,
         dir: InodeId,
     ) -> Result<InodeId, Errno> {
-        let (dir, Caller { thread, user: uid }) = (self.frontend.meant(dir), call.caller);
+        let dir = self.frontend.meant(dir);
+        let Caller { thread, user: uid } = call.caller;
         let is_from_past =
             call.ino.is_past() && matches!(call.kind, Request::Link | Request::Rename);
         if is_from_past || self.frontend.holder_of(dir).is_none() {

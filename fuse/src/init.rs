@@ -61,8 +61,8 @@ pub(crate) fn negotiate(
     let _ = config.set_max_background(MAX_BACKGROUND);
     // The kernel only announces these.
     let facts = InitFlags::FUSE_HAS_EXPIRE_ONLY | InitFlags::FUSE_HAS_RESEND;
-    let (kernel_flags, kernel_minor) =
-        ((granted | config.capabilities() & facts).bits(), config.kernel_abi().1);
+    let kernel_flags = (granted | config.capabilities() & facts).bits();
+    let kernel_minor = config.kernel_abi().1;
     Granted {
         greeting: mooseng_core::pb::Greeting { kernel_flags, kernel_minor, ..Default::default() },
         flags: granted.iter_names().map(|(name, _)| name).collect(),

@@ -38,12 +38,13 @@ impl ListReply for ReplyDirectory {
 /// Names with attributes.
 impl ListReply for ReplyDirectoryPlus {
     fn add_or_full(&mut self, ino: INodeNo, entry: &ListedEntry, ttl: Duration) -> bool {
-        let (child, name) = (ino.0, OsStr::from_bytes(&entry.name));
+        let child = ino.0;
+        let name = OsStr::from_bytes(&entry.name);
         // The client lists `.` and `..` without attributes. The kernel uses only their name, inode number and type.
         let bare = Attr { inode: child, kind: entry.kind.into(), ..Attr::default() };
         let attr = entry.attr.unwrap_or(bare);
-        let (ttl, attr) =
-            (if is_always_asked(&attr) { Duration::ZERO } else { ttl }, file_attr(&attr));
+        let ttl = if is_always_asked(&attr) { Duration::ZERO } else { ttl };
+        let attr = file_attr(&attr);
         self.add(INodeNo(child), entry.offset, name, &ttl, &attr, Generation(0))
     }
 
@@ -90,7 +91,8 @@ impl MooseFilesystem {
             self.inline();
             return fill_reply(reply, &self.shared, call, &dir, entries);
         }
-        let (shared, listed) = (self.shared.clone(), dir.clone());
+        let shared = self.shared.clone();
+        let listed = dir.clone();
         let send = move |reply: R, entries| match entries {
             Ok(entries) => fill_reply(reply, &shared, call, &listed, entries),
             Err(error) => reply.finish(Err(error)),

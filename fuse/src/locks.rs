@@ -57,7 +57,8 @@ impl MooseFilesystem {
         let Some(request) = lock.request(call, handle, owner) else {
             return reply.error(Errno::EINVAL);
         };
-        let (signal, shared) = (self.shared.lock_waits.begin(id), self.shared.clone());
+        let signal = self.shared.lock_waits.begin(id);
+        let shared = self.shared.clone();
         let send = move |reply, outcome| {
             shared.lock_waits.end(id);
             done(reply, outcome);

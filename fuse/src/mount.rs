@@ -101,14 +101,16 @@ impl Mounted {
         prepare: impl FnOnce(&Shared),
     ) -> io::Result<Mounted> {
         let shared = self.shared.upgrade().expect("the session has a reference");
-        let (device, place) = (session.as_fd().try_clone_to_owned()?, self.place.clone());
+        let device = session.as_fd().try_clone_to_owned()?;
+        let place = self.place.clone();
         let link = Link { notifier: session.notifier(), device, root: shared.root, place };
         let _ = shared.kernel.link.set(Arc::new(link));
         prepare(&shared);
         let (end, ended) = oneshot::channel();
         let builder = std::thread::Builder::new().name("fuse-session".into());
         self.thread = Some(builder.spawn(move || drop(end.send(session.run())))?);
-        (self.ended, self.is_own) = (Some(ended), true);
+        self.ended = Some(ended);
+        self.is_own = true;
         Ok(self)
     }
 
@@ -275,7 +277,8 @@ pub(crate) fn session(
     config: &MountConfig,
 ) -> io::Result<Session<MooseFilesystem>> {
     let mut settings = Config::default();
-    (settings.n_threads, settings.clone_fd) = (Some(threads(config)), true);
+    settings.n_threads = Some(threads(config));
+    settings.clone_fd = true;
     // The kernel already checks which users may access the mount. With another value, fuser would check the user of
     // each request too, and so refuse a process that got an open file from an allowed user.
     Session::from_fd(

@@ -86,7 +86,8 @@ impl KernelCache for KernelNotifier {
     }
 
     fn probe_size(&self, ino: InodeId, number: usize) -> Probing {
-        let (link, has_warned) = (self.link.get().cloned(), self.has_warned.clone());
+        let link = self.link.get().cloned();
+        let has_warned = self.has_warned.clone();
         let name = format!("{}{}-{number}", self.secret, ino.get());
         Box::pin(seam::blocking(move || {
             let place = &link?.place;

@@ -97,8 +97,10 @@ impl Options {
 
     pub(crate) fn none() -> Options {
         let flags = MountFlags::empty();
-        let (source, security) = (None, Vec::new());
-        let (local_locks, sync_close) = (false, false);
+        let source = None;
+        let security = Vec::new();
+        let local_locks = false;
+        let sync_close = false;
         Options {
             flags,
             allow_other: None,

@@ -148,7 +148,8 @@ pub(crate) fn opened(reply: ReplyOpen, outcome: Result<OpenedFile, Errno>) {
 pub(crate) fn created(reply: ReplyCreate, outcome: Result<(Cacheable, OpenedFile), Errno>) {
     match outcome {
         Ok((new, file)) => {
-            let (handle, flags) = (FileHandle(file.handle.0), open_flags(&file));
+            let handle = FileHandle(file.handle.0);
+            let flags = open_flags(&file);
             reply.created(&new.ttl, &file_attr(&new.attr), GENERATION, handle, flags);
         }
         Err(error) => reply.error(errno(error)),

@@ -40,7 +40,8 @@ impl Mounted {
             .get()
             .zip(shared.kernel.link.get())
             .ok_or(io::ErrorKind::NotConnected)?;
-        let (nonce, root) = (shared.client.session_nonce(), shared.client.root().get());
+        let nonce = shared.client.session_nonce();
+        let root = shared.client.root().get();
         Ok((Greeting { nonce, root, ..granted.greeting }, link.device.try_clone()?))
     }
 
@@ -100,7 +101,8 @@ impl Successor {
         let (ours, theirs) = UnixDatagram::pair().map_err(failed)?;
         let mut init = [0; 26];
         let flags = greeting.kernel_flags | fuser::InitFlags::FUSE_INIT_EXT.bits();
-        let (low, high) = (flags as u32, (flags >> 32) as u32);
+        let low = flags as u32;
+        let high = (flags >> 32) as u32;
         init[..3].copy_from_slice(&[104, FUSE_INIT, 2]);
         init[10..15].copy_from_slice(&[7, greeting.kernel_minor, 128 << 10, low, high]);
         ours.send(&words(&init)).map_err(failed)?;

@@ -44,7 +44,8 @@ impl MooseFilesystem {
                 });
             }
             Ok(Set::Acl) => {
-                let (name, value) = (bytes(name), Bytes::copy_from_slice(value));
+                let name = bytes(name);
+                let value = Bytes::copy_from_slice(value);
                 return self.spawn_for(call, (reply, done), move |shared| {
                     crate::callers::in_group(Some(group), async move {
                         let call = shared.changing(call, group).await?;
@@ -66,7 +67,8 @@ impl MooseFilesystem {
             Ok(Set::Stored) => {}
             Err(error) => return done(reply, Err(error)),
         }
-        let (name, value) = (bytes(name), Bytes::copy_from_slice(value));
+        let name = bytes(name);
+        let value = Bytes::copy_from_slice(value);
         self.spawn_for(call, (reply, done), move |shared| async move {
             let call = shared.changing(call, group).await?;
             let outcome = shared.client.setxattr(call.ino, &name, &value, flags as u32).await;

@@ -40,7 +40,8 @@ mod real {
         fn apply(&mut self, kind: Kind) -> pb::Outcome {
             self.index += 1;
             let proposals = vec![pb::Proposal { kind: Some(kind) }];
-            let (time_ns, rules) = (self.index, RULES);
+            let time_ns = self.index;
+            let rules = RULES;
             let command = pb::Command { time_ns, proposals, rules, ..Default::default() };
             self.ns
                 .apply(Term(1), LogIndex(self.index), &command)
@@ -56,7 +57,8 @@ mod real {
                 let ops = ids
                     .map(|i| pb::Op { op: Some(make(i)), ..pb::Op::default() })
                     .collect::<Vec<_>>();
-                let (session, first_seq) = (self.session, self.seq + 1);
+                let session = self.session;
+                let first_seq = self.seq + 1;
                 self.seq += ops.len() as u64;
                 commands.push(pb::Batch {
                     session,
@@ -144,7 +146,8 @@ mod real {
             })
         });
         bench.run("unlink", FILES, move |i| {
-            let (parent, name) = (dir(i), format!("other{i:07}").into());
+            let parent = dir(i);
+            let name = format!("other{i:07}").into();
             Op::Unlink(pb::UnlinkOp { parent, name, pin: false, writer: 0 })
         });
     }

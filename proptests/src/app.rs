@@ -87,7 +87,8 @@ impl App {
                 client.setattr(self.real(*ino), set).await?
             }
             FsOp::Utimens { ino, atime, mtime } => {
-                let (atime, mtime) = (atime.map(SetTime::At), mtime.map(SetTime::At));
+                let atime = atime.map(SetTime::At);
+                let mtime = mtime.map(SetTime::At);
                 let set = SetAttr { atime, mtime, ..SetAttr::default() };
                 let attr = client.setattr(self.real(*ino), set).await?;
                 assert!(atime.is_none_or(|time| time == SetTime::At(attr.atime_ns)));
@@ -103,7 +104,10 @@ impl App {
         let FsOp::Create { parent, name, ino, kind, mode, uid, gid, target } = op else {
             panic!("{op:?}");
         };
-        let (parent, mode, uid, gid) = (self.real(*parent), *mode, *uid, *gid);
+        let parent = self.real(*parent);
+        let mode = *mode;
+        let uid = *uid;
+        let gid = *gid;
         let new = NewNode { kind: *kind, mode, uid, gid, rdev: 0 };
         let attr = match kind {
             FileKind::Regular => {
@@ -128,7 +132,8 @@ impl App {
             FsOp::Unlink { parent, name } => client.unlink(self.real(*parent), name).await?,
             FsOp::Rmdir { parent, name } => client.rmdir(self.real(*parent), name).await?,
             FsOp::Rename { parent, name, new_parent, new_name, flags } => {
-                let (from, to) = (self.real(*parent), self.real(*new_parent));
+                let from = self.real(*parent);
+                let to = self.real(*new_parent);
                 client.rename(from, name, to, new_name, *flags).await?;
             }
             FsOp::Open { ino, handle, .. } => {
@@ -180,7 +185,8 @@ impl App {
     }
 
     async fn readdir(&self, dir: InodeId) -> Result<Vec<(Vec<u8>, Ino, FileKind)>, Errno> {
-        let (mut cookie, mut entries) = (0, Vec::new());
+        let mut cookie = 0;
+        let mut entries = Vec::new();
         loop {
             let (page, end) = self.client.readdir(dir, cookie, 3).await?;
             for entry in page {

@@ -303,7 +303,8 @@ fn against_a_vector(disk: &dyn Disk, seed: u64) {
         (state >> 33) % below
     };
     for step in 0..60_u8 {
-        let (at, len) = (draw(12_000) as usize, draw(5_000) as usize);
+        let at = draw(12_000) as usize;
+        let len = draw(5_000) as usize;
         match draw(6) {
             0..=2 => {
                 let bytes = vec![step + 1; len];

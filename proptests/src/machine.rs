@@ -253,7 +253,8 @@ impl Machine {
                 Ok(data_of(self.query(query)?))
             }
             FsOp::Getxattr { ino, name } => {
-                let (inode, name) = (self.real(*ino), name.clone().into());
+                let inode = self.real(*ino);
+                let name = name.clone().into();
                 Ok(data_of(self.query(Query::Getxattr(pb::GetxattrQuery { inode, name }))?))
             }
             FsOp::Listxattr { ino } => self.listxattr(self.real(*ino)),
@@ -309,7 +310,8 @@ impl Machine {
                 name: name.into(),
             }),
             FsOp::Unlink { parent, name } => {
-                let (parent, name) = (self.real(parent), name.into());
+                let parent = self.real(parent);
+                let name = name.into();
                 Op::Unlink(pb::UnlinkOp { parent, name, pin: false, writer: 0 })
             }
             FsOp::Rmdir { parent, name } => {
@@ -386,7 +388,8 @@ impl Machine {
 
     /// Reads the directory in pages. The entries are sorted by name.
     fn readdir(&self, inode: u64, draw: &mut impl Draw) -> Result<FsOut, Errno> {
-        let (mut cookie, limit) = (0, 1 + draw.below(4) as u32);
+        let mut cookie = 0;
+        let limit = 1 + draw.below(4) as u32;
         let mut entries = Vec::new();
         loop {
             let query = pb::ReaddirQuery { inode, cookie, limit, with_attrs: true, reads_max: 0 };
@@ -432,8 +435,8 @@ impl Machine {
             };
             for extent in &page.extents {
                 let bytes = self.bytes_of(extent);
-                let (start, end) =
-                    (extent.file_off.max(at), (extent.file_off + extent.len).min(to));
+                let start = extent.file_off.max(at);
+                let end = (extent.file_off + extent.len).min(to);
                 assert!(start < end, "an extent outside the requested range");
                 let skip = (start - extent.file_off) as usize;
                 let piece = &bytes[skip..skip + (end - start) as usize];
@@ -606,7 +609,8 @@ impl Machine {
             ops,
             settles: false,
         };
-        let (session, last_seq) = (SessionId(client.session), client.seq);
+        let session = SessionId(client.session);
+        let last_seq = client.seq;
         let session_row =
             |ns: &Namespace| ns.db().get::<tables::Sessions>(&session).expect("tables");
         let before = session_row(&self.ns);
@@ -650,7 +654,8 @@ impl Machine {
         let extents = vec![extent];
         let commit = pb::CommitOp { inode: *inode, extents, epochs, ..Default::default() };
         let ops = vec![pb::Op { op: Some(Op::Commit(commit)), ..Default::default() }];
-        let (session, first_seq) = (old.session, old.seq + 1);
+        let session = old.session;
+        let first_seq = old.seq + 1;
         let batch = pb::Batch { session, first_seq, acked_seq: old.acked, ops, settles: false };
         let reply = batch_reply(self.propose(Proposal::Batch(batch)));
         self.check();

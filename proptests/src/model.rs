@@ -244,7 +244,8 @@ impl ModelFs {
     /// Changes an inode and its ctime. Returns its attributes.
     fn change(&mut self, ino: Ino, change: impl FnOnce(&mut Node)) -> Outcome {
         self.forget_future(ino);
-        let (now, rules) = (self.now, self.rules);
+        let now = self.now;
+        let rules = self.rules;
         let node = self.node_mut(ino)?;
         node.ctime = if rules == 0 { now } else { node.ctime.max(now) };
         change(node);
@@ -254,10 +255,12 @@ impl ModelFs {
     /// Sets the times of a directory whose entries have changed, or of a file whose bytes have.
     pub fn touch(&mut self, ino: Ino) {
         self.forget_future(ino);
-        let (now, rules) = (self.now, self.rules);
+        let now = self.now;
+        let rules = self.rules;
         let Some(node) = self.nodes.get_mut(&ino) else { return };
         if rules == 0 {
-            (node.mtime, node.ctime) = (now, now);
+            node.mtime = now;
+            node.ctime = now;
             return;
         }
         let old = node.mtime;
@@ -410,7 +413,8 @@ impl ModelFs {
         if flags > 2 {
             return Err(Errno::EINVAL);
         }
-        let (noreplace, exchange) = (flags == 1, flags == 2);
+        let noreplace = flags == 1;
+        let exchange = flags == 2;
         // Linux checks both directories before it checks the names. So the first two calls have a valid name.
         self.live_dir(old.0, b"x")?;
         self.live_dir(new.0, b"x")?;
@@ -545,7 +549,8 @@ impl ModelFs {
     fn read(&self, handle: u64, off: u64, len: u64) -> Outcome {
         let data = &self.node(self.handle(handle)?)?.data;
         let size = data.len() as u64;
-        let (from, to) = (off.min(size), off.saturating_add(len).min(size));
+        let from = off.min(size);
+        let to = off.saturating_add(len).min(size);
         let range = usize::try_from(from).unwrap_or(0)..usize::try_from(to).unwrap_or(0);
         Ok(FsOut::Data(data[range].to_vec()))
     }

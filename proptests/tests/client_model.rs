@@ -24,7 +24,8 @@ async fn run(name: &str, seed: u64, layout: Layout, steps: u32, limits: Limits) 
     // A new cluster soon follows the newest rules. The model has no lingering inodes, because they are not compared
     // (see below).
     let mut model = ModelFs::new(0);
-    (model.rules, model.frugal) = (RULES, true);
+    model.rules = RULES;
+    model.frugal = true;
     for step in 0..steps {
         let op = generator.next(&model, &mut draw);
         if kernel_answers(&model, &op) {
@@ -96,7 +97,8 @@ async fn listings_agree(client: &Client) -> Result<(), String> {
     let mut dirs = vec![(ROOT, ROOT)];
     while let Some((dir, parent)) = dirs.pop() {
         let text = |errno: Errno| format!("{dir} cannot be listed: {errno:?}");
-        let (mut expected, mut cookie) = (Vec::new(), 0);
+        let mut expected = Vec::new();
+        let mut cookie = 0;
         loop {
             let (page, end) = client.readdir(dir, cookie, 5).await.map_err(text)?;
             cookie = page.last().map_or(cookie, |entry| entry.cookie);
@@ -106,7 +108,8 @@ async fn listings_agree(client: &Client) -> Result<(), String> {
             }
         }
         let open = client.open_dir(dir).await.map_err(text)?;
-        let (mut found, mut offset) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut offset = 0;
         loop {
             let known = client.list_cached(&open, offset, 3, offset % 2 == 0);
             let entries = match known {

@@ -86,7 +86,8 @@ enum Mutation {
 }
 
 fn mutation() -> impl Strategy<Value = Mutation> {
-    let (at, len) = (0..1usize << 20, 1..5000usize);
+    let at = 0..1usize << 20;
+    let len = 1..5000usize;
     prop_oneof![
         (at.clone(), 1..=u8::MAX).prop_map(|(at, bits)| Mutation::Flip(at, bits)),
         (at.clone(), len.clone()).prop_map(|(at, len)| Mutation::Zero(at, len)),
@@ -121,7 +122,8 @@ fn mutate(bytes: &mut Vec<u8>, mutations: &[Mutation]) {
             }
             Mutation::Cut(at) => bytes.truncate(at % size),
             Mutation::Copy(from, to, len) => {
-                let (from, to) = (from % size, to % size);
+                let from = from % size;
+                let to = to % size;
                 let len = (*len).min(size - from.max(to));
                 bytes.copy_within(from..from + len, to);
             }

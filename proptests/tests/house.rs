@@ -103,7 +103,8 @@ fn names_after(path: &str, line: &str) -> BTreeSet<String> {
 
 /// Splits `a, b::{c, d}, e}` at the commas outside inner braces.
 fn top_level(group: &str) -> Vec<String> {
-    let (mut depth, mut parts) = (0, vec![String::new()]);
+    let mut depth = 0;
+    let mut parts = vec![String::new()];
     for c in group.chars() {
         match c {
             '{' => depth += 1,
@@ -357,7 +358,8 @@ fn is_invariant(word: &str) -> bool {
 /// The names that follow the word "invariant" or "invariants" in a text, with their line numbers. A list of names may have
 /// commas, "and", "or" and "to", and may go on in the next line of a comment.
 fn named_invariants(text: &str) -> Vec<(usize, &str)> {
-    let (mut named, mut expected) = (Vec::new(), false);
+    let mut named = Vec::new();
+    let mut expected = false;
     for (number, line) in (1..).zip(text.lines()) {
         for text in line.split_whitespace() {
             let word = text.trim_matches(|c: char| !c.is_alphanumeric());

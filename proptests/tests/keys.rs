@@ -34,7 +34,8 @@ async fn listings_are_those_of_a_sorted_set() {
     let store = Store::over(cluster.client().await, "test").expect("the newest rules");
     for seed in seeds(0, 3) {
         let bucket = store.create_bucket(&format!("seed-{seed}")).await.expect("a bucket");
-        let (draw, mut keys) = (&mut SplitMix(seed), BTreeSet::<String>::new());
+        let draw = &mut SplitMix(seed);
+        let mut keys = BTreeSet::<String>::new();
         for _ in 0..200 {
             let key = text(draw, 7);
             let is_below = |key: &str, file: &str| key.starts_with(&format!("{file}/"));
@@ -53,7 +54,9 @@ async fn listings_are_those_of_a_sorted_set() {
                 bucket.delete(&key, Default::default()).await.expect("a deletion");
                 keys.remove(&key);
             }
-            let (prefix, delimiter, after) = (&text(draw, 3), &text(draw, 3), &text(draw, 4));
+            let prefix = &text(draw, 3);
+            let delimiter = &text(draw, 3);
+            let after = &text(draw, 4);
             let shown = keys.iter().filter_map(|key| {
                 let at =
                     key.strip_prefix(prefix)?.find(delimiter).filter(|_| !delimiter.is_empty());

@@ -25,7 +25,8 @@ struct Program {
 }
 
 fn paths(model: &ModelFs) -> BTreeMap<Ino, PathBuf> {
-    let (mut all, mut left) = (BTreeMap::new(), vec![(1, PathBuf::from("/"))]);
+    let mut all = BTreeMap::new();
+    let mut left = vec![(1, PathBuf::from("/"))];
     while let Some((ino, path)) = left.pop() {
         let entries = model.nodes()[&ino].entries.iter();
         left.extend(entries.map(|(name, ino)| (*ino, path.join(OsStr::from_bytes(name)))));
@@ -80,14 +81,18 @@ impl Program {
             _ if found.is_dir() => Kind::Directory,
             _ => Kind::Regular,
         };
-        let (ino, mode, nlink) =
-            (self.inos[&found.ino()], found.permissions().mode() & 0o7777, found.nlink() as u32);
-        let (uid, gid, size) = (found.uid(), found.gid(), found.len());
+        let ino = self.inos[&found.ino()];
+        let mode = found.permissions().mode() & 0o7777;
+        let nlink = found.nlink() as u32;
+        let uid = found.uid();
+        let gid = found.gid();
+        let size = found.len();
         Stat { ino, kind, mode, nlink, uid, gid, size, atime: 0, mtime: 0, ctime: 0 }
     }
 
     async fn run(&mut self, op: &FsOp) -> io::Result<FsOut> {
-        let (fs, writing) = (&self.fs, OpenOptions::new().write(true));
+        let fs = &self.fs;
+        let writing = OpenOptions::new().write(true);
         let ino = match op {
             FsOp::Lookup { parent, name } => {
                 return Ok(FsOut::Stat(
@@ -95,10 +100,8 @@ impl Program {
                 ));
             }
             FsOp::Create { parent, name, ino, kind, mode, gid, target, .. } => {
-                let (path, fs) = (
-                    self.at(parent, name),
-                    fs.as_caller(Caller::new(0, *gid).umask(!mode & 0o777)),
-                );
+                let path = self.at(parent, name);
+                let fs = fs.as_caller(Caller::new(0, *gid).umask(!mode & 0o777));
                 match kind {
                     Kind::Directory => fs.create_dir(&path).await?,
                     Kind::Symlink => fs.symlink(OsStr::from_bytes(target), &path).await?,
@@ -133,7 +136,9 @@ impl Program {
     }
 
     async fn run_other(&mut self, op: &FsOp) -> io::Result<FsOut> {
-        let (fs, paths, text) = (&self.fs, &self.paths, OsStr::from_bytes);
+        let fs = &self.fs;
+        let paths = &self.paths;
+        let text = OsStr::from_bytes;
         match op {
             FsOp::Unlink { parent, name } => fs.remove_file(self.at(parent, name)).await?,
             FsOp::Rmdir { parent, name } => fs.remove_dir(self.at(parent, name)).await?,
@@ -174,7 +179,8 @@ impl Program {
                 return Ok(FsOut::Names(names.iter().map(|it| it.as_bytes().to_vec()).collect()));
             }
             FsOp::Readdir { ino } => {
-                let (mut dir, mut all) = (fs.read_dir(&paths[ino]).await?, Vec::new());
+                let mut dir = fs.read_dir(&paths[ino]).await?;
+                let mut all = Vec::new();
                 while let Some(entry) = dir.next_entry().await? {
                     let Stat { ino, kind, .. } = self.stat(&entry.metadata()?);
                     all.push((entry.file_name().as_bytes().to_vec(), ino, kind));
@@ -195,15 +201,18 @@ async fn the_library_agrees_with_the_model() {
             Cluster::start("library", Layout::new(1, 0).expect("a layout"), 1, holding()).await;
         let fs = Filesystem::over(cluster.client().await, Caller::new(0, 0));
         let mut program = Program { fs, paths: [].into(), inos: [(1, 1)].into(), files: [].into() };
-        let (mut draw, mut model) = (SplitMix(seed), ModelFs::new(0));
+        let mut draw = SplitMix(seed);
+        let mut model = ModelFs::new(0);
         let mut generator =
             OpGen { weights: Weights::swarm(&mut draw), clients: 1, ..OpGen::default() };
-        (model.rules, model.frugal) = (RULES, true);
+        model.rules = RULES;
+        model.frugal = true;
         for step in 0..800 {
             let mut op = generator.next(&model, &mut draw);
             // The model checks no permissions, so root makes all inodes. A directory gets its mode from the umask.
             if let FsOp::Create { uid, mode, kind, .. } = &mut op {
-                (*uid, *mode) = (0, if *kind == Kind::Directory { *mode & 0o777 } else { *mode });
+                *uid = 0;
+                *mode = if *kind == Kind::Directory { *mode & 0o777 } else { *mode };
             }
             program.paths = paths(&model);
             if comparable(&model, &op) && program.can(&model, &op) {

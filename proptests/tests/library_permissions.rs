@@ -143,7 +143,8 @@ async fn on_cluster(fs: &Filesystem, path: &str, call: &Call) -> io::Result<Stri
         Call::Stat => return Ok(shown!(fs.symlink_metadata(path).await?)),
         Call::Read => return fs.read_to_string(path).await,
         Call::List => {
-            let (mut dir, mut count) = (fs.read_dir(path).await?, 0);
+            let mut dir = fs.read_dir(path).await?;
+            let mut count = 0;
             while dir.next_entry().await?.is_some() {
                 count += 1;
             }
@@ -195,7 +196,8 @@ async fn the_library_allows_each_user_what_linux_does() {
     for seed in seeds(0, 5) {
         let cluster =
             Cluster::start("users", Layout::new(1, 0).expect("a layout"), 1, holding()).await;
-        let (root, mut draw) = (cluster.path.join("local"), SplitMix(seed));
+        let root = cluster.path.join("local");
+        let mut draw = SplitMix(seed);
         let fs = Filesystem::over(cluster.client().await, Caller::new(0, 0));
         fs::create_dir(&root).expect("a directory");
         for step in 0..1500 {

@@ -92,7 +92,8 @@ impl Local {
             FsOp::Create { .. } => self.create(op)?,
             FsOp::Getattr { ino } => *ino,
             FsOp::Link { ino, parent, name } => {
-                let (from, dir) = (self.fd_path(*ino), self.fd(*parent));
+                let from = self.fd_path(*ino);
+                let dir = self.fd(*parent);
                 fs::linkat(CWD, from, dir, &name[..], AtFlags::SYMLINK_FOLLOW)?;
                 *ino
             }
@@ -121,7 +122,8 @@ impl Local {
     }
 
     fn chown(&self, ino: Ino, uid: Option<u32>, gid: Option<u32>) -> OsResult<()> {
-        let (uid, gid) = (uid.map(fs::Uid::from_raw), gid.map(fs::Gid::from_raw));
+        let uid = uid.map(fs::Uid::from_raw);
+        let gid = gid.map(fs::Gid::from_raw);
         fs::chownat(self.fd(ino), "", uid, gid, AtFlags::EMPTY_PATH)
     }
 
@@ -169,7 +171,8 @@ impl Local {
                 fs::unlinkat(self.fd(*parent), &name[..], AtFlags::REMOVEDIR)?;
             }
             FsOp::Rename { parent, name, new_parent, new_name, flags } => {
-                let (from, to) = (self.fd(*parent), self.fd(*new_parent));
+                let from = self.fd(*parent);
+                let to = self.fd(*new_parent);
                 let flags = RenameFlags::from_bits_retain(*flags);
                 fs::renameat_with(from, &name[..], to, &new_name[..], flags)?;
             }

@@ -13,7 +13,8 @@ use std::sync::Arc;
 
 /// Runs one step for each list of choices.
 fn run_tapes(tapes: &[Vec<u32>], limits: Limits) -> Machine {
-    let (mut machine, mut model) = (Machine::new(limits), ModelFs::new(1000));
+    let mut machine = Machine::new(limits);
+    let mut model = ModelFs::new(1000);
     let mut generator = OpGen::default();
     for tape in tapes {
         step(&mut machine, &mut model, &mut generator, &mut Tape(tape));
@@ -139,7 +140,8 @@ mod on_disk {
             let log = run_seed(seed, 250, Limits::tiny()).log;
             let mut draw = SplitMix(seed);
             let (mut ns, mut applied) = open(&disk);
-            let (mut restarts, mut pending) = (0, None);
+            let mut restarts = 0;
+            let mut pending = None;
             while (applied as usize) < log.len() {
                 let (index, command, outcomes, hash) = &log[applied as usize];
                 let again = ns.apply(Term(1), LogIndex(*index), command).expect("apply");
@@ -156,7 +158,8 @@ mod on_disk {
                     drop(ns.db_mut().finish_checkpoint(finished));
                     check(ns.db()).expect("all invariants");
                 } else if draw.chance(1, 60) && restarts < 20 {
-                    (restarts, pending) = (restarts + 1, None);
+                    restarts = restarts + 1;
+                    pending = None;
                     drop(ns);
                     (ns, applied) = open(&disk);
                     assert_eq!(

@@ -13,12 +13,14 @@ const SHARD_BYTES: usize = 1 << 20;
 fn main() {
     for (data, parity) in [(4, 2), (8, 3)] {
         let codec = Codec::new(Layout::new(data, parity).expect("a possible layout"));
-        let (k, mut rng) = (codec.layout().data(), Rng::new(1));
+        let k = codec.layout().data();
+        let mut rng = Rng::new(1);
         let shards: Vec<Vec<u8>> =
             (0..k).map(|_| (0..SHARD_BYTES).map(|_| rng.u64() as u8).collect()).collect();
         let cells: Vec<&[u8]> = shards.iter().map(Vec::as_slice).collect();
         let mut parity = codec.encode(&cells);
-        let (layout, amount) = (codec.layout(), (((k * SHARD_BYTES) >> 20) as u64, "MiB"));
+        let layout = codec.layout();
+        let amount = (((k * SHARD_BYTES) >> 20) as u64, "MiB");
         let mut outputs: Vec<&mut [u8]> = parity.iter_mut().map(Vec::as_mut_slice).collect();
         measure(&format!("encode {layout}"), amount, || {
             codec.encode_into(black_box(&cells), &mut outputs);

@@ -43,7 +43,8 @@ fn main() {
         return run(&args[2], args[3].parse().expect("a seed"));
     }
     let seeds = if args.iter().any(|arg| arg == "--bench") { SEEDS } else { 1 };
-    let (mut client, mut kernel) = (0, 0);
+    let mut client = 0;
+    let mut kernel = 0;
     for seed in 1..=seeds {
         client += cost("client", seed);
         kernel += cost("kernel", seed);
@@ -84,7 +85,8 @@ async fn simulate(seed: u64, through_kernel: bool) {
         Options { masters: 3, chunkservers: 3, clients: 1, data: 1, parity: 1, ..options };
     let (world, _cluster) = Cluster::formed(options).await;
     let program = errand(&world, 1, move |context, config| async move {
-        let (client, rng) = (connect(&context, &config).await, Rng::new(seed).fork("program"));
+        let client = connect(&context, &config).await;
+        let rng = Rng::new(seed).fork("program");
         if through_kernel {
             let kernel = Kernel::new(client.clone(), config.limits.attr_ttl, rng.fork("kernel"));
             let mut process = kernel.process();

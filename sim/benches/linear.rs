@@ -18,7 +18,8 @@ const ROOT: u64 = 1;
 const OVERLAP: u64 = 8;
 
 fn draw(rng: &mut Rng, ino: u64) -> FsOp {
-    let (parent, name) = (ROOT, vec![b'a' + rng.below(16) as u8]);
+    let parent = ROOT;
+    let name = vec![b'a' + rng.below(16) as u8];
     match rng.below(6) {
         0 | 1 => FsOp::Create {
             parent,
@@ -41,8 +42,11 @@ fn draw(rng: &mut Rng, ino: u64) -> FsOp {
 
 /// A linearizable history: calls take effect in the order in which they begin, and are answered a little later.
 fn history(operations: u64) -> History<u64, FsOp, Out> {
-    let (mut rng, mut fs) = (Rng::new(1).fork("history"), ModelFs::new(0));
-    let (mut changes, mut reads, mut log) = (BTreeMap::new(), Vec::new(), Vec::new());
+    let mut rng = Rng::new(1).fork("history");
+    let mut fs = ModelFs::new(0);
+    let mut changes = BTreeMap::new();
+    let mut reads = Vec::new();
+    let mut log = Vec::new();
     let mut index = 0;
     for key in 0..operations {
         let op = draw(&mut rng, 100 + key);

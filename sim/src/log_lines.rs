@@ -41,8 +41,10 @@ impl Subscriber for Printer {
     fn event(&self, event: &Event<'_>) {
         let mut text = Text(String::new());
         event.record(&mut text);
-        let (ns, target) = (trace::now_ns(), event.metadata().target());
-        let (s, us) = (ns / 1_000_000_000, ns / 1000 % 1_000_000);
+        let ns = trace::now_ns();
+        let target = event.metadata().target();
+        let s = ns / 1_000_000_000;
+        let us = ns / 1000 % 1_000_000;
         println!("{s:>4}.{us:06} {:<6} [{target}]{}", here(), text.0);
     }
 

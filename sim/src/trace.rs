@@ -69,7 +69,8 @@ pub struct Entry {
 
 impl fmt::Display for Entry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (seconds, micros) = (self.time_ns / 1_000_000_000, self.time_ns / 1000 % 1_000_000);
+        let seconds = self.time_ns / 1_000_000_000;
+        let micros = self.time_ns / 1000 % 1_000_000;
         write!(f, "{seconds:>4}.{micros:06} {:<6} {}", self.node, self.text)?;
         match self.since_ns {
             Some(since) => write!(f, " ({} us)", self.time_ns.saturating_sub(since) / 1000),
@@ -122,7 +123,8 @@ fn mix(hash: u64, value: u64) -> u64 {
 
 /// Adds an event to the hash.
 pub fn event(kind: &str, node: &str, payload: &[u8]) {
-    let (time, crcs) = (now_ns(), [kind.as_bytes(), node.as_bytes(), payload].map(crc32c));
+    let time = now_ns();
+    let crcs = [kind.as_bytes(), node.as_bytes(), payload].map(crc32c);
     with(|trace| {
         trace.events += 1;
         trace.last_ns = trace.last_ns.max(time);
@@ -162,7 +164,8 @@ pub fn broken(text: &str) {
 
 fn add(kind: Kind, node: &str, text: &str, since_ns: Option<u64>) {
     event("line", node, text.as_bytes());
-    let (node, text) = (node.to_owned(), text.to_owned());
+    let node = node.to_owned();
+    let text = text.to_owned();
     let entry = Entry { time_ns: now_ns(), node, kind, text, since_ns };
     with(|trace| trace.put(entry));
 }

@@ -137,7 +137,9 @@ impl Maker {
 
     /// Carries out a change and adds it to the log.
     fn log(&mut self, change: &mut Pending) {
-        let (index, key, op) = (self.history.end, Some(change.key), change.op.clone());
+        let index = self.history.end;
+        let key = Some(change.key);
+        let op = change.op.clone();
         let out = self.fs.apply(&op);
         change.effect = Some((index, out.clone()));
         self.history.log.push(Effect { index, key, op, out: Some(out) });
@@ -170,7 +172,8 @@ fn corrupt(history: &mut Small, rng: &mut Rng) {
         1 | 2 => shift_index(history, rng),
         3 if history.log.len() > 1 => {
             let at = rng.index(history.log.len() - 1);
-            let (a, b) = (history.log[at].index, history.log[at + 1].index);
+            let a = history.log[at].index;
+            let b = history.log[at + 1].index;
             history.log.swap(at, at + 1);
             (history.log[at].index, history.log[at + 1].index) = (a, b);
         }
@@ -297,7 +300,8 @@ fn group<'a>(
     at: u64,
     left: &[&'a Seen],
 ) -> Option<(ModelFs, Vec<&'a Seen>)> {
-    let (mut next, mut rest) = (fs.clone(), left.to_vec());
+    let mut next = fs.clone();
+    let mut rest = left.to_vec();
     for effect in history.log.iter().filter(|effect| effect.index == at) {
         let call = effect.key.and_then(|key| history.changes.get(&key))?;
         let index_agrees = match call.fate {
@@ -323,7 +327,10 @@ fn all_calls(history: &Small) -> Vec<&Seen> {
 
 #[test]
 fn the_checker_agrees_with_exhaustive_search_on_10_000_histories() {
-    let (mut refused, mut unexplained, mut reads, mut unheard) = (0, 0, 0, 0);
+    let mut refused = 0;
+    let mut unexplained = 0;
+    let mut reads = 0;
+    let mut unheard = 0;
     for seed in 0..10_000 {
         let mut history = make(seed);
         let corrupted = seed % 2 == 1;

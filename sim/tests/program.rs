@@ -160,7 +160,8 @@ fn a_failure_is_minimised_and_replays() {
 #[test]
 fn a_minimised_plan_keeps_the_faults_that_the_failure_needs() {
     let dir = Dir::new("needs");
-    let (whole, small) = (dir.file("whole.json"), dir.file("small.json"));
+    let whole = dir.file("whole.json");
+    let small = dir.file("small.json");
     // A seed with a short run, because minimising repeats it many times.
     let which = ["raft_chaos", "--seed", "15", "--bug", "OPERATION_APPLIED_TWICE"];
     let run = [&["run"], &which[..], &["--quiet", "--save", &whole]].concat();
@@ -170,11 +171,13 @@ fn a_minimised_plan_keeps_the_faults_that_the_failure_needs() {
     let (code, text) = program(&minimise);
     assert_eq!(code, 12, "{text}");
     let load = |file: &str| Recipe::load(Path::new(file)).expect("a recipe");
-    let (whole, small) = (load(&whole), load(&small));
+    let whole = load(&whole);
+    let small = load(&small);
     let oracle = |recipe: &Recipe| recipe.failure.clone().map(|failure| failure.oracle);
     assert_eq!((oracle(&whole), oracle(&small)), (Some("O1".to_owned()), Some("O1".to_owned())));
     let size = |recipe: &Recipe| recipe.job.plan.as_ref().expect("a plan").size();
-    let ((strikes, frames, operations), before) = (size(&small), size(&whole));
+    let (strikes, frames, operations) = size(&small);
+    let before = size(&whole);
     assert!(strikes < before.0 && frames <= before.1 && operations < before.2, "{text}");
     // The bug shows when a client repeats an operation. Without a lost frame or a dead machine no client does.
     assert!(strikes + frames > 0 && operations > 0, "{text}");
@@ -200,7 +203,8 @@ fn a_whole_plan_is_the_same_run() {
 #[test]
 fn the_bank_prints_and_writes_its_table_and_continues_where_it_ended() {
     let dir = Dir::new("bank");
-    let (file, state) = (dir.file("BANK.md"), dir.file("state.json"));
+    let file = dir.file("BANK.md");
+    let state = dir.file("state.json");
     let which = ["bank", "--quick", "--only", "RECORD_ACKED_BEFORE_FSYNC", "--state", &state];
     let (code, first) = program(&[&which[..], &["--write", &file]].concat());
     assert_eq!(code, 0, "{first}");
@@ -221,7 +225,8 @@ fn the_bank_prints_and_writes_its_table_and_continues_where_it_ended() {
 #[test]
 fn a_class_of_faults_is_left_out() {
     let run = |more: &[&str]| program(&[&["run", "toy_journal", "--seed", "1"], more].concat()).1;
-    let (all, fewer) = (run(&[]), run(&["--without", "power-loss,blackout"]));
+    let all = run(&[]);
+    let fewer = run(&["--without", "power-loss,blackout"]);
     assert!(all.contains("loses power") && !all.contains("\"off\""), "{all}");
     assert!(!fewer.contains("loses power") && fewer.contains("\"off\":[\"power-loss\""), "{fewer}");
     assert!(
@@ -234,7 +239,8 @@ fn a_class_of_faults_is_left_out() {
 #[test]
 fn the_measurement_of_classes_is_printed_and_continues_where_it_ended() {
     let dir = Dir::new("classes");
-    let (page, state) = (dir.file("CLASSES.md"), dir.file("state.json"));
+    let page = dir.file("CLASSES.md");
+    let state = dir.file("state.json");
     let which = [
         "classes",
         "--only",
@@ -445,7 +451,8 @@ fn a_former_name_gives_the_same_run_on_the_command_line_and_in_a_saved_file() {
 #[test]
 fn a_sweep_finds_the_state_that_was_kept_under_a_former_name() {
     let dir = Dir::new("former-sweep");
-    let (scenario, build) = ("journal".to_owned(), "older".to_owned());
+    let scenario = "journal".to_owned();
+    let build = "older".to_owned();
     let old = State { scenario, build, corpus: [(7, Vec::new())].into(), ..State::default() };
     let text = serde_json::to_string(&old).expect("a state prints");
     mooseng_sim::harness::files::write(&dir.0.join("journal/state.json"), &text).expect("written");

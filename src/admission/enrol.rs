@@ -30,7 +30,8 @@ impl Keeper {
     /// Asks one master after the other to admit this process. With `root` it believes only masters of this root.
     pub(super) async fn enrol(&mut self, root: Option<Bytes>) -> Result<(), NotAdmitted> {
         let root = self.admission.token.as_ref().map(|token| token.root.clone()).or(root);
-        let (mut last, mut refused) = (no_master(), None);
+        let mut last = no_master();
+        let mut refused = None;
         for master in self.masters() {
             let peer = match self.meet(&master, root.as_ref()).await {
                 Ok(peer) => peer,

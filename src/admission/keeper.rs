@@ -83,7 +83,8 @@ impl Keeper {
     pub fn load(admission: Admission, mut process: Process) -> Result<Keeper, String> {
         let role = process.identity.role.to_pb();
         if let Some(token) = admission.token.as_ref().filter(|token| token.role() != role) {
-            let (other, role) = (token.role().word(), role.word());
+            let other = token.role().word();
+            let role = role.word();
             return Err(format!("this token admits a {other}: use that of `mooseng token {role}`"));
         }
         process.places.extend(admission.credential.clone());
@@ -139,7 +140,8 @@ impl Keeper {
     /// Works until the process may call the masters. Gives up when they have been unreachable for `patience`, or when
     /// no administrator has admitted the process within an hour.
     pub async fn enter(&mut self, patience: Duration) -> Result<(), NotAdmitted> {
-        let (began, mut answered) = (seam::now(), seam::now());
+        let began = seam::now();
+        let mut answered = seam::now();
         let mut backoff = self.process.limits.backoff().growing_slowly();
         while !self.trust().is_usable() {
             match self.step().await {
@@ -169,7 +171,8 @@ impl Keeper {
     }
 
     async fn run(mut self, refused: impl Fn(String)) {
-        let (limits, trust) = (self.process.limits.clone(), self.trust().clone());
+        let limits = self.process.limits.clone();
+        let trust = self.trust().clone();
         let mut backoff = limits.backoff().growing_slowly();
         let mut last = String::new();
         let mut warning_due = seam::now() + WARNED_AFTER;
@@ -209,7 +212,8 @@ impl Keeper {
         if let Some((places, disks)) = self.process.changed.lock().take() {
             self.process.places =
                 places.into_iter().chain(self.admission.credential.clone()).collect();
-            (self.process.disks, self.stored) = (disks, None);
+            self.process.disks = disks;
+            self.stored = None;
         }
         self.store().await;
         let outcome = match self.trust().stage() {
@@ -284,7 +288,8 @@ impl Keeper {
         }
         let disks = self.process.disks.iter().map(Uuid::bytes).collect();
         let new = Credential { disks, ..Credential::draw(NodeRole::Chunkserver) };
-        (own.successor, own.serial) = (Some(Box::new(new.clone())), own.serial + 1);
+        own.successor = Some(Box::new(new.clone()));
+        own.serial = own.serial + 1;
         self.write(own.clone()).await.map_err(NotAdmitted::Unreachable)?;
         self.trust().install(own);
         Ok(new)
@@ -356,8 +361,9 @@ fn newest(places: &[Place]) -> Result<(Option<Credential>, Option<u64>), String>
 }
 
 fn check_fits(credential: &Credential, process: &Process) -> Result<(), String> {
-    let (place, has, needs) =
-        (&process.places[0], credential.role(), process.identity.role.to_pb());
+    let place = &process.places[0];
+    let has = credential.role();
+    let needs = process.identity.role.to_pb();
     if has != needs && (has, needs) != (NodeRole::Tool, NodeRole::Client) {
         return Err(format!(
             "{place}: this credential has the role {}; use one with the role {}",
@@ -382,14 +388,16 @@ pub async fn refresh(
     survivor: &str,
 ) -> Result<(), NotAdmitted> {
     let trust = pool.trust();
-    let (own, heard) = (trust.credential(), trust.take_heard());
+    let own = trust.credential();
+    let heard = trust.take_heard();
     let known = own.roster();
     let believes_any = own.role() == NodeRole::Master || !known.enforced;
     let ask =
         |master: String| async move { pool.vouch(&master, limits.connect_deadline * 2).await };
     let mut asked: FuturesUnordered<_> = masters.iter().cloned().map(ask).collect();
     let mut tried = masters.to_vec();
-    let (mut answers, mut errors) = (vouch::Answers::new(), Vec::new());
+    let mut answers = vouch::Answers::new();
+    let mut errors = Vec::new();
     while let Some(answer) = asked.next().await {
         match answer {
             Ok((key, pb::VouchReply { roster: Some(roster) })) => {
@@ -460,7 +468,8 @@ fn follow_restored(
     survivor: &str,
 ) -> Result<bool, NotAdmitted> {
     let own = trust.credential();
-    let (known, epoch) = (own.roster(), own.roster().epoch());
+    let known = own.roster();
+    let epoch = own.roster().epoch();
     let is_named = |(key, roster): &(&Bytes, &pb::Roster)| {
         trust::hex(key) == survivor && roster.has_key(key) && roster.cluster == known.cluster
     };

@@ -30,8 +30,8 @@ impl Shelf {
 
     /// Where a credential belongs.
     pub fn place(&self, credential: &Credential) -> Place {
-        let (cluster, key) =
-            (trust::short(&credential.roster().cluster), trust::short(&credential.key()));
+        let cluster = trust::short(&credential.roster().cluster);
+        let key = trust::short(&credential.key());
         Place {
             disk: self.0.clone(),
             name: format!("{cluster}-{key}.{}", credential.role().word()),

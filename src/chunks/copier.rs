@@ -48,8 +48,8 @@ pub async fn copy(
     request.sources.iter().chain(&request.target).for_each(|info| learn_servers(pool, info));
     let sources = request.sources.iter().filter_map(Info::read).collect();
     let replicas = Replicas::new(pool.clone(), limits.clone(), None);
-    let (copier, mut reply) =
-        (Copier { pool, limits, runs, sources, replicas, target }, pb::CopyReply::default());
+    let copier = Copier { pool, limits, runs, sources, replicas, target };
+    let mut reply = pb::CopyReply::default();
     match copier.fill(offset + len, rests_at, &mut reply.gone).await {
         Ok(()) => reply.len = copier.target.len() - offset,
         Err((failed, error)) => (reply.failed, reply.error) = (failed, error),
@@ -75,10 +75,12 @@ fn failure(why: NotAppended) -> Failure {
 impl Copier<'_> {
     /// Appends up to `end`, durably. The next bytes are read while the last ones are under way.
     async fn fill(&self, end: u64, rests_at: Mono, gone: &mut Vec<u32>) -> Result<(), Failure> {
-        let (to, deadline) = ((self.pool, &Waits::default()), self.limits.chunk_write_deadline);
+        let to = (self.pool, &Waits::default());
+        let deadline = self.limits.chunk_write_deadline;
         let mut next = self.read(self.piece(self.target.len(), end), gone).await?;
         while !next.is_empty() {
-            let (at, len) = (self.target.len(), next.len());
+            let at = self.target.len();
+            let len = next.len();
             let shards = self.encode(at, next).await;
             let after = self.piece(at + len, if seam::now() < rests_at { end } else { at + len });
             let sync = guard!(COPY_NOT_SYNCED, after.is_empty());
@@ -91,7 +93,8 @@ impl Copier<'_> {
 
     /// The range of the append that begins at `at`. It suits the slowest link (invariant N2).
     fn piece(&self, at: u64, end: u64) -> Range<u64> {
-        let (layout, sites) = (self.target.layout, self.target.sites().iter());
+        let layout = self.target.layout;
+        let sites = self.target.sites().iter();
         let paced =
             sites.map(|site| self.pool.piece(&site.address, Direction::Out) * layout.data());
         let most = paced.fold(self.limits.append_bytes_max, usize::min) as u64;
@@ -134,8 +137,8 @@ impl Copier<'_> {
     }
 
     async fn fetch(&self, run: MovedRun) -> Result<Vec<Bytes>, Bad> {
-        let (info, end) =
-            (self.sources.get(&ChunkId(run.chunk)).ok_or(Bad::Gone)?, run.off + run.len);
+        let info = self.sources.get(&ChunkId(run.chunk)).ok_or(Bad::Gone)?;
+        let end = run.off + run.len;
         let found = self
             .replicas
             .blocks(info, run.off / BLOCK * BLOCK, end.next_multiple_of(BLOCK))

@@ -235,7 +235,9 @@ impl OpenChunk {
         let replies = waits.of(pool, (&self.sites, &self.patience), sync, calls).await;
         let replies = replies.map_err(left)?;
         let want = self.layout.shard_len(end);
-        let (mut bad, mut full, mut sealed) = (Vec::new(), Vec::new(), false);
+        let mut bad = Vec::new();
+        let mut full = Vec::new();
+        let mut sealed = false;
         let mut state = self.state.lock();
         for (i, reply) in replies.into_iter().enumerate() {
             let server = self.sites[i].server;
@@ -340,7 +342,8 @@ impl OpenChunk {
             let call = call_again::<calls::Sync>(pool, &site.address, request, &[], deadline);
             async move { (site.server, call.await) }
         });
-        let (mut bad, mut sealed) = (Vec::new(), false);
+        let mut bad = Vec::new();
+        let mut sealed = false;
         let replies = waits.of(pool, (&self.sites, &self.patience), true, calls).await;
         for (server, reply) in replies.map_err(ChunkFailed::slow)? {
             match reply {

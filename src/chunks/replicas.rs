@@ -227,7 +227,8 @@ impl Replicas {
         if !info.layout.is_copies() {
             return self.striped(info, low, high).await;
         }
-        let (order, len) = (self.order(info), high - low);
+        let order = self.order(info);
+        let len = high - low;
         let is_slow = |it: &&Site| len > self.pool.piece(&it.address, Direction::In) as u64;
         if !guard!(READS_USE_ONE_COPY, len > SHORT_BYTES && order.first().is_some_and(is_slow)) {
             return self.copy(info, &order, low, len).await.map(|data| vec![(low, data)]);
@@ -294,7 +295,8 @@ impl Replicas {
         read: impl FnOnce() -> R,
         otherwise: impl FnOnce() -> F,
     ) -> Result<Bytes, Bad> {
-        let (began, queued) = (seam::now(), PIECE_TIME * self.backlog(site));
+        let began = seam::now();
+        let queued = PIECE_TIME * self.backlog(site);
         let mut first = std::pin::pin!(read());
         // The boxes keep the future of every read small.
         let _probe = tokio::select! {
@@ -311,7 +313,8 @@ impl Replicas {
             Either::Left((outcome, other)) => (outcome, Either::Left(other)),
             Either::Right((outcome, other)) => (outcome, Either::Right(other)),
         };
-        let (now, is_overtaken) = (seam::now(), matches!(other, Either::Right(_)));
+        let now = seam::now();
+        let is_overtaken = matches!(other, Either::Right(_));
         if outcome.is_ok() && is_overtaken && now.since(hedged) < hedged.since(began) {
             self.slow.lock().insert(site.server, now + self.limits.server_suspect);
         } else if outcome.is_ok() && !self.is_slow(site) {
@@ -450,7 +453,8 @@ impl Replicas {
         len: u64,
     ) -> Result<Bytes, Bad> {
         let failed_until = || self.slow.lock().get(&site.server).copied();
-        let (mut all, failed_before) = (Vec::with_capacity(len as usize), failed_until());
+        let mut all = Vec::with_capacity(len as usize);
+        let failed_before = failed_until();
         let queue = self.queue(site);
         let _turn = queue.turns.acquire().await;
         while (all.len() as u64) < len {
@@ -486,7 +490,8 @@ impl Replicas {
             ticket: site.ticket.clone(),
         };
         let deadline = self.limits.chunk_read_deadline;
-        let (pool, began) = (&self.pool, seam::now());
+        let pool = &self.pool;
+        let began = seam::now();
         let answer = pool.call::<calls::Read>(&site.address, &request, Vec::new(), deadline).await;
         if answer.is_err() || len > BLOCK {
             *self.queue(site).known_until.lock() =
@@ -500,7 +505,8 @@ impl Replicas {
         self.counts.reads.fetch_add(1, Ordering::Relaxed);
         self.counts.bytes.fetch_add(payload.len() as u64, Ordering::Relaxed);
         let shard = layout.crc_shard(site.replica.shard as usize);
-        let (server, length) = (site.server, reply.length);
+        let server = site.server;
+        let length = reply.length;
         if reply.offset != offset || (payload.len() as u64) < len {
             tracing::warn!(%chunk, %server, length, "replica is too short; reported for repair");
             self.report(chunk, site);
@@ -586,7 +592,8 @@ fn has_hole(chunk: ChunkId, shard: u8, offset: u64, data: &[u8], crcs: &[u32]) -
 
 /// The part of `data` that lies in `[from, to)`, if any. `data` begins at offset `at`.
 pub fn slice(at: u64, data: &Bytes, from: u64, to: u64) -> Option<Bytes> {
-    let (a, b) = (at.max(from), (at + data.len() as u64).min(to));
+    let a = at.max(from);
+    let b = (at + data.len() as u64).min(to);
     (a < b).then(|| data.slice((a - at) as usize..(b - at) as usize))
 }
 

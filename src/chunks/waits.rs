@@ -48,7 +48,8 @@ impl Patience {
         calls: impl Iterator<Item = F>,
     ) -> (Vec<Option<F::Output>>, Vec<Duration>) {
         let numbered = calls.enumerate().map(|(nth, call)| call.map(move |reply| (nth, reply)));
-        let (began, mut calls) = (seam::now(), numbered.collect::<FuturesUnordered<_>>());
+        let began = seam::now();
+        let mut calls = numbered.collect::<FuturesUnordered<_>>();
         let mut replies: Vec<Option<F::Output>> = (0..calls.len()).map(|_| None).collect();
         let mut times = vec![Duration::MAX; calls.len()];
         while let Some(last) = replies.iter().position(Option::is_none) {
@@ -98,7 +99,9 @@ impl Patience {
         let Some(left) = left else {
             return Some(answer.await);
         };
-        let (began, mut given, mut answer) = (seam::now(), free(), std::pin::pin!(answer));
+        let began = seam::now();
+        let mut given = free();
+        let mut answer = std::pin::pin!(answer);
         let answer = loop {
             match tokio::time::timeout(seam::now().until(began + given + left), &mut answer).await {
                 Ok(answer) => break answer,
@@ -184,7 +187,8 @@ impl Waits {
     }
 
     fn compare(&self, sites: &[Site], sync: bool, times: &[Duration], late_by: Duration) {
-        let (mut all, mut rows) = (self.findings.lock(), self.rows.lock());
+        let mut all = self.findings.lock();
+        let mut rows = self.rows.lock();
         for (site, time) in sites.iter().zip(times) {
             // A server in another region is slower by its distance.
             let is_peer = |other: &Site| other.server != site.server && other.region == site.region;
@@ -200,10 +204,12 @@ impl Waits {
             });
             wait.calls += 1;
             if *time >= usual + usual.max(late_by) {
-                let (late_us, row) =
-                    ((*time - usual).as_micros() as u64, rows.entry(server).or_default());
-                (wait.late, wait.late_us) = (wait.late + 1, wait.late_us + late_us);
-                (row.calls, row.late_us) = (row.calls + 1, row.late_us + late_us);
+                let late_us = (*time - usual).as_micros() as u64;
+                let row = rows.entry(server).or_default();
+                wait.late = wait.late + 1;
+                wait.late_us = wait.late_us + late_us;
+                row.calls = row.calls + 1;
+                row.late_us = row.late_us + late_us;
             } else {
                 rows.remove(&server);
             }
@@ -212,10 +218,12 @@ impl Waits {
 
     /// Takes the findings for a report.
     pub fn take(&self) -> Vec<pb::ServerWait> {
-        let (findings, rows) = (std::mem::take(&mut *self.findings.lock()), self.rows.lock());
+        let findings = std::mem::take(&mut *self.findings.lock());
+        let rows = self.rows.lock();
         let avoided = rows.iter().filter(|(_, row)| seam::now() < row.avoided_until);
         let repeated = avoided.filter(|(_, row)| row.calls >= LATE_IN_ROW).map(|(server, row)| {
-            let (calls, late_us) = (REPEATED_CALLS, row.late_us / row.calls * REPEATED_CALLS);
+            let calls = REPEATED_CALLS;
+            let late_us = row.late_us / row.calls * REPEATED_CALLS;
             pb::ServerWait { server: *server, sync: true, calls, late: calls, late_us }
         });
         findings.into_values().chain(repeated).collect()

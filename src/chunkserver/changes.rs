@@ -42,7 +42,9 @@ pub(super) async fn carry_out(
 impl Shared {
     /// Starts the scrubs and probes of a disk.
     pub(super) fn tend(self: &Arc<Shared>, drive: &Arc<Drive>) {
-        let (shared, tended, period) = (self.clone(), drive.clone(), self.limits.probe_period);
+        let shared = self.clone();
+        let tended = drive.clone();
+        let period = self.limits.probe_period;
         let work = until(drive.stop.subscribe(), async move {
             if period.is_zero() {
                 return scrub::run(shared, tended).await;
@@ -110,7 +112,8 @@ fn begin(shared: &Shared) -> Result<tokio::sync::MutexGuard<'_, DiskList>, &'sta
 
 async fn add(shared: &Arc<Shared>, path: &str, kind: &str) -> Result<(), String> {
     let opener = shared.config.opener.as_ref().ok_or("it cannot open directories")?;
-    let (mut list, drives) = (begin(shared)?, shared.drives());
+    let mut list = begin(shared)?;
+    let drives = shared.drives();
     if !Path::new(path).is_absolute() || path.len() > 255 {
         return Err(format!("`{path}` is no absolute path of at most 255 bytes: give one"));
     }
@@ -159,7 +162,8 @@ async fn add(shared: &Arc<Shared>, path: &str, kind: &str) -> Result<(), String>
         ));
     }
     new.add(disk.uuid(), path, kind);
-    let (server, joined) = (shared.registered()?, new.clone());
+    let server = shared.registered()?;
+    let joined = new.clone();
     let join = move || disk.join(server, &joined, !was_missing).map(|()| disk);
     let disk = seam::blocking(join).await.map_err(|error| error.to_string())?;
     record(shared, &new, None).await?;
@@ -171,7 +175,8 @@ async fn add(shared: &Arc<Shared>, path: &str, kind: &str) -> Result<(), String>
 }
 
 async fn remove(shared: &Arc<Shared>, id: Uuid, force: bool) -> Result<(), String> {
-    let (mut list, drives) = (begin(shared)?, shared.drives());
+    let mut list = begin(shared)?;
+    let drives = shared.drives();
     // A repeated command finds no disk.
     let Some(status) = drives.statuses().into_iter().find(|it| it.disk == id.bytes()) else {
         return Ok(());
@@ -242,7 +247,8 @@ fn close_to_replicas(
 
 /// Closes all files of a disk that is removed, so that it can be unmounted.
 async fn release(shared: Arc<Shared>, drive: Arc<Drive>) {
-    let (disk, store) = (Arc::downgrade(drive.store().disk()), drive.store().clone());
+    let disk = Arc::downgrade(drive.store().disk());
+    let store = drive.store().clone();
     drive.stop.send_replace(true);
     shared.paused.give_up_on(&store).await;
     drive.writer.close().await;

@@ -61,12 +61,14 @@ impl Drive {
 
     /// How full the disk will be when the replicas are deleted that have moved to its neighbours.
     pub fn fill(&self) -> Fill {
-        let (load, moved) = (self.store().load(), self.state.lock().giving.moved_bytes());
+        let load = self.store().load();
+        let moved = self.state.lock().giving.moved_bytes();
         Fill { used: load.total.saturating_sub(load.free + moved), total: load.total }
     }
 
     pub fn status(&self) -> pb::DiskStatus {
-        let (load, state) = (self.store().load(), self.state.lock());
+        let load = self.store().load();
+        let state = self.state.lock();
         let ended_ns = Some(state.record.scrub_ended_ns).filter(|ns| *ns > 0);
         pb::DiskStatus {
             disk: load.disk.bytes(),
@@ -226,7 +228,8 @@ impl Shared {
         id: ReplicaId,
         new: Option<New<'_>>,
     ) -> Result<(Arc<Writer>, Option<Placed<'_>>), StoreError> {
-        let (mut placing, drives) = (self.placing.lock(), self.drives());
+        let mut placing = self.placing.lock();
+        let drives = self.drives();
         // A build ends only after its replica is listed, so the builds are searched first.
         let builds = drives.open.iter().find(|drive| drive.store().is_building(id));
         let coming = placing.get(&id).or(builds);

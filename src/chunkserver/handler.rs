@@ -33,7 +33,8 @@ impl Handler for Answers {
     fn handle(self: Arc<Answers>, peer: Arc<Peer>, request: Incoming) -> Answer {
         let shared = self.0.clone();
         Box::pin(async move {
-            let (began, [appends, syncs, reads]) = (seam::now(), &shared.counters.latencies);
+            let began = seam::now();
+            let [appends, syncs, reads] = &shared.counters.latencies;
             match request.method {
                 calls::Append::METHOD => {
                     append(&shared, &peer, request).await.inspect(|_| appends.ended(began))
@@ -126,7 +127,8 @@ fn obey(shared: &Shared, term: u64) -> Result<(), Refusal> {
 /// An append that creates a replica names the server's incarnation at the time when the masters opened the chunk. If
 /// the server has restarted since, it has forgotten which replicas were deleted, and this one may be among them.
 fn check_addressee(shared: &Shared, question: &pb::AppendRequest) -> Result<(), Refusal> {
-    let (server, incarnation) = (question.server, question.incarnation);
+    let server = question.server;
+    let incarnation = question.incarnation;
     let own = shared.known().server.map_or(0, |own| own.0);
     if guard!(SERVER_IDENTIFIED_BY_ADDRESS, server != 0 && server != own) {
         mark!("chunkserver: append to another server's replica refused");
@@ -150,7 +152,8 @@ async fn append(shared: &Shared, peer: &Peer, request: Incoming) -> Result<Outgo
     // Frees the memory of the body while the append waits for its disk.
     drop(body);
     let bytes = payload.len();
-    let (offset, create) = (question.offset, question.create);
+    let offset = question.offset;
+    let create = question.create;
     let append = Append::checked(id, offset, payload, question.crcs, create).map_err(refusal)?;
     let length = shared
         .append((append, question.wish.unwrap_or_default()), question.sync, &memory)
@@ -185,7 +188,8 @@ async fn read(shared: &Shared, peer: &Peer, request: &Incoming) -> Result<Outgoi
         return Err(Refusal::new(RefusalCode::Unproven, "the ticket is for other bytes"));
     }
     let id = replica(question.replica.as_ref())?;
-    let (offset, len) = (question.offset, question.len);
+    let offset = question.offset;
+    let len = question.len;
     let writer = shared.found(id).map_err(refusal)?;
     let store = writer.store();
     let mut blocks = read_blocks(shared, &writer, id, offset, len).await.map_err(refusal)?;

@@ -245,7 +245,8 @@ impl Chunkserver {
         let known = Known { cluster: config.cluster.or(found.cluster), server: found.server };
         let incarnation = Incarnation(rng::random_u64() | 1);
         let identity = known.identity(incarnation);
-        let ((refuse, refused), changed) = (watch::channel(None), ChangedDisks::default());
+        let (refuse, refused) = watch::channel(None);
+        let changed = ChangedDisks::default();
         let (pool, keeping) =
             enter(&mut config, identity, (&found, &changed), refuse.clone()).await?;
         let Assembled { uuid, server, disks, mut missing, list, .. } = found;
@@ -411,7 +412,8 @@ async fn enter(
     let Some(admission) = config.admission.clone() else {
         return Ok((Pool::new(identity, limits), None));
     };
-    let (uuid, missing) = (found.uuid, found.missing.iter().map(|disk| disk.id));
+    let uuid = found.uuid;
+    let missing = found.missing.iter().map(|disk| disk.id);
     let process = Process {
         claim: Arc::new(move || uuid.bytes()),
         places: found.disks.iter().map(|disk| Place::on(disk.disk())).collect(),

@@ -108,7 +108,8 @@ impl Link {
             tracing::info!(addresses = ?found, "this chunkserver's addresses have changed");
             self.shared.pool.renew_all();
         }
-        (self.addresses, self.registered) = (found, false);
+        self.addresses = found;
+        self.registered = false;
         true
     }
 
@@ -133,7 +134,8 @@ impl Link {
     }
 
     async fn register(&mut self) {
-        let (known, config) = (self.shared.known(), &self.shared.config);
+        let known = self.shared.known();
+        let config = &self.shared.config;
         let request = pb::RegisterRequest {
             uuid: self.shared.uuid.0.to_vec().into(),
             server: known.server.map_or(0, |server| server.0),
@@ -165,7 +167,8 @@ impl Link {
         if reply.errno != 0 {
             return Err(reply.error.clone());
         }
-        let (server, cluster) = (ServerId(reply.server), Uuid::from_bytes(&reply.cluster));
+        let server = ServerId(reply.server);
+        let cluster = Uuid::from_bytes(&reply.cluster);
         let cluster =
             cluster.filter(|_| server.0 != 0).ok_or("the reply names no server or cluster")?;
         if known.cluster.is_some_and(|ours| ours != cluster) {
@@ -218,7 +221,8 @@ impl Link {
         if drives.stores().filter(|store| store.watch()).count() > 0 {
             self.begin_report(0);
         }
-        let (mut bad, mut are_readable) = (Vec::<ReplicaId>::new(), Vec::new());
+        let mut bad = Vec::<ReplicaId>::new();
+        let mut are_readable = Vec::new();
         for store in drives.stores() {
             let mut found = store.take_bad();
             let room = BAD_MAX.saturating_sub(bad.len()).min(found.len());
@@ -301,14 +305,16 @@ impl Link {
     /// Goes on with the report that is under way until it is done or the next heartbeat is due. A call without an answer is
     /// repeated after that heartbeat. A new leader asks for a report of its own.
     async fn send_report(&mut self, due: Mono) {
-        let (server, deadline) = (self.shared.known().server.map_or(0, |it| it.0), self.deadline());
+        let server = self.shared.known().server.map_or(0, |it| it.0);
+        let deadline = self.deadline();
         while let Some(report) = &self.report {
             if let Some(question) = report.question(server).filter(|_| self.has_digests) {
                 let Some(theirs) = self.masters.ask::<calls::Digests>(&question, deadline).await
                 else {
                     return;
                 };
-                let (shared, mut report) = (self.shared.clone(), report.clone());
+                let shared = self.shared.clone();
+                let mut report = report.clone();
                 let narrow = move || {
                     report.narrow(&shared, theirs);
                     report

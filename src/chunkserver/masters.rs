@@ -99,7 +99,8 @@ impl Masters {
     ) -> Option<C::Reply> {
         // A hint is followed at once. After any other failure the next call asks another master.
         for _ in 0..2 {
-            let (leader, asked) = (self.leader.clone(), seam::now());
+            let leader = self.leader.clone();
+            let asked = seam::now();
             let answer = self.pool.call::<C>(&leader, request, vec![], deadline).await;
             let error = match answer {
                 Ok((reply, _)) => {
@@ -162,7 +163,8 @@ impl Masters {
             return;
         }
         self.looks += 1;
-        let (other, request) = (others[self.looks % others.len()], pb::LeaderRequest {});
+        let other = others[self.looks % others.len()];
+        let request = pb::LeaderRequest {};
         let deadline = seam::now().until(due).max(LOOK_LEAST);
         let answer = self.pool.call::<calls::Leader>(other, &request, vec![], deadline);
         let Ok((found, _)) = answer.await else { return };
@@ -187,10 +189,12 @@ impl Masters {
         let Some(server) = server.filter(|_| !self.is_empty()) else {
             return std::future::pending().await;
         };
-        let (server, incarnation) = (server.0, incarnation.0);
+        let server = server.0;
+        let incarnation = incarnation.0;
         let request =
             pb::HeartbeatRequest { server, incarnation, starting: true, ..Default::default() };
-        let (heartbeat, mut silent) = (limits.server_heartbeat, false);
+        let heartbeat = limits.server_heartbeat;
+        let mut silent = false;
         loop {
             let due = seam::now() + heartbeat;
             let hangs = |pulse: &Pulse| pulse.silence() > limits.disk_silence_max;

@@ -32,13 +32,15 @@ impl Outage {
         error: &CallError,
     ) -> Option<String> {
         if self.since.is_none() {
-            (self.since, self.due) = (Some(asked), asked + FIRST_LINE_AFTER);
+            self.since = Some(asked);
+            self.due = asked + FIRST_LINE_AFTER;
         }
         self.reasons.insert(master.to_owned(), reason(master, error));
         if now < self.due {
             return None;
         }
-        (self.due, self.logged) = (now + LINE_INTERVAL, true);
+        self.due = now + LINE_INTERVAL;
+        self.logged = true;
         let seconds = now.since(self.since.unwrap_or(now)).as_secs();
         let reasons: Vec<&str> = self.reasons.values().map(String::as_str).collect();
         Some(format!("no master has answered for {seconds} s: {}", reasons.join("; ")))

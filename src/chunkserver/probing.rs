@@ -43,14 +43,16 @@ impl Drive {
 
     /// Returns the replica after which the next probe goes on. Blocks.
     pub fn probe(&self, after: Option<ReplicaId>, number: u64) -> Option<ReplicaId> {
-        let (store, record) = (self.store(), self.state.lock().record);
+        let store = self.store();
+        let record = self.state.lock().record;
         let errors = record.errors + store.errors();
         let next = store.probe(&pb::DiskRecord { errors, ..record }, after);
         if number.is_multiple_of(1 + store.load().replicas / SUMMED_EACH_TIME) {
-            let (mut last, mut bytes) = (None, 0);
+            let mut last = None;
+            let mut bytes = 0;
             while let page @ [.., end] = &store.list(last, 1024)[..] {
-                (last, bytes) =
-                    (Some(end.id), bytes + page.iter().map(|it| it.length).sum::<u64>());
+                last = Some(end.id);
+                bytes = bytes + page.iter().map(|it| it.length).sum::<u64>();
             }
             self.state.lock().stored_bytes = bytes;
         }

@@ -164,7 +164,8 @@ struct Chosen {
 impl Rebuild<'_> {
     /// Whether a repeated command finds the target here, sealed at the right length and without damage.
     async fn is_done(&self) -> bool {
-        let (id, length) = (self.target, self.length);
+        let id = self.target;
+        let length = self.length;
         let Some(writer) = self.shared.writer_of(id) else { return false };
         let status = writer.store().status(id);
         if !status.is_some_and(|s| s.sealed && s.length == length && !s.corrupt) {
@@ -185,7 +186,8 @@ impl Rebuild<'_> {
             mark!("chunkserver: rebuild goes on where it stopped");
             return Ok(build);
         }
-        let (target, length) = (self.target, self.length);
+        let target = self.target;
+        let length = self.length;
         let from = self.replaced().map(|(_, drive)| drive);
         let new = New { bytes: length, wish: self.wish.clone(), from: from.as_ref() };
         let (writer, _placed) = self.shared.place(target, Some(new)).map_err(refusal)?;

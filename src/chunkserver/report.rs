@@ -56,7 +56,8 @@ impl Report {
         for found in shared.drives().stores().flat_map(|store| self.replicas(store, None)) {
             // Every length is a multiple of the block size, so the leader's digest differs for these replicas.
             let is_doubtful = guard!(DIGEST_HIDES_DAMAGE, found.corrupt || !found.sealed);
-            let (id, length) = (found.id, found.length + u64::from(is_doubtful));
+            let id = found.id;
+            let length = found.length + u64::from(is_doubtful);
             let sum = sums.entry(id.chunk.get() >> bits).or_default();
             *sum = sum.wrapping_sub(replica_digest(id.chunk, id.to_pb().key(), length));
         }
@@ -81,7 +82,8 @@ impl Report {
         let left =
             self.ranges.iter().filter(move |ids| after.is_none_or(|it| it.chunk.get() < ids.end));
         left.flat_map(move |ids| {
-            let (chunk, generation) = (ChunkId(ids.from), Generation(0));
+            let chunk = ChunkId(ids.from);
+            let generation = Generation(0);
             let mut after =
                 after.max(Some(ReplicaId { chunk, generation, shard: 0, data_shards: 0 }));
             let lists = std::iter::from_fn(move || {

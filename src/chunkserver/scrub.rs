@@ -13,7 +13,8 @@ const PAGE: usize = 256;
 /// Scrubs one disk again and again: at most `scrub_bytes_per_second`, and with at least `scrub_period` from the beginning of one
 /// pass to the next. It goes on where the disk's record says that the last process has stopped.
 pub(super) async fn run(shared: Arc<Shared>, drive: Arc<Drive>) {
-    let (period, record) = (shared.limits.scrub_period, drive.state.lock().record);
+    let period = shared.limits.scrub_period;
+    let record = drive.state.lock().record;
     let resumes = guard!(SCRUB_STARTS_OVER, record.scrubbed_last.is_some());
     let since = Duration::from_nanos(seam::wall_ns().saturating_sub(record.scrub_began_ns));
     let mut rest = if resumes || record.scrub_ended_ns == 0 {
@@ -44,7 +45,9 @@ async fn pass(shared: &Shared, drive: &Drive, mut after: Option<ReplicaId>) {
     let store = drive.store();
     if after.is_none() {
         let record = &mut drive.state.lock().record;
-        (record.scrubbed_last, record.scrubbed, record.scrub_began_ns) = (None, 0, seam::wall_ns());
+        record.scrubbed_last = None;
+        record.scrubbed = 0;
+        record.scrub_began_ns = seam::wall_ns();
     }
     while let page @ [.., last] = &store.list(after, shrunk!(PAGE))[..] {
         after = Some(last.id);
@@ -53,12 +56,14 @@ async fn pass(shared: &Shared, drive: &Drive, mut after: Option<ReplicaId>) {
             drive.state.lock().is_scrubbing = true;
             replica(shared, store, status.id).await;
             let record = &mut drive.state.lock().record;
-            (record.scrubbed_last, record.scrubbed) =
-                (Some(status.id.to_pb()), record.scrubbed + 1);
+            record.scrubbed_last = Some(status.id.to_pb());
+            record.scrubbed = record.scrubbed + 1;
         }
     }
     let state = &mut drive.state.lock();
-    (state.is_scrubbing, state.record.scrubbed_last, state.record.scrubbed) = (false, None, 0);
+    state.is_scrubbing = false;
+    state.record.scrubbed_last = None;
+    state.record.scrubbed = 0;
     if store.fault().is_empty() {
         state.record.scrub_ended_ns = seam::wall_ns();
     }

@@ -46,7 +46,8 @@ impl Drive {
     /// Some replicas that should leave, and the bytes of all that should, for a disk beside one that is as full as `emptiest`.
     /// `builds` are under way, and do not show in the disks' space yet.
     fn surplus(&self, emptiest: Fill, builds: usize) -> (Vec<ReplicaId>, u64) {
-        let (own, giving) = (self.fill(), &mut self.state.lock().giving);
+        let own = self.fill();
+        let giving = &mut self.state.lock().giving;
         let difference = own.ppm().saturating_sub(emptiest.ppm());
         giving.is_uneven = difference > if giving.is_uneven { END_PPM } else { BEGIN_PPM };
         if !giving.is_uneven {
@@ -54,7 +55,8 @@ impl Drive {
         }
         let bytes = own.used.saturating_sub(own.share_of(Fill::sum([own, emptiest].into_iter())));
         let page = self.store().list(giving.after.take(), shrunk!(PAGE));
-        let (mut named, mut sum) = (Vec::new(), 0);
+        let mut named = Vec::new();
+        let mut sum = 0;
         for found in &page {
             giving.after = Some(found.id).filter(|_| page.len() == shrunk!(PAGE));
             let may_move = found.sealed && !found.corrupt && !giving.moved.contains_key(&found.id);
@@ -94,7 +96,8 @@ impl Shared {
 
     /// Some replicas of the fullest disk of each kind that has a much emptier neighbour, and the bytes of all that should move.
     pub(super) fn surplus(&self) -> (Vec<ReplicaId>, u64) {
-        let (drives, mut kinds) = (self.drives(), BTreeMap::<_, Vec<&Arc<Drive>>>::new());
+        let drives = self.drives();
+        let mut kinds = BTreeMap::<_, Vec<&Arc<Drive>>>::new();
         if !guard!(NEW_DISK_STAYS_EMPTY, drives.open.len() > 1) {
             return Default::default();
         }
@@ -103,10 +106,12 @@ impl Shared {
         for drive in drives.open.iter().filter(takes_part) {
             kinds.entry(self.has_tiers().then(|| drive.kind())).or_default().push(drive);
         }
-        let (builds, mut all) = (drives.stores().map(|it| it.builds()).sum(), (Vec::new(), 0));
+        let builds = drives.stores().map(|it| it.builds()).sum();
+        let mut all = (Vec::new(), 0);
         for mut alike in kinds.into_values() {
             alike.sort_by_cached_key(|drive| drive.fill().ppm());
-            let (emptiest, filesystem) = (alike[0].fill(), alike[0].filesystem);
+            let emptiest = alike[0].fill();
+            let filesystem = alike[0].filesystem;
             let givers =
                 alike.iter().rev().filter(|it| filesystem == 0 || it.filesystem != filesystem);
             // A disk that is full of other files has nothing to give.

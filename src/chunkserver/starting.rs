@@ -52,7 +52,8 @@ pub(super) async fn claim(
     config: &ChunkserverConfig,
     disks: Vec<Arc<dyn Disk>>,
 ) -> Result<Assembled, DiskError> {
-    let (cluster, moved) = (config.cluster, config.adopt_disks.clone());
+    let cluster = config.cluster;
+    let moved = config.adopt_disks.clone();
     // An adopted disk has a new id, so its old one is missing if it returns to its own server.
     let forget = [&config.forget_disks[..], &moved].concat();
     let has_token = config.admission.as_ref().is_some_and(|it| it.token.is_some());
@@ -65,7 +66,8 @@ pub(super) async fn claim(
         return seam::blocking(assemble).await;
     };
     if !moved.is_empty() {
-        let (opener, dirs) = (opener.clone(), config.dirs.clone());
+        let opener = opener.clone();
+        let dirs = config.dirs.clone();
         let adopt = move || {
             let disks = Vec::from_iter(dirs.iter().filter_map(|dir| (opener.0)(dir).ok()));
             mooseng_store::adopt(&disks, cluster, &moved, knows_masters)
@@ -110,7 +112,8 @@ pub(super) async fn open(
         (MissingDisk { id: disk.uuid(), path: disk.describe(), why }, disk.pulse().clone())
     }));
     let mut all = Vec::from_iter(disks.into_iter().map(|disk| opening(config, list, disk)));
-    let (mut open, silence_max) = (Vec::new(), config.limits.disk_silence_max);
+    let mut open = Vec::new();
+    let silence_max = config.limits.disk_silence_max;
     while !all.is_empty() {
         if !open.is_empty() && waiting.iter().all(|(_, pulse)| pulse.silence() > silence_max) {
             break;

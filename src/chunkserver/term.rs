@@ -60,14 +60,16 @@ impl Terms {
         let Some(store) = store.filter(|_| !self.writing.swap(true, Ordering::AcqRel)) else {
             return;
         };
-        let (highest, writing) = (self.highest.clone(), self.writing.clone());
+        let highest = self.highest.clone();
+        let writing = self.writing.clone();
         let writer = seam::spawn(async move {
             let mut written = 0;
             loop {
                 let term = highest.load(Ordering::Acquire);
                 if written < term {
                     written = term;
-                    let (store, message) = (store.clone(), pb::HighestTerm { term });
+                    let store = store.clone();
+                    let message = pb::HighestTerm { term };
                     let result = seam::blocking(move || {
                         codec::write_file(&**store.disk(), FILE, kind::HIGHEST_TERM, &message)
                     });

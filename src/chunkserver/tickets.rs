@@ -24,7 +24,8 @@ impl Tickets {
         if named.last().is_none_or(|newest| newest.epoch < self.epoch()) {
             return;
         }
-        let (now, mut keys) = (seam::now(), self.0.write());
+        let now = seam::now();
+        let mut keys = self.0.write();
         let until = |key| match keys.iter().find(|(known, _)| known == key) {
             Some((_, until)) => (now + limits.server_suspect).max(*until),
             None => now + limits.ticket_period * 2,

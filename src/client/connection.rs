@@ -59,7 +59,8 @@ type Behind = Shared<BoxFuture<'static, Result<(), Errno>>>;
 
 impl Connection {
     pub fn new(client: Arc<Client>) -> Connection {
-        let ((dropped, mut handles), closing) = (mpsc::unbounded_channel(), client.clone());
+        let (dropped, mut handles) = mpsc::unbounded_channel();
+        let closing = client.clone();
         seam::spawn(async move {
             let handles = futures_util::stream::poll_fn(|context| handles.poll_recv(context));
             handles.for_each_concurrent(None, |handle| closing.release(handle)).await;
@@ -103,8 +104,9 @@ impl OwnedFile {
         bytes: Bytes,
         manner: Manner,
     ) -> impl Future<Output = Result<(), Errno>> {
-        let ((tell, told), all, handle) =
-            (tokio::sync::oneshot::channel(), self.connection.behind.clone(), self.handle);
+        let (tell, told) = tokio::sync::oneshot::channel();
+        let all = self.connection.behind.clone();
+        let handle = self.handle;
         let ended = told.map(|told| told.unwrap_or(Err(Errno::EIO))).boxed().shared();
         all.lock().insert(handle, ended.clone());
         seam::spawn(async move {
@@ -122,9 +124,12 @@ impl OwnedFile {
         range: Range<u64>,
         to: u64,
     ) -> Result<u64, Errno> {
-        let (client, len, mut done) = (self.client(), range.end - range.start, 0);
+        let client = self.client();
+        let len = range.end - range.start;
+        let mut done = 0;
         while done < len {
-            let (from, before) = (range.start + done, done);
+            let from = range.start + done;
+            let before = done;
             match client
                 .clone_range((source.handle, from), (self.handle, to + done), len - done, false)
                 .await

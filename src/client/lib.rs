@@ -213,7 +213,8 @@ impl Client {
     ) -> Client {
         let writers = Writers::new(masters.clone(), session.clone());
         let fetcher = Fetcher::new(masters.clone(), queries.clone());
-        let (classes, removals) = (Arc::<Classes>::default(), Arc::<Removals>::default());
+        let classes = Arc::<Classes>::default();
+        let removals = Arc::<Removals>::default();
         let loader =
             Arc::new(Loader::new(cache.clone(), session.clone(), queries.clone(), fetcher.clone()));
         let writeback = Arc::new(WriteBack::new(
@@ -445,7 +446,8 @@ async fn enter(
     {
         return Err(ConnectError::NoMasters);
     }
-    let (identity, limits) = (identity(config), config.limits.clone());
+    let identity = identity(config);
+    let limits = config.limits.clone();
     let Some(admission) = admission else { return Ok((Pool::new(identity, limits), None)) };
     let process = Process::new(identity, config.masters.clone(), limits);
     let mut keeper = Keeper::load(admission, process).map_err(ConnectError::Refused)?;

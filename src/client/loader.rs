@@ -156,7 +156,8 @@ impl Loader {
             (false, _) => last,
         };
         let used = file.extents.load(attr.change, from, known_to, &found.extents);
-        let (version, known) = (attr.change, file.extents.change);
+        let version = attr.change;
+        let known = file.extents.change;
         tracing::trace!(inode = %inode.id, from, known_to, version, known, used, "extents loaded");
         if !used {
             mark!("extents changed while asked for");

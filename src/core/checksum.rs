@@ -38,7 +38,8 @@ pub fn block_crc(chunk: ChunkId, shard: u8, block: u32, data: &[u8]) -> u32 {
 /// The entry of the CRC table for a block that is a hole (docs/internals/disk-format.md). It depends on the block's
 /// place like [`block_crc`], so that a damaged entry does not look like a hole. Never 0.
 pub fn hole_crc(chunk: ChunkId, shard: u8, block: u32) -> u32 {
-    let (chunk, block) = (chunk.0.to_le_bytes(), block.to_le_bytes());
+    let chunk = chunk.0.to_le_bytes();
+    let block = block.to_le_bytes();
     crc32c_parts(&[b"hole", &chunk, &[shard], &block]).max(1)
 }
 

@@ -94,8 +94,9 @@ impl Filesystem {
 
     /// The inode, if the caller may read or write its extended attribute.
     async fn with_xattr(&self, path: &Path, name: &[u8], wanted: u32) -> Result<Attr, Errno> {
-        let (attr, is_root, writes) =
-            (self.find(path, true).await?, self.caller.uid == 0, wanted == WRITE);
+        let attr = self.find(path, true).await?;
+        let is_root = self.caller.uid == 0;
+        let writes = wanted == WRITE;
         let refusal = if writes { Errno::EPERM } else { Errno::ENODATA };
         match name.split_inclusive(|byte| *byte == b'.').next().unwrap_or_default() {
             _ if writes && name == DEFAULT && attr.kind() != FileKind::Directory => {
@@ -125,7 +126,8 @@ impl Filesystem {
         path: impl AsRef<Path>,
         name: impl AsRef<OsStr>,
     ) -> io::Result<Vec<u8>> {
-        let (path, name) = (path.as_ref(), name.as_ref().as_bytes());
+        let path = path.as_ref();
+        let name = name.as_ref().as_bytes();
         self.call(|| async {
             let attr = self.with_xattr(path, name, READ).await?;
             self.client().getxattr(InodeId(attr.inode), name).await.map(Vec::from)
@@ -163,7 +165,9 @@ impl Filesystem {
         name: impl AsRef<OsStr>,
         value: impl AsRef<[u8]>,
     ) -> io::Result<()> {
-        let (path, name, value) = (path.as_ref(), name.as_ref().as_bytes(), value.as_ref());
+        let path = path.as_ref();
+        let name = name.as_ref().as_bytes();
+        let value = value.as_ref();
         refuse_if(value.len() > mooseng_core::limits::XATTR_VALUE_BYTES_MAX, Errno::E2BIG)?;
         self.call(|| async {
             let Attr { inode, gid, .. } = self.with_xattr(path, name, WRITE).await?;
@@ -185,7 +189,8 @@ impl Filesystem {
         path: impl AsRef<Path>,
         name: impl AsRef<OsStr>,
     ) -> io::Result<()> {
-        let (path, name) = (path.as_ref(), name.as_ref().as_bytes());
+        let path = path.as_ref();
+        let name = name.as_ref().as_bytes();
         self.call(|| async {
             let attr = self.with_xattr(path, name, WRITE).await?;
             self.client().removexattr(InodeId(attr.inode), name).await

@@ -139,7 +139,8 @@ impl AsyncRead for File {
                 }
                 break;
             }
-            let (at, len) = (self.position, buffer.remaining().min(PIECE_BYTES));
+            let at = self.position;
+            let len = buffer.remaining().min(PIECE_BYTES);
             self.begin(|open| async move {
                 // The attributes tell the client whether another one has changed the file.
                 open.client().getattr(open.inode).await?;
@@ -156,13 +157,12 @@ impl AsyncWrite for File {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let (bytes, manner) = (
-            &bytes[..bytes.len().min(PIECE_BYTES)],
-            Manner { appends: self.appends, synchronous: false },
-        );
+        let bytes = &bytes[..bytes.len().min(PIECE_BYTES)];
+        let manner = Manner { appends: self.appends, synchronous: false };
         refuse_if(!self.is_writable, Errno::EBADF)?;
         ready!(self.poll_step(context))?;
-        let (open, mut at) = (self.open.clone(), self.position);
+        let open = self.open.clone();
+        let mut at = self.position;
         if manner.appends {
             at = open.client().known_attr(open.inode).map_or(at, |attr| attr.size);
         }

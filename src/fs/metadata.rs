@@ -206,7 +206,8 @@ impl ReadDir {
             let page =
                 files.call(|| files.client().list(dir, *offset, PAGE_ENTRIES, *with_attrs)).await?;
             let Some(last) = page.last() else { return Ok(None) };
-            (self.offset, self.page) = (last.offset, page.into_iter());
+            self.offset = last.offset;
+            self.page = page.into_iter();
         }
     }
 }
@@ -250,10 +251,8 @@ impl Filesystem {
     pub(super) async fn open_dir(&self, attr: Attr, path: &Path) -> Result<ReadDir, Errno> {
         refuse_if(attr.kind() != FileKind::Directory, Errno::ENOTDIR)?;
         self.may(&attr, READ).await?;
-        let (dir, with_attrs) = (
-            self.client().open_dir(InodeId(attr.inode)).await?,
-            self.may(&attr, SEARCH).await.is_ok(),
-        );
+        let dir = self.client().open_dir(InodeId(attr.inode)).await?;
+        let with_attrs = self.may(&attr, SEARCH).await.is_ok();
         Ok(ReadDir {
             files: self.clone(),
             path: path.to_owned(),

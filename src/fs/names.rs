@@ -23,11 +23,13 @@ impl Filesystem {
 
     /// Makes a directory with the mode 0o777 less the umask, as mkdir(2) does.
     pub async fn create_dir(&self, path: impl AsRef<Path>) -> io::Result<()> {
-        let (path, caller) = (path.as_ref(), &self.caller);
+        let path = path.as_ref();
+        let caller = &self.caller;
         self.call(|| async {
             let end = self.vacant(path, true).await?;
             self.may(&end.dir, WRITE | SEARCH).await?;
-            let (kind, mode) = (FileKind::Directory, caller.mode_in(&end.dir, 0o777));
+            let kind = FileKind::Directory;
+            let mode = caller.mode_in(&end.dir, 0o777);
             let new = NewNode { kind, mode, uid: caller.uid, gid: caller.gid(), rdev: 0 };
             self.client().mkdir(end.parent(), &end.name, new).await.map(drop)
         })
@@ -54,8 +56,9 @@ impl Filesystem {
         target: impl AsRef<Path>,
         link: impl AsRef<Path>,
     ) -> io::Result<()> {
-        let (target, link, caller) =
-            (target.as_ref().as_os_str().as_bytes(), link.as_ref(), &self.caller);
+        let target = target.as_ref().as_os_str().as_bytes();
+        let link = link.as_ref();
+        let caller = &self.caller;
         refuse_if(target.is_empty(), Errno::ENOENT)?;
         refuse_if(target.contains(&0), Errno::EINVAL)?;
         self.call(|| async {
@@ -75,9 +78,11 @@ impl Filesystem {
         original: impl AsRef<Path>,
         link: impl AsRef<Path>,
     ) -> io::Result<()> {
-        let (original, link) = (original.as_ref(), link.as_ref());
+        let original = original.as_ref();
+        let link = link.as_ref();
         self.call(|| async {
-            let (attr, end) = (self.find(original, false).await?, self.vacant(link, false).await?);
+            let attr = self.find(original, false).await?;
+            let end = self.vacant(link, false).await?;
             if !self.caller.owns(&attr) {
                 let is_plain =
                     attr.kind() == FileKind::Regular && without_privileges(attr.mode) == attr.mode;
@@ -120,7 +125,8 @@ impl Filesystem {
 
     /// Removes a directory with all below it. It follows no symbolic link, also if one takes the place of a directory meanwhile.
     pub async fn remove_dir_all(&self, path: impl AsRef<Path>) -> io::Result<()> {
-        let (path, client) = (path.as_ref(), self.client());
+        let path = path.as_ref();
+        let client = self.client();
         let top = self.symlink_metadata(path).await?;
         if top.file_type() == FileType::Symlink {
             return self.remove_file(path).await;
@@ -133,7 +139,8 @@ impl Filesystem {
                     .map(|(listing, name)| (listing.attr, name))
                     .expect("it was just read"),
                 Some(entry) => {
-                    let (attr, name) = (entry.metadata()?.0, entry.file_name().as_bytes().to_vec());
+                    let attr = entry.metadata()?.0;
+                    let name = entry.file_name().as_bytes().to_vec();
                     if attr.kind() == FileKind::Directory {
                         open.push((self.call(|| self.open_dir(attr, path)).await?, name));
                         continue;
@@ -142,7 +149,8 @@ impl Filesystem {
                 }
             };
             let Some(dir) = open.last().map(|(listing, _)| listing.attr) else { break };
-            let (parent, is_dir) = (InodeId(dir.inode), attr.kind() == FileKind::Directory);
+            let parent = InodeId(dir.inode);
+            let is_dir = attr.kind() == FileKind::Directory;
             let removed = self.call(|| async {
                 self.may_remove(&dir, &attr, is_dir).await?;
                 if is_dir {
@@ -173,9 +181,11 @@ impl Filesystem {
     /// # }
     /// ```
     pub async fn rename(&self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
-        let (from, to) = (from.as_ref(), to.as_ref());
+        let from = from.as_ref();
+        let to = to.as_ref();
         self.call(|| async {
-            let (old, new) = (self.walk(from, false).await?, self.walk(to, false).await?);
+            let old = self.walk(from, false).await?;
+            let new = self.walk(to, false).await?;
             refuse_if(!old.is_entry() || !new.is_entry(), Errno::EBUSY)?;
             let moved = old.found()?;
             let is_dir = moved.kind() == FileKind::Directory;

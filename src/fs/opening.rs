@@ -115,16 +115,19 @@ impl Filesystem {
     }
 
     async fn try_open(&self, path: &Path, options: OpenOptions) -> Result<File, Errno> {
-        let ((flags, wanted), client, caller) = (options.access()?, self.client(), &self.caller);
-        let (end, creates) =
-            (self.walk(path, !options.create_new).await?, options.create || options.create_new);
+        let (flags, wanted) = options.access()?;
+        let client = self.client();
+        let caller = &self.caller;
+        let end = self.walk(path, !options.create_new).await?;
+        let creates = options.create || options.create_new;
         let file = |inode, handle| {
             File::new(self.connection.opened(inode, handle), caller.clone(), options.append)
         };
         refuse_if(creates && end.has_slash && end.is_entry(), Errno::EISDIR)?;
         if creates && end.attr.is_none() {
             self.may(&end.dir, WRITE | SEARCH).await?;
-            let (mode, flags) = (caller.mode_in(&end.dir, options.mode), flags | libc::O_EXCL);
+            let mode = caller.mode_in(&end.dir, options.mode);
+            let flags = flags | libc::O_EXCL;
             let new = NewFile { mode, uid: caller.uid, gid: caller.gid(), flags };
             return match client.create(end.parent(), &end.name, new).await {
                 // Another client has just made the file, whose permissions the next attempt checks.
@@ -164,7 +167,8 @@ impl Filesystem {
 
     /// All bytes of a file.
     pub async fn read(&self, path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
-        let (mut file, mut all) = (self.open(path).await?, Vec::new());
+        let mut file = self.open(path).await?;
+        let mut all = Vec::new();
         all.try_reserve_exact(file.metadata().await?.len().try_into().unwrap_or(usize::MAX))?;
         file.read_to_end(&mut all).await.map(|_| all)
     }

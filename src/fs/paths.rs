@@ -55,7 +55,8 @@ impl End {
         if path.starts_with(b"/") {
             self.dir = self.above.drain(..).next().unwrap_or(self.dir);
         }
-        (self.name, self.attr) = (Bytes::new(), Some(self.dir));
+        self.name = Bytes::new();
+        self.attr = Some(self.dir);
         let names = path.rsplit(|byte| *byte == b'/').filter(|name| !name.is_empty());
         left.extend(names.map(|name| path.slice_ref(name)));
     }
@@ -64,11 +65,14 @@ impl End {
 impl Filesystem {
     /// Follows a path, and with `follows` also a symbolic link at its end.
     pub(super) async fn walk(&self, path: &Path, follows: bool) -> Result<End, Errno> {
-        let (client, path) = (self.client(), path.as_os_str().as_bytes());
+        let client = self.client();
+        let path = path.as_os_str().as_bytes();
         refuse_if(path.is_empty(), Errno::ENOENT)?;
         refuse_if(path.len() > TARGET_BYTES_MAX, Errno::ENAMETOOLONG)?;
         refuse_if(path.contains(&0), Errno::EINVAL)?;
-        let (dir, mut left, mut links) = (client.getattr(client.root()).await?, Vec::new(), 0);
+        let dir = client.getattr(client.root()).await?;
+        let mut left = Vec::new();
+        let mut links = 0;
         let mut end =
             End { dir, above: Vec::new(), name: Bytes::new(), attr: None, has_slash: false };
         end.take(&Bytes::copy_from_slice(path), &mut left);

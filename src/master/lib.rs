@@ -221,7 +221,8 @@ impl LeaderState {
         // This leader may have answered calls before its first background round. Seals that those calls have left to
         // the background work must not get lost.
         let unsent_seals = self.unsent_seals.carry_over();
-        let (stalls, newest_key) = (self.stalls, self.newest_key);
+        let stalls = self.stalls;
+        let newest_key = self.newest_key;
         *self = LeaderState { term, stalls, unsent_seals, newest_key, ..LeaderState::default() };
         self.stalls.confirmed(now);
         self.restart_clocks(now);
@@ -272,7 +273,8 @@ impl Shared {
         };
         let raft = RaftNode::start(raft_config, pool.clone()).await?;
         _ = running.set(Arc::downgrade(&raft));
-        let (pool, limits) = (pool.clone(), config.limits.clone());
+        let pool = pool.clone();
+        let limits = config.limits.clone();
 
         Ok(Arc::new(Shared {
             raft,
@@ -461,7 +463,8 @@ async fn enter(
     disk: &Arc<dyn Disk>,
     member: &pb::MasterSuperblock,
 ) -> Result<(Arc<Pool>, Option<Keeping>), StartError> {
-    let (mut known, limits) = (superblock::on_the_wire(member), config.limits.clone());
+    let mut known = superblock::on_the_wire(member);
+    let limits = config.limits.clone();
     let Some(admission) = config.admission.clone() else {
         return Ok((Pool::new(known, limits), None));
     };

@@ -110,7 +110,8 @@ async fn of_mount(shared: &Arc<Shared>, peer: &Peer, incoming: Incoming) -> Answ
             submit(shared, batch).await
         }
         calls::Query::METHOD => {
-            let (began, request) = (mooseng_core::seam::now(), incoming.decode::<calls::Query>()?);
+            let began = mooseng_core::seam::now();
+            let request = incoming.decode::<calls::Query>()?;
             queries::query(shared, peer, request)
                 .await
                 .inspect(|_| shared.latencies.queries.ended(began))

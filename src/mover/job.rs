@@ -46,8 +46,8 @@ impl Jobs<'_> {
             run.donor_off = plan::next_offset(end, run);
             run.donor_off + run.len
         });
-        let (end, donor) =
-            (end.next_multiple_of(to.layout.stripe_bytes()), client.create_donor(to).await?);
+        let end = end.next_multiple_of(to.layout.stripe_bytes());
+        let donor = client.create_donor(to).await?;
         let mut job =
             Job { client: &client, donor, runs, gone: BTreeSet::new(), avoid: Vec::new() };
         let moved = match self.fill(&mut job, end).await {
@@ -60,9 +60,11 @@ impl Jobs<'_> {
 
     /// Fills the donor up to `end`. After a failure its bytes go on in another chunk, with another worker.
     async fn fill(&self, job: &mut Job<'_>, end: u64) -> Result<(), Stop> {
-        let (mut failures, mut backoff) = (0, self.link.limits().backoff());
+        let mut failures = 0;
+        let mut backoff = self.link.limits().backoff();
         while job.donor.stored < end {
-            let (before, busy) = (job.donor.stored, self.workers.lock().clone());
+            let before = job.donor.stored;
+            let busy = self.workers.lock().clone();
             let target = job.client.open_for_donor(&job.donor, &job.avoid, &busy).await?;
             let chunk = target.chunk.clone().ok_or(Errno::EIO)?;
             let worker = self.link.worker(&chunk, &job.avoid, &self.workers.lock())?;
@@ -93,20 +95,24 @@ impl Jobs<'_> {
         worker: ServerId,
         end: u64,
     ) -> Result<(), Stop> {
-        let (limits, stripe) = (self.link.limits(), job.donor.to.layout.stripe_bytes());
+        let limits = self.link.limits();
+        let stripe = job.donor.to.layout.stripe_bytes();
         let whole = |bytes: usize| (bytes as u64 / stripe).max(1) * stripe;
-        let (begin, end) =
-            (job.donor.stored, end.min(job.donor.stored + whole(limits.chunk_bytes)));
+        let begin = job.donor.stored;
+        let end = end.min(job.donor.stored + whole(limits.chunk_bytes));
         while job.donor.stored < end {
             let at = job.donor.stored;
-            let (offset, len) = (at - begin, whole(limits.append_bytes_max).min(end - at));
+            let offset = at - begin;
+            let len = whole(limits.append_bytes_max).min(end - at);
             self.link.pace(self.term, len).await?;
             let placed = |(nth, run): (_, MovedRun)| {
                 (nth, MovedRun { donor_off: run.donor_off - begin, ..run })
             };
             let (indexes, runs): (Vec<usize>, _) =
                 MovedRun::within(&job.runs, at..at + len).map(placed).unzip();
-            let (target, term, sources) = (Some(target.clone()), self.term.get(), Vec::new());
+            let target = Some(target.clone());
+            let term = self.term.get();
+            let sources = Vec::new();
             let request = pb::CopyRequest { term, target, offset, len, runs, sources };
             let reply = self.link.copy(worker, request).await;
             let reply = reply.unwrap_or_else(|error| pb::CopyReply { error, ..Default::default() });

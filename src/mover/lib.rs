@@ -163,7 +163,8 @@ impl Mover<'_> {
     }
 
     fn search_of<'a>(&'a self, view: &'a View) -> Search<'a> {
-        let (limits, now_ns) = (self.link.limits(), self.link.clock_ns());
+        let limits = self.link.limits();
+        let now_ns = self.link.clock_ns();
         Search { view, limits, now_ns, is_converting: self.asked.value > self.converted }
     }
 
@@ -181,14 +182,20 @@ impl Mover<'_> {
     async fn search(&mut self) -> Result<(Work, Duration), TableError> {
         let asked = self.link.view().get::<Counters>(&0)?.unwrap_or_default().conversions;
         self.asked = if asked == self.asked.value { self.asked } else { Seen::now(asked) };
-        let (mut work, mut watched, mut sums) =
-            (Work::new(), BTreeMap::new(), BTreeMap::<Group, u64>::new());
-        let (mut next, mut noted, began) = (Some(ChunkId(0)), 0, seam::now());
-        let (first, mut busy) = (self.first.take().unwrap_or(ChunkId(0)), Duration::ZERO);
+        let mut work = Work::new();
+        let mut watched = BTreeMap::new();
+        let mut sums = BTreeMap::<Group, u64>::new();
+        let mut next = Some(ChunkId(0));
+        let mut noted = 0;
+        let began = seam::now();
+        let first = self.first.take().unwrap_or(ChunkId(0));
+        let mut busy = Duration::ZERO;
         let is_whole = asked > self.converted || began >= self.whole_at;
         let mut converts = BTreeSet::new();
         while let Some(from) = next.take().filter(|_| self.link.term() == Some(self.term)) {
-            let (view, mut to_seal, page_began) = (self.link.view(), Vec::new(), seam::now());
+            let view = self.link.view();
+            let mut to_seal = Vec::new();
+            let page_began = seam::now();
             let mut chunks = page(&view, from, is_whole)?;
             next = chunks.last().map(|(id, _)| ChunkId(id.get() + 1));
             self.search_of(&view).sift(&mut chunks)?;
@@ -243,7 +250,8 @@ impl Mover<'_> {
             self.whole_at =
                 seam::now() + if is_long { self.link.limits().compact_after * 2 } else { pause };
         }
-        (self.watched, self.backlog.bytes) = (watched, sums.values().sum());
+        self.watched = watched;
+        self.backlog.bytes = sums.values().sum();
         self.link.report(self.backlog);
         Ok((work, busy))
     }
@@ -252,7 +260,9 @@ impl Mover<'_> {
     async fn carry_out(&mut self, work: Work) -> Result<(), Stop> {
         self.backlog.obstacle = "";
         let jobs = &Jobs { link: self.link, term: self.term, workers: Default::default() };
-        let (mut work, mut running, mut outcome) = (work, FuturesUnordered::new(), Ok(()));
+        let mut work = work;
+        let mut running = FuturesUnordered::new();
+        let mut outcome = Ok(());
         loop {
             if outcome.is_ok()
                 && running.len() < self.link.jobs()
@@ -281,13 +291,16 @@ impl Mover<'_> {
         work: &mut Work,
     ) -> Result<Option<(Destination, Vec<MovedRun>, u64)>, TableError> {
         // An eighth of a chunk is not worth another chunk's bytes.
-        let (view, enough) = (self.link.view(), self.link.limits().chunk_bytes as u64 / 8 * 7);
+        let view = self.link.view();
+        let enough = self.link.limits().chunk_bytes as u64 / 8 * 7;
         while let Some((group, mut chunks)) = work.pop_first() {
             if let Some(obstacle) = self.link.obstacle(group.to.layout)? {
                 self.backlog.obstacle = obstacle;
                 continue;
             }
-            let (mut runs, mut bytes, mut sources) = (Vec::new(), 0, 0);
+            let mut runs = Vec::new();
+            let mut bytes = 0;
+            let mut sources = 0;
             while let Some((id, found)) = chunks.pop_front() {
                 bytes += found;
                 let Some(chunk) = view.get::<Chunks>(&id)? else { continue };
@@ -323,7 +336,8 @@ impl Mover<'_> {
         {
             return Ok(client.clone());
         }
-        let ((masters, trust), own) = (self.link.way_in(), self.link.limits());
+        let (masters, trust) = self.link.way_in();
+        let own = self.link.limits();
         let limits = Limits { inodes_held_max: 0, share_blocks_max: 0, ..own.clone() };
         let config = ClientConfig {
             masters,

@@ -30,7 +30,8 @@ pub(super) struct Group {
 impl Group {
     /// The layout for so many bytes: copies if the padding of k+m would take more space. `None` if they should stay.
     pub fn layout_for(&self, bytes: u64) -> Option<Layout> {
-        let (layout, parity) = (self.to.layout, self.to.layout.parity() as u64);
+        let layout = self.to.layout;
+        let parity = self.to.layout.parity() as u64;
         let coded = layout.shard_len(bytes) * layout.shards() as u64;
         // Without parity k+m saves nothing, but should not be refused for its padding for ever.
         let pays = coded < bytes * (parity + 1) || bytes >= layout.stripe_bytes() * 8;
@@ -117,7 +118,8 @@ impl Search<'_> {
         chunk: &pb::Chunk,
         is_quiet: impl FnOnce(Version) -> bool,
     ) -> Result<Finding, TableError> {
-        let (id, view) = (ChunkId(chunk.id), self.view);
+        let id = ChunkId(chunk.id);
+        let view = self.view;
         let own = self.conversion(chunk, chunk.class, false)?;
         let has_lost = view.contains::<Garbage>(&id)? || view.contains::<Holes>(&id)?;
         if chunk.state() == pb::ChunkState::Deleting
@@ -128,9 +130,11 @@ impl Search<'_> {
         let key = |chunk| (ChunkId(chunk), 0, InodeId(0), 0);
         let rows = view.range::<Refs>(&key(chunk.id), Some(&key(chunk.id + 1)));
         let rows = rows.map(|row| row.map(|((_, off, inode, _), row)| (off, row.len, inode)));
-        let (references, mut all) = (rows.collect::<Result<Vec<Reference>, _>>()?, Vec::new());
+        let references = rows.collect::<Result<Vec<Reference>, _>>()?;
+        let mut all = Vec::new();
         references.iter().for_each(|one| add(&mut all, chunk.id, *one));
-        let (live, is_open) = (packed(&all), chunk.state() == pb::ChunkState::Open);
+        let live = packed(&all);
+        let is_open = chunk.state() == pb::ChunkState::Open;
         let waste = if has_lost { self.waste(chunk, live)? } else { 0 };
         let is_wasteful = waste >= self.limits.punch_garbage_bytes && waste * QUIET_DIVISOR >= live;
         let version =
@@ -200,7 +204,8 @@ impl Search<'_> {
             Some(Group { to, is_optional, lent_to: Vec::new() })
         };
         // The references of snapshots name no inode, and count as those of a file that asks for nothing.
-        let (mut last, mut has_donor) = ((InodeId(u64::MAX), None), false);
+        let mut last = (InodeId(u64::MAX), None);
+        let mut has_donor = false;
         for reference in references {
             if reference.2 != last.0 {
                 let row = self.view.get::<Inodes>(&reference.2)?.unwrap_or_default();

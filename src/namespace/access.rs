@@ -101,7 +101,8 @@ impl State<'_> {
     }
 
     fn add_token(&mut self, cmd: &pb::TokenCmd) -> Outcome<()> {
-        let (mut authority, token) = (self.authority()?, cmd.token.clone().ok_or(Errno::EINVAL)?);
+        let mut authority = self.authority()?;
+        let token = cmd.token.clone().ok_or(Errno::EINVAL)?;
         authority
             .tokens
             .retain(|old| !guard!(ROTATED_TOKEN_VALID, cmd.rotate && old.role == token.role));

@@ -72,7 +72,8 @@ pub fn cluster_text(head: &BackupHead) -> String {
 
 /// The backup's name in a directory of backups. The names of a cluster sort by their times.
 pub fn file_name(head: &BackupHead) -> String {
-    let (date, (hour, minute, second)) = (time(head).date(), time(head).as_hms());
+    let date = time(head).date();
+    let (hour, minute, second) = time(head).as_hms();
     format!("{}{date}T{hour:02}{minute:02}{second:02}Z{SUFFIX}", prefix(head))
 }
 
@@ -82,7 +83,9 @@ fn prefix(head: &BackupHead) -> String {
 
 /// Removes all but `last` of the cluster's backups up to this one, and what killed commands have left of theirs. Blocks.
 pub fn prune(head: &BackupHead, disk: &dyn Disk, last: usize) -> Result<(), BackupError> {
-    let (mut older, prefix, own) = (disk.list("")?, prefix(head), file_name(head));
+    let mut older = disk.list("")?;
+    let prefix = prefix(head);
+    let own = file_name(head);
     // Files with later names are from a time when the clock was ahead, or another command is writing them.
     older.retain(|name| name.starts_with(&prefix) && *name < own);
     let whole = older.iter().filter(|name| name.ends_with(SUFFIX)).rev().skip(last - 1);
@@ -193,7 +196,9 @@ impl Backup {
             return Err(BackupError::Newer(self.head.rules));
         }
         mooseng_core::posix::vet_released(self.head.rules)?;
-        let (mut at, mut hash, mut goes_on) = (0, 0_u64, true);
+        let mut at = 0;
+        let mut hash = 0_u64;
+        let mut goes_on = true;
         while goes_on {
             let (piece, length) = piece_at(&*self.file, at)?;
             see(&piece)?;
@@ -217,7 +222,8 @@ impl Backup {
     pub fn install(&self, db: &mut Db, last: pb::RaftLogId) -> Result<(), BackupError> {
         let mut install = db.begin_install()?;
         self.each_piece(|piece| Ok(install.push_piece(&piece.rows)?))?;
-        let (last_applied, state_hash) = (Some(last), self.head.state_hash);
+        let last_applied = Some(last);
+        let state_hash = self.head.state_hash;
         let meta = pb::CheckpointMeta { last_applied, state_hash, ..Default::default() };
         drop(db.finish_install(install.write(meta)?.publish()?));
         Ok(())

@@ -154,7 +154,8 @@ impl State<'_> {
     /// Forgets the requests that are [`CHUNK_REQUESTS_KEPT`] or more before the last one.
     fn forget_requests(&mut self, session: SessionId, last: u64) -> Outcome<()> {
         let floor = last.saturating_sub(CHUNK_REQUESTS_KEPT);
-        let (from, to) = ((session, 0), (session, floor + 1));
+        let from = (session, 0);
+        let to = (session, floor + 1);
         let rows = self.db.range::<ChunkRequests>(&from, Some(&to));
         let old = rows.map(|row| row.map(|r| r.0)).collect::<Result<Vec<_>, _>>()?;
         for key in old {
@@ -260,7 +261,8 @@ impl State<'_> {
     /// Forgets at most `most` doomed replicas of a removed server, which will never delete them. Returns how many.
     pub(super) fn forget_doomed(&mut self, server: ServerId, most: usize) -> Outcome<usize> {
         let first = |server| (server, ChunkId(0), Generation(0));
-        let (from, to) = (first(server), first(ServerId(server.0 + 1)));
+        let from = first(server);
+        let to = first(ServerId(server.0 + 1));
         let doomed = self.db.first_rows::<Doomed>(&from, Some(&to), most)?;
         for (key, _) in &doomed {
             self.db.delete::<Doomed>(key)?;
@@ -295,7 +297,8 @@ impl State<'_> {
 
     /// The chunk's unfinished repair replicas.
     fn pending_of(&self, id: ChunkId) -> Outcome<Vec<Replica>> {
-        let (from, to) = ((id, Generation(0)), (ChunkId(id.0 + 1), Generation(0)));
+        let from = (id, Generation(0));
+        let to = (ChunkId(id.0 + 1), Generation(0));
         let rows = self.db.range::<PendingReplicas>(&from, Some(&to));
         let rows = rows.map(|row| row.map(|r| r.1)).collect::<Result<Vec<_>, _>>()?;
         Ok(rows.into_iter().filter_map(|row| row.replica).collect())

@@ -70,8 +70,8 @@ impl State<'_> {
     fn shared(&self, file: &Inode, op: &CloneOp, most: usize) -> Outcome<(u64, Vec<Extent>)> {
         let source = self.source(op)?;
         vet_regular(&source)?;
-        let (from, len) =
-            (op.source_off, op.len.min(source.attr.size.saturating_sub(op.source_off)));
+        let from = op.source_off;
+        let len = op.len.min(source.attr.size.saturating_sub(op.source_off));
         if op.source == op.inode && op.snapshot == 0 && op.off.abs_diff(from) < len {
             return Err(Errno::EINVAL.into());
         }
@@ -103,7 +103,8 @@ impl State<'_> {
     fn has_room(&self, file: &Inode, lost: &Displaced, pieces: &[Extent]) -> bool {
         let is_inline = |piece: &&Extent| matches!(piece.source, Some(Source::Inline(_)));
         let added: u64 = pieces.iter().filter(is_inline).map(|piece| piece.len).sum();
-        let (row, limits) = (&file.row, &self.limits);
+        let row = &file.row;
+        let limits = &self.limits;
         let extents = (row.extents + pieces.len() as u64).saturating_sub_signed(lost.extents);
         extents <= limits.extents_max.max(row.extents)
             && row.inline_bytes + added - lost.inline

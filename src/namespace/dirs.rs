@@ -19,7 +19,8 @@ impl State<'_> {
     /// Adds a name that is not in the directory yet; the caller saves the directory and the inode.
     pub fn add_entry(&mut self, dir: &mut Inode, name: &[u8], to: &mut Inode) -> Outcome<()> {
         self.name_gained(to, (dir.id(), name))?;
-        let (to, cookie) = (&to.attr, dir.row.next_cookie);
+        let to = &to.attr;
+        let cookie = dir.row.next_cookie;
         dir.row.next_cookie += 1;
         dir.row.entries += 1;
         self.insert_row::<Cookies>(&(dir.id(), cookie), self.cookie_row(name, to))?;

@@ -327,7 +327,8 @@ impl State<'_> {
         budget: &mut u32,
     ) -> Outcome<bool> {
         let id = inode.id();
-        let (from, to) = ((id, from), (id, to));
+        let from = (id, from);
+        let to = (id, to);
         let most = *budget as usize + 1;
         let mut extents = self.db.first_rows::<Extents>(&from, Some(&to), most)?;
         let done = extents.len() < most;
@@ -363,7 +364,8 @@ impl State<'_> {
             return self.save(inode);
         }
         self.weigh(&mut inode)?;
-        let (attr, budget) = (inode.attr, self.purge_budget);
+        let attr = inode.attr;
+        let budget = self.purge_budget;
         let freed = self.free_all(&mut inode, budget)?;
         self.purge_budget -= freed;
         // An inode with cuts is in `Orphans` already.
@@ -394,7 +396,8 @@ impl State<'_> {
             return Ok(max - left);
         }
         let id = inode.id();
-        let (from, to) = ((id, Vec::new()), (InodeId(id.0 + 1), Vec::new()));
+        let from = (id, Vec::new());
+        let to = (InodeId(id.0 + 1), Vec::new());
         let mut names = Vec::new();
         if inode.row.xattrs > 0 {
             for row in self.db.range::<Xattrs>(&from, Some(&to)).take(left as usize) {

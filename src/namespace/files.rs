@@ -60,7 +60,8 @@ impl State<'_> {
         inode: &Inode,
         content: &Content<'_>,
     ) -> Outcome<(ContentChunks, u64)> {
-        let (mut chunks, mut grown) = (ContentChunks::new(), 0);
+        let mut chunks = ContentChunks::new();
+        let mut grown = 0;
         let mut end = 0;
         let mut inline = inode.row.inline_bytes;
         let mut extents = inode.row.extents;
@@ -99,7 +100,8 @@ impl State<'_> {
 
     /// The most inline bytes and extents that the file may have when it has grown by so many bytes.
     fn room_of(&self, inode: &Inode, logged: bool, grown: u64) -> (u64, u64) {
-        let (inline, extents) = (self.limits.inline_total_bytes_max, self.limits.extents_max);
+        let inline = self.limits.inline_total_bytes_max;
+        let extents = self.limits.extents_max;
         if !self.has(Feature::Rewrites) {
             return (inline, extents);
         }
@@ -126,7 +128,8 @@ impl State<'_> {
             *replaceable = replaceable.checked_sub(1).ok_or(Errno::E2BIG)?;
             let remains = i64::from(extent.file_off < from) + i64::from(end_of(&extent) > to);
             let bytes = end_of(&extent).min(to) - extent.file_off.max(from);
-            (lost.extents, lost.bytes) = (lost.extents + 1 - remains, lost.bytes + bytes);
+            lost.extents = lost.extents + 1 - remains;
+            lost.bytes = lost.bytes + bytes;
             if matches!(extent.source, Some(Source::Inline(_))) {
                 lost.inline += bytes;
             }
@@ -159,7 +162,8 @@ impl State<'_> {
             ChunkState::Sealed => !guard!(ENDED_SESSION_ACCEPTED, end > chunk.committed_len),
             ChunkState::Deleting | ChunkState::Unspecified => false,
         };
-        let (sealed, id) = (chunk.state() == ChunkState::Sealed, ChunkId(chunk.id));
+        let sealed = chunk.state() == ChunkState::Sealed;
+        let id = ChunkId(chunk.id);
         if chunk.session != session.get() || !held {
             mark!("commit refused by invariant A3");
             return Err(Errno::ECANCELED.into());
@@ -234,7 +238,8 @@ impl State<'_> {
         ) {
             return Err(Errno::EAGAIN.into());
         }
-        let (size, logged) = (op.size_at_least, op.logged);
+        let size = op.size_at_least;
+        let logged = op.logged;
         let content = Content { extents: &op.extents, epochs: &op.epochs, size, logged };
         let (chunks, bytes) = self.vet_content(session, &inode, &content)?;
         if inode.weight().volume.is_some() {
@@ -260,9 +265,11 @@ impl State<'_> {
             return Err(Errno::EPERM.into());
         }
         let mut readable = self.limits.purge_extents.max(1) as usize * REPLACED_PER_PURGE;
-        let (mut extents, mut covered) = (Vec::new(), 0);
+        let mut extents = Vec::new();
+        let mut covered = 0;
         for (nth, (new, was)) in op.extents.iter().zip(&op.was).enumerate() {
-            let (from, to) = (new.file_off, new.file_off.saturating_add(new.len));
+            let from = new.file_off;
+            let to = new.file_off.saturating_add(new.len);
             let found = live_extents(self.db, &inode, (from, to), readable + 1)?;
             readable = readable.checked_sub(found.len()).ok_or(Errno::E2BIG)?;
             let found: Vec<Extent> = found.iter().map(|old| clip(old, from, to)).collect();
@@ -338,7 +345,9 @@ impl State<'_> {
 /// Appends change no bytes that the file has. So if only appends have followed `op.if_change`, the moved pieces are
 /// still the file's content. Otherwise they stay inline, and the append succeeds without them.
 fn anchor(inode: &mut Inode, op: &CommitOp) -> CommitOp {
-    let (size, change, row) = (inode.attr.size, inode.attr.change, &mut inode.row);
+    let size = inode.attr.size;
+    let change = inode.attr.change;
+    let row = &mut inode.row;
     if row.appended_to != change {
         row.appended_from = change;
     }

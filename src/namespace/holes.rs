@@ -30,7 +30,8 @@ pub fn hole_unit(chunk: &pb::Chunk) -> u64 {
 /// whole [units](hole_unit).
 pub fn dead_ranges(read: &impl Read, chunk: &pb::Chunk) -> Result<Vec<Hole>, TableError> {
     let unit = hole_unit(chunk);
-    let (from, to) = (first_ref(ChunkId(chunk.id), 0), first_ref(ChunkId(chunk.id + 1), 0));
+    let from = first_ref(ChunkId(chunk.id), 0);
+    let to = first_ref(ChunkId(chunk.id + 1), 0);
     let mut dead = Vec::new();
     let mut alive_to = 0;
     for row in read.range::<Refs>(&from, Some(&to)) {
@@ -162,7 +163,8 @@ impl State<'_> {
     /// reference that begins even earlier. [`dead_ranges`] has respected it, and the version of the map proves that no
     /// reference was added since.
     fn refers_into(&self, id: ChunkId, hole: &Hole) -> Outcome<bool> {
-        let (from, to) = (first_ref(id, hole.from), first_ref(id, hole.end));
+        let from = first_ref(id, hole.from);
+        let to = first_ref(id, hole.end);
         if self.db.range::<Refs>(&from, Some(&to)).next().transpose()?.is_some() {
             return Ok(true);
         }

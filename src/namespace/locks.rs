@@ -74,9 +74,11 @@ pub fn sessions_in_the_way(
 /// Fails with EINPROGRESS while the request in the query waits for its lock, and with ESTALE if its session has ended
 /// (invariant F5).
 fn vet_granted(read: &impl Read, q: &pb::LockQuery) -> Outcome<()> {
-    let (session, owner) = (SessionId(q.session), q.lock.ok_or(Errno::EINVAL)?.owner);
+    let session = SessionId(q.session);
+    let owner = q.lock.ok_or(Errno::EINVAL)?.owner;
     refuse_if(read.get::<Sessions>(&session)?.is_none_or(|row| row.ended), Errno::ESTALE)?;
-    let (first, end) = ((session, owner, 0), (session, owner, u64::MAX));
+    let first = (session, owner, 0);
+    let end = (session, owner, u64::MAX);
     for row in read.range::<LockWaits>(&first, Some(&end)) {
         let ((_, _, number), inode) = row?;
         let waiting = read.get::<Locks>(&(InodeId(inode.id), number))?;
@@ -92,7 +94,8 @@ pub fn has_wanted_lock(
     session: SessionId,
     is_wanted: impl Fn(InodeId) -> bool,
 ) -> Result<bool, TableError> {
-    let (from, to) = ((session, InodeId(0)), (SessionId(session.0 + 1), InodeId(0)));
+    let from = (session, InodeId(0));
+    let to = (SessionId(session.0 + 1), InodeId(0));
     let is_own = |claim: &Claim| claim.session == session;
     for row in read.range::<SessionLocks>(&from, Some(&to)).take(FILES_VETTED_MAX) {
         let ((_, id), _) = row?;
@@ -215,7 +218,8 @@ impl State<'_> {
     /// Removes locks and requests of an ended session, file by file. Stops before the next file when it has read at
     /// least `most` rows.
     pub fn drop_locks_of(&mut self, session: SessionId, most: usize) -> Outcome<()> {
-        let (mut rows, mut from) = (0, InodeId(0));
+        let mut rows = 0;
+        let mut from = InodeId(0);
         while let Some(id) = self.first_locked_by(session, from)? {
             if rows >= most {
                 mark!("locks of an ended session left to the next step");

@@ -95,7 +95,8 @@ fn answer_to(
         Err(Fault::Errno(errno)) => result.errno = errno.get(),
         Err(Fault::Held(inode)) => {
             let errno = Errno::EAGAIN.get();
-            let (held, also_held) = (inode.get(), result.also_held);
+            let held = inode.get();
+            let also_held = result.also_held;
             result = QueryResult { errno, held, also_held, ..QueryResult::default() };
         }
         Err(Fault::Table(error)) => return Err(error),
@@ -218,7 +219,8 @@ fn readdir(
     let limit = (q.limit as usize).clamp(1, ROWS_MAX);
     let limit = if fault!("namespace: page of a directory cut short") { 1 } else { limit };
     let next = q.cookie.saturating_add(1);
-    let (from, to) = ((dir.id(), next), (dir.id(), dir.row.next_cookie.max(next)));
+    let from = (dir.id(), next);
+    let to = (dir.id(), dir.row.next_cookie.max(next));
     let reads_end = read.levels().disk_reads() + u64::from(q.reads_max);
     let mut rows = read.range::<Cookies>(&from, Some(&to));
     let mut entries = Vec::with_capacity(limit.min(dir.row.entries as usize));
@@ -328,7 +330,8 @@ fn listxattr(read: &impl Read, inode: &Inode) -> Outcome<NamesResult> {
         return Ok(NamesResult::default());
     }
     let id = inode.id();
-    let (from, to) = ((id, Vec::new()), (InodeId(id.0 + 1), Vec::new()));
+    let from = (id, Vec::new());
+    let to = (InodeId(id.0 + 1), Vec::new());
     let rows = read.range::<Xattrs>(&from, Some(&to));
     let names = rows.map(|row| row.map(|(key, _)| key.1.into())).collect::<Result<_, _>>()?;
     Ok(NamesResult { names })

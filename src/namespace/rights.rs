@@ -191,7 +191,8 @@ fn refused(
         && let Ok(inode) = settle(inode(read, id))?
         && is_held(read, inode.row.holder, session)?
     {
-        let (errno, held) = (Errno::EAGAIN.get(), id.get());
+        let errno = Errno::EAGAIN.get();
+        let held = id.get();
         return Ok(pb::QueryResult { errno, held, ..Default::default() });
     }
     Ok(pb::QueryResult { errno: errno.get(), ..Default::default() })

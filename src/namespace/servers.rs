@@ -97,7 +97,8 @@ impl State<'_> {
             }
             None => cmd.node,
         };
-        let (incarnation, address) = (cmd.incarnation.clone(), cmd.address.clone());
+        let incarnation = cmd.incarnation.clone();
+        let address = cmd.address.clone();
         let observer = cmd.observer;
         let mut row = MasterRow { node, incarnation, address, observer, ..MasterRow::default() };
         if !cmd.key.is_empty() {
@@ -233,7 +234,8 @@ impl State<'_> {
 
     /// The first `most` chunks with a replica on the server.
     fn chunks_on(&mut self, id: ServerId, most: usize) -> Outcome<Vec<ChunkId>> {
-        let (from, to) = ((id, ChunkId(0)), (ServerId(id.0 + 1), ChunkId(0)));
+        let from = (id, ChunkId(0));
+        let to = (ServerId(id.0 + 1), ChunkId(0));
         let rows = self.db.first_rows::<ServerChunks>(&from, Some(&to), most)?;
         Ok(rows.into_iter().map(|((_, chunk), _)| chunk).collect())
     }

@@ -143,7 +143,8 @@ impl State<'_> {
         }
         session.ended = true;
         session.acked_seq = session.last_seq;
-        (session.first_inode, session.end_inode) = (0, 0);
+        session.first_inode = 0;
+        session.end_inode = 0;
         session.older.clear();
         Ok(self.db.put::<Sessions>(&id, &session)?)
     }
@@ -202,7 +203,8 @@ impl State<'_> {
             refuses |= result.is_some_and(|result| self.is_missing(op, &result));
             match row {
                 Some(row) => {
-                    (reply.term, reply.index) = (row.term, reply.index.max(row.index));
+                    reply.term = row.term;
+                    reply.index = reply.index.max(row.index);
                     reply.results.extend(row.result);
                 }
                 None => {
@@ -215,7 +217,8 @@ impl State<'_> {
         self.db.put::<Sessions>(&id, &session)?;
         reply.last_seq = session.last_seq;
         if reply.index == 0 {
-            (reply.term, reply.index) = (self.term.get(), self.index.get());
+            reply.term = self.term.get();
+            reply.index = self.index.get();
         }
         Ok(reply)
     }
@@ -240,7 +243,8 @@ impl State<'_> {
         failed: OpResult,
     ) -> Outcome<BatchReply> {
         mark!("session ended by an operation that was answered early");
-        let (id, last_seq) = (SessionId(session.id), session.last_seq);
+        let id = SessionId(session.id);
+        let last_seq = session.last_seq;
         self.close_session(id, session)?;
         // The leader's background work drops its pins and locks.
         self.drop_claims(id, 0)?;
@@ -349,13 +353,15 @@ impl State<'_> {
             return (first, count);
         }
         if session.end_inode > session.first_inode {
-            let (first, end) = (session.first_inode, session.end_inode);
+            let first = session.first_inode;
+            let end = session.end_inode;
             session.older.push(pb::InodeRange { first, end });
         }
         if session.older.len() >= INODE_RANGES_MAX {
             session.older.remove(0);
         }
-        (session.first_inode, session.end_inode) = (first, end);
+        session.first_inode = first;
+        session.end_inode = end;
         (first, count)
     }
 
@@ -412,7 +418,8 @@ impl State<'_> {
 
     /// The first `most` inodes that the session pins.
     fn pinned_by(&mut self, session: SessionId, most: usize) -> Outcome<Vec<InodeId>> {
-        let (from, to) = ((session, InodeId(0)), (SessionId(session.0 + 1), InodeId(0)));
+        let from = (session, InodeId(0));
+        let to = (SessionId(session.0 + 1), InodeId(0));
         let rows = self.db.first_rows::<SessionPins>(&from, Some(&to), most)?;
         Ok(rows.into_iter().map(|(key, _)| key.1).collect())
     }
@@ -421,13 +428,15 @@ impl State<'_> {
 
     /// The session's open chunks.
     pub fn chunks_of(&self, session: SessionId) -> Outcome<Vec<ChunkId>> {
-        let (from, to) = ((session, ChunkId(0)), (SessionId(session.0 + 1), ChunkId(0)));
+        let from = (session, ChunkId(0));
+        let to = (SessionId(session.0 + 1), ChunkId(0));
         let rows = self.db.range::<OpenChunks>(&from, Some(&to));
         Ok(rows.map(|row| row.map(|(key, _)| key.1)).collect::<Result<_, _>>()?)
     }
 
     fn requests_of(&self, session: SessionId) -> Outcome<Vec<u64>> {
-        let (from, to) = ((session, 0), (SessionId(session.0 + 1), 0));
+        let from = (session, 0);
+        let to = (SessionId(session.0 + 1), 0);
         let rows = self.db.range::<ChunkRequests>(&from, Some(&to));
         Ok(rows.map(|row| row.map(|(key, _)| key.1)).collect::<Result<_, _>>()?)
     }

@@ -311,14 +311,18 @@ impl<'a> State<'a> {
 
     /// Writes the inode's row at once.
     pub fn write(&mut self, inode: Inode) -> Result<(), TableError> {
-        let (scope, id, (_, row)) = (self.scope(&inode), inode.id(), inode.into_row());
+        let scope = self.scope(&inode);
+        let id = inode.id();
+        let (_, row) = inode.into_row();
         // No snapshot shows leases, pins and where an inode counts, so reading a file makes no version.
         if self.keeper(scope)? > 0
             && let Some(mut old) = self.db.get::<Stamped<Inodes>>(&id)?
         {
-            (old.row.holder, old.row.pins) = (row.holder, row.pins);
-            (old.row.summed_in, old.row.charged, old.row.trashed) =
-                (row.summed_in, row.charged, row.trashed);
+            old.row.holder = row.holder;
+            old.row.pins = row.pins;
+            old.row.summed_in = row.summed_in;
+            old.row.charged = row.charged;
+            old.row.trashed = row.trashed;
             if old.row == row {
                 return self.db.put::<Stamped<Inodes>>(&id, &old);
             }

@@ -84,7 +84,8 @@ impl Rig {
             rig.servers.push(id_of(&outcome));
         }
         let session = rig.open_session(1);
-        (rig.session, rig.next_inode) = (session.session, session.first_inode);
+        rig.session = session.session;
+        rig.next_inode = session.first_inode;
         rig
     }
 

@@ -19,9 +19,11 @@ impl State<'_> {
             Kind::KeepMs(ms) => row.keep_ms = Some(ms),
             Kind::DefaultKeepMs(ms) => row.keep_ms = row.keep_ms.or(Some(ms)),
             Kind::BackupNs(ns) => {
-                let (ns, skew_ns) = (ns.min(self.counters.time_ns), self.counters.skew_ns);
+                let ns = ns.min(self.counters.time_ns);
+                let skew_ns = self.counters.skew_ns;
                 if ns.saturating_add_signed(skew_ns.saturating_neg()) > row.backup_steady_ns() {
-                    (row.backup_ns, row.backup_skew_ns) = (ns, skew_ns);
+                    row.backup_ns = ns;
+                    row.backup_skew_ns = skew_ns;
                 }
             }
             Kind::RepairBytesPerSecond(limit) if self.has(Feature::Disks) => {
@@ -58,7 +60,8 @@ impl State<'_> {
     }
 
     fn inherit(&mut self, id: &pb::ReplicaId, server: ServerId) -> Outcome<bool> {
-        let (key, generation) = (ChunkId(id.chunk), Generation(id.r#gen));
+        let key = ChunkId(id.chunk);
+        let generation = Generation(id.r#gen);
         // The deletion of a doomed replica may be under way.
         if !self.is_sealed(key)? || self.db.contains::<Doomed>(&(server, key, generation))? {
             return Ok(false);

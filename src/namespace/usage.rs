@@ -53,7 +53,8 @@ pub(super) struct Weight {
 
 impl Inode {
     pub(super) fn weight(&self) -> Weight {
-        let (attr, row) = (&self.attr, &self.row);
+        let attr = &self.attr;
+        let row = &self.row;
         Weight {
             volume: (row.summed_in != 0 || row.charged).then_some(attr.volume),
             owner: attr.owner(),
@@ -102,7 +103,8 @@ impl State<'_> {
             return Ok(());
         }
         for (weight, sign) in [(was, -1), (now, 1)] {
-            let (own, trash) = (weight.own.times(sign), &mut self.counters.trash_bytes);
+            let own = weight.own.times(sign);
+            let trash = &mut self.counters.trash_bytes;
             *trash = trash.wrapping_add_signed(if weight.is_trash { own.bytes } else { 0 });
             if let Some(volume) = weight.volume {
                 let bytes = weight.bytes.wrapping_mul(sign).cast_unsigned();

@@ -33,10 +33,8 @@ impl State<'_> {
             _ => {}
         }
         let new = XattrRow { value: op.value.clone(), counted: self.has(Feature::Room) };
-        let (added, freed) = (
-            new.counted_bytes(&op.name),
-            old.as_ref().map_or(0, |old| old.counted_bytes(&op.name)),
-        );
+        let added = new.counted_bytes(&op.name);
+        let freed = old.as_ref().map_or(0, |old| old.counted_bytes(&op.name));
         if inode.weight().volume.is_some() {
             // Like an overwrite in place, a value that is no longer than the old one always fits.
             let had = old.as_ref().map_or(0, |old| (op.name.len() + old.value.len()) as u64);

@@ -167,7 +167,8 @@ impl Bucket {
 
     async fn describe(&self, attr: &Attr, about: About) -> Result<()> {
         self.vet_change()?;
-        let (inode, value) = (InodeId(attr.inode), about.encode_to_vec());
+        let inode = InodeId(attr.inode);
+        let value = about.encode_to_vec();
         Ok(as_gateway(self.store.client().setxattr(inode, ABOUT.as_bytes(), &value, 0)).await?)
     }
 
@@ -193,8 +194,8 @@ impl Bucket {
                 found => found?,
             };
             page.is_truncated = !found.next.is_empty();
-            (query.limit, query.from) =
-                (query.limit.saturating_sub(found.entries.len() as u32), found.next);
+            query.limit = query.limit.saturating_sub(found.entries.len() as u32);
+            query.from = found.next;
             page.entries.extend(found.entries);
         }
         Ok(page)

@@ -141,7 +141,9 @@ impl Store {
 
     /// [`Store::subdirs`], and the number of the other entries.
     async fn entries(&self, dir: InodeId) -> Result<(Vec<(String, pb::Attr)>, usize)> {
-        let (mut all, mut cookie, mut count) = (Vec::new(), 0, 0);
+        let mut all = Vec::new();
+        let mut cookie = 0;
+        let mut count = 0;
         loop {
             let (entries, is_end) =
                 as_gateway(self.client().readdir(dir, cookie, usize::MAX)).await?;
@@ -174,7 +176,8 @@ impl Store {
             ));
         }
         // Some clients make sure of a bucket before each upload, also where they may make none.
-        let (bucket, client) = (self.bucket(name, false).await?, self.client());
+        let bucket = self.bucket(name, false).await?;
+        let client = self.client();
         match bucket.head().await {
             Err(Error::NoSuchBucket) => {
                 let mode = mooseng_client::with_umask(0o777, UMASK);
@@ -216,7 +219,8 @@ impl Store {
 
     /// The bucket's directory in the snapshot that has this name, or else in the only one that has it in the letters of a bucket.
     async fn snapshot(&self, bucket: &Bucket, wanted: &str) -> Result<InodeId> {
-        let (client, dir) = (self.client(), InodeId(bucket.head().await?.0.inode));
+        let client = self.client();
+        let dir = InodeId(bucket.head().await?.0.inode);
         let listing = InodeId(as_gateway(client.lookup(dir, HISTORY_DIR.as_bytes())).await?.inode);
         if !listing.is_past() || wanted == trash::NAME {
             return Err(Error::NoSuchBucket);

@@ -27,7 +27,8 @@ impl Bucket {
             Some(path) => (ObjectAction::DeleteFolder, path),
             None => (ObjectAction::Delete, key),
         };
-        let (at, name) = (path.matches('/').count(), path.rsplit('/').next().unwrap_or(path));
+        let at = path.matches('/').count();
+        let name = path.rsplit('/').next().unwrap_or(path);
         for _ in 0..ATTEMPTS_MAX {
             let found = self.find(key).await?;
             if found.etag.is_empty() {
@@ -104,8 +105,8 @@ impl Bucket {
         let found = self.find(key).await?;
         let parent = found.dirs.iter().rev().nth(1).copied().unwrap_or(0);
         let name = key.rsplit('/').nth(1).unwrap_or_default().to_owned();
-        let (mut dirs, mut next) =
-            (Vec::from_iter(found.attr.map(|top| (parent, name, top.inode))), 0);
+        let mut dirs = Vec::from_iter(found.attr.map(|top| (parent, name, top.inode)));
+        let mut next = 0;
         while let Some((_, name, dir)) = dirs.get(next).cloned() {
             next += 1;
             match self.store.entries(InodeId(dir)).await {
@@ -137,7 +138,8 @@ impl Bucket {
 impl Store {
     /// Removes a bucket without objects, and its unfinished uploads. EBUSY if it is a volume.
     pub async fn delete_bucket(&self, name: &str) -> Result<()> {
-        let (bucket, client) = (self.bucket(name, false).await?, self.client());
+        let bucket = self.bucket(name, false).await?;
+        let client = self.client();
         bucket.vet_change()?;
         if bucket.has_objects().await? {
             return Err(Error::BucketNotEmpty);

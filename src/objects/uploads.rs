@@ -77,8 +77,8 @@ impl Bucket {
     pub async fn create_upload(&self, key: &str, about: About) -> Result<String> {
         vet_new_key(key)?;
         self.vet_change()?;
-        let (client, class) =
-            (self.store.client(), self.place_of(key).await?.dir.unwrap_or_default().class);
+        let client = self.store.client();
+        let class = self.place_of(key).await?.dir.unwrap_or_default().class;
         let id = format!("{:016x}{}", client.time_ns(), hex(&seam::rng::random_bytes(12)));
         let about =
             About { key: key.to_owned(), etag: EMPTY_ETAG.to_owned(), ..about }.encode_to_vec();
@@ -167,7 +167,8 @@ impl Bucket {
     }
 
     pub(super) async fn remove_upload(&self, id: &str) -> Result<()> {
-        let (key, parts) = (key_of(id), self.parts_of(id));
+        let key = key_of(id);
+        let parts = self.parts_of(id);
         // No part begins after this, so the loop ends.
         self.delete_any(&key, Condition::default()).await?;
         let emptied = async {
@@ -257,7 +258,9 @@ impl Bucket {
             }
         }
         upload.fill(&writer, &parts).await?;
-        let (etag, parts, key) = (joined_etag(&parts), parts.len() as u32, String::new());
+        let etag = joined_etag(&parts);
+        let parts = parts.len() as u32;
+        let key = String::new();
         writer.finish(About { etag, checksum, parts, upload: upload.id, key, ..upload.about }).await
     }
 }
@@ -299,7 +302,8 @@ impl Upload {
         source: &mut Object,
         range: Range<u64>,
     ) -> Result<Stored> {
-        let (part, mut md5) = (self.begin(number).await?, Hasher::md5());
+        let part = self.begin(number).await?;
+        let mut md5 = Hasher::md5();
         md5.update(format!("{} {range:?}", source.etag).as_bytes());
         let is_md5 = range == (0..source.attr.size) && !source.etag.contains('-');
         let etag = if is_md5 { source.etag.clone() } else { hex(&md5.finish().value) };
@@ -336,7 +340,8 @@ impl Upload {
         if !named.is_sorted_by(|one, next| one.number < next.number) {
             return Err(Error::InvalidPartOrder);
         }
-        let (mut all, mut has_more) = (Vec::<Part>::new(), true);
+        let mut all = Vec::<Part>::new();
+        let mut has_more = true;
         while has_more {
             let page;
             (page, has_more) =
@@ -361,7 +366,9 @@ impl Upload {
     /// Gives the writer the bytes of the parts. A quota counts them twice meanwhile, so where it refuses that, the parts go that the
     /// writer has already. The client must send these again if the completion fails afterwards.
     async fn fill(&self, writer: &Writer, parts: &[Part]) -> Result<()> {
-        let (mut left, mut end, mut joined) = (Vec::new(), 0, Vec::new());
+        let mut left = Vec::new();
+        let mut end = 0;
+        let mut joined = Vec::new();
         for part in parts {
             left.push((part, end));
             end += part.size;
@@ -413,7 +420,8 @@ impl Sweeper {
     /// Removes the uploads that have got no part for `age`, and returns their number. An upload must seem so old in two rounds, so
     /// that a clock which is wrong for a while removes none.
     pub async fn sweep(&mut self, store: &Store, age: Duration) -> Result<usize> {
-        let (before, mut removed) = (std::mem::take(&mut self.suspects), 0);
+        let before = std::mem::take(&mut self.suspects);
+        let mut removed = 0;
         for (name, _) in store.buckets().await? {
             let bucket = store.bucket(&name, false).await?;
             // The gateways of other exports clean up where this one may not.

@@ -59,14 +59,12 @@ impl Bucket {
             let ObjectResult { dirs, etag, .. } = *self.place_of(key).await?;
             condition.vet(&etag)?;
             // Directories that are made later pass the volume, the class, the group and the default ACL of this one on.
-            let (dir, new) = (
-                InodeId(dirs[dirs.len() - 1]),
-                NewFile {
-                    mode: with_umask(0o666, UMASK),
-                    flags: libc::O_WRONLY,
-                    ..NewFile::default()
-                },
-            );
+            let dir = InodeId(dirs[dirs.len() - 1]);
+            let new = NewFile {
+                mode: with_umask(0o666, UMASK),
+                flags: libc::O_WRONLY,
+                ..NewFile::default()
+            };
             let mut file = None;
             if !key.ends_with('/') {
                 match as_gateway(self.store.client().create_nameless(dir, new)).await {
@@ -99,7 +97,8 @@ impl Bucket {
     ) -> Result<Stored> {
         vet_new_key(key)?;
         self.vet_change()?;
-        let (found, name) = (self.place_of(key).await?, key.rsplit('/').next().unwrap_or(key));
+        let found = self.place_of(key).await?;
+        let name = key.rsplit('/').next().unwrap_or(key);
         condition.vet(&found.etag)?;
         if let Some(dir) = found.dirs.get(key.matches('/').count()).filter(|_| !name.is_empty()) {
             let op = self.described(operation(ObjectAction::Put, *dir, name), &about, &condition);
@@ -174,8 +173,10 @@ impl Writer {
             if bytes.is_empty() {
                 return Ok(());
             }
-            let (file, at) = (self.file()?, self.len);
-            let (client, handle) = (file.client(), file.handle);
+            let file = self.file()?;
+            let at = self.len;
+            let client = file.client();
+            let handle = file.handle;
             let written = if bytes.len() >= SHARED_BYTES_MIN {
                 client.write(handle, at, bytes).await
             } else if let Some(written) =
@@ -238,9 +239,11 @@ impl Writer {
     }
 
     async fn name(&mut self, about: &About) -> Result<pb::Attr> {
-        let (client, names) = (self.bucket.store.client(), Vec::from_iter(self.key.split('/')));
+        let client = self.bucket.store.client();
+        let names = Vec::from_iter(self.key.split('/'));
         while self.dirs.len() < names.len() {
-            let (at, mode) = (self.dirs.len() - 1, with_umask(0o777, UMASK));
+            let at = self.dirs.len() - 1;
+            let mode = with_umask(0o777, UMASK);
             let dir = client
                 .ensure_dir(InodeId(self.dirs[at]), names[at], mode, self.bucket.origin)
                 .await?;

@@ -95,7 +95,8 @@ fn spread(
         return Err(NoRoom { usable: pool.len(), needed });
     }
     let domains = Domains::new(candidates.iter().map(|c| (c.server, &c.labels[..])));
-    let (mut random, mut placed) = (seed, beside.to_vec());
+    let mut random = seed;
+    let mut placed = beside.to_vec();
     while placed.len() < beside.len() + wanted && !pool.is_empty() {
         let shared: Vec<usize> = pool.iter().map(|c| domains.shared(c.server, &placed)).collect();
         let least = shared.iter().min().copied().unwrap_or(0);

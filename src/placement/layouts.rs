@@ -29,7 +29,8 @@ pub fn conversion(
     is_asked: bool,
     (age, code_after): (Duration, Duration),
 ) -> Option<Conversion> {
-    let (has, later) = (chunk.layout?, class.after.and_then(|after| after.layout));
+    let has = chunk.layout?;
+    let later = class.after.and_then(|after| after.layout);
     let is_aged = class.after.is_some_and(|after| age >= Duration::from_millis(after.ms));
     let wanted @ Layout { data, parity } = if is_aged { later? } else { class.layout? };
     // A converted chunk is young, and must not go back to the class's first layout.

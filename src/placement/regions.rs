@@ -120,7 +120,8 @@ impl Regions<'_> {
         avoid: &[ServerId],
         seed: u64,
     ) -> Result<Vec<ServerId>, NoRoom> {
-        let (data, parity) = (layout.data as usize, layout.parity as usize);
+        let data = layout.data as usize;
+        let parity = layout.parity as usize;
         let on =
             |kind| choose(&self.candidates((kind, false), |_| true), data, parity, avoid, seed);
         let on_kind = on(self.wish.kind);
@@ -210,7 +211,8 @@ impl Regions<'_> {
             return None;
         }
         let others = self.shards(chunk, bad).others(moved.shard);
-        let (from, taken) = (ServerId(moved.server), servers_of(chunk.stored()));
+        let from = ServerId(moved.server);
+        let taken = servers_of(chunk.stored());
         // A shard that shares its server may leave its region, if no server there can take it.
         let target = [false, true].into_iter().find_map(|anywhere| {
             let candidates = self.candidates((kind, false), |server| {
@@ -253,7 +255,8 @@ impl Regions<'_> {
         seed: u64,
     ) -> Option<ServerId> {
         let length = Layout::try_from(&chunk.layout?).ok()?.shard_len(chunk.committed_len);
-        let (own, taken) = (ServerId(moved.server), servers_of(chunk.stored()));
+        let own = ServerId(moved.server);
+        let taken = servers_of(chunk.stored());
         if self.servers.get(&own)?.offer(own, kind, can_wait).can_take(length) {
             return Some(own);
         }

@@ -347,7 +347,8 @@ mod tests {
 
     #[test]
     fn an_open_chunk_with_fewer_copies_is_sealed_in_time() {
-        let (mut all, none) = (servers(3), BTreeSet::new());
+        let mut all = servers(3);
+        let none = BTreeSet::new();
         let mut open = chunk(1, 2);
         open.set_state(pb::ChunkState::Open);
         open.replicas.truncate(2);

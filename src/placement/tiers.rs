@@ -70,7 +70,9 @@ mod tests {
             tiers: tiers.clone(),
             ..Default::default()
         };
-        let (converts, only_moves, age) = (class(coded), class(copies), Duration::from_secs);
+        let converts = class(coded);
+        let only_moves = class(copies);
+        let age = Duration::from_secs;
         assert_eq!(Wish::of(&converts, copies, age(9)).kind, "ssd");
         assert_eq!(Wish::of(&converts, coded, age(0)).kind, "hdd");
         assert_eq!(Wish::of(&only_moves, copies, age(0)).kind, "ssd");

@@ -58,7 +58,8 @@ pub fn wall_ms() -> u64 {
 /// The median of these clocks. Of an even number it is the mean of the two in the middle.
 fn median(mut clocks: Vec<i64>) -> Option<i64> {
     clocks.sort_unstable();
-    let (low, high) = (clocks.get(clocks.len().checked_sub(1)? / 2)?, clocks[clocks.len() / 2]);
+    let low = clocks.get(clocks.len().checked_sub(1)? / 2)?;
+    let high = clocks[clocks.len() / 2];
     Some(low + (high - low) / 2)
 }
 
@@ -97,7 +98,8 @@ impl Clocks {
     /// On the leader: computes the median of the voters' clocks if a majority of these is known. A median that is
     /// near none of the clocks is ignored, for example the mean of two clocks that are an hour apart.
     pub fn update_median(&self, me: u64, voters: &[u64]) {
-        let (at, own) = (seam::now(), wall_ms().cast_signed());
+        let at = seam::now();
+        let own = wall_ms().cast_signed();
         let mut state = self.state.lock();
         let read =
             |id: &u64| if *id == me { Some(own) } else { state.peers.get(id)?.wall_ms_at(at) };
@@ -146,7 +148,8 @@ impl Clocks {
     /// The other masters whose clocks are near the median, nearest first.
     pub fn near(&self, voters: &[u64]) -> Vec<u64> {
         let Some(median) = self.median() else { return Vec::new() };
-        let (now, state) = (seam::now(), self.state.lock());
+        let now = seam::now();
+        let state = self.state.lock();
         let apart = |id: &u64| Some(state.peers.get(id)?.wall_ms_at(now)?.abs_diff(median));
         let known = voters.iter().filter_map(|id| Some((apart(id)?, *id)));
         let mut near: Vec<(u64, u64)> =

@@ -39,7 +39,8 @@ fn deference(core: &Core) -> Duration {
 
 /// Runs for the life of the node.
 pub async fn run(core: Arc<Core>) {
-    let (limits, contact) = (&core.limits, &core.peers.contact);
+    let limits = &core.limits;
+    let contact = &core.peers.contact;
     let mut waits = patience(limits);
     loop {
         let members = core.raft.metrics().borrow().membership_config.clone();
@@ -75,7 +76,8 @@ pub async fn run(core: Arc<Core>) {
 /// After a handover (invariant B3), the other followers keep their promise to the old leader. Among more than three voters
 /// the chosen master needs their votes. So it stands again when the promises end, which is before their patience does.
 async fn stand_again(core: &Core, members: &Members) {
-    let (limits, contact) = (&core.limits, &core.peers.contact);
+    let limits = &core.limits;
+    let contact = &core.peers.contact;
     let until = seam::now() + limits.election_max;
     while seam::now() < until && !core.is_leader() {
         let is_free = || contact.silence() > limits.promise();

@@ -66,7 +66,8 @@ impl Epoch {
 /// Each entry has a term of its own, so that the next start finds out what a crash has left to do.
 pub fn begin(config: &RaftConfig, wal: &mut Wal) -> Result<(), WalError> {
     let proposal = pb::Proposal { kind: Some(pb::proposal::Kind::BeginEpoch(config.epoch)) };
-    let (mut first, mut rules) = (config.epoch << EPOCH_SHIFT, Feature::Regions.since());
+    let mut first = config.epoch << EPOCH_SHIFT;
+    let mut rules = Feature::Regions.since();
     if !config.restore.is_empty() {
         let [low, high, ..] = config.incarnation.0;
         first += u64::from(u16::from_le_bytes([low, high]) / 2 + 1) << RESTORE_SHIFT;
@@ -80,7 +81,8 @@ pub fn begin(config: &RaftConfig, wal: &mut Wal) -> Result<(), WalError> {
     let payloads =
         [EntryPayload::Normal(LogCommand::new(command)), EntryPayload::Membership(members)];
     for (term, payload) in (first..).map(Term).zip(payloads) {
-        let (last, node) = (wal.last(), config.node);
+        let last = wal.last();
+        let node = config.node;
         if last.is_some_and(|last| last.term >= term) {
             continue;
         }

@@ -71,13 +71,15 @@ impl Core {
         at_least: LogIndex,
         age_max: Duration,
     ) -> Result<Duration, ProposeError> {
-        let (arrived, mut metrics) = (seam::now(), self.raft.metrics());
+        let arrived = seam::now();
+        let mut metrics = self.raft.metrics();
         // The setting says that this machine's clock may stand still.
         let age_max = if self.limits.leader_lease { age_max.min(AGE_MAX) } else { Duration::ZERO };
         self.following.want();
         let fresh = async {
             loop {
-                let (answered, applied) = (self.following.answered.notified(), self.applied());
+                let answered = self.following.answered.notified();
+                let applied = self.applied();
                 let age = self.following.age(applied, arrived);
                 if let Some(age) = age.filter(|age| *age <= age_max)
                     && !guard!(FOLLOWER_OLDER_THAN_MOUNT, applied < at_least)

@@ -53,7 +53,8 @@ impl Rounds {
     async fn next(&mut self, core: &Core) {
         self.rest = self.rest.saturating_sub(1);
         let Some(off_ms) = core.clocks.off_by().filter(|_| core.is_leader()) else {
-            (self.wrong, self.warned) = (0, false);
+            self.wrong = 0;
+            self.warned = false;
             return;
         };
         self.wrong += 1;
@@ -101,7 +102,8 @@ fn matched(core: &Core, node: u64, behind_max: u64) -> Option<LogId> {
 /// Asks one of the masters `near` the median, which must have the whole log, to stand for election. Until that master
 /// leads or the attempt fails, this node adds no entries to the log.
 async fn hand_over(core: &Core, near: &[u64]) {
-    let (pause, poll) = (core.limits.election_min, core.limits.heartbeat / 10);
+    let pause = core.limits.election_min;
+    let poll = core.limits.heartbeat / 10;
     let term = core.term();
     // With all slots taken no entry is in flight, and proposals wait.
     let slots = tokio::time::timeout(pause, core.slots.acquire_many(IN_FLIGHT_MAX)).await;

@@ -185,7 +185,9 @@ pub fn prepare_after(
     limits: &Limits,
     last: pb::RaftLogId,
 ) -> Result<(), WalError> {
-    let (term, node, index) = (Term(last.term), NodeId(last.node), LogIndex(last.index));
+    let term = Term(last.term);
+    let node = NodeId(last.node);
+    let index = LogIndex(last.index);
     let mut wal = Wal::open(disk.clone(), limits)?;
     wal.purge(mooseng_wal::LogId { term, node, index })?;
     wal.sync()?;
@@ -211,8 +213,8 @@ impl RaftNode {
         if config.began_epoch {
             epoch::begin(&config, &mut wal)?;
         }
-        let (machine, observe) =
-            (Namespace::new(db, config.limits.clone()), config.observe.clone());
+        let machine = Namespace::new(db, config.limits.clone());
+        let observe = config.observe.clone();
         let (shared, checkpointed) =
             Shared::new(machine, checkpoint.as_ref(), &config.limits, observe, work)
                 .map_err(StartError::Identity)?;
@@ -388,7 +390,8 @@ impl RaftNode {
 
     /// Whether the masters' clock has jumped so lately that it may still be wrong.
     pub fn doubts_clock(&self) -> bool {
-        let (time, doubt) = (self.core.time(), self.core.limits.clock_doubt);
+        let time = self.core.time();
+        let doubt = self.core.limits.clock_doubt;
         let since = Duration::from_nanos(time.steady_ns().saturating_sub(time.jumped_ns));
         time.jumped_ns > 0 && since < doubt
     }
@@ -543,7 +546,8 @@ async fn check_membership(
     config: &RaftConfig,
     raft: &openraft::Raft<types::Types>,
 ) -> Result<(), StartError> {
-    let (node, incarnation) = (config.node.0, config.incarnation);
+    let node = config.node.0;
+    let incarnation = config.incarnation;
     // openraft's metrics show no members until its core runs, so the core is asked.
     let asked = raft.with_raft_state(move |state| {
         let members = state.membership_state.effective();

@@ -81,7 +81,8 @@ impl Log {
             queried: None,
             inline_until: Mono::default(),
         };
-        let (state, patience) = (Arc::new(Mutex::new(state)), limits.heartbeat);
+        let state = Arc::new(Mutex::new(state));
+        let patience = limits.heartbeat;
         Log { state, sync_turn: Arc::default(), patience, checkpointed, steps_down: false }
     }
 
@@ -106,7 +107,8 @@ impl Log {
         let Some(file) = self.state().wal.begin_sync()? else { return Ok(()) };
         mark!("raft: log synced by another thread");
         let synced = seam::blocking_briefly(self.patience, move || file.sync_data()).await;
-        let (mut state, now) = (self.state(), seam::now());
+        let mut state = self.state();
+        let now = seam::now();
         if state.queried < Some(began) && now.since(began) < SHORT_SYNC {
             state.inline_until = now + INLINE_FOR;
         }
@@ -213,7 +215,8 @@ impl State {
         let mut bytes = 0;
         if from < recent_from {
             mark!("raft: log entries read from disk");
-            let (from, to) = (LogIndex(from + 1), LogIndex(to.min(recent_from).saturating_add(1)));
+            let from = LogIndex(from + 1);
+            let to = LogIndex(to.min(recent_from).saturating_add(1));
             for entry in self.wal.read(from, to, bytes_max).map_err(|e| e.to_string())? {
                 bytes += entry.payload.len();
                 let log_id = id_from_wal(entry.id);
@@ -309,7 +312,8 @@ impl RaftLogStorage<Types> for Log {
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError<u64>> {
         let state = self.state();
-        let (committed, last) = (state.wal.committed(), state.wal.last());
+        let committed = state.wal.committed();
+        let last = state.wal.last();
         // After the installation of a snapshot the committed position may lie beyond the log.
         let known = committed.filter(|id| last.is_some_and(|last| id.index <= last.index));
         Ok(known.map(id_from_wal))

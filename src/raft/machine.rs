@@ -178,9 +178,11 @@ impl Shared {
 
     fn observe(&self, inner: &Inner, what: Taken<'_>) {
         if let (Some(observe), Some(last)) = (&self.observe, &inner.last) {
-            let (term, index) = (Term(last.leader_id.term), LogIndex(last.index + 1));
+            let term = Term(last.leader_id.term);
+            let index = LogIndex(last.index + 1);
             let leader = NodeId(last.leader_id.node_id);
-            let (hash, tables) = (inner.machine.db().hash(), inner.machine.db().levels());
+            let hash = inner.machine.db().hash();
+            let tables = inner.machine.db().levels();
             let since = LogIndex(inner.members.log_id().map_or(0, |id| id.index + 1));
             observe(&Applied { term, leader, index, hash, tables, members_since: since, what });
         }
@@ -227,7 +229,8 @@ impl Shared {
     fn begin(&self) -> Option<Begun> {
         let pressed = self.pressed.swap(false, Ordering::Relaxed);
         let mut inner = self.lock();
-        let (last, members) = (inner.last?, inner.members.clone());
+        let last = inner.last?;
+        let members = inner.members.clone();
         // `begin_checkpoint` sets the state hash.
         let meta = checkpoint_meta(&last, &members, 0);
         let checkpoint = inner.machine.db_mut().begin_checkpoint(meta, pressed)?;

@@ -119,7 +119,8 @@ impl Peers {
         payload: Vec<Bytes>,
         ttl: Duration,
     ) -> Result<pb::RaftAppendReply, CallError> {
-        let (sent, vote) = (seam::now(), vote_from_pb(&request.vote).map_err(CallError::NotSent)?);
+        let sent = seam::now();
+        let vote = vote_from_pb(&request.vote).map_err(CallError::NotSent)?;
         if self.reach.is_silent(vote.leader_id.term) {
             return Err(CallError::NotSent("this master lets another one lead".to_owned()));
         }
@@ -327,7 +328,9 @@ impl Link {
                 && request.heads.starts_with(&begun.heads)
         };
         if self.appending.as_ref().is_none_or(|(begun, _)| !same(begun)) {
-            let (peers, target, master) = (self.peers.clone(), self.target, self.master.clone());
+            let peers = self.peers.clone();
+            let target = self.target;
+            let master = self.master.clone();
             let piece = peers.piece(target, &master.address);
             let (request, payload) = shortened(request, payload, piece);
             let begun = request.clone();
@@ -344,7 +347,8 @@ impl Link {
         self.appending = None;
         let mut reply = result.map_err(|error| CallError::Lost(error.to_string()))??;
         if part.is_some() && reply.result() == Appended::Success {
-            (reply.result, reply.matched) = (Appended::Partial.into(), part);
+            reply.result = Appended::Partial.into();
+            reply.matched = part;
         }
         Ok(reply)
     }
@@ -358,7 +362,8 @@ impl Link {
         confirmed: &tokio::sync::watch::Sender<u64>,
         is_worth: impl Fn() -> bool,
     ) -> Result<pb::RaftSnapshotReply, CallError> {
-        let (mut retries, mut repeating) = (0, None);
+        let mut retries = 0;
+        let mut repeating = None;
         let mut backoff = Backoff::constant(self.peers.limits.heartbeat);
         loop {
             let payload = if piece.is_empty() { Vec::new() } else { vec![piece.clone()] };
@@ -419,8 +424,12 @@ impl Link {
             epoch: self.peers.epoch.own,
         };
         let confirmed = &tokio::sync::watch::Sender::new(0);
-        let (mut after, mut received, mut sent) = (Some(Vec::new()), 0, FuturesOrdered::new());
-        let (began, view, mut resumed) = (seam::now(), &view, 0);
+        let mut after = Some(Vec::new());
+        let mut received = 0;
+        let mut sent = FuturesOrdered::new();
+        let began = seam::now();
+        let view = &view;
+        let mut resumed = 0;
         loop {
             confirmed.send_replace(received);
             let link = self.peers.piece(self.target, &self.master.address);
@@ -434,7 +443,8 @@ impl Link {
             if let Some(from) = after.take_if(|_| fits) {
                 let (piece, last) = cut(view.clone(), from, bytes).await?;
                 let this = pb::RaftSnapshotRequest { done: last.is_none(), ..request.clone() };
-                (after, request.offset) = (last, request.offset + piece.len() as u64);
+                after = last;
+                request.offset = request.offset + piece.len() as u64;
                 // The leader waits for the follower as long as a new snapshot would take to come this far.
                 let until = seam::now() + seam::now().since(began);
                 let is_worth = move || seam::now() < until && !view.is_in_the_way();
@@ -455,7 +465,8 @@ impl Link {
             if (resumed + 1..received).contains(&reply.next_offset) && !reply.last_key.is_empty() {
                 mark!("raft: snapshot goes on where its follower is");
                 [request.offset, received, resumed] = [reply.next_offset; 3];
-                (after, sent) = (Some(reply.last_key.to_vec()), FuturesOrdered::new());
+                after = Some(reply.last_key.to_vec());
+                sent = FuturesOrdered::new();
             } else if reply.next_offset < received {
                 return Err(malformed(format!("expects offset {}", reply.next_offset)).into());
             }
@@ -545,7 +556,8 @@ impl RaftNetwork<Types> for Link {
             to_incarnation: self.master.incarnation.bytes(),
             epoch: self.peers.epoch.own,
         };
-        let (pool, ttl) = (&self.peers.pool, option.hard_ttl());
+        let pool = &self.peers.pool;
+        let ttl = option.hard_ttl();
         let address = pool.trust().routes().for_raft(self.target.0, &self.master.address);
         let address = address.map_err(|why| unreachable(&CallError::NotSent(why)))?;
         let call = pool.call::<calls::RaftVote>(&address, &request, Vec::new(), ttl);

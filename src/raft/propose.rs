@@ -44,7 +44,8 @@ pub async fn run(core: Arc<Core>, mut queue: mpsc::Receiver<Waiting>) {
         let slots_needed = if core.overlaps_entries() { 1 } else { IN_FLIGHT_MAX };
         let slots = core.slots.clone().acquire_many_owned(slots_needed).await;
         let mut bytes = first.proposal.encoded_len();
-        let (mut batch, mut piece) = (vec![first], None);
+        let mut batch = vec![first];
+        let mut piece = None;
         while !fault!("raft: batch cut short")
             && let Ok(waiting) = queue.try_recv()
         {

@@ -87,9 +87,11 @@ pub async fn run(core: Arc<Core>) {
             doubts.clear();
             continue;
         }
-        let (began, term) = (seam::now(), core.term());
+        let began = seam::now();
+        let term = core.term();
         let found = survey(&core).await;
-        let (now, own) = (seam::now(), core.node.0);
+        let now = seam::now();
+        let own = core.node.0;
         doubts.retain(|node, _| found.get(node) == Some(&Passing::Small));
         for (node, _) in found.iter().filter(|(_, passing)| **passing == Passing::Small) {
             let (since, is_logged) = doubts.entry(*node).or_insert((began, false));

@@ -85,7 +85,9 @@ impl Core {
     pub fn without_lease(&self, at_least: LogIndex, age_max: Duration) -> Option<(Term, Duration)> {
         let (vote, members) =
             self.leadership().filter(|_| self.limits.leader_lease && self.lease().is_none())?;
-        let (term, contact, now) = (Term(vote.leader_id.term), &self.peers.contact, seam::now());
+        let term = Term(vote.leader_id.term);
+        let contact = &self.peers.contact;
+        let now = seam::now();
         self.applied_in(term)
             .filter(|applied| *applied >= at_least.max(LogIndex(contact.announced())))?;
         // As at a follower, the age has a margin for a slow clock.
@@ -138,7 +140,8 @@ pub async fn run(core: Arc<Core>, mut queue: mpsc::Receiver<Reader>) {
 
 /// Waits until a majority has answered appends that were sent from now on; `None` if this node does not lead.
 async fn round(core: &Core) -> Option<Term> {
-    let (began, (vote, members)) = (seam::now(), core.leadership()?);
+    let began = seam::now();
+    let (vote, members) = core.leadership()?;
     for id in members.voter_ids().filter(|id| *id != core.node.0) {
         core.peers.beat(vote, id, members.membership().get_node(&id)?);
     }

@@ -257,7 +257,8 @@ impl Core {
         // The sender repeats a piece if the answer was lost. Its rows are here already.
         let is_next = receiving.id == meta.id && receiving.offset == request.offset;
         if is_next && let Some(install) = receiving.install.take() {
-            let (payload, id) = (incoming.payload.clone(), meta.id.clone());
+            let payload = incoming.payload.clone();
+            let id = meta.id.clone();
             let unsaved = self.limits.snapshot_piece_bytes as u64 * PIECES_UNSAVED_MAX;
             let pushed =
                 self.shared.work.run(move || push_rows(install, &payload, &id, unsaved)).await;
@@ -266,7 +267,8 @@ impl Core {
             receiving.offset += incoming.payload.len() as u64;
             receiving.early.clear();
             if request.done {
-                let (raft, shared) = (self.raft.clone(), self.shared.clone());
+                let raft = self.raft.clone();
+                let shared = self.shared.clone();
                 let finishing =
                     install_received(raft, shared, vote, (last, members), install, meta.state_hash);
                 receiving.finishing = Some(seam::spawn(finishing));
@@ -332,7 +334,8 @@ impl Core {
                 bytes = install.offset(),
                 "the copy of the tables goes on where it stopped"
             );
-            (receiving.id, receiving.offset) = (id.to_owned(), install.offset());
+            receiving.id = id.to_owned();
+            receiving.offset = install.offset();
             receiving.install = Some(Box::new(install));
         }
     }
@@ -410,7 +413,8 @@ impl Core {
         }
         let added = members::add(self, request.address, incarnation, peer.key(), request.observer);
         let Some(added) = added.await.map_err(refusal)? else {
-            let (errno, error) = (Errno::EEXIST.get(), "its number belongs to another key".into());
+            let errno = Errno::EEXIST.get();
+            let error = "its number belongs to another key".into();
             let reply = pb::JoinReply { errno, error, ..Default::default() };
             return Ok(Outgoing::new::<calls::Join>(&reply));
         };

@@ -36,7 +36,8 @@ impl Rehearsal {
         if !guard!(APPLY_READS_COLD_PAGES, pays || fault!("raft: needless rehearsal")) {
             return Ok(());
         }
-        let (machine, mut parts) = (shared.lock().machine.scratch(), Vec::new());
+        let machine = shared.lock().machine.scratch();
+        let mut parts = Vec::new();
         for entry in entries {
             let EntryPayload::Normal(logged) = &entry.payload else { continue };
             let all = &logged.command.proposals;

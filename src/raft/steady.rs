@@ -41,7 +41,9 @@ impl Core {
     /// The present time. A new leader goes on at the steady time of the last command, unless that was just a moment ago. So a
     /// long time without a leader does not count, because it looks like a jump.
     pub(super) fn time(&self) -> Time {
-        let (term, wall_ns, now) = (self.term(), self.clocks.stamp_ns(), seam::now());
+        let term = self.term();
+        let wall_ns = self.clocks.stamp_ns();
+        let now = seam::now();
         if !Feature::Clocks.is_in(self.shared.rules()) {
             return Time { wall_ns, ..Time::default() };
         }
@@ -70,14 +72,16 @@ impl Core {
             steady.last.skew_ns = steady.last.skew_ns.saturating_add(jump_ns);
             steady.last.jumped_ns = Time { wall_ns, ..steady.last }.steady_ns();
         }
-        (steady.last.wall_ns, steady.at) = (wall_ns, now);
+        steady.last.wall_ns = wall_ns;
+        steady.at = now;
         steady.last
     }
 
     /// The time for a command, and whether the clock was set back since the last one.
     pub(super) fn stamp(&self) -> (Time, bool) {
         let rules = self.shared.rules();
-        let (time, stamped_ns) = (self.time(), &mut self.steady.lock().stamped_ns);
+        let time = self.time();
+        let stamped_ns = &mut self.steady.lock().stamped_ns;
         let is_set_back = Feature::Clocks.is_in(rules)
             && time.wall_ns.saturating_add_signed(SET_BACK_NS) < *stamped_ns;
         let is_set_back = guard!(TIME_STAYS_AHEAD, is_set_back);

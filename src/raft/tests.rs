@@ -347,7 +347,8 @@ struct Blockade {
 fn block(work: &DiskWork) -> Arc<Blockade> {
     let blockade = Arc::new(Blockade::default());
     for _ in 0..work::JOBS_MAX {
-        let (work, blockade) = (work.clone(), blockade.clone());
+        let work = work.clone();
+        let blockade = blockade.clone();
         let wait = move || {
             blockade.running.fetch_add(1, Ordering::Relaxed);
             let waits = |_: &u32| !blockade.ended.load(Ordering::Relaxed);

@@ -112,7 +112,8 @@ pub fn entry_from_bytes(log_id: LogId, tagged: Bytes) -> Result<Entry, String> {
 }
 
 pub fn vote_to_wal(vote: &Vote) -> mooseng_wal::Vote {
-    let (term, node) = (Term(vote.leader_id.term), NodeId(vote.leader_id.node_id));
+    let term = Term(vote.leader_id.term);
+    let node = NodeId(vote.leader_id.node_id);
     mooseng_wal::Vote { term, node, committed: vote.committed }
 }
 

@@ -53,7 +53,8 @@ mod tests {
     async fn end_waits_for_work_whose_caller_was_dropped() {
         let work = DiskWork::default();
         let finished = Arc::new(AtomicBool::new(false));
-        let (works, finishes) = (work.clone(), finished.clone());
+        let works = work.clone();
+        let finishes = finished.clone();
         let (begins, begun) = tokio::sync::oneshot::channel();
         let caller = seam::spawn(async move {
             works

@@ -125,7 +125,8 @@ impl ReplicaId {
     pub(super) fn from_file_name(dir: &str, file: &str) -> Option<ReplicaId> {
         let mut parts = file.strip_suffix(DATA_ENDING)?.split('-');
         let hex = |part: Option<&str>| u64::from_str_radix(part?, 16).ok();
-        let (chunk, generation) = (hex(parts.next())?, hex(parts.next())?);
+        let chunk = hex(parts.next())?;
+        let generation = hex(parts.next())?;
         let shard = parts.next()?.parse().ok()?;
         let data_shards = parts.next()?.parse().ok()?;
         let id =

@@ -64,7 +64,8 @@ impl DiskList {
     /// Adds a disk, or gives one that is there already this kind.
     pub fn add(&mut self, disk: Uuid, path: &str, kind: &str) {
         let is_added = self.places.get(&disk).is_none_or(|place| place.is_added);
-        let (path, kind) = (path.to_owned(), kind.to_owned());
+        let path = path.to_owned();
+        let kind = kind.to_owned();
         self.removed.retain(|old| !is_same(old, &path));
         self.places.insert(disk, DiskPlace { disk: disk.bytes(), path, is_added, kind });
         self.version += 1;

@@ -228,7 +228,8 @@ impl Store {
         if found.fault != Fault::None {
             return Ok(false);
         }
-        let (end, rest) = (id.data_start() + found.length, found.goes_on(id));
+        let end = id.data_start() + found.length;
+        let rest = found.goes_on(id);
         if found.sealed {
             if rest {
                 self.disk().open(&id.path(), OpenMode::Write)?.set_len(end)?;

@@ -90,7 +90,8 @@ impl Build {
 
     /// Adds whole blocks and computes their CRCs. `holes[i]`: block `i` is a hole, whatever its bytes are.
     pub fn write(&mut self, data: &[u8], holes: &[bool]) -> Result<(), StoreError> {
-        let (id, at) = (self.id, self.length());
+        let id = self.id;
+        let at = self.length();
         // The masters have deleted the replica since the build began.
         if self.store.lock_building().get(&id) != Some(&false) {
             return Err(StoreError::NoSuchReplica(id));
@@ -122,7 +123,9 @@ impl Build {
     /// Makes the replica durable, reads it back from the disk and checks every block (invariant A7). Only then the file gets
     /// the replica's name, and that is made durable too. Returns the replica's length.
     pub fn finish(mut self) -> Result<u64, StoreError> {
-        let (store, id, length) = (self.store.clone(), self.id, self.length());
+        let store = self.store.clone();
+        let id = self.id;
+        let length = self.length();
         store.usable()?;
         let table = format::encode_crcs(&self.crcs);
         let header = format::encode_header(id, Recorded { synced: length, sealed: true });
@@ -167,7 +170,8 @@ impl Build {
 
     /// Renames the file to the replica's name, durably.
     fn publish(&mut self) -> Result<(), StoreError> {
-        let (store, id) = (&self.store, self.id);
+        let store = &self.store;
+        let id = self.id;
         // On a full disk the directory may lack a block for the name; the disk has not failed then.
         let renamed = store.disk().rename(&id.build_path(), &id.path());
         renamed.map_err(|e| store.fail("rebuild", e))?;
@@ -183,7 +187,8 @@ impl Build {
     /// Removes the finished file. Its name may be durable already, so the removal must become durable too: the next
     /// delete on this disk syncs the directory. Deletes of this replica are refused until the build has ended.
     fn unpublish(&self) -> Result<(), StoreError> {
-        let (store, id) = (&self.store, self.id);
+        let store = &self.store;
+        let id = self.id;
         let removed = store.disk().remove(&id.path());
         store.lock_unsynced().insert(id.dir());
         removed.map_err(|error| store.fence("delete", &error))

@@ -136,7 +136,9 @@ impl Claimed {
             return Err(DiskError::new(&*self.disk, "", &what, &remedy));
         }
         self.update(|new| {
-            (new.uuid, new.cluster, new.server) = (uuid.bytes(), cluster.bytes(), server.0);
+            new.uuid = uuid.bytes();
+            new.cluster = cluster.bytes();
+            new.server = server.0;
             new.adopted |= has_left && !self.fresh;
             list.fill(new);
         })
@@ -178,7 +180,8 @@ pub fn assemble_claims(
     cluster: Option<Uuid>,
     forget: &[Uuid],
 ) -> Result<Assembled, DiskError> {
-    let (mut disks, mut unusable) = (Vec::new(), Vec::new());
+    let mut disks = Vec::new();
+    let mut unusable = Vec::new();
     for claim in claims {
         match claim {
             Ok(disk) => disks.push(disk),
@@ -206,7 +209,8 @@ pub fn assemble_claims(
     list.settle(&disks, forget);
     for disk in &disks {
         let recorded = disk.update(|new| {
-            (new.cluster, new.server) = (cluster.map(|it| it.bytes()).unwrap_or_default(), server);
+            new.cluster = cluster.map(|it| it.bytes()).unwrap_or_default();
+            new.server = server;
             list.fill(new);
         });
         match recorded {
@@ -344,7 +348,8 @@ pub fn claim(disk: Arc<dyn Disk>) -> Result<Claimed, Unclaimed> {
     };
     // Punching holes rewrites the CRC table, and a full disk must be able to punch holes.
     disk.keep_blocks();
-    let (superblock, pulse) = (Mutex::new(superblock), Arc::default());
+    let superblock = Mutex::new(superblock);
+    let pulse = Arc::default();
     Ok(Claimed { disk, _lock: lock, id, superblock, fresh, pulse })
 }
 

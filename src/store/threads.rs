@@ -65,7 +65,8 @@ fn read_and_check(store: &Store, id: ReplicaId, verify: bool) -> Result<u64, Sto
     let from = rng::random_u64() % 16;
     let resident = store.read_resident(id, from * BLOCK, 8 * BLOCK)?;
     let read = resident.map_or_else(|| store.read(id, from * BLOCK, 8 * BLOCK), Ok)?;
-    let (first, blocks) = (read.offset / BLOCK, read.data.len() as u64 / BLOCK);
+    let first = read.offset / BLOCK;
+    let blocks = read.data.len() as u64 / BLOCK;
     let wanted = fill(id, first, blocks);
     let crcs = block_crcs(id.chunk, id.crc_shard(), first as u32, &wanted);
     for (i, block) in read.data.chunks(BLOCK_BYTES).enumerate() {
@@ -98,7 +99,8 @@ fn readers_beside_a_writer_see_only_right_blocks() {
     let disk: Arc<dyn Disk> = RealDisk::create(&dir).unwrap();
     let claimed = assemble(vec![disk], None, &[]).unwrap().disks.swap_remove(0);
     let store = Arc::new(Store::open(claimed, Arc::new(Limits::tiny())).unwrap());
-    let (ended, newest) = (AtomicBool::new(false), AtomicU64::new(0));
+    let ended = AtomicBool::new(false);
+    let newest = AtomicU64::new(0);
     let read = std::thread::scope(|scope| {
         let read = || read_until_end(&store, &ended, &newest);
         let readers: Vec<_> = (0..READERS).map(|_| scope.spawn(read)).collect();

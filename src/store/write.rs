@@ -183,7 +183,8 @@ impl Store {
         append: &Append,
         error: io::Error,
     ) -> StoreError {
-        let (start, length) = (append.id.data_start(), append.offset);
+        let start = append.id.data_start();
+        let length = append.offset;
         let answer = self.fail("append", error);
         if self.failed() {
             return answer;
@@ -378,7 +379,9 @@ impl Store {
 
     /// Seals a synced replica at `asked`, and cuts the rest of its file.
     fn end_at(&self, replica: &Arc<Replica>, asked: u64) -> Result<(), StoreError> {
-        let (id, now, file) = (replica.id, replica.progress(), self.file(replica)?);
+        let id = replica.id;
+        let now = replica.progress();
+        let file = self.file(replica)?;
         // The header must be durable before the cut. Otherwise a crash in between could leave a file that is shorter
         // than its header records, and the replica would count as damaged.
         let recorded = Recorded { synced: asked, sealed: true };
@@ -461,7 +464,8 @@ impl Store {
                 })
                 .map_err(|e| self.fence("header", &e))?;
             replica.update(|progress| {
-                (progress.recorded, progress.prewritten) = (now.length, 0);
+                progress.recorded = now.length;
+                progress.prewritten = 0;
             });
         }
         Ok(())

@@ -81,11 +81,13 @@ impl Queue {
         if !has_room && !self.running.is_empty() {
             return None;
         }
-        let (mut batch, mut passed) = (Vec::<Pending>::new(), BTreeSet::new());
+        let mut batch = Vec::<Pending>::new();
+        let mut passed = BTreeSet::new();
         let is_short = self.waiting.len() > 1 && fault!("store: batch cut short");
         for _ in 0..self.waiting.len() {
             let next = self.waiting.pop_front()?;
-            let (key, id) = (next.job.key(), next.job.replica());
+            let key = next.job.key();
+            let id = next.job.replica();
             let fits = match batch.first() {
                 Some(first) => first.job.key() == key && !is_short,
                 None => !self.running.contains_key(&key),
@@ -126,7 +128,8 @@ const READS_AT_ONCE: usize = 32;
 impl Writer {
     /// The queue in front of `store`.
     pub fn new(store: Arc<Store>) -> Arc<Writer> {
-        let (progress, idle) = (watch::Sender::new(0), watch::Sender::new(()));
+        let progress = watch::Sender::new(0);
+        let idle = watch::Sender::new(());
         let reads = Arc::new(Semaphore::new(READS_AT_ONCE));
         let room = Arc::new(Semaphore::new(store.limits().store_queue_bytes_max));
         Arc::new(Writer { store, queue: Mutex::default(), progress, idle, reads, room })
@@ -293,7 +296,8 @@ impl Writer {
 
     /// Carries out a batch, if `here` on the thread that read its request. Its answer is then sent from there.
     async fn carry_out(self: Arc<Writer>, batch: Vec<Pending>, here: bool) {
-        let (store, key) = (self.store.clone(), batch[0].job.key());
+        let store = self.store.clone();
+        let key = batch[0].job.key();
         let (jobs, answers): (Vec<Job>, Vec<_>) =
             batch.into_iter().map(|pending| (pending.job, pending.answer)).unzip();
         let work = move || {

@@ -126,7 +126,8 @@ impl Store {
     pub(super) fn base(self: &Arc<Store>) -> Result<Arc<Base>, TableError> {
         let txn = self.db.begin_read().map_err(|error| self.fault.error(error))?;
         let rows = txn.open_table(ROWS).map_err(|error| self.fault.error(error))?;
-        let (protector, in_the_way) = (Mutex::default(), false.into());
+        let protector = Mutex::default();
+        let in_the_way = false.into();
         Ok(Arc::new(Base { rows, protector, in_the_way, store: self.clone() }))
     }
 }

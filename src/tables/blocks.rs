@@ -97,7 +97,8 @@ impl Blocks {
     }
 
     fn over(file: Arc<dyn DiskFile>, id: u64, fault: Arc<Fault>, state: State) -> Blocks {
-        let (retired, has_readers) = (false.into(), false.into());
+        let retired = false.into();
+        let has_readers = false.into();
         Blocks {
             file,
             disk_reads: 0.into(),
@@ -238,7 +239,8 @@ impl Blocks {
             return Err(self.fault.corrupt("it has no header".to_owned()));
         }
         let mut state = self.state.lock();
-        let (blocks, least) = (state.crcs.len() as u64, State::least_blocks(payload));
+        let blocks = state.crcs.len() as u64;
+        let least = State::least_blocks(payload);
         if place == Place::Root && blocks < least {
             let detail = format!("cut to {blocks} blocks of {least}");
             return Err(self.fault.corrupt(detail));
@@ -256,7 +258,8 @@ impl Blocks {
 
     /// Reads blocks from `first` on and checks them. Reads the blocks of each group at once.
     fn read_blocks(&self, first: u64, out: &mut [u8]) -> io::Result<()> {
-        let (mut block, mut rest) = (first, out);
+        let mut block = first;
+        let mut rest = out;
         while !rest.is_empty() {
             let run = (run_of(block) * BLOCK).min(rest.len() as u64);
             let (now, later) = rest.split_at_mut(run as usize);
@@ -264,7 +267,8 @@ impl Blocks {
                 self.fault.note(self.file.read_exact_at(block_offset(block), now))?;
                 self.verify(block, now)?;
             }
-            (block, rest) = (block + run / BLOCK, later);
+            block = block + run / BLOCK;
+            rest = later;
         }
         Ok(())
     }
@@ -287,7 +291,8 @@ impl Blocks {
         let crcs = data.chunks(BLOCK_BYTES).zip(first..);
         let crcs: Vec<u32> = crcs.map(|(data, block)| block_crc(self.id, block, data)).collect();
         self.state.lock().set_crcs(first, &crcs);
-        let (mut block, mut rest) = (first, data);
+        let mut block = first;
+        let mut rest = data;
         while !rest.is_empty() {
             let run = (run_of(block) * BLOCK).min(rest.len() as u64);
             let (now, later) = rest.split_at(run as usize);
@@ -296,7 +301,8 @@ impl Blocks {
             {
                 self.state.lock().set_aside(block, now);
             }
-            (block, rest) = (block + run / BLOCK, later);
+            block = block + run / BLOCK;
+            rest = later;
         }
         Ok(())
     }

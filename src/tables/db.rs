@@ -193,11 +193,15 @@ impl Db {
             mark!("checkpoint waits for space");
             return None;
         }
-        (meta.state_hash, meta.rows, meta.row_bytes) = (self.view.hash, self.rows, self.row_bytes);
+        meta.state_hash = self.view.hash;
+        meta.rows = self.rows;
+        meta.row_bytes = self.row_bytes;
         let frozen = Arc::new(std::mem::take(&mut self.view.overlay));
         self.view.frozen = Some(frozen.clone());
         self.overlay_bytes = 0;
-        let (epoch, store, base) = (self.epoch, self.store.clone(), self.view.base.clone());
+        let epoch = self.epoch;
+        let store = self.store.clone();
+        let base = self.view.base.clone();
         Some(Checkpoint { files, epoch, store, base, frozen, meta })
     }
 
@@ -263,8 +267,10 @@ impl Db {
     fn show(&mut self, shown: Option<(Arc<Store>, Arc<Base>)>, meta: &pb::CheckpointMeta) {
         let (store, base) = shown.unzip();
         self.view = View::new(base, meta.state_hash);
-        (self.store, self.overlay_bytes) = (store, 0);
-        (self.rows, self.row_bytes) = (meta.rows, meta.row_bytes);
+        self.store = store;
+        self.overlay_bytes = 0;
+        self.rows = meta.rows;
+        self.row_bytes = meta.row_bytes;
     }
 
     /// Disk space of the table file, bytes; 0 without one.
@@ -289,7 +295,8 @@ impl Db {
 
     /// Sets the row of the key in the buffer to the row in the buffer. `is_new` means that the key has no row.
     fn put_raw(&mut self, is_new: bool) -> Result<(), TableError> {
-        let (key, row) = (&*self.key, &*self.row);
+        let key = &*self.key;
+        let row = &*self.row;
         if let Some((start, end)) = self.view.gaps.get(&key[0])
             && (start.as_slice()..end.as_slice()).contains(&key)
         {

@@ -48,7 +48,8 @@ fn key(rng: &mut Dice, names: usize) -> (InodeId, Bytes) {
 
 /// Compares a random range and a random row.
 fn compare(view: &View, model: &Model, rng: &mut Dice) {
-    let (from, to) = (key(rng, 60), key(rng, 60));
+    let from = key(rng, 60);
+    let to = key(rng, 60);
     let rows: Vec<_> = view.range::<Names>(&from, Some(&to)).map(|row| row.unwrap()).collect();
     let expected = if from < to { model.range(from..to.clone()).collect() } else { Vec::new() };
     assert!(rows.iter().map(|(key, row)| (key, row)).eq(expected));
@@ -88,13 +89,14 @@ impl History {
         let names = 60;
         match self.rng.below(40) {
             0..16 => {
-                let (key, row) =
-                    (key(&mut self.rng, names), dentry(self.rng.below(1 << 31) as u64));
+                let key = key(&mut self.rng, names);
+                let row = dentry(self.rng.below(1 << 31) as u64);
                 self.db.put::<Names>(&key, &row).unwrap();
                 self.model.insert(key, row);
             }
             16..19 => {
-                let (from, most) = (key(&mut self.rng, names), self.rng.below(3));
+                let from = key(&mut self.rng, names);
+                let most = self.rng.below(3);
                 let rows = self.db.first_rows::<Names>(&from, None, most).unwrap();
                 let expected = self.model.range(from..).take(most);
                 assert!(rows.iter().map(|(key, row)| (key, row)).eq(expected));
@@ -181,7 +183,8 @@ fn rows_can_be_changed_and_read_while_another_thread_writes_a_checkpoint() {
     let (_scratch, disk) = Scratch::new("threads");
     let limits = Limits { table_slack_bytes: 1 << 20, ..Limits::tiny() };
     let (mut db, _) = Db::open(disk.clone(), "tables.redb", &limits).unwrap();
-    let (mut model, mut rng) = (Model::new(), Dice(3));
+    let mut model = Model::new();
+    let mut rng = Dice(3);
     let change = |db: &mut Db, rng: &mut Dice, model: &mut Model, value| {
         let key = key(rng, 4000);
         if rng.below(3) == 0 {
@@ -216,7 +219,8 @@ fn filled(name: &str, rows: u64) -> (Scratch, Arc<RealDisk>, Model) {
     let mut rng = Dice(rows);
     for round in 0..3 {
         for _ in 0..rows {
-            let (key, row) = (key(&mut rng, 1000), dentry(round));
+            let key = key(&mut rng, 1000);
+            let row = dentry(round);
             db.put::<Names>(&key, &row).unwrap();
             model.insert(key, row);
         }
@@ -240,7 +244,8 @@ fn a_damaged_block_is_refused_or_has_no_effect() {
     let (_scratch, disk, model) = filled("rot", 1500);
     let path = format!("{}/tables.redb", disk.describe());
     let good = std::fs::read(&path).unwrap();
-    let (mut refused, mut without_effect) = (0, 0);
+    let mut refused = 0;
+    let mut without_effect = 0;
     let mut rng = Dice(1);
     for block in 0..good.len() / 4096 {
         let mut bad = good.clone();
@@ -299,7 +304,8 @@ fn a_block_from_another_place_in_the_file_is_refused() {
     let mut refused = 0;
     for block in (3..blocks - 1).step_by(3) {
         let mut bad = good.clone();
-        let (to, from) = (block * 4096, (block + 1) * 4096);
+        let to = block * 4096;
+        let from = (block + 1) * 4096;
         bad.copy_within(from..from + 4096, to);
         std::fs::write(&path, &bad).unwrap();
         match read_all(&disk) {

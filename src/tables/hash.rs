@@ -45,7 +45,8 @@ mod tests {
 
     #[test]
     fn the_hash_depends_on_every_bit_and_on_the_lengths_of_key_and_row() {
-        let (key, row) = (vec![0u8; 19], vec![0u8; 45]);
+        let key = vec![0u8; 19];
+        let row = vec![0u8; 45];
         let mut seen = BTreeSet::from([row_hash(&key, &row)]);
         for bit in 0..(key.len() + row.len()) * 8 {
             let mut bytes = [key.clone(), row.clone()].concat();

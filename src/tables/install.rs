@@ -66,13 +66,15 @@ impl Install {
             .meta()
             .ok()
             .filter(|meta| !id.is_empty() && meta.unfinished == id)?;
-        let (fill, last) = (Some(store.fill().ok()?), meta.last_key.to_vec());
+        let fill = Some(store.fill().ok()?);
+        let last = meta.last_key.to_vec();
         Some(Install { fill, file: Some((store, lock)), last, meta, ..Install::default() })
     }
 
     /// Makes the rows so far durable as a part of the snapshot `id`. Blocks.
     pub fn save(&mut self, id: &str) -> Result<(), TableError> {
-        (self.meta.unfinished, self.meta.last_key) = (id.to_owned(), self.last.clone().into());
+        self.meta.unfinished = id.to_owned();
+        self.meta.last_key = self.last.clone().into();
         self.write_rows(&self.meta.clone())?;
         let go_on = |(store, lock): &(Arc<Store>, InstallLock)| {
             lock.sync_name().and_then(|()| store.fill())
@@ -124,7 +126,8 @@ impl Install {
         if meta.state_hash != self.meta.state_hash {
             return Err(TableError::Snapshot("its rows do not match its state hash"));
         }
-        (meta.rows, meta.row_bytes) = (self.meta.rows, self.meta.row_bytes);
+        meta.rows = self.meta.rows;
+        meta.row_bytes = self.meta.row_bytes;
         self.write_rows(&meta)?;
         let level = self.batch.into_iter().map(|(key, row)| (key, Slot::Fresh(row))).collect();
         Ok(Received { file: self.file, level, meta })

@@ -105,7 +105,8 @@ pub(super) fn blocks_in(file_bytes: u64) -> u64 {
     let Some(body) = file_bytes.checked_sub(GROUPS) else {
         return 0;
     };
-    let (full, rest) = (body / GROUP_BYTES, body % GROUP_BYTES / BLOCK);
+    let full = body / GROUP_BYTES;
+    let rest = body % GROUP_BYTES / BLOCK;
     1 + full * GROUP_BLOCKS + rest.saturating_sub(2)
 }
 

@@ -13,7 +13,8 @@ impl View {
         bytes: usize,
     ) -> Result<(Bytes, Option<Vec<u8>>), TableError> {
         let from = if after.is_empty() { Vec::new() } else { [after, &[0]].concat() };
-        let (mut rows, mut out) = (self.rows_from(&from), BytesMut::new());
+        let mut rows = self.rows_from(&from);
+        let mut out = BytesMut::new();
         while let Some((key, row)) = rows.next_raw()? {
             out.put_u32_le(u32::try_from(key.len()).expect("a key is bounded"));
             out.put_u32_le(u32::try_from(row.len()).expect("a row is bounded"));

@@ -68,7 +68,8 @@ fn rows_can_be_read_listed_and_deleted_and_the_hash_tells_which_rows_there_are()
 
 #[test]
 fn an_inserted_row_is_the_same_as_one_that_was_put() {
-    let (mut one, mut two) = (Db::memory(), Db::memory());
+    let mut one = Db::memory();
+    let mut two = Db::memory();
     one.put::<Inodes>(&InodeId(3), &pb::RefRow { len: 7, ..Default::default() }).unwrap();
     two.insert::<Inodes>(&InodeId(3), &pb::RefRow { len: 7, ..Default::default() }).unwrap();
     assert_eq!((one.hash(), one.overlay_bytes()), (two.hash(), two.overlay_bytes()));

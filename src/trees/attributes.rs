@@ -44,7 +44,8 @@ fn access(xattrs: &Xattrs, found: &Stat) -> io::Result<Acl> {
 
 /// Whether the first inode lets a user do more than the second one does.
 pub(super) fn is_more_open((one, was): Found, (other, is): Found) -> io::Result<bool> {
-    let (wider, narrower) = (access(&xattrs(one)?, was)?, access(&xattrs(other)?, is)?);
+    let wider = access(&xattrs(one)?, was)?;
+    let narrower = access(&xattrs(other)?, is)?;
     let lets_owner_in = ![0, is.uid].contains(&was.uid) && (was.mode >> 6) & 5 & !is.mode != 0;
     Ok(wider.gives_more(was.gid, (&narrower, is.gid))
         || is.mode & !was.mode & STICKY != 0
@@ -80,7 +81,8 @@ fn chown(target: &Path, found: &Stat) -> io::Result<(bool, bool)> {
 /// Gives `target` the owner, extended attributes, mode and times of the source. A new owner clears setuid and capabilities,
 /// so it comes first. As with `cp -a`, a user who may not give files away owns the copies.
 pub(super) fn copy((source, found): Found, target: &Path) -> io::Result<()> {
-    let (mut wanted, mut mode) = (xattrs(source)?, found.mode & 0o7777);
+    let mut wanted = xattrs(source)?;
+    let mut mode = found.mode & 0o7777;
     let (has_owner, has_group) = chown(target, found)?;
     if !(has_owner && has_group) {
         // The setgid bit of a directory only hands its group down.

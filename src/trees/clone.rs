@@ -17,7 +17,8 @@ pub fn tree(source: &Path, target: &Path) -> io::Result<Report> {
     let (report, has_stopped) = copy::run(vec![(top(source)?, top(new)?)], &Job::default());
     let error = if has_stopped { report.errors().next_back() } else { report.errors().next() };
     let failure = error.map(|(at, error)| {
-        let (at, to) = (super::paths::moved(at, target, source), target.display());
+        let at = super::paths::moved(at, target, source);
+        let to = target.display();
         let rest = match has_stopped {
             _ if stat(target).is_err() => format!("{to} was not made"),
             true => format!("remove {to} before you try again"),
@@ -35,7 +36,9 @@ fn named(path: &Path, error: io::Error) -> io::Error {
 /// Refuses paths between which no clone is possible. Returns the source's attributes.
 fn vet(source: &Path, target: &Path) -> io::Result<Stat> {
     let found = stat(source).map_err(|error| named(source, error))?;
-    let (from, to, dir) = (source.display(), target.display(), directory_of(target));
+    let from = source.display();
+    let to = target.display();
+    let dir = directory_of(target);
     if present(target).is_ok_and(|it| it.is_some()) {
         return Err(io::Error::other(format!("{to} exists; name a path that does not")));
     }

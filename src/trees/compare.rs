@@ -40,7 +40,8 @@ pub(super) fn is_equal((one, was): Found, (other, is): Found) -> io::Result<bool
 
 /// Skips the holes that both files have.
 fn has_same_bytes(one: &Path, other: &Path, size: u64) -> io::Result<bool> {
-    let (files, mut at) = ([open(one)?, open(other)?], 0);
+    let files = [open(one)?, open(other)?];
+    let mut at = 0;
     while at < size {
         if size > PIECE {
             at = files[0]

@@ -159,7 +159,8 @@ impl<'a> Copier<'a> {
     }
 
     fn at_once(&mut self, pairs: &[Pair], is_new: bool) {
-        let (job, device) = (self.job, self.device);
+        let job = self.job;
+        let device = self.device;
         let work = move |part: &[Pair]| {
             let mut copier = Copier::new(job, device);
             part.iter().for_each(|pair| copier.attempt(&pair.1, |it| it.one(pair, is_new, false)));
@@ -272,7 +273,8 @@ impl<'a> Copier<'a> {
         self.report.names += u64::from(old.is_none());
         let pairs =
             entries.iter().map(|(name, entry)| (source.join(entry), target.join(name))).collect();
-        let (is_new, found) = (old.is_none(), found.clone());
+        let is_new = old.is_none();
+        let found = found.clone();
         self.steps.push(Step::Finish(Box::new(Dir {
             source,
             target,
@@ -340,7 +342,8 @@ impl<'a> Copier<'a> {
 
     /// Whether the target's file can stay: it equals the source, and is a hard link of the same names so far.
     fn keeps(&mut self, source: Found, target: Found) -> bool {
-        let (found, old) = (source.1, target.1);
+        let found = source.1;
+        let old = target.1;
         if let Some(first) = self.linked.get(&version(found)) {
             return first.stat().is_ok_and(|first| first.ino == old.ino)
                 && (!self.job.is_dry || self.kept.contains(&old.ino));
@@ -370,7 +373,8 @@ impl<'a> Copier<'a> {
 
     /// Puts a copy of the source in the target's place. If the caller may write the file but not its directory, only the content changes.
     fn replace(&mut self, source: Found, (target, old): (&Place, &Stat)) -> io::Result<()> {
-        let (found, before) = (source.1, (self.report.names, self.report.bytes));
+        let found = source.1;
+        let before = (self.report.names, self.report.bytes);
         let opens =
             !found.is_symlink() && is_more_open(source, (&target.reach()?, old)).unwrap_or(false);
         let new = target.with_file_name(format!("{UNFINISHED}-{}", found.ino as u32));

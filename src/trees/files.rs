@@ -43,7 +43,9 @@ pub(super) fn overwrite(source: Found, target: &Path) -> io::Result<u64> {
 /// Gives an empty file the bytes and holes of another one. Returns the number of these bytes.
 fn content(from: &dyn OpenFile, to: Box<dyn OpenFile>) -> io::Result<u64> {
     let found = from.stat()?;
-    let (size, mut at, mut bytes) = (found.size, 0, 0);
+    let size = found.size;
+    let mut at = 0;
+    let mut bytes = 0;
     // Each search is a request to the mount. A clone keeps holes anyway, and a copy fills only those below a block.
     let is_dense = found.blocks * 512 >= size;
     while at < size {

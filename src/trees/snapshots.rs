@@ -80,7 +80,8 @@ fn find(top: PathBuf, rest: &Path) -> io::Result<Option<Entered>> {
 /// Where the snapshot has what was at this path. The outermost directory comes first, because those below it may have been
 /// made anew or renamed since.
 fn then(path: &Path, snapshot: &str) -> io::Result<Entered> {
-    let (dirs, shown) = (dirs_on_mount(path)?, path.display());
+    let dirs = dirs_on_mount(path)?;
+    let shown = path.display();
     let mut why = format!(
         "has no snapshot {snapshot}, and that is no past time such as 2h, 'yesterday 14:00' or '2026-12-24 10:00 +0100'"
     );
@@ -124,7 +125,8 @@ pub fn undo(typed: &Path, snapshot: &str, asked: Asked) -> io::Result<Report> {
         found => Ok(found.unwrap_or(None).filter(Stat::is_file)),
     };
     for side in file(source)?.and(path.file_name()).into_iter().flat_map(journals::sides_of) {
-        let (was, is) = (source.with_file_name(&side), path.with_file_name(&side));
+        let was = source.with_file_name(&side);
+        let is = path.with_file_name(&side);
         match file(&was)? {
             Some(_) => pairs.push((from.with_file_name(&side), to.with_file_name(&side))),
             None => newer.extend(file(&is)?.map(|found| (is, found.dev))),
@@ -165,7 +167,8 @@ pub fn diff(
     let now = system().real(path);
     let then = |word| then(&now, &snapshot_at(&now, word)?);
     let tops = [then(from)?, to.map_or(Ok(Entered::plain(now.clone())), then)?];
-    let (mut left, mut failures) = (vec![(path.to_owned(), tops, [true; 2])], Vec::new());
+    let mut left = vec![(path.to_owned(), tops, [true; 2])];
+    let mut failures = Vec::new();
     while let Some((shown, both, listed)) = left.pop() {
         // A snapshot that is deleted meanwhile seems to lack every name, so only its listings say which ones it lacks.
         let found = |nth: usize| match &both[nth].path {
@@ -197,7 +200,8 @@ fn compare(
 ) -> io::Result<Option<[BTreeSet<OsString>; 2]>> {
     match (found(0)?, found(1)?) {
         (Some(was), Some(is)) if was.dev == is.dev => {
-            let (old, new) = (short(old)?, short(new)?);
+            let old = short(old)?;
+            let new = short(new)?;
             if !is_equal((&old, &was), (&new, &is))? {
                 changed(Change::Changed);
             }

@@ -48,14 +48,17 @@ fn origin(entry: &Path) -> Option<PathBuf> {
 /// Whether the present file has taken the name by the rename that removed this version, and has not changed since. A rename
 /// gives both files one ctime. That of the version rises if a program goes on to use it.
 fn is_successor(present: &Stat, (version, removed_ns): (&Stat, u64)) -> bool {
-    let (is, was) = (present.ctime_ns, version.ctime_ns);
+    let is = present.ctime_ns;
+    let was = version.ctime_ns;
     is == was || is <= was.min(removed_ns.cast_signed())
 }
 
 /// Plans the undo of a path, to this version or else to its last one.
 fn make_plan(plan: &mut Plan, path: &Path, named: Option<Removed>) -> io::Result<()> {
-    let (is, name) = (present(path)?, path.file_name().unwrap_or_default());
-    let (is_dir, is_named) = (is.as_ref().is_some_and(Stat::is_dir), named.is_some());
+    let is = present(path)?;
+    let name = path.file_name().unwrap_or_default();
+    let is_dir = is.as_ref().is_some_and(Stat::is_dir);
+    let is_named = named.is_some();
     let around =
         match named.as_ref().map_or_else(|| plan.removed_from(directory_of(path)), Removed::beside)
         {
@@ -81,13 +84,14 @@ fn make_plan(plan: &mut Plan, path: &Path, named: Option<Removed>) -> io::Result
     if last.is_dir {
         return Err(io::Error::other("it was a directory and is none now; move it away"));
     }
-    let (version, at) = (short(&last.entry)?, short(path)?);
+    let version = short(&last.entry)?;
+    let at = short(path)?;
     if is_equal((&version, &was), (&at, &is)).unwrap_or(false) {
         return Ok(());
     }
     if !is_named && !is_successor(&is, (&was, last.time_ns)) {
-        let (version, date) =
-            (last.shown().display().to_string(), super::date(last.time_ns.cast_signed()));
+        let version = last.shown().display().to_string();
+        let date = super::date(last.time_ns.cast_signed());
         return Err(io::Error::other(format!(
             "it has changed since its last version went into the trash at {date}; to replace it anyway, undo {version}"
         )));

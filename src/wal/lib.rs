@@ -269,7 +269,8 @@ impl Wal {
     }
 
     fn write_vote_file(&mut self) -> Result<(), WalError> {
-        let (vote, segment) = (self.vote.unwrap_or_default(), self.segments.generation());
+        let vote = self.vote.unwrap_or_default();
+        let segment = self.segments.generation();
         let written = self.vote_file.write(&vote, segment).and_then(|()| self.vote_file.sync());
         self.stats.fsyncs += 1;
         written.map_err(|e| self.fence(&VoteFile::path(), "write the vote to", &e))?;

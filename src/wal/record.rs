@@ -215,7 +215,8 @@ const _: () = assert!(HEADER_BYTES + HEAD_BYTES <= SECTOR_BYTES);
 impl Head {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(HEAD_BYTES);
-        let (first, previous) = (self.first_generation, self.previous_generation);
+        let first = self.first_generation;
+        let previous = self.previous_generation;
         for number in [first, previous, self.previous_sequence, self.file_bytes] {
             out.extend_from_slice(&number.to_le_bytes());
         }

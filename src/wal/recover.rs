@@ -226,7 +226,8 @@ fn empty(
             "the log existed, but no segment has a readable head",
         ));
     }
-    let (generation_seen, sequence_seen) = (seen.generation, seen.sequence);
+    let generation_seen = seen.generation;
+    let sequence_seen = seen.sequence;
     Ok(Recovered { free_slots, generation_seen, sequence_seen, vote_file, ..Recovered::default() })
 }
 
@@ -344,7 +345,8 @@ fn chain(
         if next.generation() <= first_generation {
             break;
         }
-        let (generation, sequence) = (next.head.previous_generation, next.head.previous_sequence);
+        let generation = next.head.previous_generation;
+        let sequence = next.head.previous_sequence;
         let Some(mut segment) = segments.remove(&generation) else {
             let why = format!("the segment before it (generation {generation}) is missing");
             return Err(corrupt(disk, &slot_path(next.slot), 0, &why));
@@ -441,7 +443,8 @@ fn replay_item(head: &Head, item: &Item, out: &mut Recovered) -> bool {
 /// False if the whole directory must be read again, because a record of another kind or a damaged record follows.
 pub fn follow(log: &mut Recovered, segment: &[u8]) -> bool {
     let Some((&generation, _)) = log.live.last_key_value() else { return false };
-    let (kind, sequence) = (Kind::Mark, log.last_sequence);
+    let kind = Kind::Mark;
+    let sequence = log.last_sequence;
     let mut last = Header { kind, generation, sequence, durable: 0, index: 0 };
     while let Some((at, next)) = next_record(segment, log.end as usize, &last) {
         let plain =
@@ -450,7 +453,8 @@ pub fn follow(log: &mut Recovered, segment: &[u8]) -> bool {
             return false;
         }
         last = next.header;
-        (log.last_sequence, log.end) = (last.sequence, next.end() as u64);
+        log.last_sequence = last.sequence;
+        log.end = next.end() as u64;
     }
     let mut beyond = Seen::default();
     look_beyond(segment, log.end as usize, &mut beyond);

@@ -345,7 +345,8 @@ fn a_record_in_the_data_of_a_client_does_not_count() {
     wal.sync().expect("synced");
     let payload_at = wal.offset + (record::HEADER_BYTES + record::ENTRY_PREFIX_BYTES) as u64;
     let number = 1 << 50;
-    let (kind, index) = (Kind::Mark, 0);
+    let kind = Kind::Mark;
+    let index = 0;
     let header = Header { kind, generation: 7, sequence: number, durable: number, index };
     let mut payload = Vec::new();
     record::encode(&mut payload, payload_at, &header, &[]);

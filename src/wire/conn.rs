@@ -381,7 +381,8 @@ impl Waiting<'_> {
     /// A ping tells which, because its pong queues behind every reply that is ready. The peer may have read the request
     /// only just before the ping. So the handler gets as much time again as the pong took, and a second ping decides.
     async fn while_replies_move(&mut self, patience: Duration) -> Option<Answer> {
-        let (conn, ping) = (self.conn, self.id | ASKS_FOR_REPLY);
+        let conn = self.conn;
+        let ping = self.id | ASKS_FOR_REPLY;
         let left = || rest(conn.calls.lock().receiving_at, patience);
         let mut handler_time = Duration::ZERO;
         for _ in 0..2 {
@@ -389,7 +390,8 @@ impl Waiting<'_> {
             if let Some(answer) = self.within(handler_time).await {
                 return Some(answer);
             }
-            let (asked, mut pong) = (seam::now(), conn.expect(ping).ok()?);
+            let asked = seam::now();
+            let mut pong = conn.expect(ping).ok()?;
             self.asked = true;
             conn.signal(Kind::Ping, ping);
             mark!("call goes on because replies move");
@@ -519,7 +521,8 @@ impl Task {
                 Poll::Ready(Ok(0)) => "closed by the peer".to_owned(),
                 Poll::Ready(Ok(bytes)) => {
                     self.conn.alive();
-                    (self.pinged, arrived) = (None, arrived + bytes);
+                    self.pinged = None;
+                    arrived = arrived + bytes;
                     self.frames()?;
                     continue;
                 }

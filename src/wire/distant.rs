@@ -96,7 +96,8 @@ impl Distant {
         while self.packets.back().is_none_or(|(_, last)| len(last) > 0) {
             let Poll::Ready(packet) = self.poll_sent(cx) else { return };
             let Some(mut time) = hook::through_ports(peer, own, len(&packet)) else {
-                (self.dropped, self.pause) = (Some(packet), after(SENT_AGAIN_AFTER));
+                self.dropped = Some(packet);
+                self.pause = after(SENT_AGAIN_AFTER);
                 continue;
             };
             self.pause = after(time.saturating_sub(QUEUE_TIME_MAX));

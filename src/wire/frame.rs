@@ -155,7 +155,8 @@ impl Header {
         if version != VERSION {
             return Err(FrameError::Version(version));
         }
-        let (kind, flags) = (raw.get_u8(), raw.get_u8());
+        let kind = raw.get_u8();
+        let flags = raw.get_u8();
         let header = Header {
             // The true kind follows below, when the CRC has proved that the header is intact.
             kind: Kind::Request,
@@ -416,7 +417,8 @@ impl Decoder {
             header.check(self.limits)?;
             self.buffer.advance(HEADER_BYTES);
             let room = |len: usize| BytesMut::with_capacity(len.min(FIRST_RESERVE_BYTES));
-            let (body, payload) = (room(header.body_len), BytesMut::new());
+            let body = room(header.body_len);
+            let payload = BytesMut::new();
             self.partial = Some(Partial { header, body, payload, granted: false });
         }
         let Some(partial) = &mut self.partial else { return Ok(None) };

@@ -170,7 +170,8 @@ impl PatientClock {
         deadline: Duration,
         mut work: F,
     ) -> Option<F::Output> {
-        let (mut left, mut behind) = (deadline, self.0.lock().behind);
+        let mut left = deadline;
+        let mut behind = self.0.lock().behind;
         while !left.is_zero() {
             if let Ok(done) = tokio::time::timeout(left, &mut work).await {
                 return Some(done);
@@ -223,7 +224,8 @@ mod tests {
 
     #[test]
     fn the_wait_behind_other_transfers_is_no_longer_route() {
-        let (pace, mut now) = (Pace::new(Arc::default()), Mono(0));
+        let pace = Pace::new(Arc::default());
+        let mut now = Mono(0);
         pace.passed_at(now, Direction::In, 0, Duration::from_millis(1));
         for _ in 0..10 {
             now = now + Duration::from_millis(33);

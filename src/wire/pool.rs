@@ -275,7 +275,8 @@ impl Pool {
         address: &str,
         deadline: Duration,
     ) -> Result<(Bytes, mooseng_core::pb::VouchReply), CallError> {
-        let (method, body) = (calls::Vouch::METHOD, frame::body_buffer(0));
+        let method = calls::Vouch::METHOD;
+        let body = frame::body_buffer(0);
         let (frame, conn) = self.exchange((address, 0), method, body, Vec::new(), deadline).await?;
         let reply = Message::decode(&frame.body[..]);
         Ok((
@@ -286,7 +287,8 @@ impl Pool {
 
     /// Keeps a call from a peer that has not proved to be a master or chunkserver of this cluster (invariant H1).
     fn check_callee(&self, peer: &Peer, method: u16) -> Result<(), CallError> {
-        let (proof, address) = (peer.proof.as_ref(), &peer.address);
+        let proof = peer.proof.as_ref();
+        let address = &peer.address;
         let pings_server = method == PING && peer.identity.role == Role::Chunkserver;
         let is_known = if calls::is_for_chunkserver(method) || pings_server {
             self.trust.is_server(proof, peer.identity.node)
@@ -313,7 +315,8 @@ impl Pool {
         payload: Vec<Bytes>,
         deadline: Duration,
     ) -> Result<(Frame, Arc<Conn>), CallError> {
-        let (most, body) = (frame::FrameLimits::REQUESTS, buffer.len() - frame::HEADER_BYTES);
+        let most = frame::FrameLimits::REQUESTS;
+        let body = buffer.len() - frame::HEADER_BYTES;
         check_lengths(most, body, &payload).map_err(CallError::NotSent)?;
         let until = seam::now() + deadline;
         let payload_len: usize = payload.iter().map(Bytes::len).sum();
@@ -335,7 +338,8 @@ impl Pool {
         let permit = tokio::time::timeout(seam::now().until(until), conn.permit()).await;
         let permit =
             permit.map_err(|_| CallError::NotSent(format!("too many calls to {address}")))?;
-        let (sent, kind) = (seam::now(), if method == PING { Kind::Ping } else { Kind::Request });
+        let sent = seam::now();
+        let kind = if method == PING { Kind::Ping } else { Kind::Request };
         let remaining = sent.until(until);
         let head = Head {
             method,
@@ -397,7 +401,8 @@ impl Pool {
 
     fn begin(self: &Arc<Pool>, address: &str, bulk: bool) -> Begun {
         let mut state = self.state();
-        let (identity, generation) = (state.identity, state.generation);
+        let identity = state.identity;
+        let generation = state.generation;
         if !state.peers.contains_key(address) {
             state.make_room(self.limits.connections_max);
         }

@@ -196,7 +196,8 @@ impl Serving {
             return true;
         }
         if let Receiving::Nothing = self.receiving {
-            let (memory, bytes) = (self.shared.receiving.clone(), bytes as u32);
+            let memory = self.shared.receiving.clone();
+            let bytes = bytes as u32;
             self.receiving = Receiving::Waiting(Box::pin(async move {
                 memory.acquire_many_owned(bytes).await.expect("never closed")
             }));
@@ -408,11 +409,13 @@ impl Serving {
 
     /// Starts the request's handler and polls it once.
     fn start(&mut self, frame: Frame, memory: Memory, cx: &mut Context<'_>) -> Result<(), String> {
-        let (id, method) = (frame.id, frame.method);
+        let id = frame.id;
+        let method = frame.method;
         if id == 0 {
             return Err("request without an id".into());
         }
-        let (head, began) = (Head { method, ..Head::bare(Kind::Reply, id) }, seam::now());
+        let head = Head { method, ..Head::bare(Kind::Reply, id) };
+        let began = seam::now();
         if calls::name(method).is_none() {
             return self.reply(head, Err(Refusal::not_served(method)));
         }

@@ -184,7 +184,8 @@ async fn serve(
 ) {
     let _ = stream.set_nodelay(true);
     let mut decoder = hello::decoder();
-    let (me, trust) = (shared.identity(), shared.handler.trust());
+    let me = shared.identity();
+    let trust = shared.handler.trust();
     let greeting = async {
         let mut link = transport::accept(stream, &trust, &shared.limits).await?;
         let greeter = Greeter {

@@ -41,8 +41,8 @@ impl Masters {
     pub(crate) async fn create_access_key(&self, export: &str) -> Result<NewAccessKey, Fail> {
         let pb::Owner { uid, gid } =
             self.find_export(export).await?.row.grant.unwrap_or_default().owner(0, 0);
-        let (id, secret) =
-            (format!("MK{}", hex(&random_bytes(9)).to_uppercase()), hex(&random_bytes(20)));
+        let id = format!("MK{}", hex(&random_bytes(9)).to_uppercase());
+        let secret = hex(&random_bytes(20));
         let key = pb::AccessKeyRow { id, secret, export: export.to_owned(), created_ns: 0 };
         self.access(Kind::AddAccessKey(key.clone())).await?;
         Ok(NewAccessKey {

@@ -123,7 +123,8 @@ impl Login {
         });
         let mut keeper = self.keeper(Admission { announce, ..usual }).map_err(Fail::new)?;
         keeper.enter(CONNECT).await.map_err(Fail::new)?;
-        (self.keeper, self.is_named) = (Some(keeper), true);
+        self.keeper = Some(keeper);
+        self.is_named = true;
         Ok(())
     }
 
@@ -137,7 +138,8 @@ impl Login {
             // `mooseng status` must also work while no majority of the masters answers.
             let _ = keeper.step().await;
         }
-        let (own, stream) = (keeper.pool().trust().credential(), dial(grpc).await?);
+        let own = keeper.pool().trust().credential();
+        let stream = dial(grpc).await?;
         let may_be_clear =
             !self.is_named && (tls::is_one_machine(&stream) || !own.roster().enforced);
         match tokio::time::timeout(CONNECT, tls::connect(stream, &own, tls::GRPC)).await? {
@@ -154,7 +156,8 @@ impl Login {
 
     /// Asks the master for its certificate, to find this user's credential for its cluster.
     async fn look_for_credential(&mut self, grpc: &str, master: Option<&str>) -> io::Result<()> {
-        let (stream, unknown) = (dial(grpc).await?, Credential::draw(NodeRole::Tool));
+        let stream = dial(grpc).await?;
+        let unknown = Credential::draw(NodeRole::Tool);
         let master = master.filter(|_| !tls::is_one_machine(&stream));
         let shown =
             tokio::time::timeout(CONNECT, tls::connect(stream, &unknown, tls::GRPC)).await?;
@@ -175,7 +178,8 @@ async fn dial(address: &str) -> io::Result<TcpStream> {
 
 /// What the service at this address proves about itself.
 async fn identify(address: &str) -> Option<Proof> {
-    let (stream, unknown) = (dial(address).await.ok()?, Credential::draw(NodeRole::Tool));
+    let stream = dial(address).await.ok()?;
+    let unknown = Credential::draw(NodeRole::Tool);
     let shake = tokio::time::timeout(CONNECT, tls::connect(stream, &unknown, tls::GRPC));
     Some(shake.await.ok()?.ok()?.1)
 }

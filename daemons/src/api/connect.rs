@@ -282,7 +282,9 @@ impl Masters {
                 backoff.wait().await;
             }
             // What a master has said explains more than the silence of a later one.
-            let (mut said, mut refusal, mut has_shown) = (None, None, false);
+            let mut said = None;
+            let mut refusal = None;
+            let mut has_shown = false;
             let own = login.own_master.clone().map(|grpc| Service { master: None, grpc });
             for Service { grpc, master } in own.iter().chain(&self.services) {
                 let failed = |reason: &str, answered| {

@@ -179,10 +179,8 @@ impl Masters {
         name: &str,
         place: &Place,
     ) -> Result<NewCredential, Fail> {
-        let (new, export) = (
-            Credential::draw(NodeRole::Client),
-            pb::ExportRow { name: name.to_owned(), ..Default::default() },
-        );
+        let new = Credential::draw(NodeRole::Client);
+        let export = pb::ExportRow { name: name.to_owned(), ..Default::default() };
         let request = pb::CreateExportRequest {
             export: Some(export),
             public_key: new.public_key(),

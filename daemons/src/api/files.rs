@@ -81,7 +81,8 @@ impl Target {
 
 impl From<&pb::FileInfoReply> for FileInfo {
     fn from(info: &pb::FileInfoReply) -> FileInfo {
-        let (attr, left_out) = (info.attr.unwrap_or_default(), left_out(info));
+        let attr = info.attr.unwrap_or_default();
+        let left_out = left_out(info);
         FileInfo {
             inode: attr.inode,
             kind: attr.kind().as_str_name(),

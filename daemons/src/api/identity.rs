@@ -130,7 +130,9 @@ impl Masters {
             Some(export) => Some(Export::new(&export, &self.list_access().await?.volumes)),
             None => None,
         };
-        let (role, name, key) = (party.role(), name(&party), short(&party.key));
+        let role = party.role();
+        let name = name(&party);
+        let key = short(&party.key);
         Ok(Waiting { role, name, address: party.address, export, key, request })
     }
 

@@ -54,7 +54,8 @@ impl Mount {
 impl From<pb::MountStatus> for Mount {
     fn from(mount: pb::MountStatus) -> Mount {
         // A mount that works calls at least every 5 s, so the last rate of a more silent one is not its present one.
-        let (report, is_heard) = (mount.report.as_ref(), mount.silent_ms <= 6_000);
+        let report = mount.report.as_ref();
+        let is_heard = mount.silent_ms <= 6_000;
         Mount {
             mount: mount.session,
             locked_files: mount.locked_files,
@@ -204,7 +205,8 @@ impl Masters {
                 pb::EventKind::Ended => "ended",
             };
             let problem = row.problem.unwrap_or_default();
-            let (time, severity) = (row.time_ns / 1_000_000_000, severity_name(problem.severity()));
+            let time = row.time_ns / 1_000_000_000;
+            let severity = severity_name(problem.severity());
             Event {
                 time,
                 kind,
@@ -235,7 +237,8 @@ impl Masters {
             let request = pb::AtRiskRequest { without: without.to_vec(), spare };
             self.call(request, method!(list_at_risk))
         };
-        let (lost, mut bare) = (list(0).await?, list(1).await?);
+        let lost = list(0).await?;
+        let mut bare = list(1).await?;
         let known: BTreeSet<_> = lost.unreadable.iter().collect();
         bare.unreadable.retain(|path| !known.contains(path));
         let complete = lost.complete && bare.complete;

@@ -89,7 +89,8 @@ pub(crate) struct Problem {
 impl Problem {
     /// A problem that no master can report.
     fn own(check: &str, severity: pb::Severity, text: String, remedy: &str) -> Problem {
-        let (check, remedy) = (check.to_owned(), remedy.to_owned());
+        let check = check.to_owned();
+        let remedy = remedy.to_owned();
         Problem { check, severity: severity_name(severity), subject: String::new(), text, remedy }
     }
 
@@ -230,7 +231,8 @@ impl From<pb::StatusReply> for Status {
             };
             (region.name, behind)
         };
-        let (verdict, problems) = (reply.verdict(), problems(&reply));
+        let verdict = reply.verdict();
+        let problems = problems(&reply);
         let is_old = verdict == pb::Severity::Unspecified;
         let mut mounts: Vec<Mount> = reply.mounts.into_iter().map(Mount::from).collect();
         mounts.sort_by_key(|mount| std::cmp::Reverse(mount.weight()));

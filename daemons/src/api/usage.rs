@@ -127,10 +127,8 @@ impl Target {
 
     /// The same for a user or group in that volume.
     pub(crate) async fn owner_quota(&self, limit: pb::OwnerLimit) -> Result<Quota, Fail> {
-        let (owner, shown) = (
-            limit.bytes.or(limit.inodes).map(|_| limit),
-            Vec::from_iter(Some(limit.who).filter(|who| *who != Who::ANY_USER.0)),
-        );
+        let owner = limit.bytes.or(limit.inodes).map(|_| limit);
+        let shown = Vec::from_iter(Some(limit.who).filter(|who| *who != Who::ANY_USER.0));
         if owner.is_none()
             && let Some(Answer::Quota(mut quota)) = self.ask_about_volume(mooseng_client::QUOTA)?
         {

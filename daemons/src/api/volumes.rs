@@ -29,7 +29,8 @@ pub(crate) struct Details {
 
 impl From<VolumeInfo> for Details {
     fn from(info: VolumeInfo) -> Details {
-        let (row, used) = (info.row.unwrap_or_default(), info.used.unwrap_or_default());
+        let row = info.row.unwrap_or_default();
+        let used = info.used.unwrap_or_default();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let source = |it: &pb::Descent| match (text(&it.path), text(&it.name)) {
             (path, name) if name.is_empty() => format!("/{path}"),

@@ -36,7 +36,8 @@ fn open_cached(path: &Path, bytes: u64) -> io::Result<File> {
 }
 
 fn take_turns(file: &File, bytes: u64, turns: usize) -> io::Result<()> {
-    let (written, mut read) = (noise(7, BLOCK), [0; BLOCK]);
+    let written = noise(7, BLOCK);
+    let mut read = [0; BLOCK];
     let offsets = stream::offsets(bytes, 5).take(turns * (1 + READS));
     offsets.enumerate().try_for_each(|(number, offset)| match number % (1 + READS) {
         0 => file.write_all_at(&written, offset),

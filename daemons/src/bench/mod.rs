@@ -204,16 +204,20 @@ pub(crate) fn run(json: bool, args: &BenchArgs) -> Result<(), Fail> {
 /// Runs all rounds. Also returns how often a workload on two mounts has failed. The others go on after that, because a
 /// filesystem may lack what one of them needs, such as locks.
 fn measure(args: &BenchArgs, shows_progress: bool) -> Result<(Report, usize), Fail> {
-    let (sizes, workloads, places) = (args.sizes(), args.workloads()?, args.places()?);
+    let sizes = args.sizes();
+    let workloads = args.workloads()?;
+    let places = args.places()?;
     let needs_tree = workloads.contains(&Workload::SourceTree);
     let tree = needs_tree.then(|| SourceTree::new(sizes.tree_files)).transpose()?;
-    let (mut report, mut failures) = (Report::new(&places, sizes), 0);
+    let mut report = Report::new(&places, sizes);
+    let mut failures = 0;
     for round in 0..sizes.rounds {
         for workload in workloads.iter().filter(|one| round.is_multiple_of(one.every())) {
             // If there are several directories, they take turns in being measured first.
             for turn in 0..places.len() {
                 let index = (turn + round / workload.every()) % places.len();
-                let (place, name) = (&places[index], workload.name());
+                let place = &places[index];
+                let name = workload.name();
                 if shows_progress {
                     eprintln!("round {} of {}: {name}, {}", round + 1, sizes.rounds, place.name);
                 }

@@ -78,7 +78,8 @@ impl Report {
 
     pub(super) fn as_json(&self) -> Value {
         let place = |line: &Line, place: usize| {
-            let (values, errors) = (&line.values[place], line.errors(place));
+            let values = &line.values[place];
+            let errors = line.errors(place);
             let spread = Spread::of(values);
             let mut value = json!({
                 "dir": self.places[place],
@@ -209,7 +210,8 @@ impl Spread {
     fn of(values: &[f64]) -> Option<Spread> {
         let mut sorted = values.to_vec();
         sorted.sort_by(f64::total_cmp);
-        let (min, max) = (*sorted.first()?, *sorted.last()?);
+        let min = *sorted.first()?;
+        let max = *sorted.last()?;
         let middle = sorted.len() / 2;
         let median = match sorted.len() % 2 {
             1 => sorted[middle],
@@ -242,7 +244,8 @@ mod tests {
 
     #[test]
     fn errors_of_a_single_round_show() {
-        let (values, attempts) = (vec![vec![0.0, 2.0, 0.0], vec![0.0]], vec![300, 100]);
+        let values = vec![vec![0.0, 2.0, 0.0], vec![0.0]];
+        let attempts = vec![300, 100];
         let line = Line { metric: metric("stat", "stale"), values, attempts };
         assert_eq!(line.row(), ["stat", "stale", "2 of 300", "0 of 100", "-"]);
     }

@@ -136,7 +136,8 @@ pub(super) async fn chunkserver(common: &Common, command: ChunkserverCommand) ->
             }
         }
         ChunkserverCommand::AddDisk { server, dir, kind } => {
-            let (masters, server) = (common.connect()?, number(&server, 's')?);
+            let masters = common.connect()?;
+            let server = number(&server, 's')?;
             let changed = masters.add_disk(server, &dir, kind.unwrap_or_default()).await?;
             let kind = masters.disk(server, &dir).await.ok().and_then(|disk| disk.kind);
             let kind =
@@ -193,7 +194,8 @@ async fn maintain(common: &Common, words: &[String], time: &str) -> Result<(), F
     let bad = || {
         Fail::usage(format!("--for `{time}` is no time: name one with a unit, such as 30m or 2h"))
     };
-    let (for_ms, masters) = (crate::units::time_ms(time).ok_or_else(bad)?, common.connect()?);
+    let for_ms = crate::units::time_ms(time).ok_or_else(bad)?;
+    let masters = common.connect()?;
     let servers = masters.status().await?.select(words)?;
     let names = servers.iter().map(|server| format!("s{server}")).collect::<Vec<_>>().join(", ");
     let done = masters.maintain(servers, for_ms).await?;

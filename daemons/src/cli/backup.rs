@@ -177,8 +177,10 @@ pub(super) fn open(file: &Path) -> Result<Backup, Fail> {
 
 /// What a backup holds, for people.
 pub(super) fn describe(head: &pb::BackupHead) -> String {
-    let (date, (hour, minute, second)) = (backup::time(head).date(), backup::time(head).as_hms());
-    let (cluster, inodes) = (backup::cluster_text(head), head.inodes);
+    let date = backup::time(head).date();
+    let (hour, minute, second) = backup::time(head).as_hms();
+    let cluster = backup::cluster_text(head);
+    let inodes = head.inodes;
     format!("cluster {cluster} at {date} {hour:02}:{minute:02}:{second:02} UTC, {inodes} inodes")
 }
 

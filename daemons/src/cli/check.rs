@@ -16,7 +16,8 @@ pub(super) async fn run(common: &Common, file: Option<&Path>) -> Result<(), Fail
     let no_room = |error| Fail::new(format!("no temporary directory: {error}; set TMPDIR"));
     let scratch = tempfile::Builder::new().prefix("mooseng-check-").tempdir().map_err(no_room)?;
     // The directory has the cluster's keys, and may be large.
-    let (mut stop, dir) = (crate::signals::Stop::catch()?, scratch.path());
+    let mut stop = crate::signals::Stop::catch()?;
+    let dir = scratch.path();
     tokio::select! {
         signal = stop.wait() => {
             drop(scratch.close());
@@ -35,8 +36,9 @@ async fn check(common: &Common, file: Option<&Path>, dir: std::path::PathBuf) ->
             (backup::fetch(&masters, &dir).await?.0, Some(masters))
         }
     };
-    let (found, disk, limits) =
-        (backup::open(&file)?, nodes::open(&dir)?, nodes::limits(&common.load()?)?);
+    let found = backup::open(&file)?;
+    let disk = nodes::open(&dir)?;
+    let limits = nodes::limits(&common.load()?)?;
     let head = found.head.clone();
     let violations = mooseng_core::seam::blocking(move || -> Result<_, BackupError> {
         let (mut db, _) = Db::open(disk, mooseng_raft::TABLES, &limits)?;

@@ -62,10 +62,11 @@ pub(super) async fn run(common: &Common, command: ClassCommand) -> Result<(), Fa
     match command {
         ClassCommand::Create { name, layout, home, survive, copy, after, on, strict } => {
             let is_given = home.is_some() || survive.is_some() || !copy.is_empty();
-            let (home, survive_region) =
-                (home.unwrap_or_default(), survive.is_some_and(|loss| loss == "region"));
+            let home = home.unwrap_or_default();
+            let survive_region = survive.is_some_and(|loss| loss == "region");
             let policy = is_given.then_some(pb::Policy { home, survive_region, copies: copy });
-            let (first, named) = (parse_layout(&layout)?, kinds(&on, &after, std::env::args())?);
+            let first = parse_layout(&layout)?;
+            let named = kinds(&on, &after, std::env::args())?;
             let masters = common.connect()?;
             let old = masters.list_classes().await?.into_iter().find(|class| class.name == name);
             let tiers = tiers(named, strict, old.as_ref(), ends_aging(&after));
@@ -118,10 +119,12 @@ pub(super) async fn run(common: &Common, command: ClassCommand) -> Result<(), Fa
 /// The class of a path, and how its bytes are stored if that differs.
 fn describe(path: &Path, found: &ClassOfPath) -> String {
     let mark = if found.inherited { " (the cluster's default)" } else { "" };
-    let (Class { name, data, parity, .. }, policy) = (&found.class, policy_text(&found.class));
+    let Class { name, data, parity, .. } = &found.class;
+    let policy = policy_text(&found.class);
     let mut text = format!("{}: {name} {data}+{parity}{mark}{policy}", path.display());
     for way in &found.stored {
-        let (width, size) = ((way.data + way.parity) as usize, out::size(way.bytes));
+        let width = (way.data + way.parity) as usize;
+        let size = out::size(way.bytes);
         let later = found.class.after.as_ref().map(|after| (after.data, after.parity));
         let is_wanted = [Some((*data, *parity)), later].contains(&Some((way.data, way.parity)));
         if !is_wanted || way.alive < width {

@@ -160,9 +160,11 @@ fn note_copies(name: &str, copies: &[ExportCopy], verb: &str) {
 }
 
 async fn create(common: &Common, args: CreateArgs) -> Result<(), Fail> {
-    let (name, mut rights) = (args.name, args.rights.parse()?);
+    let name = args.name;
+    let mut rights = args.rights.parse()?;
     if args.manage {
-        (rights.manage, rights.root) = (Some(true), Some(true));
+        rights.manage = Some(true);
+        rights.root = Some(true);
     }
     let file = args.out.unwrap_or_else(|| format!("{}.credential", name.replace('/', "_")).into());
     let place = (!args.open).then(|| new_file(&file)).transpose()?;

@@ -30,7 +30,8 @@ pub(super) async fn info(common: &Common, path: &Path) -> Result<(), Fail> {
         out::table(&header, info.extents.iter().map(|extent| extent_row(&info, extent)));
     }
     if !info.extents_complete {
-        let (shown, bytes) = (info.extents.len(), info.bytes_left_out);
+        let shown = info.extents.len();
+        let bytes = info.bytes_left_out;
         say!("");
         say!(
             "only the first {shown} extents are shown; the others have {} of the file",
@@ -68,7 +69,8 @@ pub(super) async fn at_risk(common: &Common, without: &[String]) -> Result<(), F
     {
         paths.iter().for_each(|path| say!("{state}  {}", out::path(path)));
     }
-    let (lost, bare) = (files.unreadable.len(), files.no_redundancy.len());
+    let lost = files.unreadable.len();
+    let bare = files.no_redundancy.len();
     let verb = if gone.is_empty() { "are" } else { "would be" };
     let more = if files.complete { "" } else { "; the list is not complete, so there may be more" };
     say!("{lost} files {verb} unreadable, and {bare} more {verb} without redundancy{more}");

@@ -12,7 +12,8 @@ pub(super) fn write(dir: &Path) -> Result<(), Fail> {
         crate::chunkserver::Cli::command(),
         crate::mount::Cli::command(),
     ];
-    let (pages, completions) = (dir.join("man"), dir.join("completions"));
+    let pages = dir.join("man");
+    let completions = dir.join("completions");
     let write = |mut program: Command| {
         [&pages, &completions].into_iter().try_for_each(std::fs::create_dir_all)?;
         let name = program.get_name().to_owned();

@@ -52,7 +52,8 @@ pub(super) async fn mounts(common: &Common, args: MountsArgs) -> Result<(), Fail
 
 /// On a terminal this runs until it is interrupted, and otherwise prints once.
 pub(super) async fn top(common: &Common) -> Result<(), Fail> {
-    let (masters, repeats) = (common.connect()?, std::io::stdout().is_terminal() && !common.json);
+    let masters = common.connect()?;
+    let repeats = std::io::stdout().is_terminal() && !common.json;
     loop {
         let mounts = masters.list_mounts().await?;
         if common.json {
@@ -146,7 +147,8 @@ pub(super) async fn locks(common: &Common, path: &Path) -> Result<(), Fail> {
 
 /// The kernel asks for the directory's attributes first, for which the mount may need the masters.
 fn counters(path: &Path) -> Result<Value, Fail> {
-    let ((sender, answer), own) = (std::sync::mpsc::channel(), path.to_owned());
+    let (sender, answer) = std::sync::mpsc::channel();
+    let own = path.to_owned();
     std::thread::spawn(move || sender.send(crate::api::stats_of_mount(&own)));
     answer.recv_timeout(ANSWERED_WITHIN).unwrap_or_else(|_| {
         Err(Fail::new(format!(
@@ -168,7 +170,8 @@ pub(super) fn stats(common: &Common, path: &Path) -> Result<(), Fail> {
     for (part, title) in [("client", "COUNTER"), ("requests", "REQUEST OF THE KERNEL")] {
         let number = |all: &Value, name: &str| all[part][name].as_i64().unwrap_or(0);
         let row = |name: &String| {
-            let (old, new) = (number(&before, name), number(&after, name));
+            let old = number(&before, name);
+            let new = number(&after, name);
             vec![name.clone(), new.to_string(), format!("{:+}", new - old)]
         };
         out::table(
@@ -203,7 +206,8 @@ pub(super) fn warm(common: &Common, paths: &[std::path::PathBuf]) -> Result<(), 
         )));
     }
     if let Some(it) = all.iter().find(|it| it.dropped > 0) {
-        let (path, size) = (out::plain(&it.path), out::size(it.dropped));
+        let path = out::plain(&it.path);
+        let size = out::size(it.dropped);
         return Err(Fail::new(format!(
             "the cache has not stored {size} of {path}: free space on its disk, or see the mount's log"
         )));

@@ -57,7 +57,8 @@ async fn restore(common: &Common, file: &Path, args: &RestoreArgs) -> Result<(),
     let Some(dir) = args.data.clone().or(config.node.data_dir.clone()) else {
         return Err(Fail::usage("no data directory: use --data DIR, or set data_dir in [node]"));
     };
-    let (limits, found) = (nodes::limits(&config)?, backup::open(file)?);
+    let limits = nodes::limits(&config)?;
+    let found = backup::open(file)?;
     let revoke = args.revoke.iter().map(|key| key.trim().to_lowercase()).collect();
     let plan = RestorePlan { cluster: config.cluster_id()?, epoch: args.epoch, revoke };
     let failed = |error| match error {
@@ -67,9 +68,12 @@ async fn restore(common: &Common, file: &Path, args: &RestoreArgs) -> Result<(),
     mooseng_master::vet_restore(&found, &plan, &limits).await.map_err(failed)?;
     let done =
         mooseng_master::restore(&found, &nodes::create(&dir)?, &plan, &limits).map_err(failed)?;
-    let (keys, dir) = (Key::list(done.parties), dir.to_string_lossy());
+    let keys = Key::list(done.parties);
+    let dir = dir.to_string_lossy();
     if common.json {
-        let (backup, epoch, survivor) = (backup::about(&found.head), done.epoch, done.survivor);
+        let backup = backup::about(&found.head);
+        let epoch = done.epoch;
+        let survivor = done.survivor;
         out::json(
             &json!({ "backup": backup, "data": dir, "epoch": epoch, "survivor": survivor, "keys": keys }),
         );
@@ -98,9 +102,11 @@ async fn restore(common: &Common, file: &Path, args: &RestoreArgs) -> Result<(),
 
 async fn finish(common: &Common, lost: &[String], yes: bool) -> Result<(), Fail> {
     let lost = lost.iter().map(|name| admin::number(name.trim(), 's'));
-    let (lost, masters) = (lost.collect::<Result<Vec<_>, _>>()?, common.connect()?);
+    let lost = lost.collect::<Result<Vec<_>, _>>()?;
+    let masters = common.connect()?;
     let reply = masters.finish_restore(&lost, yes).await?;
-    let (files, unknown) = (reply.files.unwrap_or_default(), reply.unknown_bytes);
+    let files = reply.files.unwrap_or_default();
+    let unknown = reply.unknown_bytes;
     if common.json {
         let Unreadable { unreadable, complete } = files.into();
         out::json(

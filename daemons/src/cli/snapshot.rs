@@ -62,8 +62,8 @@ pub(super) async fn run(common: &Common, command: SnapshotCommand) -> Result<(),
                 shown(at(mooseng_core::seam::wall_ns().into())).replace(' ', "T").replace(':', ".")
                     + "Z"
             };
-            let (name, nonce) =
-                (name.unwrap_or_else(now).into(), mooseng_core::seam::rng::random_u64() | 1);
+            let name = name.unwrap_or_else(now).into();
+            let nonce = mooseng_core::seam::rng::random_u64() | 1;
             (dir, Some(Kind::Take(pb::SnapshotRow { name, nonce, ..Default::default() })))
         }
         SnapshotCommand::List { dir } => (dir, None),
@@ -73,7 +73,8 @@ pub(super) async fn run(common: &Common, command: SnapshotCommand) -> Result<(),
         }
     };
     let found = common.locator().resolve_volume(&dir)?.snapshots(kind.clone()).await?;
-    let (volume, text) = (&found.volume, String::from_utf8_lossy);
+    let volume = &found.volume;
+    let text = String::from_utf8_lossy;
     match &kind {
         _ if common.json => out::json(&found),
         Some(Kind::Take(new)) => {

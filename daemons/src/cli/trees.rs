@@ -92,7 +92,8 @@ fn print_notes(notes: &[Note], most: usize) {
 /// Prints a report for people. `how` ends its last line, in whose place a failure stands.
 fn print(path: &Path, report: &Report, is_dry: bool, how: &str) {
     print_notes(&report.notes, if is_dry { usize::MAX } else { NOTES_SHOWN });
-    let (path, size) = (shown(path), out::size(report.bytes));
+    let path = shown(path);
+    let size = out::size(report.bytes);
     let (names, verb) = if report.names == 1 { ("name", "is") } else { ("names", "are") };
     let verb = if is_dry { "would be" } else { verb };
     let rest = match report.routine {
@@ -150,7 +151,9 @@ impl UndoArgs {
     /// Undoes one path. Returns it as the user should see it, and the end of its last line.
     fn undo(&self, path: &Path, since_ns: Option<u64>) -> io::Result<(PathBuf, Report, String)> {
         let Some(word) = &self.to else {
-            let (now_ns, all, is_dry) = (mooseng_core::seam::wall_ns(), self.all, self.dry_run);
+            let now_ns = mooseng_core::seam::wall_ns();
+            let all = self.all;
+            let is_dry = self.dry_run;
             let (path, report) = trash::undo(path, trash::Asked { since_ns, now_ns, all, is_dry })?;
             return Ok((path, report, "back".to_owned()));
         };
@@ -172,7 +175,8 @@ pub(super) fn undo(common: &Common, args: &UndoArgs) -> Result<(), Fail> {
         moment_ns(word).ok_or_else(|| Fail::usage(format!("--since {} {why}", out::plain(word))))
     };
     let since_ns = args.since.as_deref().map(moment).transpose()?;
-    let (mut reports, mut failures) = (Vec::new(), Vec::new());
+    let mut reports = Vec::new();
+    let mut failures = Vec::new();
     for path in in_order(&args.paths) {
         match args.undo(path, since_ns) {
             Ok((path, mut report, how)) => {
@@ -202,8 +206,8 @@ struct Undone {
 
 /// Each path once, because a second undo of a file would take the first one back. A directory comes before the paths in it.
 fn in_order(paths: &[PathBuf]) -> Vec<&PathBuf> {
-    let (whole, mut seen) =
-        (|path: &PathBuf| std::path::absolute(path).unwrap_or(path.clone()), BTreeSet::new());
+    let whole = |path: &PathBuf| std::path::absolute(path).unwrap_or(path.clone());
+    let mut seen = BTreeSet::new();
     let mut once: Vec<_> = paths.iter().filter(|path| seen.insert(whole(path))).collect();
     once.sort_by_cached_key(|path| {
         whole(path).ancestors().filter(|dir| seen.contains(*dir)).count()

@@ -62,10 +62,8 @@ pub(super) async fn run(common: &Common, command: VolumeCommand) -> Result<(), F
             common.print(&made, &format!("{} is a volume", dir.display()));
         }
         VolumeCommand::Clone { source, dir, snapshot } => {
-            let (source, target) = (
-                common.locator().resolve_directory(&source)?,
-                common.locator().resolve_directory(&dir)?,
-            );
+            let source = common.locator().resolve_directory(&source)?;
+            let target = common.locator().resolve_directory(&dir)?;
             let new = target.clone_volume(&source, &snapshot.unwrap_or_default()).await?;
             common.print(&new, &describe(&new));
         }

@@ -72,7 +72,8 @@ pub(crate) fn parse(source: &str, text: &str) -> Result<Table, Fail> {
 /// The remedy for a line whose value has no quotes or typographic quotes; `None` if the line has another mistake.
 fn unquoted(line: &str) -> Option<String> {
     let (key, value) = line.split_once('=')?;
-    let (key, value) = (key.trim(), value.trim());
+    let key = key.trim();
+    let value = value.trim();
     if value.starts_with(['"', '\'', '[', '{']) {
         return None;
     }

@@ -132,8 +132,9 @@ impl Controller {
         let made = target
             .existing_volume(Some(Kind::Create(wanted(&claims, &request).await?)), WAIT_MS)
             .await?;
-        let (bytes, stage, Details { problem, used_inodes, .. }) =
-            (size(&made), stage(&made), made.into());
+        let bytes = size(&made);
+        let stage = stage(&made);
+        let Details { problem, used_inodes, .. } = made.into();
         if let Some(why) = problem {
             // After a final error Kubernetes does not ask for the removal.
             target.volume(Some(Kind::Remove(masters::EmptyRow {})), 0).await?;

@@ -50,7 +50,8 @@ impl Keeper {
         let mut before = std::mem::take(&mut *all);
         for record in self.shelf.all() {
             let Some(device) = record.among(&table).map(|it| it.device.clone()) else { continue };
-            let (kept, keeper) = (before.remove(&record.export).unwrap_or_default(), self.clone());
+            let kept = before.remove(&record.export).unwrap_or_default();
+            let keeper = self.clone();
             let is_due = kept
                 .try_lock()
                 .is_some_and(|it| it.is_none() || !self.shelf.has_process(&record.export));

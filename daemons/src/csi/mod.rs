@@ -123,8 +123,8 @@ pub(crate) fn run(locator: Locator, Args { name, part }: Args) -> Result<(), Fai
                 (Routes::new(ControllerServer::new(controller::Controller(cluster()?))), socket)
             }
             Part::Node { socket, node } => {
-                let (cluster, keeper) =
-                    (Arc::new(cluster()?), keeper::Keeper::start(staged::Shelf::of(&name)?));
+                let cluster = Arc::new(cluster()?);
+                let keeper = keeper::Keeper::start(staged::Shelf::of(&name)?);
                 (Routes::new(NodeServer::new(node::Node { name: node, cluster, keeper })), socket)
             }
         };

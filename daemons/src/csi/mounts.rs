@@ -31,11 +31,11 @@ struct Parent {
 
 pub async fn run(shelf: Shelf, mut ready: Option<PathBuf>, mut stop: Stop) -> Result<(), Fail> {
     let path = shelf.socket();
-    let (listener, inode) = (socket::listen(&path).map_err(|e| Fail::at(&path, e))?, || {
-        path.metadata().ok().map(|it| it.ino())
-    });
+    let listener = socket::listen(&path).map_err(|e| Fail::at(&path, e))?;
+    let inode = || path.metadata().ok().map(|it| it.ino());
     let program = std::env::current_exe().map_err(Fail::new)?.with_file_name("mooseng-mount");
-    let (parent, own) = (Parent { shelf, program, children: Arc::default() }, inode());
+    let parent = Parent { shelf, program, children: Arc::default() };
+    let own = inode();
     tokio::spawn(parent.clone().serve(listener));
     let adopting = async {
         loop {
@@ -67,11 +67,12 @@ impl Parent {
     /// Starts the processes that `csi node` asks for.
     async fn serve(self, listener: tokio::net::UnixListener) {
         loop {
-            let (stream, parent) = (socket::accept(&listener).await, self.clone());
+            let stream = socket::accept(&listener).await;
+            let parent = self.clone();
             std::thread::spawn(move || {
                 stream.set_read_timeout(Some(LOOKED_EVERY * 10))?;
-                let (export, has_crashed): (String, bool) =
-                    (socket::receive(&stream)?, socket::receive(&stream)?);
+                let export: String = socket::receive(&stream)?;
+                let has_crashed: bool = socket::receive(&stream)?;
                 parent.attend(&export, has_crashed.then_some("--after-crash"), stream)
             });
         }
@@ -121,8 +122,8 @@ impl Parent {
         flag: Option<&str>,
         stream: &UnixStream,
     ) -> io::Result<String> {
-        let ((record, _locked), copy) =
-            (self.shelf.take(export)?, || stream.try_clone().map(OwnedFd::from));
+        let (record, _locked) = self.shelf.take(export)?;
+        let copy = || stream.try_clone().map(OwnedFd::from);
         let mut command = Command::new(&self.program);
         command
             .arg(self.shelf.credential(export))

@@ -92,7 +92,8 @@ impl Node {
             ))
         };
         tokio::time::timeout(Duration::from_secs(5), turn).await.map_err(stuck)?;
-        let (node, keeper) = (self.clone(), self.keeper.clone());
+        let node = self.clone();
+        let keeper = self.keeper.clone();
         let task = tokio::spawn(async move {
             let outcome = tokio::task::spawn_blocking(move || work(&node)).await;
             keeper.busy.lock().remove(&key);
@@ -270,8 +271,9 @@ impl Node {
 
     /// Ends the mount after its last pod, when all its data is durable.
     fn unstage(&self, volume: &str, staged: &str) -> Result<()> {
-        let (export, shelf, dir) =
-            (self.export_for(volume, staged)?, &self.keeper.shelf, point(staged));
+        let export = self.export_for(volume, staged)?;
+        let shelf = &self.keeper.shelf;
+        let dir = point(staged);
         if let Some(own) = mount_at(&dir, volume)? {
             // The kubelet's directory may show at several paths, and the staged mount in each.
             let is_of_pod = |it: &MountEntry| {
@@ -346,7 +348,8 @@ fn publish(staged: &MountEntry, request: &NodePublishVolumeRequest) -> Result<()
 
 /// Gives the volume's root to the group of a pod. New files inherit that, so no tree is walked.
 fn open_to(root: &Path, group: u32) -> io::Result<()> {
-    let (found, bits) = (root.metadata()?, 0o2070);
+    let found = root.metadata()?;
+    let bits = 0o2070;
     if found.gid() != group || found.mode() & bits != bits {
         std::os::unix::fs::chown(root, None, Some(group))?;
         fs::set_permissions(root, fs::Permissions::from_mode(found.mode() & 0o7777 | bits))?;

@@ -22,7 +22,8 @@ fn shown(volume: &str, row: &SnapshotRow) -> Snapshot {
 
 /// The volumes that have a snapshot of this name, or any if it is empty.
 async fn having(claims: &Claims<'_>, name: &str) -> Result<Vec<VolumeInfo>> {
-    let (mut page, mut all) = (Page::default(), Vec::new());
+    let mut page = Page::default();
+    let mut all = Vec::new();
     loop {
         let found = claims.masters.volume_page(page.clone(), name).await?;
         all.extend(found.volumes.into_iter().filter(|it| !it.snapshots.is_empty()));

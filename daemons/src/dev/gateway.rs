@@ -27,7 +27,8 @@ impl Running {
 }
 
 pub async fn start(plan: &Plan, data: &Path, locator: &Locator) -> Result<Running, Fail> {
-    let (credential, masters) = (data.join("s3.credential"), locator.connect()?);
+    let credential = data.join("s3.credential");
+    let masters = locator.connect()?;
     let place = crate::credentials::place(&credential)?;
     if masters.find_export(EXPORT).await.is_err() {
         // Objects belong to the user who has the mount.
@@ -44,7 +45,8 @@ pub async fn start(plan: &Plan, data: &Path, locator: &Locator) -> Result<Runnin
     {
         masters.add_credential(EXPORT, &place).await?;
     }
-    let (file, known) = (data.join("s3-key.json"), masters.list_access_keys().await?);
+    let file = data.join("s3-key.json");
+    let known = masters.list_access_keys().await?;
     let kept = std::fs::read(&file)
         .ok()
         .and_then(|json| serde_json::from_slice::<NewAccessKey>(&json).ok());
@@ -70,8 +72,8 @@ pub async fn start(plan: &Plan, data: &Path, locator: &Locator) -> Result<Runnin
     ];
     variables.extend(key.variables().map(|(name, value)| (name, value.to_owned())));
     let start = async move || {
-        let (gateway, (running, stopped)) =
-            (Gateway::open(&args, &Limits::production()).await?, oneshot::channel::<()>());
+        let gateway = Gateway::open(&args, &Limits::production()).await?;
+        let (running, stopped) = oneshot::channel::<()>();
         Ok((running, tokio::spawn(gateway.serve(async { _ = stopped.await }))))
     };
     let finish = async |(running, served): (_, tokio::task::JoinHandle<()>)| {

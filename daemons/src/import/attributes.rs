@@ -104,7 +104,8 @@ pub fn set(
             return Ok(());
         }
         system().set_xattr(target, name, wanted.get(name).map(Vec::as_slice)).map_err(|error| {
-            let (name, count) = (String::from_utf8_lossy(name), wanted.len());
+            let name = String::from_utf8_lossy(name);
+            let count = wanted.len();
             io::Error::other(format!("cannot keep {name}, one of {count} attributes: {error}"))
         })
     };

@@ -69,7 +69,9 @@ impl Pass<'_> {
 
     /// Gives an empty file the source's bytes.
     pub fn fill(&self, (from, entry): (&File, &Entry), to: &File) -> io::Result<()> {
-        let (size, mut at, mut written_to) = (entry.found.size, 0, 0);
+        let size = entry.found.size;
+        let mut at = 0;
+        let mut written_to = 0;
         while at < size {
             let before = at;
             at = next_data((from, entry), at)?;
@@ -137,8 +139,9 @@ impl Pass<'_> {
     pub fn offer(&self, entry: &Entry, path: &Path, copy: u64) {
         for (nth, id) in (0..).zip(&entry.chunks).filter(|it| *it.1 != 0 && self.plan.has_snapshots)
         {
-            let (source, ctime_ns, data) =
-                (entry.found.ino, entry.found.ctime_ns, path.as_os_str().as_bytes().to_vec());
+            let source = entry.found.ino;
+            let ctime_ns = entry.found.ctime_ns;
+            let data = path.as_os_str().as_bytes().to_vec();
             self.ledger.put(
                 Key::Chunk(*id),
                 Record {
@@ -183,7 +186,8 @@ impl Pass<'_> {
             return Ok(!entry.found.is_symlink()
                 || source.read_link()?.into_os_string() == target.read_link()?.into_os_string());
         }
-        let (from, to) = (open(source)?, open(target)?);
+        let from = open(source)?;
+        let to = open(target)?;
         // The kernel would answer from the pages that the copy has left.
         [&from, &to]
             .iter()

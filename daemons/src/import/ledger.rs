@@ -101,7 +101,8 @@ impl Ledger {
 
     pub fn get(&self, key: Key) -> Option<Record> {
         let known = self.known.lock();
-        let (new, stored) = (known.0.get(&key).cloned(), known.1.clone());
+        let new = known.0.get(&key).cloned();
+        let stored = known.1.clone();
         drop(known);
         new.or_else(|| prost::Message::decode(stored.get(key.row()).ok()??.value()).ok())
     }
@@ -112,7 +113,8 @@ impl Ledger {
 
     /// Makes all that was done so far durable: first on the mount of this directory, and then here.
     pub fn commit(&self, target: &Path) -> io::Result<()> {
-        let (file, new) = (self.file.lock(), self.known.lock().0.clone());
+        let file = self.file.lock();
+        let new = self.known.lock().0.clone();
         mooseng_trees::sync(target)?;
         if !new.is_empty() {
             let stored = write(&file, &new).map_err(|e| {

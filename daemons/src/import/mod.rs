@@ -96,10 +96,8 @@ struct Source {
 impl Source {
     fn at(args: &Args) -> io::Result<Source> {
         let real = args.source.canonicalize()?;
-        let (top, mount) = (
-            hold(&real)?,
-            mooseng_fuse::mountinfo::containing(&real)?.ok_or(io::ErrorKind::NotFound)?,
-        );
+        let top = hold(&real)?;
+        let mount = mooseng_fuse::mountinfo::containing(&real)?.ok_or(io::ErrorKind::NotFound)?;
         let is_moosefs = mount.source.starts_with("mfs#") || mount.kind == "fuse.mfs";
         let is_asked = is_moosefs && !args.plain;
         // The mount table does not show which directory of MooseFS is mounted.
@@ -206,16 +204,16 @@ async fn about_cluster(
     target: &Path,
 ) -> Result<survey::Cluster, Fail> {
     let dir = target.ancestors().find(|it| it.exists()).unwrap_or(target);
-    let (place, room) =
-        (locator.resolve_directory(dir)?, rustix::fs::statvfs(dir).map_err(|e| Fail::at(dir, e))?);
+    let place = locator.resolve_directory(dir)?;
+    let room = rustix::fs::statvfs(dir).map_err(|e| Fail::at(dir, e))?;
     let layout @ (data, parity) =
         place.class().await.map(|it| (it.class.data.max(1), it.class.parity))?;
     let free_bytes = room.f_bavail * room.f_frsize / u64::from(data) * u64::from(data + parity);
     let mut found = survey::Cluster { layout, free_bytes, servers: 0, classes: Default::default() };
     if source.in_moosefs.is_some() {
         let status = place.masters.status().await?;
-        (found.servers, found.free_bytes) =
-            (status.servers.iter().filter(|it| it.alive).count() as u32, status.free_bytes);
+        found.servers = status.servers.iter().filter(|it| it.alive).count() as u32;
+        found.free_bytes = status.free_bytes;
         found.classes.extend(
             place
                 .masters
@@ -232,7 +230,8 @@ async fn about_cluster(
 fn known_plan(args: &Args, source: &Source, ledger: &Ledger) -> Result<Option<Plan>, Fail> {
     match ledger.get(Key::Plan).and_then(|it| serde_json::from_slice::<Plan>(&it.data).ok()) {
         Some(old) if old.filesystem != source.filesystem => {
-            let (now, before) = (&source.filesystem, old.filesystem);
+            let now = &source.filesystem;
+            let before = old.filesystem;
             Err(Fail::at(
                 &args.source,
                 format!(
@@ -248,8 +247,10 @@ fn known_plan(args: &Args, source: &Source, ledger: &Ledger) -> Result<Option<Pl
 }
 
 pub(crate) fn run(locator: &Locator, json: bool, args: &Args) -> Result<(), Fail> {
-    let (of_source, of_target) = (|e| Fail::at(&args.source, e), |e| Fail::at(&args.target, e));
-    let (source, clock) = (Source::at(args).map_err(of_source)?, Clock::new());
+    let of_source = |e| Fail::at(&args.source, e);
+    let of_target = |e| Fail::at(&args.target, e);
+    let source = Source::at(args).map_err(of_source)?;
+    let clock = Clock::new();
     let (target, is_moved) = vet_target(args, &source).map_err(of_target)?;
     let ledger = (target.exists() && !args.dry_run)
         .then(|| open_ledger(args, &source, &target))
@@ -319,7 +320,8 @@ pub(crate) fn run(locator: &Locator, json: bool, args: &Args) -> Result<(), Fail
 
 impl Pass<'_> {
     fn run(self, is_moved: bool) -> io::Result<Counts> {
-        let (source, target) = (&self.source.path, &self.target.path);
+        let source = &self.source.path;
+        let target = &self.target.path;
         if self.args.r#move {
             system().set_xattr(target, attributes::MOVED.as_bytes(), Some(b"1"))?;
         }
@@ -335,7 +337,8 @@ impl Pass<'_> {
         };
         self.clean((Path::new(""), source), &top)?;
         std::thread::scope(|scope| {
-            let ((_running, ended), pass) = (std::sync::mpsc::channel::<()>(), &self);
+            let (_running, ended) = std::sync::mpsc::channel::<()>();
+            let pass = &self;
             scope.spawn(move || {
                 while ended.recv_timeout(RECORDED_EVERY)
                     == Err(std::sync::mpsc::RecvTimeoutError::Timeout)

@@ -33,7 +33,8 @@ impl Pass<'_> {
 
     /// Whether an inode of the target has the source's content. If so, it gets the source's attributes.
     fn adopt(&self, dir: &Place, entry: &Entry, (target, is): (&Path, &Stat)) -> io::Result<bool> {
-        let (source, found) = (dir.source.path.join(&entry.name), &entry.found);
+        let source = dir.source.path.join(&entry.name);
+        let found = &entry.found;
         if self.is_recorded(found, is) {
             return Ok(true);
         }
@@ -76,7 +77,8 @@ impl Pass<'_> {
     }
 
     fn update_in_turn(&self, dir: &Place, entry: &Entry, is_linked: bool) -> io::Result<u64> {
-        let (target, path) = (dir.own.target.path.join(&entry.name), dir.path.join(&entry.name));
+        let target = dir.own.target.path.join(&entry.name);
+        let path = dir.path.join(&entry.name);
         let old = if dir.own.is_new { None } else { self.of_same_kind(dir, entry)? };
         let is_right =
             old.as_ref().map_or(Ok(false), |old| self.adopt(dir, entry, (&target, old)))?;
@@ -170,7 +172,8 @@ impl Pass<'_> {
 
     /// Returns the inode of the new copy.
     fn make(&self, dir: &Place, entry: &Entry, new: &Path) -> io::Result<u64> {
-        let (source, found) = (dir.source.path.join(&entry.name), &entry.found);
+        let source = dir.source.path.join(&entry.name);
+        let found = &entry.found;
         let from = found.is_file().then(|| content::open(&source)).transpose()?;
         let is = if let Some(from) = &from {
             // No other user can enter a new directory before it is finished, so the final mode shows no bytes too early.
@@ -206,8 +209,8 @@ impl Pass<'_> {
 
     /// Fails unless the target equals the source in all but the atime. Returns the target's attributes.
     pub fn compare(&self, (source, entry): (&Path, &Entry), target: &Path) -> io::Result<Stat> {
-        let (found, is) =
-            (&entry.found, present(target)?.ok_or_else(|| differs("the target lacks it"))?);
+        let found = &entry.found;
+        let is = present(target)?.ok_or_else(|| differs("the target lacks it"))?;
         let firsts = Vec::from_iter(
             (0..)
                 .take_while(|_| found.nlink > 1 && !found.is_dir())

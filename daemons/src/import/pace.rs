@@ -44,7 +44,8 @@ pub struct Rate(pub Option<u64>, pub Mutex<Instant>);
 impl Rate {
     pub fn wait_for(&self, bytes: u64) {
         let Some(most) = self.0 else { return };
-        let (mut paid, now) = (self.1.lock(), Instant::now());
+        let mut paid = self.1.lock();
+        let now = Instant::now();
         *paid = now.max(*paid) + Duration::from_secs_f64(bytes as f64 / most as f64);
         let time = *paid - now;
         drop(paid);
@@ -65,13 +66,15 @@ impl Room {
     /// Waits until the target has room for these bytes, and calls `waits` when it first has none. After [`ROOM_AWAITED`] all writes take their
     /// chance.
     pub fn wait_for(&self, bytes: u64, target: &Path, waits: impl Fn()) -> io::Result<()> {
-        let (mut all, began) = (self.0.lock(), Instant::now());
+        let mut all = self.0.lock();
+        let began = Instant::now();
         let (left, looked) = &mut *all;
         while *left < bytes {
             looked.inspect(|at| sleep(ROOM_SHOWN_AFTER.saturating_sub(at.elapsed())));
             let room = rustix::fs::statvfs(target)?;
             // The rest is for writes that do not show yet, and for classes with more copies than the default one.
-            (*left, *looked) = (room.f_bavail * room.f_frsize / 8, Some(Instant::now()));
+            *left = room.f_bavail * room.f_frsize / 8;
+            *looked = Some(Instant::now());
             if began.elapsed() > ROOM_AWAITED {
                 *left = u64::MAX;
             } else if *left < bytes {

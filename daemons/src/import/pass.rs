@@ -86,7 +86,8 @@ impl Pass<'_> {
         above: Option<&Copy>,
     ) -> io::Result<Copy> {
         let target = hold(target)?;
-        let (is, xattrs) = (system().stat(&target.path)?, system().xattr_names(&target.path)?);
+        let is = system().stat(&target.path)?;
+        let xattrs = system().xattr_names(&target.path)?;
         let has = |name: &[u8]| xattrs.iter().any(|it| it == name);
         let old = self.ledger.get(Key::Copy(is.ino)).unwrap_or_default();
         let class = class
@@ -149,7 +150,8 @@ impl Pass<'_> {
         let minds = (self.args.delete || self.args.verify)
             && !copy.is_moved
             && self.is_mine(path.as_os_str().as_bytes());
-        let (source, device) = (hold(source)?, system().stat(&copy.target.path)?.dev);
+        let source = hold(source)?;
+        let device = system().stat(&copy.target.path)?.dev;
         // A listing brings the answers about many names at once.
         let listed =
             minds.then(|| source.path.read_dir()).transpose()?.into_iter().flatten().take(10_000);
@@ -158,9 +160,8 @@ impl Pass<'_> {
         );
         for entry in copy.target.path.read_dir()? {
             let name = entry?.file_name();
-            let (target, begins) = (copy.target.path.join(&name), |with: &str| {
-                name.as_bytes().starts_with(with.as_bytes())
-            });
+            let target = copy.target.path.join(&name);
+            let begins = |with: &str| name.as_bytes().starts_with(with.as_bytes());
             let is_half = begins(if self.args.part.1 == 1 { UNFINISHED } else { &self.unfinished });
             let is_gone = || {
                 !listed.contains(&name)
@@ -255,8 +256,9 @@ impl Pass<'_> {
 
     /// Brings the small files up to date. Returns the entries that need a turn of their own.
     fn visit_batch(&self, dir: &Place, entries: Vec<walk::Entry>) -> io::Result<Vec<Entry>> {
-        let (has_dir, mut due, mut singles) =
-            (self.is_mine(dir.path.as_os_str().as_bytes()), Vec::new(), Vec::new());
+        let has_dir = self.is_mine(dir.path.as_os_str().as_bytes());
+        let mut due = Vec::new();
+        let mut singles = Vec::new();
         for entry in entries.into_iter().map(|it| Entry::new(it.name, it.found)) {
             let found = &entry.found;
             self.clock.saw(found.ctime_ns);
@@ -316,7 +318,9 @@ impl Pass<'_> {
 
     /// New entries change a directory's mtime, and would inherit its default ACL. So its attributes come last.
     fn finish_dir(&self, dir: &Place) -> io::Result<()> {
-        let (source, target, found) = (&dir.source.path, &dir.own.target.path, &dir.own.found);
+        let source = &dir.source.path;
+        let target = &dir.own.target.path;
+        let found = &dir.own.found;
         let is = system().stat(target)?;
         if self.args.verify {
             return self

@@ -99,10 +99,8 @@ impl Plan {
     }
 
     pub fn print(&self, target: &Path) {
-        let ([bytes, needed, free], at) =
-            ([self.bytes, self.needed_bytes, self.free_bytes].map(out::size), |path| {
-                plain(&target.join(path).to_string_lossy())
-            });
+        let [bytes, needed, free] = [self.bytes, self.needed_bytes, self.free_bytes].map(out::size);
+        let at = |path| plain(&target.join(path).to_string_lossy());
         say!("source    {} names and {bytes} on {}", self.names, plain(&self.filesystem));
         say!("space     up to about {needed} with all copies; {free} are free");
         for Class { name, layout: (data, parity), archive } in self.classes.values() {
@@ -156,7 +154,8 @@ impl Plan {
         let masters = locator.resolve_directory(target)?.masters;
         let layout = |(data, parity)| pb::Layout { data, parity };
         for class in self.classes.values() {
-            let (known, old) = (masters.list_classes().await?, class.archive.as_ref());
+            let known = masters.list_classes().await?;
+            let old = class.archive.as_ref();
             let after =
                 old.map(|it| pb::Aging { ms: it.after_ms.max(1), layout: Some(layout(it.layout)) });
             let both = old
@@ -199,10 +198,8 @@ impl Plan {
                     .has_password
                     .then(|| credentials::place(Path::new(&format!("{name}.credential"))))
                     .transpose()?;
-                let (from, all_as) = (
-                    Some(rights.from.clone()),
-                    rights.all_as.map(|(uid, gid)| pb::Owner { uid, gid }),
-                );
+                let from = Some(rights.from.clone());
+                let all_as = rights.all_as.map(|(uid, gid)| pb::Owner { uid, gid });
                 let rights = RightsChange {
                     read_only: Some(!rights.writes),
                     root: Some(rights.root),

@@ -85,8 +85,8 @@ pub struct Cluster {
 }
 
 fn read_exports(file: &Path) -> io::Result<Vec<(usize, exports::Line)>> {
-    let (named, mut bytes) =
-        (|why: String| io::Error::other(format!("{}: {why}", file.display())), Vec::new());
+    let named = |why: String| io::Error::other(format!("{}: {why}", file.display()));
+    let mut bytes = Vec::new();
     let read = std::fs::File::open(file)
         .and_then(|it| io::Read::read_to_end(&mut io::Read::take(it, 1 << 20), &mut bytes));
     if read.map_err(|it| named(it.to_string()))? == 1 << 20 {
@@ -104,7 +104,8 @@ fn read_exports(file: &Path) -> io::Result<Vec<(usize, exports::Line)>> {
 }
 
 pub fn run(args: &Args, source: &Source, cluster: &Cluster, clock: &Clock) -> io::Result<Plan> {
-    let (lines, top) = (args.exports.as_deref().map(read_exports).transpose()?, &source.top.path);
+    let lines = args.exports.as_deref().map(read_exports).transpose()?;
+    let top = &source.top.path;
     let mut plan = Plan {
         filesystem: source.filesystem.clone(),
         free_bytes: cluster.free_bytes,
@@ -125,11 +126,13 @@ pub fn run(args: &Args, source: &Source, cluster: &Cluster, clock: &Clock) -> io
     }
     walk::run(&survey, top, (), args.threads.into())?;
     survey.tally.bar.finish_and_clear();
-    let (counts, [bytes, stored, linked], (data, parity)) =
-        (survey.tally.counts.lock(), *survey.sums.lock(), cluster.layout);
+    let counts = survey.tally.counts.lock();
+    let [bytes, stored, linked] = *survey.sums.lock();
+    let (data, parity) = cluster.layout;
     counts.stopped.clone().map_or(Ok(()), |why| Err(io::Error::other(why)))?;
-    (plan.names, plan.bytes, plan.needed_bytes) =
-        (counts.names, bytes, (stored / u64::from(data)).saturating_mul((data + parity).into()));
+    plan.names = counts.names;
+    plan.bytes = bytes;
+    plan.needed_bytes = (stored / u64::from(data)).saturating_mul((data + parity).into());
     plan.warnings.extend((counts.failed > 0).then(|| {
         format!(
             "{} names could not be read, so the plan may lack what lies below them",
@@ -197,8 +200,10 @@ impl Plan {
                     "class {theirs} of `mfslistsclass -l` is not understood; --plain imports without the tools"
                 ))
             };
-            let (fields, name) = (all.get(&theirs).ok_or_else(unknown)?, format!("mfs-{theirs}"));
-            let (field, mut lost) = (|name| fields.get(name).map(String::as_str), Vec::new());
+            let fields = all.get(&theirs).ok_or_else(unknown)?;
+            let name = format!("mfs-{theirs}");
+            let field = |name| fields.get(name).map(String::as_str);
+            let mut lost = Vec::new();
             let layout = field("keep_labels").and_then(classes::layout).ok_or_else(unknown)?;
             let fitting = cluster
                 .classes
@@ -214,10 +219,8 @@ impl Plan {
             let archive = |labels| {
                 let least_bytes =
                     field("arch_min_size").map_or(Some(0), units::bytes)?.max(INLINE_BYTES + 1);
-                let (after_ms, times) = (
-                    field("arch_delay").map_or(Some(0), units::time_ms)?,
-                    field("arch_mode").unwrap_or("C").to_owned(),
-                );
+                let after_ms = field("arch_delay").map_or(Some(0), units::time_ms)?;
+                let times = field("arch_mode").unwrap_or("C").to_owned();
                 Some(Archive { layout: classes::layout(labels)?, after_ms, times, least_bytes })
             };
             let mut archive = field("arch_labels")

@@ -112,7 +112,8 @@ impl Value {
             (Value::Times(times), _) => {
                 let bounds = BOUNDS_US.iter().map(|us| *us as f64 / 1e6).chain([f64::MAX]);
                 let buckets: Vec<_> = bounds.zip(times.buckets).collect();
-                let (sum, count) = (times.sum_us as f64 / 1e6, times.buckets.iter().sum());
+                let sum = times.sum_us as f64 / 1e6;
+                let count = times.buckets.iter().sum();
                 series.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)
             }
         }
@@ -135,11 +136,13 @@ fn render<T>(metrics: &[Metric<T>], now: &T) -> String {
             Kind::Histogram => &[MetricType::Histogram],
         };
         for kind in kinds.iter().copied() {
-            let (name, series) = (format!("mooseng_{}", metric.name), (metric.series)(now));
+            let name = format!("mooseng_{}", metric.name);
+            let series = (metric.series)(now);
             if series.is_empty() {
                 continue;
             }
-            let (mut registry, mut lines) = (Registry::default(), String::new());
+            let mut registry = Registry::default();
+            let mut lines = String::new();
             let Metric { labels, meaning, .. } = *metric;
             registry.register_collector(Box::new(Family {
                 name: name.clone(),

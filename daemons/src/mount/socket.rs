@@ -55,7 +55,8 @@ pub(crate) fn send(mut stream: &UnixStream, message: &impl Message) -> io::Resul
 }
 
 pub(crate) fn receive<M: Message + Default>(mut stream: &UnixStream) -> io::Result<M> {
-    let (mut len, mut bytes) = ([0; 8], Vec::new());
+    let mut len = [0; 8];
+    let mut bytes = Vec::new();
     stream.read_exact(&mut len)?;
     let len = u64::from_le_bytes(len);
     if stream.take(len).read_to_end(&mut bytes)? as u64 != len {
@@ -81,8 +82,8 @@ impl Greeted {
     /// The receiver gets a descriptor of its own, so that the requests which a process has read end with that process.
     pub(crate) fn send(&self, stream: &UnixStream) -> io::Result<()> {
         let device = mooseng_core::seam::real::clone_fuse_device(self.device.as_fd())?;
-        let (mut space, rights) =
-            ([MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))], [device.as_fd()]);
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+        let rights = [device.as_fd()];
         let mut control = SendAncillaryBuffer::new(&mut space);
         control.push(SendAncillaryMessage::ScmRights(&rights));
         sendmsg(stream, &[IoSlice::new(&[0])], &mut control, SendFlags::NOSIGNAL)?;

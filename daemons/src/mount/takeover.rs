@@ -88,7 +88,8 @@ impl Predecessor {
         client: Arc<Client>,
         config: &MountConfig,
     ) -> Result<Mounted, Fail> {
-        let (Greeted { greeting, device }, failed) = (self.greeted, |e| Fail::at(&config.dir, e));
+        let Greeted { greeting, device } = self.greeted;
+        let failed = |e| Fail::at(&config.dir, e);
         let successor =
             Successor::new(client, config, tokio::runtime::Handle::current(), (&greeting, device))
                 .map_err(Fail::new)?;
@@ -167,8 +168,8 @@ impl Door {
                 )
             };
             let dir = self.started_in.as_ref().ok_or_else(in_front)?;
-            let (mut command, copy) =
-                (Command::new(program), || output.try_clone().map(OwnedFd::from));
+            let mut command = Command::new(program);
+            let copy = || output.try_clone().map(OwnedFd::from);
             command
                 .args(std::env::args_os().skip(1).filter(|it| it != "--takeover"))
                 .arg("--takeover");

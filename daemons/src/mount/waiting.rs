@@ -20,7 +20,8 @@ pub(super) fn watched(
     admission: Admission,
     masters: &[String],
 ) -> (Admission, impl Future<Output = Infallible>) {
-    let (announced, print) = (Arc::new(Notify::new()), admission.announce.clone());
+    let announced = Arc::new(Notify::new());
+    let print = admission.announce.clone();
     let silence = announced.clone();
     let announce = Arc::new(move |code: &str| {
         print(code);

@@ -24,7 +24,9 @@ fn source(path: &str) -> String {
 /// The fields of the struct `name` in a source text.
 fn fields(source: &str, name: &str) -> Vec<Field> {
     let (_, body) = source.split_once(&format!("pub struct {name} {{\n")).expect("the struct");
-    let (mut fields, mut group, mut doc) = (Vec::new(), "", Vec::new());
+    let mut fields = Vec::new();
+    let mut group = "";
+    let mut doc = Vec::new();
     for line in body.lines().take_while(|line| *line != "}").map(str::trim) {
         if let Some(text) = line.strip_prefix("/// ") {
             doc.push(text);
@@ -108,7 +110,8 @@ fn range(key: &Key) -> Option<String> {
 
 fn limit(key: &Key, field: &Field) -> String {
     let default = (key.get)(&Limits::production());
-    let (name, meaning) = (key.name, &field.docstring);
+    let name = key.name;
+    let meaning = &field.docstring;
     if field.kind == "bool" {
         return format!("`{name} = {default}` (0 or 1): {meaning}");
     }

@@ -41,7 +41,8 @@ impl Page {
 
     /// Fails unless the committed page `name` has this text. With `MOOSENG_WRITE_DOCS=1`, writes that page first.
     fn compare(self, name: &str) {
-        let (path, text) = (in_repository(name), self.0.trim_end().to_owned() + "\n");
+        let path = in_repository(name);
+        let text = self.0.trim_end().to_owned() + "\n";
         if std::env::var_os("MOOSENG_WRITE_DOCS").is_some_and(|value| value == "1") {
             std::fs::write(&path, &text).expect("a writable page");
         }

@@ -109,8 +109,8 @@ pub fn standard<T: From<String>>() -> Option<T> {
 
 /// Gives a response its id, logs it, and mends what s3s writes in another way than S3.
 pub fn polish(response: &mut HttpResponse, operation: &str, path: &str) {
-    let (id, status) =
-        (format!("{:016X}", mooseng_core::seam::rng::random_u64()), response.status().as_u16());
+    let id = format!("{:016X}", mooseng_core::seam::rng::random_u64());
+    let status = response.status().as_u16();
     if status == 200 && response.headers().contains_key(CONTENT_RANGE) {
         *response.status_mut() = StatusCode::PARTIAL_CONTENT;
     }

@@ -53,8 +53,8 @@ fn is_chunked(headers: &HeaderMap) -> bool {
 
 impl Exchange {
     pub fn new(headers: &HeaderMap, body: Incoming) -> Exchange {
-        let (splitter, operation) =
-            (is_chunked(headers).then(Splitter::default), "Unknown".to_owned());
+        let splitter = is_chunked(headers).then(Splitter::default);
+        let operation = "Unknown".to_owned();
         Exchange(Arc::new(Mutex::new(State {
             body: body.into(),
             splitter,
@@ -118,7 +118,8 @@ impl Exchange {
         let named = if is_summed { headers::checksum(headers)? } else { None };
         let (all, ..) = Receiver::new(self.body(), headers, Some(len), named)?.collect().await?;
         let mut state = self.0.lock();
-        (state.body, state._room) = (all.into(), Some(room));
+        state.body = all.into();
+        state._room = Some(room);
         Ok(())
     }
 }
@@ -215,10 +216,8 @@ impl Receiver {
         if len > Some(PUT_BYTES_MAX) {
             return Err(too_large());
         }
-        let (named, trailer) = (
-            headers::checksum(headers)?,
-            text(headers, "x-amz-trailer").map(str::to_ascii_lowercase),
-        );
+        let named = headers::checksum(headers)?;
+        let trailer = text(headers, "x-amz-trailer").map(str::to_ascii_lowercase);
         let later = trailer.as_deref().map(|name| name.trim_start_matches(headers::CHECKSUM));
         let mut algorithms =
             [named.as_ref().map(|it| &it.algorithm[..]), later, wants].into_iter().flatten();

@@ -105,20 +105,19 @@ mod tests {
                     all + &format!("{:x}{signature}\r\n{it}\r\n", it.len())
                 }) + TRAILER
             };
-            let (piece, signed, mut body) = (
-                1 + draw.below(50) as usize,
-                encoded(";chunk-signature=ab"),
-                encoded("").into_bytes(),
-            );
+            let piece = 1 + draw.below(50) as usize;
+            let signed = encoded(";chunk-signature=ab");
+            let mut body = encoded("").into_bytes();
             assert_eq!(split(signed.as_bytes(), piece).unwrap(), signed.as_bytes());
-            let (new, mut content) =
-                (String::from_utf8(split(&body, piece).unwrap()).unwrap(), String::new());
+            let mut content = String::new();
+            let new = String::from_utf8(split(&body, piece).unwrap()).unwrap();
             let mut rest = &new[..];
             while rest != TRAILER {
                 let (size, after) = rest.split_once("\r\n").unwrap();
                 let (chunk, after) = after.split_at(usize::from_str_radix(size, 16).unwrap());
                 assert!(chunk.len() <= piece);
-                (content, rest) = (content + chunk, after.strip_prefix("\r\n").unwrap());
+                content = content + chunk;
+                rest = after.strip_prefix("\r\n").unwrap();
             }
             assert_eq!(content, chunks.concat());
             let at = draw.below(body.len() as u64) as usize;

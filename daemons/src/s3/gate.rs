@@ -64,7 +64,8 @@ fn in_query(uri: &Uri, name: &str) -> Option<String> {
 
 /// The service for these exports. The host BUCKET.DOMAIN names a bucket.
 pub fn service(stores: &[Store], mut domains: Vec<String>) -> S3Service {
-    let (mut builder, mut config) = (S3ServiceBuilder::new(Service), S3Config::default());
+    let mut builder = S3ServiceBuilder::new(Service);
+    let mut config = S3Config::default();
     config.xml_max_body_size = XML_BYTES_MAX as usize;
     builder.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
     builder.set_auth(Gate(stores.to_vec()));
@@ -176,8 +177,8 @@ fn vet_features(operation: &str, method: &Method, uri: &Uri, headers: &HeaderMap
         ));
     }
     for (name, value) in query(uri) {
-        let (small, is_harmless) =
-            (name.to_ascii_lowercase(), method.is_safe() && !value.is_empty());
+        let small = name.to_ascii_lowercase();
+        let is_harmless = method.is_safe() && !value.is_empty();
         let is_known = is_in(IN_ALL_QUERIES, &name)
             || (is_in(IN_QUERIES, &name) && !is_in(FALLBACKS, operation));
         if lacks(&small, value.as_bytes()) || !(is_harmless || small.starts_with("x-") || is_known)
@@ -285,7 +286,8 @@ impl S3Access for Gate {
             .get::<Exchange>()
             .cloned()
             .ok_or_else(|| s3_error!(InternalError))?;
-        let (operation, uri) = (context.s3_op().name(), context.uri());
+        let operation = context.s3_op().name();
+        let uri = context.uri();
         exchange.set_operation(operation);
         let caller = match context.credentials() {
             Some(_) if in_query(uri, "Signature").is_some() && !is_in(BY_OLD_URLS, operation) => {

@@ -105,7 +105,8 @@ pub fn about(headers: &HeaderMap) -> S3Result<About> {
 pub fn tags(named: Vec<Tag>, most: usize) -> S3Result<Vec<Pair>> {
     let mut all: Vec<Pair> = Vec::new();
     for Tag { key, value } in named {
-        let (name, value) = (key.unwrap_or_default(), value.unwrap_or_default());
+        let name = key.unwrap_or_default();
+        let value = value.unwrap_or_default();
         let fits = |text: &str, most| {
             text.encode_utf16().count() <= most && !text.contains(char::is_control)
         };

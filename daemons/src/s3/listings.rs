@@ -45,7 +45,8 @@ impl Asked {
         if encoding.is_some_and(|it| it.as_str() != EncodingType::URL) {
             return Err(s3_error!(InvalidArgument, "the only encoding is `url`"));
         }
-        let (prefix, delimiter) = (prefix.unwrap_or_default(), delimiter.unwrap_or_default());
+        let prefix = prefix.unwrap_or_default();
+        let delimiter = delimiter.unwrap_or_default();
         Ok(Asked { prefix, delimiter, limit: limit(most)?, is_encoded: encoding.is_some() })
     }
 
@@ -99,10 +100,8 @@ pub async fn list_objects(
 ) -> Reply<ListObjectsOutput> {
     let ListObjectsInput { bucket, prefix, delimiter, max_keys, encoding_type, marker, .. } =
         request.input;
-    let (asked, after) = (
-        Asked::new(prefix, delimiter, max_keys, encoding_type.as_ref())?,
-        marker.unwrap_or_default(),
-    );
+    let asked = Asked::new(prefix, delimiter, max_keys, encoding_type.as_ref())?;
+    let after = marker.unwrap_or_default();
     let found = asked.list(&caller, &bucket, &after, true).await?;
     reply(ListObjectsOutput {
         name: Some(bucket),
@@ -155,13 +154,16 @@ pub async fn list_object_versions(
     caller: Caller,
     request: S3Request<ListObjectVersionsInput>,
 ) -> Reply<ListObjectVersionsOutput> {
-    let (input, null) = (request.input, || Some("null".to_owned()));
+    let input = request.input;
+    let null = || Some("null".to_owned());
     let asked =
         Asked::new(input.prefix, input.delimiter, input.max_keys, input.encoding_type.as_ref())?;
     let after = input.key_marker.unwrap_or_default();
     let found = asked.list(&caller, &input.bucket, &after, true).await?;
     let version = |Object { key, e_tag, size, last_modified, owner, .. }| {
-        let (version_id, is_latest, storage_class) = (null(), Some(true), standard());
+        let version_id = null();
+        let is_latest = Some(true);
+        let storage_class = standard();
         ObjectVersion {
             key,
             e_tag,
@@ -198,8 +200,8 @@ pub async fn list_multipart_uploads(
     let input = request.input;
     let asked =
         Asked::new(input.prefix, input.delimiter, input.max_uploads, input.encoding_type.as_ref())?;
-    let (key, id) =
-        (input.key_marker.unwrap_or_default(), input.upload_id_marker.unwrap_or_default());
+    let key = input.key_marker.unwrap_or_default();
+    let id = input.upload_id_marker.unwrap_or_default();
     let all = caller.bucket(&input.bucket).await?.uploads(&asked.prefix).await.answer()?;
     // A common prefix has an empty id.
     let mut entries = Vec::from_iter(all.iter().map(|it| {

@@ -138,8 +138,8 @@ impl Gateway {
             if tls.is_some() { "s" } else { "" },
             listener.local_addr().map_err(failed)?
         );
-        let (metrics, mut stores) =
-            (metrics::listen(metrics.as_deref(), "--metrics").await?, Vec::new());
+        let metrics = metrics::listen(metrics.as_deref(), "--metrics").await?;
+        let mut stores = Vec::new();
         for file in &args.exports {
             let role = crate::credentials::load(file)?.1.role();
             if role != mooseng_core::pb::NodeRole::Client {
@@ -150,7 +150,8 @@ impl Gateway {
             }
             stores.push(Store::connect(file, limits, &url).await.map_err(Fail::new)?);
         }
-        let (service, counts) = (gate::service(&stores, domains), Arc::<Counts>::default());
+        let service = gate::service(&stores, domains);
+        let counts = Arc::<Counts>::default();
         let server = server::Server { listener, tls, service, counts };
         Ok(Gateway {
             url,

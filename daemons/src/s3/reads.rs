@@ -24,7 +24,8 @@ struct Selection {
 impl Selection {
     /// The whole object, if it meets the conditions of the request.
     fn new(object: mooseng_objects::Object, asked: &HeaderMap, uri: &Uri) -> S3Result<Selection> {
-        let (mut headers, mut modified) = (HeaderMap::new(), Vec::new());
+        let mut headers = HeaderMap::new();
+        let mut modified = Vec::new();
         time(object.attr.mtime_ns)
             .map(|time| time.format(TimestampFormat::HttpDate, &mut modified));
         set(&mut headers, "last-modified", modified);
@@ -58,14 +59,16 @@ impl Selection {
         range: Option<Range>,
         part: Option<i32>,
     ) -> S3Result<Selection> {
-        let (object, headers) = (&self.object, &mut self.headers);
+        let object = &self.object;
+        let headers = &mut self.headers;
         let range = range.filter(|_| {
             asked
                 .get("if-range")
                 .is_none_or(|it| it == headers["etag"] || it == headers["last-modified"])
         });
-        let (size, mut checksum, mut parts) =
-            (object.attr.size, object.about.checksum.clone(), object.about.parts);
+        let size = object.attr.size;
+        let mut checksum = object.about.checksum.clone();
+        let mut parts = object.about.parts;
         match (range, part) {
             (None, None) => {}
             (Some(_), Some(_)) => {
@@ -76,10 +79,12 @@ impl Selection {
             }
             (Some(range), None) => (self.range, checksum) = (range.check(size)?, None),
             (None, Some(number)) => {
-                let (all, at) = (object.parts().await.answer()?, (number as usize).wrapping_sub(1));
+                let all = object.parts().await.answer()?;
+                let at = (number as usize).wrapping_sub(1);
                 if let Some(part) = all.get(at) {
                     let from = all[..at].iter().map(|part| part.size).sum();
-                    (self.range, parts) = (from..from + part.size, 0);
+                    self.range = from..from + part.size;
+                    parts = 0;
                     checksum =
                         checksum.map(|it| pb::Checksum { value: part.checksum.clone(), ..it });
                     set(headers, "x-amz-mp-parts-count", all.len().to_string());
@@ -119,7 +124,8 @@ pub async fn get_object(
         if range.is_empty() {
             return Ok(None);
         }
-        let (inode, pieces) = (object.attr.inode, object.read(&mut range).await);
+        let inode = object.attr.inode;
+        let pieces = object.read(&mut range).await;
         let pieces =
             pieces.inspect_err(|error| tracing::warn!(inode, %error, "a download is cut off"))?;
         Ok::<_, Error>(Some((stream::iter(pieces).map(Ok::<_, Error>), (object, range))))
@@ -161,8 +167,8 @@ pub async fn get_object_attributes(
             .any(|list| list.as_str().split(',').any(|it| it.trim() == name))
     };
     let all = if wants("ObjectParts") { object.parts().await.answer()? } else { Vec::new() };
-    let (after, most) =
-        (input.part_number_marker.unwrap_or(0).max(0), listings::limit(input.max_parts)?);
+    let after = input.part_number_marker.unwrap_or(0).max(0);
+    let most = listings::limit(input.max_parts)?;
     let parts =
         Vec::from_iter((1..).zip(&all).skip(after as usize).take(most).map(|(number, part)| {
             let checksum = object

@@ -94,7 +94,8 @@ impl Drop for Connection {
 impl Server {
     /// Accepts connections until `stop` ends, and then waits for their requests.
     pub async fn serve(mut self, stop: impl Future<Output = ()>) {
-        let (stopping, mut stop) = (watch::Sender::new(()), std::pin::pin!(stop));
+        let stopping = watch::Sender::new(());
+        let mut stop = std::pin::pin!(stop);
         let mut hangups = self.tls.as_ref().and_then(|_| signal(SignalKind::hangup()).ok());
         loop {
             tokio::select! {
@@ -137,7 +138,8 @@ impl Connection {
             Some(tls) => Box::new(timeout(SILENCE_MAX, tls.accept(stream)).await.ok()?.ok()?),
             None => Box::new(stream),
         };
-        let (mut http, mut stops) = (http1::Builder::new(), self.stops.clone());
+        let mut http = http1::Builder::new();
+        let mut stops = self.stops.clone();
         // With half_close a request goes on when its client leaves, so that no change stops between two steps.
         http.timer(TokioTimer::new())
             .header_read_timeout(SILENCE_MAX)
@@ -156,8 +158,10 @@ impl Connection {
         self: Arc<Connection>,
         request: HttpRequest<Incoming>,
     ) -> s3s::S3Result<HttpResponse> {
-        let (began, (mut head, body)) = (mooseng_core::seam::now(), request.into_parts());
-        let (uri, waits) = (head.uri.clone(), head.headers.contains_key(EXPECT));
+        let began = mooseng_core::seam::now();
+        let (mut head, body) = request.into_parts();
+        let uri = head.uri.clone();
+        let waits = head.headers.contains_key(EXPECT);
         let exchange = Exchange::new(&head.headers, body);
         head.extensions.insert(exchange.clone());
         let mut response = match gate::vet_head(&head) {

@@ -38,7 +38,8 @@ pub async fn create_multipart_upload(
     caller: Caller,
     request: S3Request<CreateMultipartUploadInput>,
 ) -> Reply<CreateMultipartUploadOutput> {
-    let (bucket, input) = (caller.bucket(&request.input.bucket).await?, request.input);
+    let bucket = caller.bucket(&request.input.bucket).await?;
+    let input = request.input;
     vet_acl(&bucket, &request.headers, None).await?;
     let checksum = input
         .checksum_algorithm
@@ -60,7 +61,8 @@ pub async fn upload_part(
     caller: Caller,
     mut request: S3Request<UploadPartInput>,
 ) -> Reply<UploadPartOutput> {
-    let (body, input) = (request.input.body.take(), &request.input);
+    let body = request.input.body.take();
+    let input = &request.input;
     let upload =
         caller.bucket(&input.bucket).await?.upload(&input.key, &input.upload_id).await.answer()?;
     let receiver =
@@ -101,7 +103,8 @@ pub async fn upload_part_copy(
         return Err(s3_error!(EntityTooLarge, "a part has at most 5 GiB"));
     }
     let stored = upload.copy(number(input.part_number)?, &mut source, range).await.answer()?;
-    let (e_tag, last_modified) = (etag(stored.etag), time(stored.attr.mtime_ns));
+    let e_tag = etag(stored.etag);
+    let last_modified = time(stored.attr.mtime_ns);
     let result = CopyPartResult {
         e_tag,
         last_modified,
@@ -117,8 +120,8 @@ pub async fn list_parts(
     let input = request.input;
     let upload =
         caller.bucket(&input.bucket).await?.upload(&input.key, &input.upload_id).await.answer()?;
-    let (after, most) =
-        (input.part_number_marker.unwrap_or(0).max(0), listings::limit(input.max_parts)?);
+    let after = input.part_number_marker.unwrap_or(0).max(0);
+    let most = listings::limit(input.max_parts)?;
     let (parts, is_truncated) = upload.parts(after.cast_unsigned(), most).await.answer()?;
     let part = |part: mooseng_objects::Part| Part {
         part_number: Some(part.number.cast_signed()),

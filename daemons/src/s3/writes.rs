@@ -21,11 +21,13 @@ pub async fn put_object(
     caller: Caller,
     mut request: S3Request<PutObjectInput>,
 ) -> Reply<PutObjectOutput> {
-    let (bucket, body) = (caller.bucket(&request.input.bucket).await?, request.input.body.take());
-    let (about, receiver) =
-        (headers::about(&request.headers)?, Receiver::of(&request, body, None)?);
+    let bucket = caller.bucket(&request.input.bucket).await?;
+    let body = request.input.body.take();
+    let about = headers::about(&request.headers)?;
+    let receiver = Receiver::of(&request, body, None)?;
     vet_acl(&bucket, &request.headers, None).await?;
-    let (key, condition) = (&request.input.key, headers::condition(&request.headers, ""));
+    let key = &request.input.key;
+    let condition = headers::condition(&request.headers, "");
     let stored = if receiver.is_small() {
         let (bytes, etag, checksum) = receiver.collect().await?;
         bucket.put(key, bytes, About { etag, checksum, ..about }, condition).await.answer()?
@@ -60,18 +62,16 @@ pub async fn copy_object(
     request: S3Request<CopyObjectInput>,
 ) -> Reply<CopyObjectOutput> {
     let S3Request { input, headers: asked, .. } = &request;
-    let (bucket, mut source) =
-        (caller.bucket(&input.bucket).await?, source(&caller, &input.copy_source, asked).await?);
+    let bucket = caller.bucket(&input.bucket).await?;
+    let mut source = source(&caller, &input.copy_source, asked).await?;
     vet_acl(&bucket, asked, None).await?;
     let replaces = |name| match text(asked, name) {
         None | Some("COPY") => Ok(false),
         Some("REPLACE") => Ok(true),
         Some(_) => Err(s3_error!(InvalidArgument, "{name} is COPY or REPLACE")),
     };
-    let (mut about, algorithm) = (
-        headers::about(asked)?,
-        input.checksum_algorithm.as_ref().map(|it| it.as_str().to_ascii_lowercase()),
-    );
+    let mut about = headers::about(asked)?;
+    let algorithm = input.checksum_algorithm.as_ref().map(|it| it.as_str().to_ascii_lowercase());
     if !replaces("x-amz-metadata-directive")? {
         let is_itself = matches!(&input.copy_source, CopySource::Bucket { bucket, key, .. } if **bucket == input.bucket && **key == input.key);
         if is_itself && algorithm.is_none() {
@@ -97,8 +97,9 @@ pub async fn copy_object(
         .await
         .answer()?;
     let checksum = stored.about.checksum.as_ref();
-    let (e_tag, last_modified, checksum_type) =
-        (etag(stored.etag), time(stored.attr.mtime_ns), checksum.map(headers::type_of));
+    let e_tag = etag(stored.etag);
+    let last_modified = time(stored.attr.mtime_ns);
+    let checksum_type = checksum.map(headers::type_of);
     let result = CopyObjectResult {
         e_tag,
         last_modified,
@@ -135,25 +136,27 @@ pub async fn delete_objects(
     caller: Caller,
     request: S3Request<DeleteObjectsInput>,
 ) -> Reply<DeleteObjectsOutput> {
-    let (bucket, Delete { objects, quiet }) =
-        (caller.bucket(&request.input.bucket).await?, request.input.delete);
+    let bucket = caller.bucket(&request.input.bucket).await?;
+    let Delete { objects, quiet } = request.input.delete;
     if objects.len() > DELETED_MAX {
         return Err(s3_error!(MalformedXML, "one request deletes at most 1,000 keys"));
     }
     bucket.head().await.answer()?;
-    let (mut deleted, mut errors) = (Vec::new(), Vec::new());
+    let mut deleted = Vec::new();
+    let mut errors = Vec::new();
     for some in objects.chunks(DELETED_AT_ONCE) {
         for (outcome, named) in join_all(some.iter().map(|named| delete_one(&bucket, named)))
             .await
             .into_iter()
             .zip(some)
         {
-            let (key, version_id) = (Some(named.key.clone()), named.version_id.clone());
+            let key = Some(named.key.clone());
+            let version_id = named.version_id.clone();
             match outcome {
                 Ok(()) => deleted.push(DeletedObject { key, version_id, ..Default::default() }),
                 Err(why) => {
-                    let (code, message) =
-                        (Some(why.code().as_str().to_owned()), why.message().map(str::to_owned));
+                    let code = Some(why.code().as_str().to_owned());
+                    let message = why.message().map(str::to_owned);
                     errors.push(Error { code, key, message, version_id });
                 }
             }

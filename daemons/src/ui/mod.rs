@@ -121,7 +121,8 @@ fn answer(found: Result<impl Serialize, Fail>) -> Response {
 
 async fn state(State(site): State<Arc<Site>>) -> Response {
     let found = async {
-        let (status, events) = (site.masters.status().await?, site.masters.list_events().await?);
+        let status = site.masters.status().await?;
+        let events = site.masters.list_events().await?;
         let events = &events[events.len().saturating_sub(LISTED_MAX)..];
         Ok(
             json!({ "status": status, "mounts": status.mounts, "regions": status.regions(), "events": events }),
@@ -136,8 +137,8 @@ async fn samples(State(site): State<Arc<Site>>) -> Response {
 
 async fn volumes(State(site): State<Arc<Site>>) -> Response {
     let found = async {
-        let (volumes, exports) =
-            (site.for_lists.list_volumes().await?, site.for_lists.list_exports().await?);
+        let volumes = site.for_lists.list_volumes().await?;
+        let exports = site.for_lists.list_exports().await?;
         Ok(
             json!({ "count": volumes.len(), "volumes": volumes[..volumes.len().min(LISTED_MAX)], "exports": exports }),
         )

@@ -57,7 +57,8 @@ fn directories_without_a_masters_data_are_refused() {
 fn unreadable_directories_and_plain_files_are_refused() {
     let temp = TempDir::new("unreadable");
     let listen = format!("127.0.0.1:{}", free_ports(2));
-    let (dir, file) = (temp.dir("closed"), temp.path().join("file"));
+    let dir = temp.dir("closed");
+    let file = temp.path().join("file");
     std::fs::write(&file, "x").unwrap();
     std::fs::set_permissions(&dir, std::fs::Permissions::from_mode(0o000)).unwrap();
     for (name, more) in [
@@ -123,7 +124,8 @@ fn an_empty_directory_at_a_registered_address_is_refused() {
     let listen = cluster.chunkserver_address(1);
     cluster.chunkservers[1].take().unwrap().stop();
     // The chunkserver's disk is not mounted, so it finds an empty mount point.
-    let (dir, away) = (cluster.chunkserver_dir(1), cluster.temp.path().join("away"));
+    let dir = cluster.chunkserver_dir(1);
+    let away = cluster.temp.path().join("away");
     std::fs::rename(&dir, &away).unwrap();
     std::fs::create_dir(&dir).unwrap();
     let line = refused_chunkserver(&[&dir], &listen, &cluster.masters_flag());
@@ -150,7 +152,8 @@ fn a_chunkserver_that_was_removed_is_refused() {
     let _turn = turn();
     let options = Options::new(1, 2).limit("server_dead_ms", 4000);
     let mut cluster = Cluster::start("removed", options);
-    let (masters, listen) = (cluster.masters_flag(), cluster.chunkserver_address(1));
+    let masters = cluster.masters_flag();
+    let listen = cluster.chunkserver_address(1);
     let status = cluster.status();
     let servers = status["servers"].as_array().unwrap();
     let row = servers.iter().find(|server| server["address"] == listen.as_str()).unwrap();
@@ -234,7 +237,8 @@ fn a_chunkserver_refuses_an_unnamed_and_a_foreign_disk_and_misses_an_emptied_one
     let mut cluster = Cluster::start("disks", Options::new(1, 0));
     let masters = cluster.masters_flag();
     let listen = format!("127.0.0.1:{}", free_ports(1));
-    let (one, two) = (cluster.temp.dir("one"), cluster.temp.dir("two"));
+    let one = cluster.temp.dir("one");
+    let two = cluster.temp.dir("two");
     let mut command = Command::new(program("mooseng-chunkserver"));
     command.args(["--data", &text(&one), "--data", &text(&two)]);
     command.args(["--listen", &listen, "--masters", &masters]);
@@ -356,7 +360,8 @@ fn the_port_of_another_service_is_named() {
 #[test]
 fn a_chunkserver_that_reaches_no_master_says_so() {
     let temp = TempDir::new("alone");
-    let (dir, ports) = (temp.dir("disk"), free_ports(2));
+    let dir = temp.dir("disk");
+    let ports = free_ports(2);
     let masters = format!("127.0.0.1:{ports}");
     let mut command = Command::new(program("mooseng-chunkserver"));
     command.args(["--data", &text(&dir), "--masters", &masters]);

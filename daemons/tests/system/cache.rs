@@ -12,7 +12,8 @@ fn a_warm_cache_serves_the_next_mount_and_damage_to_it_is_harmless() {
     let _turn = turn();
     need_fuse();
     let cluster = Cluster::start("cache", Options::new(1, 2));
-    let (plain, cache) = (cluster.mount("plain"), cluster.temp.path().join("made/cache"));
+    let plain = cluster.mount("plain");
+    let cache = cluster.temp.path().join("made/cache");
     let files = [("set/large", noise(1, 3 << 20)), ("set/in/small", noise(2, 9_000))];
     fs::create_dir_all(plain.path("set/in")).unwrap();
     files.iter().for_each(|(name, content)| fs::write(plain.path(name), content).unwrap());
@@ -72,7 +73,8 @@ fn the_cache_takes_no_file_that_another_user_can_read() {
     let _turn = turn();
     need_fuse();
     let cluster = Cluster::start("cache-shared", Options::new(1, 2));
-    let (cache, dir) = (cluster.temp.dir("cache"), cluster.temp.dir("mount"));
+    let cache = cluster.temp.dir("cache");
+    let dir = cluster.temp.dir("mount");
     let option = format!("cache_dir={}", cache.display());
     for prepare in ["chown 1000 $0", "chmod 644 $0", "ln $0 ../other"] {
         let line = format!("rm -f *; umask 77; touch $0; {prepare}");

@@ -15,7 +15,8 @@ fn both_mounts_read_what_clones_and_holes_have_made() {
     let _turn = turn();
     need_fuse();
     let cluster = Cluster::start("ranges", Options::new(1, 2));
-    let (here, there) = (cluster.mount("here"), cluster.mount("there"));
+    let here = cluster.mount("here");
+    let there = cluster.mount("there");
     let local = cluster.temp.dir("local");
     let open = |dir: &std::path::Path| {
         let mut options = File::options();
@@ -26,16 +27,19 @@ fn both_mounts_read_what_clones_and_holes_have_made() {
         let mut all = vec![0; file.metadata().unwrap().len() as usize];
         file.read_exact_at(&mut all, 0).map(|()| all).unwrap()
     };
-    let ([model, first, second], mut draw) =
-        ([&local, &here.dir, &there.dir].map(|dir| open(dir)), SplitMix(1));
+    let [model, first, second] = [&local, &here.dir, &there.dir].map(|dir| open(dir));
+    let mut draw = SplitMix(1);
     for step in 0..150 {
-        let (kind, to) = (draw.below(7), draw.below(2) as usize);
-        let (from, at, len) = (draw.below(BYTES / 2), draw.below(BYTES), 1 + draw.below(BYTES / 2));
+        let kind = draw.below(7);
+        let to = draw.below(2) as usize;
+        let from = draw.below(BYTES / 2);
+        let at = draw.below(BYTES);
+        let len = 1 + draw.below(BYTES / 2);
         let (changes, looks) =
             if step / 25 % 2 == 0 { (&first, &second) } else { (&second, &first) };
         for files in [&model, changes] {
-            let (file, punch) =
-                (&files[to], FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE);
+            let file = &files[to];
+            let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
             match kind {
                 0 | 1 => file.write_all_at(&noise(step, len as usize), at).unwrap(),
                 2 => file.set_len(at).unwrap(),
@@ -46,7 +50,9 @@ fn both_mounts_read_what_clones_and_holes_have_made() {
                 }
                 4 => fallocate(file, FallocateFlags::ZERO_RANGE, at, len).unwrap(),
                 _ => {
-                    let (end, mut from, mut at) = (from + len, from, at);
+                    let end = from + len;
+                    let mut from = from;
+                    let mut at = at;
                     while let left @ 1.. = (end - from) as usize
                         && copy_file_range(
                             &files[1 - to],
@@ -78,7 +84,8 @@ fn a_tree_is_cloned_without_storing_its_large_files_again() {
     let _turn = turn();
     need_fuse();
     let cluster = Cluster::start("clone", Options::new(1, 2));
-    let (here, there) = (cluster.mount("here"), cluster.mount("there"));
+    let here = cluster.mount("here");
+    let there = cluster.mount("there");
     let path = |name| here.path(name).to_str().unwrap().to_owned();
     fs::create_dir_all(path("tree/closed")).unwrap();
     tree::make(&here.path("tree"), 20);

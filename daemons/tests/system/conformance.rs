@@ -43,7 +43,8 @@ fn programs_get_the_same_results_as_on_the_model_of_the_kernel() {
     }
     // After this time the other mount sees all directories.
     thread::sleep(WAIT);
-    let (next, differing) = (AtomicU64::new(1), Mutex::new(BTreeMap::new()));
+    let next = AtomicU64::new(1);
+    let differing = Mutex::new(BTreeMap::new());
     thread::scope(|scope| {
         for _ in 0..AT_ONCE {
             scope.spawn(|| {
@@ -83,10 +84,12 @@ fn report(differing: &BTreeMap<u64, String>) {
 
 /// Runs a program. `tops` are the paths of its directory on both mounts.
 fn run(number: u64, tops: &[PathBuf; 2]) -> Program {
-    let (mut program, files) = (Program::new(number), Files::default());
+    let mut program = Program::new(number);
+    let files = Files::default();
     thread::scope(|scope| {
         let processes: [_; PROCESSES] = std::array::from_fn(|process| {
-            let (top, files) = (&tops[program.mount_of(process)], &files);
+            let top = &tops[program.mount_of(process)];
+            let files = &files;
             let (calls, received) = mpsc::channel::<Call>();
             let (outcomes, answers) = mpsc::channel::<Result<Answer, Errno>>();
             scope.spawn(move || {

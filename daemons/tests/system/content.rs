@@ -44,13 +44,15 @@ fn no_zeros_while_a_file_is_cut() {
     let dir = &setup.mount.dir;
     let path = dir.join("log");
     for (name, content, size) in [("small", 64, 0), ("large", 100_000, 0), ("middle", 9_000, 10)] {
-        let (mut zeros, mut reads) = (0, 0);
+        let mut zeros = 0;
+        let mut reads = 0;
         for _ in 0..ROUNDS / if content > 64 { 4 } else { 1 } {
             fs::write(&path, vec![b'r'; content]).unwrap();
             let is_cut = AtomicBool::new(false);
             let (found, count) = std::thread::scope(|scope| {
                 let reader = scope.spawn(|| {
-                    let (mut zeros, mut reads) = (0, 0);
+                    let mut zeros = 0;
+                    let mut reads = 0;
                     loop {
                         zeros += usize::from(fs::read(&path).unwrap().contains(&0));
                         reads += 1;
@@ -66,7 +68,8 @@ fn no_zeros_while_a_file_is_cut() {
                 is_cut.store(true, Ordering::Relaxed);
                 reader.join().unwrap()
             });
-            (zeros, reads) = (zeros + found, reads + count);
+            zeros = zeros + found;
+            reads = reads + count;
         }
         assert_eq!(zeros, 0, "{name}: reads that gave zeros, of {reads}");
     }
@@ -145,7 +148,8 @@ fn times_stay_until_a_file_is_written() {
 fn new_content_shows_although_its_time_was_set_back() {
     let _turn = turn();
     let cluster = Cluster::start("set-back", Options::new(1, 2));
-    let (here, there) = (cluster.mount("here"), cluster.mount("there"));
+    let here = cluster.mount("here");
+    let there = cluster.mount("there");
     fs::write(here.path("file"), b"old").unwrap();
     let reader = File::open(there.path("file")).unwrap();
     let read = || {

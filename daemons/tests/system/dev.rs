@@ -89,7 +89,8 @@ fn dev_runs_a_command_and_returns_its_exit_code() {
     let _turn = turn();
     need_fuse();
     let temp = TempDir::new("command");
-    let (mount, data) = (temp.path().join("m"), temp.path().join("d"));
+    let mount = temp.path().join("m");
+    let data = temp.path().join("d");
     let port = free_ports(5).to_string();
     let run = |script: &str| {
         let dirs = [mount.to_str().unwrap(), data.to_str().unwrap()];
@@ -99,7 +100,8 @@ fn dev_runs_a_command_and_returns_its_exit_code() {
         common::run("mooseng", &args)
     };
     let output = run("echo hello > $MOOSENG_MOUNT/hello && cat $MOOSENG_MOUNT/hello");
-    let (out, err) = (common::text(&output.stdout), common::text(&output.stderr));
+    let out = common::text(&output.stdout);
+    let err = common::text(&output.stderr);
     assert!(output.status.success() && out.ends_with("hello\n"), "{out}{err}");
     assert_eq!(run("exit 7").status.code(), Some(7));
     assert!(run("grep -q hello $MOOSENG_MOUNT/hello").status.success());
@@ -116,7 +118,8 @@ fn a_command_has_the_limit_of_open_files_that_dev_was_started_with() {
     let _turn = turn();
     need_fuse();
     let temp = TempDir::new("limit");
-    let (mount, data) = (temp.path().join("m"), temp.path().join("d"));
+    let mount = temp.path().join("m");
+    let data = temp.path().join("d");
     let mut command = Command::new("sh");
     command.args(["-c", "ulimit -S -n 256 && exec \"$@\"", "sh"]).arg(program("mooseng"));
     command.arg("dev").arg("--mount").arg(&mount).arg("--data").arg(&data);
@@ -124,7 +127,8 @@ fn a_command_has_the_limit_of_open_files_that_dev_was_started_with() {
     // During the `sleep`, `dev` raises its own limit again.
     command.arg("ulimit -S -n; ulimit -H -n; sleep 0.2; grep '^Max open files' /proc/$PPID/limits");
     let output = command.output().unwrap();
-    let (out, err) = (common::text(&output.stdout), common::text(&output.stderr));
+    let out = common::text(&output.stdout);
+    let err = common::text(&output.stderr);
     assert!(output.status.success(), "{out}{err}");
     let lines: Vec<&str> = out.lines().rev().take(3).collect();
     let [dev, hard, soft] = lines[..] else { panic!("{out}") };

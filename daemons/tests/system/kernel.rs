@@ -99,7 +99,8 @@ fn lose_a_write(mount: &Mount, name: &str) -> File {
 /// A removed pipe or directory shows 0 links while it is in use. The mount cannot tell whether it is: the kernel opens
 /// pipes by itself, and a directory may be a working directory.
 fn removed_files_have_no_links_while_they_are_open(dir: &Path) {
-    let (pipe, held) = (dir.join("pipe"), dir.join("held"));
+    let pipe = dir.join("pipe");
+    let held = dir.join("held");
     rustix::fs::mknodat(rustix::fs::CWD, &pipe, FileType::Fifo, Mode::RWXU, 0).unwrap();
     fs::create_dir(&held).unwrap();
     let pipe_file = OpenOptions::new().read(true).write(true).open(&pipe).unwrap();

@@ -39,7 +39,8 @@ fn a_mount_that_is_alone_does_not_wait_for_the_masters() {
     let _turn = turn();
     need_fuse();
     let cluster = Cluster::start("alone", Options::new(1, 2));
-    let (here, there) = (cluster.mount("here"), cluster.mount("there"));
+    let here = cluster.mount("here");
+    let there = cluster.mount("there");
     let home = here.path("home");
     fs::create_dir(&home).unwrap();
     let master = cluster.masters[0].as_ref().unwrap();
@@ -127,7 +128,8 @@ fn a_killed_mount_loses_only_its_latest_changes() {
         let dir = mount.path(&format!("dir{round}"));
         fs::create_dir(&dir).unwrap();
         File::open(&mount.dir).unwrap().sync_all().unwrap();
-        let (made, synced) = (AtomicUsize::new(0), AtomicUsize::new(0));
+        let made = AtomicUsize::new(0);
+        let synced = AtomicUsize::new(0);
         std::thread::scope(|scope| {
             scope.spawn(|| write_until_killed(&dir, &made, &synced));
             until("files are synced", 20, || (synced.load(Relaxed) > 0).then_some(()));
@@ -135,7 +137,8 @@ fn a_killed_mount_loses_only_its_latest_changes() {
             mount.daemon.as_ref().unwrap().signal(Signal::KILL);
         });
         mount.kill();
-        let (made, synced) = (made.into_inner(), synced.into_inner());
+        let made = made.into_inner();
+        let synced = synced.into_inner();
         let next = cluster.mount(&format!("next{round}"));
         let began = Instant::now();
         check_what_is_left(&next.path(&format!("dir{round}")), made, synced);
@@ -159,7 +162,8 @@ fn check_what_is_left(dir: &Path, made: usize, synced: usize) {
     // The last create may have succeeded although the program was not told.
     assert!((synced..=made + 1).contains(&names.len()), "{synced}, {}, {made}", names.len());
     for number in 0..names.len() {
-        let (found, whole) = (fs::read(dir.join(name(number))).unwrap(), content(number));
+        let found = fs::read(dir.join(name(number))).unwrap();
+        let whole = content(number);
         assert!(whole.starts_with(&found), "file {number} has bytes that were not written");
         // fsync(2) also commits the names of earlier files, but not their content.
         let is_synced = number % 40 == 39 && number < synced;
@@ -177,7 +181,8 @@ fn others_wait_for_a_silent_mount_for_seconds_and_it_works_again() {
     }
     need_fuse();
     let mut cluster = Cluster::start("silent", Options::new(3, 2));
-    let (silent, other) = (cluster.mount("silent"), cluster.mount("other"));
+    let silent = cluster.mount("silent");
+    let other = cluster.mount("other");
     let here = File::create(other.path("locked")).unwrap();
     let there = File::open(silent.path("locked")).unwrap();
     there.lock().unwrap();
@@ -185,7 +190,8 @@ fn others_wait_for_a_silent_mount_for_seconds_and_it_works_again() {
     fs::create_dir(&dir).unwrap();
     fs::write(dir.join("kept"), "kept").unwrap();
     File::open(dir.join("kept")).unwrap().sync_all().unwrap();
-    let (daemon, leader) = (silent.daemon.as_ref().unwrap(), cluster.leader());
+    let daemon = silent.daemon.as_ref().unwrap();
+    let leader = cluster.leader();
     daemon.signal(Signal::STOP);
     cluster.masters[leader].take().unwrap().kill();
     let began = Instant::now();

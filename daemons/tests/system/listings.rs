@@ -18,7 +18,8 @@ fn listings_end_and_are_exact() {
     let _turn = turn();
     need_fuse();
     let cluster = Cluster::start("listings", Options::new(1, 2));
-    let (mount, other) = (cluster.mount("mount"), cluster.mount("other"));
+    let mount = cluster.mount("mount");
+    let other = cluster.mount("other");
     names_renamed_while_they_are_read_come_once(&mount.path("few"), 20);
     names_renamed_while_they_are_read_come_once(&mount.path("many"), 3_000);
     a_rewound_listing_has_the_new_names(&mount, &other);
@@ -53,8 +54,10 @@ fn the_kernel_caches_listings_and_targets_until_they_change() {
     let _turn = turn();
     need_fuse();
     let cluster = Cluster::start("kernel-listings", Options::new(1, 2));
-    let (mount, other) = (cluster.mount("mount"), cluster.mount("other"));
-    let (dir, changed) = (mount.path("dir"), other.path("dir"));
+    let mount = cluster.mount("mount");
+    let other = cluster.mount("other");
+    let dir = mount.path("dir");
+    let changed = other.path("dir");
     make(&changed, 300);
     std::os::unix::fs::symlink("old", changed.join("link")).unwrap();
     let look = || (fs::read_dir(&dir).unwrap().count(), fs::read_link(dir.join("link")).unwrap());

@@ -82,7 +82,9 @@ fn fcntl(
 ) -> io::Result<(i32, i64, i64)> {
     // SAFETY: the structure has only integer fields, for which zeros are valid.
     let mut lock: libc::flock = unsafe { std::mem::zeroed() };
-    (lock.l_type, lock.l_start, lock.l_len) = (kind as i16, start, len);
+    lock.l_type = kind as i16;
+    lock.l_start = start;
+    lock.l_len = len;
     // SAFETY: the structure lives until the call has ended.
     match unsafe { libc::fcntl(file.as_raw_fd(), command, &raw mut lock) } {
         0 => Ok((i32::from(lock.l_type), lock.l_start, lock.l_len)),
@@ -112,7 +114,8 @@ fn programs_on_two_mounts_lock_files_as_on_one_machine() {
     let _turn = turn();
     need_fuse();
     let cluster = Cluster::start("locks", Options::new(1, 2));
-    let (a, b) = (mount(&cluster, "a"), mount(&cluster, "b"));
+    let a = mount(&cluster, "a");
+    let b = mount(&cluster, "b");
     for call in CALLS {
         locks_exclude_each_other(call, &a.dir, &b.dir);
     }
@@ -134,7 +137,8 @@ fn programs_on_two_mounts_lock_files_as_on_one_machine() {
 
 fn locks_exclude_each_other(call: Call, a: &Path, b: &Path) {
     let name = format!("whole {call:?}");
-    let (one, two) = (open(a, &name).unwrap(), open(b, &name).unwrap());
+    let one = open(a, &name).unwrap();
+    let two = open(b, &name).unwrap();
     assert!(try_lock(&one, call, EXCLUSIVE));
     assert!(!try_lock(&two, call, SHARED) && !try_lock(&two, call, EXCLUSIVE));
     assert!(try_lock(&one, call, SHARED) && try_lock(&two, call, SHARED));
@@ -148,7 +152,8 @@ fn locks_exclude_each_other(call: Call, a: &Path, b: &Path) {
 
 fn ranges_are_locked_one_by_one(call: Call, a: &Path, b: &Path) {
     let name = format!("ranges {call:?}");
-    let (one, two) = (open(a, &name).unwrap(), open(b, &name).unwrap());
+    let one = open(a, &name).unwrap();
+    let two = open(b, &name).unwrap();
     assert!(try_range(&one, call, EXCLUSIVE, (100, 50)));
     let query = if call == Call::Process { libc::F_GETLK } else { libc::F_OFD_GETLK };
     assert_eq!(fcntl(&two, query, SHARED, WHOLE).unwrap(), (EXCLUSIVE, 100, 50));
@@ -165,7 +170,8 @@ fn ranges_are_locked_one_by_one(call: Call, a: &Path, b: &Path) {
 
 /// Some programs lock a file with flock(2) and with fcntl(2). They must not wait for themselves.
 fn a_program_may_use_both_calls(a: &Path, b: &Path) {
-    let (one, two) = (open(a, "both").unwrap(), open(b, "both").unwrap());
+    let one = open(a, "both").unwrap();
+    let two = open(b, "both").unwrap();
     for (first, second) in [(Call::Flock, Call::Process), (Call::Process, Call::Flock)] {
         assert!(try_lock(&one, first, EXCLUSIVE) && try_lock(&one, second, EXCLUSIVE));
         assert!(try_lock(&one, first, NONE));
@@ -176,7 +182,8 @@ fn a_program_may_use_both_calls(a: &Path, b: &Path) {
 }
 
 fn flock_and_fcntl_do_not_meet(a: &Path, b: &Path) {
-    let (one, two) = (open(a, "families").unwrap(), open(b, "families").unwrap());
+    let one = open(a, "families").unwrap();
+    let two = open(b, "families").unwrap();
     assert!(try_lock(&one, Call::Flock, EXCLUSIVE));
     assert_eq!(fcntl(&two, libc::F_GETLK, EXCLUSIVE, WHOLE).unwrap().0, NONE);
     assert!(try_lock(&two, Call::Process, EXCLUSIVE));
@@ -223,7 +230,8 @@ fn a_signal_for_the_process_leaves_other_threads_waiting(a: &Path, b: &Path) {
 fn a_child_has_the_locks_of_its_description(a: &Path, b: &Path) {
     for call in CALLS {
         let name = format!("inherited {call:?}");
-        let (one, two) = (open(a, &name).unwrap(), open(b, &name).unwrap());
+        let one = open(a, &name).unwrap();
+        let two = open(b, &name).unwrap();
         assert!(try_lock(&one, call, EXCLUSIVE));
         let child = Forked::start(|| set_lock(&one, call, EXCLUSIVE, WHOLE, false));
         let expected = if call == Call::Process { libc::EAGAIN } else { 0 };
@@ -331,7 +339,8 @@ fn without_the_masters_locks_are_local(cluster: &Cluster, a: &Path) {
     let masters = cluster.masters_flag();
     ok("mooseng-mount", &[&masters, &dir.to_string_lossy(), "-o", "nolock"]);
     let local = Mount { dir, daemon: None };
-    let (one, two) = (open(a, "local").unwrap(), open(&local.dir, "local").unwrap());
+    let one = open(a, "local").unwrap();
+    let two = open(&local.dir, "local").unwrap();
     let three = open(&local.dir, "local").unwrap();
     assert!(try_lock(&one, Call::Flock, EXCLUSIVE) && try_lock(&two, Call::Flock, EXCLUSIVE));
     assert!(!try_lock(&three, Call::Flock, SHARED));
@@ -362,7 +371,8 @@ fn locks_cost_nothing_while_one_mount_uses_the_file() {
     let _turn = turn();
     need_fuse();
     let cluster = Cluster::start("local-locks", Options::new(1, 2));
-    let (a, b) = (mount(&cluster, "a"), mount(&cluster, "b"));
+    let a = mount(&cluster, "a");
+    let b = mount(&cluster, "b");
     let one = open(&a.dir, "new").unwrap();
     assert!(try_range(&one, Call::Description, SHARED, (100, 50)));
     assert!(locks_are_free_of_cost(&a, &one), "a new file");

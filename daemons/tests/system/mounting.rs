@@ -109,7 +109,8 @@ fn the_next_mount_stays_when_files_of_the_old_one_are_closed(cluster: &Cluster) 
 /// A file of the old mount stays open for longer than its unmount waits.
 fn the_next_mount_stays_when_the_old_one_is_given_up(cluster: &Cluster) {
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let (dir, masters) = (cluster.temp.dir("given-up"), vec![cluster.master_address(0)]);
+    let dir = cluster.temp.dir("given-up");
+    let masters = vec![cluster.master_address(0)];
     let config = mooseng_fuse::MountConfig {
         dir: dir.clone(),
         masters: masters.clone(),
@@ -230,7 +231,9 @@ fn file_handles_work_after_the_kernel_forgot_the_files(cluster: &Cluster) {
 /// The script runs in its own mount namespace, where `/sbin` has the links that mount(8) needs.
 fn mount_8_and_fstab_work(cluster: &Cluster) {
     let temp = TempDir::new("mount8");
-    let (links, one, two) = (temp.dir("sbin"), temp.dir("one"), temp.dir("two"));
+    let links = temp.dir("sbin");
+    let one = temp.dir("one");
+    let two = temp.dir("two");
     for name in ["mount.mooseng", "mount.fuse.mooseng"] {
         symlink(program("mooseng-mount"), links.join(name)).unwrap();
     }
@@ -341,8 +344,10 @@ fn a_mount_in_a_container_follows_a_file_that_is_replaced() {
     let _turn = turn();
     need_fuse();
     let cluster = Cluster::start("container", Options::new(1, 2));
-    let (writer, inside) = (cluster.mount("writer"), mount_in_container(&cluster, "inside"));
-    let (last, replaced) = (common::knob("MOOSENG_REPLACEMENTS", 200), AtomicU64::new(0));
+    let writer = cluster.mount("writer");
+    let inside = mount_in_container(&cluster, "inside");
+    let last = common::knob("MOOSENG_REPLACEMENTS", 200);
+    let replaced = AtomicU64::new(0);
     let replace = |version: u64| {
         fs::write(writer.path("new"), version.to_string()).unwrap();
         fs::rename(writer.path("new"), writer.path("file")).unwrap();

@@ -169,7 +169,8 @@ impl Trace {
         rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
         self.child.wait().unwrap();
         let text = std::fs::read_to_string(&self.file).unwrap();
-        let (mut begun, mut syncs) = (BTreeMap::new(), Vec::new());
+        let mut begun = BTreeMap::new();
+        let mut syncs = Vec::new();
         for line in text.lines() {
             parse(line, &mut begun, &mut syncs);
         }

@@ -16,7 +16,8 @@ fn mappings_and_descriptors_agree() {
     let _turn = turn();
     need_fuse();
     let cluster = Cluster::start("pages", Options::new(1, 2));
-    let (here, there) = (cluster.mount("here"), cluster.mount("there"));
+    let here = cluster.mount("here");
+    let there = cluster.mount("there");
     for writer_first in [false, true] {
         a_store_takes_no_synced_write_back(&here, &there, writer_first);
     }
@@ -33,7 +34,8 @@ fn a_mapping_shows_writes_of_another_mount_without_shares() {
     let _turn = turn();
     need_fuse();
     let cluster = Cluster::start("timed-pages", Options::new(1, 2).limit("share_blocks_max", 0));
-    let (here, there) = (cluster.mount("here"), cluster.mount("there"));
+    let here = cluster.mount("here");
+    let there = cluster.mount("there");
     // SAFETY: no reference into the mapping lives across a write.
     let map = unsafe { Mmap::map(&File::open(make(&here, "file")).unwrap()) }.unwrap();
     assert_eq!(map[100], b'a');
@@ -111,7 +113,8 @@ fn own_writes_keep_the_pages(here: &Mount) {
 /// Each write makes the kernel ignore the sizes in the answers that are under way. The file never has a zero.
 fn sizes_of_another_mount_show_beside_reads_and_writes(here: &Mount, there: &Mount) {
     let file = OpenOptions::new().read(true).write(true).open(make(here, "resized")).unwrap();
-    let (other, is_over) = (writer(&there.path("resized")), AtomicBool::new(false));
+    let other = writer(&there.path("resized"));
+    let is_over = AtomicBool::new(false);
     let tail = || {
         let mut found = vec![0; 20_000];
         let len = loop {
@@ -162,7 +165,8 @@ fn set_time_back(file: &File, change: impl FnOnce()) {
 }
 
 fn a_write_shows_although_its_time_is_set_back(path: &Path) {
-    let (writer, reader) = (writer(path), File::open(path).unwrap());
+    let writer = writer(path);
+    let reader = File::open(path).unwrap();
     assert_eq!(byte(&reader, 100), b'a');
     set_time_back(&writer, || writer.write_all_at(b"B", 100).unwrap());
     assert_eq!(byte(&reader, 100), b'B');

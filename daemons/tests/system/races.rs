@@ -139,7 +139,8 @@ fn program(top: &Path, seed: u64, time: Duration) -> Outcomes {
             state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (state >> 33) as usize % end
     };
-    let (mut outcomes, until) = (Outcomes::new(), Instant::now() + time);
+    let mut outcomes = Outcomes::new();
+    let until = Instant::now() + time;
     while Instant::now() < until {
         let (name, call, _) = CALLS[below(CALLS.len())];
         let first = below(if name == "mkdir" { DIRECTORIES } else { NAMES.len() });
@@ -208,7 +209,8 @@ fn programs_hear_only_errors_that_ext4_gives() {
     need_fuse();
     let time = Duration::from_secs(knob("MOOSENG_RACES_SECONDS", 12));
     let cluster = Cluster::start("races", Options::new(1, 2));
-    let (a, b) = (cluster.mount("a"), cluster.mount("b"));
+    let a = cluster.mount("a");
+    let b = cluster.mount("b");
     // A run may leave all its directories full, and mkdir would never succeed in the next one.
     for tops in [vec![a.path("one")], vec![a.path("two"), b.path("two")]] {
         fs::create_dir(&tops[0]).unwrap();
@@ -263,14 +265,16 @@ fn what_another_mount_makes_anew_is_used_at_once() {
             scope.spawn(|| calls_reach_the_new_files(calls));
         }
         let cluster = Cluster::start("replaced", Options::new(1, 2));
-        let (a, b) = (cluster.mount("a"), cluster.mount("b"));
+        let a = cluster.mount("a");
+        let b = cluster.mount("b");
         open_files_are_read_though_they_are_replaced(&a.dir, &b.dir);
     });
 }
 
 fn calls_reach_the_new_files(calls: &[(&str, Call, &str, Check)]) {
     let cluster = Cluster::start("anew", Options::new(1, 2));
-    let (a, b) = (cluster.mount("a"), cluster.mount("b"));
+    let a = cluster.mount("a");
+    let b = cluster.mount("b");
     let mut failed = Vec::new();
     for &(name, call, used, done) in calls {
         make_all(&a.dir);

@@ -103,7 +103,8 @@ fn copies_follow_at_the_limit_and_outlive_their_home() {
 
     cluster.admin("class create default 1+1 --home eu --copy us");
     cluster.admin("region limit us 10K");
-    let (mount, content) = (cluster.mount("mount"), [noise(1, 1 << 20), vec![7; 1 << 20]].concat());
+    let mount = cluster.mount("mount");
+    let content = [noise(1, 1 << 20), vec![7; 1 << 20]].concat();
     fs::write(mount.path("file"), &content).unwrap();
     mount.unmount();
     until("the metrics show what is behind", 30, || {

@@ -9,7 +9,8 @@ const HUGE: u64 = i64::MAX as u64;
 
 /// Writes and syncs a file in one piece, as copies and as 2+1, and reads both through another mount.
 fn stores(cluster: &Cluster, bytes: usize) {
-    let (writer, reader) = (cluster.mount("writer"), cluster.mount("reader"));
+    let writer = cluster.mount("writer");
+    let reader = cluster.mount("reader");
     std::fs::create_dir(writer.path("coded")).unwrap();
     ok("mooseng", &["class", "set", &writer.path("coded").to_string_lossy(), "2+1"]);
     for name in ["copied", "coded/file"] {

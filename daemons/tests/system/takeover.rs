@@ -33,9 +33,11 @@ fn take_over(cluster: &Cluster, mount: &mut Mount) {
 fn programs_keep_their_files_and_locks() {
     let _turn = turn();
     let cluster = Cluster::start("takeover", Options::new(1, 2));
-    let (mut here, there) = (cluster.mount("here"), cluster.mount("there"));
-    let (locked, removed, bytes) =
-        (open(&here, "locked"), open(&here, "removed"), noise(1, 300_000));
+    let mut here = cluster.mount("here");
+    let there = cluster.mount("there");
+    let locked = open(&here, "locked");
+    let removed = open(&here, "removed");
+    let bytes = noise(1, 300_000);
     locked.lock().unwrap();
     removed.write_all_at(&bytes, 0).unwrap();
     fs::remove_file(here.path("removed")).unwrap();
@@ -44,15 +46,17 @@ fn programs_keep_their_files_and_locks() {
     let mut listing = fs::read_dir(here.path("dir")).unwrap();
     listing.next().unwrap().unwrap();
     fs::write(there.path("shared"), [0]).unwrap();
-    let (shared, mut log, is_over) =
-        (open(&here, "shared"), open(&here, "log"), AtomicBool::new(false));
+    let shared = open(&here, "shared");
+    let mut log = open(&here, "log");
+    let is_over = AtomicBool::new(false);
     let records = std::thread::scope(|scope| {
         let append = |number: &u64| {
             pause(1);
             log.write_all(&number.to_le_bytes()).unwrap();
         };
         let records = (0..).take_while(|_| !is_over.load(Relaxed)).inspect(append);
-        let (writer, stop) = (scope.spawn(|| records.count() as u64), Stop(&is_over));
+        let writer = scope.spawn(|| records.count() as u64);
+        let stop = Stop(&is_over);
         for turn in 1..=knob("MOOSENG_TAKEOVERS", 4) as u8 {
             take_over(&cluster, &mut here);
             assert!(
@@ -88,13 +92,14 @@ fn upgrade_needs_only_the_mount_point() {
     let _turn = turn();
     need_fuse();
     let cluster = Cluster::start("upgrade", Options::new(1, 2));
-    let (mount, in_front) =
-        (Mount { dir: cluster.temp.dir("m"), daemon: None }, cluster.mount("front"));
+    let mount = Mount { dir: cluster.temp.dir("m"), daemon: None };
+    let in_front = cluster.mount("front");
     let [dir, other] = [&mount, &in_front].map(|it| it.dir.to_str().unwrap());
     assert!(one_line("mooseng-mount", &["--upgrade", dir], 1).contains("not mounted"));
     assert!(one_line("mooseng-mount", &["--upgrade", other], 1).contains("--takeover"));
     ok("mooseng-mount", &[&cluster.masters_flag(), dir]);
-    let (mut file, features) = (open(&mount, "file"), || mount.stats()["init"]["flags"].clone());
+    let mut file = open(&mount, "file");
+    let features = || mount.stats()["init"]["flags"].clone();
     let before = features();
     for _ in 0..2 {
         file.write_all(b"ab").unwrap();

@@ -111,7 +111,8 @@ fn killed_programs_end_while_the_masters_are_absent() {
     let _turn = turn();
     need_fuse();
     let cluster = Cluster::start("killed", Options::new(1, 2));
-    let (mount, other) = (cluster.mount("mount"), cluster.mount("other"));
+    let mount = cluster.mount("mount");
+    let other = cluster.mount("other");
     for name in ["written", "opened", "locked"] {
         File::create(other.path(name)).unwrap().sync_all().unwrap();
     }

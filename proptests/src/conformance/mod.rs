@@ -148,9 +148,11 @@ impl Program {
     fn learn(&mut self, process: usize, call: &Call, answer: &Answer) {
         match (call, answer) {
             (Call::Open { flags, file, .. }, _) => {
-                let (access, is_directory) = (flags.0 & O_ACCMODE, flags.has(O_DIRECTORY));
+                let access = flags.0 & O_ACCMODE;
+                let is_directory = flags.has(O_DIRECTORY);
                 let reads = access != O_WRONLY && !is_directory;
-                let (writes, positions) = (access != O_RDONLY, vec![0]);
+                let writes = access != O_RDONLY;
+                let positions = vec![0];
                 self.open.insert(*file, Open { process, is_directory, reads, writes, positions });
             }
             (Call::Dup { file, to, copy }, _) => {

@@ -48,7 +48,8 @@ impl Names {
                 self.made.remove(&path);
             }
             Call::Rename { path, to, flags } if *flags != RENAME_EXCHANGE => {
-                let (from, to) = (self.full(process, path), self.full(process, to));
+                let from = self.full(process, path);
+                let to = self.full(process, to);
                 self.rename(&from, &to);
             }
             Call::Chdir { path } if path == "/" => self.at[process].clear(),

@@ -78,8 +78,10 @@ impl Trace {
 
     fn stat(&mut self, stat: &Stat) -> String {
         let Stat { mode, nlink, size, atime, mtime, .. } = *stat;
-        let (kind, inode) = (kind(stat.kind), self.inode(stat.ino));
-        let (atime, mtime) = (time(atime), time(mtime));
+        let kind = kind(stat.kind);
+        let inode = self.inode(stat.ino);
+        let atime = time(atime);
+        let mtime = time(mtime);
         let times = format!("atime {atime}, mtime {mtime}");
         format!("{kind}#{inode} mode {mode:o}, {nlink} links, {size} bytes, {times}")
     }

@@ -16,7 +16,8 @@ const NAME: &str = "backup";
 /// The file of these rows, unless the writer refuses them.
 fn file_of(rows: &[u8]) -> Option<Vec<u8>> {
     let hashes = rows_of(rows).flatten().map(|(key, row)| row_hash(key, row));
-    let (state_hash, disk) = (hashes.fold(0, u64::wrapping_add), Arc::new(MemDisk::default()));
+    let state_hash = hashes.fold(0, u64::wrapping_add);
+    let disk = Arc::new(MemDisk::default());
     let head =
         Some(pb::BackupHead { cluster: vec![7; 16].into(), state_hash, ..Default::default() });
     let piece = pb::BackupPiece { head, rows: rows.to_vec().into(), ..Default::default() };

@@ -19,7 +19,8 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
         version: 3,
         ..Default::default()
     };
-    let (roster, none) = (Some(Roster { version: 3, ..Default::default() }), || "none".into());
+    let roster = Some(Roster { version: 3, ..Default::default() });
+    let none = || "none".into();
     let credential = Credential {
         roster,
         certificate: none(),

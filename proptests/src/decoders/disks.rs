@@ -30,7 +30,8 @@ fn unpack(input: &[u8], names: &[String]) -> Vec<(String, Vec<u8>)> {
     let mut rest = Reader(input);
     while !rest.is_empty() {
         let file = files[rest.number(1) % names.len()].get_or_insert_default();
-        let (offset, len) = (rest.number(3), rest.number(2));
+        let offset = rest.number(3);
+        let len = rest.number(2);
         let bytes = rest.take(len);
         let end = offset + bytes.len();
         if end <= FILE_BYTES_MAX {
@@ -133,7 +134,8 @@ pub(super) fn run_log(input: &[u8]) {
 pub(super) fn log_seeds() -> Vec<Vec<u8>> {
     let disk = MemDisk::default();
     let mut log = Wal::open(Arc::new(disk.clone()), &Limits::tiny()).expect("an empty log");
-    let (term, node) = (Term(2), NodeId(1));
+    let term = Term(2);
+    let node = NodeId(1);
     let id = |index| LogId { term, node, index: LogIndex(index) };
     let mut seeds = vec![with_first(true, 0, &pack(&disk, &log_names()))];
     log.save_vote(Vote { term, node, committed: true }).expect("voted");
@@ -159,14 +161,16 @@ pub(super) fn log_seeds() -> Vec<Vec<u8>> {
 /// The replicas that an input can have: two copies, and a shard of an erasure-coded chunk.
 fn ids() -> [ReplicaId; 3] {
     let id = |chunk, shard, data_shards| {
-        let (chunk, generation) = (ChunkId(chunk), Generation(7));
+        let chunk = ChunkId(chunk);
+        let generation = Generation(7);
         ReplicaId { chunk, generation, shard, data_shards }
     };
     [id(1, 0, 1), id(2, 2, 4), id(3, 0, 1)]
 }
 
 fn replica_path(id: ReplicaId) -> String {
-    let (chunk, generation) = (id.chunk.0, id.generation.0);
+    let chunk = id.chunk.0;
+    let generation = id.generation.0;
     let name = format!("{chunk:016x}-{generation:x}-{}-{}.dat", id.shard, id.data_shards);
     format!("chunks/{:02x}/{name}", chunk & 0xff)
 }
@@ -187,7 +191,8 @@ fn correct_replica(name: &str, bytes: &mut [u8]) {
     let table = (id.len_max() as usize / BLOCK_BYTES * 4).next_multiple_of(BLOCK_BYTES);
     let data = BLOCK_BYTES + table;
     for block in 0..bytes.len().saturating_sub(data) / BLOCK_BYTES {
-        let (place, from) = (BLOCK_BYTES + 4 * block, data + block * BLOCK_BYTES);
+        let place = BLOCK_BYTES + 4 * block;
+        let from = data + block * BLOCK_BYTES;
         if u32_at(bytes, place).is_some_and(|crc| crc != 0) {
             let piece = &bytes[from..from + BLOCK_BYTES];
             let crc = block_crcs(id.chunk, id.crc_shard(), block as u32, piece)[0];
@@ -260,7 +265,8 @@ pub(super) fn replica_seeds() -> Vec<Vec<u8>> {
         }
     }
     let open = pack(&disk, &replica_names());
-    let (last, block) = (ids()[2], BLOCK_BYTES as u64);
+    let last = ids()[2];
+    let block = BLOCK_BYTES as u64;
     store.seal(last, 2 * block).expect("sealed");
     store.punch(last, &[pb::Hole { from: block, end: 2 * block }]).expect("punched");
     drop(store);

@@ -36,7 +36,8 @@ pub fn frame_count(stream: &[u8]) -> usize {
 
 /// Decodes frames until the input ends or a frame is refused. Returns the number of valid frames.
 fn decode(mut input: &[u8], limits: FrameLimits) -> usize {
-    let (mut decoder, mut found) = (Decoder::new(limits), 0);
+    let mut decoder = Decoder::new(limits);
+    let mut found = 0;
     while !input.is_empty() {
         let mut target = decoder.target();
         let len = target.remaining_mut().min(input.len());
@@ -61,7 +62,8 @@ fn correct_checksums(bytes: &mut [u8]) {
     let mut at = 0;
     while bytes[at..].starts_with(&MAGIC) && bytes.len() - at >= HEADER_BYTES {
         let length = |field| u32_at(bytes, at + field).unwrap_or(0);
-        let (body, payload) = (length(BODY_LEN), length(PAYLOAD_LEN));
+        let body = length(BODY_LEN);
+        let payload = length(PAYLOAD_LEN);
         let begins = at + HEADER_BYTES;
         let crc_of = |from: usize, len: usize| bytes.get(from..from.checked_add(len)?).map(crc32c);
         let crcs = [crc_of(begins, body), crc_of(begins.saturating_add(body), payload)];

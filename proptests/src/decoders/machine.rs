@@ -35,7 +35,8 @@ pub(super) fn base() -> Namespace {
 
 /// The input is a list of commands, each with its length before it.
 pub(super) fn run_commands(input: &[u8]) {
-    let (mut rest, mut decoded) = (Reader(input), Vec::new());
+    let mut rest = Reader(input);
+    let mut decoded = Vec::new();
     while !rest.is_empty() && decoded.len() < COMMANDS_MAX {
         let len = rest.number(2);
         match pb::Command::decode(rest.take(len)) {
@@ -46,7 +47,8 @@ pub(super) fn run_commands(input: &[u8]) {
     if decoded.is_empty() {
         return;
     }
-    let (mut namespace, mut index) = (base(), 1_000);
+    let mut namespace = base();
+    let mut index = 1_000;
     for command in decoded {
         index += 1;
         let outcomes = namespace.apply(Term(2), LogIndex(index), &command);

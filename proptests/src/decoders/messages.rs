@@ -113,10 +113,8 @@ pub(super) fn requests() -> Vec<(u16, Vec<u8>)> {
     let replica = pb::ReplicaId { chunk: 3, r#gen: 7, shard: 1, data_shards: 4 };
     let replica = Some(replica);
     let append = pb::AppendRequest { replica, crcs: vec![1, 2], ..Default::default() };
-    let (vote, id) = (
-        pb::RaftVote { term: 3, node: 2, committed: true },
-        pb::RaftLogId { term: 2, node: 1, index: 9 },
-    );
+    let vote = pb::RaftVote { term: 3, node: 2, committed: true };
+    let id = pb::RaftLogId { term: 2, node: 1, index: 9 };
     let raft = pb::RaftAppendRequest {
         vote: Some(vote),
         prev: Some(id),

@@ -44,7 +44,8 @@ impl Machine {
     /// One of the servers dies after the leader has chosen it for a new chunk. The command must be refused.
     fn open_on_dead_server(&mut self, cmd: &pb::OpenChunkCmd) {
         let becomes = |state: pb::ServerState| {
-            let (server, state) = (cmd.servers[0], state.into());
+            let server = cmd.servers[0];
+            let state = state.into();
             Proposal::ServerState(pb::ServerStateCmd { server, state })
         };
         self.propose(becomes(pb::ServerState::Dead));

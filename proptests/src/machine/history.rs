@@ -53,8 +53,10 @@ impl Machine {
 /// all that anew. Returns how many names the trash has had at most.
 pub fn run_with_trash(seed: u64, steps: u32, limits: Limits) -> usize {
     use pb::usage_cmd::Kind as Usage;
-    let (mut draw, mut generator) = (SplitMix(seed), OpGen::default());
-    let (mut machine, mut model) = (Machine::new(limits), ModelFs::new(1000));
+    let mut draw = SplitMix(seed);
+    let mut generator = OpGen::default();
+    let mut machine = Machine::new(limits);
+    let mut model = ModelFs::new(1000);
     leases::raise_rules(&mut machine, &mut model);
     machine.history(Kind::History(pb::History::Removals.into()));
     let usage = |machine: &mut Machine, kind| {
@@ -93,10 +95,13 @@ pub fn run_with_trash(seed: u64, steps: u32, limits: Limits) -> usize {
 /// Runs `steps` random operations, and takes and deletes snapshots. No past row may be left when all are deleted. Returns how
 /// many rows the snapshots have kept at most.
 pub fn run_seed(seed: u64, steps: u32, limits: Limits) -> usize {
-    let (mut draw, mut generator) = (SplitMix(seed), OpGen::default());
-    let (mut machine, mut model) = (Machine::new(limits), ModelFs::new(1000));
+    let mut draw = SplitMix(seed);
+    let mut generator = OpGen::default();
+    let mut machine = Machine::new(limits);
+    let mut model = ModelFs::new(1000);
     leases::raise_rules(&mut machine, &mut model);
-    let (mut taken, mut kept) = (Vec::new(), 0);
+    let mut taken = Vec::new();
+    let mut kept = 0;
     for nth in 0..steps {
         step(&mut machine, &mut model, &mut generator, &mut draw);
         match draw.below(24) {

@@ -13,7 +13,8 @@ use mooseng_namespace::tables;
 /// opened under the old rules do not support leases.
 pub(super) fn raise_rules(machine: &mut Machine, model: &mut ModelFs) {
     machine.rules = RULES;
-    (model.now, model.rules) = (machine.now(), machine.rules);
+    model.now = machine.now();
+    model.rules = machine.rules;
     for client in 0..CLIENTS {
         machine.end_client(client);
         model.end_client(client);
@@ -84,7 +85,9 @@ impl Machine {
     /// session.
     pub(super) fn break_promise(&mut self, client: usize) {
         let state = &mut self.clients[client];
-        let (session, first_seq, acked_seq) = (state.session, state.seq + 1, state.acked);
+        let session = state.session;
+        let first_seq = state.seq + 1;
+        let acked_seq = state.acked;
         state.seq += 2;
         let more_ids = Op::AllocInodes(pb::AllocInodesOp { count: 1 });
         let rmdir = Op::Rmdir(pb::RmdirOp { parent: 1, ..Default::default() });

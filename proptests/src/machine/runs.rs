@@ -47,7 +47,8 @@ pub fn run_seed(seed: u64, steps: u32, limits: Limits) -> Machine {
     let mut draw = SplitMix(seed);
     let weights = Weights::swarm(&mut draw);
     let mut generator = OpGen { weights, names: 2 + draw.below(6), ..OpGen::default() };
-    let (mut machine, mut model) = (Machine::new(limits.clone()), ModelFs::new(1000));
+    let mut machine = Machine::new(limits.clone());
+    let mut model = ModelFs::new(1000);
     let newest_rules_from = [0, steps / 2, steps][seed as usize % 3];
     for i in 0..steps {
         if i == newest_rules_from {

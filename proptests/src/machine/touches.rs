@@ -50,7 +50,8 @@ impl Machine {
         let after = self.inode_rows();
         let inodes: BTreeSet<u64> = before.rows.keys().chain(after.keys()).copied().collect();
         for inode in inodes {
-            let (old, new) = (before.rows.get(&inode), after.get(&inode));
+            let old = before.rows.get(&inode);
+            let new = after.get(&inode);
             if old == new {
                 continue;
             }
@@ -73,7 +74,9 @@ fn allows(touch: Touch, old: Option<Attr>, new: Option<Attr>) -> bool {
     // The extents of an inode without names may be freed in steps.
     let allocated = if new.nlink == 0 { new.allocated } else { old.allocated };
     let old = Attr { allocated, ..old };
-    let (nlink, ctime_ns, change) = (new.nlink, new.ctime_ns, new.change);
+    let nlink = new.nlink;
+    let ctime_ns = new.ctime_ns;
+    let change = new.change;
     match touch {
         Touch::Uses => new == old,
         Touch::Name => new == Attr { nlink, ctime_ns, change, ..old },

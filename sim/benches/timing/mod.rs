@@ -16,7 +16,8 @@ pub fn measure(name: &str, (amount, unit): (u64, &str), mut work: impl FnMut()) 
         println!("{name}: ran once");
         return;
     }
-    let (begun, mut times) = (Instant::now(), Vec::new());
+    let begun = Instant::now();
+    let mut times = Vec::new();
     while times.len() < TIMES_MIN || begun.elapsed() < TIME_MIN {
         let started = Instant::now();
         work();

@@ -198,7 +198,9 @@ fn print_result(report: &Report) {
     for (name, count) in &report.counts {
         println!("{name:<36} {count:>10}");
     }
-    let (ms, hash, events) = (report.simulated_ms, report.hash, report.events);
+    let ms = report.simulated_ms;
+    let hash = report.hash;
+    let events = report.events;
     println!("{ms} simulated ms, hash {hash:016x} over {events} events");
     if let Some(bug) = &report.bug {
         println!("the site of {bug} was reached {} times", report.bug_reached);

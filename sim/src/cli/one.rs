@@ -106,7 +106,8 @@ pub fn timeline(what: &str, how: &How, output: &Path) -> Result<i32, String> {
     let job = match scenarios::find(what) {
         Some(_) => how.job(what),
         None if what.ends_with(".json") => {
-            let (saved, asked) = (Recipe::load(Path::new(what))?.job, how.job(what));
+            let saved = Recipe::load(Path::new(what))?.job;
+            let asked = how.job(what);
             if ![1, saved.seed].map(|seed| Job::new(what, seed)).contains(&asked) {
                 return Err(format!(
                     "{what} decides the seed, bug and faults; leave those flags out"

@@ -90,10 +90,8 @@ impl Administrator {
                 .into_iter()
                 .filter(|member| !member.voter && self.gives_votes.load(Ordering::Relaxed))
             {
-                let (admin, call) = (
-                    admin.clone(),
-                    Call::AddMaster(pb::AddMasterRequest { address: learner.address }),
-                );
+                let admin = admin.clone();
+                let call = Call::AddMaster(pb::AddMasterRequest { address: learner.address });
                 let adding =
                     async move { _ = tokio::time::timeout(PAUSE * 10, admin.change(call)).await };
                 self.world.run_on(&name, adding).await;

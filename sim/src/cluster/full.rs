@@ -122,7 +122,8 @@ impl Cluster {
         bytes: u64,
     ) {
         if world.options.measured.is_some() {
-            let (disk, start) = (RatedDisk::new(speed, bytes.max(1 << 44)), spec.start);
+            let disk = RatedDisk::new(speed, bytes.max(1 << 44));
+            let start = spec.start;
             self.rated.lock().insert(spec.name.clone(), disk.clone());
             spec.start = Arc::new(move |it| start(NodeContext { disks: vec![disk.clone()], ..it }));
         }
@@ -159,11 +160,13 @@ impl Cluster {
     pub fn add_master(&self, world: &Arc<World>, number: u32) {
         let name = format!("m{number}");
         let disk = SimDisk::new(&name, self.master_bytes, world.options.seed);
-        let (cluster, options) = (self.clone(), world.options.clone());
+        let cluster = self.clone();
+        let options = world.options.clone();
         let start = move |context: NodeContext| {
             // The machine counts as up before `main` runs, and the Raft node of its previous process may seem to lead.
             cluster.masters.lock().remove(&context.name);
-            let (cluster, options) = (cluster.clone(), options.clone());
+            let cluster = cluster.clone();
+            let options = options.clone();
             let main = async move {
                 if let Err(error) = cluster.master(&context, number, &options).await {
                     context.say(&format!("does not run: {error}"));
@@ -171,7 +174,8 @@ impl Cluster {
             };
             Box::pin(main) as Pin<Box<dyn Future<Output = ()>>>
         };
-        let (role, ip) = (Role::Master, master_ip(number));
+        let role = Role::Master;
+        let ip = master_ip(number);
         let spec = NodeSpec { name, role, ip, disks: vec![disk], start: Arc::new(start) };
         self.add_machine(world, spec, Speed::MASTER, 0);
     }
@@ -183,7 +187,8 @@ impl Cluster {
         number: u32,
         options: &Options,
     ) -> Result<(), String> {
-        let (disk, limits) = (context.disks[0].clone(), self.limits(&context.name, options));
+        let disk = context.disks[0].clone();
+        let limits = self.limits(&context.name, options);
         let text = |error: &dyn std::fmt::Display| error.to_string();
         self.survivors.obey_restore(&context.name, &disk, &limits);
         let fresh = !disk.exists("superblock").map_err(|e| text(&e))?;
@@ -197,8 +202,9 @@ impl Cluster {
                 mooseng_master::format(&disk, CLUSTER, layout, &limits).map_err(|e| text(&e))?;
             }
         }
-        let (name, appliers, survivors) =
-            (context.name.clone(), self.appliers.clone(), self.survivors.clone());
+        let name = context.name.clone();
+        let appliers = self.appliers.clone();
+        let survivors = self.survivors.clone();
         let aborts = context.aborts();
         let mut config = MasterConfig {
             listen: self.roaming.listen(context, MASTER_PORT),
@@ -305,7 +311,8 @@ impl Cluster {
 
     /// A new world with a cluster that has formed.
     pub async fn formed(options: Options) -> (Arc<World>, Cluster) {
-        let (world, cluster) = (World::new(options), Cluster::default());
+        let world = World::new(options);
+        let cluster = Cluster::default();
         cluster.add(&world);
         cluster.form(&world).await;
         (world, cluster)
@@ -404,7 +411,8 @@ impl Cluster {
                 stats::add("ms until emptied", (trace::now_ns() - healed) / 1_000_000);
                 return Some(trace::now_ns());
             }
-            let (from, to) = ((server, ChunkId(0)), (ServerId(server.0 + 1), ChunkId(0)));
+            let from = (server, ChunkId(0));
+            let to = (ServerId(server.0 + 1), ChunkId(0));
             // Replicas of deleted chunks do not count: a chunkserver cannot delete them while its disk fails.
             left = view
                 .range::<ServerChunks>(&from, Some(&to))
@@ -561,7 +569,8 @@ impl Cluster {
 
     /// What has not converged yet; `None` if everything has.
     fn diverges(&self, world: &World) -> Option<String> {
-        let (names, servers) = (world.names(Role::Master), world.names(Role::Chunkserver).len());
+        let names = world.names(Role::Master);
+        let servers = world.names(Role::Chunkserver).len();
         let nodes: Vec<_> = names.iter().filter_map(|name| self.get(name)).collect();
         let Some(leader) = self.leader(world) else { return Some("no master leads".to_owned()) };
         let applied: Vec<_> = nodes.iter().map(|node| node.applied()).collect();
@@ -571,7 +580,8 @@ impl Cluster {
         let rows = view.range::<Servers>(&ServerId(0), None);
         let active =
             rows.filter(|row| row.as_ref().is_ok_and(|(_, r)| r.state() == ServerState::Active));
-        let (active, voters) = (active.count(), voters(&leader));
+        let active = active.count();
+        let voters = voters(&leader);
         // A master that is still starting has not converged.
         let all = applied.len() == names.len();
         let same = all && applied.iter().all(|index| *index == applied[0]);
@@ -653,7 +663,8 @@ pub fn errand<F: Future + 'static>(
 ) -> Errand {
     let (done, finished) = mpsc::channel(1);
     mount(world, number, move |context, config| {
-        let (work, done) = (main(context, config), done.clone());
+        let work = main(context, config);
+        let done = done.clone();
         Box::pin(async move {
             let _mount = work.await;
             let _ = done.send(()).await;
@@ -702,9 +713,10 @@ pub async fn upgrade(
     prepare: impl Fn(&Client),
 ) -> bool {
     let admission = context.admission().map(|it| Admission { export: export.to_owned(), ..it });
-    let (nonce, root) = (kernel.client().session_nonce(), kernel.client().root().get());
-    let (began_ns, greeting) =
-        (crate::trace::now_ns(), pb::Greeting { nonce, root, ..Default::default() });
+    let nonce = kernel.client().session_nonce();
+    let root = kernel.client().root().get();
+    let began_ns = crate::trace::now_ns();
+    let greeting = pb::Greeting { nonce, root, ..Default::default() };
     let Ok(client) = Client::connect_after(config.clone(), admission, Some(greeting)).await else {
         return false;
     };

@@ -32,7 +32,8 @@ impl Operator for Hands {
 
     fn drain(&self, name: &str) {
         let number = name.trim_start_matches('s').parse().expect("s1, s2, ...");
-        let (cluster, world) = (self.cluster.clone(), self.world.clone());
+        let cluster = self.cluster.clone();
+        let world = self.world.clone();
         seam::spawn(async move { cluster.drain(&world, number).await });
     }
 

@@ -34,7 +34,8 @@ impl Masters {
     /// each frame that is lost on the way to a follower costs [`ANSWER`] (`leases`, seed 2754).
     async fn call<C: Call>(&self, request: &C::Request) -> C::Reply {
         loop {
-            let (first, count) = (self.leader.load(Ordering::Relaxed), self.addresses.len());
+            let first = self.leader.load(Ordering::Relaxed);
+            let count = self.addresses.len();
             for nth in (first..first + count).map(|nth| nth % count) {
                 let master = &self.addresses[nth];
                 let answer = self.pool.call::<C>(master, request, Vec::new(), ANSWER).await;
@@ -75,7 +76,8 @@ impl OldMount {
         let identity =
             Identity { cluster: Some(CLUSTER), role: Role::Client, node: 0, incarnation };
         let interval = limits.keepalive;
-        let (pool, addresses) = (Pool::new(identity, limits), master_addresses(masters));
+        let pool = Pool::new(identity, limits);
+        let addresses = master_addresses(masters);
         let masters = Masters { pool, addresses, leader: Arc::default() };
         loop {
             let client_nonce = seam::rng::random_u64() | 1;
@@ -88,7 +90,8 @@ impl OldMount {
             };
             let reply = masters.call::<OpenSession>(&request).await;
             if reply.errno == 0 {
-                let (session, next_inode) = (reply.session, reply.first_inode);
+                let session = reply.session;
+                let next_inode = reply.first_inode;
                 let keeper = seam::spawn(masters.clone().keep_alive(session, interval));
                 return OldMount { masters, keeper, session, seq: 0, next_inode };
             }
@@ -104,7 +107,8 @@ impl OldMount {
     async fn submit(&mut self, op: Op) -> Result<pb::OpResult, Errno> {
         self.seq += 1;
         let ops = vec![pb::Op { op: Some(op), ..pb::Op::default() }];
-        let (first_seq, acked_seq) = (self.seq, self.seq - 1);
+        let first_seq = self.seq;
+        let acked_seq = self.seq - 1;
         let batch = pb::Batch { session: self.session, first_seq, acked_seq, ops, settles: false };
         let reply = self.masters.call::<SubmitBatch>(&batch).await;
         Errno::check(reply.errno)?;

@@ -38,7 +38,8 @@ impl Masters {
         for number in 1..=world.options.masters {
             let name = format!("m{number}");
             let disk = SimDisk::new(&name, 256 << 20, world.options.seed);
-            let (masters, count) = (self.clone(), world.options.masters);
+            let masters = self.clone();
+            let count = world.options.masters;
             let limits = world.limits();
             world.add_node(NodeSpec {
                 name,
@@ -46,7 +47,8 @@ impl Masters {
                 ip: master_ip(number),
                 disks: vec![disk],
                 start: Arc::new(move |context| {
-                    let (masters, limits) = (masters.clone(), limits.clone());
+                    let masters = masters.clone();
+                    let limits = limits.clone();
                     let config = Config { number, count, limits };
                     Box::pin(async move {
                         if let Err(error) = masters.run(&context, config).await {
@@ -107,7 +109,8 @@ impl Masters {
         };
         let pool = Pool::new(me(node), config.limits.clone());
         let aborts = context.aborts();
-        let (name, appliers) = (context.name.clone(), self.appliers.clone());
+        let name = context.name.clone();
+        let appliers = self.appliers.clone();
         if founds_cluster {
             mooseng_raft::prepare(&disk, &config.limits).map_err(|error| error.to_string())?;
         }
@@ -157,7 +160,8 @@ async fn found_cluster(raft: &RaftNode, incarnation: Uuid, address: &str) -> Res
         cluster_epoch: 1,
         limits: None,
     };
-    let (incarnation, address) = (incarnation.bytes(), address.to_owned());
+    let incarnation = incarnation.bytes();
+    let address = address.to_owned();
     let register = pb::RegisterMasterCmd { incarnation, address, node: 1, ..Default::default() };
     for kind in
         [pb::proposal::Kind::InitCluster(init), pb::proposal::Kind::RegisterMaster(register)]

@@ -22,8 +22,9 @@ pub fn mount_point(index: usize) -> String {
 
 /// Has a chunkserver open its disks by their mount points, as the daemon does.
 fn by_mount_points(context: &NodeContext, config: &mut ChunkserverConfig) {
-    let (world, name, incarnation) =
-        (context.world.clone(), context.name.clone(), context.incarnation);
+    let world = context.world.clone();
+    let name = context.name.clone();
+    let incarnation = context.incarnation;
     config.dirs = (0..context.disks.len()).map(|index| mount_point(index).into()).collect();
     config.opener = Some(Opener(Arc::new(move |dir: &Path| {
         let mut disks = world
@@ -61,8 +62,10 @@ impl Cluster {
             disk
         };
         let disks = (0..world.options.server_disks).map(disk).collect();
-        let (limits, masters) = (world.limits(), world.options.masters);
-        let (roaming, settings) = (self.roaming.clone(), self.server_settings.clone());
+        let limits = world.limits();
+        let masters = world.options.masters;
+        let roaming = self.roaming.clone();
+        let settings = self.server_settings.clone();
         let labels = world.options.labels(&name);
         let start = move |context: NodeContext| {
             let mut config = ChunkserverConfig {
@@ -98,7 +101,8 @@ impl Cluster {
             };
             Box::pin(main) as Pin<Box<dyn Future<Output = ()>>>
         };
-        let (role, ip) = (Role::Chunkserver, chunkserver_ip(number));
+        let role = Role::Chunkserver;
+        let ip = chunkserver_ip(number);
         let spec = NodeSpec { name, role, ip, disks, start: Arc::new(start) };
         self.add_machine(world, spec, Speed::SERVER, bytes);
     }

@@ -116,7 +116,8 @@ impl Content {
         if bytes.is_empty() {
             return;
         }
-        let (from, to) = (offset as usize, offset as usize + bytes.len());
+        let from = offset as usize;
+        let to = offset as usize + bytes.len();
         self.keep_versions(from, to);
         if to > self.written.len() {
             self.written.resize(to, 0);
@@ -127,7 +128,8 @@ impl Content {
 
     /// Cuts the written image, or extends it with zeros.
     pub fn set_len(&mut self, len: u64) {
-        let (old, new) = (self.written.len(), len as usize);
+        let old = self.written.len();
+        let new = len as usize;
         if new < old {
             self.keep_versions(new, old);
             self.blocks.split_off(&len.div_ceil(BLOCK));
@@ -138,8 +140,8 @@ impl Content {
     /// Zeros a range within the length and frees its whole blocks.
     pub fn punch(&mut self, offset: u64, len: u64) {
         let end = offset.saturating_add(len);
-        let (from, to) =
-            (offset.min(self.len()) as usize, end.min(self.written.len() as u64) as usize);
+        let from = offset.min(self.len()) as usize;
+        let to = end.min(self.written.len() as u64) as usize;
         if from < to {
             self.keep_versions(from, to);
             self.written[from..to].fill(0);
@@ -247,7 +249,8 @@ impl Content {
         let sectors = from / SECTOR..(from + len).div_ceil(SECTOR);
         for (sector, dirty) in self.dirty.range(sectors.start as u64..sectors.end as u64) {
             let start = *sector as usize * SECTOR;
-            let (low, high) = (start.max(from), (start + SECTOR).min(from + len));
+            let low = start.max(from);
+            let high = (start + SECTOR).min(from + len);
             let old = &dirty.versions[0][low - start..high - start];
             buf[low - from..high - from].copy_from_slice(old);
         }
@@ -296,7 +299,8 @@ impl Content {
 
     /// A random length that a power loss may leave.
     fn surviving_len(&self, rng: &mut Rng) -> u64 {
-        let (durable, written) = (self.durable_len, self.len());
+        let durable = self.durable_len;
+        let written = self.len();
         match rng.below(3) {
             0 => durable,
             1 => written,

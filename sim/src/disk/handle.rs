@@ -130,7 +130,8 @@ impl Disk for Handle {
             file.open += 1;
         }
         drop(state);
-        let (disk, incarnation) = (self.disk.clone(), self.incarnation);
+        let disk = self.disk.clone();
+        let incarnation = self.incarnation;
         Ok(Arc::new(OpenFile { disk, incarnation, number, writes: mode != OpenMode::Read }))
     }
 
@@ -242,7 +243,9 @@ impl Disk for Handle {
         }
         state.locks.insert(path.to_owned(), self.incarnation);
         drop(state);
-        let (disk, incarnation, path) = (self.disk.clone(), self.incarnation, path.to_owned());
+        let disk = self.disk.clone();
+        let incarnation = self.incarnation;
+        let path = path.to_owned();
         Ok(Box::new(Lock { disk, incarnation, path }))
     }
 
@@ -299,7 +302,8 @@ impl OpenFile {
         let mut state = self.admitted()?;
         state.admit_change(self.incarnation)?;
         let result = work(&mut state);
-        let (file, ok) = (self.number, result.is_ok());
+        let file = self.number;
+        let ok = result.is_ok();
         state.report(&Event { kind, path: "", file, offset, bytes, ok });
         result
     }
@@ -424,7 +428,8 @@ impl DiskFile for OpenFile {
             Some(content) => content.fail_sync(rng),
             None => {}
         }
-        let (kind, file) = ("sync", self.number);
+        let kind = "sync";
+        let file = self.number;
         state.report(&Event { kind, path: "", file, offset: 0, bytes: &[], ok });
         if ok { Ok(()) } else { Err(os(EIO)) }
     }

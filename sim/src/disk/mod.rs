@@ -134,7 +134,8 @@ impl SimDisk {
     pub fn duplicate(&self, seed: u64) -> Arc<SimDisk> {
         let copy = SimDisk::new(&self.name, self.state().capacity, seed);
         {
-            let (from, mut to) = (self.state(), copy.state());
+            let from = self.state();
+            let mut to = copy.state();
             to.files = from.files.clone();
             to.next_file = from.next_file;
             to.names = from.names.clone();
@@ -296,7 +297,8 @@ impl SimDisk {
     /// The other program frees its space.
     pub fn relieve(&self) {
         let mut state = self.state();
-        (state.fills_at, state.taken) = (None, 0);
+        state.fills_at = None;
+        state.taken = 0;
     }
 
     /// The disk answers again after [`SimDisk::die_after`].

@@ -144,7 +144,8 @@ impl DiskLock for Unlocked {}
 
 impl Disk for RatedDisk {
     fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
-        let (mut files, mut content) = (self.files.lock(), Content::default());
+        let mut files = self.files.lock();
+        let mut content = Content::default();
         Ok(match (files.get(path), mode) {
             (Some(_), OpenMode::CreateNew) => return Err(io::ErrorKind::AlreadyExists.into()),
             (Some(file), _) => file.clone(),

@@ -298,7 +298,8 @@ fn the_durable_image_reads_as_a_disk() {
 /// Oracles read the durable image again only if its version has changed.
 #[test]
 fn the_durable_image_changes_with_its_version_only() {
-    let (mut same, mut other) = (0, 0);
+    let mut same = 0;
+    let mut other = 0;
     for seed in 0..50 {
         let (sim, mut disk) = disk(seed);
         let mut rng = Rng::new(seed);
@@ -308,9 +309,11 @@ fn the_durable_image_changes_with_its_version_only() {
         };
         let mut before = (sim.durable_version(), image(&sim));
         for incarnation in 2..100 {
-            let (name, to) = (format!("f{}", rng.below(4)), format!("f{}", rng.below(4)));
+            let name = format!("f{}", rng.below(4));
+            let to = format!("f{}", rng.below(4));
             let file = disk.open(&name, OpenMode::Create).expect("open");
-            let (at, kind) = (rng.below(2_000), rng.below(12));
+            let at = rng.below(2_000);
+            let kind = rng.below(12);
             _ = match kind {
                 0..=2 => file.write_at(at, &[rng.below(256) as u8; 700]),
                 3 => file.set_len(at),

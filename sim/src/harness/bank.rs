@@ -60,7 +60,8 @@ pub struct Settings {
 impl Settings {
     /// What the bank does, in a sentence.
     pub fn say(&self) -> String {
-        let (hunts, seeds) = (self.detections, self.seeds_max);
+        let hunts = self.detections;
+        let seeds = self.seeds_max;
         let asserts = match self.asserts {
             Asserts::On => "on",
             Asserts::OnAndOff => "on, and as many with them off",
@@ -152,7 +153,8 @@ fn hunt_all(chosen: &[&Mutant], settings: &Settings) -> Result<Vec<Row>, String>
     for mutant in chosen {
         for no_asserts in modes {
             wanted.extend((0..settings.detections).map(|number| {
-                let (bug, scenario) = (mutant.bug.to_owned(), mutant.scenario.to_owned());
+                let bug = mutant.bug.to_owned();
+                let scenario = mutant.scenario.to_owned();
                 HuntId { bug, scenario, no_asserts: *no_asserts, number }
             }));
         }
@@ -218,7 +220,8 @@ pub fn table(rows: &[Row]) -> String {
             0 => format!("{n}/{of}"),
             otherwise => format!("{n}/{of}, {otherwise} seeds ended otherwise"),
         });
-        let (reached, caught) = (row.reached, row.caught);
+        let reached = row.reached;
+        let caught = row.caught;
         _ = writeln!(
             text,
             "| {} | {} | `{}` | {}/{} | {}/{} | {} | {} | {} | {off} |",
@@ -277,7 +280,8 @@ pub fn breaches(rows: &[Row], asserts: Asserts) -> Vec<String> {
         return missed.map(|bug| format!("{bug}: the oracles miss it or need long")).collect();
     }
     for row in rows {
-        let (name, (caught, of)) = (format!("{} in {}", row.bug, row.scenario), row.caught);
+        let name = format!("{} in {}", row.bug, row.scenario);
+        let (caught, of) = row.caught;
         if caught < of || caught == 0 {
             breaches.push(format!("{name}: caught by {caught} of {of} hunts"));
         }
@@ -290,7 +294,8 @@ pub fn breaches(rows: &[Row], asserts: Asserts) -> Vec<String> {
             breaches.push(format!("{name}: {alarms} seeds fail without the bug as well"));
         }
     }
-    let (off, all) = (count(rows, good_without_asserts), bugs(rows).len());
+    let off = count(rows, good_without_asserts);
+    let all = bugs(rows).len();
     let tried = rows.iter().any(|row| row.without_asserts.is_some());
     if tried && off * 100 < all * WITHOUT_ASSERTS_PERCENT {
         breaches.push(format!(
@@ -302,9 +307,10 @@ pub fn breaches(rows: &[Row], asserts: Asserts) -> Vec<String> {
 
 /// The totals, in one line.
 pub fn summary(rows: &[Row]) -> String {
-    let (always, ever) = (count(rows, Row::good), count(rows, |row| row.caught.0 > 0));
-    let (off, soon) =
-        (count(rows, good_without_asserts), count(rows, |row| row.good() && soon(row)));
+    let always = count(rows, Row::good);
+    let ever = count(rows, |row| row.caught.0 > 0);
+    let off = count(rows, good_without_asserts);
+    let soon = count(rows, |row| row.good() && soon(row));
     let false_alarms: u64 = rows.iter().map(|row| row.false_alarms).sum();
     let mut text = format!(
         "{} bugs: {always} caught by every hunt, {soon} of them within 20 seeds in the median, {ever} caught at all",

@@ -120,7 +120,8 @@ impl State {
 
     /// The sums as a table. Counters of `must_count` that stayed zero are listed too.
     pub fn table(&self, must_count: &[&str]) -> String {
-        let (hours, cpu) = (self.simulated_ms as f64 / 3.6e6, self.process_ms as f64 / 3.6e6);
+        let hours = self.simulated_ms as f64 / 3.6e6;
+        let cpu = self.process_ms as f64 / 3.6e6;
         let mut text = format!(
             "{}: {} seeds, {hours:.1} simulated hours in {cpu:.2} process hours, {} failures, {} seeds in the corpus\n",
             self.scenario,
@@ -334,7 +335,8 @@ mod tests {
 
     #[test]
     fn seeds_that_show_something_new_are_kept() {
-        let (mut state, mut seen) = (State::default(), BTreeSet::new());
+        let mut state = State::default();
+        let mut seen = BTreeSet::new();
         assert!(state.take(&mut seen, &outcome(3, &[("torn", 1)])));
         assert!(!state.take(&mut seen, &outcome(2, &[("torn", 1)])));
         assert!(
@@ -353,7 +355,8 @@ mod tests {
 
     #[test]
     fn strikes_of_each_class_are_summed_and_older_states_have_none() {
-        let (mut state, mut seen) = (State::default(), BTreeSet::new());
+        let mut state = State::default();
+        let mut seen = BTreeSet::new();
         for (seed, strikes) in [(1, 3), (2, 0), (3, 4)] {
             let mut outcome = outcome(seed, &[]);
             outcome.report.classes.insert(FaultClass::Rot, strikes);
@@ -369,7 +372,8 @@ mod tests {
 
     #[test]
     fn a_sweep_continues_from_its_saved_state() {
-        let (mut state, mut seen) = (State::default(), BTreeSet::new());
+        let mut state = State::default();
+        let mut seen = BTreeSet::new();
         for seed in [1, 2, 4] {
             state.take(&mut seen, &outcome(seed, &[]));
         }

@@ -91,7 +91,8 @@ pub fn run(scenarios: &[Scenario], settings: &Settings) -> Result<Vec<Row>, Stri
     changes.retain(|change| settings.only.as_ref().is_none_or(|only| *only == change.label));
     let is_hunted = |change: &Change| change.harmless.is_none() || settings.only.is_some();
     let id = |change: &Change| {
-        let (bug, scenario) = (change.label.clone(), "all scenarios".to_owned());
+        let bug = change.label.clone();
+        let scenario = "all scenarios".to_owned();
         HuntId { bug, scenario, no_asserts: false, number: 0 }
     };
     let wanted: Vec<HuntId> = changes.iter().filter(|change| is_hunted(change)).map(id).collect();
@@ -158,7 +159,8 @@ pub fn is_enough(rows: &[Row]) -> bool {
 
 /// The page for the docs: an explanation, the totals and the table.
 pub fn page(rows: &[Row], settings: &Settings) -> String {
-    let (seeds, scenarios) = (settings.seeds, SCENARIOS.join("`, `"));
+    let seeds = settings.seeds;
+    let scenarios = SCENARIOS.join("`, `");
     format!(
         "# What the simulator misses\n\n\
          Written by `mooseng-sim changes --write FILE`.\n\n\
@@ -176,7 +178,8 @@ mod tests {
     use std::time::Duration;
 
     fn scenario(name: &'static str, seeds: u64) -> Scenario {
-        let (about, limit) = ("", Duration::ZERO);
+        let about = "";
+        let limit = Duration::ZERO;
         Scenario { name, about, seeds, limit, must_count: &[], run: |_| unreachable!() }
     }
 
@@ -191,7 +194,8 @@ mod tests {
     #[test]
     fn the_table_tells_caught_changes_from_survivors_and_harmless_ones() {
         let row = |label: &str, reached, run: &str| {
-            let (label, file) = (label.to_owned(), "src/wal/mod.rs".to_owned());
+            let label = label.to_owned();
+            let file = "src/wal/mod.rs".to_owned();
             let change = Change { label, file, about: "something".to_owned(), harmless: None };
             let oracle = (!run.is_empty()).then(|| "O3".to_owned());
             let hunt = Hunt { reached, tried: 3, oracle, run: run.to_owned(), ..Hunt::default() };

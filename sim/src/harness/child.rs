@@ -82,7 +82,8 @@ pub fn spawn_in(program: &Path, job: &Job) -> Outcome {
     }
     let end = child.wait().map_or_else(|error| error.to_string(), |status| status.to_string());
     let rest = |output: Receiver<String>| output.recv().expect("a reader does not panic");
-    let (stdout, stderr) = (all.unwrap_or_else(|_| rest(stdout)), rest(stderr));
+    let stdout = all.unwrap_or_else(|_| rest(stdout));
+    let stderr = rest(stderr);
     let report = report_in(&stdout).unwrap_or_else(|| lost_report(job, hung, &end));
     let lines = stdout.lines().filter(|line| !line.starts_with(REPORT)).map(str::to_owned);
     let mut tail = last(lines.collect(), 60);

@@ -106,7 +106,8 @@ impl Row {
 
     /// The result in one line.
     pub fn say(&self) -> String {
-        let (bug, scenario) = (&self.bug, &self.scenario);
+        let bug = &self.bug;
+        let scenario = &self.scenario;
         match (&self.all.by, &self.none.by) {
             _ if !self.is_caught_often() => format!(
                 "{bug} in {scenario}: caught by {} of {} seeds, too few to judge classes",
@@ -336,7 +337,8 @@ pub fn bugs(rows: &[Row]) -> String {
             }
             (None, None) => String::new(),
         };
-        let (needs, suffices) = (list(row.needs(), "-"), list(row.suffices(), "-"));
+        let needs = list(row.needs(), "-");
+        let suffices = list(row.suffices(), "-");
         _ = writeln!(
             text,
             "| {} | `{}` | {caught} | {needs} | {suffices} |",
@@ -505,7 +507,8 @@ mod tests {
                 message: "index".to_owned(),
             });
             let off = job.off.len() == FaultClass::all().count();
-            let (failure, classes) = (failure.filter(|_| !off), [(class, 1), (Lag, 2)].into());
+            let failure = failure.filter(|_| !off);
+            let classes = [(class, 1), (Lag, 2)].into();
             Report { failure, bug_reached: 1, classes, ..Report::empty(job) }
         };
         let row = Measurement::new(&BUG, (5, 5), &run).measure();

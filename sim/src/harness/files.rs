@@ -49,7 +49,8 @@ pub fn list(dir: &Path) -> Result<Vec<PathBuf>, String> {
 
 /// All files below the directory `dir` of `root`, by path relative to `root`. Leaves out cargo's `target` directories.
 pub fn below(root: &Path, dir: &Path) -> Result<Vec<PathBuf>, String> {
-    let (mut found, mut dirs) = (Vec::new(), vec![dir.to_owned()]);
+    let mut found = Vec::new();
+    let mut dirs = vec![dir.to_owned()];
     while let Some(dir) = dirs.pop() {
         for path in list(&root.join(&dir))? {
             let relative = path.strip_prefix(root).expect("below the root").to_owned();

@@ -27,7 +27,8 @@ impl<T: Serialize + DeserializeOwned> Kept<T> {
     /// Loads the file; without one, nothing is finished. `settings` describes the settings that the pieces
     /// depend on.
     pub fn load(path: Option<&Path>, settings: &str) -> Result<Kept<T>, String> {
-        let (build, settings) = (files::build()?, settings.to_owned());
+        let build = files::build()?;
+        let settings = settings.to_owned();
         let fresh = Kept { build, settings, done: vec![], path: path.map(Path::to_owned) };
         let Some(path) = path else { return Ok(fresh) };
         let Some(text) = files::read_if_there(path)? else { return Ok(fresh) };

@@ -44,7 +44,8 @@ pub fn minimise(
         ));
     }
     recipe.save(output)?;
-    let (before, output) = (plan.size(), Mutex::new(output));
+    let before = plan.size();
+    let output = Mutex::new(output);
     let search = Search { job, failure, output, runs: AtomicU64::new(2), runs_max, tell: &tell };
     let plan = search.shrink(plan);
     let small = Job { plan: Some(plan), ..job.clone() };
@@ -120,7 +121,8 @@ impl Search<'_> {
         keeping: impl Fn(&Plan, &[bool]) -> Plan,
     ) -> Plan {
         let mut kept = vec![true; count];
-        let (whole, mut best) = (plan.clone(), plan);
+        let whole = plan.clone();
+        let mut best = plan;
         let mut size = count;
         while size > 0 {
             let mut from = 0;
@@ -326,7 +328,8 @@ fn plainer_strikes(search: &Search<'_>, mut plan: Plan) -> Plan {
 }
 
 fn merge_waits(strikes: &[Planned]) -> Vec<Planned> {
-    let (mut merged, mut waited) = (Vec::new(), 0);
+    let mut merged = Vec::new();
+    let mut waited = 0;
     for planned in strikes {
         waited += planned.pause_ms;
         if planned.strike.is_some() {

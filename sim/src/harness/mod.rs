@@ -73,7 +73,8 @@ pub struct Planted {
 impl Planted {
     /// One mutant for each scenario.
     pub fn mutants(&self) -> impl Iterator<Item = Mutant> {
-        let (bug, about) = (self.bug, self.about);
+        let bug = self.bug;
+        let about = self.about;
         self.hunted_in.iter().map(move |&(scenario, seeds)| Mutant { bug, about, scenario, seeds })
     }
 }

@@ -35,7 +35,8 @@ struct PatchFile {
 
 /// The patch files of a directory, in the order of their names.
 fn patches_in(dir: &str) -> Result<Vec<PatchFile>, String> {
-    let (mut found, dir) = (Vec::new(), root().join(dir));
+    let mut found = Vec::new();
+    let dir = root().join(dir);
     // The patched copy has no such directory, because the patches are in its sources.
     if !dir.is_dir() {
         return Ok(found);

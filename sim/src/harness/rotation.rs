@@ -81,7 +81,8 @@ impl Rotation {
         let mut text =
             format!("{:<28}{:>8}{:>10}{:>8}\n", "scenario", "seeds", "seconds", "failed");
         for Turns { name, ended, took, failures, .. } in &all {
-            let (seconds, failed) = (took.as_secs_f64(), failures.len());
+            let seconds = took.as_secs_f64();
+            let failed = failures.len();
             text += &format!("{name:<28}{ended:>8}{seconds:>10.1}{failed:>8}\n");
         }
         let seeds: u64 = all.iter().map(|turns| u64::from(turns.ended)).sum();

@@ -23,7 +23,8 @@ impl Share {
     /// The percentage as a line; an error if it is too small.
     pub fn judge(&self, count: impl Fn(&str) -> u64) -> Result<String, String> {
         let sum = |names: &[&str]| names.iter().map(|name| count(name)).sum::<u64>();
-        let (good, all) = (sum(self.good), sum(self.good) + sum(self.bad));
+        let good = sum(self.good);
+        let all = sum(self.good) + sum(self.bad);
         let Share { scenario, about, percent, .. } = self;
         let share = good as f64 * 100.0 / all.max(1) as f64;
         let line = format!("{scenario}: {about}: {good} of {all}, {share:.2} %");

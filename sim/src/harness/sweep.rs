@@ -33,7 +33,8 @@ fn run_all(
     seeds: Range<u64>,
     enough: impl Fn(&Outcome) -> bool + Sync,
 ) -> Vec<Outcome> {
-    let (next, outcomes) = (AtomicU64::new(seeds.start), Mutex::new(Vec::new()));
+    let next = AtomicU64::new(seeds.start);
+    let outcomes = Mutex::new(Vec::new());
     pool::each(
         || {
             let seed = next.fetch_add(1, Ordering::Relaxed);
@@ -135,7 +136,8 @@ pub fn hunt(mutant: &Mutant) -> Result<(), String> {
     let name = format!("{} ({}) in {}", mutant.bug, mutant.about, mutant.scenario);
     match found.and_then(|outcome| outcome.report.failure.as_ref().map(|f| (outcome, f))) {
         Some((outcome, failure)) => {
-            let (seed, oracle) = (outcome.report.seed, &failure.oracle);
+            let seed = outcome.report.seed;
+            let oracle = &failure.oracle;
             println!("{name}: caught by {oracle} at seed {seed}, {tried} seeds tried");
             println!("    {}", failure.message);
             match pool::run(&Job::new(mutant.scenario, seed)).report.failure {
@@ -163,7 +165,8 @@ pub fn determinism(scenario: &Scenario, seed: u64, processes: u64) -> Result<(),
             return Err(difference(first, other, scenario.name));
         }
     }
-    let (hash, events) = (first.report.hash, first.report.events);
+    let hash = first.report.hash;
+    let events = first.report.events;
     println!(
         "{} seed {seed}: {} of {processes} processes agree, hash {hash:016x} over {events} events, {took:.1?} in all",
         scenario.name,
@@ -180,7 +183,8 @@ fn difference(a: &Outcome, b: &Outcome, name: &str) -> String {
         }
         None => "the ends of their timelines are the same".to_owned(),
     };
-    let (x, y) = (&a.report, &b.report);
+    let x = &a.report;
+    let y = &b.report;
     format!(
         "O12: two processes of seed {} differ: hash {:016x} over {} events, {:016x} over {}; {shown}\nreproduce: {}",
         x.seed,

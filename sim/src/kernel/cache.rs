@@ -166,8 +166,10 @@ impl Cache {
     /// Records a rename, which may exchange the two names. Entries keep their times to live.
     pub fn move_entry(&self, from: (InodeId, &str), to: (InodeId, &str), exchanges: bool) {
         let mut entries = self.entries.lock();
-        let (old, new) = ((from.0, from.1.to_owned()), (to.0, to.1.to_owned()));
-        let (moved, replaced) = (entries.remove(&old), entries.remove(&new));
+        let old = (from.0, from.1.to_owned());
+        let new = (to.0, to.1.to_owned());
+        let moved = entries.remove(&old);
+        let replaced = entries.remove(&new);
         entries.extend(moved.map(|entry| (new, entry)));
         if exchanges {
             entries.extend(replaced.map(|entry| (old, entry)));
@@ -270,7 +272,8 @@ impl KernelCache for Cache {
     }
 
     fn drop_names(&self, dir: InodeId, names: Vec<(Bytes, NameChange)>) -> Dropping {
-        let (inode, entries) = (self.get(dir), self.entries.clone());
+        let inode = self.get(dir);
+        let entries = self.entries.clone();
         Box::pin(async move {
             let Some(inode) = inode else { return };
             let _names = inode.lock.write().await;

@@ -74,7 +74,8 @@ impl Process {
         has_proc: bool,
         command: impl FnOnce() -> T + Send + 'static,
     ) -> (T, Vec<Errno>) {
-        let ((calls, made), (done, outcome)) = (channel(), channel());
+        let (calls, made) = channel();
+        let (done, outcome) = channel();
         let thread = move || {
             CALLS.with(|own| _ = own.set(calls.clone()));
             _ = done.send(std::panic::catch_unwind(std::panic::AssertUnwindSafe(command)));
@@ -85,7 +86,8 @@ impl Process {
             .expect("commands are prepared")
             .send(Box::new(thread))
             .expect("the starter runs");
-        let (process, entered) = (self.kernel.process(), has_proc.then(Vec::new));
+        let process = self.kernel.process();
+        let entered = has_proc.then(Vec::new);
         let mut shell = Shell { process, entered, errors: Vec::new() };
         // The compiler cannot prove that the futures of the calls are `Send`.
         let errors = madsim::task::spawn_local(async move {
@@ -144,8 +146,9 @@ fn stat(attr: Attr) -> Stat {
         FileKind::Symlink => libc::S_IFLNK,
         _ => libc::S_IFREG,
     };
-    let (mode, nlink, blocks) =
-        (kind | attr.mode & 0o7777, attr.nlink.into(), attr.allocated.div_ceil(512));
+    let mode = kind | attr.mode & 0o7777;
+    let nlink = attr.nlink.into();
+    let blocks = attr.allocated.div_ceil(512);
     let born_ns = Some(attr.btime_ns);
     Stat {
         dev: 1,
@@ -204,7 +207,8 @@ impl OpenFile for Open {
 
     fn copy_to(&self, target: &dyn OpenFile, at: u64, len: u64) -> io::Result<u64> {
         let target: &Open = (target as &dyn Any).downcast_ref().expect("a file of the model");
-        let (from, to) = ((self.0, at), (target.0, at));
+        let from = (self.0, at);
+        let to = (target.0, at);
         call(move |shell| Box::pin(shell.process.copy_range(from, to, len)))
     }
 
@@ -332,7 +336,8 @@ impl System for Model {
     }
 
     fn rename(&self, from: &Path, to: &Path, replaces: bool) -> io::Result<()> {
-        let (to, flags) = (text(to), if replaces { 0 } else { RENAME_NOREPLACE });
+        let to = text(to);
+        let flags = if replaces { 0 } else { RENAME_NOREPLACE };
         at!(p, from, p.renameat2(&from, &to, flags).await)
     }
 
@@ -363,7 +368,8 @@ impl System for Model {
     }
 
     fn set_xattr(&self, path: &Path, name: &[u8], value: Option<&[u8]>) -> io::Result<()> {
-        let (name, value) = (String::from_utf8_lossy(name).into_owned(), value.map(Vec::from));
+        let name = String::from_utf8_lossy(name).into_owned();
+        let value = value.map(Vec::from);
         at!(p, path, p.change_xattr(&path, &name, value.as_deref()).await)
     }
 }

@@ -99,7 +99,8 @@ impl Kernel {
 
     /// The counters of that client. Those of sessions and losses include the earlier processes.
     pub fn stats(&self) -> Stats {
-        let (mut all, earlier) = (self.client().stats(), self.connection.earlier.lock());
+        let mut all = self.client().stats();
+        let earlier = self.connection.earlier.lock();
         all.sessions += earlier.sessions.saturating_sub(1);
         all.sessions_lost += earlier.sessions_lost;
         all.lost_bytes += earlier.lost_bytes;
@@ -147,8 +148,8 @@ impl Kernel {
 
     /// Hands the mount to a client that has joined its session. After an error the old one goes on.
     pub async fn hand_over(&self, to: Arc<Client>) -> Result<(), &'static str> {
-        let (began_ns, new) =
-            (trace::now_ns(), frontend(&to, self.connection.ttl, &self.cache, self.is_old));
+        let began_ns = trace::now_ns();
+        let new = frontend(&to, self.connection.ttl, &self.cache, self.is_old);
         let all = self.frontend().hand_over(to.session_nonce(), self).await?;
         self.dawdle().await;
         let counted = self.stats();

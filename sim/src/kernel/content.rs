@@ -26,7 +26,9 @@ impl Kernel {
         off: u64,
         len: usize,
     ) -> Result<Vec<u8>, Errno> {
-        let (opened, inode, end) = (file.opened(O_WRONLY)?, &file.inode, off + len as u64);
+        let opened = file.opened(O_WRONLY)?;
+        let inode = &file.inode;
+        let end = off + len as u64;
         let asks = !opened.direct && (end > inode.size() || self.cache.checks_reads());
         if asks && !inode.knows(Group::Size) {
             self.fetch_attributes(inode, Some(opened.handle), thread).await?;
@@ -66,7 +68,8 @@ impl Kernel {
             if at >= known_end {
                 return Ok(found);
             }
-            let (begin, from) = (at - at % PAGE, (at % PAGE) as usize);
+            let begin = at - at % PAGE;
+            let from = (at % PAGE) as usize;
             let to = (known_end - begin).min(PAGE) as usize;
             found.extend_from_slice(&page[from..to]);
         }
@@ -111,7 +114,8 @@ impl Kernel {
         reader: (u32, Reading),
         (first, count): (u64, u64),
     ) -> Result<(), Errno> {
-        let (asked, len) = (self.cache.version(), (count * PAGE) as usize);
+        let asked = self.cache.version();
+        let len = (count * PAGE) as usize;
         let answer = self.ask_bytes(reader, (inode.ino, handle), first * PAGE, len).await;
         match answer {
             Ok(mut found) => {
@@ -143,7 +147,8 @@ impl Kernel {
             return;
         }
         file.add_user();
-        let (me, file) = (self.clone(), file.clone());
+        let me = self.clone();
+        let file = file.clone();
         seam::spawn(async move {
             // If this fails, the reader asks for the pages again, and gets the error.
             let _ = me.fill(&file.inode, handle, (thread, Reading::Ahead), (first, count)).await;
@@ -192,7 +197,8 @@ impl Kernel {
         if off + data.len() as u64 > inode.size() {
             inode.state().set_resizing(true);
         }
-        let (mut done, mut outcome) = (0, Ok(0));
+        let mut done = 0;
+        let mut outcome = Ok(0);
         while done < data.len() && outcome.is_ok() {
             let at = off + done as u64;
             let (len, locked) = inode.copy_to_pages(at, &data[done..]).await;

@@ -30,7 +30,8 @@ impl Kernel {
         (off, len): (u64, usize),
         is_bounded: bool,
     ) -> Result<Vec<u8>, Errno> {
-        let (opened, inode) = (file.opened(O_WRONLY)?, &file.inode);
+        let opened = file.opened(O_WRONLY)?;
+        let inode = &file.inode;
         if is_bounded && off >= inode.size() {
             return Ok(Vec::new());
         }
@@ -47,7 +48,9 @@ impl Kernel {
         (off, data): (u64, &[u8]),
         fault: Option<Fault>,
     ) -> Result<u64, Errno> {
-        let (opened, inode, len) = (file.opened(O_RDONLY)?, &file.inode, data.len() as u64);
+        let opened = file.opened(O_RDONLY)?;
+        let inode = &file.inode;
+        let len = data.len() as u64;
         let appends = file.flags() & O_APPEND != 0;
         // Writes that do not make the file longer may run at once (FOPEN_PARALLEL_DIRECT_WRITES).
         let (_alone, _shared) = if appends || off + len > inode.size() || !opened.direct {
@@ -55,7 +58,8 @@ impl Kernel {
         } else {
             (None, Some(inode.lock.read().await))
         };
-        let (off, size) = (if appends { inode.size() } else { off }, inode.size());
+        let off = if appends { inode.size() } else { off };
+        let size = inode.size();
         if !self.is_old || !opened.direct {
             inode.drop_pages(off / PAGE, (off + len - 1) / PAGE).await;
         }
@@ -88,7 +92,8 @@ impl Kernel {
             return self.write(file, thread, 0, data).await;
         }
         let _alone = file.inode.lock.write().await;
-        let (off, target) = (file.inode.size(), (file.inode.ino, opened.handle));
+        let off = file.inode.size();
+        let target = (file.inode.ino, opened.handle);
         let parts = data.chunks(part_bytes).zip((off..).step_by(part_bytes));
         let sent = parts.map(|(part, off)| async move {
             let taken_after = Duration::from_millis(self.rng.lock().below(10));

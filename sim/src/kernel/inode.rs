@@ -239,7 +239,8 @@ impl Inode {
 
     /// Changes a byte through a mapping. Returns `false` if its page is not cached.
     pub fn store(&self, off: u64, byte: u8, mapper: &Mapper) -> bool {
-        let (mut state, page) = (self.state(), off / PAGE);
+        let mut state = self.state();
+        let page = off / PAGE;
         let Some(Page::Ready(old)) = state.pages.get_mut(&page) else { return false };
         let mut content = old.to_vec();
         content[(off % PAGE) as usize] = byte;
@@ -263,7 +264,8 @@ impl Inode {
         let mut copied = 0;
         while copied < data.len() {
             let at = off + copied as u64;
-            let (page, from) = (at / PAGE, (at % PAGE) as usize);
+            let page = at / PAGE;
+            let from = (at % PAGE) as usize;
             let len = (PAGE as usize - from).min(data.len() - copied);
             let piece = &data[copied..copied + len];
             copied += len;

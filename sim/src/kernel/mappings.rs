@@ -26,7 +26,8 @@ impl Process {
     /// Reads one byte through a mapping of the file.
     pub async fn load(&self, fd: Fd, off: u64) -> Result<u8, Errno> {
         let file = self.file(fd)?;
-        let (OpenedFile { handle, direct, .. }, page) = (file.opened(O_WRONLY)?, off / PAGE);
+        let OpenedFile { handle, direct, .. } = file.opened(O_WRONLY)?;
+        let page = off / PAGE;
         if direct && self.kernel.is_old {
             return Err(Errno::new(libc::ENODEV));
         }

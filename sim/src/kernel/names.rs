@@ -134,10 +134,12 @@ impl Kernel {
         attempt: Try,
     ) -> Result<(), Errno> {
         let thread = attempt.thread;
-        let (mut old, mut new) = (self.walk(from, attempt), self.walk(to, attempt));
+        let mut old = self.walk(from, attempt);
+        let mut new = self.walk(to, attempt);
         let old_name = self.last_name(&mut old, attempt).await?;
         let new_name = self.last_name(&mut new, attempt).await?;
-        let (old, new) = (old.dir, new.dir);
+        let old = old.dir;
+        let new = new.dir;
         let moves = old.ino != new.ino;
         let _moving = if moves { Some(self.between_directories.lock().await) } else { None };
         let _old_names = old.lock.write().await;
@@ -160,7 +162,8 @@ impl Kernel {
             may_replace(&source, target)?;
         }
         let _files = lock_files(&source, target.as_ref()).await;
-        let (from, to) = ((old.ino, old_name.as_str()), (new.ino, new_name.as_str()));
+        let from = (old.ino, old_name.as_str());
+        let to = (new.ino, new_name.as_str());
         if let Err(errno) = self.ask_rename(thread, from, to, flags).await {
             if errno == Errno::ENOENT {
                 self.cache.drop_entry(old.ino, &old_name, source.ino);

@@ -38,7 +38,8 @@ pub struct OpenFile {
 impl OpenFile {
     fn new(inode: Arc<Inode>, flags: i32, target: Target) -> Arc<OpenFile> {
         let flags = AtomicI32::new(flags & !(O_CREAT | O_EXCL | O_TRUNC));
-        let (position, users) = (tokio::sync::Mutex::new(0), AtomicUsize::new(1));
+        let position = tokio::sync::Mutex::new(0);
+        let users = AtomicUsize::new(1);
         Arc::new(OpenFile { inode, flags, target, position, users })
     }
 

@@ -35,7 +35,9 @@ impl Process {
     /// Starts a process that shares all open files with this one, and their positions.
     pub fn fork(&self) -> Process {
         self.open.values().for_each(|file| file.add_user());
-        let (kernel, cwd, open) = (self.kernel.clone(), self.cwd.clone(), self.open.clone());
+        let kernel = self.kernel.clone();
+        let cwd = self.cwd.clone();
+        let open = self.open.clone();
         let thread = kernel.next_thread(kernel.is_root(self.thread));
         Process { kernel, thread, cwd, open, next: self.next }
     }
@@ -188,7 +190,8 @@ impl Process {
 
     /// All entries of a directory, except `.` and `..`.
     pub async fn list(&mut self, path: &str) -> Result<Vec<DirEntry>, Errno> {
-        let (fd, mut all) = (self.opendir(path).await?, Vec::new());
+        let fd = self.opendir(path).await?;
+        let mut all = Vec::new();
         let read = loop {
             match self.readdir(fd, 100).await {
                 Ok(page) if !page.is_empty() => all.extend(page),
@@ -236,7 +239,8 @@ impl Process {
 
     /// Renames with [`RENAME_NOREPLACE`](super::RENAME_NOREPLACE), [`RENAME_EXCHANGE`](super::RENAME_EXCHANGE) or 0.
     pub async fn renameat2(&self, from: &str, to: &str, flags: u32) -> Result<(), Errno> {
-        let (kernel, names) = (&self.kernel, (from, to));
+        let kernel = &self.kernel;
+        let names = (from, to);
         kernel.call(self.begin(), async |attempt| kernel.rename(names, flags, attempt).await).await
     }
 

@@ -19,12 +19,15 @@ impl Process {
 
     /// copy_file_range(2) from and to a descriptor and an offset. Returns the number of bytes.
     pub async fn copy_range(&self, from: (Fd, u64), to: (Fd, u64), len: u64) -> Result<u64, Errno> {
-        let (kernel, source, target) = (&self.kernel, self.file(from.0)?, self.file(to.0)?);
+        let kernel = &self.kernel;
+        let source = self.file(from.0)?;
+        let target = self.file(to.0)?;
         let handles = (source.opened(O_WRONLY)?.handle, target.opened(O_RDONLY)?.handle);
         if target.flags() & O_APPEND != 0 {
             return Err(Errno::EBADF);
         }
-        let (inode, len) = (&target.inode, len.min(source.inode.size().saturating_sub(from.1)));
+        let inode = &target.inode;
+        let len = len.min(source.inode.size().saturating_sub(from.1));
         if len == 0 {
             return Ok(0);
         }
@@ -50,8 +53,10 @@ impl Process {
 
     /// fallocate(2) with this mode.
     pub async fn allocate(&self, fd: Fd, (off, len): (u64, u64), mode: i32) -> Result<(), Errno> {
-        let (kernel, file) = (&self.kernel, self.file(fd)?);
-        let (handle, inode) = (file.opened(O_RDONLY)?.handle, &file.inode);
+        let kernel = &self.kernel;
+        let file = self.file(fd)?;
+        let handle = file.opened(O_RDONLY)?.handle;
+        let inode = &file.inode;
         let _alone = inode.lock.write().await;
         let zeroes = mode & !libc::FALLOC_FL_KEEP_SIZE != 0;
         if zeroes {
@@ -69,7 +74,8 @@ impl Process {
 
     /// lseek(2) with SEEK_DATA or SEEK_HOLE. The kernel writes no pages back for it.
     pub async fn seek(&self, fd: Fd, off: u64, whence: i32) -> Result<u64, Errno> {
-        let (kernel, file) = (&self.kernel, self.file(fd)?);
+        let kernel = &self.kernel;
+        let file = self.file(fd)?;
         let _alone = file.inode.lock.write().await;
         let (sent, call) = kernel.begin(self.thread, Request::Lseek, file.inode.ino).await;
         sent.waited(sent.frontend.seek(call, file.opened(-1)?.handle, off, whence)).await

@@ -209,7 +209,8 @@ impl Kernel {
         name: &str,
     ) -> Result<Cacheable, Errno> {
         let (sent, call) = self.begin(thread, Request::Mkdir, dir).await;
-        let (kind, mode) = (FileKind::Directory, CREATION_MODE);
+        let kind = FileKind::Directory;
+        let mode = CREATION_MODE;
         let new = NewNode { kind, mode, uid: 0, gid: 0, rdev: 0 };
         sent.waited_for_attributes(sent.frontend.mkdir(call, name.as_bytes(), new)).await
     }
@@ -222,7 +223,8 @@ impl Kernel {
         target: &str,
     ) -> Result<Cacheable, Errno> {
         let (sent, call) = self.begin(thread, Request::Symlink, dir).await;
-        let (name, target) = (name.as_bytes(), target.as_bytes());
+        let name = name.as_bytes();
+        let target = target.as_bytes();
         sent.waited_for_attributes(sent.frontend.symlink(call, name, target, 0, 0)).await
     }
 
@@ -394,7 +396,8 @@ impl Kernel {
         let kind = if with_attrs { Request::Readdirplus } else { Request::Readdir };
         let (sent, call) = self.begin(thread, kind, ino).await;
         let (call, dir) = sent.frontend.directory(call, handle);
-        let (mut found, mut room) = (Vec::new(), LISTING_BYTES);
+        let mut found = Vec::new();
+        let mut room = LISTING_BYTES;
         let mut add = |entry: &ListedEntry, ttl: Duration| {
             let bytes = ENTRY_BYTES[usize::from(with_attrs)] + entry.name.len();
             let bytes = bytes.next_multiple_of(8);

@@ -372,7 +372,8 @@ impl ModelledStore {
         let id = id_of(self.next_chunk);
         self.next_chunk += 1;
         let blocks = self.rng.range(2, 9) as usize;
-        let (bytes, lost) = (fill(id, 0, blocks * BLOCK_BYTES), self.disk.counters().misdirected);
+        let bytes = fill(id, 0, blocks * BLOCK_BYTES);
+        let lost = self.disk.counters().misdirected;
         let (first, rest) = bytes.split_at(self.rng.range(1, blocks as u64) as usize * BLOCK_BYTES);
         if self.rng.chance(1, 2) {
             self.disk.set_faults(|faults| faults.misdirect = Ratio::one_in(4));
@@ -431,10 +432,12 @@ impl ModelledStore {
         let blocks =
             self.store.read(id, 0, length).map_err(|error| format!("read {id}: {error}"))?;
         self.report.blocks += blocks.data.len() as u64 / BLOCK;
-        let (wanted, shard) = (fill(id, 0, length as usize), id.crc_shard());
+        let wanted = fill(id, 0, length as usize);
+        let shard = id.crc_shard();
         let mut crcs = block_crcs(id.chunk, shard, 0, &wanted);
         for (index, data) in blocks.data.chunks(BLOCK_BYTES).enumerate() {
-            let (at, block) = (index * BLOCK_BYTES, (id, index as u64));
+            let at = index * BLOCK_BYTES;
+            let block = (id, index as u64);
             let hole = hole_crc(id.chunk, shard, index as u32);
             if self.half_punched.contains(&block) && blocks.crcs[index] == hole {
                 self.half_punched.remove(&block);
@@ -552,7 +555,8 @@ impl ModelledStore {
     }
 
     fn draw_job(&mut self) -> Result<(ReplicaId, Job), String> {
-        let (kind, existing) = (self.rng.below(6), self.any());
+        let kind = self.rng.below(6);
+        let existing = self.any();
         let (id, known) = match (kind, existing) {
             (0..2, _) | (_, None) => {
                 let id = self.growing();

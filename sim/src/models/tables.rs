@@ -188,7 +188,8 @@ fn compare(view: &View, model: &Model) -> Result<(), String> {
     let rows = view.range::<TestTable>(&(0, Vec::new()), None);
     let rows: Model = rows.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
     if rows != *model {
-        let (found, expected) = (rows.len(), model.len());
+        let found = rows.len();
+        let expected = model.len();
         return Err(format!("the rows differ from the model: {found} rows, expected {expected}"));
     }
     let hash = view.hash_of_rows().map_err(|error| error.to_string())?;
@@ -309,7 +310,8 @@ fn crash_at(seed: u64, program: &[Step], at: u64, report: &mut Report) -> Result
     let mut tables = ModelledTables::open(disk.handle(1), limits(seed), &[&EMPTY])?;
     disk.die_after(at);
     let died = tables.run(program, 1).is_err();
-    let (acknowledged, attempted) = (tables.acknowledged.clone(), tables.attempted.clone());
+    let acknowledged = tables.acknowledged.clone();
+    let attempted = tables.attempted.clone();
     drop(tables);
     if !died {
         return Ok(());
@@ -365,7 +367,8 @@ fn survive(
 /// On a copy of the disk one slot of the table file rots: of redb's header, or of the first blocks' CRCs. Each has a
 /// twin, so nothing is lost.
 fn lose_a_slot(disk: &Arc<SimDisk>, seed: u64, expected: &Checkpoint) -> Result<(), String> {
-    let (copy, slot) = (disk.duplicate(seed), 1 + seed / 2 % SLOTS);
+    let copy = disk.duplicate(seed);
+    let slot = 1 + seed / 2 % SLOTS;
     if !plan::strikes(FaultClass::Rot) || !copy.rot(PATH, slot * BLOCK_BYTES as u64 + 100, 1) {
         return Ok(());
     }
@@ -505,7 +508,8 @@ pub fn read_for_long(seed: u64) -> Result<u64, String> {
             ModelledTables::open(disk.handle(1), limits(1), &[&EMPTY]).map_err(place)?;
         let begun = [many_changes(seed), vec![Step::Checkpoint]].concat();
         tables.run(&begun, 1).map_err(|error| place(error.to_string()))?;
-        let (view, model) = (tables.db.view(), tables.model.clone());
+        let view = tables.db.view();
+        let model = tables.model.clone();
         let more = [many_changes(seed + 1), vec![Step::Checkpoint]].concat();
         tables.run(&more, 200).map_err(|error| place(error.to_string()))?;
         disk.fill_after(at);
@@ -549,7 +553,8 @@ pub fn bad_disk(seed: u64, steps: usize) -> Result<Report, String> {
     for (step, index) in program.iter().zip(1..) {
         if rng.chance(1, 25) {
             let len = disk.written(PATH).map_or(0, |bytes| bytes.len() as u64);
-            let (at, mask) = (rng.below(len), 1 << rng.below(8));
+            let at = rng.below(len);
+            let mask = 1 << rng.below(8);
             if plan::strikes(FaultClass::Rot) {
                 disk.rot(PATH, at, mask);
             }
@@ -608,7 +613,8 @@ fn reopen(
     incarnation: u64,
     known: &[Checkpoint],
 ) -> Result<Option<ModelledTables>, String> {
-    let (disk, limits) = (disk.handle(incarnation), limits(seed));
+    let disk = disk.handle(incarnation);
+    let limits = limits(seed);
     let Ok((db, found)) = Db::open(disk.clone(), PATH, &limits) else {
         return Ok(None);
     };

@@ -143,7 +143,8 @@ impl Model {
     /// The contents of `wal`. The model needs a term to continue with, which the log does not hold.
     fn of(wal: &Wal, term: u64) -> Result<Model, WalError> {
         let entries = wal.read(LogIndex(0), LogIndex(u64::MAX), usize::MAX)?;
-        let (committed, installing) = (wal.committed(), wal.installing());
+        let committed = wal.committed();
+        let installing = wal.installing();
         Ok(Model { vote: wal.vote(), term, purged: wal.purged(), committed, installing, entries })
     }
 }
@@ -193,7 +194,8 @@ impl ModelledLog {
         if !may_survive(&found, expected) {
             return Err(format!("the log holds {found:?}, expected one of {expected:?}"));
         }
-        let (disk, possible) = (disk.clone(), vec![found.clone()]);
+        let disk = disk.clone();
+        let possible = vec![found.clone()];
         Ok(ModelledLog { disk, incarnation, wal, model: found, possible })
     }
 
@@ -241,7 +243,8 @@ impl ModelledLog {
     }
 
     fn perform(&mut self, before: &Model, step: &Step) -> Result<(), WalError> {
-        let (wal, after) = (&mut self.wal, &self.model);
+        let wal = &mut self.wal;
+        let after = &self.model;
         match step {
             Step::Append(..) => wal.append(&after.entries[before.entries.len()..]),
             Step::Vote => wal.save_vote(after.vote.expect("voted")),
@@ -364,7 +367,8 @@ fn crash_at(seed: u64, program: &[Step], at: u64, report: &mut Report) -> Result
     let possible = match Wal::open(disk.handle(1), &limits()) {
         Err(_) => vec![Model::default()],
         Ok(wal) => {
-            let (model, possible) = (Model::default(), vec![Model::default()]);
+            let model = Model::default();
+            let possible = vec![Model::default()];
             let disk = disk.clone();
             let mut log = ModelledLog { disk, incarnation: 1, wal, model, possible };
             if log.run(program).is_ok() {

@@ -82,7 +82,8 @@ impl Watcher for Ages {
 impl State {
     fn judge(&mut self, id: &(String, u64), reply: &pb::QueryReply) -> Result<(), String> {
         let Some((sent, request)) = self.asked.remove(id) else { return Ok(()) };
-        let (index, age_ms) = (reply.index, reply.age_ms);
+        let index = reply.index;
+        let age_ms = reply.age_ms;
         let answer = format!("an answer from index {index} that says it is {age_ms} ms old");
         let accepted = request.age_ms.unwrap_or(0).min(self.age_max_ms);
         if age_ms > accepted {

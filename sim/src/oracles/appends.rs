@@ -91,7 +91,8 @@ impl Appended {
     /// A program on this mount is about to append a record of `len` bytes. Returns these.
     pub fn begin(&self, mount: u32, len: usize) -> (RecordId, Vec<u8>) {
         let mut state = self.0.lock();
-        let (began, id) = (state.tick(), state.records.len());
+        let began = state.tick();
+        let id = state.records.len();
         state.records.push(Record { mount, len, began, written: u64::MAX, synced: u64::MAX });
         (RecordId(id), state.bytes(id))
     }
@@ -119,7 +120,8 @@ impl Appended {
         let state = self.0.lock();
         let mut found = vec![false; state.records.len()];
         // When the latest of the records so far began: of each mount, and of all.
-        let (mut of_mount, mut latest) = (BTreeMap::new(), 0);
+        let mut of_mount = BTreeMap::new();
+        let mut latest = 0;
         let mut at = 0;
         while at < content.len() {
             let Some(id) = state.whole_at(&content[at..]) else {
@@ -135,7 +137,8 @@ impl Appended {
             if written < *own || synced < latest {
                 violation("O19", format!("{} lies behind a later one", what()));
             }
-            (*own, latest) = (began.max(*own), began.max(latest));
+            *own = began.max(*own);
+            latest = began.max(latest);
             at += len;
         }
         for (id, record) in state.records.iter().enumerate().filter(|(id, _)| !found[*id]) {

@@ -92,7 +92,8 @@ fn look(world: &World, leader: &RaftNode) -> Result<(), Broken> {
     let servers = disks(world, &view, |_| true);
     let working = disks(world, &view, |name| !world.has_failing_disk(name));
     let mut lengths = BTreeMap::new();
-    let (mut chunks, mut striped) = (0, 0);
+    let mut chunks = 0;
+    let mut striped = 0;
     for row in view.range::<Chunks>(&ChunkId(0), None) {
         let (id, chunk) = row.expect("tables");
         lengths.insert(id.0, chunk.committed_len);
@@ -182,7 +183,8 @@ fn in_shard(k: usize, hole: &Hole) -> Range<usize> {
 
 fn check_chunk(chunk: &pb::Chunk, holes: &[Hole], disks: &Disks) -> Result<(), Broken> {
     let layout = chunk.layout.unwrap_or_default();
-    let (k, m) = (layout.data as usize, layout.parity as usize);
+    let k = layout.data as usize;
+    let m = layout.parity as usize;
     let len = shard_len(k, chunk.committed_len as usize);
     let holes: Vec<Range<usize>> = holes.iter().map(|hole| in_shard(k, hole)).collect();
     let mut shards: Vec<Option<Vec<u8>>> = vec![None; k + m];
@@ -199,7 +201,8 @@ fn check_chunk(chunk: &pb::Chunk, holes: &[Hole], disks: &Disks) -> Result<(), B
                 shards[at] = Some(found.bytes);
                 let sealed_correctly = found.sealed && found.surplus == 0;
                 if !sealed_correctly && !misdirected && chunk.state() == ChunkState::Sealed {
-                    let (server, surplus) = (replica.server, found.surplus);
+                    let server = replica.server;
+                    let surplus = found.surplus;
                     let sealed = if found.sealed { "sealed" } else { "not sealed" };
                     bad.push(format!(
                         "shard {at} on server {server}: {sealed}, {surplus} bytes too long"
@@ -210,7 +213,9 @@ fn check_chunk(chunk: &pb::Chunk, holes: &[Hole], disks: &Disks) -> Result<(), B
         }
     }
     let good = shards.iter().flatten().count();
-    let (id, all, problems) = (chunk.id, k + m, bad.join("; "));
+    let id = chunk.id;
+    let all = k + m;
+    let problems = bad.join("; ");
     let layout = format!("{k}+{m}, {len} bytes a shard");
     let what = format!("chunk {id} ({layout}) has {good} of {all} good shards: {problems}");
     if good < k {
@@ -218,7 +223,8 @@ fn check_chunk(chunk: &pb::Chunk, holes: &[Hole], disks: &Disks) -> Result<(), B
     }
     agree(chunk, &shards, k, m)?;
     for copy in &chunk.copies {
-        let (at, server) = (copy.shard as usize, copy.server);
+        let at = copy.shard as usize;
+        let server = copy.server;
         let what = format!("the copy of shard {at} of chunk {id} on server {server}");
         let found = disks.get(&server).ok_or("its server is not active".to_owned());
         let found = found.and_then(|disks| shard(disks, chunk, copy, (len, &holes)));

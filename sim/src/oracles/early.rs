@@ -70,7 +70,8 @@ impl Early {
 
     /// Checks all attributes that this kernel model receives from its mount on `host`.
     pub fn watch_kernel(&self, host: &str, kernel: &Kernel) {
-        let (oracle, host) = (self.clone(), host.to_owned());
+        let oracle = self.clone();
+        let host = host.to_owned();
         kernel.watch_attributes(move |attr| {
             if let Err(why) = oracle.state().show(&host, attr) {
                 violation("O14", format!("the mount of {host} {why}"));
@@ -224,7 +225,8 @@ impl Shown {
     fn agrees(&self, other: &Shown) -> bool {
         let lasting = |stat: Stat| Stat { size: 0, mode: 0, mtime: 0, ctime: 0, ..stat };
         let are_certain = self.is_certain && other.is_certain;
-        let (one, other) = (self.stat, other.stat);
+        let one = self.stat;
+        let other = other.stat;
         if are_certain { one == other } else { lasting(one) == lasting(other) }
     }
 }
@@ -233,7 +235,8 @@ fn same((inode, change): Version, shown: &Shown, right: &Shown) -> Result<(), St
     if shown.agrees(right) {
         return Ok(());
     }
-    let (shown, right) = (shown.stat, right.stat);
+    let shown = shown.stat;
+    let right = right.stat;
     let what = format!("shows change {change} of inode {inode} as {shown:?}");
     Err(format!("{what}, the masters have made {right:?} of it"))
 }

@@ -28,7 +28,9 @@ pub type Disks = BTreeMap<u64, Vec<Arc<SimDisk>>>;
 /// The file of a replica, relative to its disk (docs/internals/disk-format.md).
 pub fn path(chunk: &pb::Chunk, replica: &pb::Replica) -> String {
     let k = chunk.layout.unwrap_or_default().data;
-    let (id, generation, shard) = (chunk.id, replica.r#gen, replica.shard);
+    let id = chunk.id;
+    let generation = replica.r#gen;
+    let shard = replica.shard;
     format!("chunks/{:02x}/{id:016x}-{generation:x}-{shard}-{k}.dat", id & 0xff)
 }
 

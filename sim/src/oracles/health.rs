@@ -53,7 +53,8 @@ impl Administrator<'_> {
 
     /// The problems that have begun and not ended by the leader's events.
     fn open_events(&self) -> Option<BTreeSet<(String, String)>> {
-        let (view, mut open) = (self.cluster.leader_view(self.world).ok()?, BTreeSet::new());
+        let view = self.cluster.leader_view(self.world).ok()?;
+        let mut open = BTreeSet::new();
         for (_, event) in view.range::<Events>(&0, None).flatten() {
             let Problem { check, subject, severity, .. } = event.problem.clone()?;
             let is_complaint = severity > Severity::Note.into() && check != "open_to_all";
@@ -71,7 +72,8 @@ impl Administrator<'_> {
 
     /// Waits until status, regular check and events name the fault.
     pub async fn hears_of(&self, truth: &Truth) {
-        let ((check, subject), began_ns) = (&truth.named, trace::now_ns());
+        let (check, subject) = &truth.named;
+        let began_ns = trace::now_ns();
         let names = |status: &StatusReply| {
             complaints(status).any(|one| one.check == *check && one.subject.starts_with(subject))
         };

@@ -23,8 +23,8 @@ const SETTLED: Duration = Duration::from_secs(90);
 /// Waits until all replicas are on their kinds.
 pub async fn check(world: &World, cluster: &Cluster) {
     within("ms until all replicas were on their kinds", SETTLED, trace::now_ns(), || {
-        let (view, leader) =
-            (cluster.leader_view(world)?, cluster.leader_name(world).ok_or("no master leads")?);
+        let view = cluster.leader_view(world)?;
+        let leader = cluster.leader_name(world).ok_or("no master leads")?;
         misplaced(world, &view, world.wall_ms(&leader).cast_unsigned(), true).map_or(Ok(()), Err)
     })
     .await;
@@ -77,7 +77,8 @@ fn wanted<'a>(class: &'a pb::StorageClass, chunk: &pb::Chunk, now_ms: u64) -> Op
 }
 
 fn holds(disk: &Arc<SimDisk>, chunk: &pb::Chunk, replica: &pb::Replica) -> bool {
-    let (shard, data_shards) = (replica.shard as u8, chunk.layout.unwrap_or_default().data as u8);
+    let shard = replica.shard as u8;
+    let data_shards = chunk.layout.unwrap_or_default().data as u8;
     let id = ReplicaId {
         chunk: ChunkId(chunk.id),
         generation: Generation(replica.r#gen),

@@ -231,7 +231,9 @@ impl Ledger {
     pub fn creating(&self, name: &str) {
         let mut files = self.files();
         let number = files.len() as u64 + 1;
-        let (exists, removing, blocks) = (Exists::Maybe, false, Vec::new());
+        let exists = Exists::Maybe;
+        let removing = false;
+        let blocks = Vec::new();
         let since_ns = trace::now_ns();
         let file = File {
             number,
@@ -275,7 +277,8 @@ impl Ledger {
         self.with(name, |file| {
             if !file.removing {
                 file.becomes(Exists::Yes);
-                (file.is_durable, file.lost) = (true, false);
+                file.is_durable = true;
+                file.lost = false;
             }
         });
     }
@@ -306,7 +309,8 @@ impl Ledger {
 
     /// Take this when an fsync or a close begins, and pass it on when that succeeds.
     pub fn position(&self, name: &str) -> Position {
-        let ((session, _), ns) = (self.session_of(name), trace::now_ns());
+        let (session, _) = self.session_of(name);
+        let ns = trace::now_ns();
         self.with(name, |file| Position { write: file.seq, ns, session })
     }
 
@@ -497,7 +501,8 @@ impl File {
 
     fn becomes(&mut self, exists: Exists) {
         if self.exists != exists {
-            (self.exists, self.since_ns) = (exists, trace::now_ns());
+            self.exists = exists;
+            self.since_ns = trace::now_ns();
         }
     }
 

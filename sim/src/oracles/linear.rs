@@ -210,12 +210,14 @@ where
     K: std::fmt::Debug,
     Op: std::fmt::Debug + PartialEq,
 {
-    let (index, key) = (effect.index, effect.key.as_ref());
+    let index = effect.index;
+    let key = effect.key.as_ref();
     let Some(call) = call else {
         return Err(format!("{key:?} took effect at {index}, but no client asked for it"));
     };
     if call.op != effect.op {
-        let (asked, done) = (&call.op, &effect.op);
+        let asked = &call.op;
+        let done = &effect.op;
         return Err(format!("{key:?} at {index}: the client asked for {asked:?}, not {done:?}"));
     }
     let floor = floors.at(call.invoked);

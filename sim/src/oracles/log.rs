@@ -30,7 +30,8 @@ impl Log {
     pub fn watch(world: &Arc<World>, cluster: &Cluster) -> Log {
         let watching = cluster.clone();
         let persist = Persist::new(world, move |leader, index| watching.majority_at(leader, index));
-        let (accepted, lost) = (persist.accepted(), persist.lost());
+        let accepted = persist.accepted();
+        let lost = persist.lost();
         let log = Log { raft: Raft::new(world), accepted, lost };
         // Watchers see a frame in the order in which they were added. `Renumbered` comes first, because the two
         // oracles must know of a master's new number before they check the frame.
@@ -53,7 +54,8 @@ impl Log {
 
     /// The operator of the cluster. Tells these oracles which masters lose their disk or get an empty one.
     pub fn operator(&self, world: &Arc<World>, cluster: &Cluster) -> Hands {
-        let (lost, of) = (self.lost.clone(), world.clone());
+        let lost = self.lost.clone();
+        let of = world.clone();
         let log = self.clone();
         Hands {
             cluster: cluster.clone(),

@@ -282,8 +282,8 @@ impl Persist {
         }
         let have = |name: &&String| self.has(name, reply.index, reply.term);
         let masters = world.names(Role::Master);
-        let (have, need) =
-            (masters.iter().filter(have).count(), (self.majority)(node, reply.index));
+        let have = masters.iter().filter(have).count();
+        let need = (self.majority)(node, reply.index);
         stats::count("O13 commits checked");
         if have < need {
             violation(
@@ -372,7 +372,8 @@ mod tests {
 
     /// Carries out a random step; returns the term that follows.
     fn step(wal: &mut Wal, term: u64, rng: &mut Rng) -> u64 {
-        let (last, purged) = (wal.last(), wal.purged());
+        let last = wal.last();
+        let purged = wal.purged();
         let last = last.map_or(0, |id| id.index.get());
         let base = purged.map_or(0, |id| id.index.get());
         let done = match rng.below(12) {
@@ -409,7 +410,8 @@ mod tests {
                 version: disk.durable_version(),
                 log: Arc::new(log_of("d", &disk)),
             };
-            let (mut last, mut term) = (read(), 1);
+            let mut last = read();
+            let mut term = 1;
             for _ in 0..400 {
                 term = step(&mut wal, term, &mut rng);
                 if rng.chance(1, 2) {

@@ -32,7 +32,8 @@ impl Description {
     pub fn answered(&mut self, call: &str, outcome: Result<(), Errno>, failed: u64) {
         self.check(call, outcome, failed, self.synced);
         stats::add("O11 reports of a close repeated", u64::from(self.reported > self.synced));
-        (self.reported, self.synced) = (failed, failed);
+        self.reported = failed;
+        self.synced = failed;
     }
 
     /// Checks the result of a close that ended when `failed` write-backs had failed.

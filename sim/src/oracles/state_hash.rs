@@ -27,7 +27,8 @@ impl StateHash {
         drop(seen);
         if first != at {
             let text = |at: At| format!("state {:016x} and the members of entry {}", at.0, at.1);
-            let (first, here) = (text(first), text(at));
+            let first = text(first);
+            let here = text(at);
             violation("O4", format!("at index {index} {by} has {first}, {node} has {here}"));
         }
         stats::count("states compared");

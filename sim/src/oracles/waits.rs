@@ -66,7 +66,8 @@ impl Waits {
 
     /// Records that an outage of `what` begins now (`is_away`) or ends now.
     pub fn note(&self, what: Away, is_away: bool) {
-        let (mut outages, now_ns) = (self.outages(), trace::now_ns());
+        let mut outages = self.outages();
+        let now_ns = trace::now_ns();
         if is_away {
             outages.push(Outage { what, from_ns: now_ns, to_ns: None });
         } else {

@@ -152,7 +152,8 @@ mod tests {
 
     #[test]
     fn a_quarter_of_the_points_is_active_and_no_point_changes_another() {
-        let (mut active, mut fired) = (0, 0);
+        let mut active = 0;
+        let mut fired = 0;
         for seed in 0..100 {
             let mut together = state(seed);
             for name in NAMES {

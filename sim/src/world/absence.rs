@@ -47,7 +47,8 @@ impl Absences {
         let mut list = self.list();
         let known = |a: &Absence| a.to_ns.is_none() && a.server == server && a.why == why;
         if !list.iter().any(known) {
-            let (server, from_ns) = (server.to_owned(), trace::now_ns());
+            let server = server.to_owned();
+            let from_ns = trace::now_ns();
             list.push(Absence { server, why, from_ns, to_ns: None });
         }
     }
@@ -92,7 +93,8 @@ mod tests {
     #[test]
     fn only_absences_at_the_same_time_add_up() {
         let absence = |server: &str, from_ns, to_ns| {
-            let (server, why) = (server.to_owned(), Why::Down);
+            let server = server.to_owned();
+            let why = Why::Down;
             Absence { server, why, from_ns, to_ns }
         };
         let list = vec![

@@ -30,7 +30,8 @@ impl World {
     /// The machine gets an address that no other one has. Its open connections stop without a notice to either end.
     pub fn set_address(&self, name: &str, ip: Ipv4Addr) {
         trace::say(Kind::Mended, name, &format!("has the address {ip}"));
-        let (node, net) = (self.node(name), NetSim::current());
+        let node = self.node(name);
+        let net = NetSim::current();
         node.set_ip(ip);
         net.set_ip(node.id(), ip.into());
         net.unclog_node(node.id());

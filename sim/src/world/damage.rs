@@ -196,7 +196,8 @@ pub fn victims(world: &World) -> Vec<String> {
 /// Causes damage until the time is over.
 pub async fn damage(world: Arc<World>, operator: Arc<dyn Operator>, time: Duration) {
     let options = world.options.damage.clone();
-    let (rng, victims) = (world.rng("damage"), victims(&world));
+    let rng = world.rng("damage");
+    let victims = victims(&world);
     trace::line("world", &format!("chunkservers that may lose data: {}", victims.join(",")));
     let end = trace::now_ns() + time.as_nanos() as u64;
     let once = vec![
@@ -312,7 +313,8 @@ impl DamageInjector {
         if both {
             self.world.hole(&to, &from);
         }
-        let (world, ms) = (self.world.clone(), self.rng.range(20, 3_500));
+        let world = self.world.clone();
+        let ms = self.rng.range(20, 3_500);
         later(ms, async move { world.no_holes() });
         true
     }
@@ -321,7 +323,8 @@ impl DamageInjector {
     fn broken_server(&mut self, kind: DamageKind) -> bool {
         let servers = self.world.names(Role::Chunkserver);
         let Some(name) = self.one_up(&servers) else { return false };
-        let (count, disk) = (self.rng.range(1, 3) as u32, self.disk(&name));
+        let count = self.rng.range(1, 3) as u32;
+        let disk = self.disk(&name);
         trace::say(trace::Kind::Disk, &name, &format!("{kind:?}, {count} times"));
         disk.set_faults(|faults| match kind {
             DamageKind::SyncEio => faults.next_sync_eio = count,
@@ -331,11 +334,13 @@ impl DamageInjector {
         self.world.absences.begin(&name, Why::Disk);
         // Restart the chunkserver no later than `self.end`, because only a restart brings a disk back into use.
         let left = self.end.saturating_sub(trace::now_ns()) / 1_000_000;
-        let (world, ms) = (self.world.clone(), self.rng.range(300, 3_000).min(left));
+        let world = self.world.clone();
+        let ms = self.rng.range(300, 3_000).min(left);
         later(ms, async move {
             world.kill(&name);
             world.disks(&name)[0].set_faults(|faults| {
-                (faults.next_sync_eio, faults.next_write_eio) = (0, 0);
+                faults.next_sync_eio = 0;
+                faults.next_write_eio = 0;
             });
             world.restart(&name).await;
             world.absences.end(&name, &Why::Disk);
@@ -364,7 +369,8 @@ impl DamageInjector {
         if masters.len() > 1 && away >= (masters.len() - 1) / 2 {
             return false;
         }
-        let (disk, write) = (self.disk(&name), self.rng.chance(1, 3));
+        let disk = self.disk(&name);
+        let write = self.rng.chance(1, 3);
         trace::say(trace::Kind::Disk, &name, "its disk fails once");
         disk.set_faults(|faults| {
             if write {
@@ -463,7 +469,8 @@ impl DamageInjector {
         let Some(name) = self.one_up(&clients) else { return false };
         let ttl = self.world.limits().session_ttl.as_millis() as u64;
         self.world.pause(&name);
-        let (world, ms) = (self.world.clone(), ttl + self.rng.range(500, 4_000));
+        let world = self.world.clone();
+        let ms = ttl + self.rng.range(500, 4_000);
         later(ms, async move { world.resume(&name) });
         true
     }
@@ -483,7 +490,8 @@ impl DamageInjector {
         if masters.len() < 3 || !all_up || !self.first_time(DamageKind::LoseMaster) {
             return false;
         }
-        let (name, seed) = (self.rng.pick(&masters).clone(), self.rng.u64());
+        let name = self.rng.pick(&masters).clone();
+        let seed = self.rng.u64();
         self.world.power_loss(&name);
         self.operator.master_lost(&name);
         if bare {
@@ -528,7 +536,9 @@ impl DamageInjector {
             return;
         }
         let name = self.rng.pick(&self.victims).clone();
-        let (world, mut rng, end) = (self.world.clone(), self.rng.fork("rot"), self.end);
+        let world = self.world.clone();
+        let mut rng = self.rng.fork("rot");
+        let end = self.end;
         later(ms, async move {
             if trace::now_ns() >= end || !plan::strikes(FaultClass::Rot) {
                 return;

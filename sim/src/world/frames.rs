@@ -186,7 +186,8 @@ impl Frames {
 
     /// Whether the options let faults strike this call.
     fn may_strike(&self, frame: &FrameInfo<'_>) -> bool {
-        let (only, name) = (&self.options.only, calls::name(frame.method));
+        let only = &self.options.only;
+        let name = calls::name(frame.method);
         only.is_empty() || name.is_some_and(|name| only.iter().any(|one| one == name))
     }
 

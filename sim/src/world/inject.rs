@@ -207,7 +207,8 @@ fn one_down(
     power: bool,
 ) -> Option<Strike> {
     let node = victim(world, budget, rng)?;
-    let (back_ms, disks) = (rng.range(5, ms_max), world.disks(&node).len());
+    let back_ms = rng.range(5, ms_max);
+    let disks = world.disks(&node).len();
     let at_once = disks == 0 || rng.chance(1, 2);
     let inside = (!at_once).then(|| (rng.index(disks), rng.below(12)));
     Some(Strike::Down { node, power, inside, back_ms })
@@ -238,7 +239,8 @@ fn slow_link(world: &World, rng: &mut Rng) -> Option<Strike> {
     let mut all = world.all_names();
     rng.shuffle(&mut all);
     let mut two = all.into_iter();
-    let (late_ms, ms) = (rng.range(5, 1_200), rng.range(100, 4_000));
+    let late_ms = rng.range(5, 1_200);
+    let ms = rng.range(100, 4_000);
     Some(Strike::SlowLink { from: two.next()?, to: two.next()?, late_ms, ms })
 }
 
@@ -332,7 +334,8 @@ fn down_inside(
 /// longer than the time after which they are declared dead.
 async fn resume_later(world: Arc<World>, node: String, ms: u64) {
     let server = world.names(Role::Chunkserver).contains(&node);
-    let (incarnation, dead) = (world.incarnation(&node), world.limits().server_dead);
+    let incarnation = world.incarnation(&node);
+    let dead = world.limits().server_dead;
     tokio::time::sleep(Duration::from_millis(ms)).await;
     let was_stopped =
         world.power(&node) == Power::Paused && world.incarnation(&node) == incarnation;

@@ -73,8 +73,9 @@ impl World {
         trace::say(Kind::Phase, "world", &format!("options {text}"));
         let frames = Frames::install(rng.fork("frames"), options.net.clone(), &options.limits());
         let nodes = Mutex::new(BTreeMap::new());
-        let (handle, absences, mounts) =
-            (Handle::current(), Absences::default(), Mounts::default());
+        let handle = Handle::current();
+        let absences = Absences::default();
+        let mounts = Mounts::default();
         let world = Arc::new(World {
             newcomers: newcomers::Newcomers::default(),
             handle,
@@ -117,7 +118,8 @@ impl World {
         let node = Node::build(&self.handle, spec, Arc::downgrade(self));
         let clock = &self.options.clock;
         let signed = |draw: u64, most: u64| draw as i64 - most as i64;
-        let (offset, ppm) = (clock.offset_ms_max, clock.drift_ppm_max);
+        let offset = clock.offset_ms_max;
+        let ppm = clock.drift_ppm_max;
         clocks::step_wall(node.id(), signed(rng.below(2 * offset + 1), offset));
         clocks::drift(node.id(), signed(rng.below(2 * ppm + 1), ppm));
         clocks::reboot(node.id(), rng.below(1 << 50));
@@ -373,7 +375,8 @@ impl World {
             for name in self.all_names() {
                 if let Some(why) = self.node(&name).take_exit() {
                     self.check_exit(&name, &why);
-                    let (world, pause) = (self.clone(), rng.range(100, 1500));
+                    let world = self.clone();
+                    let pause = rng.range(100, 1500);
                     seam::spawn(async move {
                         tokio::time::sleep(Duration::from_millis(pause)).await;
                         if world.node(&name).has_ended() {

@@ -90,7 +90,8 @@ impl World {
         let net = NetSim::current();
         for a in from {
             for b in to.iter().filter(|b| *b != a) {
-                let (one, other) = (self.node(a), self.node(b));
+                let one = self.node(a);
+                let other = self.node(b);
                 if is_cut {
                     net.clog_link(one.id(), other.id());
                 } else {
@@ -113,7 +114,8 @@ impl World {
     pub fn usual_latency(&self) {
         trace::say(Kind::Lag, "net", "messages take what is usual");
         let net = &self.options.net;
-        let (least, most) = (net.latency_us_min, net.latency_us_max.max(net.latency_us_min + 1));
+        let least = net.latency_us_min;
+        let most = net.latency_us_max.max(net.latency_us_min + 1);
         self.latency(Duration::from_micros(least), Duration::from_micros(most));
     }
 }

@@ -37,7 +37,8 @@ impl Newcomers {
         let empty = || Shelf(SimDisk::new("shelf", 1 << 20, 0).handle(0));
         let shelf =
             Some(self.shelves.lock().entry(machine.to_owned()).or_insert_with(empty).clone());
-        let (codes, machine) = (self.codes.clone(), machine.to_owned());
+        let codes = self.codes.clone();
+        let machine = machine.to_owned();
         let announce =
             Arc::new(move |code: &str| _ = codes.lock().insert(machine.clone(), code.to_owned()));
         let survivor = self.survivor.lock().clone();

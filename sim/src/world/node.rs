@@ -107,7 +107,9 @@ impl NodeContext {
 
     /// A callback that ends this process, as abort(3) does.
     pub fn aborts(&self) -> Arc<dyn Fn(String) + Send + Sync> {
-        let (name, world, incarnation) = (self.name.clone(), self.world.clone(), self.incarnation);
+        let name = self.name.clone();
+        let world = self.world.clone();
+        let incarnation = self.incarnation;
         Arc::new(move |reason| {
             trace::line(&name, &format!("aborts: {reason}"));
             if let Some(world) = world.upgrade()
@@ -190,7 +192,8 @@ impl Shared {
             self.begin_counting(&mut state);
             state.incarnation
         };
-        let (name, ip) = (&self.spec.name, self.state().ip);
+        let name = &self.spec.name;
+        let ip = self.state().ip;
         let disks = self.disks();
         disks.iter().for_each(|disk| disk.fence(incarnation));
         let disks = disks.iter().map(|disk| disk.handle(incarnation)).collect();
@@ -204,13 +207,15 @@ impl Shared {
     fn begin_counting(&self, state: &mut State) {
         let now = self.counters();
         state.may_fail_to_start |= state.met(&now, Counters::failures) > 0;
-        (state.before, state.runs) = (now, false);
+        state.before = now;
+        state.runs = false;
     }
 
     /// The process ended by itself for this reason.
     fn ended(&self, why: String) {
         let mut state = self.state();
-        (state.exit, state.why) = (Exit::Fresh, why);
+        state.exit = Exit::Fresh;
+        state.why = why;
     }
 
     /// The main function returned. As with a real process, its other tasks and its sockets end with it.
@@ -242,13 +247,17 @@ pub fn here() -> String {
 impl Node {
     /// Builds the machine. Its process begins when the simulation next runs other tasks.
     pub(super) fn build(handle: &Handle, spec: NodeSpec, world: Weak<World>) -> Arc<Node> {
-        let (name, ip) = (spec.name.clone(), IpAddr::V4(spec.ip));
+        let name = spec.name.clone();
+        let ip = IpAddr::V4(spec.ip);
         for (index, disk) in spec.disks.iter().enumerate() {
             watch(disk, format!("{name}/{index}"));
         }
-        let (exit, why, said) = (Exit::No, String::new(), String::new());
+        let exit = Exit::No;
+        let why = String::new();
+        let said = String::new();
         let before = spec.disks.iter().map(|disk| disk.counters()).collect();
-        let (power, incarnation) = (Power::Down, 0);
+        let power = Power::Down;
+        let incarnation = 0;
         let state = State {
             ip: spec.ip,
             power,
@@ -265,7 +274,8 @@ impl Node {
         let shared = Arc::new(Shared { spec, disks, state: Mutex::new(state), world });
         let process = shared.clone();
         let built = handle.create_node().name(&name).ip(ip).init(move || {
-            let (shared, context) = (process.clone(), process.begin());
+            let shared = process.clone();
+            let context = process.begin();
             let incarnation = context.incarnation;
             let main = (shared.spec.start)(context);
             async move {
@@ -357,7 +367,8 @@ impl Node {
     ///
     /// But a chunkserver that has started must survive failed reads, full disks and a lack of descriptors.
     pub(super) fn may_end(&self) -> bool {
-        let (disks, now) = (self.disks(), self.shared.counters());
+        let disks = self.disks();
+        let now = self.shared.counters();
         let state = self.shared.state();
         let must_survive = state.runs && self.role() == Role::Chunkserver;
         let failures = |counters: &Counters| {
@@ -384,7 +395,8 @@ impl Node {
     /// The start of the process has succeeded: it has recovered from everything that was wrong with its disk.
     pub(super) fn runs(&self) {
         let mut state = self.shared.state();
-        (state.runs, state.may_fail_to_start) = (true, false);
+        state.runs = true;
+        state.may_fail_to_start = false;
     }
 
     /// Whether the start of the running process has succeeded.

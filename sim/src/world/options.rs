@@ -320,7 +320,8 @@ impl Options {
         if let Some(Measured { chunk_mib, cache_kib }) = self.measured {
             limits.redb_cache_bytes = cache_kib << 10;
             // The scrubs of full disks would take most of the run's real time.
-            (limits.chunk_bytes, limits.scrub_bytes_per_second) = (chunk_mib << 20, 4 << 10);
+            limits.chunk_bytes = chunk_mib << 20;
+            limits.scrub_bytes_per_second = 4 << 10;
             limits.append_bytes_max = limits.append_bytes_max.min(limits.chunk_bytes);
             limits.inodes_held_max = Limits::production().inodes_held_max;
         }
@@ -386,8 +387,11 @@ impl NetOptions {
                 Ratio::NEVER
             }
         };
-        let (lose, duplicate, delay) = (ratio(50), ratio(50), ratio(20));
-        let (cut, cancel) = (ratio(500), ratio(200));
+        let lose = ratio(50);
+        let duplicate = ratio(50);
+        let delay = ratio(20);
+        let cut = ratio(500);
+        let cancel = ratio(200);
         NetOptions {
             latency_us_min,
             latency_us_max: latency_us_min + rng.range(100, 4_000),

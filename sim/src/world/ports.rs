@@ -55,7 +55,8 @@ pub(super) struct Ports(Mutex<BTreeMap<IpAddr, Port>>);
 impl Ports {
     /// How long bytes that are sent now take through the ports of both machines; `None` if one drops them.
     pub fn pass(&self, usual: &PortOptions, ends: [IpAddr; 2], bytes: usize) -> Option<Duration> {
-        let (now, mut ports) = (trace::now_ns(), self.0.lock());
+        let now = trace::now_ns();
+        let mut ports = self.0.lock();
         if ends[0] == ends[1] {
             return Some(Duration::ZERO);
         }
@@ -136,7 +137,8 @@ pub(super) async fn disturb(world: Arc<World>) {
             continue;
         }
         let name = rng.pick(&world.all_names()).clone();
-        let (mbits, is_slow) = (*rng.pick(&SLOW_MBITS), rng.chance(3, 4));
+        let mbits = *rng.pick(&SLOW_MBITS);
+        let is_slow = rng.chance(3, 4);
         let lasts = Duration::from_millis(rng.range(500, 10_000));
         if is_slow && plan::strikes(FaultClass::SlowLink) {
             world.narrow(&name, Some(mbits));

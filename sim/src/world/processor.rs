@@ -46,7 +46,8 @@ static PAYING: OnceLock<mpsc::UnboundedSender<NodeId>> = OnceLock::new();
 
 /// Begins to charge. Call on the simulation's first task.
 pub(super) fn begin(world: &Arc<World>) {
-    let ((sender, mut paying), world) = (mpsc::unbounded_channel(), world.clone());
+    let (sender, mut paying) = mpsc::unbounded_channel();
+    let world = world.clone();
     _ = PAYING.set(sender);
     _ = cost::PROCESSOR.set(|cost| {
         charge(match cost {
@@ -87,7 +88,8 @@ pub(super) fn frame(bytes: usize) {
 
 fn charge(ns: u64) {
     let Some(paying) = PAYING.get() else { return };
-    let (id, mut processors) = (madsim::plugin::node(), PROCESSORS.lock());
+    let id = madsim::plugin::node();
+    let mut processors = PROCESSORS.lock();
     let Some(processor) = processors.get_mut(&id) else { return };
     processor.used.ns += ns;
     if cost::IS_ASIDE.get() {

@@ -72,7 +72,8 @@ impl Links {
             if is_client { self.place(&format!("c{number}")) } else { of_number(number.into()) };
         let to = self.place(to);
         let link = (from != to).then(|| from + to - 1)?;
-        let (now, mut links) = (trace::now_ns(), self.busy.lock());
+        let now = trace::now_ns();
+        let mut links = self.busy.lock();
         let busy = links.entry((from, to)).or_default();
         *busy = now.max(*busy) + bytes as u64 * 1_000_000_000 / distances.bytes_per_second[link];
         let queued = if bytes > 1500 { *busy - now } else { 0 };

@@ -36,7 +36,9 @@ impl Run {
     }
 
     fn work(&mut self, store: &Arc<Store>) -> Result<(), StoreError> {
-        let (a, b, c) = (copy_id(1), copy_id(2), copy_id(0x101));
+        let a = copy_id(1);
+        let b = copy_id(2);
+        let c = copy_id(0x101);
         let built = ReplicaId { shard: 5, data_shards: 4, ..copy_id(3) };
         put(store, a, 0, 2 * BLOCK_BYTES)?;
         self.sync(store, a)?;

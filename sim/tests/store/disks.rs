@@ -16,7 +16,8 @@ fn a_failed_sync_takes_the_disk_out_of_use() {
     let _turn = alone();
     let disk = SimDisk::new("store", 64 << 20, 1);
     let store = open(&disk, 1).expect("an empty disk");
-    let (id, other) = (copy_id(5), copy_id(6));
+    let id = copy_id(5);
+    let other = copy_id(6);
     put(&store, id, 0, BLOCK_BYTES).expect("appended");
     sync(&store, id).expect("synced");
     put(&store, id, BLOCK, BLOCK_BYTES).expect("appended");
@@ -120,7 +121,8 @@ fn damaged_headers_lose_no_data() {
     let _turn = alone();
     let disk = SimDisk::new("store", 64 << 20, 4);
     let store = open(&disk, 1).expect("an empty disk");
-    let (id, sealed) = (copy_id(5), copy_id(6));
+    let id = copy_id(5);
+    let sealed = copy_id(6);
     for id in [id, sealed] {
         put(&store, id, 0, 5 * BLOCK_BYTES).expect("appended");
         sync(&store, id).expect("synced");
@@ -164,10 +166,12 @@ fn a_replica_that_lost_synced_bytes_is_reported() {
 fn an_end_that_cannot_be_read_at_the_start_is_not_cut_off() {
     let _turn = alone();
     // Number of seeds in which the store could not read the end of the replica at startup, and in which it could.
-    let (mut unread, mut read) = (0, 0);
+    let mut unread = 0;
+    let mut read = 0;
     for seed in 0..500 {
         let disk = SimDisk::new("store", 64 << 20, seed);
-        let (store, id) = (open(&disk, 1).expect("an empty disk"), copy_id(5));
+        let store = open(&disk, 1).expect("an empty disk");
+        let id = copy_id(5);
         put(&store, id, 0, 5 * BLOCK_BYTES).expect("appended");
         sync(&store, id).expect("synced");
         drop(store);
@@ -199,12 +203,14 @@ fn one_wrong_read_at_the_start_costs_no_synced_bytes() {
     let _turn = alone();
     for (seed, reads_before) in (0..10).flat_map(|seed| (0..8).map(move |read| (seed, read))) {
         let disk = SimDisk::new("store", 64 << 20, seed);
-        let (store, id) = (open(&disk, 1).expect("an empty disk"), copy_id(5));
+        let store = open(&disk, 1).expect("an empty disk");
+        let id = copy_id(5);
         put(&store, id, 0, 5 * BLOCK_BYTES).expect("appended");
         sync(&store, id).expect("synced");
         drop(store);
         disk.set_faults(|faults| {
-            (faults.next_misread, faults.reads_before_misread) = (1, reads_before);
+            faults.next_misread = 1;
+            faults.reads_before_misread = reads_before;
             faults.only = Some(path_of(id));
         });
         let store = open(&disk, 2).expect("its disk");
@@ -227,7 +233,8 @@ fn a_passing_read_error_of_a_header_loses_nothing() {
     let _turn = alone();
     let mut unread = 0;
     for seed in 0..40 {
-        let (disk, id) = (SimDisk::new("store", 64 << 20, seed), copy_id(5));
+        let disk = SimDisk::new("store", 64 << 20, seed);
+        let id = copy_id(5);
         punched(&disk, id);
         disk.set_faults(|faults| faults.read_eio = Ratio::one_in(3));
         let store = (2..200).find_map(|incarnation| open(&disk, incarnation).ok());
@@ -246,7 +253,8 @@ fn a_passing_read_error_of_a_header_loses_nothing() {
 fn with_a_damaged_header_holes_stay_and_nothing_is_cut_off() {
     let _turn = alone();
     for rot in [false, true] {
-        let (disk, id) = (SimDisk::new("store", 64 << 20, 5), copy_id(5));
+        let disk = SimDisk::new("store", 64 << 20, 5);
+        let id = copy_id(5);
         punched(&disk, id);
         for at in IN_HEADERS {
             disk.rot(&path_of(id), at, 1);
@@ -267,7 +275,8 @@ fn with_a_damaged_header_holes_stay_and_nothing_is_cut_off() {
 fn a_replica_with_a_passing_read_error_counts_again_after_a_check() {
     let _turn = alone();
     let disk = SimDisk::new("store", 64 << 20, 5);
-    let (store, id) = (open(&disk, 1).expect("an empty disk"), copy_id(5));
+    let store = open(&disk, 1).expect("an empty disk");
+    let id = copy_id(5);
     put(&store, id, 0, 5 * BLOCK_BYTES).expect("appended");
     store.seal(id, 5 * BLOCK).expect("sealed");
     disk.set_faults(|faults| faults.next_read_eio = 1);

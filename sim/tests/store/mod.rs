@@ -37,7 +37,8 @@ pub fn copy_id(chunk: u64) -> ReplicaId {
 
 /// The file of a replica.
 pub fn path_of(id: ReplicaId) -> String {
-    let (chunk, generation) = (id.chunk.0, id.generation.0);
+    let chunk = id.chunk.0;
+    let generation = id.generation.0;
     let name = format!("{chunk:016x}-{generation:x}-{}-{}.dat", id.shard, id.data_shards);
     format!("chunks/{:02x}/{name}", chunk & 0xff)
 }

@@ -67,7 +67,8 @@ fn a_block_at_a_wrong_place_is_caught() {
     caught("BLOCK_CRC_OMITS_POSITION", || {
         let disk = SimDisk::new("store", 64 << 20, 1);
         let store = open(&disk, 1).expect("an empty disk");
-        let (one, two) = (copy_id(5), copy_id(6));
+        let one = copy_id(5);
+        let two = copy_id(6);
         let append = append_of(one, 0, fill(one, 0, BLOCK_BYTES));
         store.append(&append).expect("appended");
         let blocks = store.read(one, 0, 1).expect("readable");

@@ -63,7 +63,8 @@ fn a_sync_returns_the_durable_length() {
     let _turn = alone();
     let disk = SimDisk::new("store", 64 << 20, 3);
     let store = open(&disk, 1).expect("an empty disk");
-    let (one, two) = (copy_id(5), copy_id(6));
+    let one = copy_id(5);
+    let two = copy_id(6);
     put(&store, one, 0, 2 * BLOCK_BYTES).expect("appended");
     put(&store, two, 0, 10).expect("appended");
     let before = disk.counters().syncs;
@@ -126,7 +127,8 @@ fn the_pages_of_a_list_have_every_replica_once() {
         put(&store, copy_id(chunk), 0, 10).expect("appended");
         sync(&store, copy_id(chunk)).expect("synced");
     }
-    let (mut seen, mut after) = (Vec::new(), None);
+    let mut seen = Vec::new();
+    let mut after = None;
     loop {
         let page = store.list(after, 4);
         let Some(last) = page.last() else { break };
@@ -144,7 +146,8 @@ fn rot_is_found_and_reported() {
     let _turn = alone();
     let disk = SimDisk::new("store", 64 << 20, 7);
     let store = open(&disk, 1).expect("an empty disk");
-    let (id, length) = (copy_id(5), 300 * BLOCK);
+    let id = copy_id(5);
+    let length = 300 * BLOCK;
     for offset in (0..length).step_by(15 * BLOCK_BYTES) {
         put(&store, id, offset, 15 * BLOCK_BYTES).expect("appended");
     }

@@ -86,7 +86,8 @@ fn perform(store: &Arc<Store>, step: Step, expected: &mut Expected) -> Result<()
         Step::Sync => expected.durable = sync(store, id)?,
         Step::Seal => {
             store.seal(id, expected.durable)?;
-            (expected.sealed, expected.length) = (true, expected.durable);
+            expected.sealed = true;
+            expected.length = expected.durable;
         }
         Step::Punch if expected.sealed => {
             expected.may_be_punched = true;

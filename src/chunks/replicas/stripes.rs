@@ -115,7 +115,8 @@ impl Replicas {
         let fetched = || async {
             first.answer.get_or_init(|| self.read(info, site, first.off, first.len)).await.clone()
         };
-        let (from, to) = (off.max(first.off), (off + len).min(first.off + first.len));
+        let from = off.max(first.off);
+        let to = (off + len).min(first.off + first.len);
         if !guard!(DATA_SHARD_FETCHED_TWICE, from < to) {
             return self.read(info, site, off, len).await;
         }

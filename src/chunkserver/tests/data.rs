@@ -4,7 +4,8 @@ use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn appended_bytes_are_read_back() {
-    let (node, pool) = (Node::new(1).await, pool());
+    let node = Node::new(1).await;
+    let pool = pool();
     let id = copy_id(5);
     let data = noise(1, 3 * BLOCK_BYTES + 100);
     let reply = append(&pool, &node.address, id, 0, &data, true).await.expect("appended");
@@ -28,7 +29,8 @@ async fn appended_bytes_are_read_back() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damaged_and_invalid_requests_are_refused() {
-    let (node, pool) = (Node::new(1).await, pool());
+    let node = Node::new(1).await;
+    let pool = pool();
     let id = copy_id(5);
     let request = pb::AppendRequest {
         replica: Some(id.to_pb()),
@@ -62,12 +64,14 @@ async fn damaged_and_invalid_requests_are_refused() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn appends_that_overtake_each_other_are_put_in_order() {
-    let (node, pool) = (Node::new(3).await, pool());
+    let node = Node::new(3).await;
+    let pool = pool();
     let id = copy_id(5);
     let data = noise(1, 24 * BLOCK_BYTES);
     let append_at = |block: usize| {
         let piece = data[block * BLOCK_BYTES..][..BLOCK_BYTES].to_vec();
-        let (pool, address) = (pool.clone(), node.address.clone());
+        let pool = pool.clone();
+        let address = node.address.clone();
         async move { append(&pool, &address, id, block as u64 * BLOCK, &piece, true).await }
     };
     // All appends are sent at once, the last block first, so that they wait for their predecessors.
@@ -84,20 +88,23 @@ async fn appends_that_overtake_each_other_are_put_in_order() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sync_covers_only_bytes_that_this_incarnation_acknowledged() {
-    let (node, pool) = (Node::new(1).await, pool());
+    let node = Node::new(1).await;
+    let pool = pool();
     let id = copy_id(5);
     let data = noise(1, BLOCK_BYTES);
     let old = append(&pool, &node.address, id, 0, &data, false).await.expect("appended");
     let sync = |address: &str, up_to, incarnation| {
         let request =
             pb::SyncRequest { replica: Some(id.to_pb()), up_to, incarnation, ..Default::default() };
-        let (pool, address) = (pool.clone(), address.to_owned());
+        let pool = pool.clone();
+        let address = address.to_owned();
         async move {
             let answer = call::<calls::Sync>(&pool, &address, request, Bytes::new()).await;
             answer.map(|(reply, _)| reply.durable)
         }
     };
-    let (address, before) = (node.address.clone(), old.incarnation);
+    let address = node.address.clone();
+    let before = old.incarnation;
     assert_eq!(sync(&address, BLOCK, before).await, Ok(BLOCK));
     assert_eq!(sync(&address, 2 * BLOCK, before).await, Err(RefusalCode::NotDurable));
     assert_eq!(sync(&address, BLOCK, 0).await, Err(RefusalCode::WrongIncarnation));
@@ -113,12 +120,15 @@ async fn a_sync_covers_only_bytes_that_this_incarnation_acknowledged() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands_of_old_terms_are_refused() {
-    let (node, pool) = (Node::new(1).await, pool());
-    let (id, data) = (copy_id(5), noise(1, 2 * BLOCK_BYTES));
+    let node = Node::new(1).await;
+    let pool = pool();
+    let id = copy_id(5);
+    let data = noise(1, 2 * BLOCK_BYTES);
     append(&pool, &node.address, id, 0, &data, true).await.expect("appended");
     let delete = |address: &str, term| {
         let request = pb::DeleteRequest { replica: Some(id.to_pb()), term };
-        let (pool, address) = (pool.clone(), address.to_owned());
+        let pool = pool.clone();
+        let address = address.to_owned();
         async move { call::<calls::Delete>(&pool, &address, request, Bytes::new()).await.err() }
     };
     assert_eq!(
@@ -146,7 +156,8 @@ async fn commands_of_old_terms_are_refused() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_spread_over_the_disks_and_are_found_again() {
-    let (node, pool) = (Node::new(3).await, pool());
+    let node = Node::new(3).await;
+    let pool = pool();
     let data = noise(1, 10_000);
     for chunk in 1..=30 {
         append(&pool, &node.address, copy_id(chunk), 0, &data, true).await.expect("appended");

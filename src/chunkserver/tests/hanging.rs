@@ -102,12 +102,15 @@ impl DiskFile for HangingFile {
 
 /// Starts a chunkserver with two disks and stores a replica of one block on each. The gate makes the first disk hang.
 async fn two_disks(pool: &Arc<Pool>) -> (Node, Arc<Gate>, [ReplicaId; 2]) {
-    let (dir, gate) = (TempDir::new(), Arc::new(Gate::default()));
+    let dir = TempDir::new();
+    let gate = Arc::new(Gate::default());
     let mut config = config(&[]);
     let limits = Arc::get_mut(&mut config.limits).expect("not shared yet");
     limits.scrub_period = Duration::from_secs(3600);
-    (limits.receive_bytes_max, limits.store_queue_bytes_max) = (5 << 20, 6 << 20);
-    let (mut hanging, of_files) = (WatchedDisk::new(dir.disk("disk0")), gate.clone());
+    limits.receive_bytes_max = 5 << 20;
+    limits.store_queue_bytes_max = 6 << 20;
+    let mut hanging = WatchedDisk::new(dir.disk("disk0"));
+    let of_files = gate.clone();
     hanging.wrap = Box::new(move |inner| Arc::new(HangingFile { inner, gate: of_files.clone() }));
     let disks: Vec<Arc<dyn Disk>> = vec![Arc::new(hanging), dir.disk("disk1")];
     let server = Chunkserver::start(config, disks).await.expect("starts");
@@ -137,7 +140,9 @@ async fn a_disk_that_hangs_leaves_memory_to_the_others() {
     gate.shut();
     let long = noise(7, 2 << 20);
     let append_to = |id: ReplicaId| {
-        let (pool, address, long) = (pool.clone(), node.address.clone(), long.clone());
+        let pool = pool.clone();
+        let address = node.address.clone();
+        let long = long.clone();
         async move { append(&pool, &address, id, BLOCK, &long, true).await.map(|a| a.length) }
     };
     let three = tokio::spawn(join_all((0..3).map(|_| append_to(hangs))));
@@ -162,7 +167,8 @@ async fn a_disk_that_hangs_blocks_few_threads() {
     let (node, gate, [hangs, works]) = two_disks(&pool).await;
     gate.shut();
     let checks = (0..100).map(|_| {
-        let (pool, address) = (pool.clone(), node.address.clone());
+        let pool = pool.clone();
+        let address = node.address.clone();
         async move { stat(&pool, &address, hangs, true).await }
     });
     let checks = tokio::spawn(join_all(checks));

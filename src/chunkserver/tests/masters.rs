@@ -153,7 +153,8 @@ async fn a_chunkserver_finds_the_leader_registers_and_reports() {
     leader.script(|script| script.stale_once = true);
     eventually("registered again", || leader.heard(|heard| heard.registrations.len()) > 1).await;
     leader.heard(|heard| {
-        let (first, again) = (&heard.registrations[0], &heard.registrations[1]);
+        let first = &heard.registrations[0];
+        let again = &heard.registrations[1];
         assert_eq!((again.server, &again.uuid), (4, &first.uuid));
         assert_eq!(again.incarnation, first.incarnation);
     });

@@ -99,7 +99,8 @@ impl Node {
 
     /// Changes the byte at `offset` of a replica directly in its file, while the server runs.
     fn rot(&self, id: ReplicaId, offset: u64) {
-        let (chunk, generation) = (id.chunk.0, id.generation.0);
+        let chunk = id.chunk.0;
+        let generation = id.generation.0;
         let name = format!("{chunk:016x}-{generation:x}-{}-{}.dat", id.shard, id.data_shards);
         let path = format!("chunks/{:02x}/{name}", chunk & 0xff);
         let file = (0..self.disks)
@@ -202,7 +203,8 @@ fn shards_of(layout: Layout, logical: &[u8]) -> Vec<Vec<u8>> {
     let length = layout.shard_len(logical.len() as u64) as usize;
     let mut shards = vec![vec![0; length]; layout.data()];
     for piece in layout.pieces(0, logical.len() as u64) {
-        let (to, from) = (piece.shard_off as usize, piece.logical_off as usize);
+        let to = piece.shard_off as usize;
+        let from = piece.logical_off as usize;
         shards[piece.shard][to..][..piece.len as usize]
             .copy_from_slice(&logical[from..][..piece.len as usize]);
     }

@@ -30,7 +30,9 @@ async fn rebuild(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_copy_is_built_from_the_good_source() {
     let pool = pool();
-    let (one, two, new) = (Node::new(1).await, Node::new(1).await, Node::new(2).await);
+    let one = Node::new(1).await;
+    let two = Node::new(1).await;
+    let new = Node::new(2).await;
     let id = copy_id(5);
     let layout = Layout::copies(2).expect("a layout");
     let other = ReplicaId { shard: 1, ..id };
@@ -119,7 +121,8 @@ async fn any_shard_of_4_and_2_is_rebuilt_from_degraded_sources() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_commands_are_refused() {
-    let (node, pool) = (Node::new(1).await, pool());
+    let node = Node::new(1).await;
+    let pool = pool();
     let layout: Layout = "4+2".parse().expect("a layout");
     let id = ReplicaId { shard: 1, data_shards: 4, ..copy_id(5) };
     let here = node.address.as_str();

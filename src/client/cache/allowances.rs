@@ -105,7 +105,8 @@ impl Allowances {
             new
         });
         let fits = need.least(*left) == need;
-        (*left, *asked) = (if fits { left.without(need) } else { *left }, asked.plus(need));
+        *left = if fits { left.without(need) } else { *left };
+        *asked = asked.plus(need);
         if left.bytes < asked.bytes || left.inodes < asked.inodes {
             runs_low.notify_one();
         }
@@ -114,7 +115,8 @@ impl Allowances {
 
     /// Records what the payer's quotas have left.
     pub fn note_room(&self, payer: Payer, bytes: u64, until: Mono) {
-        let (mut rooms, now) = (self.rooms.lock(), seam::now());
+        let mut rooms = self.rooms.lock();
+        let now = seam::now();
         rooms.retain(|_, (_, until)| now < *until);
         rooms.insert(payer, (bytes, until));
     }

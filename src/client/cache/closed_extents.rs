@@ -139,7 +139,8 @@ mod tests {
 
     #[test]
     fn the_oldest_closed_files_forget_their_pieces() {
-        let (table, kept) = (Table::new(100), kept(3, 300));
+        let table = Table::new(100);
+        let kept = kept(3, 300);
         let inline = |id: u64| table.get_or_new(InodeId(id)).lock().file().extents.inline_bytes();
         for id in 1..=10 {
             let inode = table.get_or_new(InodeId(id));
@@ -164,7 +165,8 @@ mod tests {
 
     #[test]
     fn a_file_counts_with_its_bytes_at_the_last_close() {
-        let (table, kept) = (Table::new(100), kept(3, 300));
+        let table = Table::new(100);
+        let kept = kept(3, 300);
         let [log, other] = [1, 2].map(|id| table.get_or_new(InodeId(id)));
         let counted = || kept.queue.lock().bytes;
         write(&other, 5);
@@ -195,7 +197,8 @@ mod tests {
 
     #[test]
     fn only_the_newest_closed_files_keep_their_state() {
-        let (table, kept) = (Table::new(1000), kept(10, 0));
+        let table = Table::new(1000);
+        let kept = kept(10, 0);
         for id in 1..=100 {
             let inode = table.get_or_new(InodeId(id));
             inode.lock().file().extents.set(0, 9, Source::Chunk(mooseng_core::ids::ChunkId(id), 0));

@@ -253,7 +253,8 @@ impl Dir {
 
     /// Records that this mount has just created the directory in `parent`, so that it is empty.
     pub fn created(&mut self, parent: InodeId, change: u64, valid: impl Into<Valid>) {
-        let (order, parent) = (Order::of_empty_directory(), Some(parent));
+        let order = Order::of_empty_directory();
+        let parent = Some(parent);
         let valid = valid.into();
         let own_until = valid.horizon;
         *self = Dir { change, valid, own_until, complete: true, order, parent, ..Dir::default() };

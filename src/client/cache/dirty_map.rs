@@ -109,7 +109,9 @@ impl PieceMap {
     /// Puts an older piece back where the map has nothing newer. Returns the number of bytes inserted.
     pub fn insert_under(&mut self, off: u64, data: &Bytes) -> usize {
         self.close_tail();
-        let (mut at, end, mut kept) = (off, off + data.len() as u64, 0);
+        let mut at = off;
+        let end = off + data.len() as u64;
+        let mut kept = 0;
         for (from, to) in self.spans(off, end) {
             kept += self.insert_gap(off, data, at, from);
             at = to;
@@ -135,7 +137,8 @@ impl PieceMap {
         let held = self.pieces.range(first..to).map(|(off, data)| (*off, off + data.len() as u64));
         let tail = self.tail.as_ref().map(|tail| (tail.start, tail.end()));
         for (a, b) in held.chain(tail) {
-            let (a, b) = (a.max(from), b.min(to));
+            let a = a.max(from);
+            let b = b.min(to);
             if a < b {
                 spans.push((a, b));
             }
@@ -153,7 +156,8 @@ impl PieceMap {
         let first = self.pieces.range(..=off).next_back().map_or(off, |(at, _)| *at);
         let mut found = Vec::new();
         for (at, data) in self.pieces.range(first..end) {
-            let (a, b) = ((*at).max(off), (at + data.len() as u64).min(end));
+            let a = (*at).max(off);
+            let b = (at + data.len() as u64).min(end);
             if a < b {
                 found.push((a, data.slice((a - at) as usize..(b - at) as usize)));
             }
@@ -204,7 +208,8 @@ impl PieceMap {
         if let Some(tail) = &mut self.tail
             && !tail.buf.is_empty()
         {
-            let (start, end) = (tail.start, tail.end());
+            let start = tail.start;
+            let end = tail.end();
             self.pieces.insert(start, tail.buf.split().freeze());
             tail.start = end;
         }
@@ -293,7 +298,8 @@ mod tests {
         let mut dice = mooseng_core::seam::testing::Dice(12345);
         let mut next = |bound| dice.below(bound);
         for _ in 0..200 {
-            let (mut map, mut model) = (PieceMap::default(), vec![None; LEN]);
+            let mut map = PieceMap::default();
+            let mut model = vec![None; LEN];
             let mut at = 0;
             for step in 0..40u8 {
                 let off = if next(3) == 0 { next(LEN) } else { at };

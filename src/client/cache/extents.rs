@@ -100,14 +100,18 @@ impl ExtentMap {
             return;
         }
         self.clear(off, off.saturating_add(len));
-        let (mut off, mut len, mut source) = (off, len, source);
+        let mut off = off;
+        let mut len = len;
+        let mut source = source;
         if let Some((at, (before, left))) = self.map.range(..off).next_back()
             && at + before == off
             && left.continues(*before, &source)
         {
             let at = *at;
             let (before, left) = self.remove(at);
-            (off, len, source) = (at, before + len, left);
+            off = at;
+            len = before + len;
+            source = left;
         }
         let end = off.saturating_add(len);
         if let Some((_, right)) = self.map.get(&end)
@@ -237,7 +241,8 @@ impl ExtentMap {
         let mut at = off;
         let first = self.map.range(..=off).next_back().map_or(off, |(start, _)| *start);
         for (start, (length, source)) in self.map.range(first..end) {
-            let (a, b) = ((*start).max(at), start.saturating_add(*length).min(end));
+            let a = (*start).max(at);
+            let b = start.saturating_add(*length).min(end);
             if a >= b {
                 continue;
             }
@@ -295,7 +300,8 @@ impl ExtentMap {
         let hand = self.hand.unwrap_or(0);
         let all = self.map.range(hand..).chain(self.map.range(..hand));
         let gone: Vec<u64> = all.take(entries).map(|(off, _)| *off).collect();
-        (self.hand, self.forgotten_at) = (gone.last().copied(), self.change);
+        self.hand = gone.last().copied();
+        self.forgotten_at = self.change;
         gone.into_iter().for_each(|off| drop(self.remove(off)));
     }
 
@@ -363,7 +369,8 @@ mod tests {
 
     #[test]
     fn an_old_answer_does_not_fill_what_was_evicted() {
-        let (mut map, old) = (ExtentMap::of_new_file(1), [inline(0, b"old")]);
+        let mut map = ExtentMap::of_new_file(1);
+        let old = [inline(0, b"old")];
         map.commit(&[inline(0, b"new"), chunk(3, 5, 7, 0)]);
         map.change = 2;
         map.evict(1);
@@ -424,7 +431,8 @@ mod tests {
     fn finds_inline_pieces() {
         let mut map = ExtentMap::of_new_file(1);
         map.commit(&[inline(0, b"abc"), chunk(3, 7, 1, 0), inline(10, b"de")]);
-        let (bc, de) = ((1, Bytes::from_static(b"bc")), (10, Bytes::from_static(b"de")));
+        let bc = (1, Bytes::from_static(b"bc"));
+        let de = (10, Bytes::from_static(b"de"));
         assert_eq!(map.inline_within(1, 100), Some(vec![bc, de.clone()]));
         map.forget_chunk(ChunkId(1));
         assert_eq!(map.inline_within(1, 100), None);
@@ -456,7 +464,8 @@ mod tests {
             for step in 1..30 {
                 let off = next(LEN);
                 let len = 1 + next((LEN - off).min(30));
-                let (id, at) = (1 + next(2), if next(2) == 0 { off } else { step * 1000 });
+                let id = 1 + next(2);
+                let at = if next(2) == 0 { off } else { step * 1000 };
                 let hole = next(4) == 0;
                 map.set(off, len, if hole { Source::Hole } else { Source::Chunk(ChunkId(id), at) });
                 for i in 0..len {

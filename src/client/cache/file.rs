@@ -270,7 +270,8 @@ impl Opens {
     /// Counts an open file description that was opened at this time, with these flags of open(2).
     pub fn open(&mut self, at: Mono, flags: i32) {
         if self.count == 0 {
-            (self.since, self.changed_elsewhere) = (at, false);
+            self.since = at;
+            self.changed_elsewhere = false;
         }
         self.count += 1;
         self.page_readers += u32::from(reads_pages(flags));

@@ -147,7 +147,8 @@ impl HeldLocks {
     pub fn clear(&self) {
         let mut files = self.files.lock();
         files.retain(|_, file| {
-            (file.locks, file.local) = (Vec::new(), None);
+            file.locks = Vec::new();
+            file.local = None;
             !file.is_unused()
         });
         self.count.store(files.len(), Ordering::Release);
@@ -308,7 +309,8 @@ fn add(locks: &mut Vec<Held>, mut new: Lock, mut doubtful: bool) {
             old.start <= new.last.saturating_add(1) && new.start <= old.last.saturating_add(1);
         let joins = touches && Lock { start: new.start, last: new.last, ..*old } == new;
         if joins {
-            (new.start, new.last) = (new.start.min(old.start), new.last.max(old.last));
+            new.start = new.start.min(old.start);
+            new.last = new.last.max(old.last);
             doubtful |= was_doubtful;
         }
         !joins

@@ -59,7 +59,8 @@ impl Cache {
         if dir.last_notice().is_none() || dir.has_hold() || dir.ahead.early > 0 {
             return;
         }
-        let (valid, now) = (self.shared(basis, ANY_HOLD), seam::now());
+        let valid = self.shared(basis, ANY_HOLD);
+        let now = seam::now();
         let lasting = &mut dir.dir().lasting;
         if valid.reasons().share <= now {
             return;

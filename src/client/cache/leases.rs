@@ -258,7 +258,8 @@ impl Leases {
         let asks = (again || listed) && now >= history.not_before;
         if asks {
             // Do not repeat the request while its answer is on the way.
-            (history.asked, history.not_before) = (now, now + CHANGES_WITHIN);
+            history.asked = now;
+            history.not_before = now + CHANGES_WITHIN;
         }
         asks
     }
@@ -297,7 +298,8 @@ impl Leases {
     pub fn pause(&self, dir: InodeId, now: Mono) {
         let mut backoff = self.backoff.lock();
         let history = backoff.of(dir, now);
-        (history.told, history.not_before) = (now, history.not_before.max(now + WATCHED_FOR));
+        history.told = now;
+        history.not_before = history.not_before.max(now + WATCHED_FOR);
     }
 
     /// Whether a change of the directory has had to tell other mounts a moment ago.
@@ -382,7 +384,8 @@ mod tests {
 
     /// The caches and leases of a mount whose session has just begun.
     fn mount() -> (Cache, Leases) {
-        let (cache, leases) = (Cache::new(Arc::new(Limits::tiny())), Leases::new(10));
+        let cache = Cache::new(Arc::new(Limits::tiny()));
+        let leases = Leases::new(10);
         leases.begin_session(NthSession(1), seam::now());
         (cache, leases)
     }
@@ -512,7 +515,8 @@ mod tests {
 
     #[test]
     fn held_inodes_are_bounded_and_stay_cached() {
-        let (table, leases) = (Table::new(4), Leases::new(2));
+        let table = Table::new(4);
+        let leases = Leases::new(2);
         for id in [1, 2] {
             assert!(leases.may_grow());
             leases.add(table.get_or_new(InodeId(id)));

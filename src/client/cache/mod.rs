@@ -126,7 +126,8 @@ impl Cache {
         let known = {
             let dir = self.table.get(parent)?;
             let state = dir.lock();
-            let (names, reasons) = (state.dir.as_ref()?, state.reasons(Fact::Names));
+            let names = state.dir.as_ref()?;
+            let reasons = state.reasons(Fact::Names);
             let known = match reasons.is_valid(now).then(|| names.find(name)) {
                 Some(known) if known != CachedName::Unknown => known,
                 _ => CachedName::Is(names.lasting.get(name, now)?),
@@ -452,7 +453,8 @@ impl Cache {
         }
         let is_own = state.is_own_change(attr.change);
         let Some(file) = &mut state.file else { return };
-        let (known, version) = (file.extents.change, attr.change);
+        let known = file.extents.change;
+        let version = attr.change;
         tracing::trace!(inode = attr.inode, known, version, "this mount's operation answered");
         // The answer to a clone has no extents, and the lease of a file would keep the old ones valid.
         let is_cloned = matches!(op, Clone(op) if op.source != 0 && known < version);

@@ -55,7 +55,8 @@ pub fn plan_at(state: &mut InodeState, off: u64, len: u64) -> Vec<(u64, Part)> {
             let first = flight.pieces.range(..=from).next_back().map_or(from, |(at, _)| *at);
             let held = flight.pieces.range(first..to);
             held.filter_map(|(at, data)| {
-                let (a, b) = ((*at).max(from), (at + data.len() as u64).min(to));
+                let a = (*at).max(from);
+                let b = (at + data.len() as u64).min(to);
                 (a < b).then(|| (a, data.slice((a - at) as usize..(b - at) as usize)))
             })
             .collect()

@@ -37,7 +37,8 @@ pub struct Misses {
 
 impl Default for Misses {
     fn default() -> Misses {
-        let (last, hits) = (Mono::default(), Cell::default());
+        let last = Mono::default();
+        let hits = Cell::default();
         Misses { count: 0, last, hits, needed: NEEDED_FIRST, reading: false, reads_max: 0 }
     }
 }
@@ -52,7 +53,8 @@ impl Misses {
     /// names now, and then call [`Misses::read_done`].
     pub fn missed(&mut self, now: Mono, ttl: Duration, names: usize) -> bool {
         if now.since(self.last) > ttl * 2 {
-            (self.count, self.needed) = (0, NEEDED_FIRST);
+            self.count = 0;
+            self.needed = NEEDED_FIRST;
         }
         self.last = now;
         self.count = self.count.saturating_add(1);

@@ -55,7 +55,8 @@ impl TruncatedTail {
     fn parts(&self, from: u64, to: u64) -> Vec<Part> {
         let ends = self.parts.iter().skip(1).map(|(at, _)| *at).chain([self.end]);
         let stretches = self.parts.iter().zip(ends).filter_map(|((at, part), end)| {
-            let (a, b) = (from.max(*at), to.min(end));
+            let a = from.max(*at);
+            let b = to.min(end);
             (a < b).then(|| part.slice(a - at, b - a))
         });
         stretches.collect()
@@ -134,7 +135,8 @@ impl InodeState {
         let cut = file.cut.as_mut().filter(|cut| cut.until == UNDER_WAY);
         let kept = cut.filter(|_| file.resizing == 0);
         let Some(cut) = kept else { return false };
-        (cut.until, cut.thread) = (seam::now() + APPLIED_AFTER, thread);
+        cut.until = seam::now() + APPLIED_AFTER;
+        cut.thread = thread;
         true
     }
 
@@ -182,7 +184,8 @@ impl InodeState {
     /// returns the pages that it must drop later, once for each cut. If the kernel kept these pages, a memory mapping
     /// would show old bytes behind the end of the file, where it must show zeros.
     pub fn old_pages(&mut self) -> Option<OldPages> {
-        let (inode, size) = (InodeId(self.attr?.inode), self.size());
+        let inode = InodeId(self.attr?.inode);
+        let size = self.size();
         let cut = self.file.as_mut()?.cut.as_mut()?;
         if cut.until == UNDER_WAY || std::mem::replace(&mut cut.shown_late, true) {
             return None;

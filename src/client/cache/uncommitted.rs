@@ -243,7 +243,8 @@ impl Uncommitted {
 
     /// Binds the next writes to the session that may commit them. The file must have no uncommitted bytes.
     pub fn begin_in(&mut self, session: NthSession) {
-        (self.session, self.promised) = (session, 0);
+        self.session = session;
+        self.promised = 0;
     }
 
     /// How many of the uncommitted bytes were promised to fit the quota.
@@ -354,11 +355,13 @@ impl Uncommitted {
         }
         self.last_flight += 1;
         let bytes = pieces.values().map(Bytes::len).sum();
-        let (number, session) = (self.last_flight, self.session);
+        let number = self.last_flight;
+        let session = self.session;
         // The flight that leaves nothing dirty gets the time of the last write, and one before it gets an earlier time.
         let before = if self.dirty.is_empty() { 0 } else { WRITES_APART_NS / 2 };
         let mtime_ns = self.written_at.saturating_sub(before);
-        let (pieces, keep_mtime) = (Arc::new(pieces), self.keep_mtime);
+        let pieces = Arc::new(pieces);
+        let keep_mtime = self.keep_mtime;
         let flight = Flight { number, pieces, bytes, upto, session, mtime_ns, keep_mtime, floats };
         self.flights.push_back(flight.clone());
         Some(flight)

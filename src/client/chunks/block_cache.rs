@@ -52,7 +52,8 @@ impl BlockCache {
         let mut at = off;
         while at < end {
             let (key, (data, _)) = self.stretches.range(..=(chunk, at)).next_back()?;
-            let (start, stop) = (key.1, key.1 + data.len() as u64);
+            let start = key.1;
+            let stop = key.1 + data.len() as u64;
             if key.0 != chunk || stop <= at {
                 return None;
             }
@@ -92,7 +93,8 @@ impl BlockCache {
         let mut gaps = Vec::new();
         let mut at = off;
         for (key, (data, _)) in self.stretches.range((chunk, first)..(chunk, end)) {
-            let (a, b) = (key.1.max(off), (key.1 + data.len() as u64).min(end));
+            let a = key.1.max(off);
+            let b = (key.1 + data.len() as u64).min(end);
             if a >= b {
                 continue;
             }

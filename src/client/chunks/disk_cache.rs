@@ -84,7 +84,8 @@ impl DiskCache {
         let lock = disk.lock("mooseng-cache.lock")?;
         let slots_max = (bytes_max / (SLOT_BYTES + KEY_BYTES as u64)).max(1) as usize;
         let open = |name, each: u64| {
-            let (file, most) = (disk.open(name, OpenMode::Create)?, each * slots_max as u64);
+            let file = disk.open(name, OpenMode::Create)?;
+            let most = each * slots_max as u64;
             if file.len()? > most {
                 file.set_len(most)?;
             }
@@ -115,7 +116,8 @@ impl DiskCache {
 
     /// The whole blocks `[low, high)` of one segment, if the cache has them all.
     pub async fn get(self: &Arc<Self>, key: Key, low: u64, high: u64) -> Option<Bytes> {
-        let (slot, me) = (*self.slots.lock().by_key.get(&key)?, self.clone());
+        let slot = *self.slots.lock().by_key.get(&key)?;
+        let me = self.clone();
         let read = async {
             let permit = self.calls.clone().acquire_owned().await;
             seam::blocking(move || (me.read(slot, &key, low, high), permit).0).await
@@ -132,7 +134,8 @@ impl DiskCache {
             self.dropped_bytes.fetch_add(bytes, Ordering::Relaxed);
             return;
         };
-        let ((slot, is_new), me) = (self.slot_for(key), self.clone());
+        let (slot, is_new) = self.slot_for(key);
+        let me = self.clone();
         seam::spawn(seam::blocking(move || {
             if let Err(error) = me.write((slot, is_new), &key, low, &parts) {
                 me.dropped_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -181,7 +184,8 @@ impl DiskCache {
 
     /// The number of the block at `low` in its segment, and where its entry and its bytes lie.
     fn place_of(slot: usize, low: u64) -> (u64, u64, u64) {
-        let (start, block) = (slot as u64 * SLOT_BYTES, low % SEGMENT_BYTES / BLOCK);
+        let start = slot as u64 * SLOT_BYTES;
+        let block = low % SEGMENT_BYTES / BLOCK;
         (block, start + block * ENTRY_BYTES as u64, start + TABLE_BYTES + block * BLOCK)
     }
 

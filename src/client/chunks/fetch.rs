@@ -163,7 +163,8 @@ impl Fetcher {
             if gap.is_empty() {
                 return Ok(head);
             }
-            let (low, high) = (gap.start / BLOCK * BLOCK, gap.end.next_multiple_of(BLOCK));
+            let low = gap.start / BLOCK * BLOCK;
+            let high = gap.end.next_multiple_of(BLOCK);
             let Some(other) = self.claim(chunk, low, high) else {
                 break (head, gap, (low, high), tail);
             };
@@ -351,7 +352,8 @@ impl Fetcher {
 /// Returns memory to the system after a burst of reads. Freed bytes of the burst lie between others that stay in use,
 /// so the allocator keeps their memory until it is asked to return it.
 async fn give_back(fetcher: Weak<Fetcher>) {
-    let (mut last, mut given) = (0, 0);
+    let mut last = 0;
+    let mut given = 0;
     loop {
         tokio::time::sleep(QUIET).await;
         let Some(bytes) =

@@ -91,16 +91,20 @@ impl Group {
         let stuck = self.waiting.iter_mut().filter(|it| it.lane.unwrap_or(0) == from);
         stuck.for_each(|segment| segment.lane = Some(to));
         // The lane must not take them back as a helper.
-        (self.servers, self.append_bytes, self.further) = (0, 0, 0);
+        self.servers = 0;
+        self.append_bytes = 0;
+        self.further = 0;
     }
 
     /// Gives waiting bytes to lanes. Marks the idle lanes that have work now as busy, and returns their numbers.
     pub fn claim_lanes(&mut self, layout: Layout, limits: &Limits) -> Vec<usize> {
         let was_busy = self.lanes.each_ref().map(|lane| lane.busy);
         self.waiting.iter().filter_map(|it| it.lane).for_each(|lane| self.lanes[lane].busy = true);
-        let (mut owned, mut common) = ([0; LANES_MAX], 0);
+        let mut owned = [0; LANES_MAX];
+        let mut common = 0;
         for at in 0..self.waiting.len() {
-            let (lane, len) = (self.assign(at, limits), self.waiting[at].rope.len());
+            let lane = self.assign(at, limits);
+            let len = self.waiting[at].rope.len();
             self.lanes[lane.unwrap_or(0)].busy = true;
             *lane.map_or(&mut common, |lane| &mut owned[lane]) += len;
         }
@@ -132,11 +136,13 @@ impl Group {
 
     /// The lane of a waiting segment: the one whose stream it continues, or a free one if it is long.
     fn assign(&mut self, at: usize, limits: &Limits) -> Option<usize> {
-        let (segment, lanes) = (&mut self.waiting[at], &mut self.lanes[..LANES_MIN + self.further]);
+        let segment = &mut self.waiting[at];
+        let lanes = &mut self.lanes[..LANES_MIN + self.further];
         if segment.lane.is_some() {
             return segment.lane;
         }
-        let (file, off) = (segment.job.file, segment.off);
+        let file = segment.job.file;
+        let off = segment.off;
         let touched = Some((file, off))..=Some((file, off + segment.rope.len()));
         let goes_on = |it: &Lane| guard!(STREAM_CHANGES_LANES, touched.contains(&it.next));
         let lane = lanes.iter().position(goes_on).or_else(|| {
@@ -204,7 +210,8 @@ impl Group {
         {
             self.waiting.make_contiguous()[..=small].rotate_right(1);
         }
-        let (mut taken, mut nth) = (Vec::new(), 0);
+        let mut taken = Vec::new();
+        let mut nth = 0;
         while let Some(segment) = self.waiting.get_mut(nth) {
             if !segment.lane.map_or(takes_short || segment.is_long(limits), |it| it == lane) {
                 nth += 1;

@@ -118,7 +118,8 @@ mod tests {
 
     #[test]
     fn readers_share_the_memory() {
-        let (readers, len) = (Readers::new(W * 4), 16 << 10);
+        let readers = Readers::new(W * 4);
+        let len = 16 << 10;
         let mut files = vec![ReadAhead::default(); 200];
         let mut ahead = 0;
         for i in 0..64u64 {

@@ -125,7 +125,8 @@ impl Writers {
 
     /// An append of `len` bytes has shown how fast the links to the chunk's servers are.
     fn adapt(&self, key: Key, chunk: &OpenChunk, len: u64) {
-        let (piece, mut groups) = (self.piece(chunk), self.groups.lock());
+        let piece = self.piece(chunk);
+        let mut groups = self.groups.lock();
         let busy: usize = groups.values().map(Group::busy).sum();
         let group = groups.entry(key).or_default();
         // A short append says nothing about the speed.
@@ -156,7 +157,8 @@ impl Writers {
         }
         let (done, outcome) = oneshot::channel();
         let state = JobState { queued: total, left: total, done: Some(done), ..Default::default() };
-        let (session, since) = (self.session.writing(), self.masters.pool.clock().now());
+        let session = self.session.writing();
+        let since = self.masters.pool.clock().now();
         let job = Arc::new(Job { file, session, sync, since, state: Mutex::new(state) });
         let key = Key { class, volume, layout };
         self.queue(
@@ -301,7 +303,8 @@ impl Writers {
         } else {
             let mut all = Rope::default();
             taken = group.take(lane, &self.limits, |segment| {
-                let (at, part) = (start + all.len(), segment.rope.len().min(limit - all.len()));
+                let at = start + all.len();
+                let part = segment.rope.len().min(limit - all.len());
                 all.append(segment.rope.clone().split_to(part));
                 (part > 0).then_some((at, part))
             });
@@ -334,7 +337,8 @@ impl Writers {
     /// answer that concerned the job. It does not fail at once, because a new leader may give this answer only because
     /// it has not heard from all servers yet.
     fn give_up_waiting(&self, key: Key, error: &OpenError) {
-        let (now, deadline) = (self.masters.pool.clock().now(), self.limits.operation_deadline);
+        let now = self.masters.pool.clock().now();
+        let deadline = self.limits.operation_deadline;
         // All other errors are between this client and the servers. The application gets EIO for them.
         let full = matches!(error, OpenError::NoRoom(_));
         let errno = if full { Errno::ENOSPC } else { Errno::EIO };
@@ -672,9 +676,11 @@ mod tests {
         let client = cluster.mount();
         cluster.block_on(async {
             let layout = Layout::new(1, 1).unwrap();
-            let (key, len) = (Key { class: 0, volume: 0, layout }, LEN as u64);
+            let key = Key { class: 0, volume: 0, layout };
+            let len = LEN as u64;
             let state = JobState { queued: len, left: len, done: None, ..Default::default() };
-            let (session, since) = (client.session.writing(), seam::now());
+            let session = client.session.writing();
+            let since = seam::now();
             let job = Arc::new(Job {
                 file: InodeId(2),
                 session,

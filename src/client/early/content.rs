@@ -38,8 +38,8 @@ impl Early {
         }
         let written_in = file.uncommitted.session();
         let pieces: BTreeMap<_, _> = file.uncommitted.dirty_within(0, bytes).into_iter().collect();
-        let (mtime_ns, keep_mtime) =
-            (Some(file.uncommitted.written_at()), file.uncommitted.keeps_mtime());
+        let mtime_ns = Some(file.uncommitted.written_at());
+        let keep_mtime = file.uncommitted.keeps_mtime();
         let kill_priv = file.privileges.are_to_clear();
         let when = &self.when();
         let lease = state.may_answer(when.now)?;

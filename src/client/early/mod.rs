@@ -94,7 +94,8 @@ impl Early {
     }
 
     fn when(&self) -> When {
-        let (now, at_ns) = (seam::now(), self.masters.clock.now_ns());
+        let now = seam::now();
+        let at_ns = self.masters.clock.now_ns();
         let rules = self.session.rules().max(Feature::Leases.since());
         let moment = Moment::new(at_ns, at_ns, rules);
         When { now, at_ns, moment, valid: self.cache.valid_after_lease(now) }

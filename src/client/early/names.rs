@@ -142,7 +142,8 @@ impl Early {
         attr.inode = op.inode;
         let inode = self.cache.table.get_or_new(InodeId(attr.inode));
         let mut state = inode.lock();
-        let (changed, valid) = (changes([&dir, &inode]), self.cache.valid_when_created(when.now));
+        let changed = changes([&dir, &inode]);
+        let valid = self.cache.valid_when_created(when.now);
         let place = self.session.submit_early(&lease, Op::Create(op), when.at_ns, changed)?;
         let subdirs = i32::from(attr.kind() == FileKind::Directory);
         names.change_names(&[(name, Some(Target::of(&attr)))], subdirs, place, when);

@@ -40,7 +40,8 @@ impl InodeState {
         }
         // If bytes written to the file were lost, the client must report that, so it gives no early answer.
         let lost = self.file.as_ref().is_some_and(|file| file.failures.lost().is_some());
-        let (in_held_dir, unwritten) = (self.is_only_in(held_dir, now), self.is_dirty());
+        let in_held_dir = self.is_only_in(held_dir, now);
+        let unwritten = self.is_dirty();
         // A commit that is under way may not be in the stream yet, and must not come after the rename.
         let predicted = in_held_dir && self.ahead.unknown == 0;
         let can = !lost && (!unwritten || (predicted && self.can_be_awaited()));
@@ -152,7 +153,8 @@ impl Early {
         let _removal = target.map(|target| self.removals.begin(target.inode));
         let moved = self.cache.table.get(source.inode);
         let victim = target.and_then(|target| self.cache.table.get(target.inode));
-        let (mut moved_state, mut victim_state) = (lock(moved.as_ref()), lock(victim.as_ref()));
+        let mut moved_state = lock(moved.as_ref());
+        let mut victim_state = lock(victim.as_ref());
         let is_dir = source.kind == FileKind::Directory;
         let move_known = match &moved_state {
             Some(state) => Some(state.vet_moved(old.0, is_dir, when.now)?),
@@ -179,7 +181,8 @@ impl Early {
         let mut changed = changes(all.into_iter().flatten());
         changed.unwritten = unwritten.clone();
         let place = self.session.submit_early(&lease, op, when.at_ns, changed)?;
-        let (gone, come) = ((old.1, None), (new.1, Some(source)));
+        let gone = (old.1, None);
+        let come = (new.1, Some(source));
         match &mut new_names {
             Some(new_names) => {
                 names.change_names(&[gone], 0, place, when);

@@ -88,7 +88,8 @@ impl OpenFile {
     /// The program has no locks through this description any more. Must be called in the session in which it released
     /// them: a lock that ended with an earlier session stays recorded.
     pub fn unlocked(&self, session: NthSession) {
-        let (old, new) = (session.get(), NO_LOCK);
+        let old = session.get();
+        let new = NO_LOCK;
         let _ = self.locked_in.compare_exchange(old, new, Ordering::AcqRel, Ordering::Acquire);
     }
 
@@ -220,7 +221,8 @@ mod tests {
         let inode = Table::new(16).get_or_new(InodeId(3));
         let handles = Handles::default();
         let open = |flags| handles.get(handles.open(inode.clone(), flags, Mono(1))).unwrap();
-        let (a, b) = (open(libc::O_RDWR), open(libc::O_RDWR));
+        let a = open(libc::O_RDWR);
+        let b = open(libc::O_RDWR);
         let check = |file: &OpenFile, session| file.check_lock(|| NthSession(session));
         a.locked(NthSession(1));
         assert_eq!((check(&a, 1), check(&b, 1)), (Ok(()), Ok(())));

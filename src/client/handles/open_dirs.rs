@@ -72,8 +72,8 @@ mod tests {
         let inode = Table::new(16).get_or_new(InodeId(3));
         let opens = || inode.lock().file().opens.count();
         let dirs = OpenDirs::default();
-        let (first, second) =
-            (dirs.open(inode.clone(), Mono(10)), dirs.open(inode.clone(), Mono(20)));
+        let first = dirs.open(inode.clone(), Mono(10));
+        let second = dirs.open(inode.clone(), Mono(20));
         assert_eq!((dirs.recount(Mono(9)).len(), opens()), (0, 0));
         assert_eq!((dirs.recount(Mono(10)).len(), opens()), (1, 1));
         assert_eq!((dirs.recount(Mono(20)).len(), opens()), (2, 2));

@@ -51,7 +51,8 @@ impl Frontend {
     /// Finds a name in a directory.
     pub async fn lookup(&self, call: Call, name: &[u8]) -> Result<Cacheable, Errno> {
         self.await_old_names().await;
-        let (parent, _locked) = (call.ino, self.revoker.lock(call.ino, false));
+        let parent = call.ino;
+        let _locked = self.revoker.lock(call.ino, false);
         // The rare ways are boxed, because each request pays for the size of this future.
         let mut found = if export::is_dots(name) {
             Box::pin(export::lookup(&self.client, parent, name)).await
@@ -159,7 +160,8 @@ impl Frontend {
     /// The descriptor and size of a truncation that must not change the size (invariant P4). After a failed direct write the kernel
     /// truncates the file to the size that it has, and its request looks like that of ftruncate(2).
     fn kept_size(&self, call: Call, set: &SetAttr) -> Option<(Handle, u64)> {
-        let (handle, size) = (call.handle?, set.size?);
+        let handle = call.handle?;
+        let size = set.size?;
         let inode = self.client.cache.table.peek(call.ino)?;
         let _no_notice = self.client.cache.shares.passing_on.lock();
         let (is_held, is_current) = {

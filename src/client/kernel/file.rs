@@ -73,7 +73,8 @@ impl Shown {
     /// The kernel gets these attributes, and may ignore them.
     pub fn add(&mut self, attr: &Attr) {
         self.version.change = self.version.change.min(attr.change);
-        (self.least, self.most) = (self.least.min(attr.size), self.most.max(attr.size));
+        self.least = self.least.min(attr.size);
+        self.most = self.most.max(attr.size);
     }
 }
 
@@ -195,7 +196,8 @@ fn overlap(one: &Range<u64>, other: &Range<u64>) -> bool {
 impl FileState {
     /// For a file that is being opened.
     pub fn new(shown: Shown) -> FileState {
-        let (sizes, mut truncates_to) = (Sizes::only(shown.least), Sizes::only(shown.least));
+        let sizes = Sizes::only(shown.least);
+        let mut truncates_to = Sizes::only(shown.least);
         truncates_to.add(shown.most);
         FileState { shown, inherited: Some(None), sizes, truncates_to, ..FileState::default() }
     }
@@ -243,9 +245,10 @@ impl FileState {
             true => Shown { is_resizing, ..Shown::new(now.version, now.size) },
             false => Shown { version: now.version, is_shared: true, ..self.shown },
         };
-        let (inherited, waiting) =
-            (drops.then_some(Some(handle)), std::mem::take(&mut self.waiting));
-        let (fills, waited) = (self.fills, self.waited);
+        let inherited = drops.then_some(Some(handle));
+        let waiting = std::mem::take(&mut self.waiting);
+        let fills = self.fills;
+        let waited = self.waited;
         *self = FileState { pages_to, tail, inherited, fills, waiting, waited, ..Self::new(shown) };
         drops
     }
@@ -295,9 +298,12 @@ impl FileState {
     /// The kernel gets the answer to SETATTR. It always takes that size, and drops all pages if it has another one.
     pub fn resizes(&mut self, attr: &Attr) {
         self.shows(attr);
-        (self.shown.is_resizing, self.truncates_to) = (true, Sizes::only(attr.size));
+        self.shown.is_resizing = true;
+        self.truncates_to = Sizes::only(attr.size);
         self.truncates_to.add(attr.size.max(self.raising));
-        (self.shown.least, self.has_failed, self.run_from) = (attr.size, false, None);
+        self.shown.least = attr.size;
+        self.has_failed = false;
+        self.run_from = None;
         self.tail.take_if(|tail| tail.end < attr.size);
     }
 
@@ -319,7 +325,8 @@ impl FileState {
 
     /// The raise has ended. The file has at least `size` bytes, for the client and for the kernel.
     pub fn raised(&mut self, size: u64) {
-        (self.raising, self.shown.least) = (0, self.shown.least.max(size));
+        self.raising = 0;
+        self.shown.least = self.shown.least.max(size);
     }
 
     /// Whether writes must wait for their answers, each of which would make the kernel ignore the probe.
@@ -385,8 +392,8 @@ impl FileState {
     }
 
     fn fill(&mut self, end: u64) {
-        (self.pages_to, self.fills.pages) =
-            (self.pages_to.max(end), self.fills.pages.wrapping_add(1));
+        self.pages_to = self.pages_to.max(end);
+        self.fills.pages = self.fills.pages.wrapping_add(1);
     }
 
     /// A thread reads these bytes for the pages. Must be called before the client looks them up.
@@ -571,7 +578,8 @@ mod tests {
 
     #[test]
     fn a_later_size_of_another_mount_uncovers_an_own_cut() {
-        let (mut file, sized) = (open(), |size| Attr { change: 2, size, ..Attr::default() });
+        let mut file = open();
+        let sized = |size| Attr { change: 2, size, ..Attr::default() };
         file.share();
         file.resizes(&sized(10));
         assert!(!file.uncovers_own_cut(10), "the kernel may have yet to apply the cut");
@@ -584,7 +592,8 @@ mod tests {
 
     #[test]
     fn a_tail_stays_if_a_read_has_overtaken_its_drop() {
-        let (mut file, tail) = (open(), Tail { end: 100, has_old_bytes: false });
+        let mut file = open();
+        let tail = Tail { end: 100, has_old_bytes: false };
         let fills = file.fills;
         file.ends(tail);
         file.dropped(0, fills);
@@ -595,7 +604,8 @@ mod tests {
 
     #[test]
     fn a_truncation_cuts_unless_it_may_be_the_kernel_s() {
-        let (mut file, grown) = (open(), present(2, 500));
+        let mut file = open();
+        let grown = present(2, 500);
         assert!(!file.keeps_size(100, &grown, false), "the other mount's write may have returned");
         assert!(file.keeps_size(100, &grown, true), "its notice has yet to come");
         file.failed();
@@ -604,7 +614,8 @@ mod tests {
 
     #[test]
     fn a_former_size_counts_until_no_truncation_is_on_its_way() {
-        let (mut file, grown) = (open(), present(2, 500));
+        let mut file = open();
+        let grown = present(2, 500);
         file.notices = 1;
         file.raises(500);
         file.raised(500);
@@ -612,7 +623,8 @@ mod tests {
         assert!(!file.keeps_size(200, &grown, false), "the kernel never had this size");
         file.share();
         file.refreshed(grown.version);
-        (file.notices, file.is_refreshing) = (0, true);
+        file.notices = 0;
+        file.is_refreshing = true;
         assert!(file.keeps_size(100, &grown, true), "a refresh may come before the notice");
         file.forget_former_sizes();
         assert!(!file.keeps_size(100, &grown, true));

@@ -144,7 +144,8 @@ impl Files {
             // Another mount's change has overtaken the open and ended the share, so no notice would bring the size.
             Box::pin(self.confirm(ino, Duration::ZERO, SIZE_WITHIN)).await;
         }
-        let (now, is_alone) = (self.present(ino), self.opens(ino).count() == 1);
+        let now = self.present(ino);
+        let is_alone = self.opens(ino).count() == 1;
         let (is_old, drops, is_short, is_inherited) = self.view.open_file(ino, &now, |file| {
             let is_old = is_unknown || file.is_outdated(&now);
             let drops = file.opens(handle, &now, is_old, is_alone);
@@ -173,7 +174,8 @@ impl Files {
 
     /// A program has got a lock through this handle.
     pub async fn lock(&self, ino: InodeId, handle: Handle) {
-        let (is_unknown, now) = (self.client.content_version(ino).is_none(), self.present(ino));
+        let is_unknown = self.client.content_version(ino).is_none();
+        let now = self.present(ino);
         let is_behind = |file: &mut FileState| {
             file.sees(handle);
             file.is_behind(&now)
@@ -245,7 +247,8 @@ impl Files {
     /// Whether the client knows the file's version for the time `ahead`, or gets it `within` a time. The answer also
     /// brings the share by which the next change is noticed.
     async fn confirm(&self, ino: InodeId, ahead: Duration, within: Duration) -> bool {
-        let (inode, shares) = (self.client.cache.table.get_or_new(ino), &self.client.cache.shares);
+        let inode = self.client.cache.table.get_or_new(ino);
+        let shares = &self.client.cache.shares;
         let is_known = |ahead| inode.lock().reasons(Fact::Content).is_valid(now() + ahead);
         let asks = async {
             // The leader grants no share of a file that has changed while it answered.
@@ -281,7 +284,8 @@ impl Files {
     async fn refresh_in_turn(&self, ino: InodeId, must_drop: bool) -> Option<Attr> {
         self.until(ino, |file| !std::mem::replace(&mut file.is_refreshing, true)).await;
         let _turn = Until(self, ino, |file: &mut FileState| file.is_refreshing = false);
-        let (now, attr) = (self.present(ino), self.client.known_attr(ino));
+        let now = self.present(ino);
+        let attr = self.client.known_attr(ino);
         let is_outdated = self.with(ino, |file| {
             let is_outdated = file.is_outdated(&now);
             is_outdated.then(|| file.share());
@@ -377,7 +381,8 @@ impl Files {
     /// Offers the kernel the client's size, and returns the one that it has afterwards. A call that has changed the size
     /// waits for the pages that reads have locked, so then a further call fetches the result.
     async fn ask_size(&self, ino: InodeId) -> Option<u64> {
-        let (mut calls, _counted) = (FuturesUnordered::new(), self.expecting.clone());
+        let mut calls = FuturesUnordered::new();
+        let _counted = self.expecting.clone();
         loop {
             if calls.len() < CALLS_MAX {
                 calls.push(self.client.runtime.spawn(self.cache.probe_size(ino, calls.len())));
@@ -406,7 +411,8 @@ impl Files {
     }
 
     fn dropping(&self, ino: InodeId, bytes: Range<u64>) -> BoxFuture<'static, ()> {
-        let (view, fills) = (self.view.clone(), self.with(ino, |file| file.fills));
+        let view = self.view.clone();
+        let fills = self.with(ino, |file| file.fills);
         let dropping = self.cache.drop_pages(ino, bytes.clone());
         Box::pin(async move {
             dropping.await;
@@ -454,7 +460,8 @@ impl Files {
             return;
         };
         maybe!(!passed.is_empty(), "drop leaves out the pages of a waiting request");
-        let (mut from, mut gaps) = (0, Vec::new());
+        let mut from = 0;
+        let mut gaps = Vec::new();
         for (bytes, _) in &passed {
             gaps.push(from..bytes.start - bytes.start % PAGE_BYTES);
             from = from.max(bytes.end.next_multiple_of(PAGE_BYTES));

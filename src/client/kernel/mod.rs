@@ -188,8 +188,10 @@ impl Frontend {
     }
 
     fn pruning(&self) -> Pruning<impl Fn(InodeId) -> bool> {
-        let (limits, is_open) = (&self.client.limits, |ino| self.files.opens(ino).any());
-        let (records_max, age_min) = (limits.inodes_cached_max * 3 / 4, limits.name_use_max());
+        let limits = &self.client.limits;
+        let is_open = |ino| self.files.opens(ino).any();
+        let records_max = limits.inodes_cached_max * 3 / 4;
+        let age_min = limits.name_use_max();
         Pruning { records_max, age_min, is_open }
     }
 }

@@ -79,7 +79,8 @@ impl Frontend {
     /// Waits until an append at `off` may be written. Fails with the error of an earlier part.
     pub(super) async fn turn_of_part(&self, ino: InodeId, off: u64) -> Result<Turn<'_>, Errno> {
         self.parts.0.lock().waiting.push((ino, off));
-        let (turn, mut since) = (Turn(&self.parts, (ino, off)), now());
+        let turn = Turn(&self.parts, (ino, off));
+        let mut since = now();
         loop {
             // A part that ends raises the size before it gives up its turn.
             if self.parts.has_earlier(ino, off) {

@@ -86,23 +86,27 @@ impl Promises {
 
     /// Must be called before the maps are read.
     pub fn enter_recent(&mut self) {
-        let (mut recent, mut names) = (take(&mut self.recent), take(&mut self.recent_names));
+        let mut recent = take(&mut self.recent);
+        let mut names = take(&mut self.recent_names);
         let mut left = &names[..];
         for Recent { ino, name, at, ttl } in recent.drain(..) {
             let name = name.map(|(dir, len)| (dir, left.split_off(..len).unwrap_or_default()));
             self.enter(ino, name, at, ttl);
         }
         names.clear();
-        (self.recent, self.recent_names) = (recent, names);
+        self.recent = recent;
+        self.recent_names = names;
     }
 
     fn enter(&mut self, ino: InodeId, name: Option<(InodeId, &[u8])>, now: Mono, ttl: Duration) {
         let until = now + ttl + APPLIED_AFTER;
         let new = Promise { other: InodeId(0), at: Mono(0), until, revoked_by: 0 };
         let attrs = self.attrs.entry(ino).or_insert(new);
-        (attrs.until, attrs.revoked_by) = (attrs.until.max(until), 0);
+        attrs.until = attrs.until.max(until);
+        attrs.revoked_by = 0;
         if let Some((dir, name)) = name {
-            (attrs.other, attrs.at) = (dir, now);
+            attrs.other = dir;
+            attrs.at = now;
             let named = self.names.entry((dir, Bytes::copy_from_slice(name))).or_insert(new);
             *named = Promise { other: ino, at: now, until: named.until.max(until), revoked_by: 0 };
         }
@@ -129,7 +133,8 @@ impl Frontend {
         name: Option<(InodeId, &[u8])>,
         attr: &Attr,
     ) -> Duration {
-        let (ino, dir) = (InodeId(attr.inode), name.map(|(dir, _)| dir));
+        let ino = InodeId(attr.inode);
+        let dir = name.map(|(dir, _)| dir);
         let is_judged = |dir| {
             self.client.judges_each_lookup(dir) || self.callers.unnumbered.is_uncacheable(ino)
         };
@@ -148,7 +153,8 @@ impl Frontend {
         let lasts = dir
             .is_none_or(|dir| self.revoker.can_expire.load(Ordering::Relaxed) && !is_closed(dir));
         // A notice first invalidates the client's cache and then takes this lock, so it cannot miss the promise.
-        let (mut promises, now) = (self.revoker.promises.lock(), now());
+        let mut promises = self.revoker.promises.lock();
+        let now = now();
         let has_room = promises.has_room(self.client.limits.inodes_cached_max, now);
         let ttl = match self.standing(name, attr, now) {
             Standing::Stale => return Duration::ZERO,
@@ -170,15 +176,16 @@ impl Frontend {
 
     fn standing(&self, name: Option<(InodeId, &[u8])>, attr: &Attr, now: Mono) -> Standing {
         let is_busy = |noticed: Option<Mono>| noticed.is_some_and(|at| now.since(at) < BUSY_FOR);
-        let (table, ino) = (&self.client.cache.table, InodeId(attr.inode));
+        let table = &self.client.cache.table;
+        let ino = InodeId(attr.inode);
         let Some(inode) = table.peek(ino) else { return Standing::Stale };
         let state = inode.lock();
         // The size is an estimate, and a read must ask for the real one (invariant K3).
         if state.floats() {
             return Standing::Stale;
         }
-        let (mut until, is_changing) =
-            (state.reasons(Fact::Attributes).share, state.is_dirty() || state.ahead.early > 0);
+        let mut until = state.reasons(Fact::Attributes).share;
+        let is_changing = state.is_dirty() || state.ahead.early > 0;
         let is_newest = state.attr.is_some_and(|known| known.change == attr.change);
         if now < until && ((name.is_some() && is_busy(state.last_notice())) || !is_newest) {
             return Standing::Stale;
@@ -211,7 +218,8 @@ impl Frontend {
     /// Must be called when a rename has succeeded. The kernel moves its cached name, with its time to live, and for an
     /// exchange also the other one.
     pub(super) fn carry_promises(&self, old: &Name, new: &Name, exchanges: bool) {
-        let (mut promises, now) = (self.revoker.entered(), now());
+        let mut promises = self.revoker.entered();
+        let now = now();
         let moved = [(promises.names.remove(old), new), (promises.names.remove(new), old)];
         let mut wrong = Vec::new();
         for (promise, to) in moved.into_iter().take(1 + usize::from(exchanges)) {

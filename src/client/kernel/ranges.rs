@@ -23,8 +23,10 @@ impl Frontend {
         mode: i32,
         clears_setid: bool,
     ) -> Result<(), Errno> {
-        let (keep_size, client) = (mode & FALLOC_FL_KEEP_SIZE != 0, &self.client);
-        let (mut changed, _waiting) = (None, self.files.waits(call.ino, Wait::Write, 0..0));
+        let keep_size = mode & FALLOC_FL_KEEP_SIZE != 0;
+        let client = &self.client;
+        let mut changed = None;
+        let _waiting = self.files.waits(call.ino, Wait::Write, 0..0);
         let outcome = match mode & !FALLOC_FL_KEEP_SIZE {
             0 => {
                 changed = if clears_setid { client.kill_priv(handle) } else { None };

@@ -67,7 +67,8 @@ impl Frontend {
     /// Reads bytes, fewer than requested only at the end of the file. A read for pages waits until the kernel's size is
     /// not above that end, because programs would read zeros up to that size (invariant P3).
     pub async fn read(&self, call: Call, read: ReadRequest) -> Result<Vec<Bytes>, Errno> {
-        let (ReadRequest { handle, off, len, for_pages }, ino) = (read, call.ino);
+        let ReadRequest { handle, off, len, for_pages } = read;
+        let ino = call.ino;
         let locked = if for_pages { read.bytes() } else { 0..0 };
         let (number, _waiting) = self.files.waits(ino, Wait::Pages, locked);
         let mut may_lower = true;
@@ -107,7 +108,8 @@ impl Frontend {
 
     /// [`Frontend::known_size`] that asks the masters.
     async fn reload(&self, call: Call, off: u64) -> Result<u64, Errno> {
-        let (inode, client) = (self.client.cache.table.get_or_new(call.ino), &self.client);
+        let inode = self.client.cache.table.get_or_new(call.ino);
+        let client = &self.client;
         let load = || client.loader.load_extents(&inode, off, client.limits.follower_age());
         let mut loaded = load().await;
         // Without a share no notice would end the pages (invariant P1). The masters answer again, so a Watch comes soon.
@@ -134,7 +136,8 @@ impl Frontend {
         pages: &Pages,
         Start { before, may_lower }: Start,
     ) -> Result<(), Refusal> {
-        let (end, wanted) = (read.off + pages.bytes(), read.bytes().end);
+        let end = read.off + pages.bytes();
+        let wanted = read.bytes().end;
         let judged = self.files.with(call.ino, |file| {
             let size = self.files.present(call.ino).size;
             let has_old_bytes = end > before.min(size).max(read.off);

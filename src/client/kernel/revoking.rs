@@ -187,7 +187,8 @@ impl Revoker {
         if self.doubts.load(Ordering::Acquire) == 0 {
             return false;
         }
-        let (mut doubtful, now) = (self.doubtful.lock(), now());
+        let mut doubtful = self.doubtful.lock();
+        let now = now();
         let lasts = |(count, until): &(u32, Mono)| *count > 0 || now < *until;
         if doubtful.first_key_value().is_some_and(|(_, doubt)| !lasts(doubt)) {
             doubtful.retain(|_, doubt| lasts(doubt));
@@ -203,7 +204,8 @@ impl Revoker {
 
     /// Whether the kernel relies on no promise.
     pub fn is_clear(&self) -> bool {
-        let (promises, now) = (self.entered(), now());
+        let promises = self.entered();
+        let now = now();
         promises.attrs.values().chain(promises.names.values()).all(|promise| promise.until <= now)
             && self.doubtful.lock().values().all(|(count, until)| *count == 0 && *until <= now)
     }
@@ -296,7 +298,8 @@ impl Revoker {
         if names.is_empty() && young.is_empty() {
             return;
         }
-        let (me, added) = (self.clone(), young.clone());
+        let me = self.clone();
+        let added = young.clone();
         let mut task = seam::spawn(async move {
             // A thread that waits for the lock cannot be killed, and would keep this process from ending.
             while me.is_locked(dir, |lock| now().since(lock.since) >= CHECKED_EVERY) {

@@ -49,7 +49,8 @@ impl Frontend {
 
     /// Makes a real directory in place of this virtual `.snapshots`, and returns its number.
     pub async fn make_real(&self, ino: InodeId, new: NewNode) -> Result<InodeId, Errno> {
-        let (dir, name) = (self.holder_of(ino).ok_or(Errno::EROFS)?, SNAPSHOTS_DIR.as_bytes());
+        let dir = self.holder_of(ino).ok_or(Errno::EROFS)?;
+        let name = SNAPSHOTS_DIR.as_bytes();
         self.client.permit_unchecked(dir).await?;
         let real = match self.client.mkdir(dir, name, new).await {
             Err(Errno::EEXIST) => {

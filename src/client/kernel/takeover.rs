@@ -198,7 +198,8 @@ impl Frontend {
 
     /// Goes on with a mount of which so many processes have crashed. Their open files get EIO (invariant J3).
     pub fn follow_crashes(&self, crashes: u32) {
-        let (client, last) = (&self.client, u64::from(crashes).wrapping_mul(HANDLES_MAX));
+        let client = &self.client;
+        let last = u64::from(crashes).wrapping_mul(HANDLES_MAX);
         let lost = Handover { last_file: last, last_lost_file: last, ..Handover::default() };
         client.handles.take_over(
             client.session.current().nth,

@@ -112,7 +112,8 @@ impl KernelView {
     /// Ends the older half of the records.
     fn prune(shard: &mut Shard, pruning: &Pruning<impl Fn(InodeId) -> bool>) {
         let mut times: Vec<Mono> = shard.records.values().map(|known| known.named_at).collect();
-        let (before, now) = (times.len(), now());
+        let before = times.len();
+        let now = now();
         let median = *times.select_nth_unstable(before / 2).1;
         shard.records.retain(|ino, known| {
             let is_old = known.named_at <= median && now.since(known.named_at) > pruning.age_min;
@@ -144,7 +145,8 @@ impl KernelView {
         pruning: &Pruning<impl Fn(InodeId) -> bool>,
         present: impl Fn(InodeId) -> Present,
     ) -> Vec<KernelRecord> {
-        let (mut all, now) = (Vec::new(), now());
+        let mut all = Vec::new();
+        let now = now();
         for shard in &self.shards {
             for (ino, known) in &mut shard.lock().records {
                 let is_open = matches!(known.content, Content::File(_)) && (pruning.is_open)(*ino);

@@ -72,8 +72,8 @@ impl Frontend {
         let manner =
             Manner { appends: has(libc::O_APPEND), synchronous: has(libc::O_SYNC | libc::O_DSYNC) };
         let changed = if request.clears_setid { self.client.kill_priv(handle) } else { None };
-        let (is_direct, is_new) =
-            (route == Route::Direct, self.files.direct_io.load(Ordering::Relaxed));
+        let is_direct = route == Route::Direct;
+        let is_new = self.files.direct_io.load(Ordering::Relaxed);
         let leaves_pages = is_direct && !is_new && !manner.appends && self.bypasses_pages(handle);
         let may_be_part = guard!(APPEND_PARTS_IN_ANY_ORDER, manner.appends) && is_direct && is_new;
         Writing { call, handle, manner, route, leaves_pages, may_be_part, changed }
@@ -99,7 +99,8 @@ impl Frontend {
 
     /// Writes, and returns the length of `data`.
     pub async fn write(&self, writing: Writing, off: u64, data: Bytes) -> Result<usize, Errno> {
-        let (ino, end) = (writing.call.ino, off + data.len() as u64);
+        let ino = writing.call.ino;
+        let end = off + data.len() as u64;
         let bytes = off..end;
         let waiting = match writing.route {
             Route::Pages => self.files.waits(ino, Wait::Write, bytes.clone()),
@@ -155,7 +156,8 @@ impl Frontend {
     }
 
     fn written(&self, writing: Writing, off: u64, outcome: Result<usize, Errno>) -> Written {
-        let (ino, route) = (writing.call.ino, writing.route);
+        let ino = writing.call.ino;
+        let route = writing.route;
         self.mode_changed(writing.changed);
         if let (true, Err(errno)) = (writing.may_be_part, outcome) {
             self.parts.failed(ino, off, errno);
@@ -182,8 +184,9 @@ impl Frontend {
 
     /// What a write of these bytes means for the kernel's pages.
     fn describe(&self, file: &mut FileState, writing: Writing, bytes: Range<u64>) -> Write {
-        let (route, appends, Range { start: off, end }) =
-            (writing.route, writing.manner.appends, bytes);
+        let route = writing.route;
+        let appends = writing.manner.appends;
+        let Range { start: off, end } = bytes;
         let mut write = Write { route, off, end, lies_from: None, spoils_pages: false };
         if route == Route::Direct && !appends {
             // The kernel has dropped the pages before the write, but a reader may have fetched their old content since.

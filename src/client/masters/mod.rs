@@ -203,7 +203,8 @@ impl Masters {
         until: Mono,
     ) -> Result<C::Reply, MasterError> {
         let mut backoff = self.limits.backoff().with_jitter().until(until);
-        let (mut failures, began) = (0, seam::now());
+        let mut failures = 0;
+        let began = seam::now();
         let bytes = prost::Message::encoded_len(request) as u64;
         let attempt_max =
             ATTEMPT_DEADLINE + Duration::from_secs(bytes / REPLICATED_BYTES_PER_SECOND);
@@ -345,7 +346,8 @@ impl Masters {
         if asked.is_none() || asked.as_deref() == Some(failed) {
             targets.leader = None;
             targets.turn += 1;
-            let (turn, len) = (targets.turn, targets.known.len());
+            let turn = targets.turn;
+            let len = targets.known.len();
             if len > 1 && targets.known[turn % len] == failed {
                 targets.turn += 1;
             }

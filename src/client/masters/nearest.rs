@@ -50,7 +50,9 @@ impl Nearest {
     /// Puts the client into this region for good.
     pub fn fix(&self, region: &str) {
         let mut state = self.state.lock();
-        (state.region, state.is_fixed, state.master) = (region.into(), true, None);
+        state.region = region.into();
+        state.is_fixed = true;
+        state.master = None;
     }
 
     /// The newest state that an answer has shown.
@@ -60,7 +62,8 @@ impl Nearest {
 
     /// A master has answered a call of this session from the state at `index`. Indexes begin anew in each epoch.
     pub fn heard(&self, session: u64, term: u64, index: u64) {
-        let (state, epoch) = (&mut *self.state.lock(), Term(term).epoch());
+        let state = &mut *self.state.lock();
+        let epoch = Term(term).epoch();
         if (epoch, index) > (state.seen.epoch, state.seen.index) {
             state.seen = pb::LogPosition { epoch, index };
         }
@@ -133,7 +136,8 @@ pub async fn run(masters: Arc<Masters>) {
 /// Asks the leader for its time while a follower answers the queries, because followers name none.
 async fn read_clock(masters: &Masters) {
     if masters.near().is_some() {
-        let (request, asked) = (masters.query_request(Vec::new(), None), seam::now());
+        let request = masters.query_request(Vec::new(), None);
+        let asked = seam::now();
         if let Ok(reply) = masters.call::<calls::Query>(&request, asked + LOCATE_AGAIN).await {
             masters.clock.heard(reply.time_ns, asked);
         }
@@ -166,7 +170,8 @@ impl Nearest {
     /// Takes the region of the master that has answered fastest. Returns the masters there, nearest first, if others are
     /// elsewhere.
     fn place(&self, answers: Vec<Option<Probed>>) -> Vec<String> {
-        let (state, all_answer) = (&mut *self.state.lock(), !answers.contains(&None));
+        let state = &mut *self.state.lock();
+        let all_answer = !answers.contains(&None);
         let mut answers: Vec<Probed> = answers.into_iter().flatten().collect();
         answers.sort();
         // While the master of its region restarts, a mount must not begin to write into another one.
@@ -178,7 +183,8 @@ impl Nearest {
             .filter(|first| can_compare && !state.is_fixed && first.1 != *state.region)
         {
             tracing::info!(region = nearest, "this mount is in the region of the nearest master");
-            (state.region, state.master) = (nearest.as_str().into(), None);
+            state.region = nearest.as_str().into();
+            state.master = None;
         }
         let mut near = Vec::new();
         for (_, region, address) in answers {
@@ -192,7 +198,8 @@ impl Nearest {
 async fn probe(masters: &Masters, address: String) -> Option<Probed> {
     let mut answers = Vec::new();
     for _ in 0..PROBES {
-        let (began, deadline) = (seam::now(), masters.limits.connect_deadline);
+        let began = seam::now();
+        let deadline = masters.limits.connect_deadline;
         let (reply, _) = masters
             .pool
             .call::<calls::Leader>(&address, &pb::LeaderRequest {}, Vec::new(), deadline)

@@ -180,7 +180,8 @@ impl Queries {
         maybe!(self.places.available_permits() == 0, "query waited for a place");
         let place = self.places.clone().acquire_owned().await.map_err(|_| Errno::EIO)?;
         let (done, answer) = oneshot::channel();
-        let (by_root, snapshot) = (self.masters.is_squashed_root(), past.map(|past| past.snapshot));
+        let by_root = self.masters.is_squashed_root();
+        let snapshot = past.map(|past| past.snapshot);
         let viewer = past.and_then(|past| self.views.viewer(past));
         let demanded = viewer.as_ref().and_then(demanded_group);
         let by_time = past.is_some_and(|past| past.door == mooseng_core::posix::BY_TIME_DIR);
@@ -251,7 +252,8 @@ impl Queries {
         maybe!(queries.len() > 1, "queries shared a call");
         let count = queries.len();
         let age_max = batch.iter().map(|waiting| waiting.age).min().filter(|_| to == To::Nearest);
-        let (request, sent) = (self.masters.query_request(queries, age_max), seam::now());
+        let request = self.masters.query_request(queries, age_max);
+        let sent = seam::now();
         self.sent.fetch_add(1, Ordering::Relaxed);
         match self.call(to, &request).await {
             // If all results together are too long, the leader answers only the first queries. The others go back to

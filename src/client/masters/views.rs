@@ -138,8 +138,8 @@ impl Views {
     }
 
     fn number(&self, past: Past) -> Result<u64, Errno> {
-        let (view, State { views, numbers, first, .. }) =
-            (Past { inode: past.inode & !LOW, ..past }, &mut *self.0.lock());
+        let view = Past { inode: past.inode & !LOW, ..past };
+        let State { views, numbers, first, .. } = &mut *self.0.lock();
         let number = *first
             ^ match numbers.entry(view) {
                 Entry::Occupied(known) => *known.get(),

@@ -70,7 +70,8 @@ impl Client {
         value: &[u8],
         kill_setgid: bool,
     ) -> Result<(), Errno> {
-        let (acl, default) = (Acl::parse(value)?, name == DEFAULT);
+        let acl = Acl::parse(value)?;
+        let default = name == DEFAULT;
         let value = acl.as_ref().map(Acl::value).unwrap_or_default();
         let op = Op::SetAcl(pb::SetAclOp { inode: ino.get(), default, value, kill_setgid });
         self.grant().vet(&op, true)?;

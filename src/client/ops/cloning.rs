@@ -26,7 +26,8 @@ impl Client {
         mut len: u64,
         kill_priv: bool,
     ) -> Result<u64, Errno> {
-        let (source, target) = (self.handles.get(from)?, self.handles.get(to)?);
+        let source = self.handles.get(from)?;
+        let target = self.handles.get(to)?;
         refuse_if(!source.readable(), Errno::EBADF)?;
         let session = self.prepare_range(&target).await?;
         source.check_lock(|| session)?;
@@ -36,7 +37,8 @@ impl Client {
             self.refresh_size(&source.inode).await?;
             len = len.min(source.inode.lock().size().saturating_sub(source_off));
         }
-        let (inode, source) = (target.inode.id.get(), source.inode.id.get());
+        let inode = target.inode.id.get();
+        let source = source.inode.id.get();
         let (snapshot, source) = match InodeId(source) {
             id if id.is_past() => {
                 self.queries.views.past(id).map(|past| (past.snapshot, past.inode))?
@@ -71,7 +73,8 @@ impl Client {
         kill_priv: bool,
     ) -> Result<(), Errno> {
         let open = self.handles.get(handle)?;
-        let (session, inode) = (self.prepare_range(&open).await?, open.inode.id.get());
+        let session = self.prepare_range(&open).await?;
+        let inode = open.inode.id.get();
         let op = CloneOp { inode, off, len, keep_size, kill_priv, ..CloneOp::default() };
         self.cover(session, op).await.1
     }
@@ -95,7 +98,8 @@ impl Client {
     async fn cover(&self, session: NthSession, op: CloneOp) -> (u64, Result<(), Errno>) {
         let mut done = 0;
         while done < op.len {
-            let (off, source_off) = (op.off + done, op.source_off + done);
+            let off = op.off + done;
+            let source_off = op.source_off + done;
             let rest = Op::Clone(CloneOp { off, source_off, len: op.len - done, ..op });
             match self.session.run(Operation::of(session, rest)).await {
                 Ok(result) if result.covered == 0 => break,

@@ -18,10 +18,8 @@ impl Client {
         // Older masters would take the inode for the root.
         refuse_if(!self.session.masters_have(Feature::Access), Errno::EOPNOTSUPP)?;
         self.session.early_applied().await?;
-        let (call, until) = (
-            pb::AdminCall { call: Some(call), caller: None, ..Default::default() },
-            seam::now() + self.limits.operation_deadline,
-        );
+        let call = pb::AdminCall { call: Some(call), caller: None, ..Default::default() };
+        let until = seam::now() + self.limits.operation_deadline;
         Ok(self.masters.call::<calls::Admin>(&call, until).await?)
     }
 
@@ -66,7 +64,8 @@ impl Client {
         if !self.classes.knows(class) {
             self.classes.refresh(&self.queries).await?;
         }
-        let (inode, class) = (ino.get(), Some(class));
+        let inode = ino.get();
+        let class = Some(class);
         let op = pb::SetattrOp { inode, class, converts: true, ..Default::default() };
         self.session.run(pb::op::Op::Setattr(op)).await.map(drop)
     }

@@ -36,8 +36,8 @@ pub(crate) async fn run(client: Weak<Client>) {
 impl Client {
     fn wants_share(&self, ino: InodeId) -> bool {
         let Some(inode) = self.cache.table.peek(ino) else { return false };
-        let (state, busy_from) =
-            (inode.lock(), self.masters.clock.now_ns() - BUSY_FOR.as_nanos() as i64);
+        let state = inode.lock();
+        let busy_from = self.masters.clock.now_ns() - BUSY_FOR.as_nanos() as i64;
         let is_quiet = state.attr.is_some_and(|attr| attr.ctime_ns < busy_from);
         is_quiet
             && !state.reasons(Fact::Attributes).is_current(seam::now())

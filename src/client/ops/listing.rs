@@ -295,7 +295,8 @@ impl Client {
     /// Turns an entry from the masters into one for programs. Its attributes come from the cache if they are there,
     /// because these include uncommitted writes, and may be newer.
     fn asked_entry(&self, dir: InodeId, entry: pb::DirEntry, with_attrs: bool) -> ListedEntry {
-        let (inode, kind) = (InodeId(entry.inode), entry.kind());
+        let inode = InodeId(entry.inode);
+        let kind = entry.kind();
         let bare = Attr { inode: entry.inode, kind: entry.kind, ..Attr::default() };
         let attr = with_attrs.then(|| self.known_attr(inode).or(entry.attr).unwrap_or(bare));
         if let Some(attr) = &attr {
@@ -325,7 +326,8 @@ impl Client {
     /// starts to read a page of it, with the attributes of its entries.
     pub(super) fn maybe_prefetch(&self, parent: InodeId, name: &[u8]) {
         let Some(inode) = self.cache.table.get(parent) else { return };
-        let (now, names) = (seam::now(), self.cache.page_entries());
+        let now = seam::now();
+        let names = self.cache.page_entries();
         let cookie = inode.lock().dir().missed(name, now, self.limits.attr_ttl, names);
         let (Some(cookie), Some(me)) = (cookie, self.me.upgrade()) else { return };
         mark!("directory read ahead");
@@ -391,7 +393,9 @@ impl Client {
             let page = first.take().map_or(page, Ok)?;
             // The listing gets the error when it asks for that page again.
             let Ok(next) = next else { return Ok(page) };
-            (first, answer, cookie) = (Some(page), next, end);
+            first = Some(page);
+            answer = next;
+            cookie = end;
         }
         let page = self.record_page(ino, cookie, answer);
         first.map_or(page, Ok)

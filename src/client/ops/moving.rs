@@ -75,7 +75,8 @@ impl Client {
     pub async fn create_donor(&self, to: Destination) -> Result<Donor, Errno> {
         let new = NewFile { flags: libc::O_RDONLY, ..NewFile::default() };
         let (attr, handle) = self.nameless(InodeId(to.volume).max(ROOT), new, true).await?;
-        let (id, session) = (InodeId(attr.inode), self.session.current().nth);
+        let id = InodeId(attr.inode);
+        let session = self.session.current().nth;
         Ok(Donor { id, handle, chunks: BTreeSet::new(), to, stored: 0, session })
     }
 

@@ -10,7 +10,8 @@ impl Client {
     /// Dials some of the chunkservers that are alive. If none answers at any of its addresses, returns one line that
     /// says so, with the remedy. `None` also if there are none, or if the masters are too old to name them.
     pub async fn unreachable_servers(&self) -> Option<String> {
-        let (pool, deadline) = (&self.pool, self.limits.connect_deadline);
+        let pool = &self.pool;
+        let deadline = self.limits.connect_deadline;
         let named = self.masters.call::<calls::Servers>(&pb::EmptyRow {}, seam::now() + deadline);
         let servers = named.await.ok()?.servers;
         let dials = servers.iter().map(|server| async move {

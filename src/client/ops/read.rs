@@ -86,8 +86,11 @@ impl Client {
         mut off: u64,
         mut len: u64,
     ) -> Result<Vec<Bytes>, Errno> {
-        let (mut age, mut stale) = (self.limits.follower_age(), None);
-        let (mut attempts, mut asked, mut head) = (0, None, Vec::new());
+        let mut age = self.limits.follower_age();
+        let mut stale = None;
+        let mut attempts = 0;
+        let mut asked = None;
+        let mut head = Vec::new();
         let mut backoff = Backoff::constant(self.limits.server_suspect / (ATTEMPTS_MAX / 2));
         while attempts < ATTEMPTS_MAX {
             let mut parts = plan(&mut inode.lock(), off, len);
@@ -98,7 +101,8 @@ impl Client {
             let is_short = attempts == 0 && len <= SHORT_BYTES;
             // The range may have any number of extents, so their next page is no new attempt.
             let is_next_page = asked.is_some() && unknown > asked;
-            (attempts, asked) = (attempts + u32::from(!is_next_page), unknown);
+            attempts = attempts + u32::from(!is_next_page);
+            asked = unknown;
             if let Some(at) = unknown {
                 if !guard!(WRITER_STARVES_READER, attempts >= ATTEMPTS_MAX / 2 && at > off) {
                     self.loader.load_gap(inode, (at, is_short), age).await?;

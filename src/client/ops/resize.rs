@@ -117,7 +117,8 @@ impl Client {
             state.modified(self.masters.clock.now_ns());
             let file = state.file();
             let kills = file.complete_commit(&mut commit);
-            (commit.mtime_ns, commit.keep_mtime) = (Some(file.uncommitted.written_at()), false);
+            commit.mtime_ns = Some(file.uncommitted.written_at());
+            commit.keep_mtime = false;
             kills
         };
         let op = Operation::of(self.session.writing(), Op::Commit(commit));
@@ -144,7 +145,8 @@ impl Client {
             return;
         }
         let Some(held) = self.writeback.hold_flight(inode) else { return };
-        let (me, inode) = (self.me.clone(), inode.clone());
+        let me = self.me.clone();
+        let inode = inode.clone();
         let deadline = self.limits.operation_deadline;
         self.runtime.spawn(async move {
             loop {

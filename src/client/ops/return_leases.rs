@@ -68,7 +68,8 @@ impl Client {
     /// Begins to give back these inodes.
     fn give_back(self: &Arc<Client>, wanted: Vec<InodeId>) {
         let now = seam::now();
-        let (mut clean, mut dirty) = (Vec::new(), Vec::new());
+        let mut clean = Vec::new();
+        let mut dirty = Vec::new();
         let mut dirs = BTreeSet::new();
         for id in wanted {
             // The masters may record this mount as the holder of an inode that the client has not cached.
@@ -200,8 +201,10 @@ impl Client {
         if !leases.any() || leases.current().is_full() {
             return;
         }
-        let (now, crowded) = (seam::now(), leases.is_crowded());
-        let (mut idle, mut dirs) = (Vec::new(), BTreeSet::new());
+        let now = seam::now();
+        let crowded = leases.is_crowded();
+        let mut idle = Vec::new();
+        let mut dirs = BTreeSet::new();
         self.session.leases.sweep(|inode| {
             let mut state = inode.lock();
             if idle.len() < IDLE_MAX && state.is_idle(now, crowded) {

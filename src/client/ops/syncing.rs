@@ -30,7 +30,8 @@ impl fmt::Display for NotDurable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut parts = Vec::new();
         if !self.files.is_empty() {
-            let (bytes, count) = (self.waiting_bytes, self.files.len());
+            let bytes = self.waiting_bytes;
+            let count = self.files.len();
             let named = self.files.iter().take(FILES_NAMED_MAX).map(|id| id.get().to_string());
             let named = named.collect::<Vec<_>>().join(", ");
             let more = if count > FILES_NAMED_MAX { ", ..." } else { "" };

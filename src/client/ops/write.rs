@@ -76,7 +76,8 @@ impl Client {
         }
         self.vet_quota(&open, ((!manner.appends).then_some(off), data.len() as u64)).await?;
         self.wait_for_room(&open, data.len()).await?;
-        let (how, mut bar) = ((manner, unfinished.then_some(handle)), None);
+        let how = (manner, unfinished.then_some(handle));
+        let mut bar = None;
         while let Buffered::Refused(placing) =
             self.buffer(&open, off, Data::Owned(data.clone()), how)?
         {
@@ -179,7 +180,8 @@ impl Client {
         mark!("writer waited for room");
         let began = seam::now();
         let waiting = async {
-            let (mut line, mut turn) = (std::pin::pin!(self.cache.dirty.line.lock()), None);
+            let mut line = std::pin::pin!(self.cache.dirty.line.lock());
+            let mut turn = None;
             loop {
                 let room = self.cache.dirty.room.notified();
                 if turn.is_some() && self.has_room(len) {
@@ -235,7 +237,8 @@ impl Client {
             state.end_own_cut();
             state.modified(self.masters.clock.now_ns());
             let file = state.file();
-            let (before, was_dirty) = (file.uncommitted.dirty().bytes(), file.is_dirty());
+            let before = file.uncommitted.dirty().bytes();
+            let was_dirty = file.is_dirty();
             if !was_dirty {
                 file.uncommitted.begin_in(self.session.writing());
             }

@@ -229,7 +229,8 @@ impl Session {
         self: &Arc<Session>,
         op: impl Into<Operation>,
     ) -> Result<pb::OpResult, Lost> {
-        let (op, deadline): (Operation, _) = (op.into(), self.limits.operation_deadline);
+        let op: Operation = op.into();
+        let deadline = self.limits.operation_deadline;
         let settles = settling::waits(&op.op);
         match self.masters.pool.clock().timeout(deadline, self.clone().carry_out(op)).await {
             Some(Ok(result)) if settles && result.errno == 0 => {
@@ -288,8 +289,11 @@ impl Session {
     ) -> Result<oneshot::Receiver<Result<pb::OpResult, Lost>>, Lost> {
         let (done, outcome) = oneshot::channel();
         let wanted = self.lease_with(&mut op.op);
-        let (changes, follows) = (self.cache.begun(&op.op), self.cache.follows_only(&op.op));
-        let (at_ns, rename, patient) = (self.masters.clock.now_ns(), op.rename, op.patient);
+        let changes = self.cache.begun(&op.op);
+        let follows = self.cache.follows_only(&op.op);
+        let at_ns = self.masters.clock.now_ns();
+        let rename = op.rename;
+        let patient = op.patient;
         // A commit may hold the writes of other users.
         let by_root = !matches!(op.op, op::Op::Commit(_)) && self.masters.is_squashed_root();
         let entry = Queued { changes, by_root, ..Queued::new(op, Some(done), at_ns) };
@@ -609,7 +613,8 @@ impl Session {
         state.batches += 1;
         state.sending = entries.iter().map(|entry| entry.place).find(|place| *place > 0);
         let op = |entry: &Queued| {
-            let (op, at_ns) = (Some(entry.op.clone()), entry.at_ns);
+            let op = Some(entry.op.clone());
+            let at_ns = entry.at_ns;
             pb::Op { op, at_ns, early: entry.early, needed: entry.needed, by_root: entry.by_root }
         };
         let ops = entries.iter().map(op).collect();
@@ -668,8 +673,10 @@ impl Session {
         let count = batch.entries.len() as u64;
         let unsettled = self.note_notices(batch.request.session, &reply);
         // Another session's change may follow this batch in the same entry of the log.
-        let (index, before) = (LogIndex(reply.index), LogIndex(reply.index.saturating_sub(1)));
-        let (mut changed, mut unheard) = (Vec::new(), Vec::new());
+        let index = LogIndex(reply.index);
+        let before = LogIndex(reply.index.saturating_sub(1));
+        let mut changed = Vec::new();
+        let mut unheard = Vec::new();
         for (entry, result) in batch.entries.into_iter().zip(reply.results) {
             let basis = Basis { asked: entry.asked, index: before, shares: reply.shares };
             changed.extend(caused(&entry.op, &result, index).map(|notice| InodeId(notice.inode)));

@@ -88,7 +88,8 @@ impl Notices {
 
 /// If a close is about to end locks on the file, returns the wait for that (invariant F7).
 fn closing(cache: &Arc<Cache>, inode: InodeId) -> Option<BoxFuture<'static, ()>> {
-    let (cache, all) = (cache.clone(), whole(inode));
+    let cache = cache.clone();
+    let all = whole(inode);
     let is_closing = guard!(CLOSED_FLOCK_REFUSES_OTHERS, cache.locks.closed_soon(all).is_some());
     let closed = async move {
         if let Some(closed) = cache.locks.closed_soon(all) {

@@ -68,8 +68,11 @@ impl Queued {
     /// An operation that was asked for now and changes no inode.
     pub fn new(operation: Operation, done: Option<Done>, at_ns: i64) -> Queued {
         let Operation { op, session, .. } = operation;
-        let (asked, changes) = (seam::now(), Changes::default());
-        let (early, waits, needed) = (false, false, false);
+        let asked = seam::now();
+        let changes = Changes::default();
+        let early = false;
+        let waits = false;
+        let needed = false;
         Queued {
             op,
             session,
@@ -201,7 +204,8 @@ impl Stream {
 
     /// Goes on where a predecessor has stopped. That may have used all inode ids of the session.
     pub fn take_over(&mut self, from: &pb::Handover) {
-        (self.next_seq, self.range) = (from.next_seq, from.inode_range.max(1));
+        self.next_seq = from.next_seq;
+        self.range = from.inode_range.max(1);
         self.ids.clear();
     }
 
@@ -259,7 +263,8 @@ impl Stream {
     /// Queues a commit before the rename that waits for it.
     pub fn push_data(&mut self, rename: WaitingRename, mut entry: Queued) {
         if let Some(at) = self.find_rename(rename.place) {
-            (entry.place, entry.needed) = (rename.place, rename.is_last);
+            entry.place = rename.place;
+            entry.needed = rename.is_last;
             self.queue.insert(at, entry);
         } else {
             self.push(entry);

@@ -33,10 +33,11 @@ impl Session {
 
     /// Whether no quota can refuse the bytes that the file has uncommitted now.
     pub fn promise(self: &Arc<Session>, state: &mut InodeState) -> bool {
-        let (lease, attr) = (self.leases.current(), state.attr.unwrap_or_default());
+        let lease = self.leases.current();
+        let attr = state.attr.unwrap_or_default();
         let Some(file) = &mut state.file else { return true };
-        let (bytes, promised) =
-            (file.uncommitted.dirty_bytes() as u64, file.uncommitted.promised());
+        let bytes = file.uncommitted.dirty_bytes() as u64;
+        let promised = file.uncommitted.promised();
         let payer = lease.allowances.are_needed().then(|| lease.allowances.payer(&attr));
         // The commit of a flight may be on its way without the promise.
         let is_late = payer.is_some() && !file.uncommitted.flights().is_empty();
@@ -70,7 +71,8 @@ impl Session {
         returns: bool,
     ) -> (pb::ReserveOp, bool) {
         let _alone = lease.allowances.requesting.lock().await;
-        let ((mut keep, want), mut owes) = (lease.allowances.trim(payer, returns), false);
+        let (mut keep, want) = lease.allowances.trim(payer, returns);
+        let mut owes = false;
         for inode in self.cache.dirty.all() {
             let state = inode.lock();
             let Some(file) = &state.file else { continue };

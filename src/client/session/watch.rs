@@ -81,7 +81,8 @@ impl Grants {
     /// A predecessor has used the numbers below this one.
     pub fn begin_at(&self, number: u64) {
         let mut state = self.0.lock();
-        (state.first, state.next) = (number, number);
+        state.first = number;
+        state.next = number;
     }
 
     /// Waits until the leader reports that this request was granted. Call this once for each number, before or after
@@ -208,7 +209,8 @@ pub async fn run(
     report: impl Fn() -> Option<pb::MountReport> + Send + Sync + 'static,
     flush: impl Fn() -> BoxFuture<'static, bool> + Send + Sync + 'static,
 ) {
-    let (limits, report) = (masters.limits.clone(), Box::new(report));
+    let limits = masters.limits.clone();
+    let report = Box::new(report);
     let mut watcher = Watcher {
         masters,
         session,
@@ -267,7 +269,8 @@ impl Watcher {
             Ok(_) => {}
             Err(_) => return Ended::Failed,
         }
-        let (lease, holding) = (self.session.leases.current(), self.session.leases.any());
+        let lease = self.session.leases.current();
+        let holding = self.session.leases.any();
         let shares = Some(self.notices.heard()).filter(|_| self.session.cache.wants_shares());
         let wait = match shares {
             _ if holding => WAIT_HOLDING.min(limits.keepalive),
@@ -275,7 +278,8 @@ impl Watcher {
             _ => limits.keepalive,
         };
         let request = self.request(session.id.get(), wait, shares);
-        let (began, deadline) = (seam::now(), wait + WATCH_ANSWER_TIME);
+        let began = seam::now();
+        let deadline = wait + WATCH_ANSWER_TIME;
         let answer = tokio::select! {
             biased;
             answer = pool.call::<calls::Watch>(master, &request, Vec::new(), deadline) => answer,
@@ -355,7 +359,8 @@ impl Watcher {
         self.heard = reply.granted;
         let must_flush = reply.flush != 0 && reply.flush != self.flush_heard;
         if must_flush {
-            (self.flush_heard, self.flushing) = (reply.flush, Some(seam::spawn((self.flush)())));
+            self.flush_heard = reply.flush;
+            self.flushing = Some(seam::spawn((self.flush)()));
         }
         noticed || must_flush || !(self.heard.is_empty() && reply.recalled.is_empty())
     }

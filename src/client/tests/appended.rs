@@ -72,7 +72,8 @@ pub fn size_now(frontend: &Frontend, call: Call) -> Option<u64> {
 #[test]
 fn only_what_other_mounts_append_costs_the_page_with_the_old_end() {
     let cluster = cluster("grown");
-    let (a, b) = (cluster.mount(), cluster.mount());
+    let a = cluster.mount();
+    let b = cluster.mount();
     cluster.block_on(async {
         let kernel = Arc::new(Kernel::default());
         let frontend = Frontend::new(a.clone(), Duration::from_secs(1), kernel.clone());

@@ -12,7 +12,8 @@ const DIR: NewNode = NewNode { kind: FileKind::Directory, mode: 0o755, uid: 0, g
 #[test]
 fn close_to_open() {
     let cluster = Cluster::start("close-to-open", 1, 2, (1, 1));
-    let (a, b) = (cluster.mount(), cluster.mount());
+    let a = cluster.mount();
+    let b = cluster.mount();
     cluster.block_on(async {
         for round in 0..20u64 {
             let data = noise(round, 100 + round as usize * 3000);
@@ -34,7 +35,8 @@ fn close_to_open() {
 #[test]
 fn unlinked_files_live_while_they_are_open() {
     let cluster = Cluster::start("unlinked", 1, 2, (1, 1));
-    let (a, b) = (cluster.mount(), cluster.mount());
+    let a = cluster.mount();
+    let b = cluster.mount();
     cluster.block_on(async {
         let data = noise(3, 150_000);
         let (ino, handle) = create(&a, "u").await;
@@ -81,7 +83,8 @@ async fn wait_until_deleted(client: &Client, ino: InodeId) {
 #[test]
 fn an_open_directory_can_be_changed_after_its_removal() {
     let cluster = Cluster::start("removed-dir", 1, 2, (1, 1));
-    let (a, b) = (cluster.mount(), cluster.mount());
+    let a = cluster.mount();
+    let b = cluster.mount();
     cluster.block_on(async {
         let dir = InodeId(a.mkdir(ROOT, b"d", DIR).await.unwrap().inode);
         let open = a.open_dir(dir).await.unwrap();
@@ -106,7 +109,8 @@ fn an_open_directory_can_be_changed_after_its_removal() {
 #[test]
 fn the_kernel_repeats_a_call_on_a_removed_file_that_the_client_has_forgotten() {
     let cluster = Cluster::start("in-vain", 1, 2, (1, 1));
-    let (a, b) = (cluster.mount(), cluster.mount());
+    let a = cluster.mount();
+    let b = cluster.mount();
     cluster.block_on(async {
         let (ino, handle) = create(&a, "f").await;
         close(&a, handle).await.unwrap();
@@ -130,7 +134,8 @@ fn the_kernel_repeats_a_call_on_a_removed_file_that_the_client_has_forgotten() {
 #[test]
 fn reads_past_the_page_cache_see_what_another_mount_appends() {
     let cluster = Cluster::start("past-pages", 1, 2, (1, 1));
-    let (a, b) = (cluster.mount(), cluster.mount());
+    let a = cluster.mount();
+    let b = cluster.mount();
     cluster.block_on(async {
         let (_, writer) = create(&a, "log").await;
         write(&a, writer, 0, b"old").await.unwrap();
@@ -179,11 +184,13 @@ fn names(listed: &[ListedEntry]) -> Vec<Bytes> {
 #[test]
 fn a_listing_begins_with_its_first_read() {
     let cluster = Cluster::start("first-read", 1, 2, (1, 1));
-    let (a, b) = (cluster.mount(), cluster.mount());
+    let a = cluster.mount();
+    let b = cluster.mount();
     cluster.block_on(async {
         let dir = InodeId(a.mkdir(ROOT, b"d", DIR).await.unwrap().inode);
         a.symlink(dir, b"old", b"target", 0, 0).await.unwrap();
-        let (ours, theirs) = (a.open_dir(dir).await.unwrap(), b.open_dir(dir).await.unwrap());
+        let ours = a.open_dir(dir).await.unwrap();
+        let theirs = b.open_dir(dir).await.unwrap();
         a.symlink(dir, b"new", b"target", 0, 0).await.unwrap();
         let listed = list(&a, &ours, 0).await;
         assert_eq!(names(&listed), [".", "..", "old", "new"]);
@@ -198,7 +205,8 @@ fn a_listing_begins_with_its_first_read() {
 #[test]
 fn a_renamed_file_has_its_data() {
     let cluster = Cluster::start("rename", 1, 2, (1, 1));
-    let (a, b) = (cluster.mount(), cluster.mount());
+    let a = cluster.mount();
+    let b = cluster.mount();
     cluster.block_on(async {
         let data = noise(4, 20_000);
         for round in 0..5 {
@@ -228,7 +236,8 @@ fn names_are_seen_by_others_within_the_time_to_live() {
         ..mooseng_core::limits::Limits::tiny()
     };
     let cluster = Cluster::with("names", 1, 2, (1, 1), limits);
-    let (a, b) = (cluster.mount(), cluster.mount());
+    let a = cluster.mount();
+    let b = cluster.mount();
     cluster.block_on(async {
         let dir = InodeId(a.mkdir(ROOT, b"d", DIR).await.unwrap().inode);
         assert_eq!(a.mkdir(ROOT, b"d", DIR).await, Err(Errno::EEXIST));
@@ -239,7 +248,8 @@ fn names_are_seen_by_others_within_the_time_to_live() {
             assert_eq!(a.lookup_cached(dir, name.as_bytes()).unwrap().unwrap().uid, 1);
         }
         let mut seen = Vec::new();
-        let (mut cookie, mut end) = (0, false);
+        let mut cookie = 0;
+        let mut end = false;
         while !end {
             let page;
             (page, end) = b.readdir(dir, cookie, 20).await.unwrap();
@@ -271,7 +281,8 @@ fn looking_up_a_whole_directory_takes_few_queries() {
         ..mooseng_core::limits::Limits::tiny()
     };
     let cluster = Cluster::with("sweep", 1, 2, (1, 1), limits);
-    let (a, b) = (cluster.mount(), cluster.mount());
+    let a = cluster.mount();
+    let b = cluster.mount();
     cluster.block_on(async {
         for i in 0..300 {
             let new = NewNode { kind: FileKind::Fifo, ..DIR };

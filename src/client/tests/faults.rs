@@ -19,7 +19,8 @@ fn short_deadlines() -> Limits {
 #[test]
 fn a_chunkserver_dies_under_a_writer() {
     let mut cluster = Cluster::start("kill-server", 1, 4, (1, 1));
-    let (a, b) = (cluster.mount(), cluster.mount());
+    let a = cluster.mount();
+    let b = cluster.mount();
     let data = noise(1, 3_000_000);
     let (_, handle) = cluster.block_on(create(&a, "f"));
     for (i, part) in data.chunks(100_000).enumerate() {
@@ -53,7 +54,8 @@ fn a_chunkserver_dies_under_a_writer() {
 #[test]
 fn the_leader_dies_under_a_writer() {
     let mut cluster = Cluster::start("kill-leader", 3, 3, (1, 1));
-    let (a, b) = (cluster.mount(), cluster.mount());
+    let a = cluster.mount();
+    let b = cluster.mount();
     let data = noise(2, 600_000);
     let (_, handle) = cluster.block_on(create(&a, "f"));
     let mut longest = Duration::ZERO;
@@ -102,7 +104,8 @@ fn damage(cluster: &Cluster, server: usize) -> usize {
 #[test]
 fn a_corrupt_replica_is_passed_over() {
     let cluster = Cluster::start("corrupt", 1, 2, (1, 1));
-    let (a, b) = (cluster.mount(), cluster.mount());
+    let a = cluster.mount();
+    let b = cluster.mount();
     let data = noise(3, 900_000);
     cluster.block_on(async {
         let (_, handle) = create(&a, "f").await;
@@ -144,7 +147,8 @@ fn reads_survive_the_loss_of_m_shards() {
 #[test]
 fn damage_beyond_redundancy_is_an_error() {
     let cluster = Cluster::with("beyond", 1, 2, (1, 1), short_deadlines());
-    let (a, b) = (cluster.mount(), cluster.mount());
+    let a = cluster.mount();
+    let b = cluster.mount();
     cluster.block_on(async {
         let (_, handle) = create(&a, "f").await;
         write(&a, handle, 0, &noise(5, 100_000)).await.unwrap();

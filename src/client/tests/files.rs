@@ -13,7 +13,8 @@ fn resize(size: u64) -> SetAttr {
 #[test]
 fn sizes_from_nothing_to_several_chunks() {
     let cluster = Cluster::start("sizes", 1, 3, (1, 1));
-    let (a, b) = (cluster.mount(), cluster.mount());
+    let a = cluster.mount();
+    let b = cluster.mount();
     cluster.block_on(async {
         for (i, len) in
             [0, 1, 511, 513, 4095, 4096, 5000, 70_000, 300_000, 1_000_000].iter().enumerate()
@@ -85,7 +86,8 @@ async fn compare_with_array(client: &Arc<Client>, other: &Arc<Client>, name: &st
             }
             3 => client.drop_caches(),
             4..=6 => {
-                let (off, len) = (dice.below(MAX), dice.below(60_000));
+                let off = dice.below(MAX);
+                let len = dice.below(60_000);
                 let found = read(client, handle, off as u64, len).await.unwrap();
                 let end = (off + len).min(model.len());
                 let want = if off < end { &model[off..end] } else { &[] };
@@ -114,7 +116,8 @@ async fn compare_with_array(client: &Arc<Client>, other: &Arc<Client>, name: &st
 #[test]
 fn random_writes_of_two_copies() {
     let cluster = Cluster::start("random", 1, 3, (1, 1));
-    let (a, b) = (cluster.mount(), cluster.mount());
+    let a = cluster.mount();
+    let b = cluster.mount();
     cluster.block_on(async {
         for seed in 0..6 {
             compare_with_array(&a, &b, &format!("r{seed}"), seed * 1000).await;
@@ -125,7 +128,8 @@ fn random_writes_of_two_copies() {
 #[test]
 fn random_writes_of_four_and_two() {
     let cluster = Cluster::start("random42", 1, 6, (4, 2));
-    let (a, b) = (cluster.mount(), cluster.mount());
+    let a = cluster.mount();
+    let b = cluster.mount();
     cluster.block_on(async {
         for seed in 0..4 {
             compare_with_array(&a, &b, &format!("r{seed}"), seed * 1000).await;
@@ -163,7 +167,8 @@ fn sparse_files_have_holes() {
 #[test]
 fn truncation_is_ordered_with_dirty_data() {
     let cluster = Cluster::start("truncate", 1, 2, (1, 1));
-    let (a, b) = (cluster.mount(), cluster.mount());
+    let a = cluster.mount();
+    let b = cluster.mount();
     cluster.block_on(async {
         let (ino, handle) = create(&a, "t").await;
         let data = noise(1, 200_000);

@@ -354,7 +354,8 @@ fn a_file_that_another_mount_may_know_is_removed_at_once() {
 #[test]
 fn times_and_names_of_new_files_do_not_wait_for_chunkservers() {
     let (mut cluster, a, b) = start("early-content");
-    let (small, large) = (noise(1, 300), noise(2, 20_000));
+    let small = noise(1, 300);
+    let large = noise(2, 20_000);
     let time = SetAttr { mtime: Some(SetTime::At(5)), ..SetAttr::default() };
     let dir = cluster.block_on(async {
         let dir = mkdir(&a, "d").await;
@@ -457,7 +458,8 @@ async fn found(client: &Arc<Client>, dir: InodeId) -> (Vec<bytes::Bytes>, Vec<u8
 
 #[test]
 fn a_rename_does_not_wait_for_data_but_comes_after_it() {
-    let (before, after) = (noise(1, 20_000), noise(2, 30_000));
+    let before = noise(1, 20_000);
+    let after = noise(2, 30_000);
     let (mut cluster, [a, b], dir) = replace("early-rename", &before, &after);
     (0..2).for_each(|server| cluster.start_server(server));
     cluster.block_on(async {
@@ -471,7 +473,8 @@ fn a_rename_does_not_wait_for_data_but_comes_after_it() {
 
 #[test]
 fn a_rename_is_lost_with_the_data_and_the_session_stays() {
-    let (before, after) = (noise(1, 20_000), noise(2, 30_000));
+    let before = noise(1, 20_000);
+    let after = noise(2, 30_000);
     let (mut cluster, [a, b], dir) = replace("lost-rename", &before, &after);
     cluster.block_on(async {
         let file = a.lookup(dir, b"old").await.unwrap().inode;

@@ -260,7 +260,8 @@ fn a_held_file_may_have_many_locks() {
 fn a_deadlock_between_local_locks_is_found() {
     let (cluster, a, _) = super::leases::start("locks-circle");
     cluster.block_on(async {
-        let ((f, one), (g, two)) = (create(&a, "f").await, create(&a, "g").await);
+        let (f, one) = create(&a, "f").await;
+        let (g, two) = create(&a, "g").await;
         let by = |owner, handle, kind| LockRequest { owner, ..request(&a, handle, kind) };
         a.set_lock(by(1, one, EXCLUSIVE), true, pending()).await.unwrap();
         a.set_lock(by(2, two, EXCLUSIVE), true, pending()).await.unwrap();

@@ -41,7 +41,8 @@ fn many_readers_share_the_memory() {
         });
         let held = join_all(readers).await.into_iter().max().unwrap();
         assert!(held <= most, "{held} bytes held, the limit is {most}");
-        let (fetched, wanted) = (a.stats().read_bytes - before, (FILES * FILE_BYTES) as u64);
+        let fetched = a.stats().read_bytes - before;
+        let wanted = (FILES * FILE_BYTES) as u64;
         assert!(fetched < wanted * 5 / 4, "{fetched} bytes were fetched to read {wanted}");
     });
 }

@@ -136,7 +136,8 @@ async fn a_client_asks_about_requests_that_the_next_leader_does_not_name() {
     let [_, _, one, two] = requests;
     master.waiting.lock().extend(requests);
     let wait = |request| {
-        let (session, queries) = (session.clone(), queries.clone());
+        let session = session.clone();
+        let queries = queries.clone();
         let op = pb::LockOp { lock: Some(pb::Lock::default()), request };
         tokio::spawn(async move { locks::granted(&session, &queries, op).await })
     };
@@ -186,7 +187,9 @@ async fn run(client: &Arc<Client>, op: Op) -> i32 {
 }
 
 fn whole(request: u64) -> pb::LockOp {
-    let (inode, kind, last) = (ROOT.get(), pb::LockKind::Exclusive as i32, u64::MAX);
+    let inode = ROOT.get();
+    let kind = pb::LockKind::Exclusive as i32;
+    let last = u64::MAX;
     let lock = pb::Lock { inode, owner: 1, handle: 1, pid: 1, kind, start: 0, last, family: 0 };
     pb::LockOp { lock: Some(lock), request }
 }
@@ -196,7 +199,8 @@ async fn lock(client: &Arc<Client>, request: u64) -> i32 {
 }
 
 async fn unlock(client: &Arc<Client>) -> i32 {
-    let (inode, last) = (ROOT.get(), u64::MAX);
+    let inode = ROOT.get();
+    let last = u64::MAX;
     run(client, Op::Unlock(pb::UnlockOp { inode, owner: 1, last, ..Default::default() })).await
 }
 
@@ -204,7 +208,8 @@ async fn unlock(client: &Arc<Client>) -> i32 {
 #[test]
 fn a_waiting_client_gets_its_lock_also_after_a_change_of_leader() {
     let mut cluster = Cluster::start("watch-failover", 3, 0, (1, 1));
-    let (a, b) = (cluster.mount(), cluster.mount());
+    let a = cluster.mount();
+    let b = cluster.mount();
     for leader_dies in [false, true] {
         let requests = [(); 2].map(|()| b.session.grants.draw().1);
         cluster.block_on(async {

@@ -41,7 +41,8 @@ impl Moved {
         let size = state.placed_size();
         let extents = &state.file().extents;
         let mut moved = Moved { end: from, change: extents.change, ..Moved::default() };
-        let (mut runs, mut is_in_run) = (0, false);
+        let mut runs = 0;
+        let mut is_in_run = false;
         for (at, len, source) in extents.lookup(from, size.saturating_sub(from)) {
             let Some(source) = source else { break };
             let is_inline = matches!(source, Source::Inline(_));
@@ -52,7 +53,8 @@ impl Moved {
             if let Source::Inline(data) = source {
                 moved.pieces.insert(at, data);
             }
-            (moved.end, is_in_run) = (at + len, is_inline);
+            moved.end = at + len;
+            is_in_run = is_inline;
         }
         moved
     }

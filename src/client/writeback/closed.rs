@@ -30,7 +30,8 @@ impl WriteBack {
         if !is_first {
             return;
         }
-        let (mount, session) = (self.mount.clone(), self.session.clone());
+        let mount = self.mount.clone();
+        let session = self.session.clone();
         self.runtime.spawn(async move {
             // An operation that a program waits for may be queued behind a rename that needs this data.
             session.pause_unless_hurried(FILES_GATHERED_FOR).await;
@@ -105,7 +106,8 @@ async fn follow(mount: Weak<dyn Mount>, file: Arc<Inode>, place: u64) {
         let fate = tokio::time::timeout(LOOKED_AT_EVERY, fate).await;
         let Some(mount) = mount.upgrade() else { return };
         let writeback = mount.write_back();
-        let (session, now) = (writeback.session.clone(), seam::now());
+        let session = writeback.session.clone();
+        let now = seam::now();
         match fate {
             Ok(Fate::Committed) => return session.data_committed(place),
             Ok(Fate::Lost) => {

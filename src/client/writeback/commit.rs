@@ -145,7 +145,8 @@ impl WriteBack {
         dir: &Inode,
         bytes: Bytes,
     ) -> Result<(CommitOp, Vec<Placed>), Errno> {
-        let (len, pieces) = (bytes.len(), BTreeMap::from([(0, bytes)]));
+        let len = bytes.len();
+        let pieces = BTreeMap::from([(0, bytes)]);
         let commit = CommitOp { size_at_least: len as u64, ..CommitOp::default() };
         if len <= self.limits.inline_bytes_max {
             let extents = if len > 0 { inline_extents(&pieces) } else { Vec::new() };
@@ -154,7 +155,8 @@ impl WriteBack {
         let until = self.masters.pool.clock().now() + self.limits.operation_deadline;
         let mut placed = self.place_durably(dir, &pieces, runs(&pieces), (true, until)).await?;
         placed.sort_by_key(|part| part.off);
-        let (extents, epochs) = (placed.iter().map(chunk_extent).collect(), epochs_of(&placed));
+        let extents = placed.iter().map(chunk_extent).collect();
+        let epochs = epochs_of(&placed);
         Ok((CommitOp { extents, epochs, ..commit }, placed))
     }
 
@@ -184,7 +186,8 @@ impl WriteBack {
         if flight.bytes > self.limits.inline_bytes_max {
             return false;
         }
-        let (bytes, total) = (flight.bytes as u64, self.limits.inline_total_bytes_max as u64);
+        let bytes = flight.bytes as u64;
+        let total = self.limits.inline_total_bytes_max as u64;
         {
             let mut state = inode.lock();
             if state.size() <= total {
@@ -333,7 +336,8 @@ impl WriteBack {
             let rest = placed.split_off(placed.len().min(shrunk!(COMMIT_EXTENTS_MAX, 32)));
             batches.push(std::mem::replace(&mut placed, rest));
         }
-        let (last, is_all) = (batches.len() as i64 - 1, batches.len() == 1);
+        let last = batches.len() as i64 - 1;
+        let is_all = batches.len() == 1;
         let commits = (0..).zip(&batches).map(|(number, batch)| {
             let epochs = epochs_of(batch);
             let commit = commit_op(inode, batch.iter().map(chunk_extent).collect());
@@ -478,7 +482,8 @@ pub fn commit_op(inode: &Inode, extents: Vec<Extent>) -> CommitOp {
 /// only a single byte.
 fn halves(mut extents: Vec<Extent>) -> Option<(Vec<Extent>, Vec<Extent>)> {
     if let [extent] = &extents[..] {
-        let (from, end) = (extent.file_off, extent.file_off + extent.len);
+        let from = extent.file_off;
+        let end = extent.file_off + extent.len;
         let middle = from + extent.len / 2;
         return (middle > from)
             .then(|| (vec![clip(extent, from, middle)], vec![clip(extent, middle, end)]));
@@ -493,7 +498,8 @@ type Ropes = Vec<(u64, Rope)>;
 /// Splits runs into whole stripes, which go to a k+m chunk, and the rest, which goes to a chunk of plain copies. Where
 /// `layout` is copies, everything is in the first part.
 fn split_stripes(runs: Vec<Run>, layout: Layout) -> (Ropes, Ropes) {
-    let (mut whole, mut rest) = (Vec::new(), Vec::new());
+    let mut whole = Vec::new();
+    let mut rest = Vec::new();
     for run in runs {
         let mut rope: Rope = run.parts.into_iter().collect();
         if layout.is_copies() {
@@ -517,7 +523,8 @@ fn slices(pieces: &BTreeMap<u64, Bytes>, off: u64, len: u64) -> Vec<Bytes> {
     let end = off + len;
     let first = pieces.range(..=off).next_back().map_or(off, |(at, _)| *at);
     let parts = pieces.range(first..end).filter_map(|(at, data)| {
-        let (a, b) = ((*at).max(off), (at + data.len() as u64).min(end));
+        let a = (*at).max(off);
+        let b = (at + data.len() as u64).min(end);
         (a < b).then(|| data.slice((a - at) as usize..(b - at) as usize))
     });
     parts.collect()

@@ -60,7 +60,8 @@ impl WriteBack {
         }
         for (flight, due) in began {
             let Some(mount) = self.mount.upgrade() else { return };
-            let (inode, urgent) = (inode.clone(), due != Due::Enough);
+            let inode = inode.clone();
+            let urgent = due != Due::Enough;
             let flying =
                 async move { mount.write_back().run_flight(&inode, &flight, urgent).await };
             if due == Due::Asked {
@@ -120,7 +121,8 @@ impl WriteBack {
             else {
                 return;
             };
-            let (number, upto) = (flight.number, flight.upto);
+            let number = flight.number;
+            let upto = flight.upto;
             tracing::trace!(inode = %inode.id, number, upto, ?outcome, "flight ended");
             if outcome.is_err() && !file.opens.any() && !named {
                 // No program can miss the bytes of a file that was removed and closed.

@@ -37,14 +37,16 @@ impl WriteBack {
             return Ok(false);
         }
         self.wait_for_turn(inode, flight).await?;
-        let (runs, most) = (inline_extents(&flight.pieces), self.limits.inline_bytes_max);
+        let runs = inline_extents(&flight.pieces);
+        let most = self.limits.inline_bytes_max;
         let pieces = runs.iter().flat_map(|run| {
             let starts = (run.file_off..run.file_off + run.len).step_by(most);
             starts.map(move |from| clip(run, from, from + most as u64))
         });
         let commit = CommitOp { logged: true, ..commit_op(inode, pieces.collect()) };
         let outcome = self.commit(inode, flight, commit, true).await;
-        let (mut untidy, now) = (self.untidy.lock(), seam::now());
+        let mut untidy = self.untidy.lock();
+        let now = seam::now();
         if let Err(errno @ (Errno::EFBIG | Errno::E2BIG | Errno::EBUSY | Errno::EOPNOTSUPP)) =
             outcome
         {

@@ -72,7 +72,8 @@ impl WriteBack {
 
     /// Begins the rewrites that are due. One file at a time is merged.
     pub fn tidy(&self) {
-        let (mut untidy, now) = (self.untidy.lock(), seam::now());
+        let mut untidy = self.untidy.lock();
+        let now = seam::now();
         let mut is_idle = untidy.files.values().all(|work| !work.is_running);
         untidy.files.retain(|_, work| {
             let quiet = now.since(work.written);
@@ -104,7 +105,9 @@ impl WriteBack {
         if work.is_running || work.logged.is_empty() || seam::now() < work.paused_until {
             return;
         }
-        let (inode, bytes, ranges) = (work.inode.clone(), work.logged_bytes, work.take_logged());
+        let inode = work.inode.clone();
+        let bytes = work.logged_bytes;
+        let ranges = work.take_logged();
         let mount = self.mount.clone();
         work.is_running = true;
         self.runtime.spawn(async move {
@@ -151,8 +154,10 @@ impl WriteBack {
     }
 
     fn begin_merge(&self, work: &mut Work) {
-        let (inode, mount) = (work.inode.clone(), self.mount.clone());
-        let (mut range, mut runs) = (work.scattered.clone(), std::mem::take(&mut work.short_runs));
+        let inode = work.inode.clone();
+        let mount = self.mount.clone();
+        let mut range = work.scattered.clone();
+        let mut runs = std::mem::take(&mut work.short_runs);
         let written = work.written;
         work.is_running = true;
         self.runtime.spawn(async move {
@@ -258,11 +263,13 @@ impl WriteBack {
 fn pair(units: &[Unit], placed: &[Placed]) -> Vec<(Extent, Unit)> {
     let mut pairs = Vec::new();
     for unit in units {
-        let (from, to) = (unit[0].file_off, unit.last().map_or(0, end_of));
+        let from = unit[0].file_off;
+        let to = unit.last().map_or(0, end_of);
         let first = placed.partition_point(|part| part.off + part.len <= from);
         for part in placed[first..].iter().take_while(|part| part.off < to) {
             let new = clip(&chunk_extent(part), from, to);
-            let (from, to) = (new.file_off, end_of(&new));
+            let from = new.file_off;
+            let to = end_of(&new);
             let old = unit.iter().filter(|old| old.file_off < to && end_of(old) > from);
             pairs.push((new, old.map(|old| clip(old, from, to)).collect()));
         }

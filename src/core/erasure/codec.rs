@@ -98,7 +98,8 @@ impl Codec {
 
     /// Computes every missing shard from any `k` others, all of one length.
     pub fn reconstruct(&self, shards: &mut [Option<Vec<u8>>]) -> Result<(), ErasureError> {
-        let (k, shape) = (self.layout.data(), ErasureError::Shape(self.layout));
+        let k = self.layout.data();
+        let shape = ErasureError::Shape(self.layout);
         if shards.len() != self.layout.shards() {
             return Err(shape);
         }

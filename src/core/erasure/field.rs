@@ -104,7 +104,8 @@ impl Path {
             Path::Ssse3 => unsafe { x86::ssse3::<ADD>(&HALVES[usize::from(factor)], input, out) },
             Path::Plain => 0,
         };
-        let (input, out) = (&input[done..], &mut out[done..]);
+        let input = &input[done..];
+        let out = &mut out[done..];
         if ADD {
             galois_8::mul_slice_xor(factor, input, out);
         } else {
@@ -146,9 +147,11 @@ mod x86 {
                 _mm_loadu_si128((&raw const halves.high).cast()),
             )
         };
-        let (low, high) = (_mm256_broadcastsi128_si256(low), _mm256_broadcastsi128_si256(high));
+        let low = _mm256_broadcastsi128_si256(low);
+        let high = _mm256_broadcastsi128_si256(high);
         let mask = _mm256_set1_epi8(0x0f);
-        let (input, out) = (input.as_chunks::<32>().0, out.as_chunks_mut::<32>().0);
+        let input = input.as_chunks::<32>().0;
+        let out = out.as_chunks_mut::<32>().0;
         for (from, to) in input.iter().zip(&mut *out) {
             let to: *mut __m256i = (&raw mut *to).cast();
             // SAFETY: a chunk has the 32 bytes that are read.
@@ -177,7 +180,8 @@ mod x86 {
             )
         };
         let mask = _mm_set1_epi8(0x0f);
-        let (input, out) = (input.as_chunks::<16>().0, out.as_chunks_mut::<16>().0);
+        let input = input.as_chunks::<16>().0;
+        let out = out.as_chunks_mut::<16>().0;
         for (from, to) in input.iter().zip(&mut *out) {
             let to: *mut __m128i = (&raw mut *to).cast();
             // SAFETY: a chunk has the 16 bytes that are read.

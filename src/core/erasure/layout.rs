@@ -99,7 +99,8 @@ impl Layout {
         }
         let stripe = logical_off / self.stripe_bytes();
         let within = logical_off % self.stripe_bytes();
-        let (shard, column) = (within / CELL_BYTES as u64, within % CELL_BYTES as u64);
+        let shard = within / CELL_BYTES as u64;
+        let column = within % CELL_BYTES as u64;
         (shard as usize, stripe * CELL_BYTES as u64 + column)
     }
 
@@ -111,7 +112,8 @@ impl Layout {
         if shard >= self.data() {
             return None;
         }
-        let (stripe, column) = (shard_off / CELL_BYTES as u64, shard_off % CELL_BYTES as u64);
+        let stripe = shard_off / CELL_BYTES as u64;
+        let column = shard_off % CELL_BYTES as u64;
         Some(stripe * self.stripe_bytes() + (shard * CELL_BYTES) as u64 + column)
     }
 

@@ -59,7 +59,8 @@ const LAYOUTS: [&str; 9] = ["1+0", "1+1", "1+2", "2+1", "3+0", "4+2", "5+3", "8+
 fn any_k_shards_rebuild_all() {
     for text in LAYOUTS {
         let codec = Codec::new(layout(text));
-        let (k, n) = (codec.layout().data(), codec.layout().shards());
+        let k = codec.layout().data();
+        let n = codec.layout().shards();
         let all = shards_of(&codec, 100);
         choices(n, k, &mut |kept| {
             let mut given: Vec<Option<Vec<u8>>> =
@@ -75,7 +76,8 @@ fn any_k_shards_rebuild_all() {
 fn a_combination_rebuilds_one_shard_from_any_k() {
     for text in LAYOUTS {
         let codec = Codec::new(layout(text));
-        let (k, n) = (codec.layout().data(), codec.layout().shards());
+        let k = codec.layout().data();
+        let n = codec.layout().shards();
         let all = shards_of(&codec, 70);
         choices(n, k, &mut |kept| {
             let mut order = kept.to_vec();
@@ -166,7 +168,8 @@ fn parity_matches_that_of_the_first_release() {
 
 #[test]
 fn every_path_multiplies_as_the_field_does() {
-    let (input, before) = (noise(1, 200), noise(2, 200));
+    let input = noise(1, 200);
+    let before = noise(2, 200);
     let multiply = |path: Path, factor, input: &[u8], out: &mut [u8], add| {
         if add {
             path.multiply::<true>(factor, input, out);

@@ -62,8 +62,8 @@ impl MovedRun {
     ) -> impl Iterator<Item = (usize, MovedRun)> {
         let before = runs.partition_point(|run| run.donor_off + run.len <= range.start);
         runs.iter().enumerate().skip(before).map_while(move |(nth, run)| {
-            let (from, end) =
-                (run.donor_off.max(range.start), (run.donor_off + run.len).min(range.end));
+            let from = run.donor_off.max(range.start);
+            let end = (run.donor_off + run.len).min(range.end);
             let off = run.off + (from - run.donor_off);
             (from < end).then(|| {
                 (nth, MovedRun { chunk: run.chunk, off, len: end - from, donor_off: from })

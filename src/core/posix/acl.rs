@@ -119,10 +119,8 @@ impl Acl {
             let entries = self.0.iter().filter(|entry| tags.contains(&entry.tag));
             entries.fold(7, |least, entry| least & self.effective(entry))
         };
-        let (group, others) = (
-            least(&[Tag::OwningGroup, Tag::Group, Tag::Others]),
-            least(&[Tag::OwningGroup, Tag::Others]),
-        );
+        let group = least(&[Tag::OwningGroup, Tag::Group, Tag::Others]);
+        let others = least(&[Tag::OwningGroup, Tag::Others]);
         for entry in &mut self.0 {
             match entry.tag {
                 Tag::OwningGroup => entry.permissions = group,

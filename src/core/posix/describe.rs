@@ -99,7 +99,8 @@ pub fn describe(op: &Op) -> Description<'_> {
     use Accepted::{Anytime, Never, UnlessRestoring};
     use Space::{Grows, Keeps};
     const ALWAYS: Option<Feature> = None;
-    let (free, none) = (Privilege::None, [None; 4]);
+    let free = Privilege::None;
+    let none = [None; 4];
     let root_if = |needed| if needed { Privilege::Root } else { free };
     let grows_if = |grows| if grows { Grows } else { Keeps };
     let one = |id, touch| [inode(id, touch), None, None, None];

@@ -66,7 +66,8 @@ impl Moment {
     /// Sets the times for new content: other bytes of a file, or other names in a directory.
     fn renew(self, attr: &mut Attr) {
         if !Feature::Times.is_in(self.rules) {
-            (attr.mtime_ns, attr.ctime_ns) = (self.at_ns, self.at_ns);
+            attr.mtime_ns = self.at_ns;
+            attr.ctime_ns = self.at_ns;
             return;
         }
         self.forget_future(attr);
@@ -168,7 +169,8 @@ pub fn names_changed(dir: &mut Attr, subdirs: i32, at: Moment) {
 /// caller adds both. `source` tells whether the renamed inode is a directory, `target` whether the inode that had the
 /// new name is one.
 pub fn moved_subdirs((source, target): (bool, bool), exchange: bool) -> (i32, i32) {
-    let (source, target) = (i32::from(source), i32::from(target));
+    let source = i32::from(source);
+    let target = i32::from(target);
     let back = if exchange { target } else { 0 };
     (back - source, source - target)
 }

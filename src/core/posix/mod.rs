@@ -48,7 +48,8 @@ pub const FIRST_COOKIE: u64 = 3;
 
 /// The part of an extent that lies in `[from, to)`. The extent must overlap this range.
 pub fn clip(extent: &Extent, from: u64, to: u64) -> Extent {
-    let (start, end) = (extent.file_off.max(from), (extent.file_off + extent.len).min(to));
+    let start = extent.file_off.max(from);
+    let end = (extent.file_off + extent.len).min(to);
     let skip = start - extent.file_off;
     let len = end - start;
     let source = extent.source.as_ref().map(|source| match source {

@@ -30,7 +30,9 @@ pub fn caused(op: &Op, result: &OpResult, index: LogIndex) -> impl Iterator<Item
     let lost = |attr, parent, name: &bytes::Bytes| {
         changed(attr).map(|notice| Notice { parent, name: name.clone(), ..notice })
     };
-    let (attr, victim, dir) = (result.attr, result.victim, changed(result.parent));
+    let attr = result.attr;
+    let victim = result.victim;
+    let dir = changed(result.parent);
     let notices = match op {
         _ if result.errno != 0 => Default::default(),
         Create(_) => [dir, None, None, None],

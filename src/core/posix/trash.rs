@@ -28,8 +28,8 @@ impl Entry<'_> {
     pub fn text(&self) -> Vec<u8> {
         let at = UtcDateTime::from_unix_timestamp_nanos(self.time_ns.into())
             .unwrap_or(UtcDateTime::UNIX_EPOCH);
-        let ((hour, minute, second, ns), mark) =
-            (at.as_hms_nano(), if self.is_routine { '~' } else { '-' });
+        let (hour, minute, second, ns) = at.as_hms_nano();
+        let mark = if self.is_routine { '~' } else { '-' };
         [
             format!("{}T{hour:02}.{minute:02}.{second:02}.{ns:09}Z{mark}", at.date()).as_bytes(),
             self.name,

@@ -321,7 +321,8 @@ mod tests {
 
     #[test]
     fn results_are_in_order_and_few_items_are_processed_at_a_time() {
-        let (now, most) = (AtomicUsize::new(0), AtomicUsize::new(0));
+        let now = AtomicUsize::new(0);
+        let most = AtomicUsize::new(0);
         let squares = concurrently(3, (0..200_u64).collect(), |number| {
             most.fetch_max(now.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
             std::thread::yield_now();

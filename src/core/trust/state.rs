@@ -204,7 +204,8 @@ impl Trust {
                 credential.roster.clone_from(&state.credential.roster);
             }
             credential.serial = credential.serial.max(state.credential.serial + 1);
-            (state.stage, state.credential) = (Stage::Member, Arc::new(credential));
+            state.stage = Stage::Member;
+            state.credential = Arc::new(credential);
         });
         // The task that asks the masters also stores the credential.
         self.doubt();

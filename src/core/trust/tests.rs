@@ -15,7 +15,8 @@ fn admitted(root: &pb::Root, role: NodeRole) -> Credential {
 
 #[test]
 fn a_certificate_names_key_and_role_and_only_the_root_that_signed_it() {
-    let (root, other) = (keys::new_root(), keys::new_root());
+    let root = keys::new_root();
+    let other = keys::new_root();
     let own = admitted(&root, NodeRole::Chunkserver);
     let proof =
         Proof { key: own.key(), role: own.role(), root: Some(fingerprint(&root.certificate)) };
@@ -75,8 +76,8 @@ fn every_wrong_letter_of_a_token_is_noticed() {
 #[test]
 fn a_ticket_is_for_one_holder_server_replica_and_right() {
     let all = TicketKey { epoch: 4, secret: fingerprint(b"secret") };
-    let (key, replica) =
-        (all.of_server(1), pb::ReplicaId { chunk: 5, r#gen: 5, shard: 0, data_shards: 1 });
+    let key = all.of_server(1);
+    let replica = pb::ReplicaId { chunk: 5, r#gen: 5, shard: 0, data_shards: 1 };
     let issued = key.issue(b"mount", &replica, Right::Read);
     assert!(
         ticket::epoch(&issued) == Some(4)
@@ -105,8 +106,9 @@ fn roster(version: u64, root: u8, masters: &[u8]) -> Roster {
 
 #[test]
 fn only_a_majority_of_the_known_masters_changes_the_root() {
-    let (known, new, forged) =
-        (roster(5, 0, &[1, 2, 3]), roster(6, 1, &[1, 2]), roster(99, 2, &[3]));
+    let known = roster(5, 0, &[1, 2, 3]);
+    let new = roster(6, 1, &[1, 2]);
+    let forged = roster(99, 2, &[3]);
     let believed = |said: &[(u8, &Roster)]| {
         let answers =
             said.iter().map(|(key, roster)| (vec![*key].into(), (*roster).clone())).collect();

@@ -103,7 +103,8 @@ fn is_signed(leaf: &EndEntityCert<'_>, issuer: &[u8]) -> bool {
     let issuer = CertificateDer::from(issuer);
     let Ok(anchor) = webpki::anchor_from_trusted_cert(&issuer) else { return false };
     let any_time = UnixTime::since_unix_epoch(Duration::from_secs(1));
-    let (algorithms, anchors) = ([webpki::aws_lc_rs::ECDSA_P256_SHA256], [anchor]);
+    let algorithms = [webpki::aws_lc_rs::ECDSA_P256_SHA256];
+    let anchors = [anchor];
     leaf.verify_for_usage(&algorithms, &anchors, &[], any_time, KeyUsage::server_auth(), None, None)
         .is_ok()
 }

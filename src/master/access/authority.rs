@@ -133,7 +133,8 @@ pub(crate) async fn round(shared: &Shared) -> Result<(), Refusal> {
 /// Admits and signs the leader's own key: in a new cluster, after `mooseng ca create`, and after a single master has
 /// lost its credential.
 async fn admit_self(shared: &Shared) -> Result<(), Refusal> {
-    let (trust, node) = (shared.pool.trust(), shared.raft.node());
+    let trust = shared.pool.trust();
+    let node = shared.raft.node();
     let row = shared.raft.view().get::<Masters>(&node).map_err(shared.stops())?;
     if trust.stage() == Stage::Member && row.is_some_and(|row| !row.key.is_empty()) {
         return Ok(());
@@ -148,7 +149,8 @@ async fn admit_self(shared: &Shared) -> Result<(), Refusal> {
 
 /// A token that is printed next names the present root, so the leader must show a certificate of that root.
 fn sign_self(shared: &Shared) -> Result<(), Refusal> {
-    let (own, authority) = (shared.pool.trust().credential(), read(shared)?);
+    let own = shared.pool.trust().credential();
+    let authority = read(shared)?;
     if let Some(certificate) = keys::sign(&authority.root_secret, &own.public_key(), own.role()) {
         shared
             .pool
@@ -198,8 +200,9 @@ pub(crate) async fn change_roster(shared: &Shared, why: Change) -> Result<bool, 
             return Ok(false);
         }
         let root = keys::new_root();
-        (new.root, command.root_secret, command.ticket_secret) =
-            (root.certificate, root.secret, ticket_secret());
+        new.root = root.certificate;
+        command.root_secret = root.secret;
+        command.ticket_secret = ticket_secret();
     }
     let rotates = new.root != old.root;
     command.roster = Some(pb::Roster { version: old.next_version(shared.raft.epoch()), ..new });
@@ -213,7 +216,8 @@ pub(crate) async fn change_roster(shared: &Shared, why: Change) -> Result<bool, 
 
 /// The members of the group with their keys.
 pub(crate) fn members(shared: &Shared) -> Result<Vec<pb::RosterMaster>, Refusal> {
-    let (view, members) = (shared.raft.view(), shared.raft.members());
+    let view = shared.raft.view();
+    let members = shared.raft.members();
     let old = view.get::<Authority>(&0).map_err(shared.stops())?;
     let old = old.and_then(|row| row.roster).unwrap_or_default().masters;
     let keeps_others = shared.raft.has(Feature::Addresses);
@@ -236,7 +240,8 @@ pub(crate) fn members(shared: &Shared) -> Result<Vec<pb::RosterMaster>, Refusal>
 
 /// For how long this master has known the newest ticket key.
 fn key_age(shared: &Shared, gate: &pb::GateRow) -> Duration {
-    let (epoch, now) = (gate.ticket_keys.last().map_or(0, |key| key.epoch), seam::now());
+    let epoch = gate.ticket_keys.last().map_or(0, |key| key.epoch);
+    let now = seam::now();
     let seen = &mut shared.leader_state().newest_key;
     if seen.epoch < epoch {
         *seen = NewestKey { epoch, since: now };
@@ -294,10 +299,12 @@ pub(crate) fn add_source_tickets(
         let row = view.get::<Servers>(&server).map_err(shared.stops());
         row.map(Option::unwrap_or_default)
     };
-    let (key, holder) = (ticket_key(shared, &view)?, row_of(target)?.key);
+    let key = ticket_key(shared, &view)?;
+    let holder = row_of(target)?.key;
     for source in sources {
         let row = row_of(ServerId(source.server))?;
-        (source.key, source.others) = (row.key, row.others);
+        source.key = row.key;
+        source.others = row.others;
         let Some(key) = &key else { continue };
         source.ticket = key.of_server(source.server).issue(
             &holder,

@@ -117,7 +117,8 @@ fn standing(shared: &Shared, view: &View, peer: &Peer) -> Result<Standing, Refus
 
 /// The refusal of a chunkserver whose key is not admitted. Only a removed one is known to hold nothing that is needed.
 fn unknown_server(shared: &Shared, view: &View, peer: &Peer) -> Result<Refusal, Refusal> {
-    let (server, key) = (ServerId(peer.identity.node), trust::short(&peer.key()));
+    let server = ServerId(peer.identity.node);
+    let key = trust::short(&peer.key());
     let state = row::<Servers>(shared, view, &server)?.map(|row| row.state());
     // The uuid of a removed server stays. Its number proves nothing, because a new epoch skips numbers.
     let uuids: Result<Vec<_>, _> = view.range::<ServerUuids>(&Vec::new(), None).collect();
@@ -279,7 +280,9 @@ pub(crate) async fn joining(shared: &Shared, peer: &Peer) -> Result<(), Refusal>
 
 /// Refuses a master that has left the group, in the moment before the leader has taken its key out of the roster.
 pub(crate) fn still_master(shared: &Shared, peer: &Peer) -> Result<(), Refusal> {
-    let (own, key, members) = (shared.pool.trust().credential(), peer.key(), shared.raft.members());
+    let own = shared.pool.trust().credential();
+    let key = peer.key();
+    let members = shared.raft.members();
     let mut listed = own.roster().masters.iter().filter(|master| master.key == key).peekable();
     if listed.peek().is_none()
         || listed.any(|master| members.iter().any(|member| member.node.get() == master.node))

@@ -76,7 +76,8 @@ async fn create(shared: &Shared, public_key: &[u8]) -> Result<AccessReply, Failu
             "not all masters run this version: upgrade them, or remove those that are gone",
         ));
     }
-    let (root, administrator) = (keys::new_root(), fingerprint(public_key));
+    let root = keys::new_root();
+    let administrator = fingerprint(public_key);
     let roster = pb::Roster {
         cluster: shared.cluster.bytes(),
         version: 1,
@@ -138,7 +139,8 @@ async fn token(shared: &Shared, request: pb::TokenRequest) -> Result<AccessReply
         return Err(Failure::invalid("a token admits masters or chunkservers"));
     }
     authority::round(shared).await?;
-    let (role, secret) = (request.role, rng::random_bytes(TOKEN_BYTES));
+    let role = request.role;
+    let secret = rng::random_bytes(TOKEN_BYTES);
     let token = Some(pb::TokenRow { role, hash: fingerprint(&secret) });
     authority::commit(shared, Command::Token(pb::TokenCmd { token, rotate: request.rotate }))
         .await?;
@@ -209,7 +211,8 @@ pub(super) fn page<T: Table<Key: Default>, M: prost::Message>(
     };
     let from = from
         .ok_or_else(|| Failure::invalid("no page begins there: pass on the `next` of a reply"))?;
-    let (mut all, mut bytes) = (Vec::new(), 0);
+    let mut all = Vec::new();
+    let mut bytes = 0;
     for (nth, row) in view.range::<T>(&from, None).enumerate() {
         let (key, row) = row.map_err(shared.stops())?;
         if nth == shrunk!(PAGE_ROWS)
@@ -227,8 +230,8 @@ pub(super) fn page<T: Table<Key: Default>, M: prost::Message>(
 
 /// The keys, then the exports, then the volumes.
 fn list_page(shared: &Shared, view: &View, asked: &pb::Page) -> Result<AccessReply, Failure> {
-    let (whole, mut reply) =
-        (pb::Grant { volume: asked.within, ..Default::default() }, AccessReply::default());
+    let whole = pb::Grant { volume: asked.within, ..Default::default() };
+    let mut reply = AccessReply::default();
     let next_table: &[u8] = match asked.from.first().copied().unwrap_or(Parties::ID) {
         Parties::ID => {
             (reply.parties, reply.next) = page::<Parties, _>(shared, view, asked, |row| {

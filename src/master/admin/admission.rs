@@ -79,7 +79,8 @@ pub(super) async fn decide(
 ) -> Result<pb::EnrolReply, Failure> {
     let view = linearizable_view(shared).await?;
     let broken = shared.stops();
-    let (authority, request) = (authority::read(shared)?, enrolment.request.unwrap_or_default());
+    let authority = authority::read(shared)?;
+    let request = enrolment.request.unwrap_or_default();
     let past = past(shared, &view, &authority, &request).map_err(broken)?;
     let address = address::ip_of(&enrolment.address).map(|ip| ip.to_string()).unwrap_or_default();
     let party = pb::PartyRow {
@@ -174,7 +175,8 @@ fn past(
     authority: &pb::AuthorityRow,
     request: &pb::EnrolRequest,
 ) -> Result<Past, TableError> {
-    let (claim, id) = (request.claim.to_vec(), |row: Option<pb::IdRow>| row.unwrap_or_default().id);
+    let claim = request.claim.to_vec();
+    let id = |row: Option<pb::IdRow>| row.unwrap_or_default().id;
     let found: Option<(u64, Bytes)> = match request.role() {
         NodeRole::Master => {
             let node = NodeId(id(view.get::<MasterIncarnations>(&claim)?));
@@ -233,7 +235,9 @@ fn own_export(party: &pb::PartyRow) -> pb::ExportRow {
 
 /// Admits a key. A mount that names no export gets one of its own.
 pub(super) async fn admit(shared: &Shared, party: pb::PartyRow) -> Result<(), Failure> {
-    let (role, key, address) = (party.role(), trust::short(&party.key), party.address.clone());
+    let role = party.role();
+    let key = trust::short(&party.key);
+    let address = party.address.clone();
     let command = if role == NodeRole::Client && party.export.is_empty() {
         Kind::PutExport(pb::PutExportCmd { export: Some(own_export(&party)), old: None })
     } else {

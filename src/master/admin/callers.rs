@@ -73,7 +73,8 @@ impl Caller {
         mut call: Call,
         user: &str,
     ) -> Result<Answer, Failure> {
-        let (change, mut manager) = (ops::describe(&call), None);
+        let change = ops::describe(&call);
+        let mut manager = None;
         if let Some(key) = self.key(&call) {
             admin::linearizable_view(shared).await?;
             manager = managers::Manager::of(shared, &key).map_err(shared.stops())?;

@@ -69,8 +69,12 @@ fn in_use(shared: &Shared, server: ServerId) -> String {
 
 /// Why a dead server can not be removed yet: which chunks still need its replicas, and what the administrator can do.
 async fn needed(shared: &Shared, view: &View, server: ServerId) -> Result<String, TableError> {
-    let (servers, bad) = (chunkservers::views(shared)?, shared.leader_state().bad.all_lost());
-    let (mut waiting, mut blocked, mut lost, none) = (0, 0, Vec::new(), BTreeSet::new());
+    let servers = chunkservers::views(shared)?;
+    let bad = shared.leader_state().bad.all_lost();
+    let mut waiting = 0;
+    let mut blocked = 0;
+    let mut lost = Vec::new();
+    let none = BTreeSet::new();
     each_chunk_on(view, &[server], |chunk| {
         let bad = bad.get(&chunk.id).unwrap_or(&none);
         if mooseng_placement::health(&chunk, &servers, bad).spare < 0 {
@@ -108,7 +112,8 @@ fn keeper(view: &View, chunks: &[ChunkId]) -> Result<String, TableError> {
     let key = |chunk| (ChunkId(chunk), 0, InodeId(0), 0);
     let references =
         chunks.iter().flat_map(|id| view.range::<Refs>(&key(id.get()), Some(&key(id.get() + 1))));
-    let (mut is_in_trash, mut is_in_snapshot) = (false, false);
+    let mut is_in_trash = false;
+    let mut is_in_snapshot = false;
     for reference in references.take(SAMPLED_CHUNKS) {
         let ((_, _, inode, _), _) = reference?;
         match view.get::<Inodes>(&inode)? {

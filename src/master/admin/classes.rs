@@ -33,14 +33,16 @@ pub(super) async fn create_class(
     let present = shared.raft.view().get::<Classes>(&0);
     let present = present.map_err(shared.stops())?.unwrap_or_default();
     if request.name == mooseng_namespace::DEFAULT_CLASS && needs_more(present.layout, layout) {
-        let (name, layout) = (request.name.clone(), request.layout);
+        let name = request.name.clone();
+        let layout = request.layout;
         vet_width(shared, &pb::StorageClass { id: 0, name, layout, ..Default::default() }, None)?;
     }
     let later = request.after.filter(|after| after.ms > 0).map(|it| it.layout.unwrap_or_default());
     if let Some(later) = later {
         vet_rules(shared, Feature::Moves)?;
         Layout::try_from(&later).map_err(|error| Failure::invalid(error.to_string()))?;
-        let (name, layout) = (request.name.clone(), Some(later));
+        let name = request.name.clone();
+        let layout = Some(later);
         vet_width(shared, &pb::StorageClass { name, layout, ..Default::default() }, None)?;
     }
     let kept = present.policy.filter(|_| request.name == mooseng_namespace::DEFAULT_CLASS);
@@ -81,7 +83,8 @@ pub(super) fn vet_kind(word: &str) -> Result<String, Failure> {
 fn vet_tiers(shared: &Shared, tiers: &pb::Tiers, layout: pb::Layout) -> Result<pb::Tiers, Failure> {
     vet_rules(shared, Feature::Disks)?;
     let vet = |word: &String| if word.is_empty() { Ok(String::new()) } else { vet_kind(word) };
-    let (kind, later_kind) = (vet(&tiers.kind)?, vet(&tiers.later_kind)?);
+    let kind = vet(&tiers.kind)?;
+    let later_kind = vet(&tiers.later_kind)?;
     let servers = chunkservers::views(shared).map_err(shared.stops())?;
     let have = servers
         .values()
@@ -99,7 +102,8 @@ fn vet_tiers(shared: &Shared, tiers: &pb::Tiers, layout: pb::Layout) -> Result<p
 /// Removes a class that no file or directory has.
 pub(super) async fn remove_class(shared: &Shared, name: String) -> Result<u64, Failure> {
     vet_rules(shared, Feature::Monitor)?;
-    let (view, broken) = (linearizable_view(shared).await?, shared.stops());
+    let view = linearizable_view(shared).await?;
+    let broken = shared.stops();
     let id = find(shared, &view, &name)?;
     let refused = |text| Err(Failure::not_now(text));
     if id == 0 {
@@ -108,10 +112,12 @@ pub(super) async fn remove_class(shared: &Shared, name: String) -> Result<u64, F
                 .to_owned(),
         );
     }
-    let (mut users, mut one) = (0, 0);
+    let mut users = 0;
+    let mut one = 0;
     let count = |inode: InodeId, row: pb::InodeRow| {
         if row.attr.is_some_and(|attr| u64::from(attr.class) == id && attr.nlink > 0) {
-            (users, one) = (users + 1, inode.get());
+            users = users + 1;
+            one = inode.get();
         }
         InodeId(inode.get() + 1)
     };

@@ -32,7 +32,8 @@ pub(super) async fn drain(
     let server = ServerId(request.server);
     let view = linearizable_view(shared).await?;
     let row = view.get::<Servers>(&server).map_err(shared.stops())?;
-    let (active, draining) = (pb::ServerState::Active, pb::ServerState::Draining);
+    let active = pb::ServerState::Active;
+    let draining = pb::ServerState::Draining;
     let wanted = if request.cancel { active } else { draining };
     match row.map(|row| row.state()) {
         None => Err(Failure::not_found(format!("there is no chunkserver {server}"))),
@@ -97,10 +98,8 @@ async fn vet_drain(
     let broken = shared.stops();
     let class = |id: u32| view.get::<Classes>(&id.into()).map(Option::unwrap_or_default);
     vet_width(shared, &class(0).map_err(broken)?, Some(server))?;
-    let (servers, policies) = (
-        chunkservers::views(shared).map_err(broken)?,
-        Policies::read(shared, view).map_err(broken)?,
-    );
+    let servers = chunkservers::views(shared).map_err(broken)?;
+    let policies = Policies::read(shared, view).map_err(broken)?;
     let others = |state| {
         servers.iter().filter(move |it| it.1.state == state && *it.0 != server).map(|it| *it.0)
     };
@@ -110,9 +109,11 @@ async fn vet_drain(
         takers: others(pb::ServerState::Active).collect(),
         rooms: BTreeMap::new(),
     };
-    let (mut held, mut unfit) = (BTreeMap::new(), 0);
+    let mut held = BTreeMap::new();
+    let mut unfit = 0;
     each_chunk_on(view, &leaving, |chunk| {
-        let (layout, wish) = (chunk.layout.unwrap_or_default(), policies.of(&chunk, &servers).wish);
+        let layout = chunk.layout.unwrap_or_default();
+        let wish = policies.of(&chunk, &servers).wish;
         let holes = view
             .get::<Holes>(&mooseng_core::ids::ChunkId(chunk.id))
             .ok()
@@ -160,7 +161,8 @@ fn vet_strict(
     servers: &BTreeMap<ServerId, ServerView>,
     request: &pb::DrainDiskCmd,
 ) -> Result<(), Failure> {
-    let (view, beats) = (shared.raft.view(), &shared.leader_state().beats);
+    let view = shared.raft.view();
+    let beats = &shared.leader_state().beats;
     let disks = |server| beats.get(server).map_or(&[][..], |beat| beat.disks()).iter();
     let Some(leaving) = disks(ServerId(request.server)).find(|it| it.disk == request.disk) else {
         return Ok(());
@@ -190,8 +192,8 @@ fn vet_strict(
 /// Has all replicas moved off one disk, or cancels that.
 pub(super) async fn drain_disk(shared: &Shared, request: pb::DrainDiskCmd) -> Result<u64, Failure> {
     vet_rules(shared, Feature::Monitor)?;
-    let (server, servers) =
-        (ServerId(request.server), chunkservers::views(shared).map_err(shared.stops())?);
+    let server = ServerId(request.server);
+    let servers = chunkservers::views(shared).map_err(shared.stops())?;
     let unfit = {
         let beats = &shared.leader_state().beats;
         let disks = beats.get(server).map_or(&[][..], |beat| beat.disks());
@@ -228,7 +230,8 @@ pub(super) async fn drain_disk(shared: &Shared, request: pb::DrainDiskCmd) -> Re
 
 /// What an administrator has done by this call, for the events.
 pub(super) fn describe(request: &pb::ChangeDiskRequest) -> Option<String> {
-    let (id, server) = (mooseng_core::ids::Uuid::from_bytes, ServerId(request.server));
+    let id = mooseng_core::ids::Uuid::from_bytes;
+    let server = ServerId(request.server);
     Some(match request.change.as_ref()? {
         Change::Add(path) => format!("added disk {path} to chunkserver {server}"),
         Change::Remove(disk) => format!("removed disk {} from chunkserver {server}", id(disk)?),

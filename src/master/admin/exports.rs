@@ -39,7 +39,8 @@ pub(super) async fn create_volume(
         (found, names.split_last())
     {
         let parent = files::resolve(shared, request.base, &above.join(&b'/')).await?.1.inode;
-        let (name, kind) = (Bytes::copy_from_slice(name), pb::FileKind::Directory.into());
+        let name = Bytes::copy_from_slice(name);
+        let kind = pb::FileKind::Directory.into();
         files::one_operation(
             shared,
             Op::Create(pb::CreateOp { parent, name, kind, mode: 0o755, ..Default::default() }),
@@ -106,7 +107,8 @@ pub(super) fn path_of(view: &View, mut dir: InodeId) -> Result<Vec<u8>, TableErr
             return Ok([&volume.path[..], &below].concat());
         }
         let parent = InodeId(view.get::<Inodes>(&dir)?.unwrap_or_default().parent);
-        let (from, to) = ((parent, Vec::new()), (InodeId(parent.get() + 1), Vec::new()));
+        let from = (parent, Vec::new());
+        let to = (InodeId(parent.get() + 1), Vec::new());
         for row in view.range::<Dentries>(&from, Some(&to)) {
             let ((_, name), row) = row?;
             if row.inode == dir.get() {
@@ -125,7 +127,8 @@ pub(super) async fn remove_volume(
     request: pb::CreateVolumeRequest,
 ) -> Result<AccessReply, Failure> {
     let (view, attr) = files::resolve(shared, request.base, &request.path).await?;
-    let (what, broken) = (String::from_utf8_lossy(&request.path), shared.stops());
+    let what = String::from_utf8_lossy(&request.path);
+    let broken = shared.stops();
     let refused = |text| Err(Failure::not_now(text));
     let name = request.path.split(|byte| *byte == b'/').rfind(|name| !name.is_empty());
     let (Some(volume), Some(name)) =
@@ -172,7 +175,8 @@ pub(super) async fn add_credential(
             "there is no export {name}: see `mooseng export list`"
         )));
     };
-    let (role, key) = (pb::NodeRole::Client, fingerprint(&request.public_key));
+    let role = pb::NodeRole::Client;
+    let key = fingerprint(&request.public_key);
     let reply = admission::signed(shared, &request.public_key, role)?;
     let party = pb::PartyRow { key, role: role.into(), export: name, ..Default::default() };
     admission::admit(shared, party.clone()).await?;
@@ -285,7 +289,8 @@ pub(super) async fn set(
     view: &View,
     command: pb::PutExportCmd,
 ) -> Result<AccessReply, Failure> {
-    let (new, old) = (checked(command.export)?, command.old.unwrap_or_default());
+    let new = checked(command.export)?;
+    let old = command.old.unwrap_or_default();
     // A mount's root, and whether its kernel checks permissions, are fixed when it is mounted.
     let fixed = |export: &pb::ExportRow| {
         export.grant.map_or((0, false), |grant| (grant.volume, grant.all_as.is_some()))

@@ -125,7 +125,9 @@ async fn accept(
                 continue;
             }
         };
-        let (displaced, room, accepted) = (handshakes.begin(), room.clone(), accepted.clone());
+        let displaced = handshakes.begin();
+        let room = room.clone();
+        let accepted = accepted.clone();
         let greeting = tokio::time::timeout(PREFACE_DEADLINE, greet(stream, shared.clone()));
         seam::spawn(async move {
             let greeted = tokio::select! {
@@ -154,7 +156,8 @@ async fn greet(stream: TcpStream, shared: Arc<Shared>) -> io::Result<(Box<dyn tl
         let caller = if proof.key == own.key() { Caller::Trusted } else { Caller::Key(proof.key) };
         return Ok((Box::new(stream), caller));
     }
-    let (peer, local) = (stream.peer_addr()?, stream.local_addr()?);
+    let peer = stream.peer_addr()?;
+    let local = stream.local_addr()?;
     let user = || seam::blocking(move || real::tcp_peer_user(peer, local));
     let caller = match tls::is_one_machine(&stream) && user().await.is_some_and(real::is_own_user) {
         true if shared.limits.trust_local_users => Caller::Trusted,

@@ -30,7 +30,8 @@ pub(super) async fn locks(
     request: &pb::FileInfoRequest,
 ) -> Result<pb::LocksReply, Failure> {
     let (view, attr) = files::resolve(shared, request.base, &request.path).await?;
-    let (mut reply, broken) = (pb::LocksReply::default(), shared.stops());
+    let mut reply = pb::LocksReply::default();
+    let broken = shared.stops();
     for row in view.range::<Locks>(&(InodeId(attr.inode), 0), Some(&(InodeId(attr.inode + 1), 0))) {
         let (_, row) = row.map_err(broken)?;
         let session = view.get::<Sessions>(&SessionId(row.session)).map_err(broken)?;

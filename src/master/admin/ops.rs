@@ -73,8 +73,8 @@ pub(super) fn describe(call: &Call) -> Option<String> {
             }
         },
         Call::DrainDisk(it) => {
-            let (verb, disk) =
-                (if it.cancel { "ended" } else { "begun" }, Uuid::from_bytes(&it.disk)?);
+            let verb = if it.cancel { "ended" } else { "begun" };
+            let disk = Uuid::from_bytes(&it.disk)?;
             format!("{verb} the drain of disk {disk} of chunkserver s{}", it.server)
         }
         Call::Maintain(it) => {

@@ -42,12 +42,11 @@ pub(super) fn vet_policy(
         vet_region(servers, &policy.home)?;
     }
     vet_copies(servers, layout, policy)?;
-    let (pb::Layout { data, parity }, home) = (layout, &policy.home);
-    let (fit, width) = (
-        Regions { policy, servers, domains: &Domains::of(servers), wish: Default::default() }
-            .capacity(parity),
-        data + parity,
-    );
+    let pb::Layout { data, parity } = layout;
+    let home = &policy.home;
+    let fit = Regions { policy, servers, domains: &Domains::of(servers), wish: Default::default() }
+        .capacity(parity);
+    let width = data + parity;
     match policy.survive_region {
         _ if fit >= width as usize => Ok(()),
         false if home.is_empty() => Ok(()),
@@ -73,16 +72,14 @@ fn vet_copies(servers: &Servers, layout: pb::Layout, policy: &pb::Policy) -> Res
             return Err(Failure::invalid(text));
         }
         let there = pb::Policy { home: region.clone(), ..Default::default() };
-        let (has, pb::Layout { data, parity }) = (
-            Regions {
-                policy: &there,
-                servers,
-                domains: &Domains::of(servers),
-                wish: Default::default(),
-            }
-            .capacity(0),
-            layout,
-        );
+        let has = Regions {
+            policy: &there,
+            servers,
+            domains: &Domains::of(servers),
+            wish: Default::default(),
+        }
+        .capacity(0);
+        let pb::Layout { data, parity } = layout;
         if has < data as usize {
             return Err(Failure::not_now(format!(
                 "a copy of {data}+{parity} needs {data} chunkservers, region {region} has {has}: add some, or choose a narrower class"
@@ -98,7 +95,8 @@ pub(super) async fn lose(
     shared: &Shared,
     request: pb::LoseRegionRequest,
 ) -> Result<pb::LoseRegionReply, Failure> {
-    let (view, region) = (linearizable_view(shared).await?, &request.region);
+    let view = linearizable_view(shared).await?;
+    let region = &request.region;
     let broken = shared.stops();
     let mut there = chunkservers::views(shared).map_err(broken)?;
     vet_region(&there, region)?;

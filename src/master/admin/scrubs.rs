@@ -39,7 +39,8 @@ pub(super) async fn carry_out(
     if request.chunks.len() > CHUNKS_MAX {
         return Err(Failure::invalid(format!("a call checks at most {CHUNKS_MAX} chunks")));
     }
-    let (view, mut checks) = (linearizable_view(shared).await?, Vec::new());
+    let view = linearizable_view(shared).await?;
+    let mut checks = Vec::new();
     for id in request.chunks {
         let chunk = view.get::<Chunks>(&ChunkId(id)).map_err(shared.stops())?.unwrap_or_default();
         let stored = chunk.stored().filter(|_| chunk.state() != pb::ChunkState::Deleting);
@@ -64,7 +65,9 @@ pub(super) async fn carry_out(
 
 /// `None` if there are too many.
 fn chunks_below(view: &View, top: InodeId) -> Result<Option<Vec<u64>>, TableError> {
-    let (mut inodes, mut chunks, mut rows) = (vec![top], BTreeSet::new(), 0);
+    let mut inodes = vec![top];
+    let mut chunks = BTreeSet::new();
+    let mut rows = 0;
     while let Some(inode) = inodes.pop() {
         let next = InodeId(inode.get() + 1);
         for row in view

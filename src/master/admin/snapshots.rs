@@ -37,7 +37,8 @@ pub(super) async fn carry_out(
     let volume = files::resolve(shared, request.base, &request.path).await?.1.volume;
     let list = || Ok::<_, Failure>(listed(&shared.raft.view(), volume).map_err(shared.stops())?);
     let Some(kind) = request.command.and_then(|command| command.kind) else {
-        let (mut reply, view) = (list()?, shared.raft.view());
+        let mut reply = list()?;
+        let view = shared.raft.view();
         if request.with_sizes {
             reply = shared
                 .aside(move || snapshot_sizes(&view, &mut reply.snapshots).map(|()| reply))

@@ -95,7 +95,8 @@ async fn classes_need_enough_servers() {
     let failed = node.client.set_class(class_for("/", "wide")).await.unwrap_err();
     assert_eq!(failed.code(), Code::NotFound);
     let mut create = async || node.client.create_class(class("wide", 4, 2)).await.unwrap();
-    let (wide, again) = (create().await.into_inner().id, create().await.into_inner().id);
+    let wide = create().await.into_inner().id;
+    let again = create().await.into_inner().id;
     assert_eq!(wide, again, "creating the same class twice makes one");
     let other = node.client.create_class(class("wide", 8, 2)).await.unwrap_err();
     assert_eq!(other.code(), Code::AlreadyExists);

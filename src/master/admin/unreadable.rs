@@ -48,7 +48,8 @@ pub(super) async fn list(
     while !is_informed() && seam::now() < until {
         tokio::time::sleep(shared.limits.heartbeat).await;
     }
-    let (view, was_informed) = (shared.raft.view(), is_informed());
+    let view = shared.raft.view();
+    let was_informed = is_informed();
     let listed = async {
         let (lost, is_all) = lost_ranges(shared, &view, risk, until).await?;
         let files = files_in(&view, lost).await?;
@@ -67,7 +68,8 @@ async fn lost_ranges(
     risk: &pb::AtRiskRequest,
     until: Mono,
 ) -> Result<(Lost, bool), TableError> {
-    let (mut servers, none) = (chunkservers::views(shared)?, BTreeSet::new());
+    let mut servers = chunkservers::views(shared)?;
+    let none = BTreeSet::new();
     let bad = if risk.spare > 0 {
         shared.leader_state().bad.all()
     } else {
@@ -82,7 +84,8 @@ async fn lost_ranges(
         }
     }
     let spare = i32::from(risk.spare > 0);
-    let (mut lost, first_own) = (Lost::new(), mooseng_namespace::first_id(shared.raft.epoch()));
+    let mut lost = Lost::new();
+    let first_own = mooseng_namespace::first_id(shared.raft.epoch());
     let mut older: BTreeMap<ServerId, Vec<pb::ReplicaId>> = BTreeMap::new();
     each_row::<Chunks>(view, ChunkId(0), |id, chunk| {
         if mooseng_placement::health(&chunk, &servers, bad.get(&chunk.id).unwrap_or(&none)).spare
@@ -127,8 +130,9 @@ fn lost_in(
     let edges = holes
         .iter()
         .flat_map(|(id, hole)| [(hole.from, true, id.key()), (hole.end, false, id.key())]);
-    let (edges, mut holed, mut lost) =
-        (Vec::from_iter(BTreeSet::from_iter(edges)), BTreeSet::new(), Vec::new());
+    let edges = Vec::from_iter(BTreeSet::from_iter(edges));
+    let mut holed = BTreeSet::new();
+    let mut lost = Vec::new();
     for (&(from, begins, replica), &(end, ..)) in edges.iter().zip(edges.iter().skip(1)) {
         _ = if begins { holed.insert(replica) } else { holed.remove(&replica) };
         lost.extend((from < end && is_lost(&holed)).then_some(Hole { from, end }));
@@ -172,7 +176,8 @@ async fn holes_on(
 async fn files_in(view: &View, lost: Lost) -> Result<BTreeSet<InodeId>, TableError> {
     let mut files = BTreeSet::new();
     for (chunk, range) in lost {
-        let (from, to) = ((chunk, 0, InodeId(0), 0), (chunk, range.end, InodeId(0), 0));
+        let from = (chunk, 0, InodeId(0), 0);
+        let to = (chunk, range.end, InodeId(0), 0);
         for row in view.range::<Refs>(&from, Some(&to)) {
             let ((_, at, inode, _), row) = row?;
             files.extend((at + row.len > range.from).then_some(inode));
@@ -187,13 +192,15 @@ async fn files_in(view: &View, lost: Lost) -> Result<BTreeSet<InodeId>, TableErr
 
 /// One path of each of these files that has a name.
 async fn paths(view: &View, files: &BTreeSet<InodeId>) -> Result<pb::LoseRegionReply, TableError> {
-    let (named, mut dirs) = (names(view, files).await?, BTreeSet::new());
+    let named = names(view, files).await?;
+    let mut dirs = BTreeSet::new();
     for mut dir in named.values().map(|(parent, _)| *parent) {
         while dir != ROOT && dirs.insert(dir) {
             dir = InodeId(view.get::<Inodes>(&dir)?.unwrap_or_default().parent);
         }
     }
-    let (dirs, mut bytes) = (names(view, &dirs).await?, 0);
+    let dirs = names(view, &dirs).await?;
+    let mut bytes = 0;
     let path = |entry| {
         let upwards = std::iter::successors(Some(entry), |(parent, _): &&(InodeId, Vec<u8>)| {
             dirs.get(parent)

@@ -67,7 +67,8 @@ async fn begin(shared: &Arc<Shared>) -> Result<(u64, pb::BackupHead), Failure> {
         inodes,
         bytes,
     };
-    let (backup, mut all) = (seam::rng::random_u64() | 1, shared.backups.0.lock());
+    let backup = seam::rng::random_u64() | 1;
+    let mut all = shared.backups.0.lock();
     if all.len() >= BACKUPS_MAX {
         let text = format!("{BACKUPS_MAX} backups are under way: repeat this one later");
         return Err(Failure::new(Code::ResourceExhausted, text));
@@ -143,7 +144,8 @@ pub(super) async fn finish_restore(
     give_up(shared, &request.lost).await?;
     let mut rows = chunkservers::rows(shared).map_err(shared.stops())?;
     rows.retain(|row| {
-        let (server, leader) = (ServerId(row.id), shared.leader_state());
+        let server = ServerId(row.id);
+        let leader = shared.leader_state();
         let beat = leader.beats.get(server).filter(|_| leader.beats.alive(server, &shared.limits));
         let is_known = beat.is_some_and(|it| leader.reports.is_compared(server, it.incarnation()));
         !is_known && row.state() != pb::ServerState::Removed && !request.lost.contains(&row.id)
@@ -184,8 +186,9 @@ async fn give_up(shared: &Shared, lost: &[u64]) -> Result<(), Failure> {
 
 /// The part of the status about backups and moves, without the bytes that a count of the chunks finds.
 pub(super) fn status(shared: &Shared) -> Result<pb::UpkeepStatus, TableError> {
-    let (row, wall_ns, steady_ns) =
-        (upkeep(shared), shared.raft.clock_ns(), shared.raft.steady_ns());
+    let row = upkeep(shared);
+    let wall_ns = shared.raft.clock_ns();
+    let steady_ns = shared.raft.steady_ns();
     // A backup may be dated ahead, and the steady time lacks long times without a leader.
     let backup_age_ns =
         wall_ns.saturating_sub(row.backup_ns).max(steady_ns.saturating_sub(row.backup_steady_ns()));

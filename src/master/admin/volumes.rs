@@ -40,7 +40,8 @@ pub(super) async fn carry_out(
     shared: &Arc<Shared>,
     request: pb::VolumeRequest,
 ) -> Result<VolumeReply, Failure> {
-    let (place, broken) = ((request.base, &request.path[..]), shared.stops());
+    let place = (request.base, &request.path[..]);
+    let broken = shared.stops();
     let until = seam::now() + WAIT_MAX.min(Duration::from_millis(request.wait_ms.into()));
     if describe(&request).is_some() {
         vet_rules(shared, Feature::WholeVolumes)?;
@@ -84,14 +85,15 @@ async fn find(shared: &Shared, (base, path): (u64, &[u8])) -> Result<VolumeRow, 
 }
 
 fn info(view: &View, row: VolumeRow) -> Result<pb::VolumeInfo, TableError> {
-    let (pb::AccountRow { used, limit, .. }, snapshots) =
-        (account(view, row.volume)?, snapshots_of(view, row.volume)?);
+    let pb::AccountRow { used, limit, .. } = account(view, row.volume)?;
+    let snapshots = snapshots_of(view, row.volume)?;
     Ok(pb::VolumeInfo { row: Some(row), used, limit, snapshots, exports: Vec::new() })
 }
 
 /// The names of the exports of this volume and of those inside it.
 fn exports_within(view: &View, volume: u64) -> Result<Vec<String>, TableError> {
-    let (whole, mut names) = (pb::Grant { volume, ..Default::default() }, Vec::new());
+    let whole = pb::Grant { volume, ..Default::default() };
+    let mut names = Vec::new();
     for row in view.range::<Exports>(&Vec::new(), None) {
         let (_, export) = row?;
         names.extend(
@@ -102,8 +104,8 @@ fn exports_within(view: &View, volume: u64) -> Result<Vec<String>, TableError> {
 }
 
 async fn list(shared: &Shared, page: &pb::Page, snapshot: &[u8]) -> Result<VolumeReply, Failure> {
-    let (view, whole) =
-        (linearizable_view(shared).await?, pb::Grant { volume: page.within, ..Default::default() });
+    let view = linearizable_view(shared).await?;
+    let whole = pb::Grant { volume: page.within, ..Default::default() };
     let shown = |row: VolumeRow| {
         let is_inside = row.volume != page.within && whole.covers(&view, row.volume)?;
         is_inside.then(|| info(&view, exports::located(shared, &view, row))).transpose()
@@ -198,7 +200,8 @@ async fn make(
         names.split_last().ok_or_else(|| Failure::invalid("a new volume needs a new name"))?;
     let like = Some(Box::new(like(shared, new).await?));
     let (view, parent) = files::resolve(shared, base, &above.join(&b'/')).await?;
-    let (broken, refused) = (shared.stops(), |why| Err(Failure::not_now(why)));
+    let broken = shared.stops();
+    let refused = |why| Err(Failure::not_now(why));
     vet_ready(&view.get::<Volumes>(&InodeId(parent.volume)).map_err(broken)?.unwrap_or_default())?;
     if !authority::is_enforced(shared, &view)? {
         return refused("older programs ignore volumes: run `mooseng ca enforce` first");
@@ -216,10 +219,10 @@ async fn make(
     };
     let whole =
         [exports::path_of(&view, InodeId(base)).map_err(broken)?, names.join(&b'/')].join(&b'/');
-    let (pb::Owner { uid, gid }, kind) =
-        (new.owner.unwrap_or_default(), pb::FileKind::Directory.into());
-    let (mode, limit) =
-        (Some(new.mode.unwrap_or(0o755) & 0o7777), new.limit.filter(|it| *it != pb::Amount::ZERO));
+    let pb::Owner { uid, gid } = new.owner.unwrap_or_default();
+    let kind = pb::FileKind::Directory.into();
+    let mode = Some(new.mode.unwrap_or(0o755) & 0o7777);
+    let limit = new.limit.filter(|it| *it != pb::Amount::ZERO);
     let ops = |inode| {
         vec![
             Op::Create(pb::CreateOp {
@@ -250,7 +253,8 @@ async fn like(shared: &Shared, new: &pb::NewVolume) -> Result<VolumeRow, Failure
         return Err(Failure::invalid("a view needs a snapshot as its source"));
     }
     let Some(named) = &new.source else { return Ok(row) };
-    let (source, view) = (find(shared, (new.source_base, &named.path)).await?, shared.raft.view());
+    let source = find(shared, (new.source_base, &named.path)).await?;
+    let view = shared.raft.view();
     let (snapshot, bytes) = if named.name.is_empty() {
         vet_ready(&source)?;
         (0, account(&view, source.volume).map_err(shared.stops())?.used.unwrap_or_default().bytes)
@@ -277,7 +281,8 @@ async fn like(shared: &Shared, new: &pb::NewVolume) -> Result<VolumeRow, Failure
 
 async fn remove(shared: &Arc<Shared>, row: VolumeRow) -> Result<u64, Failure> {
     if row.stage() != VolumeStage::Removing {
-        let (view, broken) = (shared.raft.view(), shared.stops());
+        let view = shared.raft.view();
+        let broken = shared.stops();
         for name in exports_within(&view, row.volume).map_err(broken)? {
             // The mounts of its snapshots need such an export.
             if !view

@@ -84,7 +84,8 @@ pub(crate) fn found(shared: &Shared, replica: &pb::ReplicaId, is_readable: bool)
             "bad replica, it is rebuilt elsewhere"
         );
         leader.bad.by_chunk.entry(replica.chunk).or_default().insert(replica.key());
-        let (readable, key) = (&mut leader.bad.readable, (replica.chunk, replica.key()));
+        let readable = &mut leader.bad.readable;
+        let key = (replica.chunk, replica.key());
         _ = if guard!(FAILED_DISK_IS_NO_SOURCE, is_readable) {
             readable.insert(key)
         } else {
@@ -154,8 +155,10 @@ fn verify(
     judge: impl FnOnce(&Shared, &pb::ReplicaId, bool, bool) + Send + 'static,
 ) {
     let Some(claim) = claim_chunk(shared, chunk.id) else { return };
-    let (id, wanted) = (replica_id(chunk, &replica), shard_len(chunk));
-    let (server, shared) = (ServerId(replica.server), shared.clone());
+    let id = replica_id(chunk, &replica);
+    let wanted = shard_len(chunk);
+    let server = ServerId(replica.server);
+    let shared = shared.clone();
     seam::spawn(async move {
         let request =
             pb::StatRequest { replicas: vec![id], verify: true, holes: false, kinds: false };

@@ -86,7 +86,8 @@ pub(crate) fn send_seal(shared: &Arc<Shared>, chunk: &pb::Chunk) {
         return;
     };
     shared.leader_state().unsent_seals.chunks.remove(&chunk.id);
-    let (shared, chunk) = (shared.clone(), chunk.clone());
+    let shared = shared.clone();
+    let chunk = chunk.clone();
     seam::spawn(async move {
         for replica in &chunk.replicas {
             let server = ServerId(replica.server);

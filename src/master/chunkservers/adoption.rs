@@ -37,7 +37,8 @@ pub(super) async fn take_over(shared: &Shared, page: &pb::ReportRequest) -> Resu
         return Ok(());
     }
     let view = shared.raft.view();
-    let (mut elsewhere, mut strays) = (BTreeMap::<u64, Vec<Elsewhere>>::new(), Vec::new());
+    let mut elsewhere = BTreeMap::<u64, Vec<Elsewhere>>::new();
+    let mut strays = Vec::new();
     let mut heirs = BTreeMap::<u64, Vec<Elsewhere>>::new();
     let is_older = |id: &pb::ReplicaId| id.r#gen < mooseng_namespace::first_id(shared.raft.epoch());
     for (id, state) in page.replicas.iter().filter_map(|state| Some((state.replica?, state))) {
@@ -92,7 +93,8 @@ pub(super) async fn take_over(shared: &Shared, page: &pb::ReportRequest) -> Resu
 /// them anew, and the files here would stay.
 async fn give_up_moved(shared: &Shared, server: u64, ids: &[pb::ReplicaId]) -> Result<(), Refusal> {
     for id in ids {
-        let (view, chunk) = (shared.raft.view(), ChunkId(id.chunk));
+        let view = shared.raft.view();
+        let chunk = ChunkId(id.chunk);
         let row = view.get::<PendingReplicas>(&(chunk, id.key().generation));
         let begun = row.map_err(shared.stops())?.and_then(|row| row.replica);
         if let Some(begun) =
@@ -166,7 +168,8 @@ async fn commit(
     let (_, _, outcome) =
         shared.propose(pb::proposal::Kind::AdoptReplicas(command)).await.map_err(refusal)?;
     let Some(pb::outcome::Kind::Id(count @ 1..)) = outcome.kind else { return Ok(()) };
-    let (server, former) = (ServerId(to), ServerId(from));
+    let server = ServerId(to);
+    let former = ServerId(from);
     if from == 0 {
         mark!("needless replicas of an adopted disk doomed");
         tracing::info!(%server, count, "replicas of an adopted disk are not needed, and are deleted");

@@ -32,7 +32,8 @@ pub(crate) struct Beat {
 
 /// The space on these disks.
 fn room<'a>(kind: &str, disks: impl Iterator<Item = &'a pb::DiskStatus>) -> Room {
-    let (mut all, mut movable) = (Room { kind: kind.to_owned(), ..Room::default() }, 0);
+    let mut all = Room { kind: kind.to_owned(), ..Room::default() };
+    let mut movable = 0;
     for disk in disks {
         all.free_bytes = all.free_bytes.saturating_add(disk.share_of(disk.free_bytes));
         all.room_bytes = all.room_bytes.max(disk.free_bytes);
@@ -156,8 +157,8 @@ impl Beats {
 
     /// Tells each disk with how many others it shares its space, so that no free byte counts twice.
     fn count_sharers(&mut self, disks: &mut [pb::DiskStatus], limits: &Limits) {
-        let (now, counts) =
-            (clock(), |it: &pb::DiskStatus| it.filesystem != 0 && it.takes_replicas());
+        let now = clock();
+        let counts = |it: &pb::DiskStatus| it.filesystem != 0 && it.takes_replicas();
         for disk in disks.iter().filter(|disk| counts(disk)) {
             let all = self.filesystems.entry(disk.filesystem).or_default();
             all.retain(|_, (_, named)| now.since(*named) < limits.server_suspect);
@@ -180,7 +181,8 @@ impl Beats {
         incarnation: u64,
         limits: &Limits,
     ) {
-        let (at, before) = (clock(), self.last.get(&server));
+        let at = clock();
+        let before = self.last.get(&server);
         // The server has already finished this start. This heartbeat is an older one that was delayed on its way.
         if before.is_some_and(|beat| beat.starting.is_none() && beat.incarnation == incarnation) {
             return;
@@ -269,7 +271,9 @@ mod tests {
     #[test]
     fn a_server_that_starts_for_too_long_counts_as_silent() {
         use std::time::Duration;
-        let (mut beats, server, mut limits) = (Beats::default(), ServerId(1), Limits::tiny());
+        let mut beats = Beats::default();
+        let server = ServerId(1);
+        let mut limits = Limits::tiny();
         let long_ago = Beat { incarnation: 1, starting: Some(Mono(0)), ..Beat::default() };
         beats.last.insert(server, long_ago);
         limits.server_dead = Duration::MAX / 60;

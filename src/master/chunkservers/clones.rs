@@ -79,7 +79,8 @@ pub(crate) async fn refusal(
     row: &pb::ServerRow,
     request: &pb::RegisterRequest,
 ) -> Result<Option<String>, Refusal> {
-    let (server, own) = (ServerId(row.id), request.incarnation);
+    let server = ServerId(row.id);
+    let own = request.incarnation;
     let stays = row.address == request.address;
     if stays && shared.leader_state().holders.holder(server) == Some(own) {
         return Ok(None);

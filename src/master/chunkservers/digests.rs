@@ -44,7 +44,8 @@ pub(super) fn vet(ranges: &[pb::ChunkIds]) -> Result<(), Refusal> {
 pub(crate) async fn answer(shared: &Shared, request: pb::DigestsRequest) -> Answer {
     must_lead(shared)?;
     vet(&request.ranges)?;
-    let (view, term) = (shared.raft.view(), shared.raft.term().get());
+    let view = shared.raft.view();
+    let term = shared.raft.term().get();
     let totals = chunk_totals(&view).map_err(shared.stops())?;
     let is_given = request.level < DIGEST_LEVELS && !fault!("master: no digests");
     let Some(totals) = totals.filter(|_| guard!(REPORTS_LIST_ALL_REPLICAS, is_given)) else {
@@ -53,7 +54,8 @@ pub(crate) async fn answer(shared: &Shared, request: pb::DigestsRequest) -> Answ
             ..Default::default()
         }));
     };
-    let (bits, bad) = (totals.bits(request.level), shared.leader_state().bad.chunks());
+    let bits = totals.bits(request.level);
+    let bad = shared.leader_state().bad.chunks();
     let reply = shared.aside(move || read(&view, &request, bits, &bad)).await?;
     Ok(Outgoing::new::<calls::Digests>(&pb::DigestsReply { term, ..reply }))
 }
@@ -64,7 +66,9 @@ fn read(
     bits: u32,
     bad: &[u64],
 ) -> Result<pb::DigestsReply, TableError> {
-    let (server, mut sums, mut end) = (ServerId(request.server), BTreeMap::new(), u64::MAX);
+    let server = ServerId(request.server);
+    let mut sums = BTreeMap::new();
+    let mut end = u64::MAX;
     let key = |range| (u64::from(request.level), server, range);
     let within = |ids: &pb::ChunkIds| {
         view.range::<Digests>(&key(ids.from >> bits), Some(&key(ids.end.div_ceil(1 << bits))))

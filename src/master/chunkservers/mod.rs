@@ -361,7 +361,8 @@ pub(crate) fn heartbeat(
         leader.beats.note_keys(server, request.roster_version, request.ticket_epoch);
         let beat =
             leader.beats.take_beat(server, request.incarnation, request.disks, &shared.limits);
-        (beat.copies, beat.surplus_bytes) = (request.copies, request.surplus_bytes);
+        beat.copies = request.copies;
+        beat.surplus_bytes = request.surplus_bytes;
         beat.host = pb::clip(&request.host, 64);
         leader.tiering.take_surplus(server, &request.surplus);
         reply.has_tiers = leader.tiering.is_on;

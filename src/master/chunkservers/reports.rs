@@ -85,7 +85,8 @@ impl Reports {
     /// Adds one page of a report; the same page may arrive twice. Pages are ignored if the first page of their report
     /// has not arrived. With the last page the report is complete and can be compared.
     fn add_page(&mut self, page: &pb::ReportRequest, chunks: impl IntoIterator<Item = u64>) {
-        let (server, report) = (ServerId(page.server), (page.incarnation, page.report));
+        let server = ServerId(page.server);
+        let report = (page.incarnation, page.report);
         if page.last {
             self.turns.remove(&server);
         }
@@ -114,10 +115,13 @@ impl Reports {
             guard!(REPORT_RESTARTS_COMPARISON, old.incarnation == incarnation)
         };
         if let Some(old) = self.complete.get_mut(&server).filter(goes_on) {
-            (old.listed, old.is_repeated) = (listed, true);
+            old.listed = listed;
+            old.is_repeated = true;
             return;
         }
-        let (next, is_repeated, asking) = (ChunkId(0), false, false);
+        let next = ChunkId(0);
+        let is_repeated = false;
+        let asking = false;
         self.complete.insert(server, Comparison { incarnation, listed, next, is_repeated, asking });
     }
 
@@ -139,7 +143,8 @@ impl Reports {
         let is_same =
             |now: &&mut Comparison| (now.incarnation, now.next) == (from.incarnation, from.next);
         let Some(now) = self.complete.get_mut(&server).filter(is_same) else { return };
-        (now.next, now.asking) = (next.unwrap_or_default(), false);
+        now.next = next.unwrap_or_default();
+        now.asking = false;
         if next.is_none() {
             self.compared.insert(server, from.incarnation);
             if !std::mem::take(&mut now.is_repeated) {
@@ -185,7 +190,9 @@ struct Part {
 impl Comparison {
     /// Compares at most `most` of the server's chunks.
     fn part(&self, view: &View, server: ServerId, most: usize) -> Result<Part, TableError> {
-        let (mut part, mut unnamed, next) = (Part::default(), 0, self.next.get());
+        let mut part = Part::default();
+        let mut unnamed = 0;
+        let next = self.next.get();
         let rows = self.listed.ranges.iter().filter(|ids| next < ids.end).flat_map(|ids| {
             let [from, end] = [ids.from.max(next), ids.end].map(|id| (server, ChunkId(id)));
             view.range::<ServerChunks>(&from, Some(&end))
@@ -213,7 +220,8 @@ async fn compare(
     report: Comparison,
     most: usize,
 ) -> Result<usize, Refusal> {
-    let (view, same) = (shared.raft.view(), report.clone());
+    let view = shared.raft.view();
+    let same = report.clone();
     let Part { rows, next, lacking } = shared.aside(move || same.part(&view, server, most)).await?;
     if lacking.is_empty() {
         shared.leader_state().reports.advance(server, &report, next);
@@ -302,7 +310,8 @@ pub(crate) async fn report(
 ) -> Result<Outgoing, Refusal> {
     must_lead(shared)?;
     digests::vet(&request.ranges)?;
-    let (server, term) = (ServerId(request.server), shared.raft.term());
+    let server = ServerId(request.server);
+    let term = shared.raft.term();
     if ![0, term.get()].contains(&request.term) {
         // The digests of an earlier leader may lack replicas that the server has lost.
         return Ok(Outgoing::new::<calls::Report>(&pb::ReportReply { errno: Errno::ESTALE.get() }));
@@ -314,12 +323,15 @@ pub(crate) async fn report(
         mark!("report waits for its turn");
         return Err(Refusal::new(RefusalCode::Busy, "other chunkservers are reporting"));
     }
-    let (view, bad) = (shared.raft.view(), shared.leader_state().bad.chunks());
+    let view = shared.raft.view();
+    let bad = shared.leader_state().bad.chunks();
     let sift = move || Ok((take_good(&view, &mut request.replicas, server.get(), &bad)?, request));
     let (mut named, request) = shared.aside(sift).await?;
     adoption::take_over(shared, &request).await?;
-    let (view, fatal) = (shared.raft.view(), shared.stops());
-    let (mut unknown, mut outside) = (Vec::new(), Vec::new());
+    let view = shared.raft.view();
+    let fatal = shared.stops();
+    let mut unknown = Vec::new();
+    let mut outside = Vec::new();
     for state in &request.replicas {
         let Some(id) = &state.replica else { continue };
         let Some(chunk) = view.get::<Chunks>(&ChunkId(id.chunk)).map_err(fatal)? else {

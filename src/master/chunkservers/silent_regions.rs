@@ -14,7 +14,8 @@ pub(crate) struct SilentRegions(BTreeMap<String, Mono>);
 /// The regions whose servers the leader does not declare dead: those that are silent as a whole, or were a short while
 /// ago, because their servers do not all return in the same moment.
 pub(super) fn spared(shared: &Shared, rows: &[pb::ServerRow]) -> BTreeSet<String> {
-    let (now, mut leader) = (seam::now(), shared.leader_state());
+    let now = seam::now();
+    let mut leader = shared.leader_state();
     let mut silences: BTreeMap<&str, Vec<bool>> = BTreeMap::new();
     for row in rows
         .iter()

@@ -49,7 +49,8 @@ pub(super) fn count(
         if is_restoring(shared) { 0 } else { mooseng_namespace::first_id(shared.raft.epoch()) };
     let mut bytes = 0_u64;
     for (id, length) in outside.iter().filter(|(id, _)| id.r#gen >= first) {
-        let (chunk, generation) = (ChunkId(id.chunk), Generation(id.r#gen));
+        let chunk = ChunkId(id.chunk);
+        let generation = Generation(id.r#gen);
         let is_named = view.contains::<PendingReplicas>(&(chunk, generation))?
             || view.contains::<Doomed>(&(ServerId(page.server), chunk, generation))?;
         bytes = bytes.saturating_add(if is_named { 0 } else { *length });

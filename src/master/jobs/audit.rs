@@ -116,8 +116,8 @@ pub(crate) struct Auditor {
 impl Auditor {
     pub(crate) fn new(shared: &Shared, view: &View, servers: Servers) -> Result<Auditor, Refusal> {
         let policies = Policies::read(shared, view).map_err(shared.stops())?;
-        let (found, leader) =
-            (Findings { lag: Lag::new(&policies), below_policy: 0 }, shared.leader_state());
+        let found = Findings { lag: Lag::new(&policies), below_policy: 0 };
+        let leader = shared.leader_state();
         Ok(Auditor {
             policies,
             servers,
@@ -148,13 +148,16 @@ impl Auditor {
 
 /// Runs for as long as the master does.
 pub(crate) async fn run(shared: &Arc<Shared>) {
-    let (mut rests_until, mut assumed) = (seam::now(), None);
+    let mut rests_until = seam::now();
+    let mut assumed = None;
     loop {
         tokio::time::sleep(AUDIT_PAUSE).await;
         let began = seam::now();
         if !shared.raft.is_leader_ready() {
             let mut leader = shared.leader_state();
-            (leader.due, leader.audited, rests_until) = (Due::default(), None, began);
+            leader.due = Due::default();
+            leader.audited = None;
+            rests_until = began;
         } else if (began >= rests_until || shared.leader_state().due.is_few())
             && let Ok(found) = audit(shared, &mut assumed).await
         {
@@ -169,8 +172,8 @@ type Assumed = (BTreeMap<u32, Policy>, Vec<(pb::ServerState, Vec<String>)>);
 
 /// After an error this master ends.
 async fn audit(shared: &Arc<Shared>, assumed: &mut Option<Assumed>) -> Result<Findings, Refusal> {
-    let (view, servers) =
-        (shared.raft.view(), chunkservers::views(shared).map_err(shared.stops())?);
+    let view = shared.raft.view();
+    let servers = chunkservers::views(shared).map_err(shared.stops())?;
     let states = servers.values().map(|server| (server.state, server.labels.clone())).collect();
     let mut auditor = Auditor::new(shared, &view, servers)?;
     let is_same =

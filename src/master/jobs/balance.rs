@@ -80,7 +80,8 @@ impl Balance {
     }
 
     fn has_given(&mut self, server: ServerId, bytes: u64, delay: Duration) {
-        let (given, now) = (self.given.entry(server).or_default(), seam::now());
+        let given = self.given.entry(server).or_default();
+        let now = seam::now();
         match given.back_mut().filter(|(at, _)| now.since(*at) < delay / 64) {
             Some((_, sum)) => *sum += bytes,
             None => given.push_back((now, bytes)),
@@ -114,8 +115,8 @@ pub(crate) fn step(shared: &Arc<Shared>) -> Result<(), TableError> {
 
 /// How full the servers of each group will be when the replicas that have moved are freed.
 fn groups(shared: &Shared, servers: &Servers) -> BTreeMap<(String, Vec<String>), Fills> {
-    let (delay, leader) =
-        (Duration::from_millis(upkeep(shared).keep_ms()), &mut *shared.leader_state());
+    let delay = Duration::from_millis(upkeep(shared).keep_ms());
+    let leader = &mut *shared.leader_state();
     leader
         .balance
         .given
@@ -145,7 +146,8 @@ pub(crate) fn is_calm(shared: &Shared, servers: &Servers) -> bool {
 
 impl Region {
     fn forget_old_moves(&mut self, shared: &Shared) {
-        let (leader, now) = (shared.leader_state(), seam::now());
+        let leader = shared.leader_state();
+        let now = seam::now();
         self.takers.retain(|_, took| now.since(*took) < shared.limits.server_dead);
         self.recent.retain_mut(|one| {
             one.seen = if leader.claims.has(one.chunk) { now } else { one.seen };
@@ -156,13 +158,16 @@ impl Region {
     /// By how many bytes each server is above its share, and by how many each is below. Recent moves count as if no
     /// heartbeat showed them, so that no server gives or takes too much.
     fn distances(&self, fills: &Fills) -> [Vec<(ServerId, u64)>; 2] {
-        let (mean, now) = (Fill::sum(fills.values().copied()), seam::now());
+        let mean = Fill::sum(fills.values().copied());
+        let now = seam::now();
         let moved = |end: fn(&Move) -> ServerId, id| -> u64 {
             self.recent.iter().filter(|one| end(one) == id).map(|one| one.bytes).sum()
         };
-        let (mut above, mut below) = (Vec::new(), Vec::new());
+        let mut above = Vec::new();
+        let mut below = Vec::new();
         for (&id, fill) in fills {
-            let (share, rests) = (fill.share_of(mean), |giver: &Giver| now < giver.rests_until);
+            let share = fill.share_of(mean);
+            let rests = |giver: &Giver| now < giver.rests_until;
             if !self.takers.contains_key(&id) && !self.givers.get(&id).is_some_and(rests) {
                 above.push((id, fill.used.saturating_sub(share + moved(|one| one.from, id))));
             }
@@ -182,8 +187,8 @@ impl Region {
         fills: &Fills,
         is_uneven: bool,
     ) -> Result<(), TableError> {
-        let (policies, limit) =
-            (Policies::read(shared, &shared.raft.view())?, super::pace::limit(shared));
+        let policies = Policies::read(shared, &shared.raft.view())?;
+        let limit = super::pace::limit(shared);
         let [mut above, mut below] = self.distances(fills);
         self.waiting_bytes = above.iter().filter(|_| is_uneven).map(|(_, bytes)| bytes).sum();
         if !is_uneven || !is_calm(shared, servers) {
@@ -217,7 +222,8 @@ impl Region {
         shared: &Shared,
         id: ServerId,
     ) -> Result<Option<pb::Chunk>, TableError> {
-        let (view, giver) = (shared.raft.view(), self.givers.entry(id).or_default());
+        let view = shared.raft.view();
+        let giver = self.givers.entry(id).or_default();
         let end = (ServerId(id.get() + 1), ChunkId(0));
         let row = view.range::<ServerChunks>(&(id, giver.next), Some(&end)).next().transpose()?;
         let Some(((_, chunk), _)) = row else {
@@ -239,7 +245,8 @@ impl Region {
         (from, surplus): (ServerId, u64),
         takers: &[(ServerId, u64)],
     ) -> Result<Offer, TableError> {
-        let (id, bad) = (ChunkId(chunk.id), bad_replicas::known_bad(shared, chunk));
+        let id = ChunkId(chunk.id);
+        let bad = bad_replicas::known_bad(shared, chunk);
         let holes = shared.raft.view().get::<Holes>(&id)?.unwrap_or_default().holes;
         let freed: u64 = holes.iter().map(|hole| hole.end - hole.from).sum();
         let data = u64::from(chunk.layout.unwrap_or_default().data.max(1));
@@ -255,7 +262,8 @@ impl Region {
         let Some(moved) = chunk.stored().find(|it| may_move && it.server == from.get()) else {
             return Ok(Offer::Unfit);
         };
-        let (regions, mut offer) = (policies.of(chunk, servers), Offer::Unfit);
+        let regions = policies.of(chunk, servers);
+        let mut offer = Offer::Unfit;
         for &(to, _) in takers.iter().filter(|(_, lack)| bytes < lack.saturating_mul(2)) {
             let Some(step) = regions.shift((chunk, &bad), (moved, bytes), to) else { continue };
             if repair::start_move(shared, servers, chunk, step) {

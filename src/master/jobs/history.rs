@@ -73,14 +73,15 @@ pub(super) async fn step(shared: &Shared) -> Result<(), Refusal> {
 
 /// The next command that the trash needs.
 fn for_trash(shared: &Shared) -> Result<Option<Kind>, Refusal> {
-    let (view, broken) = (shared.raft.view(), shared.stops());
+    let view = shared.raft.view();
+    let broken = shared.stops();
     let Some((oldest_ns, _)) =
         view.range::<Removals>(&0, None).next().transpose().map_err(broken)?
     else {
         return Ok(None);
     };
-    let (expiry, time) =
-        (view.get::<Expiry>(&0).map_err(broken)?.unwrap_or_default(), shared.limits.trash_time);
+    let expiry = view.get::<Expiry>(&0).map_err(broken)?.unwrap_or_default();
+    let time = shared.limits.trash_time;
     if time.is_zero() || oldest_ns <= expiry.due_ns {
         return Ok(Some(Kind::Expire(if time.is_zero() { u64::MAX } else { 0 })));
     }
@@ -94,8 +95,10 @@ fn for_trash(shared: &Shared) -> Result<Option<Kind>, Refusal> {
 
 /// The commands that take and delete automatic snapshots, each with its volume.
 fn automatic(shared: &Shared, has_room: bool) -> Result<Vec<(u64, Kind)>, TableError> {
-    let (view, now_ns) = (&shared.raft.view(), shared.raft.clock_ns());
-    let (mut taken, mut commands) = (BTreeMap::<u64, Vec<SnapshotRow>>::new(), Vec::new());
+    let view = &shared.raft.view();
+    let now_ns = shared.raft.clock_ns();
+    let mut taken = BTreeMap::<u64, Vec<SnapshotRow>>::new();
+    let mut commands = Vec::new();
     for row in view.range::<Snapshots>(&(0, 0), None) {
         let (_, one) = row?;
         if one.period() == Period::Automatic {

@@ -42,7 +42,8 @@ pub(crate) async fn run(shared: &Shared) {
 }
 
 async fn step(shared: &Shared, watching: &mut Watching) -> Result<(), TableError> {
-    let (raft, mut others) = (&shared.raft, shared.raft.members());
+    let raft = &shared.raft;
+    let mut others = shared.raft.members();
     others.retain(|member| member.node != raft.node());
     let answers = survey(&shared.pool, &others, shared.limits.connect_deadline).await;
     shared.steady.note(answers.keys());
@@ -92,7 +93,8 @@ impl Watching {
             let Some(done) = shared.raft.hand_over(node).await else { continue };
             tracing::info!(%node, done, "a region that comes earlier in the order is asked to lead");
             let pause = shared.limits.server_dead / 4 * (1 << self.failures.min(DOUBLINGS_MAX));
-            (self.next_attempt, self.failures) = (seam::now() + pause, self.failures + 1);
+            self.next_attempt = seam::now() + pause;
+            self.failures = self.failures + 1;
             return;
         }
     }
@@ -103,7 +105,8 @@ impl Watching {
         shared: &Shared,
         regions: &[String],
     ) -> Result<Vec<String>, TableError> {
-        let (term, now) = (shared.raft.term(), seam::now());
+        let term = shared.raft.term();
+        let now = seam::now();
         if self.term != term {
             *self = Watching { term, ..Watching::default() };
         }

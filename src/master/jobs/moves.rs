@@ -52,7 +52,8 @@ impl MoverLink {
 
     /// The term in which this master leads a group that knows moves.
     pub fn term(&self) -> Option<Term> {
-        let (raft, begun) = (&self.shared.raft, self.shared.leader_state().term);
+        let raft = &self.shared.raft;
+        let begun = self.shared.leader_state().term;
         let leads = raft.is_leader_ready() && raft.term() == begun;
         (leads && raft.has(Feature::Moves)).then_some(begun)
     }
@@ -88,7 +89,8 @@ impl MoverLink {
 
     /// Why no bytes should move into chunks of this layout now.
     pub fn obstacle(&self, layout: Layout) -> Result<Option<&'static str>, TableError> {
-        let (shared, settings) = (&self.shared, upkeep(&self.shared));
+        let shared = &self.shared;
+        let settings = upkeep(&self.shared);
         let servers = chunkservers::views(shared)?;
         let chunks = if settings.keep_ms() > 0 { ROOM_CHUNKS_DELAYED } else { ROOM_CHUNKS };
         let room = chunks * shared.limits.chunk_bytes as u64;
@@ -138,15 +140,14 @@ impl MoverLink {
         avoid: &[u64],
         busy: &[ServerId],
     ) -> Result<Option<ServerId>, TableError> {
-        let (servers, own) = (chunkservers::views(&self.shared)?, || {
-            chunk.replicas.iter().map(|it| ServerId(it.server))
-        });
+        let servers = chunkservers::views(&self.shared)?;
+        let own = || chunk.replicas.iter().map(|it| ServerId(it.server));
         let region = |id| servers.get(&id).map(|view| pb::region_of(&view.labels));
         let copies = |id| self.shared.leader_state().beats.get(id).is_some_and(|beat| beat.copies);
         let able = servers.iter().filter(|(id, view)| view.alive && view.counts() && copies(**id));
         Ok(able.map(|(id, _)| *id).min_by_key(|id| {
-            let (is_far, jobs) =
-                (own().next().and_then(region) != region(*id), busy.iter().filter(|it| *it == id));
+            let is_far = own().next().and_then(region) != region(*id);
+            let jobs = busy.iter().filter(|it| *it == id);
             (is_far, avoid.contains(&id.get()), jobs.count(), own().all(|it| it != *id))
         }))
     }
@@ -172,7 +173,8 @@ impl MoverLink {
     }
 
     fn add_sources(&self, worker: ServerId, request: &mut pb::CopyRequest) -> Result<(), Refusal> {
-        let (shared, view) = (&self.shared, self.view());
+        let shared = &self.shared;
+        let view = self.view();
         for id in BTreeSet::from_iter(request.runs.iter().map(|run| ChunkId(run.chunk))) {
             let is_kept = |it: &pb::ChunkInfo| {
                 it.chunk.iter().all(|it| it.state() != pb::ChunkState::Deleting)
@@ -194,10 +196,11 @@ impl MoverLink {
 
     /// Whether the chunk is sealed, and has all its shards and copies where they survive what they should.
     pub fn is_safe(&self, id: ChunkId) -> Result<bool, TableError> {
-        let (view, servers) = (self.view(), chunkservers::views(&self.shared)?);
+        let view = self.view();
+        let servers = chunkservers::views(&self.shared)?;
         let Some(chunk) = view.get::<Chunks>(&id)? else { return Ok(false) };
-        let (policies, bad) =
-            (Policies::read(&self.shared, &view)?, bad_replicas::known_bad(&self.shared, &chunk));
+        let policies = Policies::read(&self.shared, &view)?;
+        let bad = bad_replicas::known_bad(&self.shared, &chunk);
         let regions = policies.of(&chunk, &servers);
         Ok(chunk.state() == pb::ChunkState::Sealed
             && mooseng_placement::health(&chunk, &servers, &bad).missing == 0

@@ -122,8 +122,8 @@ pub(crate) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
             continue;
         };
         let bad = known_bad(shared, &chunk);
-        let (mut health, regions) =
-            (mooseng_placement::health(&chunk, &views, &bad), policies.of(&chunk, &views));
+        let mut health = mooseng_placement::health(&chunk, &views, &bad);
+        let regions = policies.of(&chunk, &views);
         if regions.policy.survive_region && regions.is_misplaced(&chunk) {
             // One more loss, that of a region, would be too many.
             health.spare = health.spare.min(0);
@@ -158,8 +158,10 @@ fn next_step(
     chunk: &pb::Chunk,
     bad: &BTreeSet<ReplicaKey>,
 ) -> Repair {
-    let (seed, leader) = (seam::rng::random_u64(), &mut *shared.leader_state());
-    let (lost, leaving) = (leader.bad.lost(chunk.id), leader.leaving.of(chunk));
+    let seed = seam::rng::random_u64();
+    let leader = &mut *shared.leader_state();
+    let lost = leader.bad.lost(chunk.id);
+    let leaving = leader.leaving.of(chunk);
     let is_ailing = |it: &&pb::Replica| bad.contains(&it.key()) && !lost.contains(&it.key());
     let is_last_resort = || mooseng_placement::health(chunk, regions.servers, bad).spare < 0;
     let step =
@@ -217,7 +219,8 @@ pub(super) async fn take_step(
         }
         Repair::Rebuild { .. } | Repair::Copy { .. } => {
             let Some(work) = Rebuild::of(views, chunk, step) else { return Ok(()) };
-            let (mut limit, bytes) = (0, shard_len(&work.chunk));
+            let mut limit = 0;
+            let bytes = shard_len(&work.chunk);
             if !work.is_copy {
                 limit = upkeep(shared).repair_bytes_per_second;
                 shared.leader_state().repair.rebuilt_at = Some(clock());
@@ -283,7 +286,8 @@ fn chunks_to_check(
             continue;
         }
         let next = leader.repair.leaving.entry(*server).or_default();
-        let (from, end) = ((*server, next.take()), (ServerId(server.get() + 1), ChunkId(0)));
+        let from = (*server, next.take());
+        let end = (ServerId(server.get() + 1), ChunkId(0));
         for row in view.range::<ServerChunks>(&from, Some(&end)).take(shrunk!(SCAN_CHUNKS)) {
             let ((_, id), _) = row?;
             chunks.insert(id.get());
@@ -321,7 +325,8 @@ impl Rebuild {
         else {
             return None;
         };
-        let (region, is_move) = (None, false);
+        let region = None;
+        let is_move = false;
         let work = Rebuild { chunk, shard, old, target, sources, is_copy, region, is_move };
         Some(Rebuild { region: transfer::destination(views, &work), ..work })
     }
@@ -347,7 +352,9 @@ fn start_rebuild(shared: &Arc<Shared>, work: Rebuild) -> bool {
     let Some(claim) = claims::claim_to_build(shared, work.chunk.id, loads) else { return false };
     let shared = shared.clone();
     seam::spawn(async move {
-        let (id, shard, target) = (work.chunk.id, work.shard, work.target);
+        let id = work.chunk.id;
+        let shard = work.shard;
+        let target = work.target;
         match carry_out(&shared, &claim, &work).await {
             Ok(()) if work.is_copy => tracing::debug!(chunk = id, shard, %target, "shard copied"),
             Ok(()) if work.is_move => tracing::debug!(chunk = id, shard, %target, "replica moved"),
@@ -431,7 +438,9 @@ async fn drop_unneeded(
 /// The unfinished replica that is to be built: one that was begun for it, or a new one. Drops all others.
 async fn allocate(shared: &Shared, work: &Rebuild) -> Result<pb::Replica, String> {
     let text = |error: Refusal| error.to_string();
-    let (chunk, shard, server) = (&work.chunk, work.shard, work.target.get());
+    let chunk = &work.chunk;
+    let shard = work.shard;
+    let server = work.target.get();
     let mut stale = pending(shared, chunk).map_err(text)?;
     let begun = transfer::begun(shared, work, &stale);
     stale.retain(|replica| Some(*replica) != begun);
@@ -466,7 +475,8 @@ pub(super) async fn ask_to_build(
     let mut from = Vec::with_capacity(sources.len());
     for source in sources {
         let address = address_of(ServerId(source.server))?;
-        let (replica, server) = (Some(replica_id(chunk, source)), source.server);
+        let replica = Some(replica_id(chunk, source));
+        let server = source.server;
         from.push(pb::RebuildSource { replica, address, server, ..Default::default() });
     }
     authority::add_source_tickets(shared, target, &mut from).map_err(|error| error.to_string())?;
@@ -493,12 +503,15 @@ pub(super) async fn ask_to_build(
 /// Has the replica built, and then commits it.
 async fn carry_out(shared: &Shared, claim: &Claim, work: &Rebuild) -> Result<(), String> {
     let text = |error: Refusal| error.to_string();
-    let (chunk, shard, old) = (&work.chunk, work.shard, work.old);
+    let chunk = &work.chunk;
+    let shard = work.shard;
+    let old = work.old;
     let replica = allocate(shared, work).await?;
     if let Some(region) = &work.region {
         transfer::build(shared, claim, (work, region), replica).await?;
     } else {
-        let (mut built, slice) = (0, if work.is_move { shard_len(chunk) } else { 0 });
+        let mut built = 0;
+        let slice = if work.is_move { shard_len(chunk) } else { 0 };
         let reply = loop {
             let reply = ask_to_build(shared, claim, work, replica, slice).await?;
             let reply = reply.map_err(|error| error.to_string())?;

@@ -148,14 +148,17 @@ type Servers = BTreeMap<ServerId, mooseng_placement::ServerView>;
 
 /// The full servers that the least demanding of the waiting writers lacks.
 fn of_writers(shared: &Shared, servers: &Servers) -> Option<Need> {
-    let (limits, now, mut leader) = (&shared.limits, seam::now(), shared.leader_state());
+    let limits = &shared.limits;
+    let now = seam::now();
+    let mut leader = shared.leader_state();
     let alive = servers.iter().filter(|(_, view)| view.alive);
     let (usable, full): (Vec<_>, Vec<_>) =
         alive.partition(|(_, view)| mooseng_placement::has_room(view.room_bytes));
     let room = &mut leader.demand;
     room.refused
         .retain(|needed, at| *needed > usable.len() && now.since(*at) < limits.retry_pause_max * 3);
-    let (needed, doublings) = (*room.refused.first_key_value()?.0, doublings(shared, room));
+    let needed = *room.refused.first_key_value()?.0;
+    let doublings = doublings(shared, room);
     let lack = |(id, view): &(&ServerId, &mooseng_placement::ServerView)| {
         let total = leader.beats.get(**id).map_or(0, |beat| beat.total_bytes());
         let step = (total / FREE_PART).min(limits.chunk_bytes as u64).max(total / STEP_PART);
@@ -180,8 +183,11 @@ fn doublings(shared: &Shared, room: &Demand) -> u32 {
 
 /// What the servers together lack. A silent one may have all the room.
 fn of_margin(shared: &Shared, servers: &Servers) -> Option<Need> {
-    let (is_delayed, leader) = (upkeep(shared).keep_ms() > 0, shared.leader_state());
-    let (mut total, mut free_bytes, mut age) = (0_u64, 0_u64, Duration::ZERO);
+    let is_delayed = upkeep(shared).keep_ms() > 0;
+    let leader = shared.leader_state();
+    let mut total = 0_u64;
+    let mut free_bytes = 0_u64;
+    let mut age = Duration::ZERO;
     for (id, view) in servers {
         let beat = leader.beats.get(*id).filter(|_| view.alive)?;
         total = total.saturating_add(beat.total_bytes());
@@ -216,7 +222,8 @@ impl Effort {
     fn is_settled(&mut self, need: &Need, is_freeing: bool, patience: Duration) -> bool {
         let now = seam::now();
         if need.free_bytes > self.most_free {
-            (self.most_free, self.expects_rise) = (need.free_bytes, false);
+            self.most_free = need.free_bytes;
+            self.expects_rise = false;
             self.waits_until = self.waits_until.max(now + patience);
         }
         self.idle_since = (!is_freeing).then(|| self.idle_since.unwrap_or(now));
@@ -227,7 +234,9 @@ impl Effort {
 
 /// Takes a step of the work on a need. Returns the history that must go now.
 fn pursue(shared: &Shared, need: &Need) -> Result<Option<Losses>, TableError> {
-    let (view, now, patience) = (shared.raft.view(), seam::now(), shared.limits.server_suspect);
+    let view = shared.raft.view();
+    let now = seam::now();
+    let patience = shared.limits.server_suspect;
     let is_freeing = is_freeing(shared, &view, need)?;
     let search = {
         let efforts = &mut shared.leader_state().room_made.efforts;
@@ -275,7 +284,8 @@ fn is_freeing(shared: &Shared, view: &View, need: &Need) -> Result<bool, TableEr
             return Ok(true);
         }
     }
-    let (mut chunks, worth) = (Vec::new(), punch::threshold(shared));
+    let mut chunks = Vec::new();
+    let worth = punch::threshold(shared);
     chunks.extend(sample::<Deletable>(view)?.iter().map(|row| row.0));
     chunks.extend(sample::<Deleting>(view)?.iter().map(|row| row.0));
     chunks.extend(sample::<Punching>(view)?.iter().map(|row| row.0));
@@ -293,13 +303,14 @@ fn is_freeing(shared: &Shared, view: &View, need: &Need) -> Result<bool, TableEr
 
 async fn give_up(shared: &Arc<Shared>, need: &Need, losses: &Losses) -> Result<(), Refusal> {
     let broken = shared.stops();
-    let (times, bytes): (_, u64) =
-        (Vec::from_iter(losses.names.keys().copied()), losses.names.values().sum());
+    let times = Vec::from_iter(losses.names.keys().copied());
+    let bytes: u64 = losses.names.values().sum();
     tracing::debug!(names = times.len(), bytes, snapshots = losses.snapshots.len(), lacks = ?need.lacks, "history gives way");
     {
         let untold = &mut shared.leader_state().room_made.untold;
         untold.places.extend(need.lacks.iter().map(|lack| named(lack.place)));
-        (untold.names, untold.bytes) = (untold.names + times.len(), untold.bytes + bytes);
+        untold.names = untold.names + times.len();
+        untold.bytes = untold.bytes + bytes;
         untold.newest_ns = untold.newest_ns.max(times.last().copied().unwrap_or(0));
     }
     delete_snapshots(shared, |key| losses.snapshots.contains(key)).await?;
@@ -350,7 +361,8 @@ fn named(place: Place) -> String {
 /// Records an event about what has gone since the last one.
 fn tell(shared: &Shared) {
     let Untold { places, names, bytes, newest_ns, snapshots } = {
-        let (room, now) = (&mut shared.leader_state().room_made, seam::now());
+        let room = &mut shared.leader_state().room_made;
+        let now = seam::now();
         let has_news = room.untold.names > 0 || !room.untold.snapshots.is_empty();
         if !has_news || room.told_at.is_some_and(|at| now.since(at) < TOLD_EVERY) {
             return;
@@ -361,13 +373,15 @@ fn tell(shared: &Shared) {
     let mut gone = Vec::new();
     if names > 0 {
         let minute = name_at(pb::Period::Automatic, newest_ns).replace('@', "");
-        let (noun, mib) = (if names == 1 { "name" } else { "names" }, bytes.div_ceil(1 << 20));
+        let noun = if names == 1 { "name" } else { "names" };
+        let mib = bytes.div_ceil(1 << 20);
         gone.push(format!("{names} {noun} with {mib} MiB from the trash, removed up to {minute}"));
     }
     if let Some(last) = snapshots.last().map(|name| String::from_utf8_lossy(name)) {
         gone.push(format!("{} of the automatic snapshots, up to {last}", snapshots.len()));
     }
-    let (gone, places) = (gone.join(", and "), Vec::from_iter(places).join(", "));
+    let gone = gone.join(", and ");
+    let places = Vec::from_iter(places).join(", ");
     let text = format!("the leader has deleted {gone}, to make room on {places}");
     shared.monitor.happened("history_gives_way", pb::Severity::Warning, &text);
 }

@@ -79,9 +79,11 @@ pub(crate) async fn fold_chunks<S: Send + 'static>(
     mut state: S,
     visit: fn(&mut S, &Chunk),
 ) -> Result<S, Refusal> {
-    let (among, mut next) = (Arc::new(among), Some(0));
+    let among = Arc::new(among);
+    let mut next = Some(0);
     while let Some(from) = next {
-        let (view, among) = (view.clone(), among.clone());
+        let view = view.clone();
+        let among = among.clone();
         let read = move || {
             let (chunks, next) = among.page(&view, ChunkId(from))?;
             chunks.iter().for_each(|chunk| visit(&mut state, chunk));

@@ -65,7 +65,8 @@ pub(crate) async fn take(
 /// Has the mounts that may change the volume commit their changes. Returns the hosts of those that have not in time.
 pub(crate) async fn flush_mounts(shared: &Shared, volume: u64) -> Result<Vec<String>, Refusal> {
     let _alone = shared.taking.flushing.lock().await;
-    let (term, number) = (shared.raft.term(), seam::rng::random_u64() | 1);
+    let term = shared.raft.term();
+    let number = seam::rng::random_u64() | 1;
     let mut waiting = writers(shared, volume).map_err(shared.stops())?;
     waiting.iter().for_each(|(session, _)| shared.watches.ask_flush(*session, number));
     let until = seam::now() + FLUSH_DEADLINE;
@@ -90,7 +91,8 @@ pub(crate) async fn flush_mounts(shared: &Shared, volume: u64) -> Result<Vec<Str
 
 /// The sessions that may change the volume or one inside it, with their hosts.
 fn writers(shared: &Shared, volume: u64) -> Result<Vec<(SessionId, String)>, TableError> {
-    let (view, whole) = (shared.raft.view(), pb::Grant { volume, ..Default::default() });
+    let view = shared.raft.view();
+    let whole = pb::Grant { volume, ..Default::default() };
     let mut found = Vec::new();
     for row in view.range::<Sessions>(&SessionId(0), None) {
         let (id, session) = row?;
@@ -110,7 +112,8 @@ pub(super) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
     if is_restoring(shared) {
         return Ok(());
     }
-    let (view, now) = (shared.raft.view(), seam::now());
+    let view = shared.raft.view();
+    let now = seam::now();
     let schedules =
         (*shared.taking.due.lock() <= now).then(|| view.range::<Schedules>(&0, None).collect());
     let schedules: Vec<_> = schedules.unwrap_or(Ok(Vec::new())).map_err(shared.stops())?;
@@ -196,8 +199,8 @@ pub(super) fn thinned(
     if guard!(JUMP_THINS_SNAPSHOTS, shared.raft.doubts_clock()) {
         return Vec::new();
     }
-    let (mut latest_ns, horizon_ns) =
-        (0, shared.raft.clock_ns().cast_signed().saturating_add(SET_BACK_NS));
+    let mut latest_ns = 0;
+    let horizon_ns = shared.raft.clock_ns().cast_signed().saturating_add(SET_BACK_NS);
     let mut right = all.to_vec();
     right.retain(|one| {
         let is_right = (latest_ns..=horizon_ns).contains(&one.time_ns);

@@ -74,7 +74,8 @@ pub(super) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
     let is_on =
         shared.raft.view().range::<Classes>(&0, None).flatten().any(|it| it.1.tiers.is_some());
     {
-        let (tiering, now) = (&mut shared.leader_state().tiering, seam::now());
+        let tiering = &mut shared.leader_state().tiering;
+        let now = seam::now();
         tiering.is_on = is_on;
         let waits = if tiering.found.queue.is_empty() { Duration::ZERO } else { PAUSE_MORE };
         if !is_on {
@@ -87,17 +88,18 @@ pub(super) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
             return Ok(());
         }
     }
-    let (servers, limit) =
-        (chunkservers::views(shared).map_err(shared.stops())?, pace::limit(shared));
+    let servers = chunkservers::views(shared).map_err(shared.stops())?;
+    let limit = pace::limit(shared);
     if !balance::is_calm(shared, &servers) {
         return Ok(());
     }
     let policies = Policies::read(shared, &shared.raft.view()).map_err(shared.stops())?;
-    let (mut busy, is_open) = (Vec::new(), || shared.leader_state().pace.is_open(limit));
+    let mut busy = Vec::new();
+    let is_open = || shared.leader_state().pace.is_open(limit);
     // The two kinds of moves take turns under the limit.
     for nth in (seam::rng::random_range(0, 2)..).take(IN_ROUND).take_while(|_| is_open()) {
-        let (next, is_surplus) =
-            (next(&mut shared.leader_state().tiering, nth % 2 == 0), nth % 2 == 0);
+        let next = next(&mut shared.leader_state().tiering, nth % 2 == 0);
+        let is_surplus = nth % 2 == 0;
         let Some(replica) = next else { continue };
         if !start(shared, (&policies, &servers), replica, is_surplus).await? && !is_surplus {
             busy.push(replica);
@@ -129,7 +131,8 @@ async fn start(
         .get::<Chunks>(&ChunkId(chunk))
         .map_err(shared.stops())?
         .unwrap_or_default();
-    let (bad, bytes) = (bad_replicas::known_bad(shared, &chunk), replicas::shard_len(&chunk));
+    let bad = bad_replicas::known_bad(shared, &chunk);
+    let bytes = replicas::shard_len(&chunk);
     let may_move = chunk.state() != pb::ChunkState::Deleting
         && mooseng_placement::health(&chunk, servers, &bad).missing == 0;
     let Some(moved) = chunk.stored().find(|it| may_move && it.key() == key) else {
@@ -160,8 +163,11 @@ async fn start(
 }
 
 async fn search_once(shared: Arc<Shared>) {
-    let (began, term) = (seam::now(), shared.leader_state().term);
-    let (mut found, mut from, mut unanswered) = (Found::default(), Some(0), Duration::ZERO);
+    let began = seam::now();
+    let term = shared.leader_state().term;
+    let mut found = Found::default();
+    let mut from = Some(0);
+    let mut unanswered = Duration::ZERO;
     while let Some(first) =
         from.filter(|_| shared.raft.is_leader() && shared.leader_state().term == term)
     {
@@ -174,7 +180,8 @@ async fn search_once(shared: Arc<Shared>) {
     let leader = &mut *shared.leader_state();
     if leader.term == term {
         let pause = seam::now().since(began).saturating_sub(unanswered) * PAUSE_FACTOR;
-        (leader.tiering.found, leader.tiering.due) = (found, seam::now() + pause.max(PAUSE_MIN));
+        leader.tiering.found = found;
+        leader.tiering.due = seam::now() + pause.max(PAUSE_MIN);
     }
 }
 
@@ -184,14 +191,14 @@ async fn search_page(
     from: u64,
     (found, waited): (&mut Found, &mut Duration),
 ) -> Result<Option<u64>, Refusal> {
-    let (view, broken) = (shared.raft.view(), shared.stops());
-    let (policies, servers) = (
-        Policies::read(shared, &view).map_err(broken)?,
-        chunkservers::views(shared).map_err(broken)?,
-    );
+    let view = shared.raft.view();
+    let broken = shared.stops();
+    let policies = Policies::read(shared, &view).map_err(broken)?;
+    let servers = chunkservers::views(shared).map_err(broken)?;
     let (chunks, next) = shared.aside(move || Among::All.page(&view, ChunkId(from))).await?;
     let backlog = shared.leader_state().backlog;
-    let (mut wrong, mut unknown) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+    let mut wrong = Vec::new();
+    let mut unknown = BTreeMap::<_, Vec<_>>::new();
     for chunk in
         chunks.iter().filter(|it| it.state() != pb::ChunkState::Deleting && it.committed_len > 0)
     {
@@ -228,7 +235,8 @@ async fn search_page(
     wrong.extend(futures_util::future::join_all(asked).await.concat());
     *waited += seam::now().since(began);
     for (chunk, replica) in wrong {
-        let (bytes, bad) = (replicas::shard_len(chunk), bad_replicas::known_bad(shared, chunk));
+        let bytes = replicas::shard_len(chunk);
+        let bad = bad_replicas::known_bad(shared, chunk);
         found.bytes += bytes;
         if policies.of(chunk, &servers).relocate((chunk, &bad), replica, 0).is_none() {
             found.stuck_bytes += bytes;

@@ -89,7 +89,8 @@ pub(crate) fn begun(
     work: &Rebuild,
     pending: &[pb::Replica],
 ) -> Option<pb::Replica> {
-    let (to, servers) = (work.region.as_ref()?, chunkservers::views(shared).ok()?);
+    let to = work.region.as_ref()?;
+    let servers = chunkservers::views(shared).ok()?;
     pending.iter().copied().find(|begun| {
         let id = ServerId(begun.server);
         let is_free =
@@ -106,7 +107,9 @@ pub(super) async fn build(
     (work, to): (&Rebuild, &str),
     replica: pb::Replica,
 ) -> Result<(), String> {
-    let (length, mut built, mut failures) = (replicas::shard_len(&work.chunk), 0, 0);
+    let length = replicas::shard_len(&work.chunk);
+    let mut built = 0;
+    let mut failures = 0;
     let has_twin = work.sources.iter().any(|source| source.shard == work.shard);
     let times = if has_twin { 1 } else { work.chunk.layout.unwrap_or_default().data.into() };
     while failures < FAILURES_MAX {
@@ -133,7 +136,8 @@ pub(super) async fn build(
         };
         let went_on = reply.built > built;
         shared.leader_state().links.to(to).adapt(slice, went_on.then(|| seam::now().since(began)));
-        (built, failures) = (reply.built.min(length), if went_on { 0 } else { failures + 1 });
+        built = reply.built.min(length);
+        failures = if went_on { 0 } else { failures + 1 };
     }
     Err(format!("the sources do not deliver; {built} of {length} bytes are built"))
 }

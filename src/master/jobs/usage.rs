@@ -24,7 +24,8 @@ pub(crate) async fn commit(shared: &Shared, kind: Kind) -> Result<pb::Outcome, R
 }
 
 pub(super) async fn step(shared: &Shared) -> Result<(), Refusal> {
-    let (began, broken) = (seam::now(), shared.stops());
+    let began = seam::now();
+    let broken = shared.stops();
     let may_work = || {
         seam::now() < began + PURGE_TIME / 2
             && shared.raft.has(Feature::Quotas)

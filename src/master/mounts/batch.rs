@@ -29,7 +29,8 @@ pub(crate) async fn submit(shared: &Arc<Shared>, mut batch: pb::Batch) -> Answer
     refuse_unknown(shared, &mut batch);
     refuse_changes(shared, &mut batch);
     logged::refuse_surplus(shared, &mut batch);
-    let (session, settles) = (SessionId(batch.session), std::mem::take(&mut batch.settles));
+    let session = SessionId(batch.session);
+    let settles = std::mem::take(&mut batch.settles);
     let sealing: Vec<ChunkId> = batch.ops.iter().filter_map(sealed_by).collect();
     seals::expect_seals(shared, &sealing);
     let (wanted, locks) = (directory_readers::wanted(&batch.ops), lock_waits::wanted(&batch.ops));
@@ -41,7 +42,8 @@ pub(crate) async fn submit(shared: &Arc<Shared>, mut batch: pb::Batch) -> Answer
         return Err(Refusal::new(RefusalCode::Internal, "the outcome of a batch is not a batch"));
     };
     if reply.index == 0 {
-        (reply.term, reply.index) = (term.get(), index.get());
+        reply.term = term.get();
+        reply.index = index.get();
     }
     if reply.errno == 0 {
         sessions::renew(shared, session);

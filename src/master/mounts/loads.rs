@@ -47,14 +47,16 @@ impl Loads {
                 add(self.waits[0].entry(key).or_default(), &wait);
             }
         }
-        (report.version, report.dir) = (clip(&report.version, 32), clip(&report.dir, 255));
+        report.version = clip(&report.version, 32);
+        report.dir = clip(&report.dir, 255);
         let load = report.load.unwrap_or_default();
         let first = || Reported { report: report.clone(), base: (load, now), ..Default::default() };
         let mount = self.mounts.entry(session).or_insert_with(first);
         self.total.add(&load.since(&mount.report.load.unwrap_or_default()));
         let time = now.since(mount.base.1);
         if time >= RATE_OVER {
-            (mount.rate, mount.base) = (load.since(&mount.base.0).per_second(time), (load, now));
+            mount.rate = load.since(&mount.base.0).per_second(time);
+            mount.base = (load, now);
         }
         mount.report = report;
     }

@@ -22,7 +22,8 @@ pub(crate) struct Logged {
 pub(super) fn refuse_surplus(shared: &Shared, batch: &mut pb::Batch) {
     for op in &mut batch.ops {
         let Some(Op::Commit(commit @ pb::CommitOp { logged: true, .. })) = &op.op else { continue };
-        let (logged, now) = (&mut shared.leader_state().logged, seam::now());
+        let logged = &mut shared.leader_state().logged;
+        let now = seam::now();
         if now.since(logged.since) >= PERIOD {
             *logged = Logged { since: now, bytes: 0 };
         }

@@ -73,8 +73,8 @@ pub(crate) async fn open_chunk(
     let pb::Layout { data, parity } = layout;
     let class = shared.raft.view().get::<Classes>(&request.class.into());
     let class = class.map_err(shared.stops())?.unwrap_or_default();
-    let (policy, wish) =
-        (class.policy.clone().unwrap_or_default(), Wish::of(&class, Some(layout), Duration::ZERO));
+    let policy = class.policy.clone().unwrap_or_default();
+    let wish = Wish::of(&class, Some(layout), Duration::ZERO);
     let (chosen, servers) = match choose(shared, &request, &policy, wish)? {
         Ok(chosen) => chosen,
         Err(no_room) => {
@@ -127,7 +127,8 @@ pub(crate) async fn open_chunk(
 
 /// Adds what a writer needs to create a replica on this server.
 fn describe(shared: &Shared, server: &mut pb::ServerAddr, wish: Wish<'_>) {
-    let (leader, id) = (shared.leader_state(), ServerId(server.server));
+    let leader = shared.leader_state();
+    let id = ServerId(server.server);
     server.alive = leader.beats.alive(id, &shared.limits);
     server.incarnation = leader.beats.get(id).map_or(0, |beat| beat.incarnation());
     server.wish = wish.to_pb();
@@ -170,7 +171,8 @@ fn choose(
         .or_else(|_| regions.choose(layout, &request.region, &[], seed));
     let is_misplaced =
         chosen.as_ref().is_ok_and(|chosen| regions.misplaced(chosen, layout.data).is_some());
-    let (term, mut leader) = (shared.raft.term(), shared.leader_state());
+    let term = shared.raft.term();
+    let mut leader = shared.leader_state();
     let is_new = leader.term != term || leader.beats.age() < shared.limits.server_suspect;
     if is_misplaced
         && is_new
@@ -230,7 +232,8 @@ fn prefer_idle(
 /// Logs at most one line per [`WARN_AGAIN`], because waiting writers repeat their requests.
 fn warn(what: &str) {
     static WARNED: AtomicU64 = AtomicU64::new(0);
-    let (now, last) = (seam::now(), Mono(WARNED.load(Ordering::Relaxed)));
+    let now = seam::now();
+    let last = Mono(WARNED.load(Ordering::Relaxed));
     if last == Mono(0) || now.since(last) >= WARN_AGAIN {
         WARNED.store(now.0, Ordering::Relaxed);
         tracing::warn!("{what}");

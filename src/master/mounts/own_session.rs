@@ -67,8 +67,8 @@ impl<'a> OwnSession<'a> {
         let Some(outcome::Kind::Session(new)) = opened.kind else {
             return Err(Errno::new(opened.errno).into());
         };
-        let (id, ids) =
-            (SessionId(new.session), new.first_inode..new.first_inode + u64::from(new.inode_count));
+        let id = SessionId(new.session);
+        let ids = new.first_inode..new.first_inode + u64::from(new.inode_count);
         shared.leader_state().sessions.heard(id);
         Ok(OwnSession { shared, id, term, last_seq: 0, ids })
     }
@@ -96,7 +96,8 @@ impl<'a> OwnSession<'a> {
     /// A mount that holds an inode must give that back first: it computes the results of its own operations from the attributes
     /// that it knows, and these must not change beside it.
     pub(crate) async fn run(&mut self, ops: &[Op]) -> Result<Vec<OpResult>, Stop> {
-        let (mut done, mut give_up) = (Vec::new(), seam::now() + RECALL_DEADLINE);
+        let mut done = Vec::new();
+        let mut give_up = seam::now() + RECALL_DEADLINE;
         while done.len() < ops.len() {
             let results = self.batch(&ops[done.len()..]).await?;
             for result in results {
@@ -115,7 +116,8 @@ impl<'a> OwnSession<'a> {
 
     async fn batch(&mut self, ops: &[Op]) -> Result<Vec<OpResult>, Stop> {
         self.go_on()?;
-        let (shared, mut bytes) = (self.shared, 0);
+        let shared = self.shared;
+        let mut bytes = 0;
         let ops = ops.iter().take(shared.limits.batch_ops_max).map(|op| pb::Op {
             op: Some(op.clone()),
             needed: true,

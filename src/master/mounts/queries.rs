@@ -79,7 +79,9 @@ async fn answer(
 ) -> Result<(pb::QueryReply, Vec<u64>), Refusal> {
     let (index, view) = shared.raft.view_at();
     let mut results = shared.reading.results(shared, asked, &view).await?;
-    let (mut held, mut bytes, mut kept) = (Vec::new(), 0, 0);
+    let mut held = Vec::new();
+    let mut bytes = 0;
+    let mut kept = 0;
     for result in &mut results {
         // Tickets make the results longer than they were read.
         if bytes >= shared.limits.query_reply_bytes {
@@ -96,7 +98,8 @@ async fn answer(
             authority::add_tickets(&key, &asked.pass.key, chunks, Right::Read);
         }
         statfs::fill(shared, &view, result)?;
-        (bytes, kept) = (bytes + result.encoded_len(), kept + 1);
+        bytes = bytes + result.encoded_len();
+        kept = kept + 1;
     }
     results.truncate(kept);
     // After the clock was set back a little, commands keep the time from before (invariant B3), and so must the clients.

@@ -57,7 +57,8 @@ impl Reading {
         let (results, took) = match is_long.then(|| self.threads.try_acquire().ok()).flatten() {
             None => read(asked, view, bytes_max),
             Some(_thread) => {
-                let (asked, view) = (asked.clone(), view.clone());
+                let asked = asked.clone();
+                let view = view.clone();
                 let read = shared.raft.read_aside(move || read(&asked, &view, bytes_max)).await;
                 read.ok_or_else(|| Refusal::new(RefusalCode::ShuttingDown, "this master stops"))?
             }
@@ -77,7 +78,8 @@ fn read(
     view: &View,
     bytes_max: usize,
 ) -> (Result<Vec<pb::QueryResult>, TableError>, Duration) {
-    let (grant, mut bytes) = (&asked.pass.grant, 0);
+    let grant = &asked.pass.grant;
+    let mut bytes = 0;
     let results = asked.queries.iter().map_while(|query| {
         // The reply must fit into a frame, and one caller must not keep the others waiting. The caller sends the
         // remaining queries again.

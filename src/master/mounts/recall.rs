@@ -238,7 +238,9 @@ fn search(shared: &Shared) -> Result<(Vec<u64>, Option<Cleared>), TableError> {
     let given = view.get::<Counters>(&0)?.map_or(0, |row| row.holds);
     let cleared = shared.leader_state().cleared;
     let Some((holds, from)) = cleared.continues(given) else { return Ok((Vec::new(), None)) };
-    let (mut held, mut looked, mut next) = (Vec::new(), 0, None);
+    let mut held = Vec::new();
+    let mut looked = 0;
+    let mut next = None;
     for row in view.range::<Inodes>(&from, None) {
         let (inode, row) = row?;
         if looked == shrunk!(RECALLED_MAX) {

@@ -87,7 +87,9 @@ pub(crate) async fn open(
         ));
     }
     settle::expire(shared)?;
-    let (client_nonce, host, leases) = (request.client_nonce, request.host, request.leases);
+    let client_nonce = request.client_nonce;
+    let host = request.host;
+    let leases = request.leases;
     let command = pb::OpenSessionCmd {
         client_nonce,
         host,
@@ -116,7 +118,8 @@ pub(crate) async fn open(
     if !leases {
         recall::clear(shared, deadline).await?;
     }
-    (reply.ttl_ms, reply.epoch) = (ttl_ms(shared), shared.raft.epoch());
+    reply.ttl_ms = ttl_ms(shared);
+    reply.epoch = shared.raft.epoch();
     // A restore that has ended since the command has also ended this session.
     reply.restoring = leadership::is_restoring(shared);
     Ok(Outgoing::new::<calls::OpenSession>(&reply))
@@ -247,7 +250,8 @@ pub(crate) fn ended(shared: &Shared, session: SessionId) {
 
 /// The session's open chunks, which its end seals.
 fn open_chunks(shared: &Shared, session: SessionId) -> Result<Vec<ChunkId>, TableError> {
-    let (from, to) = ((session, ChunkId(0)), (SessionId(session.get() + 1), ChunkId(0)));
+    let from = (session, ChunkId(0));
+    let to = (SessionId(session.get() + 1), ChunkId(0));
     let view = shared.raft.view();
     let rows = view.range::<OpenChunks>(&from, Some(&to));
     rows.map(|row| row.map(|((_, chunk), _)| chunk)).collect()

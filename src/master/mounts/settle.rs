@@ -42,7 +42,8 @@ impl Sharing {
             ) => Some((batch, reply)),
             _ => None,
         });
-        let (mut shares, now) = (self.shares.lock(), seam::now());
+        let mut shares = self.shares.lock();
+        let now = seam::now();
         shares.turn(applied.term, now);
         if fault!("master: all shares taken back") {
             shares.bound(0);
@@ -62,7 +63,8 @@ fn with<T>(
     }
     let term = shared.raft.term();
     loop {
-        let (mut shares, now) = (shared.sharing.shares.lock(), seam::now());
+        let mut shares = shared.sharing.shares.lock();
+        let now = seam::now();
         shares.turn(term, now);
         if !shares.must_inherit(now) {
             return Ok(Some(act(&mut shares, now)));

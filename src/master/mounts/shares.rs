@@ -115,7 +115,8 @@ impl Shares {
     /// may lead in its old term again.
     pub fn turn(&mut self, term: Term, now: Mono) {
         if self.term < term {
-            let (index, generations) = (self.index, seam::rng::random_u64() >> 1);
+            let index = self.index;
+            let generations = seam::rng::random_u64() >> 1;
             let began = self.elected.filter(|(won, _)| *won == term).map_or(now, |(_, at)| at);
             *self = Shares { term, began, index, generations, ..Shares::default() };
             self.recent.forget(self.index);
@@ -154,7 +155,8 @@ impl Shares {
     /// Gives the session a new generation, without shares.
     fn begin(&mut self, session: SessionId, watched: Mono) {
         self.generations += 1;
-        let (generation, began) = (self.generations, self.index);
+        let generation = self.generations;
+        let began = self.index;
         let sharer = Sharer { generation, began, watched, last: FIRST, ..Sharer::default() };
         self.sharers.insert(session, sharer);
     }
@@ -217,7 +219,8 @@ impl Shares {
             if guard!(SHARE_OF_CHANGED_INODE, self.recent.has(index, InodeId(attr.inode))) {
                 mark!("inode changed while a query was answered");
                 // The kernel may keep pages that the mount reads by this answer.
-                let (inode, index) = (attr.inode, self.index.get());
+                let inode = attr.inode;
+                let index = self.index.get();
                 sharer.queue(&Notice { inode, index, ..Notice::default() }, now);
                 generation = ONCE;
             }
@@ -288,7 +291,8 @@ impl Shares {
                 sharer.queue(notice, now);
                 block.state &= !bit;
                 block.inside &= !(inside & bit);
-                (block.told, block.told_in) = (block.told | bit, sharer.last);
+                block.told = block.told | bit;
+                block.told_in = sharer.last;
                 crowded.extend((sharer.open.len() > shrunk!(OPEN_MAX)).then_some(*session));
             }
             if is_cached || guard!(SECOND_CHANGE_DOES_NOT_WAIT, block.told & bit != 0) {
@@ -359,7 +363,8 @@ impl Shares {
             self.begin(session, arrived);
         }
         let sharer = self.sharers.get_mut(&session).expect("the session has a record");
-        (sharer.watched, sharer.has_watched) = (sharer.watched.max(arrived), true);
+        sharer.watched = sharer.watched.max(arrived);
+        sharer.has_watched = true;
         sharer
     }
 
@@ -423,7 +428,8 @@ mod tests {
     /// The reader gets the news, and acknowledges them at `now`.
     fn hear(shares: &mut Shares, now: Mono) -> pb::ShareNews {
         let news = shares.news(READER, &pb::SharesHeard::default(), (now, now));
-        let (generation, received) = (news.generation, news.last);
+        let generation = news.generation;
+        let received = news.last;
         drop(shares.watch(
             READER,
             &pb::SharesHeard { generation, received, acknowledged: received },
@@ -475,7 +481,8 @@ mod tests {
         let generation = hear(&mut shares, NOW).generation;
         chmod(&mut shares, WRITER, 7);
         let deaf = pb::SharesHeard { generation, received: 2, acknowledged: 1 };
-        let (soon, late) = (NOW + NOTICE_WAIT_MAX / 2, NOW + NOTICE_WAIT_MAX);
+        let soon = NOW + NOTICE_WAIT_MAX / 2;
+        let late = NOW + NOTICE_WAIT_MAX;
         drop(shares.watch(READER, &deaf, soon));
         assert_eq!(shares.news(READER, &deaf, (soon, soon)).open_ms, 1250);
         assert!(waits(&shares, WRITER, soon) && !waits(&shares, WRITER, late));

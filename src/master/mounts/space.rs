@@ -54,12 +54,14 @@ pub(crate) struct Demand {
 /// Notes that a writer has found fewer than `needed` servers with room. Returns for how long it should wait if history
 /// may make the room.
 pub(super) fn refused(shared: &Shared, needed: usize) -> Result<Option<Duration>, TableError> {
-    let (view, patience) = (shared.raft.view(), shared.limits.server_suspect * PATIENCE);
+    let view = shared.raft.view();
+    let patience = shared.limits.server_suspect * PATIENCE;
     let may_hold_room = view.last_before::<Removals>(&u64::MAX)?.is_some()
         || view.get::<Counters>(&0)?.unwrap_or_default().snapshots > 0
         || upkeep(shared).keep_ms() > 0;
     let has_job = shared.raft.has(Feature::History);
-    let (demand, now) = (&mut shared.leader_state().demand, clock());
+    let demand = &mut shared.leader_state().demand;
+    let now = clock();
     demand.refused.insert(needed, now);
     let has_hope = may_hold_room || demand.gave_way.is_some_and(|(at, _)| now.since(at) < patience);
     Ok((has_job && has_hope && demand.hopeless.is_none_or(|from| needed < from))
@@ -83,7 +85,8 @@ pub(super) fn has_space(shared: &Shared) -> Result<bool, Refusal> {
     {
         return Ok(has_space);
     }
-    let (dirty, operations) = (shared.limits.dirty_bytes_max as u64, EARLY_OPS_MAX * OP_BYTES);
+    let dirty = shared.limits.dirty_bytes_max as u64;
+    let operations = EARLY_OPS_MAX * OP_BYTES;
     let has_space = !shared.raft.space_is_low()
         && shared.raft.spare_disk_bytes() >= sessions * 2 * operations
         && statfs::free_bytes(shared, &shared.raft.view())? >= sessions * 2 * dirty;

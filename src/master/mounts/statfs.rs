@@ -60,10 +60,10 @@ pub(crate) fn free_bytes(shared: &Shared, view: &View) -> Result<u64, Refusal> {
 /// The same if of each server's free bytes only those count that `part` gives.
 fn fitting(shared: &Shared, view: &View, part: fn(u64) -> u64) -> Result<u64, Refusal> {
     let class = view.get::<Classes>(&0).map_err(shared.stops())?;
-    let (class, views) =
-        (class.unwrap_or_default(), chunkservers::views(shared).map_err(shared.stops())?);
-    let (layout, wish) =
-        (class.layout.unwrap_or_default(), Wish::of(&class, class.layout, Duration::ZERO));
+    let class = class.unwrap_or_default();
+    let views = chunkservers::views(shared).map_err(shared.stops())?;
+    let layout = class.layout.unwrap_or_default();
+    let wish = Wish::of(&class, class.layout, Duration::ZERO);
     let kind = if wish.is_strict { wish.kind } else { "" };
     let mut servers =
         Vec::from_iter(views.iter().map(|(server, view)| view.offer(*server, kind, false)));
@@ -85,13 +85,15 @@ fn room(servers: &[Candidate], layout: pb::Layout) -> u64 {
     if free.len() < width {
         return 0;
     }
-    let (mut sum, mut left) = (free.iter().sum::<u128>(), width as u128);
+    let mut sum = free.iter().sum::<u128>();
+    let mut left = width as u128;
     for free in free {
         if free * left <= sum {
             break;
         }
         // This server can hold a shard of every stripe. The other shards are spread over the other servers.
-        (sum, left) = (sum - free, left - 1);
+        sum = sum - free;
+        left = left - 1;
     }
     u64::try_from(sum / left * u128::from(layout.data.max(1))).unwrap_or(u64::MAX)
 }

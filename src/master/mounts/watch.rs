@@ -107,7 +107,8 @@ impl Watches {
         let (waiting, news) = oneshot::channel();
         let mut state = self.0.lock();
         state.calls += 1;
-        let (call, index) = (state.calls, state.index);
+        let call = state.calls;
+        let index = state.index;
         let mut begun = Begun { session, call, since: index, news };
         if !state.stopping {
             let entry = state.sessions.entry(session).or_default();
@@ -115,7 +116,8 @@ impl Watches {
                 entry.waiting.as_ref().is_some_and(|waiting| !waiting.is_closed()),
                 "watch ended by a newer one"
             );
-            (entry.call, entry.waiting) = (call, Some(waiting));
+            entry.call = call;
+            entry.waiting = Some(waiting);
             if entry.since == LogIndex(0) {
                 entry.since = index;
             }
@@ -303,7 +305,8 @@ pub(crate) async fn watch(
 ) -> Result<Outgoing, Refusal> {
     must_lead(shared)?;
     let session = SessionId(request.session);
-    let (arrived, mut since) = (seam::now(), LogIndex(0));
+    let arrived = seam::now();
+    let mut since = LogIndex(0);
     if sessions::is_live(shared, session)? {
         sessions::renew(shared, session);
         if let Some(report) = request.report.take() {
@@ -313,7 +316,8 @@ pub(crate) async fn watch(
         let restoring = known.map_or_else(|| is_restoring(shared), |terms| terms.restoring);
         let longest = if restoring { RESTORING_WATCH } else { shared.limits.keepalive };
         let wait = Duration::from_millis(request.wait_ms.into()).min(longest);
-        let (Mono(end), tick) = (seam::now() + wait, wait.as_nanos() as u64 / TICKS_IN_WAIT);
+        let Mono(end) = seam::now() + wait;
+        let tick = wait.as_nanos() as u64 / TICKS_IN_WAIT;
         let until = Mono(end - end % tick.max(1)).min(deadline - WATCH_ANSWER_TIME / 2);
         since = wait_for_news(shared, &request, until).await?;
     }
@@ -571,20 +575,24 @@ mod lock_tests {
         }
 
         async fn lock(&mut self, request: u64) -> i32 {
-            let (inode, kind, last) = (ROOT.get(), pb::LockKind::Exclusive as i32, u64::MAX);
+            let inode = ROOT.get();
+            let kind = pb::LockKind::Exclusive as i32;
+            let last = u64::MAX;
             let lock =
                 pb::Lock { inode, owner: 1, handle: 1, pid: 1, kind, start: 0, last, family: 0 };
             self.run(Op::Lock(pb::LockOp { lock: Some(lock), request })).await
         }
 
         async fn unlock(&mut self) -> i32 {
-            let (inode, last) = (ROOT.get(), u64::MAX);
+            let inode = ROOT.get();
+            let last = u64::MAX;
             self.run(Op::Unlock(pb::UnlockOp { inode, owner: 1, last, ..Default::default() })).await
         }
 
         /// Calls Watch twice: first to learn the leader's `since`, then to wait for news.
         async fn watch(&self, wait_ms: u32, heard: &[u64]) -> pb::WatchReply {
-            let (session, heard) = (self.session, heard.to_vec());
+            let session = self.session;
+            let heard = heard.to_vec();
             let request = pb::WatchRequest { session, heard, ..Default::default() };
             let since = self.call::<calls::Watch>(&request).await.since;
             self.call::<calls::Watch>(&pb::WatchRequest { wait_ms, since, ..request }).await
@@ -592,7 +600,8 @@ mod lock_tests {
 
         /// Whether a request has got its lock: 0, or EINPROGRESS while it waits.
         async fn has_got(&self, request: u64) -> i32 {
-            let (session, inode) = (self.session, ROOT.get());
+            let session = self.session;
+            let inode = ROOT.get();
             let lock = Some(pb::Lock { inode, owner: 1, ..Default::default() });
             let query = pb::query::Query::Lock(pb::LockQuery { lock, session, request });
             let queries = vec![pb::Query { query: Some(query), ..Default::default() }];
@@ -643,7 +652,8 @@ mod lock_tests {
 
         master.stop().await;
         let master = start(&disk, &address).await;
-        let (session, since) = (waiter.session, reply.since);
+        let session = waiter.session;
+        let since = reply.since;
         let watch = pb::WatchRequest { session, wait_ms: 4_000, since, ..Default::default() };
         let began = seam::now();
         let reply = waiter.call::<calls::Watch>(&watch).await;

@@ -124,7 +124,8 @@ async fn vet(
 ) -> Result<u64, AloneError> {
     // openraft shows the members only when its core has run.
     tokio::time::sleep(config.limits.heartbeat).await;
-    let (members, deadline) = (raft.members(), config.limits.connect_deadline * 2);
+    let members = raft.members();
+    let deadline = config.limits.connect_deadline * 2;
     if mooseng_namespace::cluster(&raft.view())?.is_none() {
         return Err(AloneError::Empty);
     }
@@ -158,7 +159,8 @@ async fn vet(
         let longer = answers.iter().find(|(_, answer)| answer.last_index > last);
         let ahead =
             longer.map(|(node, answer)| format!(" ({node} has up to {})", answer.last_index));
-        let (lost, ahead) = (lost.into_iter().collect(), ahead.unwrap_or_default());
+        let lost = lost.into_iter().collect();
+        let ahead = ahead.unwrap_or_default();
         return Err(AloneError::Unconfirmed { lost, last, ahead });
     }
     Ok(members.iter().take_while(|member| member.node < raft.node()).count() as u64)

@@ -80,7 +80,8 @@ fn is_master(peer: &Peer, node: u64, incarnation: &[u8]) -> bool {
         incarnation: incarnation.to_vec().into(),
         ..Default::default()
     };
-    let (meant, found) = (superblock::on_the_wire(&directory), peer.identity);
+    let meant = superblock::on_the_wire(&directory);
+    let found = peer.identity;
     (found.role, found.node, found.incarnation) == (meant.role, meant.node, meant.incarnation)
 }
 
@@ -104,7 +105,8 @@ pub(crate) async fn refuse_copy(
     if member.node == 0 || member.address.is_empty() || member.address == config.listen {
         return Ok(());
     }
-    let (limits, trust) = (&config.limits, pool.trust());
+    let limits = &config.limits;
+    let trust = pool.trust();
     let pool = Pool::with_trust(pool.identity(), limits.clone(), trust.clone());
     match probe::who_is_at(&pool, &member.address, limits.connect_deadline).await {
         Answer::Process(peer)
@@ -133,7 +135,8 @@ fn request(shared: &Shared, own: Presence) -> pb::MeetRequest {
 
 /// What the process says that answers as `member` at `address`. An older program says nothing, so its nonce is 0.
 async fn ask_at(shared: &Shared, member: &Member, address: &str) -> Option<pb::MeetReply> {
-    let (pool, time) = (probe::fresh_pool(shared), shared.limits.connect_deadline);
+    let pool = probe::fresh_pool(shared);
+    let time = shared.limits.connect_deadline;
     let Answer::Process(peer) = probe::who_is_at(&pool, address, time).await else { return None };
     if !is_master(&peer, member.node.get(), &member.incarnation.0) {
         return None;
@@ -181,7 +184,9 @@ pub(crate) async fn meet(
 
 /// Takes the addresses that a process names for `member`, unless it is a copy or cannot be reached.
 async fn accept(shared: &Shared, member: &Member, told: Presence) -> Result<(), Refusal> {
-    let (node, old, new) = (member.node, &member.address, &told.addresses[0]);
+    let node = member.node;
+    let old = &member.address;
+    let new = &told.addresses[0];
     if old == new && shared.places.lock().told.get(&node) == Some(&told) {
         return Ok(());
     }
@@ -257,10 +262,12 @@ impl Follower {
 
     async fn step(&mut self) {
         let shared = self.shared.clone();
-        let (node, routes, members) =
-            (shared.raft.node(), shared.pool.trust().routes(), shared.raft.members());
+        let node = shared.raft.node();
+        let routes = shared.pool.trust().routes();
+        let members = shared.raft.members();
         let me = members.iter().find(|member| member.node == node);
-        let (known, peers) = (shared.superblock.member().address, self.peers(&members));
+        let known = shared.superblock.member().address;
+        let peers = self.peers(&members);
         let is_alone = me.is_some() && members.len() == 1;
         let found =
             look(&mut self.own, &known, !is_alone, if is_alone { &[] } else { &peers }).await;
@@ -312,7 +319,8 @@ impl Follower {
 
     /// Whether the roster names this master's other addresses, as far as it can.
     fn is_in_roster(&self, own: &Presence) -> bool {
-        let (credential, raft) = (self.shared.pool.trust().credential(), &self.shared.raft);
+        let credential = self.shared.pool.trust().credential();
+        let raft = &self.shared.raft;
         let listed = credential.roster().masters.iter().find(|one| one.node == raft.node().get());
         !raft.has(Feature::Addresses)
             || listed.is_none_or(|listed| listed.others == own.addresses[1..])
@@ -321,10 +329,11 @@ impl Follower {
     /// Names this master's addresses to the masters at `peers`.
     async fn tell(&mut self, own: Presence, me: Option<&Member>, mut peers: Vec<String>) {
         let shared = self.shared.clone();
-        let (node, routes) = (shared.raft.node().get(), shared.pool.trust().routes());
+        let node = shared.raft.node().get();
+        let routes = shared.pool.trust().routes();
         peers.retain(|address| !own.addresses.contains(address));
-        let (question, deadline) =
-            (request(&shared, own.clone()), shared.limits.connect_deadline * 4);
+        let question = request(&shared, own.clone());
+        let deadline = shared.limits.connect_deadline * 4;
         let calls = peers.iter().map(|peer| ask(&shared, peer, &question, deadline));
         let answers = join_all(calls.collect::<Vec<_>>()).await;
         let mut failures = Vec::new();
@@ -359,7 +368,8 @@ impl Follower {
 
     /// Says why this master does not count, while the group has not committed its new address.
     fn complain(&mut self, new: &str, failures: &[String]) {
-        let (known, now) = (self.shared.superblock.member().address, seam::now());
+        let known = self.shared.superblock.member().address;
+        let now = seam::now();
         if known == new || failures.is_empty() {
             self.complain_at = None;
         } else if now >= *self.complain_at.get_or_insert(now + Duration::from_secs(SILENT_SECONDS))

@@ -92,7 +92,8 @@ pub(crate) async fn rejoin(
             Ok(mooseng_raft::Joined { node, epoch, .. }) => {
                 delete_aside(disk.as_ref())
                     .map_err(|error| IdentityError::Disk { dir: disk.describe(), error })?;
-                let (node, incarnation) = (node.get(), request.incarnation);
+                let node = node.get();
+                let incarnation = request.incarnation;
                 *member = pb::MasterSuperblock { node, epoch, incarnation, ..successor };
                 superblock::store(disk, member)?;
                 break;

@@ -115,7 +115,8 @@ fn write(
     plan: &RestorePlan,
     limits: &Limits,
 ) -> Result<Restored, RestoreError> {
-    let (tables, head) = (BackupError::Tables, &backup.head);
+    let tables = BackupError::Tables;
+    let head = &backup.head;
     // No other log has this entry, so any term below those of the new epoch will do.
     let last = pb::RaftLogId { term: 1, node: 1, index: head.index };
     let (mut db, _) = Db::open(disk.clone(), mooseng_raft::TABLES, limits).map_err(tables)?;

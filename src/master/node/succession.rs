@@ -24,7 +24,8 @@ pub(crate) struct Succession {
 /// Begins an attempt if one is due. Call this regularly, and not in a round, which may wait for the full disk.
 pub(crate) fn watch(shared: &Arc<Shared>) {
     let is_needed = shared.raft.space_is_low() && shared.raft.is_leader();
-    let (succession, now) = (&mut shared.leader_state().succession, seam::now());
+    let succession = &mut shared.leader_state().succession;
+    let now = seam::now();
     if !is_needed {
         *succession = Succession::default();
     } else if now >= succession.next_attempt && can_do_without_leader(shared) {
@@ -46,7 +47,8 @@ fn can_do_without_leader(shared: &Shared) -> bool {
 
 /// Returns for how many failures the attempt counts.
 async fn attempt(shared: &Shared) -> u32 {
-    let (raft, mut others) = (&shared.raft, shared.raft.members());
+    let raft = &shared.raft;
+    let mut others = shared.raft.members();
     others.retain(|member| member.voter && member.node != raft.node());
     let answers = survey(&shared.pool, &others, shared.limits.connect_deadline).await;
     let mut roomy = Vec::from_iter(answers.into_iter().filter(|(_, answer)| !answer.disk_full));

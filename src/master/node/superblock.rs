@@ -226,7 +226,8 @@ fn format_with(
 
 /// Locks a directory that is to become a master's. It must be empty.
 pub(super) fn lock_empty(disk: &Arc<dyn Disk>) -> Result<Box<dyn DiskLock>, IdentityError> {
-    let (lock, dir) = (lock(disk)?, disk.describe());
+    let lock = lock(disk)?;
+    let dir = disk.describe();
     match any_other_file(disk) {
         Ok(None) => {}
         Ok(Some(found)) => return Err(IdentityError::NotEmpty { dir, found }),
@@ -380,7 +381,8 @@ pub(crate) fn load(
     {
         return Err(IdentityError::WrongCluster { dir, found, wanted });
     }
-    let (rules, known) = (member.rules, config.limits.rules_known);
+    let rules = member.rules;
+    let known = config.limits.rules_known;
     if rules > known {
         return Err(IdentityError::Newer { dir, rules, known });
     }
@@ -423,7 +425,8 @@ pub(crate) fn settle_labels(
 }
 
 fn unreadable(dir: &str, error: codec::CodecError) -> IdentityError {
-    let (dir, what) = (dir.to_owned(), error.to_string());
+    let dir = dir.to_owned();
+    let what = error.to_string();
     if error.is_damage() {
         IdentityError::Corrupt { dir, what }
     } else {
@@ -486,8 +489,11 @@ pub(crate) async fn join(
         match mooseng_raft::join(pool, &config.join, &mut request, &config.limits).await {
             Ok(mooseng_raft::Joined { node, cluster, epoch }) => {
                 prepare(disk, &config.limits)?;
-                (member.node, member.epoch, member.observer) = (node.get(), epoch, config.observer);
-                (member.cluster, member.incarnation) = (cluster.bytes(), request.incarnation);
+                member.node = node.get();
+                member.epoch = epoch;
+                member.observer = config.observer;
+                member.cluster = cluster.bytes();
+                member.incarnation = request.incarnation;
                 member.address = address.to_owned();
                 return store(disk, member);
             }
@@ -503,7 +509,8 @@ pub(crate) async fn join(
 
 /// Draws the identity of a new cluster. Returns the credentials of its first master and of its administrator.
 fn draw(cluster: Uuid, node: u64) -> (Credential, Credential) {
-    let (root, master) = (keys::new_root(), Credential::draw(NodeRole::Master));
+    let root = keys::new_root();
+    let master = Credential::draw(NodeRole::Master);
     let first = pb::RosterMaster { node, key: master.key(), voter: true, ..Default::default() };
     let roster = pb::Roster {
         cluster: cluster.bytes(),
@@ -516,7 +523,8 @@ fn draw(cluster: Uuid, node: u64) -> (Credential, Credential) {
         let certificate = keys::sign(&root.secret, &new.public_key(), new.role());
         new.signed(certificate.expect("both keys were just drawn"), roster.clone())
     };
-    let (master, administrator) = (sign(master), sign(Credential::draw(NodeRole::Tool)));
+    let master = sign(master);
+    let administrator = sign(Credential::draw(NodeRole::Tool));
     let founding = pb::Founding { root: Some(root), administrator: administrator.key() };
     (Credential { founding: Some(founding), ..master }, administrator)
 }

@@ -19,7 +19,8 @@ pub(crate) struct Steady(Mutex<BTreeMap<NodeId, Mono>>);
 impl Steady {
     /// Those that have done so for `server_dead`.
     pub(crate) fn masters(&self, limits: &Limits) -> Vec<u64> {
-        let (now, all) = (seam::now(), self.0.lock());
+        let now = seam::now();
+        let all = self.0.lock();
         let steady = all.iter().filter(|(_, since)| now.since(**since) >= limits.server_dead);
         steady.map(|(node, _)| node.get()).collect()
     }
@@ -63,7 +64,8 @@ pub(crate) fn describe(shared: &Shared) -> pb::LeaderReply {
 /// Whether this master was a member of its group, and is none any more. It may not have got the entry that says so; then
 /// the others deny its calls, or name a leader's roster without it.
 pub(crate) async fn is_removed(shared: &Shared) -> bool {
-    let (me, members) = (shared.raft.node(), shared.raft.members());
+    let me = shared.raft.node();
+    let members = shared.raft.members();
     let credential = shared.pool.trust().credential();
     let roster = credential.roster();
     let is_listed = roster.masters.is_empty() || roster.has_key(&credential.key());

@@ -23,7 +23,8 @@ pub(super) const PAST_EXTENT: &str = "references that name the past extent";
 type AllServers = BTreeMap<ServerId, ServerRow>;
 
 pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
-    let (servers, counters) = (all::<Servers>(read)?, read.get::<Counters>(&0)?);
+    let servers = all::<Servers>(read)?;
+    let counters = read.get::<Counters>(&0)?;
     for row in each::<Chunks>(read)? {
         let (id, chunk) = row?;
         let next = counters.unwrap_or_default().next_id;
@@ -154,13 +155,15 @@ fn references(read: &impl Read, tally: &mut Tally) -> Verdict {
         if known.0 != Some(id) {
             known = (Some(id), chunk(read, id)?, read.get::<Holes>(&id)?.unwrap_or_default().holes);
         }
-        let ((_, chunk, holes), end) = (&known, off.saturating_add(row.len));
+        let (_, chunk, holes) = &known;
+        let end = off.saturating_add(row.len);
         tally.stored(REFERENCE, (key, row.len, chunk.volume));
         if inode == crate::history::PAST {
             tally.stored(PAST_EXTENT, (at, row.inode, row.file_off, row.until));
         }
         let fits = || {
-            let (state, len) = (chunk.state(), chunk.committed_len);
+            let state = chunk.state();
+            let len = chunk.committed_len;
             hold!(is_in_use(state), "{inode} at {at} refers to {id}, which is {state:?}");
             hold!(end <= len, "{inode} at {at} refers to {id} up to {end}, committed are {len}");
             let next: Option<&Hole> = holes.get(holes.partition_point(|hole| hole.end <= off));
@@ -175,7 +178,8 @@ fn references(read: &impl Read, tally: &mut Tally) -> Verdict {
 
 /// Holes are whole units of sealed chunks, apart from each other.
 fn holes(id: ChunkId, chunk: &Chunk, holes: &[Hole]) -> Verdict {
-    let (state, unit) = (chunk.state(), hole_unit(chunk));
+    let state = chunk.state();
+    let unit = hole_unit(chunk);
     hold!(state == ChunkState::Sealed, "{id} has a map of holes but is {state:?}");
     for hole in holes {
         let whole = hole.from.is_multiple_of(unit) && hole.end.is_multiple_of(unit);
@@ -239,7 +243,8 @@ fn doomed(
     (server, id, generation): (ServerId, ChunkId, Generation),
     row: &PendingReplicaRow,
 ) -> Verdict {
-    let (chunk, known) = (chunk(read, id)?, servers.contains_key(&server));
+    let chunk = chunk(read, id)?;
+    let known = servers.contains_key(&server);
     hold!(known, "{id}: doomed replica {generation} is on the unknown server {server}");
     let has_key = |it: &Replica| it.r#gen == generation.get() && it.server == server.get();
     let same = row.replica.is_some_and(|it| has_key(&it) && chunk.stored().all(|one| *one != it));

@@ -24,8 +24,11 @@ struct Content {
 
 pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
     let counters = read.get::<Counters>(&0)?.unwrap_or_default();
-    let (all_cuts, mut extents) = (all::<Cuts>(read)?, each::<Extents>(read)?);
-    let (mut next, mut count, mut bytes) = (extents.next().transpose()?, 0, 0_u64);
+    let all_cuts = all::<Cuts>(read)?;
+    let mut extents = each::<Extents>(read)?;
+    let mut next = extents.next().transpose()?;
+    let mut count = 0;
+    let mut bytes = 0_u64;
     for row in each::<Inodes>(read)? {
         let (id, row) = row?;
         let inode = Inode::from_row(row);
@@ -56,7 +59,8 @@ pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
         tally.due(XATTR, id, inode.row.xattrs.into());
         tally.due(XATTR_BYTES, id, inode.row.xattr_bytes);
         tally.due(ORPHAN, id, (inode.awaits_purge() || !cuts.is_empty()).into());
-        (count, bytes) = (count + 1, bytes.saturating_add(inode.attr.allocated));
+        count = count + 1;
+        bytes = bytes.saturating_add(inode.attr.allocated);
     }
     for row in next.map(Ok).into_iter().chain(extents) {
         tally.stored(EXTENT, row?.0.0);
@@ -75,7 +79,8 @@ pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
 
 impl Content {
     fn add(&mut self, inode: &Inode, off: u64, piece: &Extent, cuts: &[(u64, u64)]) -> Verdict {
-        let (id, end): (InodeId, u64) = (inode.id(), off.saturating_add(piece.len));
+        let id: InodeId = inode.id();
+        let end: u64 = off.saturating_add(piece.len);
         let before = std::mem::replace(&mut self.end, end);
         self.bytes = self.bytes.saturating_add(piece.len);
         hold!(piece.file_off == off, "{id}: the extent at {off} names {}", piece.file_off);
@@ -96,7 +101,9 @@ impl Content {
 
     /// Compares all extents with the inode's row.
     fn fits(&self, inode: &Inode, cuts: &[(u64, u64)]) -> Verdict {
-        let (id, attr, row) = (inode.id(), &inode.attr, &inode.row);
+        let id = inode.id();
+        let attr = &inode.attr;
+        let row = &inode.row;
         for pair in cuts.windows(2) {
             hold!(pair[0].1 <= pair[1].0, "{id}: cuts {:?} and {:?} overlap", pair[0], pair[1]);
         }

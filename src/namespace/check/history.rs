@@ -9,8 +9,8 @@ use mooseng_tables::{Read, Table};
 use std::collections::BTreeSet;
 
 pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
-    let (snapshots, counters) =
-        (all::<Snapshots>(read)?, read.get::<Counters>(&0)?.unwrap_or_default());
+    let snapshots = all::<Snapshots>(read)?;
+    let counters = read.get::<Counters>(&0)?.unwrap_or_default();
     let mut keepers: BTreeSet<u64> =
         each::<Purging>(read)?.map(|row| row.map(|(id, _)| id)).collect::<Result<_, _>>()?;
     for (volume, id) in snapshots.keys() {
@@ -24,7 +24,8 @@ pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
     let mut bytes = 0_u64;
     for row in each::<Past>(read)? {
         let (key, past) = row?;
-        let (keeper, until) = (past.keeper, split_key(&key).1);
+        let keeper = past.keeper;
+        let until = split_key(&key).1;
         let is_shown = keepers.contains(&keeper) && past.since < keeper && keeper <= until;
         hold!(is_shown, "snapshot {keeper} keeps the row {key:?}, but does not show it");
         if let Some((inode, extent)) = extent_of(&key, &past)? {
@@ -43,7 +44,8 @@ pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
     }
     each::<Kept>(read)?
         .try_for_each(|row| row.map(|(at, kept)| tally.stored(Kept::NAME, (at, &kept.key[..]))))?;
-    let (count, counted) = (snapshots.len() as u64, counters.snapshots);
+    let count = snapshots.len() as u64;
+    let counted = counters.snapshots;
     hold!(counted == count, "{counted} snapshots counted, there are {count}");
     hold!(
         counters.past_bytes == bytes,

@@ -20,7 +20,8 @@ pub(super) fn check(read: &impl Read) -> Verdict {
 
 /// Checks the session that holds the inode, if any.
 pub(super) fn holder(read: &impl Read, inode: &Inode) -> Verdict {
-    let (id, holder) = (inode.id(), SessionId(inode.row.holder));
+    let id = inode.id();
+    let holder = SessionId(inode.row.holder);
     if holder.get() > 0 {
         let next_id = read.get::<Counters>(&0)?.unwrap_or_default().next_id;
         hold!(holder.get() < next_id, "{id} is held by {holder}, which was never opened");

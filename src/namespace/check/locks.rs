@@ -15,7 +15,8 @@ pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
     let mut by_session = BTreeSet::new();
     for row in each::<Locks>(read)? {
         let ((id, number), row) = row?;
-        let (lock, session) = (lock_of(&row), SessionId(row.session));
+        let lock = lock_of(&row);
+        let session = SessionId(row.session);
         hold!(lock.inode == id.get(), "{id}: the row of a lock names another inode: {row:?}");
         hold!(lock.start <= lock.last, "{id}: the range of {row:?} is empty");
         hold!(lock.kind() != LockKind::Unspecified, "{id}: {row:?} has no kind");
@@ -62,7 +63,8 @@ fn file(id: InodeId, rows: &[LockRow]) -> Verdict {
 }
 
 fn overlap(one: &LockRow, two: &LockRow) -> bool {
-    let (one, two) = (lock_of(one), lock_of(two));
+    let one = lock_of(one);
+    let two = lock_of(two);
     one.start.max(two.start) <= one.last.min(two.last)
 }
 

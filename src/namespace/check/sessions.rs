@@ -47,7 +47,9 @@ fn grants(read: &impl Read, sessions: &AllSessions) -> Verdict {
 
 fn sessions(read: &impl Read, sessions: &AllSessions, tally: &mut Tally) -> Verdict {
     let counters = read.get::<Counters>(&0)?.unwrap_or_default();
-    let (mut ranges, mut claiming, mut ended) = (Vec::new(), BTreeSet::new(), 0);
+    let mut ranges = Vec::new();
+    let mut claiming = BTreeSet::new();
+    let mut ended = 0;
     for row in each::<SessionPins>(read)?.chain(each::<SessionLocks>(read)?) {
         claiming.insert(row?.0.0);
     }

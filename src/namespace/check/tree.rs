@@ -18,14 +18,17 @@ const COOKIE: &str = "cookies (directory, cookie, name)";
 const VOLUME: &str = "roots of the volume";
 
 pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
-    let (volumes, mut parents) = (all::<Volumes>(read)?, BTreeMap::new());
+    let volumes = all::<Volumes>(read)?;
+    let mut parents = BTreeMap::new();
     volumes.keys().for_each(|id| tally.due(VOLUME, id, 1));
     volumes.iter().for_each(|(id, row)| tally.due(Unready::NAME, id, (row.stage != 0).into()));
     all::<Unready>(read)?.keys().for_each(|id| tally.stored(Unready::NAME, id));
     for row in each::<Inodes>(read)? {
         let (id, row) = row?;
         let inode = Inode::from_row(row);
-        let (attr, row, volume) = (&inode.attr, &inode.row, volumes.get(&id));
+        let attr = &inode.attr;
+        let row = &inode.row;
+        let volume = volumes.get(&id);
         tally.note(own_row(id, &inode).and_then(|()| leases::holder(read, &inode)));
         tally.due(sessions::PIN, id, row.pins.into());
         if volume.is_some() && attr.volume == id.get() {
@@ -50,7 +53,8 @@ pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
 }
 
 fn own_row(id: InodeId, inode: &Inode) -> Verdict {
-    let (attr, row) = (&inode.attr, &inode.row);
+    let attr = &inode.attr;
+    let row = &inode.row;
     hold!(inode.id() == id, "{id}: its row names {}", inode.id());
     hold!(attr.kind() != FileKind::Unspecified, "{id} has no kind");
     hold!(attr.mode & !0o7777 == 0, "{id}: mode {:o}", attr.mode);
@@ -84,7 +88,8 @@ fn entries(read: &impl Read, tally: &mut Tally) -> Verdict {
         if dir.0 != Some(id) {
             dir = (Some(id), Inode::from_row(read.get::<Inodes>(&id)?.unwrap_or_default()));
         }
-        let (name, is_dir) = (Bytes::from(name), entry.kind() == FileKind::Directory);
+        let name = Bytes::from(name);
+        let is_dir = entry.kind() == FileKind::Directory;
         tally.note(own_entry((id, &dir.1), &name, &entry));
         let parent = if is_dir { id.get() } else { 0 };
         tally.stored(NAME, (InodeId(entry.inode), entry.kind(), dir.1.attr.volume, parent));

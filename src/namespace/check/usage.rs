@@ -22,10 +22,12 @@ const REMOVAL: &str = "removals (directory, time)";
 
 pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
     let counters = read.get::<Counters>(&0)?.unwrap_or_default();
-    let (mut used, mut trash_bytes) = (BTreeMap::<u64, Amount>::new(), 0_i64);
+    let mut used = BTreeMap::<u64, Amount>::new();
+    let mut trash_bytes = 0_i64;
     for row in each::<Inodes>(read)? {
         let inode = Inode::from_row(row?.1);
-        let (id, weight) = (inode.id(), inode.weight());
+        let id = inode.id();
+        let weight = inode.weight();
         tally.due(TRASHED, id, inode.row.trashed.into());
         trash_bytes = trash_bytes.wrapping_add(if weight.is_trash { weight.own.bytes } else { 0 });
         if let Some(volume) = weight.volume {
@@ -108,7 +110,8 @@ fn sum(tally: &mut Tally, dir: InodeId, sum: SumRow, sign: i64) {
 }
 
 fn accounts(read: &impl Read, used: BTreeMap<u64, Amount>, quotas: u64) -> Verdict {
-    let (rows, allowances) = (all::<Accounts>(read)?, all::<Allowances>(read)?);
+    let rows = all::<Accounts>(read)?;
+    let allowances = all::<Allowances>(read)?;
     let of_owners = all::<OwnerAllowances>(read)?
         .into_iter()
         .map(|((session, volume, _), row)| ((session, volume), row));

@@ -47,7 +47,8 @@ impl State<'_> {
     /// Dooms a replica that is in no chunk. No generation is given twice, so one that was given and is not unfinished
     /// has left its chunk for good.
     fn doom_stray(&mut self, id: &pb::ReplicaId, server: u64) -> Outcome<bool> {
-        let (chunk, generation) = (ChunkId(id.chunk), Generation(id.r#gen));
+        let chunk = ChunkId(id.chunk);
+        let generation = Generation(id.r#gen);
         let key = (ServerId(server), chunk, generation);
         if id.chunk.max(id.r#gen) >= self.counters.next_id
             || self.db.contains::<PendingReplicas>(&(chunk, generation))?

@@ -43,7 +43,8 @@ impl State<'_> {
         at: &ChunkRange,
         len: u64,
     ) -> Result<(), TableError> {
-        let (key, block) = ((ChunkId(at.chunk), volume), BLOCK_BYTES as u64);
+        let key = (ChunkId(at.chunk), volume);
+        let block = BLOCK_BYTES as u64;
         if !self.counters.has_lent
             || self.db.get::<Chunks>(&key.0)?.is_none_or(|it| it.volume == volume)
         {

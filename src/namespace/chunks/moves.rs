@@ -23,7 +23,8 @@ impl State<'_> {
     pub fn move_runs(&mut self, cmd: &pb::MoveCmd) -> Outcome<u64> {
         let donor = self.inode(cmd.donor)?;
         refuse_if(donor.row.pins == 0, Errno::ESTALE)?;
-        let (most, mut moved) = (self.limits.purge_extents.max(1) as usize, 0);
+        let most = self.limits.purge_extents.max(1) as usize;
+        let mut moved = 0;
         for run in &cmd.runs {
             let end =
                 run.off.checked_add(run.len).filter(|_| donor.row.donor).ok_or(Errno::EINVAL)?;
@@ -53,7 +54,8 @@ impl State<'_> {
         class: Option<u32>,
         most: usize,
     ) -> Outcome<Vec<KeyRow<Refs>>> {
-        let (key, mut found) = (|off| (chunk, off, InodeId(0), 0), Vec::new());
+        let key = |off| (chunk, off, InodeId(0), 0);
+        let mut found = Vec::new();
         let present = self.db.get::<Chunks>(&chunk)?.unwrap_or_default().class;
         for row in self.db.range::<Refs>(&key(from), Some(&key(end))) {
             let (key @ (_, off, inode, _), row) = row?;

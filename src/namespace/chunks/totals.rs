@@ -76,8 +76,8 @@ impl State<'_> {
         refuse_if(cmd.range_bits >= u64::BITS / 2, Errno::EINVAL)?;
         let first = ChunkTotalsRow { range_bits: cmd.range_bits, ..Default::default() };
         let mut counts = Counts::of(self.db.get::<ChunkTotals>(&0)?.unwrap_or(first));
-        let (from, mut counted) =
-            (std::mem::replace(&mut counts.totals.counted_below, u64::MAX), 0);
+        let from = std::mem::replace(&mut counts.totals.counted_below, u64::MAX);
+        let mut counted = 0;
         for row in self.db.range::<Chunks>(&ChunkId(from), None) {
             let (id, chunk) = row?;
             if counted == cmd.most {

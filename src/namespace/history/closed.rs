@@ -31,7 +31,8 @@ impl State<'_> {
         }
         let is_listed = is_searchable(&dir.attr) && dir.attr.mode & 0o444 == 0o444;
         let mut closed = Vec::from_iter((!is_listed).then(|| described(dir)));
-        let (mut at, mut parent) = (dir.id(), dir.row.parent);
+        let mut at = dir.id();
+        let mut parent = dir.row.parent;
         for _ in 0..DEPTH_MAX {
             if closed.iter().map(Message::encoded_len).sum::<usize>() > RECORDED_BYTES_MAX {
                 break;
@@ -46,7 +47,8 @@ impl State<'_> {
             {
                 closed.push(new);
             }
-            (at, parent) = (above.id(), above.row.parent);
+            at = above.id();
+            parent = above.row.parent;
         }
         // A path that cannot be recorded counts as closed to all but the owner of its last directory.
         Ok(vec![ClosedDir { uid: dir.attr.uid, mode: 0o700, ..Default::default() }])
@@ -82,8 +84,8 @@ impl Judge {
         let Some(viewer) = &self.viewer else { return Ok(true) };
         for one in closed {
             let attr = Attr { uid: one.uid, gid: one.gid, mode: one.mode, ..Attr::default() };
-            let (then, wanted) =
-                (Guarded { attr, acl: one.acl.clone() }, if one.inode == dir { READ } else { 0 });
+            let then = Guarded { attr, acl: one.acl.clone() };
+            let wanted = if one.inode == dir { READ } else { 0 };
             if one.uid == viewer.uid || may_enter(&then, viewer.uid, &viewer.groups, wanted) {
                 continue;
             }
@@ -103,7 +105,8 @@ impl Judge {
 }
 
 fn upwards(now: &impl Read, mut at: u64, export: u64) -> Outcome<Vec<(ClosedDir, bool)>> {
-    let (mut all, mut is_outside) = (Vec::new(), false);
+    let mut all = Vec::new();
+    let mut is_outside = false;
     while all.len() < DEPTH_MAX
         && let Ok(dir) = settle(inode(now, InodeId(at)))?
     {
@@ -111,7 +114,8 @@ fn upwards(now: &impl Read, mut at: u64, export: u64) -> Outcome<Vec<(ClosedDir,
         if dir.id() == ROOT {
             break;
         }
-        (is_outside, at) = (is_outside || at == export, dir.row.parent);
+        is_outside = is_outside || at == export;
+        at = dir.row.parent;
     }
     Ok(all)
 }

@@ -88,7 +88,8 @@ fn of_snapshots(grant: &Grant, read: &impl Read, query: &pb::Query) -> Outcome<Q
         true => visible(read, &volumes, None).map(by_time),
         false => visible(read, &volumes, trash),
     };
-    let (mut result, dir) = (QueryResult::default(), Some(attr));
+    let mut result = QueryResult::default();
+    let dir = Some(attr);
     result.result = Some(match kind {
         Query::Getattr(_) => Found::Attr(attr),
         Query::Lookup(lookup) => {
@@ -96,7 +97,8 @@ fn of_snapshots(grant: &Grant, read: &impl Read, query: &pb::Query) -> Outcome<Q
             let snapshot = named.ok_or(Errno::ENOENT)?.id;
             let then = Then::new(read, snapshot);
             let (inode, top) = shown(grant, &then, id)?.ok_or(Errno::ENOENT)?;
-            (result.dir, result.snapshot) = (dir, Some(snapshot));
+            result.dir = dir;
+            result.snapshot = Some(snapshot);
             let Inode { attr, row, .. } = &inode;
             result.above = match snapshot {
                 trash::SNAPSHOT => vec![pb::InodeRow {
@@ -140,8 +142,8 @@ fn attributes(
     volumes: &[u64],
     trash: Option<&SnapshotRow>,
 ) -> Outcome<Attr> {
-    let (mut newest, counters) =
-        (trash.map(|it| it.time_ns), read.get::<Counters>(&0)?.unwrap_or_default());
+    let mut newest = trash.map(|it| it.time_ns);
+    let counters = read.get::<Counters>(&0)?.unwrap_or_default();
     let mut has_entries = trash.is_some();
     for volume in volumes {
         let last = read.last_before::<Snapshots>(&(*volume, u64::MAX))?;
@@ -173,7 +175,8 @@ fn visible(
     volumes: &[u64],
     trash: Option<SnapshotRow>,
 ) -> Result<Vec<SnapshotRow>, TableError> {
-    let (mut all, mut names) = (Vec::new(), BTreeSet::new());
+    let mut all = Vec::new();
+    let mut names = BTreeSet::new();
     for volume in volumes {
         all.extend(
             snapshots_of(read, *volume)?.into_iter().filter(|one| names.insert(one.name.clone())),
@@ -190,7 +193,8 @@ fn by_time(mut all: Vec<SnapshotRow>) -> Vec<SnapshotRow> {
     all.retain_mut(|one| {
         let at = UtcDateTime::from_unix_timestamp_nanos(one.time_ns.into())
             .unwrap_or(UtcDateTime::UNIX_EPOCH);
-        let (date, (hour, minute, second)) = (at.date().to_string().replace('-', "."), at.as_hms());
+        let date = at.date().to_string().replace('-', ".");
+        let (hour, minute, second) = at.as_hms();
         one.name = format!("@GMT-{date}-{hour:02}.{minute:02}.{second:02}").into();
         names.insert(one.name.clone())
     });
@@ -203,7 +207,8 @@ fn list(
     all: Vec<SnapshotRow>,
     page: &pb::ReaddirQuery,
 ) -> Outcome<pb::ReaddirResult> {
-    let (inode, cookie) = (page.inode, |one: &SnapshotRow| one.id + 2);
+    let inode = page.inode;
+    let cookie = |one: &SnapshotRow| one.id + 2;
     let next_cookie = all.last().map_or(0, cookie) + 1;
     let mut listing =
         pb::ReaddirResult { entries: Vec::new(), end: true, parent: inode, next_cookie };
@@ -215,7 +220,9 @@ fn list(
         if let Some((Inode { attr, .. }, _)) =
             shown(grant, &Then::new(read, one.id), InodeId(inode))?
         {
-            let (cookie, kind, attr) = (cookie(&one), attr.kind, Some(attr));
+            let cookie = cookie(&one);
+            let kind = attr.kind;
+            let attr = Some(attr);
             listing.entries.push(pb::DirEntry {
                 name: one.name,
                 inode,
@@ -231,13 +238,16 @@ fn list(
 
 /// The directories above this one, up to the first of `tops`, that not all users could search.
 fn closed_above(then: &Then<'_>, dir: &Inode, tops: [u64; 3]) -> Outcome<Vec<pb::InodeRow>> {
-    let (mut at, mut parent, mut closed) = (dir.attr.inode, dir.row.parent, Vec::new());
+    let mut at = dir.attr.inode;
+    let mut parent = dir.row.parent;
+    let mut closed = Vec::new();
     for _ in 0..DEPTH_MAX {
         if tops.contains(&at) {
             return Ok(closed);
         }
         let (Inode { attr, row, .. }, _) = inode_then(then, InodeId(parent))?;
-        (at, parent) = (parent, row.parent);
+        at = parent;
+        parent = row.parent;
         if !is_searchable(&attr) {
             closed.push(pb::InodeRow { attr: Some(attr), acl: row.acl, ..Default::default() });
         }

@@ -68,7 +68,9 @@ pub(super) fn names(
 ) -> Outcome<QueryResult> {
     vet_query(grant, then, query, by_root)?;
     refuse_if(!dir.is_dir(), Errno::ENOTDIR)?;
-    let (id, attr, removed_by) = (dir.id(), dir.attr, dir.row.removed_by);
+    let id = dir.id();
+    let attr = dir.attr;
+    let removed_by = dir.row.removed_by;
     // Users who may only read a directory that still exists get nothing that its writers have removed.
     if let Some(user) = grant.caller(by_root).filter(|_| dir.row.trashed == 0) {
         user.may(&dir.guarded(), WRITE)?;
@@ -122,7 +124,8 @@ fn list(
     removed_by: u32,
     judge: &mut Judge,
 ) -> Outcome<pb::ReaddirResult> {
-    let (dir, most) = (InodeId(page.inode), (page.limit as usize).clamp(1, shrunk!(ENTRIES_MAX)));
+    let dir = InodeId(page.inode);
+    let most = (page.limit as usize).clamp(1, shrunk!(ENTRIES_MAX));
     let next_cookie =
         newest(grant, then, dir)?.unwrap_or(0).max(mooseng_core::posix::FIRST_COOKIE) + 1;
     let mut listing =

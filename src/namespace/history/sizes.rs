@@ -16,7 +16,8 @@ pub fn snapshot_sizes(
     read: &impl Read,
     snapshots: &mut [pb::SnapshotRow],
 ) -> Result<(), TableError> {
-    let (mut rows_left, count) = (ROWS_MAX, snapshots.len());
+    let mut rows_left = ROWS_MAX;
+    let count = snapshots.len();
     for (nth, one) in snapshots.iter_mut().enumerate() {
         // A large snapshot leaves rows to those after it.
         let allowed = if nth + 1 == count { rows_left } else { rows_left / 2 };
@@ -30,7 +31,8 @@ pub fn snapshot_sizes(
 fn own_bytes(read: &impl Read, id: u64, budget: &mut usize) -> Result<Option<u64>, TableError> {
     let mut spend = || budget.checked_sub(1).map(|left| *budget = left).is_some();
     // The serials of its own extents in each chunk.
-    let (mut chunks, mut bytes) = (BTreeMap::<u64, BTreeSet<u64>>::new(), 0);
+    let mut chunks = BTreeMap::<u64, BTreeSet<u64>>::new();
+    let mut bytes = 0;
     for row in read.range::<Kept>(&(id, 0), Some(&(id, u64::MAX))) {
         if !spend() {
             return Ok(None);

@@ -56,7 +56,8 @@ impl State<'_> {
         refuse_if(others.len() >= SNAPSHOTS_MAX, Errno::ENOSPC)?;
         // An earlier proposal of this command may have changed a directory.
         self.write_dir()?;
-        let (id, mut used) = (self.next_id(), None);
+        let id = self.next_id();
+        let mut used = None;
         if self.has(mooseng_core::posix::Feature::WholeVolumes) {
             self.each_account(volume, |account| {
                 _ = used.get_or_insert(account.row.used.unwrap_or_default())

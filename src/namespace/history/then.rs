@@ -107,7 +107,8 @@ impl Read for Then<'_> {
         {
             return Ok(Some(found.row));
         }
-        let (from, to) = (past_key::<T>(key, self.snapshot), past_key::<T>(key, u64::MAX));
+        let from = past_key::<T>(key, self.snapshot);
+        let to = past_key::<T>(key, u64::MAX);
         let first = self.now.range::<Past>(&from, Some(&to)).next().transpose()?;
         let shown =
             first.filter(|(found, row)| found.len() == from.len() && self.is_after(row.since));
@@ -142,7 +143,8 @@ impl Read for Then<'_> {
                 self.now.last_before::<Past>(raw)?.map(|(key, _)| split_key(&key).0.to_vec()),
             )
         };
-        let (mut present, mut past) = (present_before(key)?, past_before(&prefix::<T>(key))?);
+        let mut present = present_before(key)?;
+        let mut past = past_before(&prefix::<T>(key))?;
         while let Some(raw) =
             present.clone().max(past.clone()).filter(|raw| raw.starts_with(&of_inode))
         {

@@ -29,10 +29,12 @@ pub(crate) fn set_trash_back(
     db: &mut Db,
     counters: &mut pb::CountersRow,
 ) -> Result<(), TableError> {
-    let (mut row, now_ns) = (db.get::<Expiry>(&0)?.unwrap_or_default(), counters.time_ns);
+    let mut row = db.get::<Expiry>(&0)?.unwrap_or_default();
+    let now_ns = counters.time_ns;
     counters.trash_ahead_ns = counters.trash_ahead_ns.max(counters.trash_ns);
     counters.trash_ns = counters.trash_ns.min(now_ns);
-    (row.marked_ns, row.marks_owed) = (marked_ns(&row), MARKS + 1);
+    row.marked_ns = marked_ns(&row);
+    row.marks_owed = MARKS + 1;
     let before = now_ns.saturating_sub(1);
     row.marks.iter_mut().chain([&mut row.due_ns]).for_each(|ns| *ns = before.min(*ns));
     db.put::<Expiry>(&0, &row)
@@ -111,7 +113,8 @@ impl State<'_> {
         if empties {
             let passed_ns = self.counters.trash_ahead_ns.min(self.counters.time_ns);
             self.counters.trash_ns = self.counters.trash_ns.max(passed_ns);
-            (row.due_ns, row.marks_owed) = (self.counters.trash_ns, 0);
+            row.due_ns = self.counters.trash_ns;
+            row.marks_owed = 0;
         } else {
             row.marks.push(self.counters.time_ns);
             row.marked_ns = if self.counters.skew_ns == 0 { 0 } else { self.counters.steady_ns() };
@@ -127,8 +130,8 @@ impl State<'_> {
     /// Takes some of the oldest names out of the trash: those that are due, and others until `bytes` are free. Returns how many.
     pub(super) fn expire(&mut self, bytes: u64) -> Outcome<u64> {
         self.write_dir()?;
-        let (due_ns, before) =
-            (self.db.get::<Expiry>(&0)?.unwrap_or_default().due_ns, self.counters);
+        let due_ns = self.db.get::<Expiry>(&0)?.unwrap_or_default().due_ns;
+        let before = self.counters;
         let most = self.limits.purge_extents.max(1) as usize;
         let ahead = due_ahead(self.db, &self.counters)?;
         for (time_ns, dir) in self.db.first_rows::<Removals>(&ahead.unwrap_or(0), None, most)? {

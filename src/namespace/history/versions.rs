@@ -185,7 +185,8 @@ impl State<'_> {
             return Ok(());
         }
         self.counters.past_rows += 1;
-        let (key, serial) = (past_key::<T>(key, scope.until), self.counters.past_rows);
+        let key = past_key::<T>(key, scope.until);
+        let serial = self.counters.past_rows;
         let past = pb::PastRow {
             row: row.encode_to_vec().into(),
             since,
@@ -196,7 +197,8 @@ impl State<'_> {
         if let Some((inode, extent)) = extent_of(&key, &past)? {
             self.counters.past_bytes += extent.len;
             if let Some(Source::Chunk(at)) = extent.source {
-                let (inode, file_off) = (inode.get(), extent.file_off);
+                let inode = inode.get();
+                let file_off = extent.file_off;
                 let row = pb::RefRow { len: extent.len, inode, file_off, until: scope.until };
                 self.db.insert::<Refs>(&(ChunkId(at.chunk), at.off, PAST, serial), &row)?;
                 self.borrow(scope.volume, &at, extent.len)?;

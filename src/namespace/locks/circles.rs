@@ -37,7 +37,8 @@ impl State<'_> {
     /// programs. The cycle may span several files.
     pub(super) fn closes_circle(&self, file: &FileLocks, request: &Claim) -> Outcome<bool> {
         let mut others: BTreeMap<u64, FileLocks> = BTreeMap::new();
-        let (mut search, mut at) = (Search::default(), 0);
+        let mut search = Search::default();
+        let mut at = 0;
         search.add(*request);
         while let Some(&waiting) = search.requests.get(at) {
             at += 1;

@@ -123,7 +123,8 @@ impl FileLocks {
             |held: &mut Claim| held.lock.start <= last && start <= held.lock.last && whose(held);
         let cut: Vec<Claim> = self.held.extract_if(.., hit).collect();
         for old in cut {
-            let (lock, mut rest) = (old.lock, Claim { number: 0, ..old });
+            let lock = old.lock;
+            let mut rest = Claim { number: 0, ..old };
             if lock.start < start {
                 rest.lock = Lock { last: start - 1, ..lock };
                 self.held.push(rest);
@@ -145,7 +146,8 @@ impl FileLocks {
     /// Grants the waiting requests that no lock blocks any more, in the order of their arrival.
     /// Returns these requests.
     pub fn settle(&mut self) -> Vec<Claim> {
-        let (mut granted, mut at) = (Vec::new(), 0);
+        let mut granted = Vec::new();
+        let mut at = 0;
         while let Some(&request) = self.waiting.get(at) {
             if self.in_the_way(&request).next().is_some() {
                 at += 1;

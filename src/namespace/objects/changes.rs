@@ -60,7 +60,8 @@ impl State<'_> {
 
     /// Gives an inode the operation's description. That is the last step that can fail.
     fn describe(&mut self, inode: Inode, op: &ObjectOp) -> Outcome<Inode> {
-        let (inode, value) = (inode.attr.inode, op.about.clone());
+        let inode = inode.attr.inode;
+        let value = op.about.clone();
         self.setxattr(&pb::SetxattrOp { inode, name: ABOUT.into(), value, flags: 0 })?;
         self.counters.has_objects = true;
         self.inode(inode)
@@ -83,7 +84,8 @@ impl State<'_> {
         let lacks_bytes = op.size.is_some_and(|size| size != new.attr.size);
         refuse_if(guard!(OBJECT_NAMED_AFTER_FAILED_COMMIT, lacks_bytes), Errno::ECANCELED)?;
         let mut new = self.describe(new, op)?;
-        (new.row.linkable, new.row.etag) = (false, op.etag.clone());
+        new.row.linkable = false;
+        new.row.etag = op.etag.clone();
         new.row.set_origin(if op.is_part { Origin::Upload } else { Origin::Unspecified });
         effects::name_added(&mut new.attr, self.at);
         let mut victim = None;
@@ -95,7 +97,8 @@ impl State<'_> {
             None => self.add_entry(&mut dir, &op.name, &mut new)?,
         }
         effects::names_changed(&mut dir.attr, 0, self.at);
-        let (attr, parent) = (Some(self.save(new)?), Some(self.save(dir)?));
+        let attr = Some(self.save(new)?);
+        let parent = Some(self.save(dir)?);
         Ok(OpResult { attr, parent, victim, ..OpResult::default() })
     }
 

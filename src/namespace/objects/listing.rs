@@ -104,7 +104,8 @@ impl<R: Read> Seeker<'_, R> {
 
 impl<R: Read> Walk<'_, R> {
     fn run(&mut self, held: &mut Vec<u64>) -> Outcome<()> {
-        let (prefix, mut seen) = (self.query.prefix.as_bytes(), 0);
+        let prefix = self.query.prefix.as_bytes();
+        let mut seen = 0;
         while self.page.next.is_empty()
             && held.len() < PAGE_KEYS_MAX
             && let Some(level) = self.levels.last_mut()
@@ -136,7 +137,8 @@ impl<R: Read> Walk<'_, R> {
     }
 
     fn visit(&mut self, key: String, id: InodeId, kind: FileKind) -> Outcome<()> {
-        let (seeker, is_wanted) = (self.seeker, key.as_bytes() >= &self.from[..]);
+        let seeker = self.seeker;
+        let is_wanted = key.as_bytes() >= &self.from[..];
         let common =
             common_prefix(&key, &self.query.prefix, &self.query.delimiter).filter(|_| is_wanted);
         if let (Some(common), FileKind::Regular) = (common, kind) {

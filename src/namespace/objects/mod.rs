@@ -91,8 +91,8 @@ impl<R: Read> Seeker<'_, R> {
             query.path.len() > 2 * KEY_BYTES_MAX || query.path.contains('\0'),
             Errno::EINVAL,
         )?;
-        let (mut at, mut names) =
-            (self.asker.inode(self.read, InodeId(query.inode))?, query.path.split('/'));
+        let mut at = self.asker.inode(self.read, InodeId(query.inode))?;
+        let mut names = query.path.split('/');
         let last = names.next_back().unwrap_or_default();
         let mut found =
             pb::ObjectResult { dirs: vec![query.inode], dir: Some(at.attr), ..Default::default() };
@@ -108,7 +108,8 @@ impl<R: Read> Seeker<'_, R> {
             if last.is_empty() || !inode.is_dir() {
                 found.etag = inode.etag();
             }
-            (found.attr, found.is_readable) = (Some(inode.attr), self.may(&inode, READ).is_ok());
+            found.attr = Some(inode.attr);
+            found.is_readable = self.may(&inode, READ).is_ok();
             found.about = self.about(&inode)?;
         }
         Ok(found)

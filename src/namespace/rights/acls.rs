@@ -23,7 +23,8 @@ impl State<'_> {
     }
 
     pub(crate) fn set_acl(&mut self, op: &SetAclOp) -> Outcome<OpResult> {
-        let (mut inode, acl) = (self.unheld(op.inode)?, Acl::parse(&op.value)?);
+        let mut inode = self.unheld(op.inode)?;
+        let acl = Acl::parse(&op.value)?;
         refuse_if(inode.attr.kind() == FileKind::Symlink, Errno::EOPNOTSUPP)?;
         refuse_if(op.default && acl.is_some() && !inode.is_dir(), Errno::EACCES)?;
         let kept = acl.as_ref().filter(|acl| op.default || acl.is_extended());
@@ -31,7 +32,8 @@ impl State<'_> {
             self.use_acls(inode.attr.volume)?;
             inode.attr.has_acl.get_or_insert(false);
         }
-        let (attr, value) = (&mut inode.attr, kept.map(Acl::value).unwrap_or_default());
+        let attr = &mut inode.attr;
+        let value = kept.map(Acl::value).unwrap_or_default();
         if op.default {
             attr.default_acl =
                 kept.map(|acl| DefaultAcl { mode: acl.mode(), extended: acl.is_extended() });

@@ -26,7 +26,8 @@ impl Rig {
         let grant = Some(pb::Grant { volume, ..Default::default() });
         let row = pb::ExportRow { name: volume.to_string(), grant, ..Default::default() };
         self.ns.db_mut().put::<Exports>(&row.name.clone().into_bytes(), &row).unwrap();
-        let (client_nonce, export) = (100 + self.index, row.name);
+        let client_nonce = 100 + self.index;
+        let export = row.name;
         let cmd =
             pb::OpenSessionCmd { client_nonce, export, ignores_acls: true, ..Default::default() };
         match self.apply(Kind::OpenSession(cmd)) {

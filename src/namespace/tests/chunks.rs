@@ -59,7 +59,8 @@ impl Rig {
         chunk: &pb::Chunk,
         replica: pb::Replica,
     ) -> Result<pb::Chunk, Errno> {
-        let (r#gen, shard) = (replica.r#gen, replica.shard);
+        let r#gen = replica.r#gen;
+        let shard = replica.shard;
         let cmd = pb::DropReplicaCmd { chunk: chunk.id, epoch: chunk.epoch, r#gen, shard };
         chunk_of(self.ask(Kind::DropReplica(cmd)))
     }
@@ -105,10 +106,13 @@ fn commits_obey_rule_a3() {
     assert_eq!(extents.extents.len(), 1, "contiguous pieces join");
     assert_eq!(extents.chunks[0].servers.len(), 2);
     // The chunk belongs to another session.
-    let (mine, seq) = (rig.session, rig.seq);
-    (rig.session, rig.seq) = (rig.open_session(2).session, 0);
+    let mine = rig.session;
+    let seq = rig.seq;
+    rig.session = rig.open_session(2).session;
+    rig.seq = 0;
     assert_eq!(rig.commit(f, at(0, 10), &chunk).unwrap_err(), Errno::ECANCELED);
-    (rig.session, rig.seq) = (mine, seq);
+    rig.session = mine;
+    rig.seq = seq;
     // In a sealed chunk only the committed length counts, not the epoch.
     assert_eq!(rig.seal(chunk.id).committed_len, 150);
     assert_eq!(rig.commit(f, at(100, 51), &chunk).unwrap_err(), Errno::ECANCELED);
@@ -292,7 +296,8 @@ fn a_dead_server_gets_its_earlier_state_when_it_comes_back() {
 #[test]
 fn a_dead_server_is_removed_in_steps() {
     let mut rig = Rig::tiny();
-    let (servers, lost) = (rig.servers.clone(), rig.servers[0]);
+    let servers = rig.servers.clone();
+    let lost = rig.servers[0];
     let remove = |rig: &mut Rig| {
         let errno = rig.ask(Kind::RemoveServer(pb::RemoveServerCmd { server: lost })).errno;
         let row = rig.ns.db().get::<Servers>(&mooseng_core::ids::ServerId(lost)).unwrap();
@@ -311,7 +316,8 @@ fn a_dead_server_is_removed_in_steps() {
     let other = rig.seal(other.id);
     let generation = rig.alloc(other.id, 1, lost).unwrap();
     let unfinished = pb::Replica { r#gen: generation, shard: 1, server: lost };
-    let (active, dead) = (Some(pb::ServerState::Active), Some(pb::ServerState::Dead));
+    let active = Some(pb::ServerState::Active);
+    let dead = Some(pb::ServerState::Dead);
     assert_eq!(remove(&mut rig), (Errno::EAGAIN.get(), active));
     let cmd = pb::ServerStateCmd { server: lost, state: pb::ServerState::Dead.into() };
     rig.ask(Kind::ServerState(cmd));

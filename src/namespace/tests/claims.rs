@@ -31,7 +31,8 @@ impl Wish {
     fn claim(&self) -> Claim {
         let (session, owner, handle, pid) = PROGRAMS[self.who];
         let kind = if self.exclusive { LockKind::Exclusive } else { LockKind::Shared };
-        let (start, last) = (self.start as u64, self.last as u64);
+        let start = self.start as u64;
+        let last = self.last as u64;
         let lock = Lock { inode: 7, owner, handle, pid, kind: kind.into(), start, last, family: 0 };
         let session = SessionId(session);
         Claim { number: 0, session, request: self.request, waits: false, lock }
@@ -118,7 +119,8 @@ impl Rows {
 
 /// Carries out one random operation on the rows and on the model. Returns how many waiting requests were granted.
 fn step(rows: &mut Rows, model: &mut Model, random: &mut Dice, request: u64) -> usize {
-    let (who, start) = (random.below(PROGRAMS.len()), random.below(BYTES));
+    let who = random.below(PROGRAMS.len());
+    let start = random.below(BYTES);
     let last = start + random.below(BYTES - start);
     let mut file = rows.read();
     match random.below(8) {
@@ -164,7 +166,8 @@ fn step(rows: &mut Rows, model: &mut Model, random: &mut Dice, request: u64) -> 
 fn ranges_agree_with_a_model_of_single_bytes() {
     let mut granted = 0;
     for seed in 0..300 {
-        let (mut rows, mut model) = (Rows::default(), Model::default());
+        let mut rows = Rows::default();
+        let mut model = Model::default();
         let mut random = Dice(seed);
         for request in 1..=60 {
             granted += step(&mut rows, &mut model, &mut random, request);

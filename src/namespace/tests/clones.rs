@@ -18,7 +18,8 @@ impl Rig {
 #[test]
 fn a_clone_has_the_holes_of_its_source_and_ends_with_it() {
     let mut rig = Rig::production().upgraded(RULES_0_3);
-    let (source, target) = (rig.file(ROOT, "s"), rig.file(ROOT, "t"));
+    let source = rig.file(ROOT, "s");
+    let target = rig.file(ROOT, "t");
     let shared = rig.store(source, &[(0, 100, 0), (500, 100, 100)]);
     let old = rig.store(target, &[(0, 300, 0)]);
     let before = rig.attr(source);
@@ -37,7 +38,8 @@ fn a_clone_has_the_holes_of_its_source_and_ends_with_it() {
 #[test]
 fn a_clone_refuses_overlaps_other_volumes_and_held_files() {
     let mut rig = Rig::production().upgraded(RULES_0_3);
-    let (file, volume) = (rig.file(ROOT, "f"), rig.mkdir(ROOT, "v"));
+    let file = rig.file(ROOT, "f");
+    let volume = rig.mkdir(ROOT, "v");
     rig.store(file, &[(0, 100, 0)]);
     rig.op(Op::MakeVolume(pb::MakeVolumeOp {
         inode: volume,
@@ -45,14 +47,16 @@ fn a_clone_refuses_overlaps_other_volumes_and_held_files() {
         ..Default::default()
     }))
     .unwrap();
-    let (inside, other) = (rig.file(volume, "f"), rig.file(ROOT, "g"));
+    let inside = rig.file(volume, "f");
+    let other = rig.file(ROOT, "g");
     assert_eq!(rig.share((file, 0), (file, 99), 100), Err(Errno::EINVAL));
     assert_eq!(rig.share((file, 0), (file, 100), 500), Ok(100));
     assert_eq!(rig.share((file, 0), (inside, 0), 100), Err(Errno::EXDEV));
     assert_eq!(rig.share((volume, 0), (file, 0), 100), Err(Errno::EISDIR));
     assert_eq!(rig.share((file, 0), (other, u64::MAX), 100), Err(Errno::EFBIG));
     rig.op(Op::Hold(pb::HoldOp { inode: file })).unwrap();
-    (rig.session, rig.seq) = (rig.open_session(3).session, 0);
+    rig.session = rig.open_session(3).session;
+    rig.seq = 0;
     assert_eq!(rig.share((file, 0), (other, 0), 100), Err(Errno::EAGAIN));
     assert_eq!(rig.share((0, 0), (file, 0), 100), Err(Errno::EAGAIN));
 }
@@ -60,7 +64,8 @@ fn a_clone_refuses_overlaps_other_volumes_and_held_files() {
 #[test]
 fn many_extents_are_cloned_and_punched_in_steps_and_cuts_stay_holes() {
     let mut rig = Rig::new(Limits { purge_extents: 2, ..Limits::production() }).upgraded(RULES_0_3);
-    let (source, target) = (rig.file(ROOT, "s"), rig.file(ROOT, "t"));
+    let source = rig.file(ROOT, "s");
+    let target = rig.file(ROOT, "t");
     let ranges: Vec<_> = (0..10).map(|nth| (nth * 20, 10, nth * 10)).collect();
     rig.store(source, &ranges);
     for size in [60, 200] {

@@ -73,7 +73,8 @@ fn setgid_directories_pass_on_group_and_bit() {
     rig.op(Op::Setattr(set)).unwrap();
     let file = rig.file(dir, "f");
     let sub = rig.mkdir(dir, "s");
-    let (file, sub) = (rig.attr(file).unwrap(), rig.attr(sub).unwrap());
+    let file = rig.attr(file).unwrap();
+    let sub = rig.attr(sub).unwrap();
     assert_eq!((file.gid, file.mode & 0o2000), (50, 0));
     assert_eq!((sub.gid, sub.mode & 0o2000), (50, 0o2000));
 }
@@ -115,7 +116,8 @@ fn rmdir_refuses_a_directory_with_entries() {
 #[test]
 fn rename_moves_replaces_and_exchanges() {
     let mut rig = Rig::production();
-    let (a, b) = (rig.mkdir(ROOT, "a"), rig.mkdir(ROOT, "b"));
+    let a = rig.mkdir(ROOT, "a");
+    let b = rig.mkdir(ROOT, "b");
     let f = rig.file(a, "f");
     let sub = rig.mkdir(a, "s");
     rig.rename((a, "s"), (b, "t"), 0).unwrap();
@@ -214,10 +216,12 @@ fn inode_ids_come_from_the_session() {
 #[test]
 fn a_whiteout_takes_the_old_name_in_the_same_operation() {
     let mut rig = Rig { rules: RULES_0_3, ..Rig::production() };
-    let (dir, file) = (rig.mkdir(ROOT, "d"), rig.file(ROOT, "f"));
+    let dir = rig.mkdir(ROOT, "d");
+    let file = rig.file(ROOT, "f");
     rig.file(dir, "g");
     let rename = |rig: &mut Rig, inode, flags| {
-        let (name, new_name) = ("f".into(), "g".into());
+        let name = "f".into();
+        let new_name = "g".into();
         let whiteout = Some(pb::Whiteout { inode, uid: 7, gid: 8 });
         let op =
             pb::RenameOp { parent: ROOT, name, new_parent: dir, new_name, ..Default::default() };

@@ -129,7 +129,8 @@ fn an_append_goes_to_the_end_and_moves_only_unchanged_pieces() {
     let f = rig.file(ROOT, "f");
     let append = |rig: &mut Rig, text: &[u8], if_change: Option<u64>| {
         // A client moves the bytes that the file has. Other ones show here whether the masters have taken them.
-        let (extents, moved) = (vec![inline(0, text)], vec![inline(0, &text[..1])]);
+        let extents = vec![inline(0, text)];
+        let moved = vec![inline(0, &text[..1])];
         let op = pb::CommitOp { inode: f, append: true, extents, moved, ..Default::default() };
         rig.op(Op::Commit(pb::CommitOp { if_change, ..op })).unwrap().attr.unwrap().change
     };
@@ -290,7 +291,8 @@ fn xattrs() {
     let mut rig = Rig::production();
     let f = rig.file(ROOT, "f");
     let set = |name: &str, value: &[u8], flags| {
-        let (name, value) = (name.to_owned().into(), value.to_vec().into());
+        let name = name.to_owned().into();
+        let value = value.to_vec().into();
         Op::Setxattr(pb::SetxattrOp { inode: f, name, value, flags })
     };
     assert_eq!(rig.op(set("user.a", b"1", 2)).unwrap_err(), Errno::ENODATA);

@@ -16,7 +16,8 @@ impl Rig {
             let opened = rig.open_session(nonce);
             Mount(opened.session, 0, opened.first_inode)
         };
-        let (mut one, two) = (open(2), open(3));
+        let mut one = open(2);
+        let two = open(3);
         rig.swap(&mut one);
         (rig, two)
     }
@@ -31,7 +32,8 @@ impl Rig {
     /// The result of an operation, whatever its errno.
     fn result(&mut self, op: Op) -> OpResult {
         self.seq += 1;
-        let (seq, ops) = (self.seq, vec![op]);
+        let seq = self.seq;
+        let ops = vec![op];
         self.batch(seq, seq - 1, ops).results[0]
     }
 
@@ -71,7 +73,8 @@ impl Rig {
     }
 
     fn send(&mut self, ops: Vec<pb::Op>) -> pb::BatchReply {
-        let (session, first_seq) = (self.session, self.seq + 1);
+        let session = self.session;
+        let first_seq = self.seq + 1;
         let batch = pb::Batch { session, first_seq, acked_seq: first_seq - 1, ops, settles: false };
         match self.ask(Kind::Batch(batch)).kind {
             Some(outcome::Kind::Batch(reply)) => reply,
@@ -255,7 +258,8 @@ fn a_session_ends_before_an_early_operation_that_fails() {
     let chunk = rig.open_chunk(1, &[1, 2]).unwrap();
     let pinned = rig.file(ROOT, "f");
     rig.op(Op::Pin(pb::PinOp { inode: pinned })).unwrap();
-    let (one, two) = (rig.create_op(ROOT, "one", false), rig.create_op(ROOT, "two", false));
+    let one = rig.create_op(ROOT, "one", false);
+    let two = rig.create_op(ROOT, "two", false);
     let before = rig.seq;
     let reply = rig.early(vec![one.clone(), rmdir("missing"), two]);
     assert_eq!((reply.errno, reply.last_seq), (Errno::ESTALE.get(), before + 1));

@@ -28,7 +28,8 @@ struct Mounts {
 impl Mounts {
     fn new(rig: Rig) -> Mounts {
         let mut rig = Rig { rules: RULES_0_2, ..rig };
-        let (f, g) = (rig.file(ROOT, "f"), rig.file(ROOT, "g"));
+        let f = rig.file(ROOT, "f");
+        let g = rig.file(ROOT, "g");
         let sessions = [2, 3, 4].map(|nonce| (rig.open_session(nonce).session, 0));
         Mounts { rig, sessions, f, g }
     }
@@ -78,7 +79,8 @@ impl Mounts {
     }
 
     fn claim(&self, by: Program, kind: LockKind, range: (u64, u64)) -> Lock {
-        let (owner, pid) = (by.1, by.1 as u32);
+        let owner = by.1;
+        let pid = by.1 as u32;
         let (start, last) = range;
         Lock { inode: self.f, owner, handle: 5, pid, kind: kind.into(), start, last, family: 0 }
     }
@@ -101,7 +103,8 @@ impl Mounts {
 
     /// Unlocks a range; returns the requests that were granted as a result.
     fn unlock(&mut self, by: Program, (start, last): (u64, u64)) -> Vec<u64> {
-        let (inode, owner) = (self.f, by.1);
+        let inode = self.f;
+        let owner = by.1;
         let op = UnlockOp { inode, owner, start, last, ..UnlockOp::default() };
         self.op(by.0, Op::Unlock(op)).unwrap()
     }
@@ -113,7 +116,8 @@ impl Mounts {
 
     /// Whether a request has got its lock: EINPROGRESS while it waits.
     fn has_got(&self, by: Program, request: u64) -> Result<(), Errno> {
-        let (lock, session) = (Some(self.claim(by, Exclusive, WHOLE)), self.sessions[by.0].0);
+        let lock = Some(self.claim(by, Exclusive, WHOLE));
+        let session = self.sessions[by.0].0;
         Errno::check(self.rig.query(Query::Lock(pb::LockQuery { lock, session, request })).errno)
     }
 
@@ -247,7 +251,8 @@ fn requests_get_their_locks_in_order() {
 #[test]
 fn a_new_request_waits_only_for_locks() {
     let mut m = Mounts::production();
-    let (parent, child) = (A, (0, 12));
+    let parent = A;
+    let child = (0, 12);
     m.lock(parent, Shared, WHOLE).unwrap();
     m.wait(B, Exclusive, WHOLE, 11);
     m.lock(child, Shared, WHOLE).unwrap();
@@ -357,7 +362,8 @@ fn each_request_is_known_to_have_its_lock() {
 fn owners_do_not_wait_in_a_circle() {
     let mut m = Mounts::production();
     let on = |inode: u64, lock: Lock| Lock { inode, ..lock };
-    let (f, g) = (m.f, m.g);
+    let f = m.f;
+    let g = m.g;
     m.lock(A, Exclusive, (0, 0)).unwrap();
     let b_has = m.claim(B, Exclusive, (0, 0));
     m.ask(1, on(g, b_has), 0).unwrap();
@@ -506,7 +512,8 @@ fn the_locks_of_a_file_are_bounded() {
 #[test]
 fn random_operations_keep_the_invariants() {
     let mut m = Mounts::new(Rig::tiny());
-    let (mut random, mut granted) = (Dice(1), 0);
+    let mut random = Dice(1);
+    let mut granted = 0;
     for step in 1..1000 {
         let mount = random.below(3);
         let by = (mount, 1 + random.below(2) as u64);
@@ -522,12 +529,14 @@ fn random_operations_keep_the_invariants() {
                 let waiting: Vec<_> = m.rows().into_iter().filter(|(_, row)| row.waits).collect();
                 let Some((key, row)) = waiting.first() else { continue };
                 let owner = m.sessions.iter().position(|(session, _)| *session == row.session);
-                let (inode, request) = (key.0.get(), row.request);
+                let inode = key.0.get();
+                let request = row.request;
                 let back = UnlockOp { inode, request, ..UnlockOp::default() };
                 m.op(owner.unwrap(), Op::Unlock(back))
             }
             10 if random.below(8) == 0 => {
-                let (session, mut ended) = (m.sessions[mount].0, m.end(mount));
+                let session = m.sessions[mount].0;
+                let mut ended = m.end(mount);
                 while m.rows().iter().any(|(_, row)| row.session == session) {
                     ended.extend(m.end(mount));
                 }
@@ -597,7 +606,8 @@ fn others_neither_lock_nor_test_a_held_file() {
         let mut m = Mounts::with_leases();
         m.rig.rules = rules;
         m.hold(0).unwrap();
-        let (lock, session) = (Some(m.claim(B, Shared, WHOLE)), m.sessions[1].0);
+        let lock = Some(m.claim(B, Shared, WHOLE));
+        let session = m.sessions[1].0;
         let test = Some(Query::Lock(pb::LockQuery { lock, session, request: 0 }));
         let test = pb::Query { query: test, ..Default::default() };
         let found =

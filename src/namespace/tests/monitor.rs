@@ -40,7 +40,8 @@ fn only_the_latest_events_are_kept() {
 
 #[test]
 fn samples_thin_with_age_and_their_sums_stay_right() {
-    let (mut rig, last) = (rig(), 32 * DAY);
+    let mut rig = rig();
+    let last = 32 * DAY;
     (1..=last).for_each(|minute| rig.sample(minute));
     let samples = rig.samples();
     assert!(samples.iter().all(|(minute, operations)| minute == operations));

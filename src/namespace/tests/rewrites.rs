@@ -45,8 +45,10 @@ fn a_rewrite_skips_what_has_changed_and_keeps_the_attributes() {
 #[test]
 fn logged_bytes_are_bounded() {
     let mut rig = Rig::tiny().upgraded(RULES_0_3);
-    let (file, limits) = (rig.file(ROOT, "f"), Limits::tiny());
-    let (bytes, most) = (vec![1; 512], limits.inline_total_bytes_max as u64 * LOGGED_FACTOR);
+    let file = rig.file(ROOT, "f");
+    let limits = Limits::tiny();
+    let bytes = vec![1; 512];
+    let most = limits.inline_total_bytes_max as u64 * LOGGED_FACTOR;
     let all = (0..most).step_by(512).map(|at| inline(at, &bytes));
     rig.log(file, all.collect()).unwrap();
     assert_eq!(rig.log(file, vec![inline(most, b"x")]), Err(Errno::EFBIG));
@@ -59,7 +61,8 @@ fn writes_of_sectors_never_meet_the_limit_of_extents() {
         [(RULES_0_2, 512, false), (RULES_0_3, 512, true), (RULES_0_3, 100, false)]
     {
         let mut rig = Rig::new(Limits { extents_max: 4, ..Limits::production() }).upgraded(rules);
-        let (file, servers) = (rig.file(ROOT, "f"), rig.servers.clone());
+        let file = rig.file(ROOT, "f");
+        let servers = rig.servers.clone();
         let chunk = rig.open_chunk(1, &servers[..2]).unwrap();
         let pieces = (0..100).map(|nth| piece(nth * 1024, len, (chunk.id, nth * 512))).collect();
         let refusal = rig.commit(file, pieces, &chunk).err();

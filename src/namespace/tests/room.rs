@@ -25,7 +25,8 @@ impl Rig {
     }
 
     fn label(&mut self, inode: u64, name: &'static str, len: usize) -> Result<u64, Errno> {
-        let (name, value) = (name.into(), vec![1; len].into());
+        let name = name.into();
+        let value = vec![1; len].into();
         self.op(Op::Setxattr(pb::SetxattrOp { inode, name, value, flags: 0 }))?;
         Ok(self.used())
     }
@@ -36,7 +37,8 @@ impl Rig {
 
     /// Makes a file of one block on two servers.
     fn on_servers(&mut self, name: &str, first: usize) -> u64 {
-        let (file, servers) = (self.file(ROOT, name), self.servers.clone());
+        let file = self.file(ROOT, name);
+        let servers = self.servers.clone();
         let chunk = self.open_chunk(self.index, &servers[first..first + 2]).unwrap();
         self.commit(file, vec![piece(0, BLOCK, (chunk.id, 0))], &chunk).unwrap();
         file

@@ -12,7 +12,8 @@ impl Rig {
     }
 
     fn set_capability(&mut self, inode: u64) {
-        let (name, value) = (CAPABILITY.to_vec().into(), b"x".to_vec().into());
+        let name = CAPABILITY.to_vec().into();
+        let value = b"x".to_vec().into();
         self.op(Op::Setxattr(pb::SetxattrOp { inode, name, value, flags: 0 })).unwrap();
     }
 
@@ -147,7 +148,8 @@ fn the_rules_never_fall_and_unknown_ones_are_refused() {
 fn a_log_or_raft_snapshot_with_rules_of_no_release_is_refused_and_changes_nothing() {
     let mut rig = Rig::production();
     for rules in (1..RULES_0_3).filter(|rules| *rules != RULES_0_2) {
-        let (hash, command) = (rig.ns.db().hash(), pb::Command { rules, ..Default::default() });
+        let hash = rig.ns.db().hash();
+        let command = pb::Command { rules, ..Default::default() };
         let refused = rig.ns.apply(Term(1), LogIndex(rig.index + 1), &command);
         assert!(matches!(refused, Err(TableError::Unreleased(_))), "{refused:?}");
         assert_eq!(rig.ns.db().hash(), hash);

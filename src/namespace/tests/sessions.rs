@@ -102,7 +102,8 @@ fn pins_keep_an_unlinked_inode_until_the_last_goes() {
     rig.session = other;
     rig.op(Op::Pin(pb::PinOp { inode: file })).unwrap();
     rig.op(Op::Pin(pb::PinOp { inode: file })).unwrap();
-    (rig.session, rig.seq) = (mine, seq);
+    rig.session = mine;
+    rig.seq = seq;
     rig.op(Op::Unpin(pb::UnpinOp { inode: file })).unwrap();
     rig.op(Op::Unpin(pb::UnpinOp { inode: file })).unwrap();
     assert_eq!(rig.attr(file).unwrap().nlink, 0);
@@ -125,7 +126,8 @@ fn an_ending_session_drops_its_pins_in_bounded_steps() {
     for file in &files {
         rig.op(Op::Pin(pb::PinOp { inode: *file })).unwrap();
     }
-    (rig.session, rig.seq) = (mine, seq);
+    rig.session = mine;
+    rig.seq = seq;
     for (i, file) in files.iter().enumerate() {
         rig.unlink(ROOT, &format!("f{i}"), false).unwrap();
         rig.op(Op::Unpin(pb::UnpinOp { inode: *file })).unwrap();
@@ -189,7 +191,8 @@ fn command_time_never_runs_backwards() {
     let a = rig.file(ROOT, "a");
     rig.time -= 500;
     let b = rig.file(ROOT, "b");
-    let (a, b) = (rig.attr(a).unwrap(), rig.attr(b).unwrap());
+    let a = rig.attr(a).unwrap();
+    let b = rig.attr(b).unwrap();
     assert_eq!(a.ctime_ns, b.ctime_ns);
 }
 

@@ -17,7 +17,9 @@ impl Rig {
 
     /// Gives an inode to Ann and the team, with this mode.
     fn give(&mut self, inode: u64, mode: u32) -> u64 {
-        let (mode, uid, gid) = (Some(mode), Some(ANN), Some(TEAM));
+        let mode = Some(mode);
+        let uid = Some(ANN);
+        let gid = Some(TEAM);
         self.op(Op::Setattr(pb::SetattrOp { inode, mode, uid, gid, ..Default::default() }))
             .unwrap();
         inode
@@ -148,7 +150,8 @@ fn an_export_discards_only_what_it_owns() {
         let Some(outcome::Kind::Session(reply)) = rig.ask(Kind::OpenSession(cmd)).kind else {
             panic!("no session")
         };
-        (rig.session, rig.seq) = (reply.session, 0);
+        rig.session = reply.session;
+        rig.seq = 0;
         assert_eq!(rig.op(Op::Discard(op)).err(), wanted, "{grant:?}");
     }
 }

@@ -6,7 +6,8 @@ impl Rig {
     }
 
     fn nameless(&mut self, donor: bool) -> u64 {
-        let (inode, kind) = (self.new_inode_id(), FileKind::Regular.into());
+        let inode = self.new_inode_id();
+        let kind = FileKind::Regular.into();
         let op = CreateOp {
             parent: ROOT,
             inode,
@@ -49,7 +50,9 @@ impl Rig {
 #[test]
 fn a_nameless_file_gets_a_name_once() {
     let mut rig = Rig::moving();
-    let (before, file, donor) = (rig.attr(ROOT), rig.nameless(false), rig.nameless(true));
+    let before = rig.attr(ROOT);
+    let file = rig.nameless(false);
+    let donor = rig.nameless(true);
     assert_eq!((rig.attr(ROOT), rig.attr(file).unwrap().nlink), (before, 0));
     let link = |inode| Op::Link(pb::LinkOp { inode, parent: ROOT, name: "a".into() });
     assert_eq!(rig.op(link(donor)).unwrap_err(), Errno::ENOENT);
@@ -61,7 +64,8 @@ fn a_nameless_file_gets_a_name_once() {
 #[test]
 fn a_move_redirects_only_what_lies_wholly_in_its_run() {
     let mut rig = Rig::moving();
-    let (file, donor) = (rig.file(ROOT, "f"), rig.nameless(true));
+    let file = rig.file(ROOT, "f");
+    let donor = rig.nameless(true);
     let old = rig.store(file, &[(0, 100, 0), (500, 100, 100), (900, 100, 200)]);
     let new = rig.store(donor, &[(0, 250, 0)]);
     let newest = rig.store(file, &[(0, 40, 0)]);
@@ -89,7 +93,8 @@ fn the_check_misses_no_row_of_a_file_or_an_index() {
     let rows: Vec<_> = mooseng_tables::rows_of(&rows).map(Result::unwrap).collect();
     let mut unnoticed = std::collections::BTreeSet::new();
     for (lost, _) in &rows {
-        let (mut db, mut state_hash) = (Db::memory(), 0_u64);
+        let mut db = Db::memory();
+        let mut state_hash = 0_u64;
         let mut install = db.begin_install().unwrap();
         for (key, row) in rows.iter().filter(|(key, _)| key != lost) {
             install.push(key, row).unwrap();

@@ -155,7 +155,8 @@ impl State<'_> {
             Some(all.unwrap_or_default().with(part.unwrap_or_default(), u64::wrapping_sub))
         };
         self.each_account(volume, |Account { row: all, .. }| {
-            (all.used, all.promised) = (less(all.used, row.used), less(all.promised, row.promised));
+            all.used = less(all.used, row.used);
+            all.promised = less(all.promised, row.promised);
         })?;
         self.counters.quotas -= u64::from(row.has_limit());
         self.write_accounts()?;
@@ -167,7 +168,8 @@ impl State<'_> {
     pub(crate) fn set_limit(&mut self, cmd: &pb::LimitCmd) -> Outcome<()> {
         refuse_if(!self.counters.counted, Errno::EBUSY)?;
         let row = &mut self.account(cmd.volume)?.ok_or(Errno::ESTALE)?.row;
-        let (had, old) = (row.has_limit(), row.limit.unwrap_or_default());
+        let had = row.has_limit();
+        let old = row.limit.unwrap_or_default();
         row.limit =
             Some(Amount::new(cmd.bytes.unwrap_or(old.bytes), cmd.inodes.unwrap_or(old.inodes)));
         row.lenient = cmd.lenient;
@@ -189,7 +191,8 @@ impl State<'_> {
         }
         let promised = if self.early { need } else { need.least(Amount::new(promised, 0)) };
         // A mount may still have an allowance from before it had one for each owner.
-        let (volume, mut drawn) = (attr.volume, Amount::ZERO);
+        let volume = attr.volume;
+        let mut drawn = Amount::ZERO;
         let mut allowed =
             [None, Some(attr.owner())].map(|owner| (owner, Amount::ZERO, Amount::ZERO));
         for (owner, old, new) in &mut allowed {

@@ -240,7 +240,8 @@ impl Search {
         let mut times = self.linked.remove(&id).unwrap_or_default();
         times.push(time_ns);
         let is_last = file.is_orphan() && times.len() >= file.row.trashed as usize;
-        let (row, bytes) = (&file.row, if is_last { file.attr.allocated } else { 0 });
+        let row = &file.row;
+        let bytes = if is_last { file.attr.allocated } else { 0 };
         let own = (row.encoded_len() + file.attr.encoded_len()) as u64 + row.extents * ROW_BYTES;
         let own = if is_last { own + row.inline_bytes + row.xattr_bytes } else { 0 };
         let rows = name.encoded_len() as u64 + ROW_BYTES + own;
@@ -278,11 +279,13 @@ impl Search {
         }
         let touched = units_of(&chunk, at.off, extent.len);
         self.rows_read += touched.len() / 256;
-        let (mut is_lasting, mut freed) = (true, 0);
+        let mut is_lasting = true;
+        let mut freed = 0;
         let units = self.units(read, &chunk)?.get_mut(touched).unwrap_or_default();
         for left in units.iter_mut().filter(|left| **left != LASTING) {
             freed += u64::from(*left == 1);
-            (*left, is_lasting) = (left.saturating_sub(1), false);
+            *left = left.saturating_sub(1);
+            is_lasting = false;
         }
         if guard!(HISTORY_GOES_FOR_NOTHING, is_lasting) {
             return Ok(());
@@ -309,7 +312,8 @@ impl Search {
         let id = ChunkId(chunk.id);
         if !self.units.contains_key(&id) {
             let mut units = vec![0_u32; units_of(chunk, 0, chunk.committed_len).end];
-            let (from, to) = ((id, 0, InodeId(0), 0), (id, u64::MAX, InodeId(0), 0));
+            let from = (id, 0, InodeId(0), 0);
+            let to = (id, u64::MAX, InodeId(0), 0);
             for row in read.range::<Refs>(&from, Some(&to)) {
                 let ((_, off, inode, file_off), row) = row?;
                 self.rows_read += 1;

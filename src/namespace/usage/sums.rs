@@ -67,7 +67,8 @@ impl State<'_> {
         if !is_counted(self.db, &self.counters, name)? {
             return Ok(());
         }
-        let (id, is_linked) = (inode.id(), inode.attr.nlink > 1 && !inode.is_dir());
+        let id = inode.id();
+        let is_linked = inode.attr.nlink > 1 && !inode.is_dir();
         let mut other = None;
         if is_linked {
             other = self.db.get::<Links>(&(id, name.0))?.map(|row| ((id, name.0), row));
@@ -96,10 +97,8 @@ impl State<'_> {
         if self.counters.counted {
             return Ok(());
         }
-        let (from, most) = (
-            self.db.get::<Census>(&0)?.unwrap_or_default(),
-            self.limits.purge_extents.max(1) as usize,
-        );
+        let from = self.db.get::<Census>(&0)?.unwrap_or_default();
+        let most = self.limits.purge_extents.max(1) as usize;
         let rows = self
             .db
             .range::<Dentries>(&(InodeId(from.dir), from.name.to_vec()), None)

@@ -47,7 +47,8 @@ impl Removed {
     /// The entry that the user has named.
     pub fn at(entry: &Path) -> io::Result<Removed> {
         let parsed = trash::Entry::parse(entry.file_name().unwrap_or_default().as_bytes());
-        let (time_ns, is_dir) = (parsed.map_or(0, |it| it.time_ns), stat(entry)?.is_dir());
+        let time_ns = parsed.map_or(0, |it| it.time_ns);
+        let is_dir = stat(entry)?.is_dir();
         let shown = directory_of(entry).to_owned();
         let dir = Rc::new(Listing { entered: Entered::plain(shown.clone()), shown });
         Ok(Removed {
@@ -97,7 +98,8 @@ impl Removed {
             let later = last.filter(|it| it.is_dir).map(|it| it.inside()).transpose()?;
             let mut later = later.unwrap_or_default();
             for (name, removed) in earlier.inside()? {
-                let (last, path) = (later.remove(&name), dir.join(name));
+                let last = later.remove(&name);
+                let path = dir.join(name);
                 if last.is_none() && present(&path)?.is_none() {
                     return Ok(true);
                 }
@@ -127,7 +129,8 @@ impl Removed {
 
 /// Reads a directory of the trash.
 fn list(dir: Listing) -> io::Result<Removals> {
-    let (dir, mut all) = (Rc::new(dir), Removals::new());
+    let dir = Rc::new(dir);
+    let mut all = Removals::new();
     for (text, is_dir) in system().list(&short(&dir.entered.path)?)? {
         if let Some(trash::Entry { time_ns, is_routine: is_fleeting, name }) =
             trash::Entry::parse(text.as_bytes())
@@ -249,7 +252,8 @@ impl Plan {
         let name = path.file_name().unwrap_or_default();
         let database = Database { removed, last: around.get(name), present: is };
         for name in journals::sides_of(name).filter(|_| !removed.is_dir && objection.is_none()) {
-            let (path, last) = (path.with_file_name(&name), around.get(&name));
+            let path = path.with_file_name(&name);
+            let last = around.get(&name);
             let found = last.filter(|it| !it.is_dir).map(|last| {
                 self.candidates.remove(&(last.time_ns, last.time_ns));
                 database.side(&path, last)
@@ -318,7 +322,8 @@ impl Plan {
 
     /// Adds the names that are missing in and below a directory that exists. `earlier` is a removed directory of its name.
     pub fn add_below(&mut self, top: &Path, earlier: Option<Removed>) -> io::Result<()> {
-        let (device, mut left) = (stat(top)?.dev, vec![(top.to_owned(), earlier)]);
+        let device = stat(top)?.dev;
+        let mut left = vec![(top.to_owned(), earlier)];
         while let Some((dir, earlier)) = left.pop() {
             match self.add_in(&dir, earlier, device) {
                 Ok(below) => left.extend(below),
@@ -356,7 +361,8 @@ impl Plan {
         }
         if let Some(earlier) = earlier.filter(|it| self.covers(it.time_ns)) {
             self.note_former(dir, &earlier);
-            let (is, was) = (short(dir)?, short(&earlier.entry)?);
+            let is = short(dir)?;
+            let was = short(&earlier.entry)?;
             let found = stat(&is)?;
             if stat(&was).and_then(|it| is_more_open((&is, &found), (&was, &it))).unwrap_or(false) {
                 self.report.note(dir, What::Opened);
@@ -372,9 +378,11 @@ impl Plan {
         earlier: Option<Removed>,
         device: u64,
     ) -> io::Result<Vec<(PathBuf, Option<Removed>)>> {
-        let (all, mut below) = (self.removed_from_both(dir, earlier)?, Vec::new());
+        let all = self.removed_from_both(dir, earlier)?;
+        let mut below = Vec::new();
         // In a directory such as /tmp the copy of another user's file would keep that user from the name.
-        let (found, me) = (stat(dir)?, system().user());
+        let found = stat(dir)?;
+        let me = system().user();
         let is_shared = found.mode & STICKY != 0 && ![0, found.uid].contains(&me);
         // Side files come before their database.
         for (name, removed) in all.iter().rev() {

@@ -70,7 +70,8 @@ impl Database<'_> {
 
     /// `None` if the two files have not existed at the same time.
     fn fit(&self, path: &Path, side: &Removed) -> io::Result<Option<Fit>> {
-        let (database, life) = (Life::of(self.removed)?, Life::of(side)?);
+        let database = Life::of(self.removed)?;
+        let life = Life::of(side)?;
         let went_first = side.time_ns < self.removed.time_ns;
         let is_stale = journals::rolls_back(path.as_os_str()) || database.written_ns > life.gone_ns;
         if went_first && is_stale {

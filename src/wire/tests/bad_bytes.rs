@@ -187,7 +187,8 @@ async fn frames_that_break_the_protocol_end_their_connection_only() {
 async fn long_requests_are_received_in_turn() {
     let most = FrameLimits::REQUESTS;
     let mut tight = Limits::production();
-    (tight.receive_bytes_max, tight.silence_max) = (most.body + most.payload, ms(200));
+    tight.receive_bytes_max = most.body + most.payload;
+    tight.silence_max = ms(200);
     let (server, address, _) = serve_with(Arc::new(tight)).await;
     let mut held = Vec::new();
     for _ in 0..3 {
@@ -218,11 +219,13 @@ async fn long_requests_are_received_in_turn() {
 async fn a_long_request_that_arrives_too_slowly_ends_the_connection() {
     let most = FrameLimits::REQUESTS;
     let mut tight = Limits::production();
-    (tight.receive_bytes_max, tight.silence_max) = (most.body + most.payload, ms(500));
+    tight.receive_bytes_max = most.body + most.payload;
+    tight.silence_max = ms(500);
     let (_server, address, _) = serve_with(Arc::new(tight)).await;
     let mut raw = Raw::greeted(&address).await;
     // The request has a deadline of 1 s.
-    let (body, payload) = (most.body as u32, most.payload as u32);
+    let body = most.body as u32;
+    let payload = most.payload as u32;
     raw.send(&lying(Kind::Request, calls::Append::METHOD, body, payload)).await.unwrap();
     let began = seam::now();
     let trickle = async {
@@ -232,7 +235,8 @@ async fn a_long_request_that_arrives_too_slowly_ends_the_connection() {
     };
     let payload = Bytes::from(vec![3; most.payload]);
     let request = pb::AppendRequest { crcs: vec![crc32c(&payload)], ..Default::default() };
-    let (pool, pieces) = (pool(), vec![payload]);
+    let pool = pool();
+    let pieces = vec![payload];
     let honest = async {
         tokio::time::sleep(ms(200)).await;
         let answer = pool.call::<calls::Append>(&address, &request, pieces, LONG).await;
@@ -253,7 +257,9 @@ async fn a_peer_that_does_not_read_replies_keeps_no_memory_from_others() {
     let (_server, address, echo) = serve_with(Arc::new(tight)).await;
     let payload = Bytes::from(vec![3; most.payload]);
     let long = |session: u64, deadline| {
-        let (pool, address, payload) = (pool(), address.clone(), vec![payload.clone()]);
+        let pool = pool();
+        let address = address.clone();
+        let payload = vec![payload.clone()];
         async move {
             let request = pb::KeepaliveRequest { session };
             pool.call::<calls::Keepalive>(&address, &request, payload, deadline).await.map(|_| ())
@@ -289,7 +295,9 @@ async fn long_requests_hold_their_memory_until_they_are_answered() {
     let request = pb::KeepaliveRequest { session: 200 };
     let pools = [pool(), pool(), pool()];
     let long = |of: &Arc<Pool>| {
-        let (of, address, payload) = (of.clone(), address.clone(), payload.clone());
+        let of = of.clone();
+        let address = address.clone();
+        let payload = payload.clone();
         async move { of.call::<calls::Keepalive>(&address, &request, vec![payload], LONG).await }
     };
     let (one, other) = tokio::join!(long(&pools[0]), long(&pools[1]));
@@ -307,7 +315,9 @@ async fn memory_that_is_passed_on_is_free_for_others() {
     let mut tight = Limits::production();
     tight.receive_bytes_max = most.body + most.payload;
     let (_server, address, echo) = serve_with(Arc::new(tight)).await;
-    let (one, other, payload) = (pool(), pool(), Bytes::from(vec![3; most.payload]));
+    let one = pool();
+    let other = pool();
+    let payload = Bytes::from(vec![3; most.payload]);
     let request = pb::StatRequest::default();
     let stuck = one.call::<calls::Stat>(&address, &request, vec![payload.clone()], ms(5000));
     let request = pb::AppendRequest { crcs: vec![crc32c(&payload)], ..Default::default() };

@@ -30,7 +30,8 @@ async fn calls_under_way_are_lost_with_their_connection() {
     let pool = pool();
     let calls: Vec<_> = (0..10)
         .map(|_| {
-            let (pool, address) = (pool.clone(), address.clone());
+            let pool = pool.clone();
+            let address = address.clone();
             seam::spawn(async move { ask(&pool, &address).await })
         })
         .collect();
@@ -50,7 +51,8 @@ async fn calls_to_a_silent_peer_fail() {
     let (address, accept) = raw_server().await;
     let pool = pool();
     let call = {
-        let (pool, address) = (pool.clone(), address.clone());
+        let pool = pool.clone();
+        let address = address.clone();
         seam::spawn(async move { ask(&pool, &address).await })
     };
     let mut raw = accept.await;
@@ -81,12 +83,15 @@ async fn pings_keep_a_slow_call_alive() {
 async fn a_busy_server_does_not_look_dead() {
     let most = FrameLimits::REQUESTS;
     let mut tight = Limits::production();
-    (tight.receive_bytes_max, tight.requests_in_flight_max) = (most.body + most.payload, 8);
+    tight.receive_bytes_max = most.body + most.payload;
+    tight.requests_in_flight_max = 8;
     let (_server, address, echo) = serve_with(Arc::new(tight)).await;
     let time = limits().silence_max + ms(1500);
     let payload = Bytes::from(vec![3; most.payload]);
     let long = |session: u64| {
-        let (pool, address, payload) = (pool(), address.clone(), vec![payload.clone()]);
+        let pool = pool();
+        let address = address.clone();
+        let payload = vec![payload.clone()];
         async move {
             let request = pb::KeepaliveRequest { session };
             pool.call::<calls::Keepalive>(&address, &request, payload, LONG).await.map(|_| ())
@@ -103,7 +108,8 @@ async fn a_busy_server_does_not_look_dead() {
     let pool = pool();
     let many: Vec<_> = (0..12)
         .map(|_| {
-            let (pool, address) = (pool.clone(), address.clone());
+            let pool = pool.clone();
+            let address = address.clone();
             let time = time.as_millis() as u64;
             seam::spawn(async move { keepalive(&pool, &address, time, LONG).await })
         })
@@ -153,7 +159,8 @@ async fn calls_in_flight_are_bounded_by_back_pressure() {
     let pool = Pool::new(who(Role::Client, 3), tight);
     let stuck: Vec<_> = (0..8)
         .map(|_| {
-            let (pool, address) = (pool.clone(), address.clone());
+            let pool = pool.clone();
+            let address = address.clone();
             seam::spawn(async move { keepalive(&pool, &address, 600, LONG).await })
         })
         .collect();
@@ -186,7 +193,8 @@ async fn a_stopping_server_lets_handlers_finish() {
     let (server, address, echo) = serve().await;
     let pool = pool();
     let calls = [100, 60_000].map(|sleep_ms| {
-        let (pool, address) = (pool.clone(), address.clone());
+        let pool = pool.clone();
+        let address = address.clone();
         seam::spawn(async move { keepalive(&pool, &address, sleep_ms, LONG).await })
     });
     tokio::time::sleep(ms(50)).await;
@@ -253,7 +261,8 @@ async fn calls_into_a_full_socket_are_not_sent() {
     // Together more than the sockets' buffers hold.
     let mut stalled = Vec::new();
     for _ in 0..5 {
-        let (pool, address) = (pool.clone(), address.clone());
+        let pool = pool.clone();
+        let address = address.clone();
         stalled.push(seam::spawn(async move {
             let payload = vec![Bytes::from(vec![1; 4 << 20])];
             let request = pb::AppendRequest::default();

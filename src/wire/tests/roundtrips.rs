@@ -24,7 +24,8 @@ async fn many_calls_share_one_connection_and_finish_in_any_order() {
     let (server, address, echo) = serve().await;
     let pool = pool();
     let calls = (0..300u64).map(|i| {
-        let (pool, address) = (pool.clone(), address.clone());
+        let pool = pool.clone();
+        let address = address.clone();
         seam::spawn(async move {
             let sleep_ms = i * 7919 % 61;
             assert_eq!(keepalive(&pool, &address, sleep_ms, LONG).await, Ok(sleep_ms));
@@ -150,7 +151,8 @@ async fn a_new_identity_is_told_on_new_connections() {
     let pool = pool();
     assert_eq!(ask(&pool, &address).await.unwrap().leader, 3);
     let slow = {
-        let (pool, address) = (pool.clone(), address.clone());
+        let pool = pool.clone();
+        let address = address.clone();
         seam::spawn(async move { keepalive(&pool, &address, 1200, LONG).await })
     };
     tokio::time::sleep(ms(50)).await;
@@ -169,7 +171,8 @@ fn the_protocol_is_documented() {
     for code in RefusalCode::ALL {
         assert!(page.contains(&format!("| {} | {code:?} |", *code as u16)), "{code:?}");
     }
-    let (version, header) = (frame::VERSION, frame::HEADER_BYTES);
+    let version = frame::VERSION;
+    let header = frame::HEADER_BYTES;
     assert!(page.contains(&format!("The version is {version}.")));
     assert!(page.contains(&format!("a header of {header} bytes")));
 }

@@ -17,14 +17,16 @@ impl Raw {
 
 /// A frame with a payload of 200 KB.
 fn long(head: Head, body: &[u8]) -> Vec<u8> {
-    let (mut buffer, payload) = (frame::body_buffer(body.len()), Bytes::from(vec![7; 200_000]));
+    let mut buffer = frame::body_buffer(body.len());
+    let payload = Bytes::from(vec![7; 200_000]);
     buffer.extend_from_slice(body);
     [frame::finish(buffer, head, std::slice::from_ref(&payload)), payload].concat()
 }
 
 /// Begins a call with the deadline [`PATIENCE`]. Its task returns the length of the reply's payload.
 fn read(pool: &Arc<Pool>, address: &str) -> seam::work::JoinHandle<Result<usize, CallError>> {
-    let (pool, address) = (pool.clone(), address.to_owned());
+    let pool = pool.clone();
+    let address = address.to_owned();
     seam::spawn(async move {
         let request = pb::ReadRequest::default();
         let answer = pool.call::<calls::Read>(&address, &request, vec![], PATIENCE).await;
@@ -38,7 +40,8 @@ fn reply_to(request: &Frame) -> Vec<u8> {
 
 #[tokio::test]
 async fn a_reply_that_moves_is_awaited_and_so_is_one_behind_it() {
-    let ((address, accept), pool) = (raw_server().await, pool());
+    let (address, accept) = raw_server().await;
+    let pool = pool();
     let reads = [(); 2].map(|()| read(&pool, &address));
     let mut raw = accept.await;
     let requests = [raw.receive().await.unwrap(), raw.receive().await.unwrap()];
@@ -51,7 +54,8 @@ async fn a_reply_that_moves_is_awaited_and_so_is_one_behind_it() {
 
 #[tokio::test]
 async fn a_reply_that_stops_is_given_up() {
-    let ((address, accept), pool) = (raw_server().await, pool());
+    let (address, accept) = raw_server().await;
+    let pool = pool();
     let read = read(&pool, &address);
     let mut raw = accept.await;
     let reply = reply_to(&raw.receive().await.unwrap());
@@ -71,7 +75,8 @@ async fn a_call_ends_although_its_pong_is_lost() {
 }
 
 async fn hanging_call_ends(mut loses_pong: bool) {
-    let ((address, accept), pool) = (raw_server().await, pool());
+    let (address, accept) = raw_server().await;
+    let pool = pool();
     let read = read(&pool, &address);
     let mut raw = accept.await;
     let other = long(Head::bare(Kind::Reply, 1), &[]);
@@ -111,7 +116,8 @@ async fn a_listener_says_that_a_request_moves() {
 
 #[tokio::test]
 async fn a_request_that_moves_is_awaited() {
-    let ((address, accept), pool) = (raw_server().await, pool());
+    let (address, accept) = raw_server().await;
+    let pool = pool();
     let read = read(&pool, &address);
     let mut raw = accept.await;
     let request = raw.receive().await.unwrap();

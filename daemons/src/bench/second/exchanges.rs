@@ -30,7 +30,8 @@ pub(in crate::bench) fn run(pair: &Pair, results: &mut Results<'_>) -> io::Resul
     for (number, (name, kind)) in KINDS.into_iter().enumerate() {
         let pair = pair.inner(&format!("kind{number}"))?;
         let exchange = kind(&pair)?;
-        let (begin, mut stale) = (Instant::now(), 0);
+        let begin = Instant::now();
+        let mut stale = 0;
         let looks = pair.repeat(pair.sizes.exchanges, |number| {
             stale += usize::from(!exchange(number).map_err(at(&pair.here))?);
             Ok(())
@@ -101,7 +102,8 @@ fn symlink_readlink(pair: &Pair) -> io::Result<Exchange<'_>> {
     symlink("first", pair.here.join("link"))?;
     look()?;
     Ok(Box::new(move |number| {
-        let (target, new) = (number.to_string(), pair.here.join("new"));
+        let target = number.to_string();
+        let new = pair.here.join("new");
         symlink(&target, &new)?;
         fs::rename(new, pair.here.join("link"))?;
         Ok(look()?.is_some_and(|seen| seen.as_os_str() == target.as_str()))

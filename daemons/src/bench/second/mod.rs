@@ -62,7 +62,8 @@ impl Pair {
 
     /// Makes a directory inside.
     fn inner(&self, name: &str) -> io::Result<Pair> {
-        let (here, there) = (self.here.join(name), self.there.join(name));
+        let here = self.here.join(name);
+        let there = self.there.join(name);
         fs::create_dir(&here).map_err(at(&here))?;
         await_path(&there)?;
         Ok(Pair { here, there, sizes: self.sizes })

@@ -19,7 +19,8 @@ const REST_MAX: Duration = Duration::from_secs(6);
 /// One thread creates files, first alone and then while the second mount lists their directory.
 pub(in crate::bench) fn watch(pair: &Pair, results: &mut Results<'_>) -> io::Result<()> {
     // Both directories stay until the end, so that no removal runs beside a measurement.
-    let (unwatched, watched) = (pair.inner("unwatched")?, pair.inner("watched")?);
+    let unwatched = pair.inner("unwatched")?;
+    let watched = pair.inner("watched")?;
     let alone = fill(&unwatched)?;
     let (stop, stopped) = mpsc::channel();
     let beside = thread::scope(|scope| {
@@ -37,7 +38,8 @@ pub(in crate::bench) fn watch(pair: &Pair, results: &mut Results<'_>) -> io::Res
 
 /// Creates files on the first mount. Returns how many in a second.
 fn fill(pair: &Pair) -> io::Result<f64> {
-    let (content, begin) = (noise(3, 4096), Instant::now());
+    let content = noise(3, 4096);
+    let begin = Instant::now();
     let create = |number: usize| fs::write(pair.here.join(number.to_string()), &content);
     let files = pair.repeat(pair.sizes.files, create).map_err(at(&pair.here))?;
     Ok(files as f64 / begin.elapsed().as_secs_f64())

@@ -8,7 +8,8 @@ use crate::bench::tests::{Scratch, parse};
 #[test]
 fn a_mount_that_never_sees_a_change_is_counted_and_stops_no_row() {
     let scratch = Scratch::new("never");
-    let (here, there) = (scratch.dir("here"), scratch.dir("there"));
+    let here = scratch.dir("here");
+    let there = scratch.dir("there");
     let sizes = parse("dir --exchanges 20 --accesses 100 --seconds 600").sizes();
     for kind in 0..7 {
         fs::create_dir(there.join(format!("kind{kind}"))).unwrap();
@@ -17,8 +18,8 @@ fn a_mount_that_never_sees_a_change_is_counted_and_stops_no_row() {
         File::create(there.join(name)).unwrap();
     }
     let mut report = Report::new(&[Place::new(&here).unwrap()], sizes);
-    let (mut pair, results) =
-        (Pair { here, there, sizes }, &mut Results { report: &mut report, place: 0 });
+    let mut pair = Pair { here, there, sizes };
+    let results = &mut Results { report: &mut report, place: 0 };
     for workload in [exchanges::run, writers::append, writers::increment] {
         workload(&pair, results).unwrap();
     }

@@ -34,7 +34,8 @@ fn together(
 
 /// Each mount waits for the other's file, reads it, and answers with a new file, which it renames into its place.
 pub(in crate::bench) fn hand_over(pair: &Pair, results: &mut Results<'_>) -> io::Result<()> {
-    let (begin, handed) = (Instant::now(), AtomicUsize::new(0));
+    let begin = Instant::now();
+    let handed = AtomicUsize::new(0);
     let take_turns = |thread: usize| {
         let dir = pair.of_thread(thread);
         for number in (thread..pair.sizes.accesses).step_by(2) {
@@ -50,7 +51,8 @@ pub(in crate::bench) fn hand_over(pair: &Pair, results: &mut Results<'_>) -> io:
                     std::thread::sleep(POLL);
                 }
             }
-            let (name, new) = (number.to_string(), dir.join(format!("new-{number}")));
+            let name = number.to_string();
+            let new = dir.join(format!("new-{number}"));
             fs::write(&new, &name)?;
             fs::rename(new, dir.join(name))?;
             handed.fetch_add(1, Relaxed);
@@ -106,7 +108,8 @@ pub(in crate::bench) fn increment(pair: &Pair, results: &mut Results<'_>) -> io:
     pair.put("number", &[0; 8])?;
     let files = pair.open("number", THREADS, File::options().read(true).write(true))?;
     let (done, seconds) = together(pair, pair.sizes.accesses, |thread, _| {
-        let (file, mut number) = (&files[thread], [0; 8]);
+        let file = &files[thread];
+        let mut number = [0; 8];
         file.lock()?;
         let read = file.read_at(&mut number, 0);
         let raised = (u64::from_le_bytes(number) + 1).to_le_bytes();
@@ -129,7 +132,8 @@ fn final_count(
     expected: usize,
     count: impl Fn(&[u8]) -> usize,
 ) -> io::Result<usize> {
-    let (path, mut counted) = (pair.here.join(name), Ok(0));
+    let path = pair.here.join(name);
+    let mut counted = Ok(0);
     within(PAST_TTL, || {
         counted = fs::read(&path).map(|content| count(&content));
         !counted.as_ref().is_ok_and(|counted| *counted < expected)

@@ -13,7 +13,8 @@ pub fn list(dir: &Path) -> io::Result<Definitions> {
 
 /// MooseFS 3 has one line for a class, and MooseFS 4 a paragraph.
 pub fn parse(text: &str) -> Definitions {
-    let (mut all, mut name) = (Definitions::new(), "");
+    let mut all = Definitions::new();
+    let mut name = "";
     for line in text.lines().filter(|it| !it.starts_with("\tdescription")) {
         name = line
             .strip_prefix("name: ")

@@ -91,10 +91,9 @@ fn line(words: &[&[u8]]) -> Result<Line, String> {
         "*" => Vec::new(),
         text => networks(text).ok_or("its first word is no address, network or range")?,
     };
-    let (mut rights, mut lost) = (
-        Rights { from: from.iter().map(Ipv4Net::to_string).collect(), ..Rights::default() },
-        Vec::new(),
-    );
+    let mut rights =
+        Rights { from: from.iter().map(Ipv4Net::to_string).collect(), ..Rights::default() };
+    let mut lost = Vec::new();
     for (nth, option) in (1..)
         .zip(String::from_utf8_lossy(&options.join(&b',')).split(',').filter(|it| !it.is_empty()))
     {

@@ -163,7 +163,8 @@ pub fn trash_seconds(dir: &Path) -> io::Result<u64> {
 pub type Census = std::collections::BTreeMap<String, u64>;
 
 fn census(text: &str) -> Option<Census> {
-    let (mut all, mut lines) = (Census::new(), text.strip_prefix('\n')?.lines());
+    let mut all = Census::new();
+    let mut lines = text.strip_prefix('\n')?.lines();
     while let Some(line) = lines.next() {
         let (what, count) = line.split_once(" with ")?.1.rsplit_once(':')?;
         let value = ["storage class :", "storage class", "goal", "trashtime", "attribute"]

@@ -99,12 +99,13 @@ fn plain_grpc_serves_the_masters_own_user() {
 #[test]
 fn a_token_admits_and_bad_ones_name_the_remedy() {
     let _turn = turn();
-    let (cluster, other) =
-        (Cluster::start("token", Options::new(1, 0)), Cluster::start("token", Options::new(1, 0)));
+    let cluster = Cluster::start("token", Options::new(1, 0));
+    let other = Cluster::start("token", Options::new(1, 0));
     let fails = |token: &str, code| {
         refused("mooseng-chunkserver", &mut newcomer(&cluster, "chunkserver", "bad", token).0, code)
     };
-    let (old, token) = (cluster.token("chunkserver"), cluster.token("chunkserver --rotate"));
+    let old = cluster.token("chunkserver");
+    let token = cluster.token("chunkserver --rotate");
     let foreign = pb::JoinToken {
         masters: vec![cluster.masters_flag()],
         ..pb::JoinToken::from_word(&other.token("chunkserver")).unwrap()
@@ -168,8 +169,10 @@ fn a_master_joins_through_an_address_that_its_token_lacks() {
 fn bad_credentials_name_the_remedy() {
     let _turn = turn();
     let cluster = Cluster::start("credentials", Options::new(1, 0));
-    let (file, dir) = (cluster.export("all", "--volume /"), cluster.temp.dir("mount"));
-    let (good, other) = (credential(&file), credential(cluster.master_dir(0).join("credential")));
+    let file = cluster.export("all", "--volume /");
+    let dir = cluster.temp.dir("mount");
+    let good = credential(&file);
+    let other = credential(cluster.master_dir(0).join("credential"));
     cluster.admin("export remove all");
     for (content, mode, why) in [
         (good.to_text()[..900].to_owned(), 0o600, "copy the file again"),
@@ -196,8 +199,9 @@ fn a_running_cluster_gets_its_identity_and_programs_notice_nothing() {
     let mut options = Options { in_clear: true, ..Options::new(3, 2) }.limit("local_sockets", 0);
     options.env.push(("MOOSENG_CREDENTIALS".into(), "/proc/none".into()));
     let cluster = Cluster::start("upgrade", options);
-    let (writer, reader, stop) =
-        (cluster.mount("writer"), cluster.mount("reader"), AtomicBool::new(false));
+    let writer = cluster.mount("writer");
+    let reader = cluster.mount("reader");
+    let stop = AtomicBool::new(false);
     assert!(cluster.masters[0].as_ref().unwrap().log().contains("has no identity yet"));
     let in_clear = || count(&cluster.status()["in_clear"], |_| true);
     assert_eq!(in_clear(), 7);
@@ -291,7 +295,8 @@ fn root_is_admitted_only_if_it_can_read_the_masters_directory() {
         cluster.run_beside(name, command.env("MOOSENG_CREDENTIALS", "/proc/none"))
     };
     let hide = format!("mount -t tmpfs none '{}'", cluster.master_dir(0).display());
-    let (outside, _inside) = (start("outside", &hide), start("inside", "true"));
+    let outside = start("outside", &hide);
+    let _inside = start("inside", "true");
     outside.code();
     let servers = || count(&cluster.status()["servers"], |_| true);
     until("the chunkserver that sees the directory has joined", 30, || {

@@ -196,7 +196,8 @@ fn each_call_is_answered_only_for_those_who_may_make_it() {
     assert!(std::fs::read(mount.path("a/file")).unwrap() == noise(1, 100_000));
 
     // When the commands return, the rights have ended.
-    let (read, began) = (trial.read_of("owner", inode), Instant::now());
+    let read = trial.read_of("owner", inode);
+    let began = Instant::now();
     trial.cluster.admin("export remove reader");
     assert!(trial.extents("read-only", inode).is_err_and(|error| is_refusal(&error)));
     let removed = began.elapsed();
@@ -261,7 +262,8 @@ fn calls_of_mounts(trial: &mut Trial, session: u64, inode: u64) {
 }
 
 fn calls_of_daemons(trial: &mut Trial) {
-    let (master, server) = (&["master"], &["chunkserver"]);
+    let master = &["master"];
+    let server = &["chunkserver"];
     trial.only::<calls::RaftPreVote>(master, Default::default());
     trial.only::<calls::RaftVote>(master, Default::default());
     trial.only::<calls::RaftAppend>(master, Default::default());
@@ -306,8 +308,11 @@ fn calls_of_daemons(trial: &mut Trial) {
 }
 
 fn calls_to_chunkservers(trial: &mut Trial, inode: u64) {
-    let (master, term, read) = (&["master"], 1 << 40, trial.read_of("read-only", inode));
-    let (replica, ticket) = (read.replica, read.ticket.clone());
+    let master = &["master"];
+    let term = 1 << 40;
+    let read = trial.read_of("read-only", inode);
+    let replica = read.replica;
+    let ticket = read.ticket.clone();
     trial.none_but::<calls::Read>(
         &[],
         pb::ReadRequest { ticket: Default::default(), ..read.clone() },

@@ -57,7 +57,8 @@ fn volumes_have_borders_and_chunks_of_their_own() {
     for (from, to) in
         [("v0/held/new", "v1/held/new"), ("v0/file", "file"), ("full/file", "v0/other")]
     {
-        let (from, to) = (all.path(from), all.path(to));
+        let from = all.path(from);
+        let to = all.path(to);
         assert_eq!(fs::rename(&from, &to).unwrap_err().raw_os_error(), Some(libc::EXDEV));
         assert_eq!(fs::hard_link(&from, &to).unwrap_err().raw_os_error(), Some(libc::EXDEV));
     }
@@ -147,10 +148,8 @@ fn a_mount_follows_the_changes_of_its_export() {
     cluster.admin("volume create /data --owner 65534:65534");
     cluster.admin("export create near --volume /data --open --ro --from 127.0.0.0/8,::1");
     cluster.admin("export create far --volume / --open --from 10.1.2.3");
-    let (keyed, masters) = (
-        cluster.mount_with("keyed", &[&cluster.export("keyed", "--volume /data")]),
-        cluster.masters_flag(),
-    );
+    let keyed = cluster.mount_with("keyed", &[&cluster.export("keyed", "--volume /data")]);
+    let masters = cluster.masters_flag();
     let open = cluster.mount_with("open", &["-o", "export=near", &masters]);
     let line = one_line(
         "mooseng-mount",
@@ -187,7 +186,8 @@ fn a_mount_that_names_no_export_says_which_open_one_it_uses() {
         cluster.admin(&format!("export create {flags} --volume / --open"));
     }
     crate::common::need_fuse();
-    let (dir, mut command) = (cluster.temp.dir("mount"), cluster.stranger("mooseng-mount"));
+    let dir = cluster.temp.dir("mount");
+    let mut command = cluster.stranger("mooseng-mount");
     command.args(["-f", &cluster.masters_flag()]).arg(&dir);
     let mount = Mount { dir, daemon: Some(cluster.run_beside("mount", &mut command)) };
     let log = until("the mount is up", 30, || {
@@ -212,7 +212,8 @@ fn no_capability_and_no_group_0_opens_the_files_of_root() {
     shell(&all, 0, files).unwrap();
     let home = cluster.mount_with("home", &[&cluster.export("home", "--volume /home")]);
     // Users that have the rights fill the caches, and make the mount ask for leases.
-    let (member, stranger) = ("--regid 1000 --groups 50", "--regid 0 --groups 0,51");
+    let member = "--regid 1000 --groups 50";
+    let stranger = "--regid 0 --groups 0,51";
     let work = "cat staff; echo more >> drop; ls team open; touch a b c team/a team/b; rm a team/a";
     capable(&home, member, work).unwrap();
     shell(&home, 1001, "cat wheel public").unwrap();
@@ -251,8 +252,8 @@ fn tickets_are_only_for_files_that_the_export_may_read() {
         ("users", "--volume /", &["own", "public"]),
         ("root", "--volume / --root --ro", &["secret", "drop", "own", "public"]),
     ] {
-        let (pool, master) =
-            (pool(&credential(cluster.export(export, flags)), 0), cluster.master_address(0));
+        let pool = pool(&credential(cluster.export(export, flags)), 0);
+        let master = cluster.master_address(0);
         let gives_tickets = |query: Query| {
             let request = pb::QueryRequest { queries: vec![query.into()], ..Default::default() };
             let call =
@@ -265,8 +266,8 @@ fn tickets_are_only_for_files_that_the_export_may_read() {
         };
         for (name, ..) in files {
             let info = cluster.admin(&format!("file info /{name}"));
-            let (inode, chunk) =
-                (info["inode"].as_u64().unwrap(), info["chunks"][0]["id"].as_u64().unwrap());
+            let inode = info["inode"].as_u64().unwrap();
+            let chunk = info["chunks"][0]["id"].as_u64().unwrap();
             let by_file =
                 Query::Extents(pb::ExtentsQuery { inode, limit: 9, ..Default::default() });
             for query in [by_file, Query::Chunks(pb::ChunksQuery { chunks: vec![chunk] })] {
@@ -286,7 +287,8 @@ fn a_mount_that_is_admitted_like_an_export_shares_its_fate() {
     let cluster = Cluster::start("like", Options::new(1, 2));
     cluster.admin("volume create /home --owner 65534:65534");
     cluster.export("home", "--volume /home");
-    let (dir, mut command) = (cluster.temp.dir("mount"), cluster.stranger("mooseng-mount"));
+    let dir = cluster.temp.dir("mount");
+    let mut command = cluster.stranger("mooseng-mount");
     let daemon =
         cluster.run_beside("mount", command.args(["-f", &cluster.masters_flag()]).arg(&dir));
     cluster.admin(&format!("admit --yes --like home {}", daemon.code()));

@@ -55,8 +55,10 @@ impl Greedy {
         let granted = self.run(vec![Op::AllocInodes(pb::AllocInodesOp { count })]).await;
         let first = granted.results[0].first_inode;
         let create = |(inode, name): (u64, String)| {
-            let (kind, name) = (kind.into(), name.into());
-            let (mode, hold) = (0o755, true);
+            let kind = kind.into();
+            let name = name.into();
+            let mode = 0o755;
+            let hold = true;
             Op::Create(pb::CreateOp { parent, name, inode, kind, mode, hold, ..Default::default() })
         };
         let reply = self.run((first..).zip(names).map(create).collect()).await;
@@ -82,7 +84,8 @@ fn a_client_that_keeps_everything_harms_no_other() {
     let dir = runtime.block_on(dir);
     let mount = cluster.mount("mount");
     let master = cluster.masters[0].as_ref().unwrap().pid();
-    let (before, peak) = (rss(master), Peak::of(master));
+    let before = rss(master);
+    let peak = Peak::of(master);
     for first in (0..files).step_by(BATCH as usize) {
         let names = (first..files.min(first + BATCH)).map(|number| format!("f{number}")).collect();
         runtime.block_on(greedy.make(dir, pb::FileKind::Regular, names));

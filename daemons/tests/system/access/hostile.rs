@@ -56,7 +56,8 @@ fn dial(address: &str) -> TcpStream {
 /// Sends [`NOISE_BYTES`] random bytes. When the daemon closes a connection, the next one goes on.
 fn flood(address: &str, noise: &mut Noise) {
     let bytes = noise.bytes(NOISE_BYTES);
-    let (mut at, mut connections) = (0, 0);
+    let mut at = 0;
+    let mut connections = 0;
     while at < bytes.len() {
         let mut stream = dial(address);
         connections += 1;
@@ -159,7 +160,8 @@ fn longest_frames(address: &str, noise: &mut Noise) {
     ];
     let mut senders = Vec::new();
     for (number, (method, body, payload)) in frames.into_iter().cycle().take(12).enumerate() {
-        let (address, bytes) = (address.to_owned(), bytes.clone());
+        let address = address.to_owned();
+        let bytes = bytes.clone();
         let short = usize::from(number >= 4);
         senders.push(std::thread::spawn(move || {
             let mut stream = connect_as_mount(&address);
@@ -259,7 +261,8 @@ fn attack_cluster(in_clear: bool) {
     need_fuse();
     let cluster = Cluster::start("hostile", Options { in_clear, ..Options::new(1, 2) });
     let mount = cluster.mount("mount");
-    let (stop, done) = (AtomicBool::new(false), AtomicU64::new(0));
+    let stop = AtomicBool::new(false);
+    let done = AtomicU64::new(0);
     let targets = [
         Target {
             name: "master",
@@ -326,7 +329,8 @@ fn attack(target: &Target<'_>, done: &AtomicU64, in_clear: bool) {
         attack(port, &mut noise);
         // The worker must have written files during the attack, or soon after a short one.
         common::until("the worker goes on", 10, || (done.load(Relaxed) > worked + 5).then_some(()));
-        let (peak, after) = (peak.end(), rss(pid));
+        let peak = peak.end();
+        let after = rss(pid);
         let grown = |now: u64| now.saturating_sub(before) >> 10;
         eprintln!(
             "{target} {port}, {name}: {:?}, grown by {} KiB, {} KiB at most, {} files written",

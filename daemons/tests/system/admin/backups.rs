@@ -80,7 +80,8 @@ fn a_chunkserver_that_is_newer_than_the_backup_brings_its_replicas() {
     let _turn = turn();
     need_fuse();
     let mut cluster = Cluster::start("late", Options::new(1, 2));
-    let (backup, dir) = (cluster.temp.path().join("backup"), cluster.temp.dir("late"));
+    let backup = cluster.temp.path().join("backup");
+    let dir = cluster.temp.dir("late");
     let mount = cluster.mount("mount");
     fs::write(mount.path("file"), noise(1, 100_000)).unwrap();
     mount.unmount();
@@ -138,7 +139,8 @@ fn a_bad_backup_or_place_changes_nothing() {
     let image = Image::mount(&small, 16 << 20);
     let good =
         cluster.admin(&format!("backup {}", name(&small)))["file"].as_str().unwrap().to_owned();
-    let (bytes, names) = (fs::read(&good).unwrap(), || fs::read_dir(&small).unwrap().count());
+    let bytes = fs::read(&good).unwrap();
+    let names = || fs::read_dir(&small).unwrap().count();
     image.fill();
     let before = names();
     assert!(

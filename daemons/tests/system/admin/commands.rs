@@ -10,7 +10,8 @@ fn a_mount_is_listed_with_its_locks_and_can_be_evicted() {
     let _turn = turn();
     need_fuse();
     let cluster = Cluster::start("evict", Options::new(1, 2));
-    let (first, second) = (cluster.mount("a\x1b[31m\n<b>"), cluster.mount("second"));
+    let first = cluster.mount("a\x1b[31m\n<b>");
+    let second = cluster.mount("second");
     let locked = File::create(first.path("file")).unwrap();
     locked.lock().unwrap();
     let locks = cluster.admin("locks /file");
@@ -86,8 +87,8 @@ fn a_further_credential_mounts_a_subdirectory_even_from_a_readable_file() {
     let mut cluster = Cluster::start("credential", Options::new(1, 2));
     let whole = cluster.mount_with("whole", &[&cluster.export("all", "--volume / --root")]);
     fs::create_dir_all(whole.path("a/b")).unwrap();
-    let (second, dir) =
-        (format!("{}/second.credential", cluster.temp.path().display()), cluster.temp.dir("no"));
+    let second = format!("{}/second.credential", cluster.temp.path().display());
+    let dir = cluster.temp.dir("no");
     cluster.admin(&format!("export credential all --out {second}"));
     let line = one_line("mooseng-mount", &[&second, dir.to_str().unwrap(), "-o", "subdir=a/c"], 1);
     assert!(line.contains("subdir=a/c: No such file"), "{line}");
@@ -118,8 +119,8 @@ fn a_server_in_maintenance_is_declared_dead_only_afterwards() {
     cluster.admin("chunkserver maintain s1,s2,s3 --for 1h");
     cluster.chunkservers[0] = None;
     pause(3_000);
-    let (status, is_dead) =
-        (cluster.status(), |server: &serde_json::Value| server["state"] == "dead");
+    let status = cluster.status();
+    let is_dead = |server: &serde_json::Value| server["state"] == "dead";
     assert_eq!(count(&status["servers"], is_dead), 0);
     assert_eq!(count(&status["problems"], |one| one["check"] == "server_silent"), 0, "{status}");
     assert_eq!(count(&status["problems"], |one| one["check"] == "class_too_wide"), 1, "{status}");
@@ -135,7 +136,8 @@ fn a_drained_disk_can_be_taken_out_with_the_only_copies() {
     need_fuse();
     let mut cluster =
         Cluster::start("drain-disk", Options::new(1, 1).limit("server_heartbeat_ms", 200));
-    let (first, second) = (cluster.chunkserver_dir(0), cluster.temp.dir("second"));
+    let first = cluster.chunkserver_dir(0);
+    let second = cluster.temp.dir("second");
     cluster.admin("class create one 1+0");
     cluster.admin("class set / one");
     let mount = cluster.mount("mount");
@@ -177,7 +179,8 @@ fn a_removed_master_that_still_runs_reports_no_outage() {
         Options::new(3, 2).limit("check_period_ms", 300).limit("server_heartbeat_ms", 200);
     let cluster = Cluster::start("removed", options.limit("server_suspect_ms", 1000));
     let index = (cluster.leader() + 1) % 3;
-    let (address, masters) = (cluster.master_address(index), cluster.admin("master list"));
+    let address = cluster.master_address(index);
+    let masters = cluster.admin("master list");
     let removed = masters.as_array().unwrap().iter().find(|one| one["address"] == *address);
     cluster.admin(&format!("master remove m{}", removed.unwrap()["node"]));
     until("the master logs its removal", 30, || {

@@ -89,7 +89,8 @@ fn absent_masters_and_servers_are_named() {
     let _turn = turn();
     need_fuse();
     let mut cluster = Cluster::start("absent", options(3, 2).limit("server_dead_ms", 4000));
-    let (mount, pages) = (cluster.mount("mount"), Pages::start(&cluster));
+    let mount = cluster.mount("mount");
+    let pages = Pages::start(&cluster);
     fs::write(mount.path("file"), noise(1, 100_000)).unwrap();
     mount.unmount();
     // The machine's own disk may be nearly full.
@@ -191,9 +192,11 @@ fn slow_full_and_failed_disks_are_named() {
     need_fuse();
     let cluster =
         Cluster::start("disks", Options { chunkserver_disk: Some(160 << 20), ..options(1, 2) });
-    let (mount, pages) = (cluster.mount("mount"), Pages::start(&cluster));
+    let mount = cluster.mount("mount");
+    let pages = Pages::start(&cluster);
     let mut file = File::create(mount.path("file")).unwrap();
-    let (is_over, slow) = (AtomicBool::new(false), cluster.chunkservers[0].as_ref().unwrap());
+    let is_over = AtomicBool::new(false);
+    let slow = cluster.chunkservers[0].as_ref().unwrap();
     // A failed check must end the other thread too.
     let named_beside = |check, work: &mut (dyn FnMut() + Send)| {
         is_over.store(false, Relaxed);
@@ -225,7 +228,8 @@ fn slow_full_and_failed_disks_are_named() {
     is_named(&cluster, &pages, "disks_full");
     cluster.images.iter().for_each(|image| image.free());
     // EXT4_IOC_SHUTDOWN makes every later call on the file system fail.
-    let (disk, without_flush) = (File::open(cluster.chunkserver_dir(0)).unwrap(), 2_u32);
+    let disk = File::open(cluster.chunkserver_dir(0)).unwrap();
+    let without_flush = 2_u32;
     // SAFETY: the call reads one u32 from a valid address.
     let is_ext4 =
         unsafe { libc::ioctl(std::os::fd::AsRawFd::as_raw_fd(&disk), 0x8004_587d, &without_flush) }

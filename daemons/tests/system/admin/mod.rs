@@ -39,7 +39,8 @@ impl Cluster {
 
 /// The status code and the body of the answer to a request; `None` if nothing listens.
 fn get(address: &str, host: &str, path: &str) -> Option<(u16, String)> {
-    let (mut stream, mut said) = (TcpStream::connect(address).ok()?, String::new());
+    let mut stream = TcpStream::connect(address).ok()?;
+    let mut said = String::new();
     write!(stream, "GET {path} HTTP/1.1\r\nHost: {host}\r\n\r\n").ok()?;
     stream.read_to_string(&mut said).ok()?;
     Some((said[9..12].parse().unwrap(), said.split_once("\r\n\r\n").unwrap().1.to_owned()))
@@ -59,8 +60,8 @@ struct Pages {
 
 impl Pages {
     fn start(cluster: &Cluster) -> Pages {
-        let (mut command, said) =
-            (std::process::Command::new("sh"), cluster.temp.path().join("url"));
+        let mut command = std::process::Command::new("sh");
+        let said = cluster.temp.path().join("url");
         command.args(["-c", r#"exec "$0" --masters "$1" ui > "$2""#]);
         command.arg(crate::common::program("mooseng")).arg(cluster.masters_flag()).arg(&said);
         let daemon = Daemon::start("ui", &mut command, &cluster.temp.path().join("ui.log"));

@@ -13,8 +13,10 @@ fn a_file_without_a_name_is_linked_and_converted_while_it_is_open() {
     let _turn = turn();
     need_fuse();
     let cluster = Cluster::start("convert", Options::new(1, 3).limit("compact_after_ms", 1000));
-    let (first, second) = (cluster.mount("first"), cluster.mount("second"));
-    let (content, path) = (noise(1, 1 << 20), first.path("linked"));
+    let first = cluster.mount("first");
+    let second = cluster.mount("second");
+    let content = noise(1, 1 << 20);
+    let path = first.path("linked");
     let flags = OFlags::TMPFILE | OFlags::RDWR;
     let mut file =
         File::from(rustix::fs::open(&first.dir, flags, Mode::RUSR | Mode::WUSR).unwrap());
@@ -27,7 +29,8 @@ fn a_file_without_a_name_is_linked_and_converted_while_it_is_open() {
     rustix::fs::linkat(CWD, link, CWD, &path, AtFlags::SYMLINK_FOLLOW).unwrap();
     file.sync_all().unwrap();
     tree::make(&first.dir, 20);
-    let (before, mtime) = (tree::hash(&first.dir), file.metadata().unwrap().modified().unwrap());
+    let before = tree::hash(&first.dir);
+    let mtime = file.metadata().unwrap().modified().unwrap();
 
     cluster.admin("move limit 0");
     ok("mooseng", &["class", "set", "--existing", first.dir.to_str().unwrap(), "2+1"]);

@@ -12,7 +12,8 @@ fn a_volume_takes_no_more_than_its_quota() {
     let _turn = turn();
     need_fuse();
     let cluster = Cluster::start("quotas", Options::new(1, 2));
-    let (here, there) = (cluster.mount("here"), cluster.mount("there"));
+    let here = cluster.mount("here");
+    let there = cluster.mount("there");
     cluster.admin("volume create /home");
     cluster.admin("volume create /home/ann");
     for (words, why) in [
@@ -76,7 +77,8 @@ fn extended_attributes_count_in_the_quota() {
     let cluster = Cluster::start("quota-xattrs", Options::new(1, 2));
     let here = cluster.mount("here");
     cluster.admin("quota / --bytes 100K");
-    let (path, used) = (here.path("f"), || cluster.admin("quota /")["bytes"].clone());
+    let path = here.path("f");
+    let used = || cluster.admin("quota /")["bytes"].clone();
     File::create(&path).unwrap();
     let set = |name, len| rustix::fs::setxattr(&path, name, &vec![1; len], XattrFlags::empty());
     assert_eq!([set("user.a", 60_000), set("user.b", 60_000)], [Ok(()), Err(Errno::DQUOT)]);
@@ -92,7 +94,8 @@ fn on_a_full_volume_the_write_itself_fails() {
     let _turn = turn();
     need_fuse();
     let cluster = Cluster::start("quota-write", Options::new(1, 2));
-    let (here, there) = (cluster.mount("here"), cluster.mount("there"));
+    let here = cluster.mount("here");
+    let there = cluster.mount("there");
     cluster.admin("volume create /v");
     cluster.admin("quota /v --bytes 2M");
     let write = |file: &File, off| rustix::io::pwrite(file, &[7; 1 << 16], off);

@@ -20,7 +20,8 @@ fn a_removed_tree_is_read_and_cloned_from_its_snapshot() {
     let _turn = turn();
     need_fuse();
     let cluster = Cluster::start("snapshots", Options::new(1, 2).limit("trash_time_ms", 0));
-    let (here, there) = (cluster.mount("here"), cluster.mount("there"));
+    let here = cluster.mount("here");
+    let there = cluster.mount("there");
     assert!(!here.path(".snapshots").exists());
     fs::create_dir(here.path("tree")).unwrap();
     tree::make(&here.path("tree"), 30);
@@ -113,7 +114,8 @@ fn diff_names_each_change_and_undo_takes_it_back() {
     let _turn = turn();
     need_fuse();
     let cluster = Cluster::start("undo", Options::new(1, 2));
-    let (here, there) = (cluster.mount("here"), cluster.mount("there"));
+    let here = cluster.mount("here");
+    let there = cluster.mount("there");
     let run = |line: &str| said(&here, 0, &line.replace("mooseng", "$M"));
     let make = "mkdir -p t/gone t/kind; cd t; for f in same mode hidden gone/a; do head -c 50000 /dev/urandom > $f; done; \
         ln gone/a hard; ln -s same soft; truncate -s 9M hard; setfacl -m u:7:r hard; setfacl -dm u:8:r .; cp -a . ../kept";

@@ -12,7 +12,8 @@ fn undo_brings_back_what_was_removed_or_replaced() {
     let _turn = turn();
     need_fuse();
     let cluster = Cluster::start("trash", Options::new(1, 2));
-    let (here, there) = (cluster.mount("here"), cluster.mount("there"));
+    let here = cluster.mount("here");
+    let there = cluster.mount("there");
     let run = |line: &str| said(&here, 0, line);
     let make = "mkdir -p kept/sub/deep kept/empty; cd kept; for f in a sub/b sub/deep/c $(printf %0255d 1); do head -c 50000 /dev/urandom > $f; done; \
         ln sub/b hard; ln -s a soft; mkfifo pipe; truncate -s 9M hard; setfacl -m u:7:r hard; setfacl -dm u:8:r sub; cd ..; cp -a kept t; sync .";

@@ -10,10 +10,8 @@ fn the_backup_timer_finds_the_master_of_its_machine_and_never_waits() {
     let _turn = turn();
     let run = || {
         crate::released::own_network();
-        let (cluster, other) = (
-            Cluster::start("timer", Options::new(2, 0)),
-            Cluster::start("other", Options::new(1, 0)),
-        );
+        let cluster = Cluster::start("timer", Options::new(2, 0));
+        let other = Cluster::start("other", Options::new(1, 0));
         // The first master's directory is out of reach, as on another machine.
         std::fs::rename(cluster.master_dir(0).join("credential"), cluster.temp.path().join("away"))
             .unwrap();
@@ -31,7 +29,8 @@ fn the_backup_timer_finds_the_master_of_its_machine_and_never_waits() {
                 let output = sh.output().unwrap();
                 (output.status.code(), text(&output.stderr))
             };
-            let (first, second) = (cluster.master_address(0), cluster.master_address(1));
+            let first = cluster.master_address(0);
+            let second = cluster.master_address(1);
             assert_eq!(run(cluster.masters_flag(), first.clone()), (Some(0), String::new()));
             assert_eq!(run(first.clone(), second), (Some(0), String::new()));
             let (code, line) = run(first, other.master_address(0));
@@ -82,10 +81,8 @@ fn a_user_sees_the_quota_and_the_snapshots_through_the_mount() {
 fn with_masters_a_path_on_a_mount_stands_for_itself_unless_the_cluster_has_it() {
     let _turn = turn();
     need_fuse();
-    let (cluster, other) = (
-        Cluster::start("paths", Options::new(1, 2)),
-        Cluster::start("paths-other", Options::new(1, 0)),
-    );
+    let cluster = Cluster::start("paths", Options::new(1, 2));
+    let other = Cluster::start("paths-other", Options::new(1, 0));
     let here = cluster.mount("here");
     cluster.admin("class create one 1+0");
     let set = format!("$M --masters {} class set", cluster.masters_flag());

@@ -118,13 +118,15 @@ impl Cluster {
 
     /// Address of a master's counters.
     pub fn master_metrics(&self, index: usize) -> String {
-        let (masters, servers) = (self.options.masters, self.options.chunkservers);
+        let masters = self.options.masters;
+        let servers = self.options.chunkservers;
         format!("127.0.0.1:{}", self.first_port + (masters * 2 + servers + index) as u16)
     }
 
     /// Address of a chunkserver's counters.
     pub fn chunkserver_metrics(&self, index: usize) -> String {
-        let (masters, servers) = (self.options.masters, self.options.chunkservers);
+        let masters = self.options.masters;
+        let servers = self.options.chunkservers;
         format!("127.0.0.1:{}", self.first_port + (masters * 3 + servers + index) as u16)
     }
 
@@ -167,7 +169,8 @@ impl Cluster {
     }
 
     pub fn start_master(&mut self, index: usize) {
-        let (name, mut command) = (format!("master{index}"), self.master_command(index));
+        let name = format!("master{index}");
+        let mut command = self.master_command(index);
         let log = self.temp.path().join(format!("{name}.log"));
         self.masters[index] = Some(Daemon::start(&name, &mut command, &log));
     }

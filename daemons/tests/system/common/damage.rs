@@ -30,7 +30,8 @@ impl Damage {
         match self {
             Damage::Flip(offsets) => {
                 for at in offsets {
-                    let (file, mut byte) = (open(), [0]);
+                    let file = open();
+                    let mut byte = [0];
                     file.read_exact_at(&mut byte, *at).unwrap();
                     file.write_all_at(&[byte[0] ^ 1], *at).unwrap();
                 }

@@ -20,7 +20,8 @@ pub fn is_apart(test: &str) -> bool {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.args(["--exact", test, "--nocapture"]).env(APART, "1").stdin(Stdio::null());
     let output = command.output().unwrap();
-    let (out, err) = (text(&output.stdout), text(&output.stderr));
+    let out = text(&output.stdout);
+    let err = text(&output.stderr);
     assert!(output.status.success() && out.contains("1 passed"), "{out}{err}");
     print!("{out}");
     false

@@ -19,7 +19,8 @@ impl Image {
             "tests with full disks mount file systems, which needs root"
         );
         std::fs::create_dir_all(dir).unwrap();
-        let (place, size) = (dir.to_string_lossy().into_owned(), format!("size={bytes}"));
+        let place = dir.to_string_lossy().into_owned();
+        let size = format!("size={bytes}");
         let file = format!("{place}.img");
         File::create(&file).unwrap().set_len(bytes).unwrap();
         let made = run("mkfs.ext4", &["-q", "-F", "-m", "0", &file])

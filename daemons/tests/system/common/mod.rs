@@ -309,7 +309,8 @@ pub fn run(name: &str, args: &[&str]) -> Output {
 /// Runs a program that must succeed. Returns its standard output.
 pub fn ok(name: &str, args: &[&str]) -> String {
     let output = run(name, args);
-    let (out, err) = (text(&output.stdout), text(&output.stderr));
+    let out = text(&output.stdout);
+    let err = text(&output.stderr);
     assert!(output.status.success(), "{name} {args:?}: {}\n{out}{err}", output.status);
     out
 }

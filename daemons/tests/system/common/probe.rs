@@ -27,8 +27,10 @@ pub struct Peak {
 impl Peak {
     /// Starts watching the process.
     pub fn of(pid: u32) -> Peak {
-        let (stop, peak) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-        let (stopped, highest) = (stop.clone(), peak.clone());
+        let stop = Arc::new(AtomicBool::new(false));
+        let peak = Arc::new(AtomicU64::new(0));
+        let stopped = stop.clone();
+        let highest = peak.clone();
         let watcher = std::thread::spawn(move || {
             while !stopped.load(Relaxed) {
                 highest.fetch_max(rss(pid), Relaxed);

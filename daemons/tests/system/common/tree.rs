@@ -96,7 +96,8 @@ pub fn copy(
     let mut piece = vec![0; 1 << 17];
     walk(from, Path::new(""), &mut |relative, kind| {
         between(out.files);
-        let (source, target) = (from.join(relative), to.join(relative));
+        let source = from.join(relative);
+        let target = to.join(relative);
         let mut clock = Clock { out: &mut out, path: &target };
         if let Some(parent) = target.parent() {
             clock.time("mkdir", || std::fs::create_dir_all(parent))?;

@@ -67,7 +67,8 @@ impl Driver {
 
     /// Starts a process, and waits until it is ready.
     pub fn run(&self, part: &str) -> Daemon {
-        let (mut command, file) = (self.cluster.stranger("mooseng"), self.file(part));
+        let mut command = self.cluster.stranger("mooseng");
+        let file = self.file(part);
         let _ = std::fs::remove_file(&file);
         command.args(["csi", part, "--name", &self.name, "--credential", &self.credential]);
         command
@@ -97,10 +98,8 @@ impl Driver {
             .unwrap();
             let mut client = tonic::client::Grpc::new(socket.connect().await.unwrap());
             client.ready().await.unwrap();
-            let (path, codec) = (
-                format!("/csi.v1.{service}/{method}").parse().unwrap(),
-                tonic_prost::ProstCodec::default(),
-            );
+            let path = format!("/csi.v1.{service}/{method}").parse().unwrap();
+            let codec = tonic_prost::ProstCodec::default();
             client
                 .unary(tonic::Request::new(request.clone()), path, codec)
                 .await

@@ -101,10 +101,13 @@ fn case(what: &'static str, file: &Path, damage: Damage, effect: Effect) -> Case
 /// The rows of the table in docs/internals/disk-format.md, for one master's directory.
 fn cases(dir: &Path) -> Vec<Case> {
     use Effect::{Harmless, Refused};
-    let (superblock, tables) = (dir.join("superblock"), dir.join("tables.redb"));
-    let (wal, vote) = (dir.join("wal"), dir.join("wal/vote"));
+    let superblock = dir.join("superblock");
+    let tables = dir.join("tables.redb");
+    let wal = dir.join("wal");
+    let vote = dir.join("wal/vote");
     let Active { path: log, records } = active_segment(dir);
-    let (middle, last) = (records[records.len() / 2], *records.last().unwrap());
+    let middle = records[records.len() / 2];
+    let last = *records.last().unwrap();
     let len = std::fs::metadata(&tables).unwrap().len() as usize;
     // Blocks of group 0 that hold pages. Before them are the header, the root slots and the group's own slots.
     let pages: Vec<u64> = (5 * BLOCK..len).step_by(BLOCK).map(|at| at as u64 + 100).collect();
@@ -169,7 +172,8 @@ fn assert_file_and_remedy(case: &Case, dir: &Path, line: &str) {
 fn a_damaged_single_master_is_refused_or_has_all_data() {
     let _turn = turn();
     let mut cluster = Cluster::start("damage", options(1).limit("log_entries_kept", 4));
-    let (dir, keep) = (cluster.master_dir(0), cluster.temp.path().join("keep"));
+    let dir = cluster.master_dir(0);
+    let keep = cluster.temp.path().join("keep");
     make_classes(&cluster, 0..40);
     until("a checkpoint is written", 20, || dir.join("tables.redb").exists().then_some(()));
     cluster.stop_all();
@@ -184,7 +188,8 @@ fn a_damaged_single_master_is_refused_or_has_all_data() {
     pause(300);
     cluster.stop_all();
     copy_dir(&dir, &keep);
-    let (mut refusals, mut harmless) = (0, 0);
+    let mut refusals = 0;
+    let mut harmless = 0;
     for case in cases(&dir) {
         case.damage.apply(&case.file);
         match case.effect {
@@ -309,7 +314,8 @@ fn members(cluster: &Cluster) -> usize {
 
 /// The number of the master with this index. While it rejoins, its address may have two numbers; the higher one is new.
 fn node_number(cluster: &Cluster, index: usize) -> u64 {
-    let (masters, address) = (cluster.masters_flag(), cluster.master_address(index));
+    let masters = cluster.masters_flag();
+    let address = cluster.master_address(index);
     let list = json("mooseng", &["--masters", &masters, "--json", "master", "list"]);
     let here = list.as_array().unwrap().iter().filter(|m| m["address"] == address.as_str());
     here.filter_map(|master| master["node"].as_u64()).max().expect("a member")
@@ -317,7 +323,8 @@ fn node_number(cluster: &Cluster, index: usize) -> u64 {
 
 /// Replaces the master, as the refusal advises.
 fn replace(cluster: &mut Cluster, index: usize) {
-    let (masters, address) = (cluster.masters_flag(), cluster.master_address(index));
+    let masters = cluster.masters_flag();
+    let address = cluster.master_address(index);
     let list = json("mooseng", &["--masters", &masters, "--json", "master", "list"]);
     let is_here = |master: &&serde_json::Value| master["address"] == address.as_str();
     let node = list.as_array().unwrap().iter().find(is_here).expect("a member")["node"].to_string();

@@ -28,8 +28,8 @@ pub(super) fn disk(cluster: &Cluster, name: &str, options: &str) -> (PathBuf, Im
 
 /// Starts a chunkserver on this port, and waits until it is alive.
 pub(super) fn server(cluster: &Cluster, port: u16, dirs: &[&Path], flags: &[&str]) -> Daemon {
-    let (mut command, address) =
-        (cluster.command("mooseng-chunkserver"), format!("127.0.0.1:{port}"));
+    let mut command = cluster.command("mooseng-chunkserver");
+    let address = format!("127.0.0.1:{port}");
     dirs.iter().for_each(|dir| _ = command.arg("--data").arg(dir));
     command.args(["--listen", &address, "--masters", &cluster.masters_flag()]).args(flags);
     let log = cluster.temp.path().join(format!("{port}.log"));
@@ -72,9 +72,11 @@ fn is_fine(cluster: &Cluster) {
 #[test]
 fn a_server_starts_with_a_read_only_disk_and_its_only_copies_are_rescued() {
     let _turn = turn();
-    let (cluster, port) = (quick("read-only", "1+0"), crate::common::free_ports(1));
+    let cluster = quick("read-only", "1+0");
+    let port = crate::common::free_ports(1);
     let [(bad, image), (good, _image)] = ["bad", "good"].map(|it| disk(&cluster, it, "size=200m"));
-    let (daemon, bytes) = (server(&cluster, port, &[&bad, &good], &[]), noise(1, 8 << 20));
+    let daemon = server(&cluster, port, &[&bad, &good], &[]);
+    let bytes = noise(1, 8 << 20);
     put(&cluster.mount("writer").path("file"), &bytes);
     daemon.stop();
     image.remount("ro");
@@ -97,11 +99,14 @@ fn a_server_starts_with_a_read_only_disk_and_its_only_copies_are_rescued() {
 #[test]
 fn a_wiped_disk_is_replaced_under_a_writer_and_the_new_one_gets_its_share() {
     let _turn = turn();
-    let (cluster, port) = (quick("replaced", "1+1"), crate::common::free_ports(2));
+    let cluster = quick("replaced", "1+1");
+    let port = crate::common::free_ports(2);
     let [one, two, other] = ["one", "two", "other"].map(|it| disk(&cluster, it, "size=150m"));
     let first = server(&cluster, port, &[&one.0, &two.0], &[]);
     let _second = server(&cluster, port + 1, &[&other.0], &[]);
-    let (mount, stop, old) = (cluster.mount("writer"), AtomicBool::new(false), noise(0, 40 << 20));
+    let mount = cluster.mount("writer");
+    let stop = AtomicBool::new(false);
+    let old = noise(0, 40 << 20);
     put(&mount.path("old"), &old);
     let path = two.0.display().to_string();
     let refusal = text(&cluster.tool(&format!("chunkserver remove-disk s1 {path}")).stderr);
@@ -142,7 +147,8 @@ fn a_wiped_disk_is_replaced_under_a_writer_and_the_new_one_gets_its_share() {
 #[test]
 fn health_names_missing_inodes_a_full_server_and_lost_labels() {
     let _turn = turn();
-    let (cluster, port) = (quick("probed", "1+0"), crate::common::free_ports(2));
+    let cluster = quick("probed", "1+0");
+    let port = crate::common::free_ports(2);
     let [one, two] = ["one", "two"].map(|it| disk(&cluster, it, "size=50m,nr_inodes=3000"));
     let first = server(&cluster, port, &[&one.0], &["--labels", "rack=a"]);
     let _second = server(&cluster, port + 1, &[&two.0], &["--labels", "rack=b"]);
@@ -172,9 +178,11 @@ fn health_names_missing_inodes_a_full_server_and_lost_labels() {
 #[test]
 fn a_disk_without_inodes_keeps_its_replicas_and_a_new_one_must_be_a_disk() {
     let _turn = turn();
-    let (cluster, port) = (quick("no-inodes", "1+0"), crate::common::free_ports(1));
+    let cluster = quick("no-inodes", "1+0");
+    let port = crate::common::free_ports(1);
     let [one, two] = ["one", "two"].map(|it| disk(&cluster, it, "size=100m,nr_inodes=3000"));
-    let (_daemon, mount) = (server(&cluster, port, &[&one.0, &two.0], &[]), cluster.mount("mount"));
+    let _daemon = server(&cluster, port, &[&one.0, &two.0], &[]);
+    let mount = cluster.mount("mount");
     put(&mount.path("file"), &noise(1, 4 << 20));
     let used = 3000 - rustix::fs::statvfs(&one.0).unwrap().f_ffree;
     one.1.remount(&format!("nr_inodes={}", used + 1));
@@ -197,7 +205,8 @@ fn a_disk_without_inodes_keeps_its_replicas_and_a_new_one_must_be_a_disk() {
 #[test]
 fn directories_on_one_file_system_count_its_space_once() {
     let _turn = turn();
-    let (cluster, port) = (quick("sharing", "1+0"), crate::common::free_ports(2));
+    let cluster = quick("sharing", "1+0");
+    let port = crate::common::free_ports(2);
     let (top, _image) = disk(&cluster, "disk", "size=300m");
     let dirs = ["a", "b", "c"].map(|name| top.join(name));
     dirs.iter().for_each(|dir| fs::create_dir(dir).unwrap());
@@ -213,7 +222,8 @@ fn directories_on_one_file_system_count_its_space_once() {
 #[test]
 fn a_scrub_of_a_path_finds_rot_and_one_of_a_disk_is_remembered() {
     let _turn = turn();
-    let (cluster, port) = (quick("scrubs", "1+0"), crate::common::free_ports(1));
+    let cluster = quick("scrubs", "1+0");
+    let port = crate::common::free_ports(1);
     let (dir, _image) = disk(&cluster, "disk", "size=100m");
     let daemon = server(&cluster, port, &[&dir], &[]);
     put(&cluster.mount("mount").path("file"), &noise(1, 200 << 10));
@@ -239,13 +249,15 @@ fn a_scrub_of_a_path_finds_rot_and_one_of_a_disk_is_remembered() {
 #[test]
 fn a_daemon_that_root_runs_leaves_its_files_to_the_directory_s_owner() {
     let _turn = turn();
-    let (cluster, port) = (quick("owner", "1+0"), crate::common::free_ports(1));
+    let cluster = quick("owner", "1+0");
+    let port = crate::common::free_ports(1);
     let dir = cluster.temp.dir("disk");
     std::os::unix::fs::chown(&dir, Some(4711), Some(4712)).unwrap();
     let daemon = server(&cluster, port, &[&dir], &[]);
     put(&cluster.mount("mount").path("file"), &noise(1, 1 << 20));
     daemon.stop();
-    let (mut left, mut seen) = (vec![dir], 0);
+    let mut left = vec![dir];
+    let mut seen = 0;
     while let Some(path) = left.pop() {
         let found = fs::metadata(&path).unwrap();
         assert_eq!((found.uid(), found.gid()), (4711, 4712), "{}", path.display());

@@ -62,7 +62,9 @@ fn start_writer(
     ledger: &Ledger,
 ) -> (JoinHandle<io::Result<u64>>, Arc<AtomicBool>) {
     let stop = Arc::new(AtomicBool::new(false));
-    let (dir, ledger, flag) = (mount.path("ledger"), ledger.clone(), stop.clone());
+    let dir = mount.path("ledger");
+    let ledger = ledger.clone();
+    let flag = stop.clone();
     (std::thread::spawn(move || writer(&dir, round, &ledger, &flag)), stop)
 }
 
@@ -128,7 +130,8 @@ fn a_writer_continues_after_a_restart_of_every_daemon() {
     need_fuse();
     let mut cluster = Cluster::start("ride", Options::new(1, 2));
     let mount = cluster.mount("mount");
-    let (local, files) = (cluster.temp.dir("writer"), mount.path("files"));
+    let local = cluster.temp.dir("writer");
+    let files = mount.path("files");
     std::fs::create_dir(&files).unwrap();
     let source = contents("source", 2);
     std::fs::write(local.join("source"), &source).unwrap();

@@ -23,7 +23,9 @@ fn the_leader_dies_and_the_writer_hardly_notices() {
     let _others = runtime.block_on(connect(&cluster, knob("MOOSENG_TEST_SESSIONS", 20)));
     let dir = mount.path("written");
     std::fs::create_dir(&dir).unwrap();
-    let (stop, longest, written) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
+    let stop = AtomicBool::new(false);
+    let longest = AtomicU64::new(0);
+    let written = AtomicU64::new(0);
     let mut gaps = Vec::new();
     std::thread::scope(|scope| {
         let stopper = Stop(&stop);

@@ -76,7 +76,8 @@ fn copy_while_daemons_die(
     files: usize,
 ) -> usize {
     let leader = cluster.leader();
-    let (lost, stopped) = (3, 2);
+    let lost = 3;
+    let stopped = 2;
     let seconds = knob("MOOSENG_TEST_STOP_SECONDS", 6);
     let mut stop_until = None;
     let copied = tree::copy(source, &mount.path("two"), false, &mut |done| {

@@ -43,12 +43,15 @@ fn the_disks_of_a_dead_server_join_other_servers_with_the_only_copies() {
     let options = Options::new(1, 0).limit("chunk_bytes", 64 << 10).limit("server_dead_ms", 1500);
     let options = options.limit("server_heartbeat_ms", 200).limit("server_suspect_ms", 1000);
     let cluster = Cluster::start("moving", options);
-    let (masters, port) = (cluster.masters_flag(), free_ports(3));
-    let (one, two) = (cluster.temp.dir("one"), cluster.temp.dir("two"));
+    let masters = cluster.masters_flag();
+    let port = free_ports(3);
+    let one = cluster.temp.dir("one");
+    let two = cluster.temp.dir("two");
     let dead = start(&cluster, &[&one, &two], port, &[]);
     ok("mooseng", &["--masters", &masters, "class", "create", "default", "1+0"]);
     // Of 32 chunks each disk gets some.
-    let (contents, mount) = (noise(1, 2 << 20), cluster.mount("writer"));
+    let contents = noise(1, 2 << 20);
+    let mount = cluster.mount("writer");
     let mut file = std::fs::File::create(mount.path("file")).unwrap();
     file.write_all(&contents).and_then(|()| file.sync_all()).unwrap();
     drop((file, mount));

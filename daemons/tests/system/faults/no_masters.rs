@@ -68,7 +68,8 @@ fn sync_beside_a_stopped_master(cluster: &Cluster, dir: &Path) -> bool {
     let opened = File::open(dir).unwrap();
     opened.sync_all().unwrap();
     pause(300);
-    let (master, goes_on) = (cluster.masters[0].as_ref().unwrap(), &AtomicBool::new(false));
+    let master = cluster.masters[0].as_ref().unwrap();
+    let goes_on = &AtomicBool::new(false);
     master.signal(Signal::STOP);
     // The signal stops the master's threads a moment after it was sent.
     pause(50);

@@ -55,8 +55,10 @@ fn replica_file(cluster: &Cluster, chunk: &Value, replica: &Value) -> PathBuf {
     let server = (0..cluster.options.chunkservers)
         .find(|index| cluster.chunkserver_address(*index) == address)
         .expect("a chunkserver of this cluster");
-    let (id, generation) = (chunk["id"].as_u64().unwrap(), replica["gen"].as_u64().unwrap());
-    let (shard, data) = (&replica["shard"], &chunk["data"]);
+    let id = chunk["id"].as_u64().unwrap();
+    let generation = replica["gen"].as_u64().unwrap();
+    let shard = &replica["shard"];
+    let data = &chunk["data"];
     let name = format!("chunks/{:02x}/{id:016x}-{generation:x}-{shard}-{data}.dat", id & 0xff);
     cluster.chunkserver_dir(server).join(name)
 }
@@ -162,7 +164,8 @@ fn assert_rebuilt(cluster: &Cluster, mount: &Mount, first: usize, rows: &[Row], 
     let begun = std::time::Instant::now();
     until("every damaged replica is rebuilt", 60, || {
         waiting.retain(|number, _| {
-            let (old, now) = (&before[*number], chunk(mount, &format!("two/{number}")));
+            let old = &before[*number];
+            let now = chunk(mount, &format!("two/{number}"));
             let Row { what, loses_data, .. } = &rows[*number - first];
             let changed = old["replicas"] != now["replicas"];
             let complete = now["replicas"].as_array().unwrap().len() == 2;
@@ -176,7 +179,8 @@ fn assert_rebuilt(cluster: &Cluster, mount: &Mount, first: usize, rows: &[Row], 
     });
     eprintln!("all rebuilt after {:?}", begun.elapsed());
     for (number, Row { what, .. }) in (first..).zip(rows) {
-        let (now, want) = (chunk(mount, &format!("two/{number}")), contents(number));
+        let now = chunk(mount, &format!("two/{number}"));
+        let want = contents(number);
         for replica in now["replicas"].as_array().unwrap() {
             let path = replica_file(cluster, &now, replica);
             let bytes = std::fs::read(&path).unwrap_or_else(|e| panic!("{what}: {e}"));

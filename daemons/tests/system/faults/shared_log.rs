@@ -26,7 +26,8 @@ fn append(path: &Path, mount: u64, records: u64, written: &AtomicU64) -> Vec<(us
         let mut options = OpenOptions::new();
         options.read(mount == 3).append(true).create(true).custom_flags(flags).open(path).unwrap()
     };
-    let (mut file, reader) = (open(), fs::File::open(path).unwrap());
+    let mut file = open();
+    let reader = fs::File::open(path).unwrap();
     let mut reads = Vec::new();
     for number in 0..records {
         let record = record(mount, number);

@@ -7,15 +7,16 @@ use std::fs;
 #[test]
 fn data_begins_on_one_kind_and_moves_to_the_other_with_age() {
     let _turn = turn();
-    let (cluster, port) = (quick("tiers", "1+0"), free_ports(1));
+    let cluster = quick("tiers", "1+0");
+    let port = free_ports(1);
     let [(fast, _one), (slow, _other)] = ["fast", "slow"].map(|it| disk(&cluster, it, "size=200m"));
     let kinds = format!("HDD,{}=ssd", fast.display());
     let _server = server(&cluster, port, &[&fast, &slow], &["--disk-kinds", &kinds]);
     cluster.admin("class create default 1+0 --on ssd --after 1h --on hdd");
     let listed = text(&cluster.tool("class list").stdout);
     assert!(listed.contains("--on ssd --after 1h 1+0 --on hdd"), "{listed}");
-    let (bytes, replicas) =
-        (noise(1, 4 << 20), |dir| status_of(&cluster, dir)["replicas"].as_u64());
+    let bytes = noise(1, 4 << 20);
+    let replicas = |dir| status_of(&cluster, dir)["replicas"].as_u64();
     put(&cluster.mount("writer").path("file"), &bytes);
     until("the heartbeat shows the file", 30, || replicas(&fast).filter(|count| *count >= 16));
     assert_eq!(replicas(&slow), Some(0));
@@ -56,7 +57,8 @@ fn data_begins_on_one_kind_and_moves_to_the_other_with_age() {
 #[test]
 fn a_drain_that_cannot_fit_is_refused_and_when_forced_says_what_it_waits_for() {
     let _turn = turn();
-    let (cluster, port) = (quick("no-room", "1+0"), free_ports(2));
+    let cluster = quick("no-room", "1+0");
+    let port = free_ports(2);
     let [large, small] = [("large", "size=200m"), ("small", "size=20m")]
         .map(|(name, size)| disk(&cluster, name, size));
     let _first = server(&cluster, port, &[&large.0], &[]);

@@ -20,8 +20,9 @@ fn only_a_start_by_hand_replaces_a_known_daemon() {
     let mut replacements = Vec::new();
     // The end of a master ends all tokens.
     for (role, address, reason) in daemons.into_iter().rev() {
-        let (name, token, dir) =
-            (format!("mooseng-{role}"), cluster.token(role), cluster.temp.dir(role));
+        let name = format!("mooseng-{role}");
+        let token = cluster.token(role);
+        let dir = cluster.temp.dir(role);
         let command = || {
             let mut command = cluster.command(&name);
             command.arg("--data").arg(&dir).args(["--listen", &address]);

@@ -35,7 +35,8 @@ fn synced(mount: &Mount, name: &str, bytes: &[u8]) {
 #[test]
 fn a_failed_direct_write_cuts_nothing_off() {
     on_two_mounts("a_failed_direct_write_cuts_nothing_off", |cluster, here, there| {
-        let (theirs, ours) = (vec![b'B'; MIB], vec![b'a'; MIB]);
+        let theirs = vec![b'B'; MIB];
+        let ours = vec![b'a'; MIB];
         cluster.admin("volume create /full");
         cluster.admin("quota /full --bytes 2M");
         for (name, flags) in [("full/refused", O_DIRECT | O_DSYNC), ("bad", O_DIRECT)] {
@@ -176,7 +177,8 @@ fn a_hole_that_a_mapping_has_filled_is_data() {
 #[test]
 fn every_way_to_read_finds_another_mount_s_size() {
     on_two_mounts("every_way_to_read_finds_another_mount_s_size", |_, here, there| {
-        let (direct, paged) = (open(here, "file", O_RDONLY | O_DIRECT), open(here, "file", O_RDWR));
+        let direct = open(here, "file", O_RDONLY | O_DIRECT);
+        let paged = open(here, "file", O_RDWR);
         let grown = |pages: usize| {
             synced(there, "file", &vec![b'a'; pages * 4096]);
             Ok(pages * 4096)

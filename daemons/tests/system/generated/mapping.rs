@@ -29,7 +29,8 @@ impl Mapping {
     }
 
     pub fn load(&self, at: usize, len: usize) -> Result<Vec<u8>> {
-        let (memory, mut bytes) = (memory_file(&[]), vec![0; len]);
+        let memory = memory_file(&[]);
+        let mut bytes = vec![0; len];
         // SAFETY: the call changes no memory.
         let copied = unsafe { libc::pwrite(memory.as_raw_fd(), self.address(at, len), len, 0) };
         whole(copied, len)?;
@@ -39,7 +40,8 @@ impl Mapping {
 
     /// A private mapping forgets the bytes again, because POSIX leaves open what its copies of pages show later.
     pub fn store(&self, at: usize, bytes: &[u8]) -> Result<()> {
-        let (memory, len) = (memory_file(bytes), bytes.len());
+        let memory = memory_file(bytes);
+        let len = bytes.len();
         // SAFETY: the range is inside the mapping, into which no reference points.
         let copied = unsafe { libc::pread(memory.as_raw_fd(), self.address(at, len), len, 0) };
         let stored = whole(copied, len);

@@ -51,12 +51,16 @@ fn search(
         return;
     }
     need_fuse();
-    let (first, minutes) = (knob("MOOSENG_SEED", 1), knob("MOOSENG_MINUTES", 0));
+    let first = knob("MOOSENG_SEED", 1);
+    let minutes = knob("MOOSENG_MINUTES", 0);
     let seeds = if std::env::var_os("MOOSENG_SEED").is_some() { 1 } else { seeds };
     let seeds = knob("MOOSENG_SEEDS", if minutes > 0 { u64::MAX } else { seeds });
-    let (with, without) = (kinds_in("MOOSENG_WITH"), kinds_in("MOOSENG_WITHOUT"));
-    let (mut stage, start) = (Stage::start(), Instant::now());
-    let (mut findings, mut count) = (Vec::<Finding>::new(), 0);
+    let with = kinds_in("MOOSENG_WITH");
+    let without = kinds_in("MOOSENG_WITHOUT");
+    let mut stage = Stage::start();
+    let start = Instant::now();
+    let mut findings = Vec::<Finding>::new();
+    let mut count = 0;
     let programs = (first..=u64::MAX)
         .take_while(|_| minutes == 0 || start.elapsed().as_secs() < minutes * 60)
         .map(|seed| (seed, draw(seed)))
@@ -65,7 +69,8 @@ fn search(
         count += 1;
         program.steps.retain(|step| without.is_disjoint(&step.kinds()));
         let Err(failure) = run(&mut stage, &program) else { continue };
-        let (kind, uses) = (failure.fault.kind.clone(), program.kinds());
+        let kind = failure.fault.kind.clone();
+        let uses = program.kinds();
         let explains = |known: &&mut Finding| known.kind == kind && known.needs.is_subset(&uses);
         if let Some(known) = findings.iter_mut().find(explains) {
             known.seeds.push(seed);

@@ -30,11 +30,13 @@ pub unsafe fn aio(fd: RawFd, writes: bool, start: *mut u8, len: usize, at: usize
     // IOCB_CMD_PREAD is 0, and IOCB_CMD_PWRITE is 1.
     request.aio_lio_opcode = u16::from(writes);
     request.aio_fildes = fd.cast_unsigned();
-    (request.aio_buf, request.aio_nbytes) = (start as u64, len as u64);
+    request.aio_buf = start as u64;
+    request.aio_nbytes = len as u64;
     request.aio_offset = at as i64;
     // `struct io_event`, whose third field is the result.
     let mut event = [0i64; 4];
-    let (context, forever) = (CONTEXT.with(|id| *id), std::ptr::null::<libc::timespec>());
+    let context = CONTEXT.with(|id| *id);
+    let forever = std::ptr::null::<libc::timespec>();
     // SAFETY: request, buffer and event live until the request has ended.
     unsafe {
         checked(libc::syscall(libc::SYS_io_submit, context, 1, &[&raw mut request]) as isize)?;

@@ -20,7 +20,8 @@ pub fn shrink(
         }
         match run(&changed) {
             Err(again) if again.fault.kind == failure.fault.kind => {
-                (*program, failure) = (changed, again);
+                *program = changed;
+                failure = again;
             }
             _ => {}
         }

@@ -41,7 +41,8 @@ pub struct Stage {
 impl Stage {
     pub fn start() -> Stage {
         let cluster = Cluster::start("generated", Options::new(1, 2));
-        let (masters, quota) = (cluster.masters_flag(), QUOTA_BYTES.to_string());
+        let masters = cluster.masters_flag();
+        let quota = QUOTA_BYTES.to_string();
         ok("mooseng", &["--masters", &masters, "volume", "create", "/tight"]);
         ok("mooseng", &["--masters", &masters, "quota", "/tight", "--bytes", &quota]);
         let mounts = ["a", "b", "judge"].map(|name| cluster.mount(name));
@@ -78,7 +79,8 @@ impl Stage {
         let paths: Vec<PathBuf> = (0..jobs.len()).map(path).collect();
         let children: Vec<Forked> = jobs.into_iter().zip(&paths).map(start).collect();
         self.is_broken = !all_end(&children, &paths);
-        let (mut fault, mut traces) = (None, Vec::new());
+        let mut fault = None;
+        let mut traces = Vec::new();
         for (child, path) in children.into_iter().zip(&paths) {
             let (trace, found) = conclude(child, path);
             traces.push(trace);
@@ -120,11 +122,13 @@ fn conclude(child: Forked, path: &Path) -> (String, Option<Fault>) {
 /// Waits for the end of all processes. Gives up if no trace grows for `MOOSENG_HANG_SECONDS`.
 fn all_end(children: &[Forked], traces: &[PathBuf]) -> bool {
     let patience = knob("MOOSENG_HANG_SECONDS", 60);
-    let (mut progress, mut since) = (0, Instant::now());
+    let mut progress = 0;
+    let mut since = Instant::now();
     while !children.iter().all(Forked::has_ended) {
         let written = traces.iter().map(|path| path.metadata().unwrap().len()).sum();
         if written != progress {
-            (progress, since) = (written, Instant::now());
+            progress = written;
+            since = Instant::now();
         } else if since.elapsed().as_secs() >= patience {
             return false;
         }

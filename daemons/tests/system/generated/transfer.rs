@@ -27,7 +27,9 @@ pub fn name(way: Way, writes: bool) -> &'static str {
 
 pub fn read(fd: &OwnedFd, way: Way, at: usize, len: usize) -> Result<Vec<u8>> {
     let mut bytes = vec![0; len];
-    let (raw, start, offset) = (fd.as_raw_fd(), bytes.as_mut_ptr(), at as i64);
+    let raw = fd.as_raw_fd();
+    let start = bytes.as_mut_ptr();
+    let offset = at as i64;
     let parts = parts(start, len);
     let count = parts.len() as i32;
     seek(fd, SeekFrom::Start(at as u64))?;
@@ -81,8 +83,11 @@ pub fn write(fd: &OwnedFd, way: Way, at: usize, bytes: &[u8]) -> Result<usize> {
 
 /// Only the kernel reads at `start`, so the address may be bad.
 fn write_from(fd: &OwnedFd, way: Way, at: usize, start: *const u8, len: usize) -> Result<usize> {
-    let (raw, offset, parts) = (fd.as_raw_fd(), at as i64, parts(start.cast_mut(), len));
-    let (list, count) = (parts.as_ptr(), parts.len() as i32);
+    let raw = fd.as_raw_fd();
+    let offset = at as i64;
+    let parts = parts(start.cast_mut(), len);
+    let list = parts.as_ptr();
+    let count = parts.len() as i32;
     seek(fd, SeekFrom::Start(at as u64))?;
     // SAFETY: these calls change no memory, and have ended when they return.
     unsafe {
@@ -107,7 +112,8 @@ pub fn write_bad_buffer(
     bytes: &[u8],
     good: usize,
 ) -> Result<usize> {
-    let (edge, bad) = (good.next_multiple_of(PAGE), bytes.len().next_multiple_of(PAGE));
+    let edge = good.next_multiple_of(PAGE);
+    let bad = bytes.len().next_multiple_of(PAGE);
     let mut buffer = memmap2::MmapMut::map_anon(edge + bad).unwrap();
     buffer[edge - good..edge].copy_from_slice(&bytes[..good]);
     let edge = buffer.as_mut_ptr().wrapping_add(edge);
@@ -128,7 +134,8 @@ pub fn with_size_limit<T>(limit: usize, call: impl FnOnce() -> T) -> T {
 }
 
 pub fn copy(from: (&OwnedFd, usize), to: (&OwnedFd, usize), len: usize) -> Result<usize> {
-    let (mut source, mut target) = (from.1 as u64, to.1 as u64);
+    let mut source = from.1 as u64;
+    let mut target = to.1 as u64;
     repeat(len, |done| {
         fs::copy_file_range(from.0, Some(&mut source), to.0, Some(&mut target), len - done)
     })

@@ -21,8 +21,8 @@ fn run(name: &str, lines: &str) {
     }
     let _turn = turn();
     let cluster = Cluster::start(name, Options::new(1, 2));
-    let (_mounts, mut bash) =
-        (["ours", "witness"].map(|name| cluster.mount(name)), Command::new("bash"));
+    let _mounts = ["ours", "witness"].map(|name| cluster.mount(name));
+    let mut bash = Command::new("bash");
     bash.env("MOOSENG", program("mooseng"))
         .env("TREE", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/import/tree.py"));
     let output = bash

@@ -34,8 +34,10 @@ impl Use {
         let _turn = turn();
         need_fuse();
         let cluster = Cluster::start(self.name, Options::new(1, 2));
-        let (here, there) = (cluster.mount("here"), cluster.mount("there"));
-        let (home, local) = (cluster.temp.dir("home"), cluster.temp.dir("local"));
+        let here = cluster.mount("here");
+        let there = cluster.mount("there");
+        let home = cluster.temp.dir("home");
+        let local = cluster.temp.dir("local");
         std::fs::write(home.join("noise"), noise(1, 300_000)).unwrap();
         std::fs::create_dir(here.path("work")).unwrap();
         let run = |first: &Path, second: &Path| {
@@ -62,7 +64,8 @@ fn script(lines: &str, dir: &Path, home: &Path) -> String {
     bash.args(["-euo", "pipefail", "-c", lines]).current_dir(dir);
     bash.env("HOME", home).env("NOISE", home.join("noise")).env("LC_ALL", "C");
     let output = bash.output().unwrap();
-    let (out, err) = (text(&output.stdout), text(&output.stderr));
+    let out = text(&output.stdout);
+    let err = text(&output.stderr);
     assert!(output.status.success(), "in {}: {lines}\n{out}{err}", dir.display());
     out
 }

@@ -97,7 +97,8 @@ fn ranks_open_and_read_one_file_right_after_barriers() {
     // A rank that fails goes on, because the others would wait for it at the barrier.
     let run = |rank: usize| {
         let path = [&hosts.here, &hosts.there][rank % 2].path("output");
-        let (mut file, mut errors) = (None, String::new());
+        let mut file = None;
+        let mut errors = String::new();
         for (round, phase) in (0..20).flat_map(|round| (0..7).map(move |phase| (round, phase))) {
             if let Err(error) = mpi_phase(phase, rank, &path, &mut file) {
                 errors += &format!("round {round}, phase {phase}, rank {rank}: {error}\n");

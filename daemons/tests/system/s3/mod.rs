@@ -21,8 +21,8 @@ fn succeeds(command: &mut Command) -> String {
 }
 
 fn gateway(cluster: &Cluster, port: u16, words: &str) -> Daemon {
-    let (mut command, line) =
-        (cluster.command("mooseng"), format!("s3 serve --listen 127.0.0.1:{port} {words}"));
+    let mut command = cluster.command("mooseng");
+    let line = format!("s3 serve --listen 127.0.0.1:{port} {words}");
     let mut daemon = cluster.run_beside(
         &format!("s3-{port}"),
         command.args(line.split(' ')).current_dir(cluster.temp.path()),
@@ -40,8 +40,10 @@ fn two_gateways_and_a_mount_show_the_same_files() {
         return;
     }
     let _turn = turn();
-    let (cluster, port) = (Cluster::start("s3", Options::new(1, 2)), free_ports(3));
-    let (mount, dir) = (cluster.mount("m"), cluster.temp.path());
+    let cluster = Cluster::start("s3", Options::new(1, 2));
+    let port = free_ports(3);
+    let mount = cluster.mount("m");
+    let dir = cluster.temp.path();
     let exports = [("all", "--root"), ("user", "--all-as 1000:1000"), ("reader", "--ro")]
         .map(|(name, flags)| cluster.export(name, &format!("--volume / {flags}")))
         .join(" ");
@@ -66,16 +68,16 @@ fn dev_gives_its_command_a_gateway_and_keeps_the_key() {
     if !has_sdk() {
         return;
     }
-    let (_turn, temp, port) = (turn(), TempDir::new("dev-s3"), free_ports(6));
+    let _turn = turn();
+    let temp = TempDir::new("dev-s3");
+    let port = free_ports(6);
     need_fuse();
     let script = "import boto3; from os import environ as env
 s3 = boto3.client('s3', endpoint_url=env['AWS_ENDPOINT_URL'], aws_access_key_id=env['AWS_ACCESS_KEY_ID'], aws_secret_access_key=env['AWS_SECRET_ACCESS_KEY'])
 s3.create_bucket(Bucket='pail'), s3.put_object(Bucket='pail', Key='a', Body=b'hello')
 print(open('m/pail/a').read(), env['AWS_ACCESS_KEY_ID'])";
-    let (mut dev, line) = (
-        Command::new(program("mooseng")),
-        format!("dev --s3 --mount m --data d --port {port} -- {PYTHON} -c"),
-    );
+    let mut dev = Command::new(program("mooseng"));
+    let line = format!("dev --s3 --mount m --data d --port {port} -- {PYTHON} -c");
     dev.args(line.split(' ')).arg(script).current_dir(temp.path());
     let [first, second] = [(); 2].map(|()| succeeds(&mut dev).lines().last().unwrap().to_owned());
     assert!(first.starts_with("hello ") && first == second, "{first} {second}");
@@ -104,11 +106,10 @@ mod notes;
 fn the_example_of_the_library_writes_what_a_mount_reads() {
     let _turn = turn();
     let cluster = Cluster::start("notes", Options::new(1, 2));
-    let (mount, runtime) = (cluster.mount("m"), tokio::runtime::Runtime::new().unwrap());
-    let (all, squashed) = (
-        cluster.export("all", "--volume / --root"),
-        cluster.export("guest", "--volume / --all-as 7:7"),
-    );
+    let mount = cluster.mount("m");
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let all = cluster.export("all", "--volume / --root");
+    let squashed = cluster.export("guest", "--volume / --all-as 7:7");
     for text in ["one", "two"] {
         runtime.block_on(notes::note(&all, text)).unwrap();
     }

@@ -65,8 +65,8 @@ fn a_slow_removal_comes_back_whole_and_older_ones_are_named() {
     if !is_installed("faketime", "faketime -f +0 true") {
         return;
     }
-    let (temp, mut options) =
-        (TempDir::new("clock"), Options { in_clear: true, ..Options::new(1, 2) });
+    let temp = TempDir::new("clock");
+    let mut options = Options { in_clear: true, ..Options::new(1, 2) };
     let clock = temp.path().join("offset");
     let set_clock = |offset: &str| {
         fs::write(temp.path().join("new"), offset)
@@ -150,7 +150,8 @@ fn an_undo_that_a_quota_stops_names_its_part_and_goes_on_there() {
     );
     desk.run("sync t/*; rm -r t; head -c 2M /dev/urandom > other; sync other");
     desk.cluster.admin("quota / --bytes 4M");
-    let (said, part) = (desk.run("! mooseng undo t"), desk.run("ls -d .mooseng-undo-*"));
+    let said = desk.run("! mooseng undo t");
+    let part = desk.run("ls -d .mooseng-undo-*");
     assert_says(&said, &["t: not back yet", part.trim()]);
     desk.run("rm other; mooseng undo t; sha1sum -c sums; ! ls -d .mooseng-undo-*");
 }

@@ -171,7 +171,8 @@ impl ModelledStore {
         if !kept || known.sealed && (status.length != known.length || !status.sealed) {
             return Err(format!("after a start the store has {status:?}, expected {known:?}"));
         }
-        let (length, sealed) = (status.length, status.sealed);
+        let length = status.length;
+        let sealed = status.sealed;
         self.known.insert(id, Known { length, durable: status.durable, sealed });
         if length > 0 { self.check_bytes(id, length) } else { Ok(()) }
     }

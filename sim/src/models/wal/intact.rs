@@ -29,7 +29,9 @@ impl ModelledLog {
             &format!("{found:?} is {:?}", self.model),
         )?;
         let from = (self.model.last() + 1).saturating_sub(rng.below(8));
-        let (to, most, mut bytes) = (from + rng.below(8), rng.index(900), 0);
+        let to = from + rng.below(8);
+        let most = rng.index(900);
+        let mut bytes = 0;
         let within = self.model.entries.iter().filter(|it| (from..to).contains(&it.id.index.0));
         let right = within.take_while(|it| {
             let fits = bytes == 0 || bytes + it.payload.len() <= most;
@@ -64,10 +66,13 @@ impl ModelledLog {
 
 /// Compares the open log with its model after each step. Then each entry rots in turn, and must not be read.
 pub fn read_everywhere(seed: u64, steps: usize) -> Result<(), String> {
-    let (disk, mut rng, mut seen) = (new_disk(seed), Rng::new(seed), Recovered::default());
+    let disk = new_disk(seed);
+    let mut rng = Rng::new(seed);
+    let mut seen = Recovered::default();
     let mut log = ModelledLog::open(&disk, 1, &[Model::default()])?;
     for step in program(&mut rng, steps) {
-        let (before, files_before) = (log.wal.stats(), files(&disk).len() as u64);
+        let before = log.wal.stats();
+        let files_before = files(&disk).len() as u64;
         log.step(&step)?;
         log.compare(&mut rng).map_err(|error| format!("after {step:?}: {error}"))?;
         match step {
@@ -123,14 +128,16 @@ pub fn keep_files(seed: u64) -> Result<(), String> {
     require(disk.counters().changes == changes + 2, "a sync changes the disk twice")?;
     log.run(&[Step::Reopen, Step::Append(3, 300), Step::Sync])?;
     require(log.wal.segments() == 1, "a clean start goes on in its segment")?;
-    let (found, torn) = (inspect(&disk)?, disk.duplicate(seed));
+    let found = inspect(&disk)?;
+    let torn = disk.duplicate(seed);
     torn.rot(&found.newest_segment().unwrap_or_default(), found.entries[1].offset, 1);
     require(
         Wal::open(torn.handle(9), &limits()).is_ok_and(|wal| wal.segments() == 2),
         "a torn segment is left",
     )?;
     for step in [Step::Vote, Step::Vote, Step::Reopen, Step::Vote, Step::Vote, Step::Reopen] {
-        let (old, before) = (log.model.vote, inspect(&disk)?.vote_file.sequence);
+        let old = log.model.vote;
+        let before = inspect(&disk)?.vote_file.sequence;
         log.step(&step)?;
         let now = inspect(&disk)?.vote_file;
         require(now.vote == log.model.vote && now.sequence > before, "the vote file has the vote")?;
@@ -192,7 +199,9 @@ pub fn fill_disk(seed: u64) -> Result<(), String> {
 /// Stops a log cleanly, or starts it again, after which all its records are known to be durable. Then its files rot, are cut
 /// short or vanish. It must be refused, or whole.
 pub fn damage_after_stop(seed: u64, steps: usize) -> Result<Report, String> {
-    let (disk, mut rng, mut report) = (new_disk(seed), Rng::new(seed), Report::default());
+    let disk = new_disk(seed);
+    let mut rng = Rng::new(seed);
+    let mut report = Report::default();
     let mut log = ModelledLog::open(&disk, 1, &[Model::default()])?;
     log.run(&program(&mut rng, steps))?;
     log.step(&Step::Append(1, 200))?;

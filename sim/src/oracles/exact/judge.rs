@@ -40,7 +40,8 @@ impl Tree {
             Err(errno) if possible.iter().any(|end| self.gives(*end, errno)) => return Ok(None),
             Err(errno) => return Err(format!("{errno:?}, but the path leads to {possible:?}")),
         };
-        let (mut fitting, mut reasons) = (Vec::new(), Vec::new());
+        let mut fitting = Vec::new();
+        let mut reasons = Vec::new();
         for node in possible.iter().flatten() {
             match self.judge(*node, sight, seen) {
                 Ok(()) => fitting.push(*node),
@@ -121,7 +122,9 @@ impl Tree {
     }
 
     fn judge_attributes(&self, node: Node, since_ns: u64, attr: &Attr) -> Result<(), String> {
-        let (inode, kind, links) = (attr.inode, attr.kind(), u64::from(attr.nlink));
+        let inode = attr.inode;
+        let kind = attr.kind();
+        let links = u64::from(attr.nlink);
         if !self.may_be(node, inode, kind) {
             return Err(format!("node {node} is not the {kind:?} with inode {inode}"));
         }
@@ -150,7 +153,8 @@ impl Tree {
         let is_directory = |node: &u64| *node != NONE && self.kind(*node) == FileKind::Directory;
         (0..NAMES.len()).fold((2, 2), |(least, most), name| {
             let nodes = self.values(Cell::Name(dir, name), since_ns);
-            let (all, any) = (nodes.iter().all(is_directory), nodes.iter().any(is_directory));
+            let all = nodes.iter().all(is_directory);
+            let any = nodes.iter().any(is_directory);
             (least + u64::from(all), most + u64::from(any))
         })
     }

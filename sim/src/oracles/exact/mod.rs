@@ -213,7 +213,8 @@ impl Draft<'_> {
 
     /// The last name of a path in an existing directory, and its value.
     pub fn name(&mut self, path: &[usize]) -> Option<(Cell, u64)> {
-        let (mut cell, mut node) = (Cell::Name(ROOT, 0), ROOT);
+        let mut cell = Cell::Name(ROOT, 0);
+        let mut node = ROOT;
         for name in path {
             if node == NONE || self.tree.kind(node) != FileKind::Directory {
                 return None;

@@ -78,7 +78,8 @@ impl Sights {
 
     /// The sight of a call that begins now.
     pub fn now(&self) -> Sight {
-        let (now_ns, stops) = (trace::now_ns(), self.stops.0.lock());
+        let now_ns = trace::now_ns();
+        let stops = self.stops.0.lock();
         let mut names_ns = locked_since(&self.calls.lock(), now_ns);
         if self.is_old_kernel {
             names_ns = names_ns.min(now_ns.saturating_sub(OLD_NAMES_NS));
@@ -92,7 +93,8 @@ impl Sights {
         let running = (trace::now_ns(), u64::MAX);
         self.calls.lock().push(running);
         let outcome = call.await;
-        let (mut calls, now_ns) = (self.calls.lock(), trace::now_ns());
+        let mut calls = self.calls.lock();
+        let now_ns = trace::now_ns();
         let oldest_ns = first_begun(&calls, now_ns, DROPPED_NS);
         calls.retain(|(_, to)| oldest_ns < to.saturating_add(DROPPED_NS));
         let this = calls.iter_mut().find(|call| **call == running);

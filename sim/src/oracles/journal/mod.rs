@@ -109,7 +109,8 @@ impl End {
 
 impl Journal {
     pub fn new(program: &str, host: &str) -> Journal {
-        let (program, host) = (program.to_owned(), host.to_owned());
+        let program = program.to_owned();
+        let host = host.to_owned();
         Journal { program, host, state: Mutex::default() }
     }
 
@@ -239,7 +240,9 @@ impl Journal {
     pub fn recovers(&self, view: &View, session: u64, may_be_late: bool) -> End {
         let mut state = self.state();
         let Some((first, last, mut left)) = state.survivors(view, may_be_late) else {
-            let (program, durable, steps) = (&self.program, state.durable, state.steps.len());
+            let program = &self.program;
+            let durable = state.durable;
+            let steps = state.steps.len();
             let why = state.difference(view);
             let what = format!("{program}: what is left is the state after none of {steps} calls");
             violation("O14", format!("{what}, of which {durable} are durable:{why}"));
@@ -258,7 +261,8 @@ impl Journal {
         let made = state.before.made() + kept.iter().filter(is_old).count();
         // After ENOSPC the session goes on, and still holds the files that it has made.
         let old = if session == state.session { state.old } else { made };
-        let (contents, before) = (left.settle(view), left.clone());
+        let contents = left.settle(view);
+        let before = left.clone();
         let restarts = state.restarts + 1;
         *state = State { session, restarts, before, old, now: left, contents, ..State::default() };
         end
@@ -335,7 +339,8 @@ impl State {
                 continue;
             }
             let with_late = || {
-                let (mut tree, step) = (tree.clone(), late?);
+                let mut tree = tree.clone();
+                let step = late?;
                 (tree.apply(&step.change, step.version) && agrees(&tree)).then_some(tree)
             };
             let state = if agrees(&tree) { Some(tree.clone()) } else { with_late() };
@@ -397,7 +402,8 @@ mod tests {
     #[test]
     fn what_is_lost_is_the_end_of_the_work() {
         let journal = journal();
-        let (dir, old) = (("t/a1", seen(1, Directory, b"")), ("t/a1/a2", seen(2, Regular, b"")));
+        let dir = ("t/a1", seen(1, Directory, b""));
+        let old = ("t/a1/a2", seen(2, Regular, b""));
         let new = ("t/a3", seen(2, Regular, b"\x07"));
         assert_eq!(survived(&journal, &[]), Some(0));
         assert_eq!(survived(&journal, std::slice::from_ref(&dir)), Some(1));

@@ -129,7 +129,8 @@ impl Tree {
 
     fn try_apply(&mut self, change: &Change, version: usize) -> bool {
         if let Change::Make(kind, path) = change {
-            let (kind, number) = (*kind, self.inodes.len());
+            let kind = *kind;
+            let number = self.inodes.len();
             self.inodes.push(Inode { kind, mode: None, time: None, least: 0 });
             return self.names.insert(path.clone(), number).is_none();
         }
@@ -218,7 +219,8 @@ impl Tree {
     pub fn settle(&mut self, view: &View) -> Contents {
         let mut contents = Contents::default();
         for (path, number) in &self.names {
-            let (inode, seen) = (&mut self.inodes[*number], &view[path]);
+            let inode = &mut self.inodes[*number];
+            let seen = &view[path];
             inode.least = 0;
             inode.time = inode.time.filter(|(time, _)| *time == seen.mtime_ns);
             inode.time = inode.time.map(|(time, _)| (time, 0));

@@ -54,7 +54,8 @@ impl Locks {
     pub fn uses(&self, hold: Hold) -> InUse {
         let mut state = self.state();
         let conflicts = |other: &&Hold| {
-            let (one, two) = (&hold.lock, &other.lock);
+            let one = &hold.lock;
+            let two = &other.lock;
             let is_own =
                 hold.session == other.session && (one.owner == two.owner || one.pid == two.pid);
             let is_exclusive = [one.kind(), two.kind()].contains(&LockKind::Exclusive);

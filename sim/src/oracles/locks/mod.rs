@@ -237,7 +237,8 @@ impl State {
         reply: &pb::BatchReply,
         granted: &mut Vec<pb::LockGrant>,
     ) -> Result<bool, String> {
-        let (id, mut changes) = (batch.session, false);
+        let id = batch.session;
+        let mut changes = false;
         let mut last_seq = self.sessions.get(&id).map_or(0, |session| session.last_seq);
         for ((seq, op), result) in (batch.first_seq..).zip(&batch.ops).zip(&reply.results) {
             if seq <= last_seq {

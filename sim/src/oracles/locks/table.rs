@@ -19,7 +19,8 @@ impl Row {
     /// Whether both rows belong to one owner, or without a family to one process and one open file description. A
     /// process that uses flock(2) and fcntl(2) has two owners, and must not block itself.
     fn is_own(&self, other: &Row) -> bool {
-        let (a, b) = (&self.lock, &other.lock);
+        let a = &self.lock;
+        let b = &other.lock;
         let same_process = a.pid == b.pid && a.pid != 0 && a.handle == b.handle;
         let mixed = a.family == 0 || b.family == 0;
         self.session == other.session && (a.owner == b.owner || (same_process && mixed))
@@ -34,7 +35,8 @@ impl Row {
     }
 
     fn conflicts(&self, other: &Row) -> bool {
-        let (a, b) = (&self.lock, &other.lock);
+        let a = &self.lock;
+        let b = &other.lock;
         let exclusive = a.kind() == LockKind::Exclusive || b.kind() == LockKind::Exclusive;
         let compete = a.family == b.family || a.family == 0 || b.family == 0;
         exclusive && compete && self.overlaps(b.inode, b.start, b.last) && !self.is_own(other)
@@ -162,7 +164,8 @@ impl Table {
 
     /// Why a request that was granted must not have its lock yet.
     pub fn why_not(&self, grant: &LockGrant) -> String {
-        let (session, request) = (grant.session, grant.request);
+        let session = grant.session;
+        let request = grant.request;
         let is_it = |row: &Row| row.waits && row.is_request(session, request);
         match self.rows.iter().position(is_it) {
             Some(at) => self.may_hold(&self.rows[at], at).err().unwrap_or_default(),
@@ -233,7 +236,8 @@ impl Table {
     /// Whether the new request `row` would close a cycle in the wait-for graph of the rows that `exists` selects.
     fn closes_circle(&self, row: &Row, exists: impl Fn(&Row) -> bool) -> bool {
         let rows: Vec<&Row> = self.rows.iter().filter(|other| exists(other)).collect();
-        let (mut next, mut seen) = (vec![row], BTreeSet::new());
+        let mut next = vec![row];
+        let mut seen = BTreeSet::new();
         while let Some(waiting) = next.pop() {
             for lock in rows.iter().filter(|other| !other.waits && other.conflicts(waiting)) {
                 if lock.is_own(row) {
@@ -284,7 +288,9 @@ mod tests {
 
     /// The owner asks for bytes of file 1, each owner through a session and an open file description of its own.
     fn op(owner: u64, kind: LockKind, (start, last): (u64, u64)) -> LockOp {
-        let (inode, handle, pid) = (1, owner, owner as u32);
+        let inode = 1;
+        let handle = owner;
+        let pid = owner as u32;
         let lock = Lock { inode, owner, handle, pid, kind: kind.into(), start, last, family: 0 };
         LockOp { lock: Some(lock), request: owner }
     }
@@ -320,7 +326,8 @@ mod tests {
 
     #[test]
     fn waiting_requests_are_served_in_their_order() {
-        let (mut table, wait) = (Table::default(), Errno::EINPROGRESS.get());
+        let mut table = Table::default();
+        let wait = Errno::EINPROGRESS.get();
         table.lock(1, &op(1, EXCLUSIVE, (0, 4)), 0).unwrap();
         table.lock(2, &op(2, EXCLUSIVE, (5, 9)), 0).unwrap();
         table.lock(3, &op(3, EXCLUSIVE, (0, 9)), wait).unwrap();
@@ -341,8 +348,10 @@ mod tests {
 
     #[test]
     fn only_a_waiting_request_is_taken_back() {
-        let (mut table, wait) = (Table::default(), Errno::EINPROGRESS.get());
-        let (back, late) = (UnlockOp { request: 2, ..free(1, 2) }, Errno::EALREADY.get());
+        let mut table = Table::default();
+        let wait = Errno::EINPROGRESS.get();
+        let back = UnlockOp { request: 2, ..free(1, 2) };
+        let late = Errno::EALREADY.get();
         table.lock(1, &op(1, EXCLUSIVE, (0, 0)), 0).unwrap();
         table.lock(2, &op(2, EXCLUSIVE, (0, 0)), wait).unwrap();
         assert!(table.unlock(2, &back, late).is_err());
@@ -354,7 +363,8 @@ mod tests {
 
     #[test]
     fn new_requests_wait_only_for_locks() {
-        let (mut table, wait) = (Table::default(), Errno::EINPROGRESS.get());
+        let mut table = Table::default();
+        let wait = Errno::EINPROGRESS.get();
         table.lock(1, &op(1, SHARED, (0, 9)), 0).unwrap();
         table.lock(2, &op(2, EXCLUSIVE, (0, 9)), wait).unwrap();
         for refusal in [Errno::EAGAIN, Errno::EDEADLK, Errno::EINPROGRESS] {
@@ -365,7 +375,8 @@ mod tests {
 
     #[test]
     fn only_a_circle_is_a_deadlock() {
-        let (mut table, wait) = (Table::default(), Errno::EINPROGRESS.get());
+        let mut table = Table::default();
+        let wait = Errno::EINPROGRESS.get();
         let circle = Errno::EDEADLK.get();
         table.lock(1, &op(1, SHARED, (0, 0)), 0).unwrap();
         table.lock(2, &op(2, SHARED, (0, 0)), 0).unwrap();
@@ -377,7 +388,8 @@ mod tests {
 
     #[test]
     fn a_process_with_two_owners_waits_for_itself() {
-        let (mut table, wait) = (Table::default(), Errno::EINPROGRESS.get());
+        let mut table = Table::default();
+        let wait = Errno::EINPROGRESS.get();
         let by_fcntl = |owner: u64| {
             let LockOp { lock, request } = op(owner, EXCLUSIVE, (0, 0));
             LockOp { lock: lock.map(|lock| Lock { owner: owner + 10, ..lock }), request }
@@ -391,7 +403,8 @@ mod tests {
 
     #[test]
     fn the_locks_of_an_ended_session_do_not_count() {
-        let (mut table, wait) = (Table::default(), Errno::EINPROGRESS.get());
+        let mut table = Table::default();
+        let wait = Errno::EINPROGRESS.get();
         table.lock(1, &op(1, EXCLUSIVE, (0, 0)), 0).unwrap();
         table.lock(2, &op(2, SHARED, (0, 0)), wait).unwrap();
         table.end(1);
@@ -404,7 +417,8 @@ mod tests {
 
     #[test]
     fn the_requests_of_an_ended_session_may_close_a_circle() {
-        let (mut table, wait) = (Table::default(), Errno::EINPROGRESS.get());
+        let mut table = Table::default();
+        let wait = Errno::EINPROGRESS.get();
         table.lock(1, &op(1, SHARED, (0, 0)), 0).unwrap();
         table.lock(2, &op(2, SHARED, (0, 0)), 0).unwrap();
         table.lock(1, &op(1, EXCLUSIVE, (0, 0)), wait).unwrap();

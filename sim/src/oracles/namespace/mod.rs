@@ -78,7 +78,8 @@ impl Namespace {
     /// Watches a world's clients and the masters of `cluster`. This oracle relies on those of the log (O5,
     /// O13), which are added too. Call before the cluster is added to the world.
     pub fn watch(world: &Arc<World>, cluster: &Cluster) -> (Namespace, Log) {
-        let (oracle, log) = (Namespace::default(), Log::watch(world, cluster));
+        let oracle = Namespace::default();
+        let log = Log::watch(world, cluster);
         Ages::watch(world, cluster);
         world.frames.watch(oracle.clone());
         cluster.appliers.add(Arc::new(oracle.clone()));
@@ -163,7 +164,8 @@ impl State {
             let call = Call { invoked: moment, op: op.clone(), fate: Fate::Unknown };
             let first = self.changes.entry(key).or_insert(call);
             if first.op != op {
-                let (client, before) = (&id.0, &first.op);
+                let client = &id.0;
+                let before = &first.op;
                 violation("O1", format!("{client} sends {key:?} as {before:?}, then as {op:?}"));
             }
         }
@@ -192,7 +194,9 @@ impl State {
                 }
                 for (query, result) in queries.into_iter().zip(reply.results) {
                     let Some(query) = query.query else { continue };
-                    let (at, index, out) = (self.moment, reply.index, Answer::Look(result));
+                    let at = self.moment;
+                    let index = reply.index;
+                    let out = Answer::Look(result);
                     let fate = Fate::Answered { at, index, out };
                     self.reads.push(Call { invoked, op: Act::Look(session, query), fate });
                 }

@@ -77,9 +77,11 @@ impl Model for Replay {
     fn step(&mut self, act: &Act, seen: &[&Answer]) -> Result<(), String> {
         match act {
             Act::Init => {
-                let (rules, frugal) = (self.fs.rules, self.fs.frugal);
+                let rules = self.fs.rules;
+                let frugal = self.fs.frugal;
                 self.fs = ModelFs::new(self.time);
-                (self.fs.rules, self.fs.frugal) = (rules, frugal);
+                self.fs.rules = rules;
+                self.fs.frugal = frugal;
             }
             Act::Rules(rules, frugal) => (self.fs.rules, self.fs.frugal) = (*rules, *frugal),
             Act::Purge(ino) => self.fs.purge(*ino),
@@ -231,7 +233,8 @@ impl Replay {
         match op {
             Op::Create(op) => self.create(session, op),
             Op::Link(op) => {
-                let (ino, parent) = (op.inode, op.parent);
+                let ino = op.inode;
+                let parent = op.parent;
                 self.fs.apply(&FsOp::Link { ino, parent, name: op.name.to_vec() })?;
                 Ok(self.attrs(Some(ino), Some(parent)))
             }
@@ -252,7 +255,9 @@ impl Replay {
             Op::Setattr(op) => self.setattr(op),
             Op::Commit(op) => self.commit(op),
             Op::Setxattr(op) => {
-                let (ino, name, value) = (op.inode, op.name.to_vec(), op.value.to_vec());
+                let ino = op.inode;
+                let name = op.name.to_vec();
+                let value = op.value.to_vec();
                 self.fs.apply(&FsOp::Setxattr { ino, name, value, flags: op.flags })?;
                 Ok(self.attrs(Some(ino), None))
             }
@@ -334,7 +339,8 @@ impl Replay {
     fn rename(&mut self, session: u64, op: &pb::RenameOp) -> Result<Expected, Errno> {
         let source = self.entry(op.parent, &op.name);
         let target = self.entry(op.new_parent, &op.new_name);
-        let (exchange, same) = (op.flags == 2, source == target);
+        let exchange = op.flags == 2;
+        let same = source == target;
         let rename = FsOp::Rename {
             parent: op.parent,
             name: op.name.to_vec(),
@@ -379,7 +385,8 @@ impl Replay {
     /// Removes privileges as chown(2) does (setuid, setgid, capabilities), by a chown to the present owner.
     fn kill_privileges(&mut self, ino: u64) -> Result<(), Errno> {
         let node = self.fs.nodes().get(&ino).ok_or(Errno::ESTALE)?;
-        let (uid, gid) = (Some(node.uid), Some(node.gid));
+        let uid = Some(node.uid);
+        let gid = Some(node.gid);
         self.fs.apply(&FsOp::Chown { ino, uid, gid }).map(drop)
     }
 
@@ -388,7 +395,8 @@ impl Replay {
     fn commit(&mut self, op: &pb::CommitOp) -> Result<Expected, Errno> {
         let node = self.fs.nodes().get(&op.inode).ok_or(Errno::ESTALE)?;
         stats::count("O1 commits checked");
-        let (old, end) = (node.data.len() as u64, end_of(&op.extents).max(op.size_at_least));
+        let old = node.data.len() as u64;
+        let end = end_of(&op.extents).max(op.size_at_least);
         let size = if op.append { old + end } else { old.max(end) };
         if let Some(written) = op.mtime_ns.filter(|_| self.fs.rules > 0) {
             self.fs.now = self.not_too_late(written);
@@ -566,7 +574,8 @@ impl Replay {
         if rises {
             return Ok(());
         }
-        let ((old, was), (new, is)) = (before, now);
+        let (old, was) = before;
+        let (new, is) = now;
         Err(format!("change counter {old} with {was:?}, then change counter {new} with {is:?}"))
     }
 

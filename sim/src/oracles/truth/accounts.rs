@@ -48,7 +48,8 @@ impl Accounts {
     }
 
     pub(super) fn reserve(&mut self, session: u64, op: &pb::ReserveOp, result: &pb::OpResult) {
-        let (kept, more) = (parts(op.keep), parts(result.allowed));
+        let kept = parts(op.keep);
+        let more = parts(result.allowed);
         let all = self
             .allowances
             .entry((session, op.volume, op.owner.map(|it| (it.uid, it.gid))))
@@ -148,7 +149,9 @@ impl Moment {
             };
             let is_spared = matches!(op.op, Some(Op::Pin(_))) || (quota.is_late && is_promised);
             if (is_above(0) || is_above(1)) && !is_spared {
-                let (from, to, limit) = (before[volume], used[volume], quota.limit);
+                let from = before[volume];
+                let to = used[volume];
+                let limit = quota.limit;
                 violation(
                     "O22",
                     format!(

@@ -64,7 +64,8 @@ impl Content {
     /// The stored pieces within a range, with their offsets.
     fn part(&self, range: Range<u64>) -> Vec<(u64, Bytes)> {
         let clipped = |(at, piece): (&u64, &Bytes)| {
-            let (from, to) = (range.start.max(*at), range.end.min(at + piece.len() as u64));
+            let from = range.start.max(*at);
+            let to = range.end.min(at + piece.len() as u64);
             (from < to).then(|| (from, piece.slice((from - at) as usize..(to - at) as usize)))
         };
         self.pieces.range(..range.end).filter_map(clipped).collect()

@@ -80,8 +80,8 @@ impl Model {
     }
 
     fn create(&mut self, session: u64, op: &pb::CreateOp) -> String {
-        let (is_dir, volume) =
-            (op.kind() == pb::FileKind::Directory, self.now.tree.node(op.parent).volume);
+        let is_dir = op.kind() == pb::FileKind::Directory;
+        let volume = self.now.tree.node(op.parent).volume;
         self.now.tree.nodes.insert(
             op.inode,
             Arc::new(Node { is_dir, volume, origin: op.origin(), ..Node::default() }),
@@ -125,7 +125,8 @@ impl Model {
 
     fn rename(&mut self, session: u64, op: &pb::RenameOp) -> Option<(u64, String)> {
         let find = |dir, name| self.now.tree.find(dir, &text(name));
-        let (source, target) = (find(op.parent, &op.name), find(op.new_parent, &op.new_name));
+        let source = find(op.parent, &op.name);
+        let target = find(op.new_parent, &op.new_name);
         if source == target {
             return None;
         }
@@ -179,7 +180,8 @@ impl Model {
 
     /// The masters have covered so many bytes of the operation's range.
     fn clone_range(&mut self, op: &pb::CloneOp, covered: u64) -> String {
-        let (from, to) = (op.source_off..op.source_off + covered, op.off..op.off + covered);
+        let from = op.source_off..op.source_off + covered;
+        let to = op.off..op.off + covered;
         if op.source == 0 {
             let content = &mut self.now.tree.change(op.inode).content;
             content.clear(to.clone());

@@ -97,7 +97,8 @@ impl History {
 
     /// The clock was set back to this time.
     pub(super) fn set_back(&mut self, time_ns: u64) {
-        (self.time_ns, self.last_removal_ns) = (time_ns, self.last_removal_ns.min(time_ns));
+        self.time_ns = time_ns;
+        self.last_removal_ns = self.last_removal_ns.min(time_ns);
         self.set_back_at = self.marks;
         self.trash.values_mut().for_each(|it| it.time_ns = it.time_ns.min(time_ns));
     }
@@ -105,7 +106,9 @@ impl History {
     /// An inode has lost a name.
     pub(super) fn removed(&mut self, tree: &Tree, (dir, name): (u64, String), ino: u64) {
         if self.has_trash(tree, tree.node(dir).volume) && !self.is_frugal {
-            let (time_ns, marks, had_others) = (self.time_ns, self.marks, tree.node(ino).names > 0);
+            let time_ns = self.time_ns;
+            let marks = self.marks;
+            let had_others = tree.node(ino).names > 0;
             self.last_removal_ns = time_ns.max(self.last_removal_ns + 1);
             let removed = Removed {
                 dir,
@@ -126,7 +129,9 @@ impl History {
         let volume = command.volume;
         match &command.kind {
             Some(Kind::Take(new)) => {
-                let (name, period, taken_ns) = (text(&new.name), new.period(), trace::now_ns());
+                let name = text(&new.name);
+                let period = new.period();
+                let taken_ns = trace::now_ns();
                 let new = Snapshot {
                     volume,
                     name,
@@ -175,7 +180,8 @@ impl History {
             Period::Monthly => newer >= schedule.monthly as usize,
         };
         if !is_due && !self.doomed.contains(&gone.name) {
-            let (name, period) = (gone.name, gone.period);
+            let name = gone.name;
+            let period = gone.period;
             violation(
                 "O23",
                 format!(
@@ -198,10 +204,12 @@ impl History {
         else {
             violation("O23", "the masters take more names out of the trash than it has")
         };
-        let (age, marks) =
-            (Duration::from_nanos(self.time_ns - gone.time_ns), self.marks - gone.marks);
+        let age = Duration::from_nanos(self.time_ns - gone.time_ns);
+        let marks = self.marks - gone.marks;
         if !gone.is_emptied && (age < self.trash_time || marks < MARKS) {
-            let (name, ino, time) = (gone.name, gone.ino, self.trash_time);
+            let name = gone.name;
+            let ino = gone.ino;
+            let time = self.trash_time;
             violation(
                 "O23",
                 format!(

@@ -135,11 +135,13 @@ impl Watcher for Truth {
         }
         let request = pb::AppendRequest::decode(frame.body).unwrap_or_default();
         let replica = request.replica.unwrap_or_default();
-        let (data, shard) = (u64::from(replica.data_shards), u64::from(replica.shard));
+        let data = u64::from(replica.data_shards);
+        let shard = u64::from(replica.shard);
         if data > 1 && shard >= data {
             return;
         }
-        let (mut model, mut at) = (self.model(), request.offset);
+        let mut model = self.model();
+        let mut at = request.offset;
         let sent = model.sent(replica.chunk);
         for mut rest in frame.payload.iter().cloned() {
             while !rest.is_empty() {
@@ -176,8 +178,8 @@ impl Model {
         if command.is_set_back {
             history.set_back(command.time_ns);
         }
-        (history.time_ns, history.is_frugal) =
-            (history.time_ns.max(command.time_ns), command.frugal);
+        history.time_ns = history.time_ns.max(command.time_ns);
+        history.is_frugal = command.frugal;
         for (proposal, outcome) in
             command.proposals.iter().zip(outcomes).filter(|(_, it)| it.errno == 0)
         {
@@ -210,7 +212,8 @@ impl Model {
     /// The cluster begins another history from this state.
     pub fn go_back(&mut self, to: Moment) {
         self.versions.clear();
-        (self.now, self.index) = (to, 0);
+        self.now = to;
+        self.index = 0;
     }
 
     /// How many sessions of mounts on this host have ended.
@@ -375,8 +378,10 @@ impl Model {
         self.record(ino, session, &what);
         self.objects.follow(&self.now.tree);
         before.iter().for_each(|before| self.now.vet_growth(before, op));
-        let (node, cut) = (self.now.tree.node(ino), self.now.accounts.cut.get(&ino).unwrap_or(&0));
-        let (size, stored) = (node.content.size(), node.content.stored());
+        let node = self.now.tree.node(ino);
+        let cut = self.now.accounts.cut.get(&ino).unwrap_or(&0);
+        let size = node.content.size();
+        let stored = node.content.stored();
         let is_right = |attr: &pb::Attr| {
             (attr.size, attr.nlink) == (size, node.names)
                 && (stored..=stored + cut).contains(&attr.allocated)
@@ -384,9 +389,10 @@ impl Model {
         if let Some(attr) =
             result.attr.filter(|attr| attr.inode == ino && !node.is_dir && !is_right(attr))
         {
-            let (host, at) = (&self.now.sessions[&session].host, trace::now_ns() as f64 / 1e9);
-            let (found, right) =
-                ((attr.nlink, attr.size, attr.allocated), (node.names, size, stored));
+            let host = &self.now.sessions[&session].host;
+            let at = trace::now_ns() as f64 / 1e9;
+            let found = (attr.nlink, attr.size, attr.allocated);
+            let right = (node.names, size, stored);
             self.wrong(ino, &format!("{host} {what} at {at:.4} s, and gets {found:?} as names, size and stored bytes, where {right:?} are right"));
         }
     }

@@ -42,7 +42,8 @@ pub struct Objects {
 impl Model {
     /// Carries out a gateway's operation that has succeeded.
     pub(super) fn object(&mut self, session: u64, op: &ObjectOp) -> (u64, String) {
-        let (old, about) = (self.now.tree.find(op.parent, &text(&op.name)), Some(op.about.clone()));
+        let old = self.now.tree.find(op.parent, &text(&op.name));
+        let about = Some(op.about.clone());
         match (op.action(), old.map(|ino| (ino, self.now.tree.node(ino)))) {
             (ObjectAction::Put, _) => {
                 if let Some(old) = old {

@@ -77,7 +77,8 @@ impl Moment {
 
     /// Compares the masters' rows with the files. While the leader counts, the rows may have less.
     pub(super) fn compare_owners(&mut self, view: &View) -> Result<(), String> {
-        let (owned, cut) = (self.owned(), self.owners_cut());
+        let owned = self.owned();
+        let cut = self.owners_cut();
         for (volume, limits) in &mut self.owners.0 {
             limits.is_counted = !view.contains::<Uncounted>(volume).expect("tables");
             limits.is_late |= !limits.is_counted && !self.accounts.allowances.is_empty();

@@ -10,7 +10,8 @@ pub const REMOVED: &str = "volumes removed";
 
 impl Model {
     pub(super) fn make_volume(&mut self, op: &pb::MakeVolumeOp) -> String {
-        let (volume, now) = (op.inode, &mut self.now);
+        let volume = op.inode;
+        let now = &mut self.now;
         let around = std::mem::replace(&mut now.tree.change(volume).volume, volume);
         now.tree.volumes.entry(volume).or_insert(around);
         if let Some(row) = op.like.as_deref() {
@@ -33,7 +34,8 @@ impl Model {
     }
 
     pub(super) fn set_stage(&mut self, command: &pb::StageCmd) {
-        let (volume, stage) = (command.volume, command.stage());
+        let volume = command.volume;
+        let stage = command.stage();
         let old = self.now.unready.remove(&volume).unwrap_or_default();
         if stage == VolumeStage::Ready {
             let snapshot =
@@ -59,7 +61,8 @@ impl Model {
     }
 
     fn vet_clone(&self, volume: u64, past: &Tree, source: u64) {
-        let (found, right) = (self.now.tree.paths(volume), past.paths(source));
+        let found = self.now.tree.paths(volume);
+        let right = past.paths(source);
         if !found.iter().map(|it| &it.0).eq(right.iter().map(|it| &it.0)) {
             self.wrong(volume, &format!("a clone has {found:?}, and its source {right:?}"));
         }

@@ -94,13 +94,17 @@ struct Node {
 }
 
 async fn changes(machine: Machine) -> impl Sized {
-    let (mounts, mut rng) = ([machine.mount().await, machine.mount().await], machine.rng("acls"));
+    let mounts = [machine.mount().await, machine.mount().await];
+    let mut rng = machine.rng("acls");
     let root = Node { id: ROOT, is_dir: true, access: Listed::of_mode(0o755), default: None };
-    let (mut nodes, mut turn) = (vec![root], 0);
+    let mut nodes = vec![root];
+    let mut turn = 0;
     for nth in 0..150 {
         turn ^= usize::from(rng.chance(1, 8));
-        let (client, at) = (&mounts[turn], nodes.len() - 1 - rng.index(nodes.len().min(6)));
-        let (node, new) = (&mut nodes[at], Listed::draw(&mut rng));
+        let client = &mounts[turn];
+        let at = nodes.len() - 1 - rng.index(nodes.len().min(6));
+        let node = &mut nodes[at];
+        let new = Listed::draw(&mut rng);
         // A chmod of the cached mode is right only if that is current, which a leader's absence may delay.
         reach(client, &mounts[turn ^ 1], node.id).await;
         match rng.below(8) {
@@ -153,11 +157,12 @@ async fn reach(client: &Client, other: &Client, ino: InodeId) {
 }
 
 async fn create(client: &Client, dir: Node, name: &str, rng: &mut Rng) -> Node {
-    let (mode, umask, is_dir) =
-        (rng.below(0o1000) as u32, rng.below(0o1000) as u32, rng.chance(2, 3));
+    let mode = rng.below(0o1000) as u32;
+    let umask = rng.below(0o1000) as u32;
+    let is_dir = rng.chance(2, 3);
     let kind = if is_dir { FileKind::Directory } else { FileKind::Regular };
-    let (new, name) =
-        (NewNode { kind, mode: with_umask(mode, umask), uid: 0, gid: 0, rdev: 0 }, name.as_bytes());
+    let new = NewNode { kind, mode: with_umask(mode, umask), uid: 0, gid: 0, rdev: 0 };
+    let name = name.as_bytes();
     let made = if is_dir {
         client.mkdir(dir.id, name, new).await
     } else {

@@ -60,7 +60,8 @@ fn members(world: &World, cluster: &Cluster) -> (Vec<u64>, Vec<u64>) {
 async fn strangers(machine: Machine) {
     let disk = |name| SimDisk::new(name, DISK_BYTES, 1).handle(1);
     let ClientConfig { masters, limits, .. } = machine.config.clone();
-    let (ip, steps) = (machine.context.ip, machine.steps.clone());
+    let ip = machine.context.ip;
+    let steps = machine.steps.clone();
     let server = ChunkserverConfig {
         listen: format!("{ip}:1"),
         masters: masters.clone(),

@@ -128,12 +128,13 @@ async fn token_is_refused(day: &Day, token: &JoinToken) {
 
 async fn remove_a_master(day: &Day) {
     let Day { world, cluster, .. } = day;
-    let (away, leading) = (["s1".to_owned()], day.leader().await);
+    let away = ["s1".to_owned()];
+    let leading = day.leader().await;
     let [removed, other] = &day.followers()[..] else {
         unreachable!("three masters have two followers")
     };
-    let (node, old) =
-        (cluster.get(removed).expect("it runs").node(), credential_on(&world.disks(removed)[0]));
+    let node = cluster.get(removed).expect("it runs").node();
+    let old = credential_on(&world.disks(removed)[0]);
     day.kill(&away);
     // The removed master would otherwise learn the new roster, and pass it on honestly.
     world.cut(std::slice::from_ref(removed), &[leading.clone(), other.clone()]);
@@ -145,10 +146,8 @@ async fn remove_a_master(day: &Day) {
     sleep(A_WHILE).await;
     let replica = Some(pb::ReplicaId { chunk: 1, r#gen: 1, shard: 0, data_shards: 1 });
     for server in [1, 2] {
-        let (address, request) = (
-            format!("{}:9422", chunkserver_ip(server)),
-            pb::DeleteRequest { replica, term: 1 << 40 },
-        );
+        let address = format!("{}:9422", chunkserver_ip(server));
+        let request = pb::DeleteRequest { replica, term: 1 << 40 };
         fails::<calls::Delete>(day, (stolen(old.clone()), node.get()), address, request).await;
     }
     // The removed master would answer, but a process with the new roster does not call it.

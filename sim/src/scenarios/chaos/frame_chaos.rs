@@ -59,8 +59,11 @@ pub fn often(rng: &mut Rng, usual: &NetOptions) -> NetOptions {
         let on = rng.chance(2, 3);
         if on { Ratio::one_in(rng.range(most, most * 10) as u32) } else { Ratio::NEVER }
     };
-    let (lose, duplicate, delay) = (ratio(12), ratio(5), ratio(5));
-    let (cut, cancel) = (ratio(20), ratio(10));
+    let lose = ratio(12);
+    let duplicate = ratio(5);
+    let delay = ratio(5);
+    let cut = ratio(20);
+    let cancel = ratio(10);
     NetOptions { lose, duplicate, delay, cut, cancel, ..usual.clone() }
 }
 

@@ -110,7 +110,8 @@ async fn mount(
 ) -> Arc<Client> {
     let limits = Limits { inodes_held_max: 1_000, ..(*machine.config.limits).clone() };
     machine.config.limits = Arc::new(limits);
-    let (client, rng) = (machine.mount().await, machine.rng(&format!("lock turns {number}")));
+    let client = machine.mount().await;
+    let rng = machine.rng(&format!("lock turns {number}"));
     client.set_sync_close(false);
     let kernel = Kernel::new(client.clone(), machine.config.limits.attr_ttl, rng.fork("kernel"));
     let players = (0..2).map(|nth| Player {
@@ -211,7 +212,8 @@ impl Player {
         kind: Option<LockKind>,
         model: &mut Model,
     ) {
-        let (who, waits) = (self.who, self.rng.chance(1, 2));
+        let who = self.who;
+        let waits = self.rng.chance(1, 2);
         let lock = match (*places.start(), *places.end()) {
             (FLOCK, _) => FileLock { call: LockCall::FlockApart, kind, start: 0, last: u64::MAX },
             (start, last) => FileLock { call: LockCall::Process, kind, start, last },

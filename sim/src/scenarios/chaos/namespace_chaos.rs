@@ -176,7 +176,8 @@ pub async fn work_with(drawn: Options, more: impl FnOnce(&Arc<World>, &Cluster))
     more(&world, &cluster);
     cluster.add(&world);
     cluster.form(&world).await;
-    let (known, over) = (Known::default(), Arc::new(AtomicBool::new(false)));
+    let known = Known::default();
+    let over = Arc::new(AtomicBool::new(false));
     let liveness = Liveness::default();
     for number in 1..=world.options.clients {
         add_client(&world, number, (&known, &over, &liveness));
@@ -202,10 +203,14 @@ fn add_client(
     number: u32,
     (known, over, liveness): (&Known, &Arc<AtomicBool>, &Liveness),
 ) {
-    let (known, over, liveness) = (known.clone(), over.clone(), liveness.clone());
+    let known = known.clone();
+    let over = over.clone();
+    let liveness = liveness.clone();
     let seed = world.options.seed;
     mount(world, number, move |context, config| {
-        let (known, over, liveness) = (known.clone(), over.clone(), liveness.clone());
+        let known = known.clone();
+        let over = over.clone();
+        let liveness = liveness.clone();
         Box::pin(async move {
             let client = connect(&context, &config).await;
             for caller in 0..CALLERS {
@@ -278,7 +283,8 @@ impl Caller {
     }
 
     async fn make(&mut self) -> Result<(), Errno> {
-        let (dir, name) = (self.known.dir(&mut self.rng), self.name());
+        let dir = self.known.dir(&mut self.rng);
+        let name = self.name();
         let mode = *self.rng.pick(&[0o755, 0o2775, 0o644]);
         let kind = *self.rng.pick(&[FileKind::Fifo, FileKind::Regular]);
         let new = NewNode { kind, mode, uid: 1, gid: self.rng.below(3) as u32, rdev: 0 };
@@ -304,7 +310,8 @@ impl Caller {
     }
 
     async fn rename_or_remove(&mut self) -> Result<(), Errno> {
-        let (dir, name) = (self.known.dir(&mut self.rng), self.name());
+        let dir = self.known.dir(&mut self.rng);
+        let name = self.name();
         match self.rng.below(10) {
             0..2 => self.client.unlink(dir, name).await,
             2..4 => self.client.rmdir(dir, name).await,
@@ -315,7 +322,8 @@ impl Caller {
                 Ok(())
             }
             _ => {
-                let (new_dir, new_name) = (self.known.dir(&mut self.rng), self.name());
+                let new_dir = self.known.dir(&mut self.rng);
+                let new_name = self.name();
                 let flags = self.rng.below(3) as u32;
                 self.client.rename(dir, name, new_dir, new_name, flags).await
             }
@@ -325,7 +333,8 @@ impl Caller {
     /// Writes to the open file, and sometimes syncs it. Un-synced data stays dirty while other clients change the file.
     async fn write(&mut self) -> Result<(), Errno> {
         let Some(handle) = self.open.filter(|_| self.bytes.chance(2, 3)) else { return Ok(()) };
-        let (at, len) = (self.bytes.below(5_000), self.bytes.range(1, 3_000));
+        let at = self.bytes.below(5_000);
+        let len = self.bytes.range(1, 3_000);
         self.client.write(handle, at, vec![len as u8; len as usize].into()).await?;
         if self.bytes.chance(1, 3) { self.client.fsync(handle, false).await } else { Ok(()) }
     }
@@ -341,7 +350,8 @@ impl Caller {
             5 => SetAttr { atime: Some(SetTime::Now), kill_priv: true, ..none },
             6 => return self.client.removexattr(ino, b"user.a").await,
             _ => {
-                let (value, flags) = (self.name(), self.rng.below(3) as u32);
+                let value = self.name();
+                let flags = self.rng.below(3) as u32;
                 return self.client.setxattr(ino, b"user.a", value, flags).await;
             }
         };
@@ -351,7 +361,8 @@ impl Caller {
     async fn look(&mut self) -> Result<(), Errno> {
         // Cached answers may be out of date, but answers of the masters must not be.
         self.client.drop_caches();
-        let (dir, ino) = (self.known.dir(&mut self.rng), self.known.any(&mut self.rng));
+        let dir = self.known.dir(&mut self.rng);
+        let ino = self.known.any(&mut self.rng);
         match self.rng.below(10) {
             0..3 => {
                 let name = self.name();
@@ -369,7 +380,8 @@ impl Caller {
 
     /// Lists a directory in small pages, while it changes.
     async fn walk(&mut self, dir: InodeId) -> Result<(), Errno> {
-        let (mut cookie, limit) = (0, self.rng.range(1, 4) as usize);
+        let mut cookie = 0;
+        let limit = self.rng.range(1, 4) as usize;
         loop {
             let (entries, end) = self.client.readdir(dir, cookie, limit).await?;
             match entries.last() {

@@ -77,7 +77,8 @@ async fn run(seed: u64) {
     masters.appliers.add(Arc::new(raft));
     masters.add(&world);
     masters.form(&world).await;
-    let (ledger, liveness) = (Ledger::default(), Liveness::default());
+    let ledger = Ledger::default();
+    let liveness = Liveness::default();
     for number in 1..=world.options.clients {
         add_client(&world, number, &ledger, &liveness);
     }
@@ -99,7 +100,8 @@ async fn run(seed: u64) {
 }
 
 fn add_client(world: &Arc<World>, number: u32, ledger: &Ledger, liveness: &Liveness) {
-    let (ledger, liveness) = (ledger.clone(), liveness.clone());
+    let ledger = ledger.clone();
+    let liveness = liveness.clone();
     let options = world.options.clone();
     world.add_node(NodeSpec {
         name: format!("c{number}"),
@@ -226,7 +228,8 @@ impl Client {
     }
 
     async fn open(&mut self) -> Session {
-        let (client_nonce, host) = (seam::rng::random_u64(), "sim".into());
+        let client_nonce = seam::rng::random_u64();
+        let host = "sim".into();
         let request =
             pb::OpenSessionRequest { client_nonce, host, leases: true, acls: true, epoch: 0 };
         let reply = self.call::<OpenSession>(&request).await;
@@ -312,7 +315,8 @@ impl Client {
     fn learn(&self, session: &mut Session, op: &op::Op, result: &pb::OpResult) {
         let must_succeed = |what: &str, name: &[u8]| {
             if result.errno != 0 {
-                let (name, errno) = (String::from_utf8_lossy(name), result.errno);
+                let name = String::from_utf8_lossy(name);
+                let errno = result.errno;
                 let why = "although no other client interferes";
                 violation("O1", format!("{what} {name} fails with errno {errno}, {why}"));
             }

@@ -100,7 +100,8 @@ impl Driver {
 
     /// Makes a call once. Without an answer it may have taken effect.
     async fn ask(&self, call: Call) -> Option<pb::AdminAnswer> {
-        let (began_ns, what) = (trace::now_ns(), format!("{:.300}", format!("{call:?}")));
+        let began_ns = trace::now_ns();
+        let what = format!("{:.300}", format!("{call:?}"));
         let answer = self
             .claims
             .call::<calls::Admin>(
@@ -114,7 +115,8 @@ impl Driver {
 
     /// `name` is new with each step.
     async fn step(&self, name: &str, rng: &mut Rng) {
-        let (all, path) = (self.claims.all(), format!("{TOP}/{name}"));
+        let all = self.claims.all();
+        let path = format!("{TOP}/{name}");
         let is_own = |it: &&Claim| it.path.starts_with(&format!("{TOP}/{}-", self.context.name));
         let own = Vec::from_iter(
             all.iter().filter(is_own).filter(|it| it.row.stage() != VolumeStage::Removing),
@@ -130,7 +132,8 @@ impl Driver {
                 .await,
             );
         }
-        let (claim, any) = (*rng.pick(&own), rng.pick(&all));
+        let claim = *rng.pick(&own);
+        let any = rng.pick(&all);
         let is_empty = self.claims.truth.model().now.tree.node(claim.volume).entries.is_empty();
         let calls = match rng.below(12) {
             drawn if (drawn < 2 || is_empty) && claim.row.stage() == VolumeStage::Ready => {

@@ -205,7 +205,8 @@ impl Claims {
     /// Waits for the end of all clones and removals. A clone whose source has gone, or that a quota refuses, is removed.
     pub async fn come_to_rest(&self) {
         self.until_done(|claim| {
-            let (now, filling) = (&self.truth.model().now, claim.row.filling.unwrap_or_default());
+            let now = &self.truth.model().now;
+            let filling = claim.row.filling.unwrap_or_default();
             let is_gone = |source: &pb::Descent| match filling.snapshot {
                 0 => {
                     now.unready.contains_key(&source.volume)
@@ -235,12 +236,16 @@ impl Claims {
 }
 
 async fn run(seed: u64) {
-    let (drawn, mut rng) = (damage_chaos::options(seed), Rng::new(seed).fork("claims"));
-    let (trash_s, chaos_ms) = (*rng.pick(&[0, 600]), rng.range(4_000, 9_000));
+    let drawn = damage_chaos::options(seed);
+    let mut rng = Rng::new(seed).fork("claims");
+    let trash_s = *rng.pick(&[0, 600]);
+    let chaos_ms = rng.range(4_000, 9_000);
     let deadline_s = Options::draw(seed).deadline_s;
     let day = CalmDay::of(Options { clients: 2, trash_s, chaos_ms, deadline_s, ..drawn }).prepare();
-    let (world, cluster) = (&day.world, &day.cluster);
-    let (truth, log) = (Truth::new(world.limits().trash_time), Log::watch(world, cluster));
+    let world = &day.world;
+    let cluster = &day.cluster;
+    let truth = Truth::new(world.limits().trash_time);
+    let log = Log::watch(world, cluster);
     world.frames.watch(truth.clone());
     cluster.appliers.add(Arc::new(truth.clone()));
     Administrator::of(world, cluster, Identified::FromTheStart);
@@ -251,7 +256,8 @@ async fn run(seed: u64) {
     day.form().await;
     masters_know_rules(&day).await;
     seam::spawn(world.clone().supervise());
-    let (claims, time) = (Claims::new(world, cluster, &truth), Duration::from_millis(chaos_ms));
+    let claims = Claims::new(world, cluster, &truth);
+    let time = Duration::from_millis(chaos_ms);
     claims.set_up().await;
     (1..=2).for_each(|number| claims.add(number));
     // The faults are to meet volumes that have files.

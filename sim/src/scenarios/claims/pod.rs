@@ -29,9 +29,11 @@ pub(super) async fn run(
     credential: Credential,
     rng: Option<&mut Rng>,
 ) -> Option<()> {
-    let (claims, began_ns) = (&driver.claims, trace::now_ns());
-    let (world, truth, host) =
-        (&claims.world, &claims.truth, format!("{}-pod-{began_ns}", driver.context.name));
+    let claims = &driver.claims;
+    let began_ns = trace::now_ns();
+    let world = &claims.world;
+    let truth = &claims.truth;
+    let host = format!("{}-pod-{began_ns}", driver.context.name);
     let place = Place::on(&SimDisk::new("secret", 1 << 20, 0).handle(0));
     place.store(&credential).expect("a disk without faults");
     let admission = Admission { credential: Some(place), ..Admission::default() };
@@ -41,7 +43,8 @@ pub(super) async fn run(
     )
     .await
     .ok()?;
-    let (mut mount, tree) = (Mount::new(client.clone(), ""), truth.model().now.tree.clone());
+    let mut mount = Mount::new(client.clone(), "");
+    let tree = truth.model().now.tree.clone();
     let work = async {
         let paths = tree.paths(claim.volume);
         for (path, ino) in &paths {
@@ -97,9 +100,10 @@ async fn change(mount: &mut Mount, rng: &mut Rng) -> Step {
     mount.write(secret, 0, &vec![SECRET; 3 * BLOCK as usize].into()).await?;
     mount.fsync(secret).await?;
     for _ in 0..rng.range(2, 7) {
-        let (path, other) = (*rng.pick(&FILES), *rng.pick(&FILES));
-        let (file, len) =
-            (mount.open(path, O_RDWR | O_CREAT).await?, *rng.pick(&[10, 5_000, 9_000, 70_000]));
+        let path = *rng.pick(&FILES);
+        let other = *rng.pick(&FILES);
+        let file = mount.open(path, O_RDWR | O_CREAT).await?;
+        let len = *rng.pick(&[10, 5_000, 9_000, 70_000]);
         mount.write(file, *rng.pick(&[0, 0, 3_000, 20_000]), &noise(rng, len)).await?;
         mount.close(file).await?;
         tolerated(match rng.below(5) {

@@ -77,19 +77,22 @@ impl Turns {
     /// Ends a turn. The next one is that of the mount `next`.
     fn pass_to(&self, next: u32) {
         let mut state = self.state();
-        (state.mount, state.busy) = (next, false);
+        state.mount = next;
+        state.busy = false;
     }
 }
 
 async fn run(seed: u64) {
     let drawn = Options::draw(seed);
-    let (clients, chunkservers) = (2 + drawn.clients % 2, drawn.chunkservers.max(drawn.parity + 2));
+    let clients = 2 + drawn.clients % 2;
+    let chunkservers = drawn.chunkservers.max(drawn.parity + 2);
     let chaos_ms = drawn.chaos_ms * 3;
     let mut options = Options { clients, chunkservers, chaos_ms, ..drawn };
     // A blackout would end the mounts too. Jumps of wall clocks make no difference to appends.
     options.faults.kinds.retain(|k| !matches!(k, FaultKind::Blackout | FaultKind::ClockStep));
     let world = World::new(options);
-    let (cluster, turns) = (Cluster::default(), Turns::default());
+    let cluster = Cluster::default();
+    let turns = Turns::default();
     if !seed.is_multiple_of(2) {
         let masters = 1..=world.options.masters;
         masters.for_each(|number| cluster.install(&format!("m{number}"), RULES_0_2));
@@ -126,10 +129,12 @@ async fn run(seed: u64) {
 /// A new mount reads the whole file.
 async fn audit(world: &Arc<World>, turns: &Turns) {
     let number = world.names(Role::Client).len() as u32 + 1;
-    let (turns, done) = (turns.clone(), Arc::new(Mutex::new(false)));
+    let turns = turns.clone();
+    let done = Arc::new(Mutex::new(false));
     let finished = done.clone();
     mount(world, number, move |context, config| {
-        let (turns, finished) = (turns.clone(), finished.clone());
+        let turns = turns.clone();
+        let finished = finished.clone();
         Box::pin(async move {
             let client = connect(&context, &config).await;
             while let Err(errno) = read_all(&context, &client, &turns).await {
@@ -249,7 +254,8 @@ impl Mount {
             }
             Err(errno) => {
                 self.context.say(&format!("append: {errno:?}"));
-                (state.uncertain, state.over) = (true, true);
+                state.uncertain = true;
+                state.over = true;
                 stats::count("records without an answer");
             }
         }

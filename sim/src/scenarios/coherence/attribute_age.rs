@@ -41,7 +41,8 @@ async fn run(seed: u64) {
 }
 
 async fn changes_and_looks(machine: Machine) -> [Arc<Client>; 2] {
-    let (writer, reader) = (machine.mount().await, machine.mount().await);
+    let writer = machine.mount().await;
+    let reader = machine.mount().await;
     make(&writer, FILE).await;
     let inode = InodeId(calm(reader.lookup(ROOT, FILE.as_bytes()).await).inode);
     // When each change was complete, nanoseconds.

@@ -91,7 +91,8 @@ async fn run_all(
     let rng = machine.rng("conformance");
     let mut kernels = Vec::new();
     for number in 0..2 {
-        let (client, ttl) = (machine.mount().await, machine.config.limits.attr_ttl);
+        let client = machine.mount().await;
+        let ttl = machine.config.limits.attr_ttl;
         kernels.push(Kernel::new(client, ttl, rng.fork(&format!("kernel {number}"))));
     }
     let maker = kernels[0].process();
@@ -239,7 +240,9 @@ async fn list(process: &Process, fd: Fd, count: usize) -> Result<Answer, Errno> 
             break;
         }
         entries.extend(found.into_iter().map(|entry| {
-            let (name, ino, kind) = (entry.name, entry.ino.get(), entry.kind);
+            let name = entry.name;
+            let ino = entry.ino.get();
+            let kind = entry.kind;
             Entry { name, ino, kind }
         }));
     }

@@ -29,8 +29,9 @@ async fn run(seed: u64) {
 }
 
 async fn work(machine: Machine) {
-    let (user, remover, mut rng) =
-        (machine.mount().await, machine.mount().await, machine.rng("pauses"));
+    let user = machine.mount().await;
+    let remover = machine.mount().await;
+    let mut rng = machine.rng("pauses");
     for _ in 0..40 {
         let (attr, handle) = calm(
             user.create(ROOT, b"file", NewFile { flags: READ_WRITE, ..NewFile::default() }).await,

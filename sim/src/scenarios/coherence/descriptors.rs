@@ -44,7 +44,8 @@ pub(super) async fn run(seed: u64, twist: Twist) {
 }
 
 async fn play(machine: Machine) -> Vec<Arc<Kernel>> {
-    let (mut rng, mut kernels) = (machine.rng("descriptors"), Vec::new());
+    let mut rng = machine.rng("descriptors");
+    let mut kernels = Vec::new();
     for name in ["here", "there"] {
         let ttl = machine.config.limits.attr_ttl;
         kernels.push(Kernel::new(machine.mount().await, ttl, rng.fork(name)));
@@ -95,7 +96,8 @@ impl Program {
             self.open.push(Open { fd, opened: flags, flags });
         }
         for _ in 0..self.rng.range(1, 6) {
-            let (at, call) = (self.rng.below(self.open.len() as u64), *self.rng.pick(&self.calls));
+            let at = self.rng.below(self.open.len() as u64);
+            let call = *self.rng.pick(&self.calls);
             let range = (self.rng.below(BYTES), self.rng.range(1, BYTES / 2));
             let open = self.open[at as usize];
             trace::operation("c1", trace::now_ns(), &format!("call {call}: {open:?} {range:?}"));
@@ -122,7 +124,8 @@ impl Program {
     }
 
     async fn look(&self, how: u64, Open { fd, .. }: Open, (off, len): (u64, u64), content: &[u8]) {
-        let (process, size) = (&self.process, content.len() as u64);
+        let process = &self.process;
+        let size = content.len() as u64;
         let right = &content[off.min(size) as usize..(off + len).min(size) as usize];
         let is_right = match how {
             0 | 7 => calm(process.pread(fd, off, len as usize).await) == right,
@@ -155,9 +158,12 @@ impl Program {
         (off, len): (u64, u64),
         content: &mut Vec<u8>,
     ) {
-        let (process, fd, size) = (&self.process, open.fd, content.len() as u64);
+        let process = &self.process;
+        let fd = open.fd;
+        let size = content.len() as u64;
         let data = vec![self.rng.range(1, 256) as u8; len as usize];
-        let (appends, reads) = (open.flags & O_APPEND != 0, open.opened & O_RDWR != 0);
+        let appends = open.flags & O_APPEND != 0;
+        let reads = open.opened & O_RDWR != 0;
         let (at, written) = match how {
             1 if process.is_asynchronous(fd) => {
                 let fault = *self.rng.pick(&[Fault::Buffer, Fault::Refused]);
@@ -199,7 +205,8 @@ impl Program {
 
 /// The kernel writes no page back during a truncation, so a drop of a dirty page cannot end meanwhile.
 async fn truncate_beside_a_mapping(kernel: &Arc<Kernel>) {
-    let (mut writer, mut reader) = (kernel.process(), kernel.process());
+    let mut writer = kernel.process();
+    let mut reader = kernel.process();
     let fd = calm(writer.open("mapped", O_RDWR | O_CREAT).await);
     let other = calm(reader.open("mapped", O_RDONLY).await);
     for _ in 0..4 {
@@ -213,7 +220,8 @@ async fn truncate_beside_a_mapping(kernel: &Arc<Kernel>) {
 
 /// The other mount's notice makes the kernel write the dirty page back.
 async fn truncate_under_a_mapping(kernels: &[Arc<Kernel>]) {
-    let (mut mapper, mut other) = (kernels[0].process(), kernels[1].process());
+    let mut mapper = kernels[0].process();
+    let mut other = kernels[1].process();
     let fd = calm(mapper.open("cut", O_RDWR | O_CREAT).await);
     let theirs = calm(other.open("cut", O_RDWR).await);
     calm(other.pwrite(theirs, 0, &[1; 6_000]).await);

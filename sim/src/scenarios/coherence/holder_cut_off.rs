@@ -177,7 +177,8 @@ struct Holder {
 impl Holder {
     async fn new(machine: &Machine, name: &str) -> Holder {
         stats::count("stories of holders");
-        let (client, other) = (machine.mount().await, machine.mount().await);
+        let client = machine.mount().await;
+        let other = machine.mount().await;
         client.set_sync_close(false);
         // The leader must first allow early answers.
         sleep(Duration::from_millis(machine.rng(name).range(2_000, 3_000))).await;
@@ -205,7 +206,8 @@ impl Holder {
 
     /// Drops all frames between the mounts' machine and the machines of this role.
     fn cut(&self, role: Role) {
-        let (here, there) = (["c1".to_owned()], self.world.names(role));
+        let here = ["c1".to_owned()];
+        let there = self.world.names(role);
         self.world.hole(&here, &there);
         self.world.hole(&there, &here);
     }

@@ -28,7 +28,9 @@ async fn run(seed: u64) {
 async fn work(machine: Machine) {
     let kernel =
         Kernel::new(machine.mount().await, machine.config.limits.attr_ttl, machine.rng("kernel"));
-    let (linker, mut looker, mut rng) = (kernel.process(), kernel.process(), machine.rng("pauses"));
+    let linker = kernel.process();
+    let mut looker = kernel.process();
+    let mut rng = machine.rng("pauses");
     calm(linker.mkdir("/a").await);
     calm(linker.mkdir("/b").await);
     let file = calm(looker.open("/a/file", libc::O_CREAT | libc::O_RDWR).await);
@@ -40,8 +42,9 @@ async fn work(machine: Machine) {
         // The rename makes the kernel ask for the file's attributes again.
         calm(linker.rename(&second, "/b/second").await);
         calm(linker.symlink("nothing", "/b/other").await);
-        let (pause, replaces, lists) =
-            (Duration::from_millis(rng.below(12)), rng.chance(1, 2), rng.chance(1, 2));
+        let pause = Duration::from_millis(rng.below(12));
+        let replaces = rng.chance(1, 2);
+        let lists = rng.chance(1, 2);
         let remove = async {
             calm(if replaces {
                 linker.rename("/b/other", "/b/second").await

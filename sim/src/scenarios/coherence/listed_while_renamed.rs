@@ -106,10 +106,12 @@ async fn list(client: &Arc<Client>, dir: InodeId, round: u32, rng: &mut Rng) {
 impl Reader<'_> {
     /// Reads the listing to its end, in pieces of random length.
     async fn read(&mut self, open: &OpenDir, suffix: &str, rng: &mut Rng) {
-        let (mut entries_read, mut taken_up) = (0, 0);
+        let mut entries_read = 0;
+        let mut taken_up = 0;
         loop {
             let offset = self.found.last().map_or(0, |(_, offset)| *offset);
-            let (count, with_attrs) = (rng.range(1, 12) as usize, rng.chance(1, 2));
+            let count = rng.range(1, 12) as usize;
+            let with_attrs = rng.chance(1, 2);
             let cached = self.client.list_cached(open, offset, count, with_attrs);
             let entries = match cached {
                 Some(entries) => entries,
@@ -195,7 +197,8 @@ async fn disturbs(machine: Machine) -> Arc<Client> {
     let mut number = 0;
     while !machine.steps.is_reached(LISTED) {
         number += 1;
-        let (new, old) = (format!("other{number}"), format!("other{}", number - 1));
+        let new = format!("other{number}");
+        let old = format!("other{}", number - 1);
         let onto = format!("stays{}", rng.below(NAMES));
         add(&client, dir, &new).await;
         match rng.below(4) {

@@ -102,7 +102,8 @@ async fn run(seed: u64) {
 }
 
 async fn replaces_and_uses(machine: Machine) -> [Arc<Client>; 2] {
-    let (maker, other) = (machine.mount().await, machine.mount().await);
+    let maker = machine.mount().await;
+    let other = machine.mount().await;
     let mut rng = machine.rng("anew");
     let user = Kernel::new(&other);
     for call in CALLS {

@@ -48,8 +48,10 @@ impl Channels {
     fn new() -> Channels {
         let (changed_tx, changed_rx) = mpsc::channel(1);
         let (seen_tx, seen_rx) = mpsc::channel(1);
-        let (changed_rx, seen_rx) = (Mutex::new(changed_rx), Mutex::new(seen_rx));
-        let (changed_rx, seen_rx) = (Arc::new(changed_rx), Arc::new(seen_rx));
+        let changed_rx = Mutex::new(changed_rx);
+        let seen_rx = Mutex::new(seen_rx);
+        let changed_rx = Arc::new(changed_rx);
+        let seen_rx = Arc::new(seen_rx);
         Channels { changed_tx, changed_rx, seen_tx, seen_rx }
     }
 }

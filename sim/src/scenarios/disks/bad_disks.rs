@@ -72,8 +72,8 @@ async fn run(seed: u64) {
         }),
     )
     .await;
-    let (admin, mut rng) =
-        (Administrator { world: &day.world, cluster: &day.cluster }, day.world.rng("bad disks"));
+    let admin = Administrator { world: &day.world, cluster: &day.cluster };
+    let mut rng = day.world.rng("bad disks");
     stage::make(&day, "f", FILES).await;
     let victim = stage::fullest(&day).await;
     crate::trace::line("world", &format!("{fault:?}: {} of {}", victim.disk.path, victim.machine));
@@ -114,8 +114,11 @@ async fn strike(
     victim: &Victim,
     fault: Fault,
 ) -> Option<Arc<SimDisk>> {
-    let (world, name, server) = (&day.world, &victim.machine, victim.server);
-    let (disk, mut unmounted) = (world.disks(name)[victim.index].clone(), None);
+    let world = &day.world;
+    let name = &victim.machine;
+    let server = victim.server;
+    let disk = world.disks(name)[victim.index].clone();
+    let mut unmounted = None;
     let hears = async |check, subject| {
         admin.hears_of(&Truth { named: (check, subject), may_cause: OF_LOSS }).await
     };
@@ -192,7 +195,8 @@ async fn replace(day: &Day, victim: &Victim) {
 
 /// Repeats a change until it succeeds. Where chunks have redundancy, the machine may lose power between two disk calls of it.
 async fn change(day: &Day, victim: &Victim, change: Change, what: &str) {
-    let (world, mut rng) = (&day.world, day.world.rng(what));
+    let world = &day.world;
+    let mut rng = day.world.rng(what);
     let disk = rng.pick(&world.disks(&victim.machine)).clone();
     let crash = async {
         if world.options.parity == 0 || rng.chance(1, 3) {

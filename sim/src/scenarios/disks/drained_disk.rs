@@ -43,7 +43,8 @@ async fn run(seed: u64) {
     sleep(Duration::from_secs(2)).await;
     let (server, index, disk) = fullest(&day).await;
     let view = cluster.leader_view(world).expect("a leader");
-    let (name, mut rng) = (machine(world, &view, ServerId(server.server)), world.rng("drain"));
+    let name = machine(world, &view, ServerId(server.server));
+    let mut rng = world.rng("drain");
     drop(view);
     world.disks(&name)[1 - index].set_faults(|faults| faults.full = has_spare);
     let call =

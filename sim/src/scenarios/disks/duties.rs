@@ -36,8 +36,8 @@ async fn run(seed: u64) {
     let settings = move |name: &str, config: &mut ChunkserverConfig| match duty {
         0 => config.machine = if name == "s3" { "other" } else { "one" }.to_owned(),
         1 => {
-            let (scrub_bytes_per_second, scrub_period) =
-                (FILE_BYTES as u64 / 2, Duration::from_secs(3600));
+            let scrub_bytes_per_second = FILE_BYTES as u64 / 2;
+            let scrub_period = Duration::from_secs(3600);
             config.limits = Arc::new(Limits {
                 scrub_bytes_per_second,
                 scrub_period,
@@ -96,7 +96,8 @@ async fn scrubs(day: &Day) {
 
 /// The other servers have room for a few replicas, beside what a drain must leave.
 async fn drains(day: &Day) {
-    let (victim, world) = (stage::fullest(day).await, &day.world);
+    let victim = stage::fullest(day).await;
+    let world = &day.world;
     let others = ["s1", "s2", "s3"].into_iter().filter(|name| *name != victim.machine);
     let others = Vec::from_iter(others.flat_map(|name| world.disks(name)));
     let reserve =
@@ -123,7 +124,8 @@ async fn drains(day: &Day) {
 }
 
 async fn repairs(day: &Day) {
-    let (victim, limit) = (stage::fullest(day).await, FILE_BYTES as u64);
+    let victim = stage::fullest(day).await;
+    let limit = FILE_BYTES as u64;
     order(day, Call::SetUpkeep(pb::UpkeepCmd { kind: Some(Kind::RepairBytesPerSecond(limit)) }))
         .await;
     day.world.kill(&victim.machine);

@@ -86,7 +86,9 @@ fn add_server(world: &Arc<World>) {
             }
         }) as std::pin::Pin<Box<dyn Future<Output = ()>>>
     };
-    let (name, role, ip) = ("s1".to_owned(), Role::Chunkserver, chunkserver_ip(1));
+    let name = "s1".to_owned();
+    let role = Role::Chunkserver;
+    let ip = chunkserver_ip(1);
     let disks = (0..DISKS).map(disk).collect();
     world.add_node(NodeSpec { name, role, ip, disks, start: Arc::new(start) });
 }
@@ -105,11 +107,13 @@ async fn use_disks(context: &NodeContext, rng: &mut Rng) {
     let hung = plan::strikes(FaultClass::SlowDisk);
     if hung {
         disk.set_faults(|faults| {
-            (faults.slow, faults.slow_ms_max) = (Ratio::one_in(1), HANGS_MS);
+            faults.slow = Ratio::one_in(1);
+            faults.slow_ms_max = HANGS_MS;
         });
     }
     held_back(&connect(context, &limits), *rng.pick(&on_disk), hung).await;
-    let (long, beside) = (connect(context, &limits), connect(context, &limits));
+    let long = connect(context, &limits);
+    let beside = connect(context, &limits);
     let pause = Duration::from_millis(rng.range(1, 100));
     let deadline = limits.chunk_write_deadline;
     let begins = connect(context, &limits);
@@ -122,7 +126,8 @@ async fn use_disks(context: &NodeContext, rng: &mut Rng) {
 
 /// A pool of new connections.
 fn connect(context: &NodeContext, limits: &Arc<Limits>) -> Arc<Pool> {
-    let (cluster, incarnation) = (Some(CLUSTER), context.incarnation);
+    let cluster = Some(CLUSTER);
+    let incarnation = context.incarnation;
     let me = Identity { cluster, role: WireRole::Client, node: 0, incarnation };
     Pool::new(me, limits.clone())
 }
@@ -134,7 +139,8 @@ async fn append(
     bytes: usize,
     deadline: Duration,
 ) -> Result<(), CallError> {
-    let (chunk, generation) = (ChunkId(chunk), Generation(1));
+    let chunk = ChunkId(chunk);
+    let generation = Generation(1);
     let id = ReplicaId { chunk, generation, shard: 0, data_shards: 1 };
     let data = Bytes::from(vec![7; bytes]);
     let request = pb::AppendRequest {
@@ -192,7 +198,8 @@ async fn appends_that_hang(
 ) {
     let mut calls = Vec::new();
     for number in 0..LONG {
-        let (pool, chunk) = (pool.clone(), replicas[number % replicas.len()]);
+        let pool = pool.clone();
+        let chunk = replicas[number % replicas.len()];
         calls.push(seam::spawn(async move {
             match append(&pool, (chunk, 2), LONG_BYTES, deadline).await {
                 Err(CallError::Refused(why)) if why.code == RefusalCode::Busy => {
@@ -222,7 +229,8 @@ async fn begins_beside(pool: &Arc<Pool>, deadline: Duration) {
 async fn appends_beside(pool: &Arc<Pool>, replicas: &[u64], deadline: Duration) {
     for number in 0..BESIDE {
         tokio::time::sleep(Duration::from_millis(200)).await;
-        let (chunk, round) = (replicas[number % replicas.len()], number / replicas.len());
+        let chunk = replicas[number % replicas.len()];
+        let round = number / replicas.len();
         let blocks = 1 + round * (BESIDE_BYTES / BLOCK_BYTES);
         match append(pool, (chunk, blocks), BESIDE_BYTES, deadline).await {
             Ok(()) => stats::count("appends beside a disk that hangs"),

@@ -35,7 +35,8 @@ async fn run(seed: u64) {
     // The same requests lead to the same placement with every seed. Runs differ by the numbers of files, copies and
     // servers.
     let mut rng = Rng::new(seed).fork("silent disk");
-    let (files, copies) = (rng.range(4, 13) as usize, rng.range(2, 4) as usize);
+    let files = rng.range(4, 13) as usize;
+    let copies = rng.range(2, 4) as usize;
     let chunkservers = (copies as u64 + rng.range(1, 3)) as u32;
     let day = CalmDay::new(seed).chunkservers(chunkservers).copies(copies as u32).begin().await;
     let Day { world, cluster, steps } = &day;

@@ -36,7 +36,8 @@ async fn run(seed: u64) {
 }
 
 async fn reads(machine: Machine) -> Arc<Client> {
-    let (writer, mut rng) = (machine.mount().await, machine.rng("cache"));
+    let writer = machine.mount().await;
+    let mut rng = machine.rng("cache");
     let disk = SimDisk::new("cache", 1 << 30, rng.below(1 << 32));
     let mut files = Vec::new();
     for nth in 0..FILES {
@@ -44,7 +45,8 @@ async fn reads(machine: Machine) -> Arc<Client> {
     }
     for round in 0..8 {
         disk.fence(round + 1);
-        let (client, size) = (machine.mount().await, if round < 6 { 64 << 20 } else { 3 << 20 });
+        let client = machine.mount().await;
+        let size = if round < 6 { 64 << 20 } else { 3 << 20 };
         client.set_cache(disk.handle(round + 1), size).await.expect("the cache opens");
         if round >= 2 {
             strike(&disk, round, &mut rng);

@@ -125,13 +125,15 @@ async fn run(seed: u64) {
     let mut stopped = Vec::new();
     for (name, older) in names.iter().zip(older) {
         let master = group.running(name);
-        let (applied, node) = (master.raft().applied(), master.node());
+        let applied = master.raft().applied();
+        let node = master.node();
         world.kill(name);
         group.forget(name);
         let disk = world.disks(name)[0].clone();
         let incarnation = world.incarnation(name) + 1;
         let mut disk = StoppedDisk { incarnation, disk, rng: rng.fork(name), older };
-        let (name, expected) = (name.clone(), damage_disk(&mut disk));
+        let name = name.clone();
+        let expected = damage_disk(&mut disk);
         stopped.push(DamagedMaster { case, name, expected, applied, node, masters });
     }
     let majority = masters - damaged > masters / 2;
@@ -191,14 +193,16 @@ impl Group {
 
     fn add(&self, world: &Arc<World>, number: u32, masters: u32) {
         let name = format!("m{number}");
-        let (group, limits) = (self.clone(), world.limits());
+        let group = self.clone();
+        let limits = world.limits();
         world.add_node(NodeSpec {
             disks: vec![SimDisk::new(&name, 256 << 20, world.options.seed)],
             name,
             role: Role::Master,
             ip: ip(number),
             start: Arc::new(move |context| {
-                let (group, limits) = (group.clone(), limits.clone());
+                let group = group.clone();
+                let limits = limits.clone();
                 Box::pin(async move { group.run(context, number, masters, limits).await })
             }),
         });
@@ -210,7 +214,9 @@ impl Group {
             let layout = Layout::new(1, 0).expect("one copy");
             format(&disk, CLUSTER, layout, &limits).expect("an empty disk");
         }
-        let (aborts, group, name) = (context.aborts(), self.clone(), context.name.clone());
+        let aborts = context.aborts();
+        let group = self.clone();
+        let name = context.name.clone();
         let fatal = move |why: &str| {
             group.state().ended.insert(name.clone(), why.to_owned());
             aborts(why.to_owned());
@@ -247,7 +253,8 @@ impl Group {
 
     /// Opens sessions one after another, which makes the tables grow.
     async fn work(&self, commands: u64) {
-        let (mut done, mut failures) = (0, 0);
+        let mut done = 0;
+        let mut failures = 0;
         while done < commands {
             self.state().sessions += 1;
             let nonce = self.state().sessions;
@@ -442,7 +449,8 @@ impl DamagedMaster {
                 self.check_refusal(&line);
                 stats::count("kept");
                 if !before.are_in(&world.disks(&self.name)[0]) {
-                    let (case, name) = (self.case, &self.name);
+                    let case = self.case;
+                    let name = &self.name;
                     violation("O3", format!("{case}: {name} moved its files without a majority"));
                 }
                 return;

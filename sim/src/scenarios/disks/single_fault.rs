@@ -149,7 +149,8 @@ impl Case {
         let rest = number / MACHINES.len() as u64;
         let fault = match rest.checked_sub(RESTING) {
             None => {
-                let (file, place) = (rest / 2 / PLACES, rest / 2 % PLACES);
+                let file = rest / 2 / PLACES;
+                let place = rest / 2 % PLACES;
                 Some(Fault::Resting { file, place, zero: rest % 2 == 1 })
             }
             Some(rest) => Case::running(machine, rest),
@@ -158,7 +159,8 @@ impl Case {
     }
 
     fn running(machine: &str, number: u64) -> Option<Fault> {
-        let (rest, after_ms) = (number / MOMENTS, number % MOMENTS * MOMENT_MS);
+        let rest = number / MOMENTS;
+        let after_ms = number % MOMENTS * MOMENT_MS;
         let at = structures(machine).get((rest % STRUCTURES) as usize)?;
         let kind = Kind::ALL[(rest / STRUCTURES) as usize];
         // Directories are synced, but not read or written as files.
@@ -184,10 +186,13 @@ fn record(machine: &str, struck: bool, kind: &str, at: &str) {
 async fn run(seed: u64) {
     let case = Case::of(seed);
     let Some(fault) = &case.fault else { return stats::count("no such structure") };
-    let (masters, chunkservers, tiny) = (3, 3, true);
+    let masters = 3;
+    let chunkservers = 3;
+    let tiny = true;
     let drawn = Options { masters, chunkservers, parity: 1, tiny, ..Options::draw(seed) };
     let world = World::new(drawn.calm());
-    let (cluster, ledger) = (Cluster::default(), Ledger::default());
+    let cluster = Cluster::default();
+    let ledger = Ledger::default();
     cluster.appliers.add(Arc::new(ledger.clone()));
     Log::watch(&world, &cluster);
     world.frames.watch(PersistChunks::new(&world));
@@ -234,14 +239,17 @@ async fn keeps_running(world: &World, machine: &str) -> bool {
 
 /// Adds a client that writes and syncs files of three sizes one after another, and reads an older file after each.
 fn add_writer(world: &Arc<World>, ledger: &Ledger, written: &Arc<AtomicU64>) {
-    let (ledger, written) = (ledger.clone(), written.clone());
+    let ledger = ledger.clone();
+    let written = written.clone();
     mount(world, 1, move |context, config| {
-        let (ledger, written) = (ledger.clone(), written.clone());
+        let ledger = ledger.clone();
+        let written = written.clone();
         Box::pin(async move {
             let client = connect(&context, &config).await;
             let blocks = |number: usize| 1 + number % 3 * 40;
             for number in 0usize.. {
-                let (new, old) = (format!("c1-{number}"), format!("c1-{}", number / 2));
+                let new = format!("c1-{number}");
+                let old = format!("c1-{}", number / 2);
                 if let Err(errno) = store(&client, &ledger, &new, blocks(number)).await {
                     violation(
                         "O7",
@@ -275,7 +283,8 @@ async fn read_back(
     client.release(handle).await;
     let bytes = read?.concat();
     if bytes.len() != blocks * BLOCK {
-        let (expected, read) = (blocks * BLOCK, bytes.len());
+        let expected = blocks * BLOCK;
+        let read = bytes.len();
         violation("O2", format!("{name} has {expected} bytes, but a read ends at {read}"));
     }
     let look = Look { first: 0, asked: blocks, bytes: &bytes, floors: &floors, own: true };

@@ -89,7 +89,8 @@ async fn makes_and_reads_on(machine: Machine) -> [Arc<Client>; 2] {
         make(&machine.mount().await, &name).await;
     }
     machine.steps.reach(MADE);
-    let (writer, reader) = (machine.mount().await, machine.mount().await);
+    let writer = machine.mount().await;
+    let reader = machine.mount().await;
     let mut number = 0;
     while !machine.steps.is_reached(OVER) {
         make(&writer, &format!("later{number}")).await;
@@ -114,6 +115,7 @@ async fn restart_slowly(world: &World, name: &str, seek: Duration) -> bool {
 /// Sets how long the disk takes to open the file of a replica.
 fn set_seek(disk: &SimDisk, seek: Duration) {
     disk.set_faults(|faults| {
-        (faults.opens_ms, faults.only) = (seek.as_millis() as u64, Some("chunks/".to_owned()));
+        faults.opens_ms = seek.as_millis() as u64;
+        faults.only = Some("chunks/".to_owned());
     });
 }

@@ -41,7 +41,9 @@ async fn run(seed: u64) {
     let day =
         stage::begin(Options { tiered: true, ..plan.options() }, seed & 8 > 0, Arc::new(|_, _| {}))
             .await;
-    let (world, cluster, mut rng) = (&day.world, &day.cluster, day.world.rng("tiers"));
+    let world = &day.world;
+    let cluster = &day.cluster;
+    let mut rng = day.world.rng("tiers");
     let disks =
         Vec::from_iter(world.names(Role::Chunkserver).iter().flat_map(|name| world.disks(name)));
     disks
@@ -101,7 +103,8 @@ async fn run(seed: u64) {
 
 /// A server with replicas is drained, or is off until they are rebuilt.
 async fn loses_server(day: &Day, is_drained: bool) {
-    let (server, world) = (stage::fullest(day).await.server, &day.world);
+    let server = stage::fullest(day).await.server;
+    let world = &day.world;
     let name = machine(world, &day.cluster.calm_view(world), ServerId(server));
     let drain = |cancel| Call::DrainServer(pb::DrainServerRequest { server, cancel, force: false });
     if is_drained {

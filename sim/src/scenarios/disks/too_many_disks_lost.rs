@@ -96,7 +96,8 @@ async fn all_registered(world: &World, cluster: &Cluster, lost: usize) {
         let view = cluster.leader_view(world)?;
         let rows: Vec<_> = view.range::<Servers>(&ServerId(0), None).flatten().collect();
         let is_active = |row: &ServerRow| row.state() == ServerState::Active;
-        let (active, known) = (rows.iter().filter(|(_, row)| is_active(row)).count(), rows.len());
+        let active = rows.iter().filter(|(_, row)| is_active(row)).count();
+        let known = rows.len();
         if active == machines && known == machines + lost {
             return Ok(());
         }
@@ -167,7 +168,8 @@ fn with_too_few_shards(view: &impl Read, machines: &[String]) -> BTreeSet<InodeI
 async fn write_all(client: &Arc<Client>, mut rng: Rng, letter: &str, counter: &str) -> Vec<File> {
     let mut files = Vec::new();
     for number in 0..FILES {
-        let (name, len) = (format!("{letter}{number}"), rng.range(0, 300_000) as usize);
+        let name = format!("{letter}{number}");
+        let len = rng.range(0, 300_000) as usize;
         let bytes: Vec<u8> =
             (0..len).map(|at| (at as u64 ^ (at as u64 >> 9) ^ number) as u8).collect();
         let written = async {

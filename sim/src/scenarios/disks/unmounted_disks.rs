@@ -44,7 +44,8 @@ async fn run(seed: u64) {
         let servers = leader.view().range::<Servers>(&ServerId(0), None).count();
         (Vec::from_iter(leader.members().iter().map(|member| member.node)), servers)
     };
-    let (before, mut rng) = (known().await, world.rng("unmounted"));
+    let before = known().await;
+    let mut rng = world.rng("unmounted");
     let names = ["m", "s"].map(|role| format!("{role}{}", 1 + rng.below(3)));
     world.newcomers.are_unattended.store(true, Ordering::Relaxed);
     day.kill(&names);

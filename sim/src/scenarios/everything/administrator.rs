@@ -89,7 +89,8 @@ impl Stage {
 
     /// Makes volumes, exports and classes, and chooses quotas and histories.
     pub async fn set_up(&self) {
-        let (has, mut rng) = (|feature| self.features.has(feature), self.world.rng("set-up"));
+        let has = |feature| self.features.has(feature);
+        let mut rng = self.world.rng("set-up");
         for volume in self.volumes() {
             let path = bytes::Bytes::from(*volume);
             if !volume.is_empty() {
@@ -129,7 +130,8 @@ impl Stage {
             }
         }
         if has(Feature::Conversions) {
-            let (name, layout) = ("other".to_owned(), Some(self.other_layout()));
+            let name = "other".to_owned();
+            let layout = Some(self.other_layout());
             self.insist(Call::CreateClass(pb::CreateClassRequest {
                 name,
                 layout,
@@ -153,7 +155,8 @@ impl Stage {
     }
 
     fn default_class(&self, policy: Option<pb::Policy>) -> Call {
-        let (options, mut rng) = (&self.world.options, self.world.rng("aging"));
+        let options = &self.world.options;
+        let mut rng = self.world.rng("aging");
         let ages = self.features.has(Feature::Conversions) && rng.chance(1, 2);
         let after = ages
             .then(|| pb::Aging { ms: rng.range(500, 6_000), layout: Some(self.other_layout()) });
@@ -175,7 +178,8 @@ impl Stage {
     /// Gives commands until the faults end.
     pub async fn administer(self: Arc<Stage>) {
         let has = |feature| self.features.has(feature);
-        let (mut taken, mut has_moved) = (Vec::new(), false);
+        let mut taken = Vec::new();
+        let mut has_moved = false;
         for number in 1.. {
             let mut rng = self.world.rng(&format!("command {number}"));
             sleep(Duration::from_millis(rng.range(100, 1_200))).await;
@@ -217,7 +221,8 @@ impl Stage {
 
     /// O23: a snapshot has what programs have written before the command, unless the command names their mount.
     async fn take_snapshot(&self, volume: &str, number: u64) {
-        let (logs, name) = (self.logs.lock().clone(), format!("s{number}"));
+        let logs = self.logs.lock().clone();
+        let name = format!("s{number}");
         let new =
             pb::SnapshotRow { name: name.clone().into(), nonce: number, ..Default::default() };
         let Ok(Answer::Snapshots(reply)) = self.ask(about_history(volume, Kind::Take(new))).await
@@ -291,7 +296,8 @@ impl Stage {
     /// Two chunkservers swap their second disks. Each may have two shards of a chunk then, so neither may be one that
     /// loses data. Returns whether there were two such servers.
     async fn swap_disks(&self, rng: &mut Rng) -> bool {
-        let (world, victims) = (&self.world, victims(&self.world));
+        let world = &self.world;
+        let victims = victims(&self.world);
         let is_sound = |name: &String| {
             let works = world
                 .disks(name)
@@ -335,7 +341,8 @@ impl Stage {
 fn draw_quota(volume: &str, rng: &mut Rng, has_owners: bool) -> Call {
     let (bytes, inodes) =
         *rng.pick(&[(300_000, 0), (700_000, 0), (0, 14), (500_000, 24), (50_000_000, 1_000)]);
-    let (bytes, inodes) = (Some(bytes), Some(inodes));
+    let bytes = Some(bytes);
+    let inodes = Some(inodes);
     let request = pb::QuotaRequest { path: volume.to_owned().into(), ..Default::default() };
     Call::Quota(match has_owners && rng.chance(2, 3) {
         true => pb::QuotaRequest {

@@ -38,7 +38,8 @@ impl Stage {
     /// Mounts on a new machine, does the job, and unmounts. No call may fail.
     pub async fn audit(self: &Arc<Stage>, job: Job) {
         self.claims.come_to_rest().await;
-        let (stage, number) = (self.clone(), 100 + self.world.names(Role::Client).len() as u32);
+        let stage = self.clone();
+        let number = 100 + self.world.names(Role::Client).len() as u32;
         let main = move |context, config| {
             let stage = stage.clone();
             async move {
@@ -172,13 +173,13 @@ impl Stage {
             self.insist(about_history("", Kind::EmptyTrash(true))).await;
         }
         within("ms until all was freed", Duration::from_secs(120), trace::now_ns(), || {
-            let (view, history) =
-                (self.cluster.leader_view(&self.world)?, &self.truth.model().now.history);
+            let view = self.cluster.leader_view(&self.world)?;
+            let history = &self.truth.model().now.history;
             let mut chunks = view.range::<Chunks>(&Default::default(), None).flatten();
             // The row of a deleted chunk stays while a server that was lost for good has a replica (invariant A2).
             let chunk = chunks.find(|(_, chunk)| chunk.state() != pb::ChunkState::Deleting);
-            let (past, removed) =
-                (view.range::<Past>(&Vec::new(), None).count(), history.trash.len());
+            let past = view.range::<Past>(&Vec::new(), None).count();
+            let removed = history.trash.len();
             match (chunk, past, removed, history.snapshots.len()) {
                 (None, 0, 0, 0) => Ok(()),
                 left => Err(format!(
@@ -297,7 +298,8 @@ impl Audit<'_> {
             below.iter().map(|ino| tree.node(*ino).content.stored()).sum::<u64>(),
             below.len() + 1
         );
-        let (mount, mut found) = (&*self.visitor.mount, Default::default());
+        let mount = &*self.visitor.mount;
+        let mut found = Default::default();
         for _ in 0..30 {
             found = mount.client.computed_xattr(mount.find(path).await?, SUMS.as_bytes()).await?;
             if found.ends_with(right.as_bytes()) {

@@ -159,11 +159,11 @@ async fn lost_region(day: Day) {
             Vec::from_iter(view.range::<Servers>(&ServerId(0), None).flatten().map(|it| it.0))
         })
     };
-    let (mut lost, region) = (servers().expect("a leader"), ["s3", "s6"]);
+    let mut lost = servers().expect("a leader");
+    let region = ["s3", "s6"];
     lost.retain(|id| region.contains(&&*machine(world, &cluster.calm_view(world), *id)));
-    let (disk, ask) = (SimDisk::new("backups", DISK_BYTES, 0).handle(0), |request| {
-        cluster.backup_piece(world, request)
-    });
+    let disk = SimDisk::new("backups", DISK_BYTES, 0).handle(0);
+    let ask = |request| cluster.backup_piece(world, request);
     let first = ask(Default::default()).await.expect("a leader");
     backup::write((disk.clone(), "b"), first, ask).await.expect("a leader").expect("room");
     let backup = Backup::open(disk.open("b", OpenMode::Read).expect("a file")).expect("a backup");
@@ -243,7 +243,8 @@ async fn restless_file(day: Day) {
     const PIECES: usize = 100;
     plan::choose_point("size: mooseng_client::loader::EXTENTS_ASKED", Ratio::ALWAYS);
     let program = day.program(1, |machine: Machine| async move {
-        let (writer, reader) = (machine.mount().await, machine.mount().await);
+        let writer = machine.mount().await;
+let reader = machine.mount().await;
         let (_, written) = create(&writer, "f").await;
         let write = async |nth: usize| {
             calm(writer.write(written, nth as u64 * 2 + 1, vec![nth as u8].into()).await);
@@ -266,7 +267,8 @@ async fn restless_file(day: Day) {
 async fn vanishing_snapshot(day: Day) {
     masters_know_rules(&day).await;
     let program = day.program(1, |machine: Machine| async move {
-        let (mount, other) = (with_kernel(&machine).await, Mount::new(machine.mount().await, ""));
+        let mount = with_kernel(&machine).await;
+        let other = Mount::new(machine.mount().await, "");
         calm(mount.mkdir("/a").await);
         for nth in 0..40 {
             calm(mount.mkdir(&format!("/a/{nth}")).await);
@@ -276,7 +278,8 @@ async fn vanishing_snapshot(day: Day) {
         let dir = calm(other.find(&format!("/a/{HISTORY_DIR}/old")).await);
         machine.steps.reach(3);
         let diff = || {
-            let (mut changes, old) = (0, snapshots::Wanted { word: "old", time_ns: None });
+            let mut changes = 0;
+            let old = snapshots::Wanted { word: "old", time_ns: None };
             let _ = snapshots::diff("/a".as_ref(), old, None, |_, _| changes += 1);
             changes
         };
@@ -340,7 +343,8 @@ async fn quota_at_close(day: Day) {
 async fn clock_behind(day: Day) {
     masters_know_rules(&day).await;
     let program = day.program(1, |machine: Machine| async move {
-        let (mount, world) = (Mount::new(machine.mount().await, ""), machine.world());
+        let mount = Mount::new(machine.mount().await, "");
+        let world = machine.world();
         let ctime = async || calm(machine.mount().await.lookup(ROOT, b"f").await).ctime_ns;
         make_long(&mount.client, "f", 1).await;
         world.all_names().iter().for_each(|name| world.step_clock(name, -100_000));
@@ -362,7 +366,8 @@ async fn late_chmod(day: Day) {
     masters_know_rules(&day).await;
     let program = day.program(1, |machine: Machine| async move {
         let kernel = Kernel::new(machine.mount().await, Duration::ZERO, machine.rng("kernel"));
-        let (other, changer) = (machine.mount().await, kernel.process());
+        let other = machine.mount().await;
+        let changer = kernel.process();
         let answered = Arc::new(Notify::new());
         let watcher = answered.clone();
         kernel.watch_attributes(move |attr| {
@@ -371,7 +376,8 @@ async fn late_chmod(day: Day) {
             }
         });
         for nth in 0..200 {
-            let (path, mut mapper) = (format!("/{nth}"), kernel.process());
+            let path = format!("/{nth}");
+            let mut mapper = kernel.process();
             let (_, written) = create(&other, &path[1..]).await;
             calm(other.fsync(written, false).await);
             let grows = async {

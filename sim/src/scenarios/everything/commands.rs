@@ -58,7 +58,8 @@ impl Ended {
 fn compare(after: &Files, (before, right): (&Files, &Files), ended: &Ended) -> Step {
     let has_failed = ended.failure.is_some();
     for path in after.keys().chain(right.keys()) {
-        let (is, should) = (after.get(path), right.get(path));
+        let is = after.get(path);
+        let should = right.get(path);
         // A missing file is made under its own name, and a quota may refuse its bytes after its close.
         let may_differ = || is_same(is, before.get(path)) || !before.contains_key(path);
         if !(is_same(is, should) || has_failed && may_differ()) {
@@ -67,7 +68,8 @@ fn compare(after: &Files, (before, right): (&Files, &Files), ended: &Ended) -> S
                     format!("inode {ino}, {} bytes, {:?}", node.content.size(), node.xattrs.keys())
                 })
             };
-            let (ino, failure) = (is.or(should).map_or(0, |it| it.0), &ended.failure);
+            let ino = is.or(should).map_or(0, |it| it.0);
+            let failure = &ended.failure;
             let why = format!(
                 "it ends with {failure:?}, and {path:?} is {:?} where {:?} is right",
                 shown(is),
@@ -156,15 +158,18 @@ impl Tenant {
     /// Clones the home, and leaves the original to be removed.
     async fn move_to_clone(&mut self, home: &mut String) -> Step<bool> {
         let copy = format!("{}/home-{}-{}", self.volume, self.host, trace::now_ns());
-        let (before, machine) = (self.files(home), self.context.name.clone());
+        let before = self.files(home);
+        let machine = self.context.name.clone();
         self.stage.homes.lock().insert(format!("copy of {machine}"), copy.clone());
-        let (source, target) = (self.typed(home), self.typed(&copy));
+        let source = self.typed(home);
+        let target = self.typed(&copy);
         let ended = self
             .run_command(format!("clone {home} {copy}"), move || clone::tree(&source, &target))
             .await;
         self.stage.homes.lock().remove(&format!("copy of {machine}"));
         self.stage.homes.lock().insert(machine, copy.clone());
-        let (ended, after) = (ended?, self.files(&copy));
+        let ended = ended?;
+        let after = self.files(&copy);
         ended.trouble(false)?;
         compare(&after, (&before, &before), &ended)?;
         compare_links(&after, &before)?;
@@ -175,7 +180,8 @@ impl Tenant {
 
     /// Removes the home or a part of it as `rm -r` does, and takes that back. Returns whether the home is known afterwards.
     async fn undo_removal(&mut self, home: &str) -> Step<bool> {
-        let (before, truth) = (self.files(home), self.stage.truth.clone());
+        let before = self.files(home);
+        let truth = self.stage.truth.clone();
         let paths = Vec::from_iter(before.keys());
         let top = if self.rng.chance(1, 2) { "" } else { self.rng.pick(&paths) };
         // As with `rm -r top/*`.
@@ -200,7 +206,8 @@ impl Tenant {
                     .map(|(time_ns, _)| time_ns),
             )
         };
-        let (removed, left) = (own(), self.files(home));
+        let removed = own();
+        let left = self.files(home);
         let Some(since_ns) = removed.last().copied().filter(|_| removed.len() == count) else {
             return Ok(false);
         };
@@ -213,7 +220,8 @@ impl Tenant {
         let path = self.typed(&format!("{home}{top}"));
         let undo = move || trash::undo(&path, asked).map(|(_, report)| report);
         let ended = self.run_command(format!("undo {home}{top} since {since_ns}"), undo).await?;
-        let (after, has_expired) = (self.files(home), own() != removed);
+        let after = self.files(home);
+        let has_expired = own() != removed;
         // The command cannot know the names that have left the trash.
         let mut right = before.clone();
         right.retain(|path, _| !has_expired || after.contains_key(path) || left.contains_key(path));
@@ -235,7 +243,8 @@ impl Tenant {
             }
             self.mount.client.sync_all().await.map_err(|lost| lost.errno)?;
         }
-        let (before, truth) = (self.files(home), self.stage.truth.clone());
+        let before = self.files(home);
+        let truth = self.stage.truth.clone();
         let now = truth.model().now.clone();
         let shown = now.history.snapshots.iter().filter(|(_, it)| {
             it.period == Period::Unspecified
@@ -243,7 +252,8 @@ impl Tenant {
                 && files(&it.tree, home).contains_key("/d")
         });
         let Some((id, snapshot)) = self.pick(&Vec::from_iter(shown)) else { return Ok(true) };
-        let (mut version, name) = (files(&snapshot.tree, home), snapshot.name.clone());
+        let mut version = files(&snapshot.tree, home);
+        let name = snapshot.name.clone();
         let is_new = trace::now_ns() < snapshot.taken_ns + STALE_NS;
         let is_gone = || !truth.model().now.history.snapshots.contains_key(id);
         match self.diff(home, &name, (&version, &before)).await? {
@@ -251,9 +261,10 @@ impl Tenant {
             Some(ended) => return ended.trouble(is_new || is_gone()).map(|()| true),
         }
         version.retain(|path, _| !path.contains("/.mooseng-undo-"));
-        let (deletes, is_dry) = (self.rng.chance(1, 2), self.rng.chance(1, 6));
-        let (path, asked) =
-            (self.typed(home), snapshots::Asked { deletes, reopens: false, is_dry });
+        let deletes = self.rng.chance(1, 2);
+        let is_dry = self.rng.chance(1, 6);
+        let path = self.typed(home);
+        let asked = snapshots::Asked { deletes, reopens: false, is_dry };
         let what = format!("undo {home} to {name}; delete: {deletes}; dry: {is_dry}");
         let ended = self.run_command(what, move || snapshots::undo(&path, &name, asked)).await?;
         let mut right = if deletes && !is_dry { Files::new() } else { before.clone() };
@@ -276,7 +287,8 @@ impl Tenant {
         (was, is): (&Files, &Files),
     ) -> Step<Option<Ended>> {
         self.calls(0, format!("diff {home} {snapshot}"));
-        let (path, word) = (self.typed(home), snapshot.to_owned());
+        let path = self.typed(home);
+        let word = snapshot.to_owned();
         let diff = move || {
             let mut found = BTreeMap::new();
             let report = |change, at: &std::path::Path| _ = found.insert(at.to_owned(), change);
@@ -290,8 +302,9 @@ impl Tenant {
             return Ok(Some(Ended { failure: Some(fail.to_string()), errors }));
         }
         for path in was.keys().chain(is.keys()) {
-            let (old, new, found) =
-                (was.get(path), is.get(path), found.get(&self.typed(&format!("{home}{path}"))));
+            let old = was.get(path);
+            let new = is.get(path);
+            let found = found.get(&self.typed(&format!("{home}{path}")));
             let is_right = match (old, new, found) {
                 (None, _, Some(Change::Added)) | (_, None, Some(Change::Removed)) => true,
                 (Some(old), Some(new), Some(Change::Changed)) => {

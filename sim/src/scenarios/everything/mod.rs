@@ -138,7 +138,8 @@ pub struct Stage {
 }
 
 fn options(seed: u64, features: &Features) -> Options {
-    let (drawn, mut rng) = (Options::draw(seed).with_points(), Rng::new(seed).fork("everything"));
+    let drawn = Options::draw(seed).with_points();
+    let mut rng = Rng::new(seed).fork("everything");
     let (data, parity) = *rng.pick(&[(1, 1), (1, 1), (1, 2), (2, 1), (3, 2)]);
     let mut damage = DamageOptions::draw(seed, (1, parity));
     let is_spared = rng.chance(1, 3);
@@ -180,7 +181,8 @@ async fn run(seed: u64, certain: &[Feature], changes_modes: bool) {
     let day = CalmDay::of(options(seed, &features)).prepare();
     trace::line("world", &format!("{features:?}"));
     let (stage, log) = begin(&day, features, changes_modes).await;
-    let (world, cluster) = (&stage.world, &stage.cluster);
+    let world = &stage.world;
+    let cluster = &stage.cluster;
     (1..=world.options.clients).for_each(|number| tenant::add(&stage, number));
     let users = Users::new(world, &stage.truth);
     if stage.features.has(Feature::Buckets) {
@@ -239,8 +241,10 @@ async fn run(seed: u64, certain: &[Feature], changes_modes: bool) {
 
 /// Starts the oracles and the cluster, and sets the features up.
 async fn begin(day: &Day, features: Features, changes_modes: bool) -> (Arc<Stage>, log::Log) {
-    let (world, cluster) = (day.world.clone(), day.cluster.clone());
-    let (truth, log) = (Truth::new(world.limits().trash_time), log::Log::watch(&world, &cluster));
+    let world = day.world.clone();
+    let cluster = day.cluster.clone();
+    let truth = Truth::new(world.limits().trash_time);
+    let log = log::Log::watch(&world, &cluster);
     world.frames.watch(truth.clone());
     cluster.appliers.add(Arc::new(truth.clone()));
     let mut rng = world.rng("beginning");

@@ -87,8 +87,8 @@ impl Mount {
             let ino = self.find(path).await?;
             (ino.get(), self.client.open(ino, flags & O_ACCMODE).await?)
         } else {
-            let ((dir, name), new) =
-                (self.parent(path).await?, NewFile { mode: 0o644, flags, ..NewFile::default() });
+            let (dir, name) = self.parent(path).await?;
+            let new = NewFile { mode: 0o644, flags, ..NewFile::default() };
             self.client.create(dir, name, new).await.map(|(attr, handle)| (attr.inode, handle))?
         };
         Ok(File { ino, by: Descriptor::Library(handle) })
@@ -200,7 +200,8 @@ impl Mount {
         if let Some(process) = &self.process {
             return process.mkdir(&self.within(path)).await;
         }
-        let ((dir, name), kind) = (self.parent(path).await?, FileKind::Directory);
+        let (dir, name) = self.parent(path).await?;
+        let kind = FileKind::Directory;
         self.client
             .mkdir(dir, name, NewNode { kind, mode: 0o755, uid: 0, gid: 0, rdev: 0 })
             .await
@@ -225,7 +226,8 @@ impl Mount {
         if let Some(process) = &self.process {
             return process.rename(&self.within(from), &self.within(to)).await;
         }
-        let (from, to) = (self.parent(from).await?, self.parent(to).await?);
+        let from = self.parent(from).await?;
+        let to = self.parent(to).await?;
         self.client.rename(from.0, from.1, to.0, to.1, 0).await
     }
 
@@ -233,7 +235,8 @@ impl Mount {
         if let Some(process) = &self.process {
             return process.link(&self.within(from), &self.within(to)).await;
         }
-        let (ino, (dir, name)) = (self.find(from).await?, self.parent(to).await?);
+        let ino = self.find(from).await?;
+        let (dir, name) = self.parent(to).await?;
         self.client.link(ino, dir, name).await.map(drop)
     }
 
@@ -259,11 +262,13 @@ impl Mount {
 
     /// The names in a directory, sorted.
     pub async fn list(&mut self, path: &str) -> Result<Vec<String>, Errno> {
-        let (within, mut names) = (self.within(path), Vec::new());
+        let within = self.within(path);
+        let mut names = Vec::new();
         if let Some(process) = &mut self.process {
             names.extend(process.list(&within).await?.into_iter().map(|entry| entry.name));
         } else {
-            let (dir, mut offset) = (self.client.open_dir(self.find(path).await?).await?, 0);
+            let dir = self.client.open_dir(self.find(path).await?).await?;
+            let mut offset = 0;
             while let page @ [.., last] = &self.client.list(&dir, offset, 7, true).await?[..] {
                 names.extend(
                     page.iter().map(|entry| String::from_utf8_lossy(&entry.name).into_owned()),

@@ -52,7 +52,8 @@ impl Tenant {
             if self.mount.sees(top) { self.visitor().paths_in(top, &snapshot) } else { Vec::new() };
         let Some((path, ino)) = self.pick(&paths) else { return Ok(()) };
         self.calls(ino, format!("read {path}"));
-        let (node, own) = (snapshot.tree.node(ino), self.mount.client.grant().volume);
+        let node = snapshot.tree.node(ino);
+        let own = self.mount.client.grant().volume;
         if !snapshot.tree.outwards(node.volume).any(|volume| volume == own) {
             return self.visitor().lacks_snapshot((id, &snapshot), &path).await;
         }
@@ -71,7 +72,8 @@ impl Tenant {
 
     /// Reads a name in the trash, and may clone from it.
     pub async fn visit_trash(&mut self) -> Step {
-        let (dirs, truth) = (self.paths(), self.stage.truth.clone());
+        let dirs = self.paths();
+        let truth = self.stage.truth.clone();
         let mut all = Vec::from_iter(truth.model().now.history.trash.clone());
         // This mount shows its own later writes in a removed file.
         let is_written = |ino| {
@@ -133,7 +135,8 @@ impl Tenant {
 
     /// Removes a home that its tenant has given up. Another tenant may do the same at once.
     pub async fn sweep(&mut self) -> Step {
-        let (all, lived_in) = (self.paths(), self.stage.homes.lock().clone());
+        let all = self.paths();
+        let lived_in = self.stage.homes.lock().clone();
         let is_old = |path: &String| {
             path.rsplit('/').next().is_some_and(|name| name.starts_with("home-"))
                 && !lived_in.values().any(|it| it == path)
@@ -195,7 +198,8 @@ impl Tenant {
         self.calls(journal.ino, format!("lock by {call:?}"));
         let ended = self.stage.truth.model().ended_sessions(&self.host);
         self.mount.lock(journal, call).await?;
-        let (world, model) = (&self.stage.world, self.stage.truth.model());
+        let world = &self.stage.world;
+        let model = self.stage.truth.model();
         if model.ended_sessions(&self.host) > ended {
             return Ok(());
         }

@@ -21,7 +21,8 @@ const OPEN_MAX: usize = 4;
 
 /// Bytes of which no two pieces are equal.
 pub fn noise(rng: &mut Rng, len: u64) -> Bytes {
-    let (table, mut all) = (Vec::from_iter((0..=250).map(|_| rng.u64() as u8 | 1)), Vec::new());
+    let table = Vec::from_iter((0..=250).map(|_| rng.u64() as u8 | 1));
+    let mut all = Vec::new();
     while (all.len() as u64) < len {
         all.extend(rng.u64().to_le_bytes());
         all.extend_from_slice(&table);
@@ -134,8 +135,9 @@ impl Tenant {
 
     /// Writes more scattered pieces into a file than one commit, one rewrite or one move of the mover takes.
     async fn shred(&mut self) -> Step {
-        let (file, len, syncs) =
-            (self.draw_file().await?, *self.rng.pick(&[10, 600]), self.rng.chance(1, 2));
+        let file = self.draw_file().await?;
+        let len = *self.rng.pick(&[10, 600]);
+        let syncs = self.rng.chance(1, 2);
         for nth in 0..140 {
             self.write_at(file, nth * 1_500..nth * 1_500 + len).await?;
             if syncs && nth % 10 == 0 {
@@ -200,8 +202,8 @@ impl Tenant {
 
     async fn punch(&mut self) -> Step {
         let (at, file) = self.draw_file().await?;
-        let (range, keeps_size) =
-            (self.draw_range(self.home.files[at].content.size()), self.rng.chance(1, 2));
+        let range = self.draw_range(self.home.files[at].content.size());
+        let keeps_size = self.rng.chance(1, 2);
         self.changes(at, format!("punch {range:?}; keep the size: {keeps_size}"));
         self.mount.punch(file, &range, keeps_size).await?;
         let content = &mut self.home.files[at].content;
@@ -228,10 +230,8 @@ impl Tenant {
     /// Clones a range of an open file that has this content into an own file. Returns the place of that one.
     pub async fn clone_from(&mut self, source: File, content: &Content) -> Step<usize> {
         let (at, target) = self.draw_file().await?;
-        let (to, from) = (
-            self.draw_range(self.home.files[at].content.size()),
-            self.rng.below(content.size().max(1)),
-        );
+        let to = self.draw_range(self.home.files[at].content.size());
+        let from = self.rng.below(content.size().max(1));
         let from = from..content.size().min(from + to.end - to.start);
         if from.is_empty()
             || (source.ino == target.ino && from.start.abs_diff(to.start) < from.end - from.start)
@@ -251,7 +251,8 @@ impl Tenant {
     }
 
     async fn convert(&mut self) -> Step {
-        let ((_, file), class) = (self.draw_file().await?, self.rng.below(2) as u32);
+        let (_, file) = self.draw_file().await?;
+        let class = self.rng.below(2) as u32;
         self.calls(file.ino, format!("convert to class {class}"));
         Ok(self.mount.client.convert(InodeId(file.ino), class).await?)
     }
@@ -263,7 +264,8 @@ impl Tenant {
     }
 
     async fn set_acl(&mut self) -> Step {
-        let (user, none) = (1000 + self.rng.below(100) as u32, u32::MAX);
+        let user = 1000 + self.rng.below(100) as u32;
+        let none = u32::MAX;
         // The entries of the owner, one user, the group, the mask and all others, each with its permissions and its id.
         let entries = [(1, 6, none), (2, 4, user), (4, 4, none), (16, 4, none), (32, 4, none)];
         let words = entries.into_iter().flat_map(|(tag, given, id)| [tag | given << 16, id]);
@@ -285,9 +287,11 @@ impl Tenant {
 
     /// Links, renames or removes a file.
     async fn change_names(&mut self) -> Step {
-        let (from, to) = (self.draw_path(), self.draw_path());
+        let from = self.draw_path();
+        let to = self.draw_path();
         let Some(at) = self.home.names.get(&from).copied() else { return Ok(()) };
-        let (ino, replaced) = (self.home.files[at].ino, self.home.names.get(&to).copied());
+        let ino = self.home.files[at].ino;
+        let replaced = self.home.names.get(&to).copied();
         match self.rng.below(4) {
             0 if replaced.is_none() => {
                 self.calls(ino, format!("link {from} to {to}"));
@@ -327,7 +331,8 @@ impl Tenant {
     }
 
     fn is_committed(&self, at: usize) -> Step {
-        let (own, model) = (&self.home.files[at], self.stage.truth.model());
+        let own = &self.home.files[at];
+        let model = self.stage.truth.model();
         let committed = model.now.tree.nodes.get(&own.ino).map(|node| node.content.bytes());
         let why = committed
             .map_or(Some("no such file".to_owned()), |bytes| own.content.difference(&bytes));

@@ -17,7 +17,8 @@ use tokio::time::sleep;
 impl Stage {
     /// Strikes the second disk of the chunkserver that may lose data. Returns when the server has a new one.
     pub async fn replace_disk(self: Arc<Stage>) {
-        let (world, mut rng) = (&self.world, self.world.rng("replaced disk"));
+        let world = &self.world;
+        let mut rng = self.world.rng("replaced disk");
         let name = &victims(world)[0];
         sleep(Duration::from_millis(rng.below(world.options.chaos_ms / 2))).await;
         let (server, id) = self.second_disk(name).await;

@@ -32,14 +32,15 @@ impl Stage {
     ///
     /// O5: whatever fails, the directory has the last whole backups after a power loss, and the files of others.
     pub async fn back_up(self: Arc<Stage>) -> Saved {
-        let (mut rng, machine) = (
-            self.world.rng("backup"),
-            SimDisk::new("backups", DISK_BYTES, self.world.options.seed),
-        );
-        let (disk, last, rounds) = (machine.handle(0), rng.range(1, 3) as usize, rng.range(1, 3));
+        let mut rng = self.world.rng("backup");
+        let machine = SimDisk::new("backups", DISK_BYTES, self.world.options.seed);
+        let disk = machine.handle(0);
+        let last = rng.range(1, 3) as usize;
+        let rounds = rng.range(1, 3);
         let foreign = backup::file_name(&pb::BackupHead::default());
         disk.open(&foreign, OpenMode::Create).and_then(|_| disk.sync_dir("")).expect("room");
-        let (mut right, mut saved) = (BTreeSet::from([foreign.clone()]), None);
+        let mut right = BTreeSet::from([foreign.clone()]);
+        let mut saved = None;
         for _ in 0..rounds {
             sleep(Duration::from_millis(
                 self.world.options.chaos_ms * rng.range(3, 9) / 10 / rounds,
@@ -87,7 +88,8 @@ impl Stage {
             Ok::<_, String>(piece)
         };
         let first = ask(Default::default()).await.ok()?;
-        let (head, kept) = (first.head.clone()?, self.truth.model().kept.take()?);
+        let head = first.head.clone()?;
+        let kept = self.truth.model().kept.take()?;
         let moment = kept.range(..=head.index).next_back()?.1.clone();
         let written =
             backup::write((disk.clone(), &backup::file_name(&head)), first, ask).await.ok()?;
@@ -97,8 +99,9 @@ impl Stage {
 
     /// O23: the restored cluster has the files, snapshots, trash and quotas of the backup's moment.
     pub async fn restore(self: &Arc<Stage>, (backup, moment): Saved) {
-        let (world, cluster, masters) =
-            (&self.world, &self.cluster, self.world.names(Role::Master));
+        let world = &self.world;
+        let cluster = &self.cluster;
+        let masters = self.world.names(Role::Master);
         let servers = self.servers().await;
         masters.iter().chain(&world.names(Role::Client)).for_each(|name| world.power_loss(name));
         // The oracles of the log know only the old history.
@@ -149,7 +152,8 @@ impl Stage {
     /// Starts each chunkserver anew. Of these `servers`, those that have joined or got another key after the backup bring their
     /// disks as new ones. Returns the servers of the backup that will not report.
     async fn restart_servers(&self, servers: &[(ServerId, pb::ServerRow)]) -> Vec<u64> {
-        let (world, cluster) = (&self.world, &self.cluster);
+        let world = &self.world;
+        let cluster = &self.cluster;
         cluster.has_quorum(world, Duration::from_secs(10)).await;
         let mut known = self.servers().await;
         for (number, name) in (1..).zip(world.names(Role::Chunkserver)) {

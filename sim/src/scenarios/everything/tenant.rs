@@ -76,7 +76,8 @@ pub fn add(stage: &Arc<Stage>, number: u32) {
     let cache = SimDisk::new(&format!("cache {number}"), 1 << 30, stage.world.options.seed);
     let shared = stage.clone();
     mount(&stage.world, number, move |context, config| {
-        let (stage, cache) = (shared.clone(), cache.clone());
+        let stage = shared.clone();
+        let cache = cache.clone();
         Box::pin(async move { Tenant::start(stage, context, config, &cache).await.run().await })
     });
 }
@@ -88,8 +89,8 @@ impl Tenant {
         config: ClientConfig,
         cache: &Arc<SimDisk>,
     ) -> Tenant {
-        let (host, mut rng) =
-            (format!("{}-{}", context.name, context.incarnation), stage.world.rng(&context.name));
+        let host = format!("{}-{}", context.name, context.incarnation);
+        let mut rng = stage.world.rng(&context.name);
         let has = |feature| stage.features.has(feature);
         let volume = if has(Feature::Volumes) { *rng.pick(&VOLUMES) } else { "" };
         let is_exported = has(Feature::Exports) && rng.chance(2, 3);
@@ -143,7 +144,8 @@ impl Tenant {
             {
                 self.upgrade().await;
             }
-            let (is_last, began_ns) = (self.stage.stops.load(Ordering::Relaxed), trace::now_ns());
+            let is_last = self.stage.stops.load(Ordering::Relaxed);
+            let began_ns = trace::now_ns();
             let cached = self.mount.client.stats().cache_read_bytes;
             let done = match is_last {
                 true => self.close_and_compare().await,
@@ -180,7 +182,8 @@ impl Tenant {
     /// Records the call that begins now, for reports.
     pub fn calls(&mut self, ino: u64, what: String) {
         self.stage.truth.model().note(ino, &format!("{} calls: {what}", self.host));
-        (self.subject, self.call) = (ino, what);
+        self.subject = ino;
+        self.call = what;
     }
 
     async fn begin_home(&mut self, number: u64) -> Step {
@@ -214,7 +217,9 @@ impl Tenant {
 
     /// O7: the fault that explains a trouble, if there is one.
     fn excuse(&self, trouble: &Trouble) -> Option<&'static str> {
-        let (world, now, before) = (&self.stage.world, self.losses(), self.home.losses);
+        let world = &self.stage.world;
+        let now = self.losses();
+        let before = self.home.losses;
         let lacks_servers =
             world.absences.most(self.home.began_ns, trace::now_ns(), world.limits().server_suspect)
                 > 0;
@@ -287,7 +292,8 @@ impl Tenant {
     /// Closes and removes a file whose content is not known.
     pub async fn void(&mut self, at: usize) -> Step {
         let own = &mut self.home.files[at];
-        (own.is_void, own.is_unconfirmed) = (true, false);
+        own.is_void = true;
+        own.is_unconfirmed = false;
         self.stage.logs.lock().retain(|_, log| log.ino != own.ino);
         if let Some(file) = own.open.take() {
             let _ = self.mount.close(file).await;

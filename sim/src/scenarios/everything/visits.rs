@@ -57,7 +57,8 @@ impl Visitor<'_> {
 
     /// Reads a file that its owner may change or remove meanwhile.
     pub async fn changing_file(&mut self, path: &str, ino: u64) -> Step {
-        let (truth, since_ns) = (self.truth, trace::now_ns().saturating_sub(STALE_NS));
+        let truth = self.truth;
+        let since_ns = trace::now_ns().saturating_sub(STALE_NS);
         let Some((file, found)) =
             unless_gone(self.read(path).await, || truth.model().is_renamed(ino, since_ns))?
         else {
@@ -72,8 +73,8 @@ impl Visitor<'_> {
     pub async fn resting(&mut self, path: &str, ino: u64, node: &Node) -> Step {
         let wrong = |why: String| Err(Trouble::Wrong(ino, format!("{path} gives {why}")));
         if node.is_dir {
-            let (found, right) =
-                (self.mount.list(path).await?, Vec::from_iter(node.entries.keys().cloned()));
+            let found = self.mount.list(path).await?;
+            let right = Vec::from_iter(node.entries.keys().cloned());
             return if found == right {
                 Ok(())
             } else {
@@ -82,7 +83,8 @@ impl Visitor<'_> {
         }
         node.content.difference(&self.read(path).await?.1).map_or(Ok(()), wrong)?;
         for name in [XATTR, ACLS[0]] {
-            let (found, right) = (self.mount.xattr(path, name).await?, node.xattrs.get(name));
+            let found = self.mount.xattr(path, name).await?;
+            let right = node.xattrs.get(name);
             if found.as_ref() != right {
                 return wrong(format!("{found:?} as {name}, where {right:?} is right"));
             }
@@ -164,7 +166,8 @@ impl Visitor<'_> {
         listed: &str,
         (time_ns, removed): (u64, &Removed),
     ) -> Step<Option<(String, Content)>> {
-        let (truth, since_ns) = (self.truth, trace::now_ns().saturating_sub(STALE_NS));
+        let truth = self.truth;
+        let since_ns = trace::now_ns().saturating_sub(STALE_NS);
         let dir_names = || truth.model().now.tree.node(removed.dir).names;
         let had_name = dir_names();
         let may_be_gone = || {

@@ -33,7 +33,8 @@ async fn run(seed: u64) {
     mooseng_core::seam::spawn(world.clone().supervise());
     let program = day.program(1, writes);
     steps.wait_for(WRITING).await;
-    let (full, mut rng) = (day.leader().await, world.rng("filler"));
+    let full = day.leader().await;
+    let mut rng = world.rng("filler");
     world.disks(&full)[0].fill_after(rng.below(60));
     sleep(Duration::from_secs(8)).await;
     if day.leader().await == full {
@@ -47,7 +48,8 @@ async fn run(seed: u64) {
 }
 
 async fn writes(machine: Machine) {
-    let (client, mut names) = (machine.mount().await, Vec::new());
+    let client = machine.mount().await;
+    let mut names = Vec::new();
     machine.steps.reach(WRITING);
     while !machine.steps.is_reached(DONE) {
         names.push(format!("f{}", names.len()));

@@ -97,7 +97,8 @@ async fn run(seed: u64, event: Event) {
 }
 
 async fn fills(machine: Machine, event: Event) {
-    let (client, steps) = (machine.mount().await, machine.steps.clone());
+    let client = machine.mount().await;
+    let steps = machine.steps.clone();
     let rng = machine.rng("filler");
     let filler = Filler { machine, client, rng, event, files: VecDeque::new(), latest: 0 };
     match event {
@@ -191,7 +192,8 @@ impl Filler {
     /// Makes one more file, and syncs it.
     async fn create(&mut self) -> Result<(), Errno> {
         self.latest += 1;
-        let (name, fill) = (format!("{:0>40}", self.latest), self.latest as u8);
+        let name = format!("{:0>40}", self.latest);
+        let fill = self.latest as u8;
         let (_, handle) = try_create(&self.client, &name).await?;
         let written = self.client.write(handle, 0, vec![fill; FILE_BYTES].into()).await;
         let synced = match written {

@@ -50,7 +50,8 @@ async fn writes(machine: Machine) -> Arc<Client> {
 
 /// Streams a file while the disks are full, and once more when there is space.
 async fn stream(machine: &Machine, client: &Arc<Client>) -> Result<(), Errno> {
-    let (world, mut rng) = (machine.world(), machine.rng("writer"));
+    let world = machine.world();
+    let mut rng = machine.rng("writer");
     let (_, handle) = try_create(client, "file").await?;
     write(client, handle, 0).await?;
     client.fsync(handle, false).await?;

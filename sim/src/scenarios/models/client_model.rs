@@ -81,12 +81,14 @@ fn calm(seed: u64) -> Options {
 fn chaos(seed: u64) -> Options {
     let drawn = Options::draw(seed).with_points();
     let net = frame_chaos::often(&mut Rng::new(seed).fork("frame options"), &drawn.net);
-    let (masters, points) = (drawn.masters.max(3), drawn.points);
+    let masters = drawn.masters.max(3);
+    let points = drawn.points;
     Options { masters, points, net, ..calm(seed) }
 }
 
 async fn run(options: Options) {
-    let (seed, chaos) = (options.seed, options.masters > 1);
+    let seed = options.seed;
+    let chaos = options.masters > 1;
     let (world, cluster) = Cluster::formed(options).await;
     if chaos {
         seam::spawn(world.clone().supervise());
@@ -125,18 +127,21 @@ fn striped(seed: u64) -> bool {
 /// A model with the rules that the masters follow.
 fn empty_model() -> ModelFs {
     let mut model = ModelFs::new(0);
-    (model.rules, model.frugal) = (mooseng_core::limits::RULES, true);
+    model.rules = mooseng_core::limits::RULES;
+    model.frugal = true;
     model
 }
 
 /// All operations of the application, also those that the plan leaves out.
 fn operations(seed: u64) -> Vec<FsOp> {
-    let (mut draw, mut model) = (SplitMix(seed), empty_model());
+    let mut draw = SplitMix(seed);
+    let mut model = empty_model();
     let weights = Weights::swarm(&mut draw);
     let mut generator = OpGen { weights, clients: 1, ..OpGen::default() };
     if striped(seed) {
         // Files of several stripes, which are overwritten and truncated in the middle of a stripe.
-        (generator.file_bytes_max, generator.write_bytes_max) = (400_000, 200_000);
+        generator.file_bytes_max = 400_000;
+        generator.write_bytes_max = 200_000;
     }
     let step = |_| {
         let op = generator.next(&model, &mut draw);
@@ -213,7 +218,8 @@ async fn compare(app: &mut App, model: &ModelFs) -> Result<(), String> {
 async fn restart(context: &NodeContext, rng: &mut Rng) {
     let world = context.world.upgrade().expect("the world outlives its machines");
     let names = [world.names(Role::Master), world.names(Role::Chunkserver)].concat();
-    let (name, power) = (rng.pick(&names).clone(), rng.chance(1, 2));
+    let name = rng.pick(&names).clone();
+    let power = rng.chance(1, 2);
     let class = if power { FaultClass::PowerLoss } else { FaultClass::Kill };
     if plan::strikes(class) {
         if power {

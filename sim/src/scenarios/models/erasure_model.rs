@@ -35,7 +35,9 @@ async fn run(seed: u64) {
 fn lose_and_reconstruct(rng: &mut Rng) -> Result<(), String> {
     let layout = Layout::new(rng.range(1, 9) as u32, rng.range(1, 5) as u32);
     let layout = layout.map_err(|error| error.to_string())?;
-    let (k, m, len) = (layout.data(), layout.parity(), rng.range(1, CELL_MAX) as usize);
+    let k = layout.data();
+    let m = layout.parity();
+    let len = rng.range(1, CELL_MAX) as usize;
     let mut bytes = || (0..len).map(|_| rng.u64() as u8).collect::<Vec<u8>>();
     let cells: Vec<Vec<u8>> = (0..k).map(|_| bytes()).collect();
     let slices: Vec<&[u8]> = cells.iter().map(Vec::as_slice).collect();

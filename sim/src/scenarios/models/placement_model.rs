@@ -45,7 +45,9 @@ fn crowded_chunks_are_spread(rng: &mut Rng) -> Result<(), String> {
         let labels = [("room", host / 4), ("rack", host / 2), ("host", host)];
         let labels = labels.iter().take(*rng.pick(&[0, 1, 2, 3, 3, 3]));
         view.labels = labels.map(|(name, number)| format!("{name}={number}")).collect();
-        (view.state, view.alive, view.room_bytes) = (pb::ServerState::Active, true, 1 << 34);
+        view.state = pb::ServerState::Active;
+        view.alive = true;
+        view.room_bytes = 1 << 34;
     }
     let shared = |homes: &[u64]| {
         let labels: Vec<_> = homes.iter().flat_map(|id| &servers[&ServerId(*id)].labels).collect();
@@ -56,7 +58,8 @@ fn crowded_chunks_are_spread(rng: &mut Rng) -> Result<(), String> {
     let sets = (0..256_u32).filter(|set| set.count_ones() == data + parity);
     let members = |set: u32| (1..=8).filter(|id| set >> (id - 1) & 1 == 1).collect::<Vec<u64>>();
     let best: usize = sets.map(|set| shared(&members(set))).min().expect("eight servers suffice");
-    let (policy, domains) = (pb::Policy::default(), Domains::of(&servers));
+    let policy = pb::Policy::default();
+    let domains = Domains::of(&servers);
     let regions =
         Regions { policy: &policy, servers: &servers, domains: &domains, wish: Default::default() };
     let new = regions.choose(pb::Layout { data, parity }, "", &[], rng.u64());
@@ -94,7 +97,8 @@ fn new_chunks_are_spread(rng: &mut Rng) -> Result<(), String> {
             draining: false,
         })
         .collect();
-    let (mut shared, choices) = (0, 500);
+    let mut shared = 0;
+    let choices = 500;
     for _ in 0..choices {
         let chosen =
             choose(&candidates, 1, 2, &[], rng.u64()).map_err(|error| error.to_string())?;
@@ -139,7 +143,8 @@ fn repaired_chunks_are_spread(rng: &mut Rng) -> Result<(), String> {
     };
     chunk.set_state(pb::ChunkState::Sealed);
     servers.get_mut(&ServerId(4)).expect("one of six").state = pb::ServerState::Dead;
-    let (mut shared, repairs) = (0, 500);
+    let mut shared = 0;
+    let repairs = 500;
     for _ in 0..repairs {
         match plan(&chunk, &servers, &BTreeSet::new(), rng.u64()) {
             Repair::Rebuild { target, .. } => shared += u64::from(target.0 <= 3),

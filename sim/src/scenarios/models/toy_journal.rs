@@ -167,7 +167,8 @@ async fn ask(context: NodeContext, ledger: Ledger) {
     let tag = u64::from(context.ip.octets()[3]) << 48 | context.incarnation << 32;
     let server = |count: u64| (count % u64::from(SERVERS)) as u8;
     for count in 0.. {
-        let (to, number) = (server(count), tag | count);
+        let to = server(count);
+        let number = tag | count;
         if context.skips() {
             tokio::time::sleep(Duration::from_millis(5)).await;
             continue;

@@ -92,8 +92,10 @@ async fn move_one(day: &Day, rng: &mut Rng, step: u8) {
     let is_master = world.options.masters > 1 && rng.below(2) == 0;
     let names = world.names(if is_master { Role::Master } else { Role::Chunkserver });
     let at = rng.below(names.len() as u64) as usize;
-    let (name, other) = (&names[at], &names[(at + 1) % names.len()]);
-    let (old, new) = (world.address(name), Ipv4Addr::new(10, 1, 0, step));
+    let name = &names[at];
+    let other = &names[(at + 1) % names.len()];
+    let old = world.address(name);
+    let new = Ipv4Addr::new(10, 1, 0, step);
     match rng.below(4) {
         0 => world.set_address(name, new),
         1 => {
@@ -163,7 +165,8 @@ pub async fn followed(day: &Day) {
             }
         }
         let leader = cluster.leader(world).ok_or("no master leads")?;
-        let (view, voters) = (leader.view(), leader.members().into_iter().filter(|one| one.voter));
+        let view = leader.view();
+        let voters = leader.members().into_iter().filter(|one| one.voter);
         if let Some(member) =
             leader.members().iter().find(|one| one.node.get() > masters.len() as u64)
         {

@@ -32,7 +32,8 @@ async fn run(seed: u64) {
     let Day { world, cluster, steps } = &day;
     day.program(1, |machine| makes_and_reads(machine, 3));
     steps.wait_for(MADE).await;
-    let (mut rng, is_master) = (world.rng("clone"), seed.is_multiple_of(2));
+    let mut rng = world.rng("clone");
+    let is_master = seed.is_multiple_of(2);
     let mut original = format!("{}{}", if is_master { "m" } else { "s" }, 1 + rng.below(3));
     let way = seed / 2 % if is_master { 5 } else { 4 };
     if way == 4 {
@@ -40,7 +41,8 @@ async fn run(seed: u64) {
     }
     world.kill(&original);
     let clone = cluster.add_clone(world, &original, 9);
-    let (old, new) = (world.address(&original), world.address(&clone));
+    let old = world.address(&original);
+    let new = world.address(&clone);
     if way == 0 {
         // The disks have moved to another machine. Then the old machine starts with what is now the copy.
         world.set_address(&original, Ipv4Addr::new(10, 9, 9, 9));

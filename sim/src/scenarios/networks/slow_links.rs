@@ -78,7 +78,8 @@ async fn mounts(seed: u64) {
 }
 
 async fn writes(machine: Machine, mbits: u64) -> Arc<Client> {
-    let (client, world) = (machine.mount().await, machine.world());
+    let client = machine.mount().await;
+    let world = machine.world();
     world.narrow("c1", Some(mbits));
     let (_, handle) = create(&client, "large").await;
     let transfer = Transfer::begin(&world, "c1", Direction::Out);
@@ -98,7 +99,8 @@ async fn writes(machine: Machine, mbits: u64) -> Arc<Client> {
     while client.stats().dirty_bytes > 0 {
         sleep(Duration::from_millis(10)).await;
     }
-    let (data, parity) = (u64::from(world.options.data), u64::from(world.options.parity));
+    let data = u64::from(world.options.data);
+    let parity = u64::from(world.options.parity);
     transfer.check(&world, FILE_BYTES as u64 * (data + parity) / data, mbits);
     machine.steps.wait_for(READ).await;
     notices_a_stop(&client, &world).await;
@@ -106,7 +108,8 @@ async fn writes(machine: Machine, mbits: u64) -> Arc<Client> {
 }
 
 async fn reads(machine: Machine, mbits: u64) -> Arc<Client> {
-    let (client, world) = (machine.mount().await, machine.world());
+    let client = machine.mount().await;
+    let world = machine.world();
     world.narrow("c2", Some(mbits));
     machine.steps.wait_for(CLOSED).await;
     let handle = open(&client, "large", READ_ONLY).await;
@@ -165,7 +168,8 @@ async fn servers(seed: u64) {
     let mbits = if seed.is_multiple_of(3) { 10 } else { 2 };
     let day = calm_day(seed).masters(3).begin().await;
     let Day { world, cluster, .. } = &day;
-    let (leader, masters) = (day.leader().await, world.names(Role::Master));
+    let leader = day.leader().await;
+    let masters = world.names(Role::Master);
     let term = || cluster.get(&leader).map(|node| node.term());
     let before = term();
     masters.iter().for_each(|name| world.narrow(name, Some(mbits)));
@@ -188,7 +192,8 @@ async fn servers(seed: u64) {
 
 /// O7: a follower gets a snapshot of several megabytes.
 async fn catches_up(day: &Day, leader: &str, mbits: u64) {
-    let (world, follower) = (&day.world, day.followers().remove(0));
+    let world = &day.world;
+    let follower = day.followers().remove(0);
     world.kill(&follower);
     world.narrow(leader, None);
     let later = day.program(2, |machine| async move {
@@ -201,7 +206,8 @@ async fn catches_up(day: &Day, leader: &str, mbits: u64) {
     later.ends(PATIENCE, "the later files are not made").await;
     world.narrow(leader, Some(mbits));
     let applied = |name: &str| day.cluster.get(name).map_or(0, |node| node.applied().0);
-    let (wanted, before) = (applied(leader), world.carried(&follower)[Direction::In as usize]);
+    let wanted = applied(leader);
+    let before = world.carried(&follower)[Direction::In as usize];
     world.restart(&follower).await;
     let has_all = || (applied(&follower) >= wanted).then_some(()).ok_or(format!("{follower} lags"));
     within("ms until a follower caught up", PATIENCE / 10, trace::now_ns(), has_all).await;
@@ -233,7 +239,8 @@ async fn repairs(day: &Day, mbits: u64) {
         let chunks = view.range::<Chunks>(&ChunkId(0), None).flatten();
         chunks.map(|(_, chunk)| chunk).max_by_key(|chunk| chunk.committed_len).expect("a chunk")
     };
-    let (target, before) = (&servers[0], longest().replicas);
+    let target = &servers[0];
+    let before = longest().replicas;
     world.narrow(target, Some(mbits));
     world.kill(&servers[2]);
     sleep(world.limits().server_dead).await;

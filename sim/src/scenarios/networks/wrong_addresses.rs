@@ -30,7 +30,8 @@ pub const SCENARIO: Scenario = Scenario {
 async fn run(seed: u64) {
     let advertise = |day: &Day| {
         for number in 1..=3 {
-            let (other, own) = (chunkserver_ip(number % 3 + 1), chunkserver_ip(number));
+            let other = chunkserver_ip(number % 3 + 1);
+            let own = chunkserver_ip(number);
             let all = format!("10.8.0.{number}:9422,{other}:9422,{own}:9422");
             day.cluster.roaming.set_advertise(&format!("s{number}"), all);
         }

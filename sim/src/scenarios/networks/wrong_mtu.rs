@@ -42,7 +42,8 @@ async fn run(seed: u64) {
     world.drop_large(&faulty, true);
     works(&day, 2, Duration::from_secs(20)).await;
     let term = || cluster.leader(world).map(|leader| leader.term());
-    let (next, settled) = (day.leader().await, term());
+    let next = day.leader().await;
+    let settled = term();
     sleep(Duration::from_secs(40)).await;
     if (next == leader) == (faulty == leader) || term() != settled {
         violation("O7", format!("{faulty} drops large packets; {leader} led, and {next} followed"));

@@ -67,9 +67,11 @@ pub(super) async fn run(process: &Process) {
 
 /// Reads and lists everything, lets the uploads expire, and deletes all keys and the bucket. No call may fail.
 pub(super) async fn audit(process: &Process) {
-    let (gateway, mut rng) = (Gateway::new(process).await, process.users.world.rng("audit"));
+    let gateway = Gateway::new(process).await;
+    let mut rng = process.users.world.rng("audit");
     let done = async {
-        let (Gateway { store, bucket, .. }, mut sweeper) = (&gateway, Sweeper::default());
+        let Gateway { store, bucket, .. } = &gateway;
+        let mut sweeper = Sweeper::default();
         gateway.begin().await?;
         for _ in 0..6 {
             gateway.list_any(&mut rng).await?;
@@ -148,12 +150,15 @@ impl Gateway<'_> {
 
     /// Reads an object as a client that pauses for so long between its pieces.
     async fn get(&self, key: &str, pause_ms: u64) -> Result<Option<(Object, Bytes)>> {
-        let (users, from, mut found) = (&self.process.users, self.now(), None);
+        let users = &self.process.users;
+        let from = self.now();
+        let mut found = None;
         let renamed = users.renamed.lock().get(key).cloned();
         match self.bucket.get(key).await {
             Err(Error::NoSuchKey) => {}
             object => {
-                let (mut object, mut pieces) = (object?, Vec::new());
+                let mut object = object?;
+                let mut pieces = Vec::new();
                 let mut range = 0..object.attr.size;
                 while !range.is_empty() {
                     pieces.extend(
@@ -218,17 +223,20 @@ impl Gateway<'_> {
 
     /// Puts, copies or uploads an object.
     async fn write(&self, rng: &mut Rng, key: &str) -> Result<()> {
-        let (demand, from) = (self.draw_demand(rng, key).await?, self.now());
+        let demand = self.draw_demand(rng, key).await?;
+        let from = self.now();
         let len =
             if key.ends_with('/') { 0 } else { *rng.pick(&[40, 300, 300, 9_000, 9_000, 45_000]) };
-        let (mut bytes, condition, mut is_unique) =
-            (noise(rng, len), demand.condition.clone(), len > 0);
+        let mut bytes = noise(rng, len);
+        let condition = demand.condition.clone();
+        let mut is_unique = len > 0;
         let stored = match rng.below(5) {
             0 if len > 0 => self.upload(rng, key, &bytes, condition).await,
             1 if len > 0 => {
                 let other = if rng.chance(1, 2) { key } else { *rng.pick(&KEYS) };
                 let Some((mut source, content)) = self.get(other, 20).await? else { return Ok(()) };
-                (bytes, is_unique) = (content, false);
+                bytes = content;
+                is_unique = false;
                 self.bucket
                     .copy(&mut source, key, About::default(), condition)
                     .await
@@ -286,7 +294,8 @@ impl Gateway<'_> {
         condition: Condition,
     ) -> Result<Stored> {
         let id = self.bucket.create_upload(key, About::default()).await?;
-        let (upload, cut) = (self.bucket.upload(key, &id).await?, 1 + rng.index(bytes.len()));
+        let upload = self.bucket.upload(key, &id).await?;
+        let cut = 1 + rng.index(bytes.len());
         let part = async |number, bytes| {
             let mut writer = upload.begin(number).await?;
             let etag = fill(&mut writer, &bytes).await?;
@@ -308,7 +317,8 @@ impl Gateway<'_> {
     }
 
     async fn delete(&self, rng: &mut Rng, key: &str) -> Result<()> {
-        let (demand, from) = (self.draw_demand(rng, key).await?, self.now());
+        let demand = self.draw_demand(rng, key).await?;
+        let from = self.now();
         if let Err(error) = self.bucket.delete(key, demand.condition.clone()).await {
             return self.refused(key, &demand, error);
         }
@@ -330,11 +340,13 @@ impl Gateway<'_> {
             let key = *rng.pick(&KEYS);
             if rng.chance(1, 2) { "" } else { &key[..=rng.index(key.len())] }
         };
-        let (prefix, mut after) = (part(), part().to_owned());
-        let (delimiter, limit) =
-            (*rng.pick(&["", "", "/", "/", "-", "/2", "a"]), *rng.pick(&[1, 2, 1000]));
+        let prefix = part();
+        let mut after = part().to_owned();
+        let delimiter = *rng.pick(&["", "", "/", "/", "-", "/2", "a"]);
+        let limit = *rng.pick(&[1, 2, 1000]);
         loop {
-            let (listing, from) = (Listing { prefix, delimiter, after: &after, limit }, self.now());
+            let listing = Listing { prefix, delimiter, after: &after, limit };
+            let from = self.now();
             let mut page = self.bucket.list(listing).await?;
             let verdict = self.process.users.truth.model().objects.vet_page(from, listing, &page);
             self.process.demand(verdict.is_ok(), prefix, &verdict.err().unwrap_or_default());

@@ -97,7 +97,8 @@ impl Users {
 
     /// Adds a client's machine: a gateway if its number is odd, and otherwise a mount.
     pub fn add(self: &Arc<Users>, number: u32) {
-        let (users, is_gateway) = (self.clone(), number % 2 == 1);
+        let users = self.clone();
+        let is_gateway = number % 2 == 1;
         full::mount(&self.world, number, move |context, config| {
             let users = users.clone();
             Box::pin(async move {
@@ -140,12 +141,14 @@ impl Process {
         &self,
         step: impl AsyncFn(Rng, &'static str) -> (&'static str, Result<(), Errno>),
     ) {
-        let (world, mut reported) = (&self.users.world, 0);
+        let world = &self.users.world;
+        let mut reported = 0;
         for number in (0..).take_while(|_| !self.users.stops.load(Relaxed)) {
             let mut rng = world.rng(&format!("{} step {number}", self.host));
             tokio::time::sleep(Duration::from_millis(*rng.pick(&[1, 10, 60, 200]))).await;
             // All programs prefer one key for a second, so that their calls meet.
-            let (began_ns, before) = (trace::now_ns(), self.client.stats());
+            let began_ns = trace::now_ns();
+            let before = self.client.stats();
             let busy = *world.rng(&format!("key {}", began_ns >> 30)).pick(&KEYS);
             let key = if rng.chance(2, 3) { busy } else { *rng.pick(&KEYS) };
             if self.context.skips() {
@@ -193,12 +196,16 @@ impl Process {
 }
 
 async fn run(seed: u64) {
-    let (drawn, mut rng) = (damage_chaos::options(seed), Rng::new(seed).fork("objects"));
-    let (trash_s, chaos_ms) = (*rng.pick(&[0, 600]), rng.range(3_000, 8_000));
+    let drawn = damage_chaos::options(seed);
+    let mut rng = Rng::new(seed).fork("objects");
+    let trash_s = *rng.pick(&[0, 600]);
+    let chaos_ms = rng.range(3_000, 8_000);
     let deadline_s = Options::draw(seed).deadline_s;
     let day = CalmDay::of(Options { clients: 4, trash_s, chaos_ms, deadline_s, ..drawn }).prepare();
-    let (world, cluster) = (&day.world, &day.cluster);
-    let (truth, log) = (Truth::new(world.limits().trash_time), Log::watch(world, cluster));
+    let world = &day.world;
+    let cluster = &day.cluster;
+    let truth = Truth::new(world.limits().trash_time);
+    let log = Log::watch(world, cluster);
     world.frames.watch(truth.clone());
     cluster.appliers.add(Arc::new(truth.clone()));
     if rng.chance(1, 2) {
@@ -206,7 +213,8 @@ async fn run(seed: u64) {
     }
     day.form().await;
     masters_know_rules(&day).await;
-    let (users, time) = (Users::new(world, &truth), Duration::from_millis(chaos_ms));
+    let users = Users::new(world, &truth);
+    let time = Duration::from_millis(chaos_ms);
     (1..=4).for_each(|number| users.add(number));
     seam::spawn(world.clone().supervise());
     seam::spawn(damage(world.clone(), Arc::new(log.operator(world, cluster)), time));

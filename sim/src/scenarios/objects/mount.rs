@@ -51,7 +51,8 @@ async fn replace(
     rng: &mut Rng,
     key: &'static str,
 ) -> io::Result<()> {
-    let (new, len) = (format!("{BUCKET}/new-{}", process.host), *rng.pick(&[100, 9_000]));
+    let new = format!("{BUCKET}/new-{}", process.host);
+    let len = *rng.pick(&[100, 9_000]);
     files.write(&new, noise(rng, len)).await?;
     let ino = files.metadata(&new).await?.ino();
     files.rename(new, format!("{BUCKET}/{key}")).await?;

@@ -92,7 +92,8 @@ async fn run(seed: u64, masters: u32) {
 /// Lets the leader fail in one of the three ways.
 async fn strike(world: &Arc<World>, cluster: &Cluster, rng: &mut Rng, number: u64) {
     let Some(leader) = cluster.leader_name(world) else { return };
-    let (kind, ms) = (rng.range(0, 6), rng.range(800, 2_500));
+    let kind = rng.range(0, 6);
+    let ms = rng.range(800, 2_500);
     let reader = format!("c{}", WRITERS + rng.range(1, u64::from(READERS) + 1) as u32);
     let (failure, what) = match kind {
         _ if kind < 2 || world.names(Role::Master).len() == 1 => {
@@ -119,8 +120,8 @@ async fn strike(world: &Arc<World>, cluster: &Cluster, rng: &mut Rng, number: u6
             world.restart(&leader).await;
         }
         Failure::CutOffAndKilled => {
-            let (alone, others) =
-                (vec![leader.clone()], without(world.names(Role::Master), &leader));
+            let alone = vec![leader.clone()];
+            let others = without(world.names(Role::Master), &leader);
             world.cut(&alone, &others);
             // Long enough for the writers' next changes to reach its log, too short for it to learn that it is deposed.
             tokio::time::sleep(Duration::from_millis(ms % 100 + 50)).await;
@@ -156,7 +157,8 @@ async fn uses_names(machine: Machine, looks: bool) -> Arc<Client> {
         if machine.context.skips() {
             continue;
         }
-        let (began, name) = (trace::now_ns(), NAMES[rng.index(NAMES.len())]);
+        let began = trace::now_ns();
+        let name = NAMES[rng.index(NAMES.len())];
         let (what, outcome) = match (looks, rng.chance(1, 2)) {
             (true, _) => ("lookup", look(&client, name).await),
             (false, true) => ("mkdir", make(&client, name).await),

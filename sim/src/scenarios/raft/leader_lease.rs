@@ -38,7 +38,9 @@ async fn run(seed: u64) {
 }
 
 async fn trial(day: &Day, rng: &mut Rng) {
-    let (world, leader, mut followers) = (&day.world, [day.leader().await], day.followers());
+    let world = &day.world;
+    let leader = [day.leader().await];
+    let mut followers = day.followers();
     rng.shuffle(&mut followers);
     let (loyal, distant) = followers.split_at(1);
     let before = terms(day);

@@ -84,9 +84,11 @@ impl Case {
         // A step that has no common divisor with the number of cases visits all of them. Steps near the
         // golden section of that number spread the seeds best.
         let number = (seed.wrapping_sub(1) % CASES) * 13_349 % CASES;
-        let (rest, fate) = (number / FATES, (number % FATES) as usize);
+        let rest = number / FATES;
+        let fate = (number % FATES) as usize;
         let (rest, change) = (rest / CHANGES, rest % CHANGES);
-        let (program, machine) = (rest / MACHINES, (rest % MACHINES) as usize);
+        let program = rest / MACHINES;
+        let machine = (rest % MACHINES) as usize;
         Case { program: PROGRAMS[program as usize], machine, change, fate }
     }
 }
@@ -225,7 +227,9 @@ fn check(world: &World, masters: &Masters, done: &Done) {
 // ---- the program ----
 
 fn start(world: &Arc<World>, masters: &Masters, program: &'static [Step], done: &Done) {
-    let (weak, masters, done) = (Arc::downgrade(world), masters.clone(), done.clone());
+    let weak = Arc::downgrade(world);
+    let masters = masters.clone();
+    let done = done.clone();
     let limits = world.limits();
     world.add_node(NodeSpec {
         name: "c1".to_owned(),
@@ -233,7 +237,9 @@ fn start(world: &Arc<World>, masters: &Masters, program: &'static [Step], done: 
         ip: client_ip(1),
         disks: vec![],
         start: Arc::new(move |context| {
-            let (weak, masters, done) = (weak.clone(), masters.clone(), done.clone());
+            let weak = weak.clone();
+            let masters = masters.clone();
+            let done = done.clone();
             let mut client = Client::new(&context, limits.clone());
             Box::pin(async move {
                 client.open().await;
@@ -284,7 +290,8 @@ impl Client {
             node: 0,
             incarnation: context.incarnation,
         };
-        let (pool, masters) = (Pool::new(identity, limits), master_addresses(3));
+        let pool = Pool::new(identity, limits);
+        let masters = master_addresses(3);
         Client { pool, masters, turn: 0, session: pb::OpenSessionReply::default(), seq: 0 }
     }
 
@@ -309,7 +316,8 @@ impl Client {
     }
 
     async fn open(&mut self) {
-        let (client_nonce, host) = (seam::rng::random_u64(), "sim".into());
+        let client_nonce = seam::rng::random_u64();
+        let host = "sim".into();
         let request =
             pb::OpenSessionRequest { client_nonce, host, leases: true, acls: true, epoch: 0 };
         self.session = self.call::<OpenSession>(&request).await;

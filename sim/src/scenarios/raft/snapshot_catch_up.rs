@@ -138,7 +138,8 @@ async fn catches_up(cluster: &Cluster, leader: &str, follower: &str) {
             return;
         }
     }
-    let (leads, follows) = (applied(leader), applied(follower));
+    let leads = applied(leader);
+    let follows = applied(follower);
     stuck(
         "O7",
         format!("after 60 s {follower} is still at log entry {follows}, and {leader} at {leads}"),

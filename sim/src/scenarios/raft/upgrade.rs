@@ -150,7 +150,8 @@ async fn uses_files(machine: Machine, number: u32, ended: Arc<AtomicU32>) -> Arc
 
 /// Replaces and reads a file, and removes another one while it is open.
 async fn use_once(client: &Arc<Client>, number: u32, round: u64) {
-    let (new, name) = (format!("{number}-{}", round % 7), format!("{number}-file"));
+    let new = format!("{number}-{}", round % 7);
+    let name = format!("{number}-file");
     make(client, &new).await;
     read(client, &new).await;
     calm(client.rename(ROOT, new.as_bytes(), ROOT, name.as_bytes(), 0).await);

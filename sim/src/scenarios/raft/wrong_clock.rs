@@ -88,10 +88,13 @@ impl Watch {
 
     /// O10: checks the time of a new directory. `began_ms` is the median when the call began.
     fn made(&self, began_ms: i64, time_ns: i64) {
-        let (ended_ms, now, time_ms) = (self.look(), trace::now_ns(), time_ns / 1_000_000);
+        let ended_ms = self.look();
+        let now = trace::now_ns();
+        let time_ms = time_ns / 1_000_000;
         let mut seen = self.seen();
         let gap = now.saturating_sub(seen.last_ns);
-        (seen.longest_ns, seen.last_ns) = (seen.longest_ns.max(gap), now);
+        seen.longest_ns = seen.longest_ns.max(gap);
+        seen.last_ns = now;
         let lenient = now < seen.lenient_until_ns;
         let latest_ms = if lenient { seen.latest_ms } else { ended_ms };
         drop(seen);
@@ -219,7 +222,8 @@ async fn settle(day: &Day, wrong: Option<&String>) {
 
 /// Makes and removes one directory after the other.
 async fn makes_directories(machine: Machine, watch: Arc<Watch>) {
-    let (client, context) = (machine.mount().await, &machine.context);
+    let client = machine.mount().await;
+    let context = &machine.context;
     let new = NewNode { kind: FileKind::Directory, mode: 0o755, uid: 1, gid: 1, rdev: 0 };
     for number in 0.. {
         let began_ms = watch.look();

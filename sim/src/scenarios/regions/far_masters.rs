@@ -141,7 +141,8 @@ async fn looks(day: &Day) {
         make(&client, "near").await;
         calm(client.shutdown().await);
     };
-    let (world, cluster) = (&day.world, &day.cluster);
+    let world = &day.world;
+    let cluster = &day.cluster;
     cluster
         .set_policy(world, REGIONS[0], false, &REGIONS[1..])
         .await
@@ -225,7 +226,8 @@ async fn warns(day: &Day, trip: u64) {
 
 /// A follower's region is cut off in each direction and in both, and returns.
 async fn stays(day: &Day) {
-    let (world, mut rng) = (&day.world, day.world.rng("cuts"));
+    let world = &day.world;
+    let mut rng = day.world.rng("cuts");
     let term = || {
         world
             .names(Role::Master)
@@ -233,7 +235,8 @@ async fn stays(day: &Day) {
             .filter_map(|name| Some(day.cluster.get(name)?.term()))
             .max()
     };
-    let (before, (leading, _)) = (term(), world.region(region_of(&day.leader().await)));
+    let before = term();
+    let (leading, _) = world.region(region_of(&day.leader().await));
     for way in 0..3 {
         let (region, others) = world.region(region_of(rng.pick::<String>(&day.followers())));
         match way {
@@ -254,8 +257,10 @@ async fn stays(day: &Day) {
 /// The leader's region loses power under a writer of another region. It writes small files, and in the
 /// last two rounds chunks.
 async fn goes(day: &Day, trip: u64, round: u32) {
-    let (world, made) = (&day.world, Arc::new(Mutex::new(Vec::new())));
-    let (region, times) = (region_of(&day.leader().await), made.clone());
+    let world = &day.world;
+    let made = Arc::new(Mutex::new(Vec::new()));
+    let region = region_of(&day.leader().await);
+    let times = made.clone();
     let writer = 9 * round + region as u32 + 2 + round % 2;
     let is_large = round > 4;
     day.program(writer, move |machine| {

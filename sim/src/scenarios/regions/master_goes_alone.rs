@@ -59,7 +59,9 @@ struct Run {
 }
 
 async fn run(seed: u64) {
-    let (is_identified, burns, observer) = (seed % 2 == 1, seed % 4 < 2, seed % 8 >= 6);
+    let is_identified = seed % 2 == 1;
+    let burns = seed % 4 < 2;
+    let observer = seed % 8 >= 6;
     let plan = CalmDay::new(seed).masters(3 + u32::from(observer)).chunkservers(6).deadline_s(10);
     let distances = Distances { observer, ..Distances::of([30, 80, 30]) };
     let day = plan
@@ -72,7 +74,8 @@ async fn run(seed: u64) {
     }
     day.form().await;
     let region = if observer { 2 } else { day.world.rng("survivor").index(REGIONS.len()) };
-    let (survivor, mut others) = (format!("m{}", region + 1), day.world.names(Role::Master));
+    let survivor = format!("m{}", region + 1);
+    let mut others = day.world.names(Role::Master);
     others.retain(|name| *name != survivor);
     let run = Run { day, region, survivor, others, is_cut: false.into() };
     run.before().await;
@@ -193,7 +196,8 @@ impl Run {
 
     /// The other masters work without the survivor. Returns the ids that they give meanwhile.
     async fn diverge(&self) -> BTreeSet<(&'static str, u64)> {
-        let (world, cluster) = (self.world(), &self.day.cluster);
+        let world = self.world();
+        let cluster = &self.day.cluster;
         world.cut(std::slice::from_ref(&self.survivor), &self.others);
         let shared = ids(&cluster.get(&self.survivor).expect("it runs"));
         self.make(self.client(4), &["forgotten"]).await;
@@ -214,7 +218,8 @@ impl Run {
     }
 
     async fn go_alone(&self, burns: bool) {
-        let (world, survivors) = (self.world(), &self.day.cluster.survivors);
+        let world = self.world();
+        let survivors = &self.day.cluster.survivors;
         if burns {
             world.region(self.region).1.iter().for_each(|name| world.power_loss(name));
         } else {
@@ -245,7 +250,8 @@ impl Run {
         let old = self.world().newcomers.admission(&format!("c{}", self.client(0)));
         let key = key.to_owned();
         let mounts = move |machine: Machine| {
-            let (old, key) = (old.clone(), key.clone());
+            let old = old.clone();
+            let key = key.clone();
             async move {
                 sleep(Duration::from_secs(3)).await;
                 let untold = Client::connect_with(machine.config.clone(), old.clone());
@@ -281,7 +287,8 @@ impl Run {
     /// Each of "deleted" and "cut" is listed or can be read, and the others are as the caller says.
     async fn lists_what_is_lost(&self, nth: u32, whole: &[&str], gone: &[&str]) {
         let lost = self.day.cluster.unreadable(self.world()).await.expect("the survivor leads");
-        let (unsure, mut whole) = (names(&["deleted", "cut"]), names(whole));
+        let unsure = names(&["deleted", "cut"]);
+        let mut whole = names(whole);
         if lost.iter().filter(|name| !unsure.contains(name)).ne(&names(gone)) {
             violation("O3", format!("{lost:?} are listed as unreadable, not {gone:?}"));
         }
@@ -290,7 +297,8 @@ impl Run {
     }
 
     async fn others_return(&self) {
-        let (world, cluster) = (self.world(), &self.day.cluster);
+        let world = self.world();
+        let cluster = &self.day.cluster;
         world.join_all();
         self.is_cut.store(false, Ordering::Relaxed);
         self.day.restart(&[self.others.clone(), world.names(Role::Chunkserver)].concat()).await;
@@ -312,7 +320,8 @@ impl Run {
     }
 
     async fn fail_back(&self) {
-        let (world, cluster) = (self.world(), &self.day.cluster);
+        let world = self.world();
+        let cluster = &self.day.cluster;
         self.lists_what_is_lost(10, &["here", "beside", "new", "there"], &[]).await;
         // O6 knows only the holes of this history, so the chunk of "cut" must go as a whole.
         let removes = async |client: Arc<Client>| {

@@ -114,7 +114,8 @@ async fn run(seed: u64) {
     let day = plan.latency_us(50, 150).frames(|net| net.regions = Some(distances)).begin().await;
     Ages::watch(&day.world, &day.cluster);
     let near_leader = region_of(&day.leader().await) as u32 + 1;
-    let (writer, reader) = (Mount::on(&day, near_leader, 0).await, Mount::on(&day, 3, 0).await);
+    let writer = Mount::on(&day, near_leader, 0).await;
+    let reader = Mount::on(&day, 3, 0).await;
     let holder = Mount::on(&day, near_leader + 3, 1_000).await;
     let file = InodeId(writer.run(async |client| create(&client, "file").await.0.inode).await);
     lag(&day, day.world.rng("lag").range(200, 260));
@@ -215,7 +216,8 @@ async fn misses_removed_file(holder: &Mount<'_>, reader: &Mount<'_>, dir: InodeI
     };
     calm(holder.run(works).await);
     // A removal that is answered early would still be on its way at the open.
-    let (world, leader) = (&holder.day.world, holder.day.leader().await);
+    let world = &holder.day.world;
+    let leader = holder.day.leader().await;
     world.slow_link(&holder.machine, &leader, 100);
     calm(holder.run(async move |client| client.unlink(dir, b"f").await).await);
     let opened = reader
@@ -251,7 +253,8 @@ async fn opens_nearby(reader: &Mount<'_>, file: InodeId) {
 
 /// The leader and the observer are cut off from the other masters, which elect another leader.
 async fn deposed(day: &Day, reader: &Mount<'_>, file: InodeId) {
-    let (minority, mut others) = (vec![day.leader().await, "m3".to_owned()], day.followers());
+    let minority = vec![day.leader().await, "m3".to_owned()];
+    let mut others = day.followers();
     others.retain(|name| name != "m3");
     day.world.cut(&minority, &others);
     for _ in 0..30 {

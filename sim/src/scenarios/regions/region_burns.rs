@@ -45,7 +45,8 @@ async fn run(seed: u64) {
         .clocks_off_ms(50);
     let day = calm.frames(|net| net.regions = Some(Distances::of([30, 80, 30]))).begin().await;
     day.world.frames.watch(FarReads);
-    let (mut rng, synced) = (day.world.rng("regions"), Synced::default());
+    let mut rng = day.world.rng("regions");
+    let synced = Synced::default();
     let mut home = 0;
     for first in [1, 4] {
         home = rng.index(REGIONS.len());
@@ -105,7 +106,8 @@ fn is_placed(day: &Day, home: &str, survives: bool) -> Result<(), String> {
 
 /// A region is cut off for much longer than a single server may be silent: in one run of fifty for ten minutes.
 async fn falls_silent(day: &Day, region: usize) {
-    let (world, before) = (&day.world, stats::get(FAR_READS));
+    let world = &day.world;
+    let before = stats::get(FAR_READS);
     let (there, others) = world.region(region);
     world.cut(&there, &others);
     sleep(if world.options.seed.is_multiple_of(50) {

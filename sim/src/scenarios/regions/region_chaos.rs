@@ -70,7 +70,8 @@ async fn shift(world: Arc<World>, cluster: Cluster) {
     let mut rng = world.rng("shifts");
     loop {
         sleep(Duration::from_millis(rng.range(500, 4_000))).await;
-        let (masters, clients) = (world.names(Role::Master), world.names(Role::Client));
+        let masters = world.names(Role::Master);
+        let clients = world.names(Role::Client);
         let region = rng.index(REGIONS.len());
         match rng.below(3) {
             _ if world.frames.is_quiet() => return,

@@ -55,7 +55,9 @@ async fn run(seed: u64) {
     let (data, survives) = [(1, false), (2, false), (1, false), (1, true)][seed as usize % 4];
     let calm = CalmDay::new(seed).chunkservers(9).layout(data, 1);
     let day = begin(calm, Distances::of([30, 80, 30])).await;
-    let (world, cluster, synced) = (&day.world, &day.cluster, Synced::default());
+    let world = &day.world;
+    let cluster = &day.cluster;
+    let synced = Synced::default();
     let mut rng = world.rng("regions");
     let home = rng.index(REGIONS.len());
     let far = (home + 1) % REGIONS.len();
@@ -65,16 +67,19 @@ async fn run(seed: u64) {
     stays_open(&day, 4, 20_000).await;
     catches_up(&day, far, CONVERGED).await;
     chunks::check(world, cluster).await;
-    let (before, names) = (stats::get(FAR_READS), synced.lock().keys().cloned().collect());
+    let before = stats::get(FAR_READS);
+    let names = synced.lock().keys().cloned().collect();
     read(&day, 10 + far as u32, names, Vec::new()).await;
     if !survives && stats::get(FAR_READS) > before {
         violation("O7", "a mount reads from another region although its own has a copy");
     }
     let rate = *rng.pick(&[0, 0, 30_000]);
     cluster.limit_region(world, REGIONS[far], rate).await.expect("the limit fits");
-    let (load, time) = (write(&day, 7, 12, &synced), rng.range(1_500, 7_000));
+    let load = write(&day, 7, 12, &synced);
+    let time = rng.range(1_500, 7_000);
     let _ = tokio::time::timeout(Duration::from_millis(time), load).await;
-    let (asked, shown) = (trace::now_ns(), behind(&day, far).await);
+    let asked = trace::now_ns();
+    let shown = behind(&day, far).await;
     let vet = async |lost: &[String]| vet_loss(&day, (asked, &shown), &synced, lost);
     burns(&day, home, survives, &synced, vet).await;
 }
@@ -102,7 +107,8 @@ fn vet_loss(day: &Day, (asked, shown): (u64, &pb::RegionStatus), synced: &Synced
 /// A mount syncs so many bytes, which cannot be compressed, and keeps the file open.
 async fn stays_open(day: &Day, number: u32, bytes: u64) {
     let writes = move |machine: Machine| async move {
-        let (client, mut rng) = (machine.mount().await, machine.rng("content"));
+        let client = machine.mount().await;
+        let mut rng = machine.rng("content");
         let (_, handle) = create(&client, &machine.context.name).await;
         let content: Vec<u8> =
             (0..bytes / 4).flat_map(|_| (rng.below(1 << 32) as u32).to_le_bytes()).collect();
@@ -155,7 +161,8 @@ async fn slow(seed: u64) {
     let bytes_per_second = [SLOW_RATE, 125_000_000, 125_000_000];
     let calm = CalmDay::new(seed).chunkservers(6).production_limits();
     let day = begin(calm, Distances { bytes_per_second, ..Distances::of([30; 3]) }).await;
-    let (world, cluster) = (&day.world, &day.cluster);
+    let world = &day.world;
+    let cluster = &day.cluster;
     cluster.set_policy(world, "eu", false, &["us"]).await.expect("the policy fits");
     stays_open(&day, 1, LARGE_BYTES).await;
     let term = || cluster.leader(world).map(|leader| leader.term());
@@ -164,7 +171,8 @@ async fn slow(seed: u64) {
     if term() != before {
         violation("O7", "a link that is full of copies has caused an election");
     }
-    let ((us, others), leader) = (world.region(1), [day.leader().await]);
+    let (us, others) = world.region(1);
+    let leader = [day.leader().await];
     world.cut(&us, &others);
     if seed % 2 == 1 {
         day.kill(&leader);

@@ -33,7 +33,9 @@ async fn run(seed: u64) {
     if distances.observer {
         return observer_comes_first(&day).await;
     }
-    let (world, cluster, mut rng) = (&day.world, &day.cluster, day.world.rng("order"));
+    let world = &day.world;
+    let cluster = &day.cluster;
+    let mut rng = day.world.rng("order");
     let first = rng.index(REGIONS.len());
     let second = (first + 1 + rng.index(2)) % REGIONS.len();
     for bad in [&["eu", "mars"], &["eu", "eu"]] {
@@ -44,7 +46,8 @@ async fn run(seed: u64) {
     leads_soon(&day, first).await;
     // The followers learn their turns with their next survey.
     sleep(Duration::from_secs(3)).await;
-    let ((there, others), quiet) = (world.region(first), world.limits().server_dead);
+    let (there, others) = world.region(first);
+    let quiet = world.limits().server_dead;
     for _ in 0..3 {
         world.cut(&there, &others);
         sleep(Duration::from_secs(4)).await;

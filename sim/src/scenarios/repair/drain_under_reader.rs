@@ -54,7 +54,8 @@ async fn run(seed: u64) {
 
 /// Opens the files and reads the first block of each. After the drain it reads their second halves.
 async fn reads_before_and_after(machine: Machine) -> [Arc<Client>; 2] {
-    let (writer, reader) = (machine.mount().await, machine.mount().await);
+    let writer = machine.mount().await;
+    let reader = machine.mount().await;
     let open = open_all(&writer, &reader).await;
     machine.steps.reach(OPENED);
     machine.steps.wait_for(DRAINED).await;

@@ -71,7 +71,8 @@ const PAIRS: [[Fault; 2]; 6] = [
 ];
 
 async fn run(seed: u64) {
-    let (nth, mut rng) = ((seed % 6) as usize, Rng::new(seed).fork("honest status"));
+    let nth = (seed % 6) as usize;
+    let mut rng = Rng::new(seed).fork("honest status");
     let calm = CalmDay::new(seed).masters(3).chunkservers(SERVERS).clocks_off_ms(1_000);
     let options = calm.latency_us(200, 2_000).spread(nth == 0).options();
     let day =
@@ -111,12 +112,15 @@ async fn number_of(admin: &Administrator<'_>, name: &str) -> u64 {
 }
 
 async fn strike(day: &Day, admin: &Administrator<'_>, fault: Fault, rng: &mut Rng) {
-    let (world, view) = (&day.world, day.cluster.leader_view(&day.world).expect("a leader"));
+    let world = &day.world;
+    let view = day.cluster.leader_view(&day.world).expect("a leader");
     // The servers of the oldest chunk, whose file stays as it is.
     let homes = chunks_with_data(&view).into_values().next().expect("a chunk");
     let homes: Vec<String> = homes.iter().map(|server| machine(world, &view, *server)).collect();
-    let (server, follower) = (&homes[0], rng.pick(&day.followers()).clone());
-    let (s, m) = (number_of(admin, server).await, number_of(admin, &follower).await);
+    let server = &homes[0];
+    let follower = rng.pick(&day.followers()).clone();
+    let s = number_of(admin, server).await;
+    let m = number_of(admin, &follower).await;
     let hears = async |check, subject: String, may_cause| {
         admin.hears_of(&Truth { named: (check, subject), may_cause }).await
     };

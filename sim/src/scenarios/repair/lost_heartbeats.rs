@@ -34,7 +34,8 @@ async fn run(seed: u64) {
     let lost_in_a_row = rng.range(u64::from(LOST_MAX) - 2, u64::from(LOST_MAX) + 1) as u32;
     let only = vec!["Heartbeat".to_owned()];
     let net = NetOptions { lose, lost_in_a_row, only, ..drawn.net.clone() };
-    let (masters, chunkservers) = (drawn.masters.max(3), drawn.chunkservers.max(drawn.parity + 2));
+    let masters = drawn.masters.max(3);
+    let chunkservers = drawn.chunkservers.max(drawn.parity + 2);
     // One and a half to two times as long as a silent server takes to be declared dead.
     let chaos_ms = rng.range(9_000, 13_000);
     let options = Options { masters, chunkservers, net, chaos_ms, tiny: true, ..drawn };

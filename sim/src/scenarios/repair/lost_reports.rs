@@ -40,10 +40,12 @@ async fn run(seed: u64) {
     let mut rng = Rng::new(seed).fork("lost words");
     let only = CALLS.map(str::to_owned).to_vec();
     let cut = Ratio::one_in(rng.range(4, 12) as u32);
-    let (cancel, never) = (Ratio::one_in(1), Ratio::NEVER);
+    let cancel = Ratio::one_in(1);
+    let never = Ratio::NEVER;
     let net = drawn.net.clone();
     let net = NetOptions { lose: never, duplicate: never, delay: never, cut, cancel, only, ..net };
-    let (masters, chunkservers) = (3, drawn.chunkservers.max(drawn.parity + 2));
+    let masters = 3;
+    let chunkservers = drawn.chunkservers.max(drawn.parity + 2);
     let mut options = Options { masters, chunkservers, net, ..drawn };
     options.faults.kinds.clear();
     options.points = false;

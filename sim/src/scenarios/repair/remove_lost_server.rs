@@ -56,7 +56,8 @@ async fn run(seed: u64) {
     let view = cluster.calm_view(world);
     let (_, mut homes) = chunks_with_data(&view).pop_first().expect("files were synced");
     let lost = homes.swap_remove(world.rng("burnt").index(homes.len()));
-    let (lost_machine, other) = (machine(world, &view, lost), machine(world, &view, homes[0]));
+    let lost_machine = machine(world, &view, lost);
+    let other = machine(world, &view, homes[0]);
     if plan::strikes(FaultClass::Kill) {
         is_refused(world, cluster, lost, "is alive").await;
         world.power_loss(&lost_machine);
@@ -87,7 +88,8 @@ async fn uses_files(machine: Machine) -> [Arc<Client>; 2] {
     machine.steps.reach(MADE);
     machine.steps.wait_for(LOST).await;
     let client = machine.mount().await;
-    let (gone, stay) = (names(FILES / 2), names(FILES).split_off(FILES / 2));
+    let gone = names(FILES / 2);
+    let stay = names(FILES).split_off(FILES / 2);
     // In a run without kills no server is lost, and the scenario has gone on to the next step.
     if !machine.steps.is_reached(REPLACED) {
         for name in gone {
@@ -168,7 +170,8 @@ async fn is_forgotten(world: &World, cluster: &Cluster, server: ServerId) {
     })
     .await;
     let view = cluster.calm_view(world);
-    let (left, sound) = (rows_of(&view, server), mooseng_namespace::check(&view));
+    let left = rows_of(&view, server);
+    let sound = mooseng_namespace::check(&view);
     if left > 0 || sound.is_err() {
         violation("O10", format!("{left} rows of {server} are left; {sound:?}"));
     }

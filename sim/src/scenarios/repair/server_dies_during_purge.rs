@@ -50,7 +50,8 @@ async fn run(seed: u64) {
     let disk = world.disks("m1")[0].clone();
     if plan::strikes(FaultClass::SlowDisk) {
         disk.set_faults(|faults| {
-            (faults.slow, faults.slow_ms_max) = (Ratio::one_in(1), SLOW_MS);
+            faults.slow = Ratio::one_in(1);
+            faults.slow_ms_max = SLOW_MS;
         });
     }
     steps.reach(SLOW);

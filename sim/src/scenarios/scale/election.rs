@@ -67,7 +67,8 @@ impl Watcher for Reports {
 async fn run(seed: u64, servers: u32, replicas: u64) {
     let plan = measured(seed, super::USUAL).chunkservers(servers).frames(|net| net.ports = None);
     let day = plan.layout(stock::LAYOUT.data, stock::LAYOUT.parity).prepare();
-    let (Day { world, cluster, steps }, longest_ns) = (&day, Arc::new(AtomicU64::new(0)));
+    let Day { world, cluster, steps } = &day;
+    let longest_ns = Arc::new(AtomicU64::new(0));
     cluster.start_movers();
     day.form().await;
     stock::fill(&day, replicas).await;
@@ -81,7 +82,8 @@ async fn run(seed: u64, servers: u32, replicas: u64) {
     steps.reach(CALLING);
     sleep(Duration::from_secs(3)).await;
     until(|| cluster.leader(world).is_some()).await;
-    let (before, followers) = (term(), day.followers());
+    let before = term();
+    let followers = day.followers();
     followers.iter().for_each(|name| _ = world.take_used(name));
     world.frames.watch(Reports);
     world.power_loss(&day.leader().await);
@@ -96,7 +98,8 @@ async fn run(seed: u64, servers: u32, replicas: u64) {
             / time.as_micros() as u64
     };
     // Mounts keep the leases of their files for a minute, and call twice as often meanwhile.
-    let (holding, idle) = (load(Duration::from_secs(55)).await, load(WATCHED).await);
+    let holding = load(Duration::from_secs(55)).await;
+    let idle = load(WATCHED).await;
     judge([
         ("elections", term().unwrap_or(0) - before.unwrap_or(0), 1..2),
         ("ms of the longest call", longest_ns.load(Ordering::Relaxed) / 1_000_000, 0..2_000),
@@ -111,8 +114,8 @@ async fn run(seed: u64, servers: u32, replicas: u64) {
 
 /// O21: `status` counts all chunks, and exactly those of a silent server as lacking a replica.
 async fn counts_silent_server(day @ Day { world, cluster, .. }: &Day, replicas: u64) {
-    let (view, [from, end]) =
-        (cluster.calm_view(world), [1, 2].map(|id| (ServerId(id), ChunkId(0))));
+    let view = cluster.calm_view(world);
+    let [from, end] = [1, 2].map(|id| (ServerId(id), ChunkId(0)));
     let shards = u64::from(stock::LAYOUT.data + stock::LAYOUT.parity);
     let right = (replicas / shards, view.range::<ServerChunks>(&from, Some(&end)).count() as u64);
     world.kill(&machine(world, &view, from.0));
@@ -138,7 +141,8 @@ async fn until(holds: impl Fn() -> bool) -> u64 {
 async fn mounts(machine: Machine, longest_ns: Arc<AtomicU64>) -> Vec<Arc<Client>> {
     let one = async |nth| {
         let name = format!("{}-{nth}", machine.context.name);
-        let (mut rng, client) = (machine.rng(&name), machine.mount().await);
+        let mut rng = machine.rng(&name);
+        let client = machine.mount().await;
         let (_, handle) = create(&client, &name).await;
         stats::count(MOUNTED);
         while !machine.steps.is_reached(IDLE) {

@@ -71,10 +71,11 @@ async fn streams(
     least: [u64; 2],
 ) {
     let plan = measured(seed, super::USUAL).masters(1).chunkservers(servers as u32);
-    let (day, bytes) =
-        (plan.layout(data as u32, parity as u32).begin().await, SERVER_BYTES * servers);
+    let day = plan.layout(data as u32, parity as u32).begin().await;
+    let bytes = SERVER_BYTES * servers;
     narrow(&day);
-    let (calls, ideal_ns) = (bytes / count / CALL_BYTES, SERVER_BYTES * 8_000 / MBITS);
+    let calls = bytes / count / CALL_BYTES;
+    let ideal_ns = SERVER_BYTES * 8_000 / MBITS;
     let program = day.program(1, move |machine: Machine| async move {
         let all = join_all((0..mounts * 2).map(|_| machine.mount())).await;
         let write = async |stream: u64| {

@@ -81,7 +81,9 @@ async fn digests(seed: u64) {
 
 /// The names of the root with their inodes, listed without attributes.
 async fn list(client: &Client, count: usize) -> Vec<(String, u64)> {
-    let (dir, mut offset, mut all) = (calm(client.open_dir(ROOT).await), 0, Vec::new());
+    let dir = calm(client.open_dir(ROOT).await);
+    let mut offset = 0;
+    let mut all = Vec::new();
     while let entries @ [.., last] = &calm(client.list(&dir, offset, count, false).await)[..] {
         offset = last.offset;
         all.extend(entries.iter().map(|it| (it.name.escape_ascii().to_string(), it.inode.get())));
@@ -95,10 +97,11 @@ async fn listings(seed: u64) {
     let day = CalmDay::new(seed).shares(true).begin().await;
     let program = day.program(1, async |machine: Machine| {
         let mounts = [machine.mount().await, machine.mount().await];
-        let (mut rng, mut model) = (machine.rng("names"), BTreeMap::new());
+        let mut rng = machine.rng("names");
+        let mut model = BTreeMap::new();
         for _ in 0..120 {
-            let ([name, other], client) =
-                ([(); 2].map(|()| rng.below(48).to_string()), rng.pick(&mounts));
+            let [name, other] = [(); 2].map(|()| rng.below(48).to_string());
+            let client = rng.pick(&mounts);
             match model.remove(&name) {
                 Some(_) if rng.chance(1, 2) => calm(client.unlink(ROOT, name.as_bytes()).await),
                 Some(inode) => {

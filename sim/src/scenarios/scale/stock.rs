@@ -39,7 +39,9 @@ impl Stock for Replicas {
         let chunk = u64::from_str_radix(path.get("chunks/00/".len()..)?.get(..16)?, 16).ok()?;
         let here = self.0.get(&(chunk as u8))?;
         let (_, shard) = here[here.binary_search_by_key(&chunk, |(id, _)| *id).ok()?];
-        let (data_shards, synced_len, sealed) = (LAYOUT.data, CELL_BYTES as u64, true);
+        let data_shards = LAYOUT.data;
+        let synced_len = CELL_BYTES as u64;
+        let sealed = true;
         let header =
             pb::ReplicaHeader { chunk, r#gen: chunk, shard, data_shards, synced_len, sealed };
         let mut head = Vec::with_capacity(BLOCK_BYTES * 2);
@@ -97,7 +99,8 @@ impl Tables {
     fn add_chunks(&mut self, day: &Day, count: u64) -> Result<Vec<Vec<(u64, u32)>>, TableError> {
         let mut counters = self.0.db().get::<Counters>(&0)?.unwrap_or_default();
         let mut servers = Vec::from_iter(1..=u64::from(day.world.options.chunkservers));
-        let (mut held, mut rng) = (vec![Vec::new(); servers.len()], day.world.rng("stock"));
+        let mut held = vec![Vec::new(); servers.len()];
+        let mut rng = day.world.rng("stock");
         let mut chunk = pb::Chunk {
             layout: Some(LAYOUT),
             state: pb::ChunkState::Sealed.into(),
@@ -107,7 +110,8 @@ impl Tables {
         for id in counters.next_id + 1..=counters.next_id + count {
             (0..SHARDS).for_each(|at| servers.swap(at, at + rng.index(held.len() - at)));
             let replica = |(shard, &server)| pb::Replica { r#gen: id, shard, server };
-            (chunk.id, chunk.replicas) = (id, (0..).zip(&servers[..SHARDS]).map(replica).collect());
+            chunk.id = id;
+            chunk.replicas = (0..).zip(&servers[..SHARDS]).map(replica).collect();
             chunk.replicas.iter().for_each(|it| held[it.server as usize - 1].push((id, it.shard)));
             self.room()?.insert::<Chunks>(&ChunkId(id), &chunk)?;
         }
@@ -119,7 +123,8 @@ impl Tables {
         counters.next_id = chunk.id + 1;
         self.room()?.put::<Counters>(&0, &counters)?;
         self.room()?.delete::<ChunkTotals>(&0)?;
-        let (range_bits, most) = (day.world.limits().report_page.ilog2(), u32::MAX);
+        let range_bits = day.world.limits().report_page.ilog2();
+        let most = u32::MAX;
         let kind = Some(Kind::CountChunks(pb::CountChunksCmd { range_bits, most }));
         let count = pb::Command { proposals: vec![pb::Proposal { kind }], ..Default::default() };
         self.0.apply(Default::default(), Default::default(), &count)?;

@@ -42,7 +42,8 @@ async fn run(seed: u64, servers: u32) {
     narrow(&day);
     let mounts = servers.div_ceil(STREAMS);
     (1..=mounts).for_each(|number| _ = day.program(number, streams));
-    let (writing, all) = (share(&day, 1, 8).await, u64::from(mounts * STREAMS));
+    let writing = share(&day, 1, 8).await;
+    let all = u64::from(mounts * STREAMS);
     // One connection after another waits as if it had lost packets.
     let names = day.world.names(Role::Chunkserver);
     for name in names.iter().cycle().take_while(|_| stats::get(WRITTEN) < all) {
@@ -67,13 +68,15 @@ fn carried(day: &Day, way: usize) -> u64 {
 /// How full the ports are for so many seconds after the first two, per cent.
 async fn share(day: &Day, way: usize, seconds: u64) -> u64 {
     sleep(Duration::from_secs(2)).await;
-    let (before, servers) = (carried(day, way), u64::from(day.world.options.chunkservers));
+    let before = carried(day, way);
+    let servers = u64::from(day.world.options.chunkservers);
     sleep(Duration::from_secs(seconds)).await;
     (carried(day, way) - before) * 100 / (MBITS * 125_000 * seconds * servers)
 }
 
 async fn streams(machine: Machine) {
-    let (writer, reader) = (machine.mount().await, machine.mount().await);
+    let writer = machine.mount().await;
+    let reader = machine.mount().await;
     let zeros = Bytes::from(vec![0; 1 << 20]);
     let stream = async |nth| {
         let name = format!("{}-{nth}", machine.context.name);

@@ -75,7 +75,8 @@ async fn cold(seed: u64) {
         }
         sleep(Duration::from_secs(1)).await;
         judge([("pages read for three names", stats::get(COLD_READS), 1..20)]);
-        let (dirs, before) = (join_all((0..DIRS).map(&dir)).await, stats::get(COLD_READS_INLINE));
+        let dirs = join_all((0..DIRS).map(&dir)).await;
+        let before = stats::get(COLD_READS_INLINE);
         for dir in dirs {
             calm(client.unlink(dir, &name(30)).await);
             // The rows of one command must fit into the cache.
@@ -107,12 +108,14 @@ async fn interrupted(seed: u64) {
     const BYTES: u64 = 1_000_000;
     let plan = CalmDay::new(seed).masters(3).clocks_off_ms(0);
     let day = plan.frames(|net| net.ports = Some(super::PortOptions::GIGABIT)).begin().await;
-    let (Day { world, cluster, .. }, follower) = (&day, day.followers().split_off(1));
+    let Day { world, cluster, .. } = &day;
+    let follower = day.followers().split_off(1);
     world.kill(&follower[0]);
     let filler = day.program(1, async |machine: Machine| {
         let client = machine.mount().await;
         for number in 0..250 {
-            let (name, value) = (format!("user.{number}"), [1; BYTES as usize / 250]);
+            let name = format!("user.{number}");
+            let value = [1; BYTES as usize / 250];
             calm(client.setxattr(ROOT, name.as_bytes(), &value, 0).await);
         }
     });

@@ -51,7 +51,8 @@ async fn run(seed: u64, servers: u32, mib: u64) {
     set_state(&cluster.leader(world).expect("a leader"), lost, pb::ServerState::Dead).await;
     let repair_ms =
         until(&day, |all| all.iter().flat_map(|it| &it.replicas).all(|it| it.server != lost.0));
-    let (repair_ms, leader) = (repair_ms.await, day.leader().await);
+    let repair_ms = repair_ms.await;
+    let leader = day.leader().await;
     if servers > 20 {
         world.kill("s2");
         tokio::time::sleep(world.limits().server_suspect).await;
@@ -72,7 +73,8 @@ async fn run(seed: u64, servers: u32, mib: u64) {
 
 /// Has a second mount ask for the file as 2+1, in the class 1.
 pub(super) async fn convert(day: &Day) {
-    let (name, layout) = ("coded".to_owned(), Some(pb::Layout { data: 2, parity: 1 }));
+    let name = "coded".to_owned();
+    let layout = Some(pb::Layout { data: 2, parity: 1 });
     let class = Call::CreateClass(pb::CreateClassRequest { name, layout, ..Default::default() });
     day.cluster.administer(&day.world, class).await.expect("a calm day");
     day.program(2, async |machine: Machine| {
@@ -83,7 +85,8 @@ pub(super) async fn convert(day: &Day) {
 }
 
 async fn writes(machine: Machine, mib: u64) {
-    let (client, zeros) = (machine.mount().await, Bytes::from(vec![0; 1 << 20]));
+    let client = machine.mount().await;
+    let zeros = Bytes::from(vec![0; 1 << 20]);
     let (_, handle) = create(&client, "file").await;
     for at in 0..mib {
         calm(client.write(handle, at << 20, zeros.clone()).await);

@@ -85,7 +85,8 @@ async fn rewrites(machine: Machine) -> Arc<Client> {
     let handle = open(&client, NAME, READ_ONLY).await;
     let found = calm(client.read(handle, 0, BYTES).await).concat();
     if found != [LAST; BYTES] {
-        let (len, byte) = (found.len(), found.first());
+        let len = found.len();
+        let byte = found.first();
         let was = format!("the file was rewritten with {BYTES} bytes of {LAST}");
         violation("O3", format!("{was}, and now has {len} bytes, the first one {byte:?}"));
     }

@@ -61,8 +61,8 @@ async fn clones(machine: Machine) {
     without_kernel(&client).await;
     let mut process =
         Kernel::new(client, machine.config.limits.attr_ttl, machine.rng("kernel")).process();
-    let (locked, free) =
-        (calm(process.open("/a", O_RDWR).await), calm(process.open("/b", O_RDWR).await));
+    let locked = calm(process.open("/a", O_RDWR).await);
+    let free = calm(process.open("/b", O_RDWR).await);
     for fd in [locked, free] {
         calm(process.ftruncate(fd, CLONED).await);
         calm(process.fsync(fd).await);
@@ -88,7 +88,8 @@ async fn clones(machine: Machine) {
 async fn without_kernel(client: &Arc<Client>) {
     make(client, "a").await;
     make(client, "b").await;
-    let (reading, writing) = (open(client, "a", O_RDONLY).await, open(client, "a", O_WRONLY).await);
+    let reading = open(client, "a", O_RDONLY).await;
+    let writing = open(client, "a", O_WRONLY).await;
     let (attr, both) = create(client, "b").await;
     let clone = async |from, to| client.clone_range((from, 0), to, 9 * LEN, false).await;
     expect("from a file that is only written", clone(writing, (both, 0)).await, Err(Errno::EBADF));

@@ -37,7 +37,8 @@ async fn run(seed: u64) {
 }
 
 async fn opens_again(machine: Machine) -> [Arc<Client>; 2] {
-    let (client, other) = (machine.mount().await, machine.mount().await);
+    let client = machine.mount().await;
+    let other = machine.mount().await;
     let files = names(FILES);
     for name in &files {
         make(&other, name).await;

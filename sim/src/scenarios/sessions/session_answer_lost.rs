@@ -35,7 +35,8 @@ async fn run(seed: u64) {
     let day = CalmDay::new(seed).masters(masters).prepare();
     let Day { world, cluster, .. } = &day;
     let lost = Arc::new(AtomicBool::new(false));
-    let (weak, is_lost) = (Arc::downgrade(world), lost.clone());
+    let weak = Arc::downgrade(world);
+    let is_lost = lost.clone();
     cluster.appliers.add(Arc::new(LosesTheAnswer { world: weak, lost: is_lost }));
     day.form().await;
     let mounted = Arc::new(AtomicBool::new(false));

@@ -28,8 +28,12 @@ impl CalmDay {
     /// One master, three chunkservers and one client; files have two copies, and limits are small.
     pub fn new(seed: u64) -> CalmDay {
         let calm = Options::draw(seed).calm();
-        let (masters, chunkservers, clients) = (1, 3, 1);
-        let (data, parity, tiny) = (1, 1, true);
+        let masters = 1;
+        let chunkservers = 3;
+        let clients = 1;
+        let data = 1;
+        let parity = 1;
+        let tiny = true;
         let options = Options { masters, chunkservers, clients, data, parity, tiny, ..calm };
         CalmDay { options, patience: CONVERGED }
     }
@@ -79,7 +83,8 @@ impl CalmDay {
 
     /// Sets the number of data and parity shards of each file.
     pub fn layout(mut self, data: u32, parity: u32) -> CalmDay {
-        (self.options.data, self.options.parity) = (data, parity);
+        self.options.data = data;
+        self.options.parity = parity;
         self
     }
 
@@ -117,14 +122,16 @@ impl CalmDay {
     /// Sets how long messages take, microseconds.
     pub fn latency_us(mut self, min: u64, max: u64) -> CalmDay {
         let net = &mut self.options.net;
-        (net.latency_us_min, net.latency_us_max) = (min, max);
+        net.latency_us_min = min;
+        net.latency_us_max = max;
         self
     }
 
     /// Delays half of the frames of this call by up to 400 ms.
     pub fn late_frames(mut self, call: &str) -> CalmDay {
         let net = &mut self.options.net;
-        (net.delay, net.delay_ms_max) = (Ratio::one_in(2), 400);
+        net.delay = Ratio::one_in(2);
+        net.delay_ms_max = 400;
         net.only = vec![call.to_owned()];
         self
     }
@@ -170,7 +177,8 @@ impl CalmDay {
 
     /// A world without machines, for a scenario that has something to do before the first machine starts.
     pub fn prepare(self) -> Day {
-        let (world, cluster) = (World::new(self.options), Cluster::default());
+        let world = World::new(self.options);
+        let cluster = Cluster::default();
         let steps = Steps { reached: Arc::default(), patience: self.patience };
         Day { world, cluster, steps }
     }
@@ -253,8 +261,10 @@ impl Machine {
 
     /// On a day with takeovers: new processes with this configuration take the kernel's mount over, until the world has healed.
     pub fn upgrade_often(&self, kernel: &Arc<Kernel>, config: &ClientConfig, sync_close: bool) {
-        let (context, config, kernel, world) =
-            (self.context.clone(), config.clone(), kernel.clone(), self.world());
+        let context = self.context.clone();
+        let config = config.clone();
+        let kernel = kernel.clone();
+        let world = self.world();
         let upgrades = async move {
             let mut rng = world.rng(&format!("takeovers {}", kernel.client().session_nonce()));
             let most_ms = *rng.pick(&[300, 1_500, 4_000]);
@@ -315,7 +325,8 @@ pub fn silence_client(world: &World) {
 
 /// The same for any machine.
 pub fn silence(world: &World, name: &str) {
-    let (mut others, one) = (world.all_names(), vec![name.to_owned()]);
+    let mut others = world.all_names();
+    let one = vec![name.to_owned()];
     others.retain(|other| other != name);
     world.hole(&others, &one);
     world.hole(&one, &others);

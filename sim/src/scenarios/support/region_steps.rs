@@ -71,9 +71,11 @@ pub async fn write(day: &Day, first: u32, files: u32, synced: &Synced) {
 /// A new mount reads the files `whole`, and gets EIO from those that are `lost`.
 pub async fn read(day: &Day, number: u32, whole: Vec<String>, lost: Vec<String>) {
     let reads = move |machine: Machine| {
-        let (whole, lost) = (whole.clone(), lost.clone());
+        let whole = whole.clone();
+        let lost = lost.clone();
         async move {
-            let (client, bytes) = (&machine.mount().await, file_bytes(&machine.world()));
+            let client = &machine.mount().await;
+            let bytes = file_bytes(&machine.world());
             for name in &whole {
                 read_long(client, name, bytes).await;
             }
@@ -99,7 +101,8 @@ pub async fn burns(
     synced: &Synced,
     vet: impl AsyncFnOnce(&[String]),
 ) {
-    let (world, next) = (&day.world, (region + 1) % REGIONS.len());
+    let world = &day.world;
+    let next = (region + 1) % REGIONS.len();
     let (mut there, _) = world.region(region);
     there.iter().for_each(|name| world.power_loss(name));
     sleep(Duration::from_secs(8)).await;

@@ -25,9 +25,13 @@ pub async fn masters_know_rules(day: &Day) {
 /// Draws how often frames of these calls are lost, doubled and late.
 pub fn disturb(net: &mut NetOptions, calls: &[&str], rng: &mut Rng) {
     let mut one_in = |least: u64| Ratio::one_in(rng.range(least, 4 * least) as u32);
-    (net.lose, net.duplicate, net.delay) = (one_in(5), one_in(10), one_in(5));
-    (net.cut, net.cancel) = (one_in(20), one_in(10));
-    (net.delay_ms_max, net.losses_max) = (500, 4);
+    net.lose = one_in(5);
+    net.duplicate = one_in(10);
+    net.delay = one_in(5);
+    net.cut = one_in(20);
+    net.cancel = one_in(10);
+    net.delay_ms_max = 500;
+    net.losses_max = 4;
     net.only = calls.iter().map(|call| (*call).to_owned()).collect();
 }
 

@@ -76,8 +76,11 @@ async fn extend(client: Arc<Client>, name: &str) {
 async fn promises(mut machine: Machine) -> [Arc<Client>; 2] {
     // The seed may have drawn a mount that holds no leases, and so answers nothing early.
     Arc::make_mut(&mut machine.config.limits).inodes_held_max = 1_000;
-    let (client, other, world) = (machine.mount().await, machine.mount().await, machine.world());
-    let (len, mut waits) = (FILE_BYTES as u64, 0);
+    let client = machine.mount().await;
+    let other = machine.mount().await;
+    let world = machine.world();
+    let len = FILE_BYTES as u64;
+    let mut waits = 0;
     make(&other, "filler").await;
     let (_, filler) = create(&other, "filler").await;
     sleep(Duration::from_secs(5)).await;

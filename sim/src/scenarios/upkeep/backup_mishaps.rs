@@ -191,9 +191,11 @@ async fn damage(disk: &Arc<SimDisk>, pieces: &[BackupPiece], seed: u64) {
     require(matches!(open(&text), Err(BackupError::Foreign)), "another file is no backup");
     require(matches!(write(&text, pieces).await, Err(BackupError::Taken)), "another file stays");
     for rules in [7, u32::MAX] {
-        let (mut foreign, empty) = (pieces.to_vec(), SimDisk::new("empty", DISK_BYTES, seed));
+        let mut foreign = pieces.to_vec();
+        let empty = SimDisk::new("empty", DISK_BYTES, seed);
         let head = foreign[0].head.get_or_insert_default();
-        (head.cluster, head.rules) = (vec![9; 16].into(), rules);
+        head.cluster = vec![9; 16].into();
+        head.rules = rules;
         require(
             matches!(write(disk, &foreign).await, Err(BackupError::Taken)),
             "another cluster's backup stays",
@@ -229,7 +231,8 @@ fn prune(disk: &dyn Disk, head: &pb::BackupHead) {
 }
 
 async fn restore(day: &Day, backup: Arc<Backup>) {
-    let (Day { world, cluster, .. }, usual) = (day, RestorePlan::default);
+    let Day { world, cluster, .. } = day;
+    let usual = RestorePlan::default;
     let parties = || {
         Vec::from_iter(
             cluster.calm_view(world).range::<Parties>(&Vec::new(), None).flatten().map(|it| it.1),

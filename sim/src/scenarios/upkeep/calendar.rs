@@ -64,7 +64,8 @@ fn kept(seen: &[u64], schedule: pb::ScheduleRow) -> BTreeSet<(Period, u64)> {
 async fn run(seed: u64) {
     let day = CalmDay::new(seed).chunkservers(2).clocks_off_ms(50).trash_s(60).begin().await;
     masters_know_rules(&day).await;
-    let (mut rng, mut seen) = (day.world.rng("calendar"), vec![pass(&day, 1).await]);
+    let mut rng = day.world.rng("calendar");
+    let mut seen = vec![pass(&day, 1).await];
     let [hourly, daily, weekly, monthly] = [0, 1, 2, 3].map(|nth| ((seed + nth) % 4) as u32);
     let schedule = pb::ScheduleRow { hourly, daily, weekly, monthly };
     compare(&day, &BTreeSet::new()).await;
@@ -116,7 +117,8 @@ async fn compare(day: &Day, right: &BTreeSet<(Period, u64)>) {
     );
     let shown = status(day).await.history.unwrap_or_default();
     if found != *right || shown.snapshots != right.len() as u64 || shown.gives_way {
-        let (extra, missing) = (&found - right, right - &found);
+        let extra = &found - right;
+        let missing = right - &found;
         violation(
             "O23",
             format!(
@@ -129,8 +131,8 @@ async fn compare(day: &Day, right: &BTreeSet<(Period, u64)>) {
 
 /// Takes a snapshot while so many mounts are silent.
 async fn take(day: &Day, name: &'static str, silent: u64) {
-    let (new, began_ns) =
-        (pb::SnapshotRow { name: name.into(), ..Default::default() }, trace::now_ns());
+    let new = pb::SnapshotRow { name: name.into(), ..Default::default() };
+    let began_ns = trace::now_ns();
     let Answer::Snapshots(reply) = insist(day, about_history("", Kind::Take(new))).await else {
         unreachable!()
     };

@@ -41,7 +41,8 @@ async fn run(seed: u64) {
     let options = plan.clocks_off_ms(50).trash_s(TRASH_S).options();
     let day = CalmDay::of(Options { doubts_clocks: true, ..options }).begin().await;
     masters_know_rules(&day).await;
-    let (world, mut rng) = (&day.world, day.world.rng("jump"));
+    let world = &day.world;
+    let mut rng = day.world.rng("jump");
     set(&day, Kind::KeepMs(3_600_000)).await;
     set_history(&day, pb::History::Off).await;
     changes(&day, 1, "kept").await;
@@ -57,8 +58,8 @@ async fn run(seed: u64) {
     )
     .await;
     sleep(Duration::from_secs(25)).await;
-    let (snapshots, removed_ns) =
-        (snapshots_of(&day.cluster.calm_view(world), 0).expect("tables"), trace::now_ns());
+    let snapshots = snapshots_of(&day.cluster.calm_view(world), 0).expect("tables");
+    let removed_ns = trace::now_ns();
     let deleting = status(&day).await.deleting;
     let by_ms = if seed & 1 > 0 { YEAR_MS } else { -YEAR_MS };
     let step =
@@ -75,7 +76,8 @@ async fn run(seed: u64) {
     back_up(&day).await;
     let changed_ns = trace::now_ns();
     sleep(Duration::from_secs(45)).await;
-    let (found, view) = (status(&day).await, day.cluster.calm_view(world));
+    let found = status(&day).await;
+    let view = day.cluster.calm_view(world);
     let is_kept = |old| snapshots_of(&view, 0).expect("tables").contains(old);
     if deleting == 0
         || found.deleting < deleting

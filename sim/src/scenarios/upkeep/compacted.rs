@@ -35,7 +35,8 @@ const COMPACTED: &str = "ms until chunks were compacted";
 const IMAGE_BLOCKS: usize = 256;
 
 async fn run(seed: u64) {
-    let (has_copy, data) = (seed.is_multiple_of(3), if seed % 3 == 2 { 2 } else { 1 });
+    let has_copy = seed.is_multiple_of(3);
+    let data = if seed % 3 == 2 { 2 } else { 1 };
     let plan = CalmDay::new(seed).chunkservers(if has_copy { 6 } else { 4 }).layout(data, 1);
     let regions = has_copy.then(|| Distances::of([5; 3]));
     let day =
@@ -70,7 +71,9 @@ async fn run(seed: u64) {
 async fn wastes_space(mut machine: Machine) -> impl Sized {
     // The mount would merge the image by itself.
     std::sync::Arc::make_mut(&mut machine.config.limits).compact_after = PATIENCE * 10;
-    let (client, mut rng, mut files) = (machine.mount().await, machine.rng("waste"), Files::new());
+    let client = machine.mount().await;
+    let mut rng = machine.rng("waste");
+    let mut files = Files::new();
     load::write(&client, &mut files, "image", 0, bytes(&mut rng, IMAGE_BLOCKS * BLOCK_BYTES)).await;
     for pair in 0..IMAGE_BLOCKS / 2 {
         let at = 2 * pair * BLOCK_BYTES + 1 + rng.index(BLOCK_BYTES - 1);
@@ -114,7 +117,8 @@ fn all_are_copied(day: &Day) -> Result<(), String> {
 /// Given the data shards of a stripe, each chunk may keep a stripe's padding, or garbage that is not worth a command.
 fn is_compact(day: &Day, data: Option<u64>) -> Result<(), String> {
     let view = day.cluster.leader_view(&day.world)?;
-    let (mut stored, mut slack) = (0, 0);
+    let mut stored = 0;
+    let mut slack = 0;
     for (id, chunk) in view.range::<Chunks>(&ChunkId(0), None).flatten() {
         let holes = view.get::<Holes>(&id).expect("tables").unwrap_or_default().holes;
         stored += chunk.committed_len

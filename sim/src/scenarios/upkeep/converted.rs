@@ -50,7 +50,8 @@ async fn run(seed: u64) {
     super::form_with_movers(&day, seed).await;
     let after = Some(pb::Aging { ms: AGE.as_millis() as u64, layout: Some(CODED) });
     for (name, layout, after) in [("coded", CODED, None), ("aging", COPIES, after)] {
-        let (name, layout) = (name.to_owned(), Some(layout));
+        let name = name.to_owned();
+        let layout = Some(layout);
         insist(
             &day,
             Call::CreateClass(pb::CreateClassRequest {
@@ -94,7 +95,9 @@ async fn run(seed: u64) {
 
 /// Writes files and keeps them open. Asks for each class, and reads them when the scenario has seen them converted.
 async fn holds(machine: Machine) -> Arc<Client> {
-    let (client, mut rng, mut files) = (machine.mount().await, machine.rng("held"), Files::new());
+    let client = machine.mount().await;
+    let mut rng = machine.rng("held");
+    let mut files = Files::new();
     for number in 0..20 {
         // The first file has more chunks than a read has attempts.
         let len = if number == 0 { 5 << 20 } else { 600 + rng.index(40_000) };
@@ -127,8 +130,8 @@ async fn holds(machine: Machine) -> Arc<Client> {
             let restarts = || {
                 mooseng_core::marks::hits().get("extents were out of date").copied().unwrap_or(0)
             };
-            let (before, read) =
-                (restarts(), calm(client.read(*handle, 0, content.len()).await).concat());
+            let before = restarts();
+            let read = calm(client.read(*handle, 0, content.len()).await).concat();
             if restarts() > before + 8 {
                 violation("O7", format!("one read begins {} times anew", restarts() - before));
             }

@@ -35,7 +35,8 @@ async fn run(seed: u64) {
     masters_know_rules(&day).await;
     set(&day, Kind::KeepMs(2_000)).await;
     with_mount(&day, async move |client| {
-        let (mut files, mut rng) = (Files::new(), Rng::new(seed));
+        let mut files = Files::new();
+        let mut rng = Rng::new(seed);
         load::write(&client, &mut files, "f", 0, bytes(&mut rng, 768 << 10)).await;
         for step in 0..4 {
             load::write(&client, &mut files, "f", step * (16 << 10), bytes(&mut rng, 16 << 10))

@@ -89,7 +89,9 @@ async fn run(seed: u64) {
 }
 
 async fn fills_trash(machine: Machine) {
-    let (client, mut rng, mut files) = (machine.mount().await, machine.rng("load"), Files::new());
+    let client = machine.mount().await;
+    let mut rng = machine.rng("load");
+    let mut files = Files::new();
     let names =
         USELESS.map(str::to_owned).into_iter().chain((0..FILES).map(|nth| format!("f{nth}")));
     let names = Vec::from_iter(names);
@@ -97,8 +99,8 @@ async fn fills_trash(machine: Machine) {
         let len = if name == "inline" { 100 } else { FILE_BYTES };
         load::write(&client, &mut files, name, 0, load::bytes(&mut rng, len)).await;
     }
-    let (source, (_, clone)) =
-        (open(&client, "cloned", READ_ONLY).await, create(&client, "clone").await);
+    let source = open(&client, "cloned", READ_ONLY).await;
+    let (_, clone) = create(&client, "clone").await;
     let mut done = 0;
     while done < FILE_BYTES as u64 {
         done += calm(

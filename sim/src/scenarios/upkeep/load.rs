@@ -36,8 +36,8 @@ pub(super) async fn write(
     at: usize,
     data: Vec<u8>,
 ) {
-    let (content, (_, handle)) =
-        (files.entry(name.to_owned()).or_default(), create(client, name).await);
+    let content = files.entry(name.to_owned()).or_default();
+    let (_, handle) = create(client, name).await;
     content.resize(content.len().max(at + data.len()), 0);
     content[at..at + data.len()].copy_from_slice(&data);
     calm(client.write(handle, at as u64, data.into()).await);
@@ -64,7 +64,8 @@ pub(super) async fn change(client: &Arc<Client>, files: &mut Files, rng: &mut Rn
         }
         (length, _) => {
             let most = if length.is_none() { 300_000 } else { *rng.pick(&[300, 9_000, 60_000]) };
-            let (at, len) = (rng.index(length.unwrap_or(0) + 1), 1 + rng.index(most));
+            let at = rng.index(length.unwrap_or(0) + 1);
+            let len = 1 + rng.index(most);
             write(client, files, &name, at, bytes(rng, len)).await;
         }
     }
@@ -78,7 +79,8 @@ pub(super) fn start(day: &Day) -> Model {
     day.program(1, move |machine: Machine| {
         let model = shared.clone();
         async move {
-            let (client, mut rng) = (machine.mount().await, machine.rng("load"));
+            let client = machine.mount().await;
+            let mut rng = machine.rng("load");
             loop {
                 change(&client, &mut *model.lock().await, &mut rng).await;
                 tokio::time::sleep(Duration::from_millis(rng.range(50, 300))).await;
@@ -95,7 +97,8 @@ pub(super) async fn verify(client: &Arc<Client>, files: &Files, lost: &[String])
         let read = client.read(handle, 0, content.len() + 1).await.map(|parts| parts.concat());
         let wanted = if lost.contains(name) { Err(&Errno::EIO) } else { Ok(content) };
         if read.as_ref() != wanted {
-            let (read, wanted) = (read.map(|it| it.len()), wanted.map(Vec::len));
+            let read = read.map(|it| it.len());
+            let wanted = wanted.map(Vec::len);
             violation(
                 "O3",
                 format!("{name} gives {read:?}, and should give other bytes or {wanted:?}"),

@@ -245,9 +245,11 @@ impl Cases {
     async fn convert_late_bytes(&self) {
         let program = |mut machine: Machine| async move {
             Arc::make_mut(&mut machine.config.limits).inodes_held_max = 0;
-            let (client, other, world) =
-                (machine.mount().await, machine.mount().await, machine.world());
-            let (own, servers) = (["c1".to_owned()], world.names(crate::world::Role::Chunkserver));
+            let client = machine.mount().await;
+            let other = machine.mount().await;
+            let world = machine.world();
+            let own = ["c1".to_owned()];
+            let servers = world.names(crate::world::Role::Chunkserver);
             calm(client.convert(ROOT, 0).await);
             world.cut(&own, &servers);
             let converts = async {

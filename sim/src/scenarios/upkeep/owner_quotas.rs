@@ -55,8 +55,9 @@ async fn run(seed: u64) {
         .clocks_off_ms(50)
         .patience(PATIENCE)
         .prepare();
-    let (truth, mut rng, is_late) =
-        (Truth::new(Duration::ZERO), day.world.rng("quotas"), seed.is_multiple_of(2));
+    let truth = Truth::new(Duration::ZERO);
+    let mut rng = day.world.rng("quotas");
+    let is_late = seed.is_multiple_of(2);
     day.world.frames.watch(truth.clone());
     day.cluster.appliers.add(Arc::new(truth.clone()));
     day.form().await;
@@ -96,7 +97,8 @@ async fn lower(seed: u64) {
         insist(&day, Call::Quota(pb::QuotaRequest { owner, bytes, ..Default::default() })).await;
     };
     let program = day.program(1, async |machine: Machine| {
-        let (mut writer, mut rng) = (Writer::new(&machine, 0).await, machine.rng("bytes"));
+        let mut writer = Writer::new(&machine, 0).await;
+        let mut rng = machine.rng("bytes");
         writer.owner.uid = 1;
         machine.steps.reach(BEGUN);
         while writer.store(&rng.below(u64::MAX).to_string(), load::bytes(&mut rng, 5_000)).await {
@@ -118,8 +120,8 @@ async fn lower(seed: u64) {
 
 async fn writers(machine: Machine, gives_away: bool) {
     let work = async |nth| {
-        let (mut writer, mut rng) =
-            (Writer::new(&machine, nth).await, machine.rng(&format!("writer {nth}")));
+        let mut writer = Writer::new(&machine, nth).await;
+        let mut rng = machine.rng(&format!("writer {nth}"));
         machine.steps.reach(BEGUN);
         for number in (0..).take_while(|_| !machine.steps.is_reached(STOP)) {
             step(&mut writer, &number.to_string(), gives_away, &mut rng).await;
@@ -129,8 +131,8 @@ async fn writers(machine: Machine, gives_away: bool) {
         calm(writer.client.sync_all().await.map_err(|lost| lost.errno));
         writer
     };
-    let (all, last) =
-        (join_all((0..machine.rng("mounts").range(2, 4)).map(work)).await, machine.mount().await);
+    let all = join_all((0..machine.rng("mounts").range(2, 4)).map(work)).await;
+    let last = machine.mount().await;
     for mut writer in all {
         writer.verify(&last).await;
         while writer.remove(0).await {}
@@ -152,7 +154,8 @@ async fn writers(machine: Machine, gives_away: bool) {
 async fn step(writer: &mut Writer, name: &str, gives_away: bool, rng: &mut Rng) {
     let draw =
         |rng: &mut Rng| pb::Owner { uid: rng.range(1, 4) as u32, gid: rng.range(1, 3) as u32 };
-    let (new, len) = (draw(rng), *rng.pick(&[0, 100, 3_000, 5_000, 5_000, 9_000, 40_000]));
+    let new = draw(rng);
+    let len = *rng.pick(&[0, 100, 3_000, 5_000, 5_000, 9_000, 40_000]);
     writer.owner = draw(rng);
     if !writer.store(name, load::bytes(rng, len)).await {
         writer.remove(0).await;

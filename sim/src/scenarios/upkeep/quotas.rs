@@ -53,10 +53,12 @@ async fn run(seed: u64) {
         .await;
     let Day { world, cluster, steps } = &day;
     masters_know_rules(&day).await;
-    let (mut rng, is_late) = (world.rng("quota"), seed.is_multiple_of(2));
+    let mut rng = world.rng("quota");
+    let is_late = seed.is_multiple_of(2);
     let limit = *rng.pick(&[[1_500_000, 10_000], [50_000_000, 70], [600_000, 40]]);
     let set = async |[bytes, inodes]: [u64; 2]| {
-        let (bytes, inodes) = (Some(bytes), Some(inodes));
+        let bytes = Some(bytes);
+        let inodes = Some(inodes);
         insist(&day, Call::Quota(pb::QuotaRequest { bytes, inodes, ..Default::default() })).await;
     };
     let row = || cluster.leader_view(world).map(|view| account(&view, 0).expect("tables"));
@@ -176,8 +178,8 @@ async fn full_volume_refuses(writer: &Writer, other: &Arc<Client>) {
         "other mount lacks a new name"
     );
     let file = InodeId(calm(other.lookup_now(writer.dir, b"whole").await).inode);
-    let (size, handle) =
-        (calm(other.getattr(file).await).size, calm(other.open(file, READ_WRITE).await));
+    let size = calm(other.getattr(file).await).size;
+    let handle = calm(other.open(file, READ_WRITE).await);
     let write = async |off| allowed(other.write(handle, off, vec![1; 50].into()).await).is_some();
     let set =
         async |len| allowed(other.setxattr(file, b"user.a", &vec![1; len], 0).await).is_some();
@@ -196,18 +198,16 @@ async fn full_volume_refuses(writer: &Writer, other: &Arc<Client>) {
 
 impl Writer {
     pub async fn new(machine: &Machine, nth: u64) -> Writer {
-        let (client, new) = (
-            machine.mount().await,
-            NewNode { kind: pb::FileKind::Directory, mode: 0o755, uid: 0, gid: 0, rdev: 0 },
-        );
+        let client = machine.mount().await;
+        let new = NewNode { kind: pb::FileKind::Directory, mode: 0o755, uid: 0, gid: 0, rdev: 0 };
         let dir = InodeId(calm(client.mkdir(ROOT, nth.to_string().as_bytes(), new).await).inode);
         Writer { client, dir, owner: Default::default(), files: Vec::new() }
     }
 
     async fn work(&mut self, machine: &Machine, mut rng: Rng) {
         for nth in (0..).take_while(|_| !machine.steps.is_reached(STOP)) {
-            let (name, len) =
-                (format!("f{nth}"), *rng.pick(&[0, 100, 100, 3_000, 3_000, 20_000, 120_000]));
+            let name = format!("f{nth}");
+            let len = *rng.pick(&[0, 100, 100, 3_000, 3_000, 20_000, 120_000]);
             let is_stored = self.store(&name, load::bytes(&mut rng, len)).await;
             if is_stored && rng.chance(1, 4) {
                 let new = format!("renamed{nth}");
@@ -232,10 +232,9 @@ impl Writer {
 
     /// Writes and closes a new file. Removes it if it does not fit.
     pub async fn store(&mut self, name: &str, content: Vec<u8>) -> bool {
-        let (client, new) = (
-            &self.client,
-            NewFile { mode: 0o644, flags: READ_WRITE, uid: self.owner.uid, gid: self.owner.gid },
-        );
+        let client = &self.client;
+        let new =
+            NewFile { mode: 0o644, flags: READ_WRITE, uid: self.owner.uid, gid: self.owner.gid };
         let Some((_, handle)) = allowed(client.create(self.dir, name.as_bytes(), new).await) else {
             return false;
         };
@@ -274,10 +273,8 @@ async fn sums_follow(client: &Arc<Client>, all: &[Writer]) {
     sleep(Duration::from_secs(5)).await;
     for (dir, below, own) in [(all[0].dir, &all[..2], 0), (ROOT, all, 1)] {
         let files = || below.iter().flat_map(|writer| &writer.files);
-        let (bytes, inodes) = (
-            files().map(|(_, content)| content.len()).sum::<usize>(),
-            files().count() + below.len() + own,
-        );
+        let bytes = files().map(|(_, content)| content.len()).sum::<usize>();
+        let inodes = files().count() + below.len() + own;
         let found = calm(client.computed_xattr(dir, mooseng_core::posix::SUMS.as_bytes()).await);
         if !found.ends_with(format!(" {bytes} {inodes}").as_bytes()) {
             violation(

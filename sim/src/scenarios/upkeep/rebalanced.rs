@@ -38,7 +38,9 @@ const FILE_BYTES: usize = 1 << 20;
 const FILES: usize = 8;
 
 async fn run(seed: u64) {
-    let (is_slow, has_racks, is_struck) = (seed.is_multiple_of(4), seed % 4 == 2, seed % 4 == 3);
+    let is_slow = seed.is_multiple_of(4);
+    let has_racks = seed % 4 == 2;
+    let is_struck = seed % 4 == 3;
     let (data, parity) = if is_struck && seed % 8 > 3 { (2, 1) } else { (1, 1) };
     let servers = if has_racks { 4 } else { 3 };
     let options =
@@ -63,7 +65,8 @@ async fn run(seed: u64) {
     let before = all_chunks(&day);
     cluster.add_server(world, servers + 1);
     sleep(Duration::from_secs(5)).await;
-    let (limit, began) = (if is_slow { 512 << 10 } else { 1 << 30 }, trace::now_ns());
+    let limit = if is_slow { 512 << 10 } else { 1 << 30 };
+    let began = trace::now_ns();
     set(&day, Kind::MoveBytesPerSecond(limit)).await;
     strike_leaders(&day, if is_struck { 2 } else { 0 }, &mut rng, |_| {}).await;
     if !has_racks && data == 1 {

@@ -49,9 +49,10 @@ struct Saved {
 
 async fn run(seed: u64) {
     // Each kind of run comes with and without an identity among eight seeds in a row.
-    let (is_old, errs) = (seed % 4 == 3, seed % 4 < 2);
-    let (is_identified, (data, parity)) =
-        ((seed + seed / 4) % 2 == 1, [(1, 1), (2, 1), (1, 2)][(seed % 3) as usize]);
+    let is_old = seed % 4 == 3;
+    let errs = seed % 4 < 2;
+    let is_identified = (seed + seed / 4) % 2 == 1;
+    let (data, parity) = [(1, 1), (2, 1), (1, 2)][(seed % 3) as usize];
     let plan = CalmDay::new(seed).masters(3).chunkservers(5).layout(data, parity);
     let has_trash = seed % 5 == 2;
     let day =
@@ -113,7 +114,8 @@ async fn run(seed: u64) {
 /// Makes two backups under load, and switches all masters off.
 async fn work_and_burn(day: &Day) -> (Saved, Saved) {
     let Day { world, cluster, .. } = day;
-    let (model, mut rng) = (load::start(day), world.rng("burn"));
+    let model = load::start(day);
+    let mut rng = world.rng("burn");
     let shared = model.clone();
     day.program(2, move |machine| appends_twice(machine, shared.clone()));
     sleep(Duration::from_secs(4)).await;
@@ -144,10 +146,12 @@ async fn work_and_burn(day: &Day) -> (Saved, Saved) {
 
 /// Keeps a chunk open, of which the newer backup has more than the older one.
 async fn appends_twice(machine: Machine, model: Model) -> impl Sized {
-    let (client, mut rng) = (machine.mount().await, machine.rng("log"));
+    let client = machine.mount().await;
+    let mut rng = machine.rng("log");
     for step in 0..2 {
         machine.steps.wait_for(step).await;
-        let (at, data) = (usize::from(step) * 8192, load::bytes(&mut rng, 8192));
+        let at = usize::from(step) * 8192;
+        let data = load::bytes(&mut rng, 8192);
         load::write(&client, &mut *model.lock().await, "log", at, data).await;
     }
     client
@@ -163,7 +167,8 @@ async fn back_up(day: &Day, model: &Model) -> Saved {
     loop {
         let paused = model.lock().await;
         // The first piece fixes the moment, and the load goes on beside the others.
-        let (files, first) = (paused.clone(), ask(Default::default()).await);
+        let files = paused.clone();
+        let first = ask(Default::default()).await;
         drop(paused);
         let Ok(written) = async { backup::write((disk.clone(), "b"), first?, ask).await }.await
         else {

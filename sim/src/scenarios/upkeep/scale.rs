@@ -58,7 +58,8 @@ const CAUGHT_UP: &str = "ms until a master caught up under load";
 /// Makes a file whose blocks lie in a chunk each.
 async fn make_chunks(day: &Day, count: usize) {
     let program = move |machine: Machine| async move {
-        let (chunk_bytes, append_bytes_max) = (BLOCK_BYTES, BLOCK_BYTES);
+        let chunk_bytes = BLOCK_BYTES;
+        let append_bytes_max = BLOCK_BYTES;
         let limits = Limits { chunk_bytes, append_bytes_max, ..(*machine.config.limits).clone() };
         let config = ClientConfig { limits: Arc::new(limits), ..machine.config };
         let client = connect(&machine.context, &config).await;
@@ -105,7 +106,8 @@ async fn hundred_servers(seed: u64) {
     day.form().await;
     make_chunks(&day, CHUNKS).await;
     let held = |server: ServerId| {
-        let (from, to) = ((server, ChunkId(0)), (ServerId(server.0 + 1), ChunkId(0)));
+        let from = (server, ChunkId(0));
+        let to = (ServerId(server.0 + 1), ChunkId(0));
         cluster.calm_view(world).range::<ServerChunks>(&from, Some(&to)).count() as u64
     };
     let lost = (0..=100).map(ServerId).max_by_key(|server| held(*server)).expect("servers");

@@ -62,7 +62,8 @@ async fn marks_fleeting(client: &Arc<Client>) {
 
 /// O3: a name that was removed below a closed directory shows only to its owner, who alone can purge it.
 async fn keeps_secret(client: &Arc<Client>) {
-    let (owner, other) = (1001, 1002);
+    let owner = 1001;
+    let other = 1002;
     let new = |mode| NewNode { kind: pb::FileKind::Regular, mode, uid: owner, gid: owner, rdev: 0 };
     let home = InodeId(calm(client.mkdir(ROOT, b"home", new(0o700)).await).inode);
     let dir = InodeId(calm(client.mkdir(home, b"dir", new(0o777)).await).inode);

@@ -124,7 +124,8 @@ async fn run(seed: u64, loss: Loss) {
 async fn writes_files(mut machine: Machine, loss: Loss, request: Arc<AtomicU8>) -> Writer {
     machine.config.limits = Arc::new(loss.limits(&machine.config.limits));
     let client = machine.mount().await;
-    let (rng, disks) = (machine.rng("files"), machine.rng("disks that fail"));
+    let rng = machine.rng("files");
+    let disks = machine.rng("disks that fail");
     let mut writer = Writer { machine, client, rng, disks, request, loss, synced: Vec::new() };
     for number in 0..loss.files() {
         writer.file(number).await;
@@ -262,8 +263,10 @@ impl Writer {
     /// Writes until the mount has no room for more, while it reaches no chunkserver. The write-back fails, and the
     /// servers are back in time for the write that waits. That write or the next fsync must report the failure.
     async fn write_on_while_cut_off(&mut self, open: &mut Open, bytes: &[u8]) {
-        let (world, limits) = (self.machine.world(), &self.machine.config.limits);
-        let (mount, servers) = (["c1".to_owned()], world.names(Role::Chunkserver));
+        let world = self.machine.world();
+        let limits = &self.machine.config.limits;
+        let mount = ["c1".to_owned()];
+        let servers = world.names(Role::Chunkserver);
         let before = self.failed();
         world.cut(&mount, &servers);
         calm(self.client.write(open.handle, 0, bytes.to_vec().into()).await);

@@ -85,7 +85,8 @@ async fn cut_in_vain(client: &Arc<Client>, machine: &Machine) -> Cut {
     machine.steps.wait_for(AWAY).await;
     // The uncommitted bytes lie on both sides of the new end, or behind it.
     let size = rng.range(10_000, 30_000) as usize;
-    let (from, to) = (rng.range(20_000, 40_000) as usize, 50_000);
+    let from = rng.range(20_000, 40_000) as usize;
+    let to = 50_000;
     calm(client.write(handle, from as u64, vec![2; to - from].into()).await);
     whole[from..to].fill(2);
     let mut cut = whole[..size].to_vec();
@@ -96,7 +97,8 @@ async fn cut_in_vain(client: &Arc<Client>, machine: &Machine) -> Cut {
         stats::count("cuts given up");
     }
     // These bytes are written after the truncation, and must be there whether it is carried out or not.
-    let (from, to) = (size + 1_000, size + 2_000);
+    let from = size + 1_000;
+    let to = size + 2_000;
     calm(client.write(handle, from as u64, vec![3; to - from].into()).await);
     for content in [&mut whole, &mut cut] {
         content.resize(content.len().max(to), 0);

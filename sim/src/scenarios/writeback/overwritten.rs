@@ -89,7 +89,8 @@ fn image(day: &Day) -> Result<InodeRow, String> {
 
 /// Overwrites every `writers`th page from `nth` on.
 async fn writes(machine: Machine, model: Model, nth: usize, writers: usize) -> Arc<Client> {
-    let (client, mut rng) = (machine.mount().await, machine.rng(&format!("pages {nth}")));
+    let client = machine.mount().await;
+    let mut rng = machine.rng(&format!("pages {nth}"));
     if nth == 0 {
         let (_, handle) = create(&client, NAME).await;
         calm(client.write(handle, 0, vec![0; PAGES * PAGE].into()).await);
@@ -98,11 +99,13 @@ async fn writes(machine: Machine, model: Model, nth: usize, writers: usize) -> A
         machine.steps.reach(MADE);
     }
     machine.steps.wait_for(MADE).await;
-    let (handle, syncs) = (open(&client, NAME, READ_WRITE).await, client.stats().syncs);
+    let handle = open(&client, NAME, READ_WRITE).await;
+    let syncs = client.stats().syncs;
     for number in 0..WRITES {
         // A few pages are hot, so that they change while they are rewritten.
         let among = if rng.below(3) == 0 { 4 } else { PAGES / writers };
-        let (start, skip) = ((rng.index(among) * writers + nth) * PAGE, *rng.pick(&[0, 0, 100]));
+        let start = (rng.index(among) * writers + nth) * PAGE;
+        let skip = *rng.pick(&[0, 0, 100]);
         let data = vec![1 + (number % 250) as u8; PAGE - skip];
         model.lock()[start + skip..start + PAGE].copy_from_slice(&data);
         calm(client.write(handle, (start + skip) as u64, data.into()).await);

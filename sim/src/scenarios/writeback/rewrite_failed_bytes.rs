@@ -181,7 +181,8 @@ impl Writer {
 
     /// Two tasks write parts of the file at the same time, until another write-back has failed and a little longer.
     async fn both_write(&self, [one, other]: [Rng; 2]) {
-        let (failed, [first, second]) = (self.failed(), &self.open);
+        let failed = self.failed();
+        let [first, second] = &self.open;
         tokio::join!(
             self.write_parts(first.handle, one, failed),
             self.write_parts(second.handle, other, failed),
@@ -274,7 +275,8 @@ impl Writer {
         if found == newest.bytes.as_slice() {
             return;
         }
-        let (len, wanted) = (found.len(), newest.bytes.len());
+        let len = found.len();
+        let wanted = newest.bytes.len();
         let differs = found.iter().zip(&newest.bytes).position(|(found, newest)| found != newest);
         violation(
             "O3",

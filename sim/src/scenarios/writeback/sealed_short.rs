@@ -56,7 +56,8 @@ async fn run(seed: u64) {
     let program = day.program(1, writes_and_reads);
     steps.wait_for(WRITTEN).await;
     let (chunk, [short, other]) = open_chunk(world, cluster);
-    let (masters, client) = (world.names(Role::Master), ["c1".to_owned()]);
+    let masters = world.names(Role::Master);
+    let client = ["c1".to_owned()];
     if plan::strikes(FaultClass::BlackHole) {
         world.hole(&masters, &client);
         world.hole(&client, &masters);

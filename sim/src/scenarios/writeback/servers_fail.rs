@@ -102,7 +102,8 @@ impl Writer {
 
     /// O6: restarts a server between write and fsync, again and again. Afterwards few chunks are open.
     async fn writes_while_servers_restart(&mut self) {
-        let (world, (_, handle)) = (self.machine.world(), create(&self.client, "restarts").await);
+        let world = self.machine.world();
+        let (_, handle) = create(&self.client, "restarts").await;
         let servers = world.names(Role::Chunkserver);
         for round in 0..RESTARTS {
             let off = round * BYTES as u64;
@@ -141,7 +142,8 @@ impl Writer {
     /// O7: writes bytes while no server answers, and overwrites them. The write-back fails. When the servers are back,
     /// an fsync reports the failure, and the next one succeeds.
     async fn overwrites_failed_bytes(&mut self) {
-        let (world, (_, handle)) = (self.machine.world(), create(&self.client, "overtaken").await);
+        let world = self.machine.world();
+        let (_, handle) = create(&self.client, "overtaken").await;
         let servers = world.names(Role::Chunkserver);
         for _ in 0..OVERWRITES {
             if plan::strikes(FaultClass::Kill) {
@@ -184,12 +186,14 @@ impl Writer {
     /// O7, O11: writes while no server answers. The masters notice this only after a while, and offer new chunks until
     /// then.
     async fn writes_without_servers(&mut self) {
-        let (world, (attr, first)) = (self.machine.world(), create(&self.client, "away").await);
+        let world = self.machine.world();
+        let (attr, first) = create(&self.client, "away").await;
         let inode = InodeId(attr.inode);
         let synchronous = calm(self.client.open(inode, SYNCHRONOUS).await);
         let reader = calm(self.client.open(inode, READ_ONLY).await);
         let oracle = |name: &str| Description::new(name, self.failed());
-        let (mut first_oracle, mut synchronous_oracle) = (oracle("first"), oracle("O_SYNC"));
+        let mut first_oracle = oracle("first");
+        let mut synchronous_oracle = oracle("O_SYNC");
         let before = self.client.stats().chunks_lost;
         let away = plan::strikes(FaultClass::Kill);
         let servers = world.names(Role::Chunkserver);

@@ -67,12 +67,14 @@ struct File {
 
 impl File {
     fn near_an_edge(&mut self) -> usize {
-        let (edge, span) = (*self.rng.pick(&self.edges), *self.rng.pick(&SPANS));
+        let edge = *self.rng.pick(&self.edges);
+        let span = *self.rng.pick(&SPANS);
         if self.rng.chance(2, 3) { edge + span } else { edge.saturating_sub(span) }
     }
 
     async fn write(&mut self, client: &Client, handle: Handle) {
-        let (off, len) = (self.near_an_edge(), *self.rng.pick(&SPANS[1..]));
+        let off = self.near_an_edge();
+        let len = *self.rng.pick(&SPANS[1..]);
         let data: Vec<u8> = (0..len).map(|_| self.rng.u64() as u8 | 1).collect();
         self.bytes.resize(self.bytes.len().max(off + len), 0);
         self.bytes[off..off + len].copy_from_slice(&data);
@@ -88,8 +90,10 @@ impl File {
     }
 
     async fn read(&mut self, client: &Client, handle: Handle) {
-        let (a, b) = (self.near_an_edge(), self.near_an_edge());
-        let (off, len) = (a.min(b), a.abs_diff(b));
+        let a = self.near_an_edge();
+        let b = self.near_an_edge();
+        let off = a.min(b);
+        let len = a.abs_diff(b);
         let cached = client.read_cached(handle, off as u64, len);
         stats::add("reads from the caches alone", u64::from(cached.is_some()));
         stats::add("reads that the caches could not answer", u64::from(cached.is_none()));

@@ -111,7 +111,8 @@ async fn appends(machine: Machine, synced: Arc<AtomicU64>, at_end: bool) -> Arc<
 /// Marks the first byte of some lines soon after they are synced, and checks the file.
 async fn marks(machine: Machine, synced: Arc<AtomicU64>) -> Arc<Client> {
     let client = machine.mount().await;
-    let (mut rng, crosses) = (machine.rng("marks"), crosses(machine.world().options.seed));
+    let mut rng = machine.rng("marks");
+    let crosses = crosses(machine.world().options.seed);
     let mut expected: Vec<u8> = (0..LINES).flat_map(line).collect();
     for number in (0..LINES).step_by(MARKED_EVERY as usize) {
         let after = number + if crosses { rng.below(MARKED_EVERY) } else { 0 };

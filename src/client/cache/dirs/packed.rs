@@ -41,8 +41,8 @@ impl Packed {
         }
         let mut names = Vec::with_capacity(entries.iter().map(|entry| entry.name.len()).sum());
         self.entries.extend(entries.iter().map(|entry| {
-            let (from, target) =
-                (names.len() as u32, Target { inode: InodeId(entry.inode), kind: entry.kind() });
+            let from = names.len() as u32;
+            let target = Target { inode: InodeId(entry.inode), kind: entry.kind() };
             names.extend_from_slice(&entry.name);
             Entry {
                 cookie: entry.cookie,

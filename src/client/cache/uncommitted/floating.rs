@@ -127,11 +127,13 @@ impl Uncommitted {
     /// How many bytes a flight takes at a time that should consist of whole stripes of this length. Floating bytes
     /// leave the dirty map only with their whole writes, so the flight reaches to the end of a write behind its stripes.
     pub(super) fn unit_of_flight(&mut self, stripe: u64) -> u64 {
-        let (bytes, end) = (self.dirty.bytes() as u64, self.dirty.end());
+        let bytes = self.dirty.bytes() as u64;
+        let end = self.dirty.end();
         if !guard!(APPEND_CUT_AT_STRIPE, self.floats()) || bytes < stripe {
             return stripe;
         }
-        let (start, stripes_end) = (end - bytes, end - bytes % stripe);
+        let start = end - bytes;
+        let stripes_end = end - bytes % stripe;
         let cut = self.appends().ends.iter().copied().find(|cut| *cut >= stripes_end);
         cut.unwrap_or(end) - start
     }
@@ -172,7 +174,8 @@ mod tests {
     #[test]
     fn a_flight_of_stripes_ends_with_a_write() {
         let layout = Layout::new(2, 1).unwrap();
-        let (stripe, mut file) = (layout.stripe_bytes() as usize, Uncommitted::default());
+        let stripe = layout.stripe_bytes() as usize;
+        let mut file = Uncommitted::default();
         (0..stripe / 5_000 + 3).for_each(|_| append(&mut file, &[1; 5_000], None));
         let flight = file.begin_flight(Some(layout)).unwrap();
         assert_eq!((flight.bytes, file.dirty.bytes()), (stripe.next_multiple_of(5_000), 10_000));

@@ -209,7 +209,8 @@ impl InodeState {
     /// Makes close(2) wait for the commit from now on, and appends float.
     pub fn end_early_closes(&mut self) {
         if let Some(hold) = &mut self.validity.hold {
-            (hold.born, hold.closes_early) = (false, false);
+            hold.born = false;
+            hold.closes_early = false;
         }
     }
 }
@@ -219,7 +220,9 @@ impl Cache {
     /// true for a directory whose names other mounts may have cached for a time to live. `batch` is the number of the
     /// answer if it has left notices open, and otherwise 0.
     pub fn held(&self, op: &op::Op, attr: &Attr, (seen, batch): (bool, u64), leases: &Leases) {
-        let (id, lease, now) = (InodeId(attr.inode), leases.current(), seam::now());
+        let id = InodeId(attr.inode);
+        let lease = leases.current();
+        let now = seam::now();
         let parent = match op {
             op::Op::Create(op) if attr.kind() != FileKind::Directory => {
                 self.table.get(InodeId(op.parent))

@@ -108,7 +108,8 @@ impl Valid {
 
     /// Adds what makes the same fact valid by another answer.
     pub(super) fn extend(&mut self, other: Valid) {
-        (self.horizon, self.ttl) = (self.horizon.max(other.horizon), self.ttl.max(other.ttl));
+        self.horizon = self.horizon.max(other.horizon);
+        self.ttl = self.ttl.max(other.ttl);
         self.share = other.share.or(self.share.take());
     }
 }
@@ -217,7 +218,8 @@ impl InodeState {
     /// Another mount has changed the inode, or holds it. The next answer shows by its change counter whether the cached
     /// names and extents are still right.
     pub(super) fn noticed(&mut self, now: Mono) {
-        (self.validity.attr, self.validity.noticed) = (Valid::default(), Some(now));
+        self.validity.attr = Valid::default();
+        self.validity.noticed = Some(now);
         self.dir.iter_mut().for_each(|dir| dir.outdate());
         maybe!(self.file.iter().any(|file| file.cut.is_some()), "notice ends an own cut");
         self.file.iter_mut().for_each(|file| file.cut = None);

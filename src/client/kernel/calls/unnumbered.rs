@@ -70,9 +70,11 @@ impl Unnumbered {
     fn prolong(&self, since: Mono, then: impl FnOnce(&mut Period)) {
         let until = now() + REPEATED_WITHIN;
         let mut period = self.period.lock();
-        let (found, stale) = (BTreeSet::new(), BTreeMap::new());
+        let found = BTreeSet::new();
+        let stale = BTreeMap::new();
         let period = period.get_or_insert(Period { since, until, lookups: 0, found, stale });
-        (period.since, period.until) = (period.since.max(since), until);
+        period.since = period.since.max(since);
+        period.until = until;
         if period.found.len() + period.stale.len() > INODES_MAX {
             period.found.clear();
             period.stale.clear();
@@ -107,7 +109,8 @@ impl Unnumbered {
     pub async fn reopens(&self, ino: InodeId) -> bool {
         let lookups = || self.during(|period| period.unchanged_since(ino)).flatten();
         let Some(before) = lookups() else { return false };
-        let (since, until) = (self.during(|period| period.since), now() + REPEATED_WITHIN);
+        let since = self.during(|period| period.since);
+        let until = now() + REPEATED_WITHIN;
         while now() < until {
             self.prolong(since.unwrap_or_default(), |_| {});
             tokio::time::sleep(LOOKUP_CHECKED).await;
@@ -123,7 +126,8 @@ impl Unnumbered {
         &self,
         lookup: impl Future<Output = Result<Attr, Errno>>,
     ) -> Result<Attr, Errno> {
-        let (asked, since) = (now(), self.during(|period| period.since));
+        let asked = now();
+        let since = self.during(|period| period.since);
         let outcome = lookup.await;
         if let Some(since) = since
             && now().since(asked) > LOOKED_UP_WITHIN
@@ -150,7 +154,9 @@ mod tests {
 
     #[test]
     fn other_threads_do_not_disturb_a_repeated_open() {
-        let (dir, old, new) = (InodeId(1), InodeId(7), InodeId(8));
+        let dir = InodeId(1);
+        let old = InodeId(7);
+        let new = InodeId(8);
         let calls = Unnumbered::default();
         calls.expect_repeat(old);
         calls.period.lock().as_mut().unwrap().until = Mono(u64::MAX);
@@ -169,7 +175,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_open_by_an_outdated_name_waits_for_a_stalled_thread() {
-        let (calls, old) = (Unnumbered::default(), InodeId(7));
+        let calls = Unnumbered::default();
+        let old = InodeId(7);
         calls.expect_repeat(old);
         let stalled = async {
             tokio::time::sleep(LOOKED_UP_WITHIN * 2).await;

@@ -18,7 +18,9 @@ pub struct Unlinking(Arc<Files>, InodeId, watch::Receiver<()>);
 
 impl Drop for Unlinking {
     fn drop(&mut self) {
-        let (files, ino, own) = (self.0.clone(), self.1, self.2.clone());
+        let files = self.0.clone();
+        let ino = self.1;
+        let own = self.2.clone();
         self.0.client.runtime.spawn(async move {
             // The kernel keeps the file locked until it has counted.
             files.cache.drop_names(ino, Vec::new()).await;

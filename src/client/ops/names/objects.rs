@@ -92,7 +92,8 @@ impl Client {
         mode: u32,
         bytes: Bytes,
     ) -> Result<pb::OpResult, Errno> {
-        let (session, size) = (self.session.writing(), Some(bytes.len() as u64));
+        let session = self.session.writing();
+        let size = Some(bytes.len() as u64);
         let knows_class =
             |dir: &Arc<Inode>| dir.lock().attr.is_some_and(|attr| self.classes.knows(attr.class));
         let dir =

@@ -59,10 +59,11 @@ impl Client {
         if name == trash::NAME.as_bytes() {
             self.session.early_applied().await?;
         }
-        let (views, top) =
-            (&self.queries.views, self.ask_name(listing, name, Duration::ZERO).await?);
+        let views = &self.queries.views;
+        let top = self.ask_name(listing, name, Duration::ZERO).await?;
         let id = InodeId(top.inode);
-        let (past, above) = (views.past(id)?, views.above(id).ok_or(Errno::EIO)?);
+        let past = views.past(id)?;
+        let above = views.above(id).ok_or(Errno::EIO)?;
         if past.snapshot != trash::SNAPSHOT {
             return self.permit_snapshot(InodeId(past.inode), &above).await.map(|()| top);
         }

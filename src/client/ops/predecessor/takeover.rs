@@ -38,7 +38,9 @@ impl Client {
 
     /// Stops the client without ending the session with this nonce. `None` if work is left; the client then goes on.
     pub(crate) fn hand_over(&self, nonce: u64) -> Option<Handover> {
-        let (leases, now, mut inodes) = (&self.session.leases, seam::now(), self.handles.inodes());
+        let leases = &self.session.leases;
+        let now = seam::now();
+        let mut inodes = self.handles.inodes();
         let is_cut = |inode: &Arc<Inode>| {
             inode.lock().file().cut.as_ref().is_some_and(|it| it.is_needed(now))
         };
@@ -74,7 +76,8 @@ impl Client {
 
     /// The reverse of [`Client::hand_over`]. The open directories must have been taken over.
     pub(crate) fn take_over(self: &Arc<Client>, from: &Handover) {
-        let (now, seen) = (seam::now(), from.seen.unwrap_or_default());
+        let now = seam::now();
+        let seen = from.seen.unwrap_or_default();
         self.session.take_over(from);
         self.writers.skip_requests(from.last_chunk_request);
         self.masters.nearest.heard(0, seen.epoch << EPOCH_SHIFT, seen.index);
@@ -102,7 +105,8 @@ impl Client {
 
 fn handed(inode: &Inode) -> pb::HandedInode {
     let mut state = inode.lock();
-    let (attr, file) = (state.attr, state.file());
+    let attr = state.attr;
+    let file = state.file();
     pb::HandedInode {
         inode: inode.id.get(),
         attr,

@@ -30,7 +30,8 @@ impl Client {
     ) -> Result<(), Errno> {
         let Some(Person { uid, groups }) = self.masters.ordinary_caller() else { return Ok(()) };
         let mut closed = Vec::from_iter(above.iter().filter(|it| !may_enter(it, uid, &groups, 0)));
-        let (mut at, is_unseen) = (dir, groups.contains(&UNSEEN_GROUPS));
+        let mut at = dir;
+        let is_unseen = groups.contains(&UNSEEN_GROUPS);
         // The kernel has let the caller pass the directories that still lie above with the same rights.
         for _ in 0..DEPTH_MAX {
             if closed.is_empty() || !is_unseen || at == self.root() {

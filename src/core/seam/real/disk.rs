@@ -60,7 +60,8 @@ impl RealDisk {
         let stat = rustix::fs::fstat(&self.root)?;
         let owner = (rustix::process::geteuid().is_root() && stat.st_uid != 0)
             .then(|| (Uid::from_raw(stat.st_uid), Gid::from_raw(stat.st_gid)));
-        let (root, path) = (self.root.try_clone()?, self.path.clone());
+        let root = self.root.try_clone()?;
+        let path = self.path.clone();
         Ok(Arc::new(RealDisk { root, path, is_shared: false, owner }))
     }
 

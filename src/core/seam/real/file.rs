@@ -110,7 +110,8 @@ impl DiskFile for RealFile {
         let aligned = |at: usize| at.is_multiple_of(DIRECT_ALIGN);
         let mut done = 0;
         while done < buf.len() {
-            let (rest, at) = (&buf[done..], offset + done as u64);
+            let rest = &buf[done..];
+            let at = offset + done as u64;
             let fits = aligned(rest.as_ptr().addr()) && aligned(rest.len()) && aligned(at as usize);
             let Some(direct) = self.direct().filter(|_| fits) else {
                 return self.write_at(at, rest);

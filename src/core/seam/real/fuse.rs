@@ -32,7 +32,8 @@ pub fn raise_fuse_size(device: BorrowedFd, node: u64, size: u64) -> io::Result<(
 /// the unanswered requests that were read from it.
 pub fn clone_fuse_device(device: BorrowedFd) -> io::Result<OwnedFd> {
     let new = rustix::fs::open("/dev/fuse", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty())?;
-    let (fuse_dev_ioc_clone, old) = (libc::_IOR::<u32>(229, 0), device.as_raw_fd());
+    let fuse_dev_ioc_clone = libc::_IOR::<u32>(229, 0);
+    let old = device.as_raw_fd();
     // SAFETY: the kernel reads the four bytes of `old`.
     let is_done = unsafe { libc::ioctl(new.as_raw_fd(), fuse_dev_ioc_clone, &raw const old) } == 0;
     if is_done { Ok(new) } else { Err(io::Error::last_os_error()) }

@@ -53,7 +53,8 @@ fn parse(text: &str) -> Option<(IpAddr, u16)> {
 
 /// The addresses of this machine's network interfaces that are up. Those with a link come first, and IPv4 before IPv6.
 pub fn interfaces() -> Vec<IpAddr> {
-    let (mut list, mut found) = (std::ptr::null_mut(), Vec::new());
+    let mut list = std::ptr::null_mut();
+    let mut found = Vec::new();
     // SAFETY: the call only stores a pointer in `list`.
     if unsafe { libc::getifaddrs(&mut list) } != 0 {
         return Vec::new();
@@ -62,7 +63,8 @@ pub fn interfaces() -> Vec<IpAddr> {
     // SAFETY: each link of the list is null or points to an entry, until the list is freed below.
     while let Some(entry) = unsafe { next.as_ref() } {
         next = entry.ifa_next;
-        let (address, has) = (entry.ifa_addr, |flag: i32| entry.ifa_flags & flag as u32 != 0);
+        let address = entry.ifa_addr;
+        let has = |flag: i32| entry.ifa_flags & flag as u32 != 0;
         // SAFETY: an entry's address is null or points to a socket address of the family that it names.
         let ip = unsafe {
             match address.as_ref().map(|address| i32::from(address.sa_family)) {

@@ -146,7 +146,8 @@ impl OpenFile for File {
 
     fn copy_to(&self, target: &dyn OpenFile, at: u64, len: u64) -> io::Result<u64> {
         let target: &File = (target as &dyn Any).downcast_ref().expect("a file of Linux");
-        let (from, to) = (Some(&mut { at }), Some(&mut { at }));
+        let from = Some(&mut { at });
+        let to = Some(&mut { at });
         Ok(rustix::fs::copy_file_range(self, from, target, to, len as usize)? as u64)
     }
 
@@ -174,7 +175,8 @@ impl System for Linux {
     }
 
     fn short(&self, path: &Path) -> io::Result<Entered> {
-        let (mut rest, mut dir) = (path.as_os_str().as_bytes(), None);
+        let mut rest = path.as_os_str().as_bytes();
+        let mut dir = None;
         let is_long = rest.len() > SHORT_MAX && *HAS_PROC;
         while is_long && let Some(slash) = rest.iter().take(PATH_MAX).rposition(|it| *it == b'/') {
             dir = Some(open_dir(dir.as_ref(), &rest[..=slash])?);
@@ -229,7 +231,8 @@ impl System for Linux {
     }
 
     fn is_inside(&self, dir: &Path, top: &Stat) -> io::Result<bool> {
-        let (mut at, mut before) = (open_dir(None, self.short(dir)?.as_os_str().as_bytes())?, None);
+        let mut at = open_dir(None, self.short(dir)?.as_os_str().as_bytes())?;
+        let mut before = None;
         loop {
             let found = rustix::fs::fstat(&at).map(|it| (it.st_dev, it.st_ino))?;
             if found == (top.dev, top.ino) {

@@ -128,7 +128,8 @@ impl<'a> Manager<'a> {
         let Walk::End(at) = walk(self.shared, &self.view, *base, path, false)? else {
             return demand(false);
         };
-        (*base, *path) = (at.volume, Bytes::new());
+        *base = at.volume;
+        *path = Bytes::new();
         demand(at.volume != self.grant.volume)
     }
 }

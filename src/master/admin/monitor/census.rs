@@ -69,7 +69,8 @@ pub(super) async fn latest(shared: &Shared, view: &View) -> Result<Option<Census
 /// Counts the chunks of a large cluster again and again, while this master leads.
 pub(super) async fn run(shared: &Shared) {
     loop {
-        let (began, view) = (seam::now(), shared.raft.view());
+        let began = seam::now();
+        let view = shared.raft.view();
         if shared.raft.is_leader_ready() && !is_small(shared, &view) {
             // After an error this master ends.
             let totals = chunk_totals(&view).map_err(shared.stops()).ok().flatten();
@@ -84,7 +85,8 @@ pub(super) async fn run(shared: &Shared) {
 /// The servers, with those alive that a new leader has yet to hear from. Also whether the leader knows the replicas of
 /// all that are alive.
 fn servers(shared: &Shared) -> Result<(Servers, bool), TableError> {
-    let (mut servers, mut is_informed) = (chunkservers::views(shared)?, true);
+    let mut servers = chunkservers::views(shared)?;
+    let mut is_informed = true;
     let leader = shared.leader_state();
     for (id, server) in servers.iter_mut().filter(|(_, server)| server.counts()) {
         let start = leader.beats.get(*id).map(|beat| beat.incarnation());
@@ -101,8 +103,8 @@ async fn count(
     view: &View,
     totals: Option<pb::ChunkTotalsRow>,
 ) -> Result<Census, Refusal> {
-    let (term, (servers, is_informed)) =
-        (shared.raft.term(), servers(shared).map_err(shared.stops())?);
+    let term = shared.raft.term();
+    let (servers, is_informed) = servers(shared).map_err(shared.stops())?;
     let rows = chunkservers::rows(shared).map_err(shared.stops())?;
     let mut returning = servers.clone();
     for row in rows.iter().filter(|row| chunkservers::is_maintained(shared, row)) {

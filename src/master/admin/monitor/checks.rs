@@ -112,7 +112,8 @@ fn of_masters(
     find: impl Fn(&pb::MasterStatus) -> Option<(String, String)>,
 ) -> Vec<Found> {
     let found = |master: &pb::MasterStatus| {
-        let (node, (text, remedy)) = (master.node, find(master)?);
+        let node = master.node;
+        let (text, remedy) = find(master)?;
         Some([format!("m{node}"), format!("master m{node} at {} {text}", master.address), remedy])
     };
     status.masters.iter().filter_map(found).collect()
@@ -124,7 +125,8 @@ pub(super) fn of_servers(
     find: impl Fn(&ServerStatus) -> Option<(String, String)>,
 ) -> Vec<Found> {
     let found = |server: &ServerStatus| {
-        let (id, (text, remedy)) = (server.server, find(server)?);
+        let id = server.server;
+        let (text, remedy) = find(server)?;
         Some([format!("s{id}"), format!("chunkserver s{id} at {} {text}", server.address), remedy])
     };
     status.servers.iter().filter_map(found).collect()
@@ -148,7 +150,8 @@ fn chunks(count: u64) -> String {
 
 fn no_leader(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let voters = || status.masters.iter().filter(|master| master.voter);
-    let (all, answer) = (voters().count(), voters().filter(|master| master.answers).count());
+    let all = voters().count();
+    let answer = voters().filter(|master| master.answers).count();
     let remedy = if answer * 2 > all {
         "an election takes seconds; if this lasts, check the network between the masters and their logs"
     } else {
@@ -183,7 +186,8 @@ fn master_behind(status: &StatusReply, _: &Limits) -> Vec<Found> {
 fn master_disk_full(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let full = status.masters.iter().filter(|master| master.disk_full);
     let found = |master: &pb::MasterStatus| {
-        let (node, when) = (master.node, if master.leader { "" } else { "if it must lead, " });
+        let node = master.node;
+        let when = if master.leader { "" } else { "if it must lead, " };
         let remedy = format!("{when}new files and writes fail with ENOSPC until space is freed");
         [format!("m{node}"), format!("the disk of master m{node} is nearly full"), remedy]
     };
@@ -194,7 +198,8 @@ fn master_disk_full(status: &StatusReply, _: &Limits) -> Vec<Found> {
 fn master_far(status: &StatusReply, limits: &Limits) -> Vec<Found> {
     let voters = status.masters.iter().filter(|master| master.voter);
     let found = voters.max_by_key(|master| master.round_trip_us).and_then(|farthest| {
-        let (node, ms) = (farthest.node, farthest.round_trip_us / 1000);
+        let node = farthest.node;
+        let ms = farthest.round_trip_us / 1000;
         let [heartbeat, least, most] = [2, 6, 12].map(|trips| ms * trips);
         let remedy = format!(
             "on all masters set heartbeat_ms = {heartbeat}, election_min_ms = {least} and \
@@ -222,8 +227,8 @@ fn wrong_clock(status: &StatusReply, limits: &Limits) -> Vec<Found> {
     all.sort_unstable();
     let median = all.get(all.len() / 2).copied().unwrap_or(0);
     let found = |ahead_ms: Option<i64>| {
-        let (off, way) =
-            (ahead_ms?.abs_diff(median), if ahead_ms? > median { "ahead" } else { "behind" });
+        let off = ahead_ms?.abs_diff(median);
+        let way = if ahead_ms? > median { "ahead" } else { "behind" };
         let text = format!("has a clock that is {} {way}", span(off));
         (u128::from(off) > limits.clock_off_max.as_millis())
             .then(|| (text, "run NTP on its machine".to_owned()))
@@ -331,7 +336,8 @@ fn silent_labels(status: &StatusReply, are_regions: bool) -> Vec<(String, usize)
                 (false, _) => format!("{label} in {region}"),
             };
             let (all, missed) = labels.entry(name).or_default();
-            (*all, *missed) = (*all + 1, *missed + usize::from(is_missed(server)));
+            *all = *all + 1;
+            *missed = *missed + usize::from(is_missed(server));
         }
     }
     let least = if are_regions { 1 } else { 2 };
@@ -461,7 +467,8 @@ fn too_few_servers(status: &StatusReply, _: &Limits) -> Vec<Found> {
 
 fn class_too_wide(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let found = |class: &pb::StorageClass| {
-        let (name, (have, needed)) = (&class.name, servers_for_files(status, class.layout));
+        let name = &class.name;
+        let (have, needed) = servers_for_files(status, class.layout);
         let text = format!(
             "writes of class {name} wait: they need {needed} chunkservers, and {have} can take data"
         );
@@ -538,7 +545,8 @@ fn copies_late(status: &StatusReply, limits: &Limits) -> Vec<Found> {
 
 fn writes_lost(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let found = |mount: &pb::MountStatus| {
-        let (id, lost) = (mount.session, mount.report.as_ref()?.lost_bytes);
+        let id = mount.session;
+        let lost = mount.report.as_ref()?.lost_bytes;
         let text = format!("mount x{id} on {} has lost {lost} written bytes", mount.host);
         let remedy = "its log names the files; mounting anew ends this warning".to_owned();
         (lost > 0).then(|| [format!("x{id}"), text, remedy])
@@ -556,7 +564,8 @@ fn restoring(status: &StatusReply, _: &Limits) -> Vec<Found> {
 
 fn backup_old(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let upkeep = status.upkeep.clone().unwrap_or_default();
-    let (age, keep) = (upkeep.backup_age_ms, span(upkeep.keep_ms));
+    let age = upkeep.backup_age_ms;
+    let keep = span(upkeep.keep_ms);
     let newest = age.map_or("there is no backup".to_owned(), |ms| {
         format!("the newest backup is {} old", span(ms))
     });
@@ -586,10 +595,8 @@ fn history_gives_way(status: &StatusReply, _: &Limits) -> Vec<Found> {
 fn quota_nearly_used(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let found = |quota: &pb::QuotaStatus| {
         let (percent, of) = quota.percents().into_iter().zip(["bytes", "inodes"]).max()?;
-        let (volume, percent) = (
-            String::from_utf8_lossy(&quota.volume),
-            percent.filter(|it| *it >= 100 - LOW_PERCENT)?,
-        );
+        let volume = String::from_utf8_lossy(&quota.volume);
+        let percent = percent.filter(|it| *it >= 100 - LOW_PERCENT)?;
         let text = format!("volume {volume} has used {percent}% of its quota of {of}");
         Some([
             volume.into_owned(),

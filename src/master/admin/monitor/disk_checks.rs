@@ -12,7 +12,8 @@ fn of_disks(
     find: impl Fn(&ServerStatus, &DiskStatus) -> Option<(String, String)>,
 ) -> Vec<Found> {
     let found = |(server, disk): (&ServerStatus, &DiskStatus)| {
-        let ((text, remedy), id) = (find(server, disk)?, server.server);
+        let (text, remedy) = find(server, disk)?;
+        let id = server.server;
         let name = if disk.path.is_empty() { disk.id() } else { disk.path.clone() };
         Some([format!("s{id} {name}"), format!("disk {name} of chunkserver s{id} {text}"), remedy])
     };
@@ -96,8 +97,8 @@ pub(super) fn kind_full(status: &StatusReply, _: &Limits) -> Vec<Found> {
         let has_kind = |it: &&ServerStatus| {
             is_active(it) && it.disks.iter().any(|it| it.kind == *kind && has_room(it))
         };
-        let (have, needed) =
-            (status.servers.iter().filter(has_kind).count(), layout?.data + layout?.parity);
+        let have = status.servers.iter().filter(has_kind).count();
+        let needed = layout?.data + layout?.parity;
         let meanwhile = match class.tiers.as_ref()?.strict {
             true => "its bytes go nowhere else, so writes may fail",
             false => "its bytes lie on other disks meanwhile",
@@ -115,7 +116,8 @@ pub(super) fn kind_full(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let classes =
         status.default_class.iter().chain(&status.classes).filter(|_| has_heard_all(status));
     let wanted = classes.filter_map(|class| {
-        let (tiers, later) = (class.tiers.as_ref()?, class.after.and_then(|after| after.layout));
+        let tiers = class.tiers.as_ref()?;
+        let later = class.after.and_then(|after| after.layout);
         Some([(class, &tiers.kind, class.layout), (class, &tiers.later_kind, later)])
     });
     let mut all = Vec::from_iter(wanted.flatten().filter_map(found));

@@ -51,7 +51,9 @@ impl Monitor {
     /// Records something that has no end, such as an administrator's command.
     pub(crate) fn happened(&self, check: &str, severity: Severity, text: &str) {
         tracing::info!("{}", text.escape_debug());
-        let (check, text, severity) = (check.to_owned(), text.to_owned(), severity.into());
+        let check = check.to_owned();
+        let text = text.to_owned();
+        let severity = severity.into();
         let mut all = self.happened.lock();
         let text = match all.len().cmp(&(EVENTS_AT_ONCE - 1)) {
             Ordering::Less => text,
@@ -155,7 +157,8 @@ pub(crate) async fn run(shared: Arc<Shared>) {
 
 impl Watcher {
     async fn check(&mut self, shared: &Shared) -> Result<(), Failure> {
-        let (monitor, patience) = (&shared.monitor, shared.limits.server_suspect);
+        let monitor = &shared.monitor;
+        let patience = shared.limits.server_suspect;
         if shared.raft.is_unheard_for(patience) {
             let status = status::own(shared, "no leader is known").await;
             if let Err(failure) = &status {
@@ -176,7 +179,8 @@ impl Watcher {
         if let Some(since) = self.leaderless.take_if(|_| shared.raft.leader().is_some()) {
             tracing::info!("the masters have a leader again");
             self.unheard = 0;
-            let (length, ended_by) = (seam::now().since(since), shared.raft.term());
+            let length = seam::now().since(since);
+            let ended_by = shared.raft.term();
             *shared.outage.lock() = Outage { length, ended_by };
         }
         if !shared.raft.is_leader_ready() {
@@ -196,7 +200,8 @@ impl Watcher {
         let longest = status.masters.iter().max_by_key(|master| master.leaderless_ms);
         if let Some(master) = longest.filter(|master| master.leaderless_ms > 0 && !self.told_outage)
         {
-            let (node, time) = (master.node, checks::span(master.leaderless_ms));
+            let node = master.node;
+            let time = checks::span(master.leaderless_ms);
             let text = format!("a leader is back; master m{node} knew none for about {time}");
             shared.monitor.happened("no_leader", Severity::Critical, &text);
             self.told_outage = true;
@@ -205,7 +210,8 @@ impl Watcher {
 
     /// A new leader reads from the events which problems earlier leaders have left open.
     fn begin_term(&mut self, shared: &Shared) -> Result<(), Failure> {
-        let (node, term) = (shared.raft.node(), shared.raft.term());
+        let node = shared.raft.node();
+        let term = shared.raft.term();
         if self.term != term {
             *self = Watcher { term, ..Watcher::default() };
             let view = shared.raft.view();
@@ -234,7 +240,8 @@ impl Watcher {
     }
 
     async fn commit(&mut self, shared: &Shared, status: &pb::StatusReply) -> Result<(), Failure> {
-        let (mut changes, now) = (self.open.changes(status), seam::now());
+        let mut changes = self.open.changes(status);
+        let now = seam::now();
         changes.truncate(EVENTS_AT_ONCE);
         let mut events = std::mem::take(&mut *shared.monitor.happened.lock());
         for (kind, problem) in &changes {
@@ -242,7 +249,8 @@ impl Watcher {
             self.open.record(*kind, problem);
             events.push(event(*kind, problem));
         }
-        let (load, last) = (status.load.unwrap_or_default(), self.sampled);
+        let load = status.load.unwrap_or_default();
+        let last = self.sampled;
         let is_due = last.is_none_or(|(at, _)| now.since(at) >= SAMPLED_EVERY);
         let sample = (is_due && status.counted && !shared.raft.space_is_low()).then(|| {
             self.sampled = Some((now, load));
@@ -265,7 +273,8 @@ impl Watcher {
 }
 
 fn log(kind: EventKind, problem: &Problem) {
-    let (check, text) = (&problem.check, problem.text.escape_debug());
+    let check = &problem.check;
+    let text = problem.text.escape_debug();
     match (kind, problem.severity()) {
         (EventKind::Ended, _) => tracing::info!(check, "this is over: {text}"),
         (_, Severity::Critical) => {

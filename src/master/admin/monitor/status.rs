@@ -31,10 +31,12 @@ pub(in crate::admin) async fn of_cluster(shared: &Shared) -> Result<pb::StatusRe
     status.counted = !guard!(UNKNOWN_COUNTS_SHOWN_AS_FINE, is_unknown);
     status.counted_ms = census.as_ref().map_or(0, |it| seam::now().since(it.at).as_millis() as u64);
     let mut census = census.unwrap_or_default();
-    (status.chunks, status.deleting) = (census.chunks, census.deleting);
-    (status.unreadable, status.below_policy) = (census.unreadable, census.policies.below_policy);
-    (status.under_replicated, status.in_maintenance) =
-        (census.under_replicated, census.in_maintenance);
+    status.chunks = census.chunks;
+    status.deleting = census.deleting;
+    status.unreadable = census.unreadable;
+    status.below_policy = census.policies.below_policy;
+    status.under_replicated = census.under_replicated;
+    status.in_maintenance = census.in_maintenance;
     for (region, limit) in
         view.get::<RegionSettings>(&0).map_err(broken)?.unwrap_or_default().limits
     {
@@ -78,7 +80,8 @@ pub(in crate::admin) async fn own(shared: &Shared, why: &str) -> Result<pb::Stat
         let text = format!("master {} was removed from its group: stop it", shared.raft.node());
         return Err(Failure::new(tonic::Code::Unavailable, text));
     }
-    let (view, broken) = (shared.raft.view(), shared.stops());
+    let view = shared.raft.view();
+    let broken = shared.stops();
     let mut status = local(shared, &view).map_err(broken)?;
     access::describe(shared, &view, &mut status)?;
     status.leader = 0;
@@ -114,7 +117,8 @@ fn local(shared: &Shared, view: &View) -> Result<pb::StatusReply, TableError> {
 
 /// The members of the group, as this master knows them.
 pub(crate) fn masters(shared: &Shared, view: &View) -> Result<Vec<pb::MasterStatus>, TableError> {
-    let (raft, leader) = (&shared.raft, shared.raft.leader().map(|(node, _)| node));
+    let raft = &shared.raft;
+    let leader = shared.raft.leader().map(|(node, _)| node);
     let all = raft.members().into_iter().map(|member| {
         let row = view.get::<Masters>(&member.node)?.unwrap_or_default();
         Ok(pb::MasterStatus {
@@ -133,18 +137,22 @@ pub(crate) fn masters(shared: &Shared, view: &View) -> Result<Vec<pb::MasterStat
 
 /// Adds what the masters say about themselves.
 pub(crate) async fn ask_masters(shared: &Shared, masters: &mut [pb::MasterStatus]) {
-    let (mut others, began) = (shared.raft.members(), seam::now());
+    let mut others = shared.raft.members();
+    let began = seam::now();
     others.retain(|member| member.node != shared.raft.node());
     let mut answers = survey::survey(&shared.pool, &others, shared.limits.election_max).await;
     answers.insert(shared.raft.node(), survey::describe(shared));
     // Each answer was given at some time of the survey.
-    let (own_ms, took_ms) =
-        (seam::wall_ns() / 1_000_000, seam::now().since(began).as_millis() as u64);
+    let own_ms = seam::wall_ns() / 1_000_000;
+    let took_ms = seam::now().since(began).as_millis() as u64;
     for master in masters {
         let Some(answer) = answers.remove(&NodeId(master.node)) else { continue };
-        (master.answers, master.disk_full) = (true, answer.disk_full);
-        (master.region, master.last_index) = (answer.region, answer.last_index);
-        (master.leaderless_ms, master.host) = (answer.leaderless_ms, pb::clip(&answer.host, 64));
+        master.answers = true;
+        master.disk_full = answer.disk_full;
+        master.region = answer.region;
+        master.last_index = answer.last_index;
+        master.leaderless_ms = answer.leaderless_ms;
+        master.host = pb::clip(&answer.host, 64);
         master.version = pb::named_version(&answer.version);
         let nearest = answer.clock_ms.clamp(own_ms.saturating_sub(took_ms), own_ms);
         master.clock_ahead_ms =
@@ -154,7 +162,8 @@ pub(crate) async fn ask_masters(shared: &Shared, masters: &mut [pb::MasterStatus
 
 /// The chunkservers. Only a master that `leads` hears from them.
 fn servers(shared: &Shared, view: &View, leads: bool) -> Result<Vec<pb::ServerStatus>, TableError> {
-    let (rows, now_ns) = (chunkservers::rows(shared)?, shared.raft.steady_ns());
+    let rows = chunkservers::rows(shared)?;
+    let now_ns = shared.raft.steady_ns();
     let is_delayed = crate::leadership::upkeep(shared).keep_ms() > 0;
     let leader = &mut *shared.leader_state();
     let is_current = leads && leader.term == shared.raft.term();
@@ -168,11 +177,12 @@ fn servers(shared: &Shared, view: &View, leads: bool) -> Result<Vec<pb::ServerSt
         }
         let drains = disks.iter().any(|disk| (row.draining || disk.draining) && disk.replicas > 0);
         let drain_wait = drains.then(|| leader.repair.drain_wait(id, is_delayed, &shared.limits));
-        let (silence, (version, clock_ahead_ms)) =
-            (leader.beats.silence(id), leader.beats.about(id));
+        let silence = leader.beats.silence(id);
+        let (version, clock_ahead_ms) = leader.beats.about(id);
         let is_silent = is_current && silence >= shared.limits.server_suspect;
         let in_tables = || {
-            let (from, to) = ((id, ChunkId(0)), (ServerId(row.id + 1), ChunkId(0)));
+            let from = (id, ChunkId(0));
+            let to = (ServerId(row.id + 1), ChunkId(0));
             view.range::<ServerChunks>(&from, Some(&to)).take(COUNTED_MAX).count() as u64
         };
         // Zero replicas would tell the administrator to stop a draining server.
@@ -210,7 +220,8 @@ fn mounts(shared: &Shared, view: &View) -> Result<Vec<pb::MountStatus>, TableErr
         if row.ended {
             continue;
         }
-        let (from, to) = ((id, InodeId(0)), (SessionId(row.id + 1), InodeId(0)));
+        let from = (id, InodeId(0));
+        let to = (SessionId(row.id + 1), InodeId(0));
         let locked_files =
             view.range::<SessionLocks>(&from, Some(&to)).take(COUNTED_MAX).count() as u64;
         let leader = shared.leader_state();

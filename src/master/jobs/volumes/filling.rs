@@ -47,7 +47,9 @@ struct Walk<'a, 'b> {
 }
 
 pub(super) async fn fill(session: &mut OwnSession<'_>, row: VolumeRow) -> Result<(), Stop> {
-    let (shared, volume, filling) = (session.shared, row.volume, row.filling.unwrap_or_default());
+    let shared = session.shared;
+    let volume = row.volume;
+    let filling = row.filling.unwrap_or_default();
     let (steps, classes, linked, making, finishing) = Default::default();
     let mut walk = Walk { session, volume, filling, steps, classes, linked, making, finishing };
     match walk.run(row.descent.unwrap_or_default().volume).await {
@@ -86,7 +88,8 @@ impl Walk<'_, '_> {
 
     /// Makes sure of the snapshot, and prepares the root.
     async fn begin(&mut self, source: u64) -> Result<Level, Stop> {
-        let (shared, inode) = (self.session.shared, self.volume);
+        let shared = self.session.shared;
+        let inode = self.volume;
         if self.filling.snapshot == 0 {
             let new = pb::SnapshotRow {
                 name: mooseng_namespace::snapshot_for(inode),
@@ -102,13 +105,14 @@ impl Walk<'_, '_> {
         if row_of(shared, source)?.is_some_and(|row| row.acls != 0) {
             shared.propose(pb::proposal::Kind::AllowAcls(inode)).await.map_err(refusal)?;
         }
-        let (snapshot, of) =
-            (Some(self.filling.snapshot), |inode| Query::Getattr(pb::GetattrQuery { inode }));
+        let snapshot = Some(self.filling.snapshot);
+        let of = |inode| Query::Getattr(pb::GetattrQuery { inode });
         let source = self.attr(snapshot, of(source)).await?;
         self.classes = (source.class, self.attr(None, of(inode)).await?.class);
         if self.filling.done == 0 {
             // The root has inherited from the directory around it.
-            let (uid, gid) = (Some(source.uid), Some(source.gid));
+            let uid = Some(source.uid);
+            let gid = Some(source.gid);
             self.making.extend(
                 [false, true].map(|default| {
                     Op::SetAcl(pb::SetAclOp { inode, default, ..Default::default() })
@@ -159,8 +163,10 @@ impl Walk<'_, '_> {
 
     /// Gives the target the name of an entry. Returns the directory to go on in, if it is one.
     async fn visit(&mut self, dir: &Level, entry: pb::DirEntry) -> Result<Option<Level>, Stop> {
-        let (source, parent, name, mut found) =
-            (entry.attr.ok_or(Errno::EIO)?, dir.target, entry.name, None);
+        let source = entry.attr.ok_or(Errno::EIO)?;
+        let parent = dir.target;
+        let name = entry.name;
+        let mut found = None;
         if !dir.is_new {
             match self
                 .attr(None, Query::Lookup(pb::LookupQuery { parent, name: name.clone() }))
@@ -202,8 +208,8 @@ impl Walk<'_, '_> {
     }
 
     async fn create(&mut self, source: &Attr, parent: u64, name: Bytes) -> Result<u64, Stop> {
-        let (inode, Attr { kind, uid, gid, rdev, .. }) =
-            (self.session.ids.next().ok_or(Errno::EIO)?, *source);
+        let inode = self.session.ids.next().ok_or(Errno::EIO)?;
+        let Attr { kind, uid, gid, rdev, .. } = *source;
         let mut op = pb::CreateOp {
             parent,
             name,
@@ -231,7 +237,8 @@ impl Walk<'_, '_> {
         if !is_new && !guard!(HALF_CLONED_FILE_COUNTS, self.steps >= self.filling.done) {
             return Ok(());
         }
-        let (snapshot, mut names) = (self.filling.snapshot, Vec::new());
+        let snapshot = self.filling.snapshot;
+        let mut names = Vec::new();
         if source.kind() == FileKind::Regular && source.size > 0 {
             self.making.push(Op::Clone(pb::CloneOp {
                 inode,

@@ -31,7 +31,8 @@ pub(crate) struct Work(Mutex<(BTreeMap<InodeId, VolumeStage>, BTreeMap<InodeId, 
 
 /// Starts the tasks that are due.
 pub(crate) fn step(shared: &Arc<Shared>) -> Result<(), TableError> {
-    let (view, now) = (shared.raft.view(), seam::now());
+    let view = shared.raft.view();
+    let now = seam::now();
     let (running, resting) = &mut *shared.volume_work.0.lock();
     resting.retain(|_, until| now < *until);
     for row in view.range::<Unready>(&InodeId(0), None) {
@@ -114,7 +115,8 @@ pub(crate) async fn set_stage(
 /// Answers a query about a snapshot, or about the present whatever mounts hold.
 async fn ask(session: &OwnSession<'_>, snapshot: Option<u64>, query: Query) -> Result<Found, Stop> {
     session.go_on()?;
-    let (view, query) = (session.shared.raft.view(), pb::Query { snapshot, ..query.into() });
+    let view = session.shared.raft.view();
+    let query = pb::Query { snapshot, ..query.into() };
     let read = move || match snapshot {
         Some(_) => mooseng_namespace::query_past(&pb::Grant::default(), &view, &query),
         None => mooseng_namespace::query(&view, &query),
@@ -141,7 +143,8 @@ impl Entries {
     /// Only the entries of a snapshot have attributes.
     async fn next(&mut self, session: &OwnSession<'_>) -> Result<Option<pb::DirEntry>, Stop> {
         if let Some(cookie) = self.cookie.filter(|_| self.page.len() == 0) {
-            let (limit, with_attrs) = (shrunk!(PAGE) as u32, self.snapshot.is_some());
+            let limit = shrunk!(PAGE) as u32;
+            let with_attrs = self.snapshot.is_some();
             let query = Query::Readdir(pb::ReaddirQuery {
                 inode: self.dir,
                 cookie,

@@ -16,7 +16,8 @@ use mooseng_tables::{Read, TableError, View};
 /// The names of the snapshots that go with the volume, and whether others stay: those that an administrator has taken, and those
 /// that other volumes use.
 fn snapshots_to_go(view: &View, volume: u64) -> Result<(Vec<Bytes>, bool), TableError> {
-    let (mut names, mut others_stay) = (Vec::new(), false);
+    let mut names = Vec::new();
+    let mut others_stay = false;
     for one in snapshots_of(view, volume)? {
         let is_named = guard!(SNAPSHOTS_GO_WITH_VOLUME, one.period() == Period::Unspecified);
         if is_named || user_of(view, one.id)?.is_some() {
@@ -50,7 +51,8 @@ pub(super) async fn remove(session: &mut OwnSession<'_>, row: VolumeRow) -> Resu
 }
 
 async fn empty(session: &mut OwnSession<'_>, volume: u64) -> Result<(), Stop> {
-    let (mut open, mut ops) = (vec![(Entries::of(None, volume), None)], Vec::new());
+    let mut open = vec![(Entries::of(None, volume), None)];
+    let mut ops = Vec::new();
     while let Some((entries, _)) = open.last_mut() {
         let parent = entries.dir;
         match entries.next(session).await? {

@@ -45,7 +45,9 @@ impl<'a> Actor<'a> {
         number: usize,
         scale: usize,
     ) -> Actor<'a> {
-        let (dir, descriptors, mappings) = (&dirs.mounts[number % 2], Vec::new(), Vec::new());
+        let dir = &dirs.mounts[number % 2];
+        let descriptors = Vec::new();
+        let mappings = Vec::new();
         Actor { trace, dir, board, number, scale, descriptors, mappings }
     }
 
@@ -106,7 +108,9 @@ impl<'a> Actor<'a> {
 
     fn resize(&mut self, step: &Step) -> Verdict {
         let index = self.pick(&Step { file: 0, ..*step }, Some(libc::O_WRONLY))?;
-        let (verb, at, len) = (step.verb, SPARED + step.at.offset(self.scale), step.len);
+        let verb = step.verb;
+        let at = SPARED + step.at.offset(self.scale);
+        let len = step.len;
         self.trace.must(if verb == Verb::Truncate {
             rustix::fs::ftruncate(self.begin(index, "ftruncate", &format!(", {at}")), at as u64)
         } else {
@@ -119,7 +123,8 @@ impl<'a> Actor<'a> {
     fn measure(&mut self, step: &Step) -> Verdict {
         let index = self.pick(step, None)?;
         let at = PATTERN_START + step.at.offset(self.scale);
-        let (fd, from) = (|name, arguments| self.begin(index, name, arguments), format!(", {at}"));
+        let fd = |name, arguments| self.begin(index, name, arguments);
+        let from = format!(", {at}");
         let found = self.trace.result(match step.verb {
             Verb::Fstat => calls::size(fd("fstat", "")),
             Verb::SeekEnd => calls::seek(fd("seek_end", ""), SeekFrom::End(0)),
@@ -192,7 +197,8 @@ impl<'a> Actor<'a> {
             self.unmap(0)?;
         }
         let index = self.pick(&Step { file: 0, ..*step }, Some(access))?;
-        let (flags, is_shared) = (self.descriptors[index].flags, step.verb != Verb::MapPrivate);
+        let flags = self.descriptors[index].flags;
+        let is_shared = step.verb != Verb::MapPrivate;
         let fd =
             self.begin(index, "mmap", if is_shared { ", MAP_SHARED" } else { ", MAP_PRIVATE" });
         self.mappings.push((self.trace.must(Mapping::new(fd, flags, is_shared))?, flags));

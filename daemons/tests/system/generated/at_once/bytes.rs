@@ -20,7 +20,8 @@ impl Actor<'_> {
                 self.begin(index, transfer::name(step.way, false), &format!(", {len} at {at}"));
             self.trace.must(self.trace.result(transfer::read(fd, step.way, at, len)))
         };
-        let (trace, at) = (self.trace, self.offset(step));
+        let trace = self.trace;
+        let at = self.offset(step);
         match step.file {
             IN_LOG => self.board.check_log(trace, || read(0, ACTORS * LINES_MAX * LINE_BYTES)),
             IN_RECORDS => self.board.check_records(trace, || read(0, PATTERN_START)).map(drop),
@@ -59,10 +60,13 @@ impl Actor<'_> {
 
     /// Writes a part of the pattern, or nothing to the log.
     fn failing_write(&self, index: usize, step: &Step) -> Verdict {
-        let (way, at, len) = (step.way, self.offset(step), step.len);
+        let way = step.way;
+        let at = self.offset(step);
+        let len = step.len;
         let good = if step.file != IN_LOG && step.pick.is_multiple_of(3) { len / 2 } else { 0 };
         let arguments = format!(", {len} at {at}, {:?} after {good}", step.verb);
-        let (fd, bytes) = (self.begin(index, transfer::name(way, true), &arguments), text(at, len));
+        let fd = self.begin(index, transfer::name(way, true), &arguments);
+        let bytes = text(at, len);
         let (result, errno) = if step.verb == Verb::BadBuffer {
             (transfer::write_bad_buffer(fd, way, at, bytes, good), Errno::FAULT)
         } else {
@@ -123,7 +127,8 @@ impl Actor<'_> {
             let read = || self.trace.must(load(0, PATTERN_START));
             return self.board.check_records(self.trace, read).map(drop);
         }
-        let (at, len) = (self.offset(step), step.len);
+        let at = self.offset(step);
+        let len = step.len;
         match load(at, len) {
             Err(Errno::FAULT) if at + len > SPARED => Ok(()),
             found => contents::check_pattern(self.trace, at, len, &self.trace.must(found)?),
@@ -142,7 +147,8 @@ impl Actor<'_> {
             self.board.records(self.number).synced.store(number, SeqCst);
             return Ok(());
         }
-        let (at, len) = (self.offset(step), step.len);
+        let at = self.offset(step);
+        let len = step.len;
         match store(at, text(at, len)) {
             Err(Errno::FAULT) if at + len > SPARED => Ok(()),
             stored => self.trace.must(stored),
@@ -151,7 +157,9 @@ impl Actor<'_> {
 
     /// Copies a part of the pattern from `source` to `data`, or from `data` to a file of this actor.
     pub fn copy(&mut self, step: &Step) -> Verdict {
-        let (trace, at, len) = (self.trace, self.offset(step), step.len);
+        let trace = self.trace;
+        let at = self.offset(step);
+        let len = step.len;
         let is_inwards = step.pick.is_multiple_of(2);
         let (name, flags, access) = match is_inwards {
             true => (SOURCE.to_owned(), libc::O_RDONLY, libc::O_WRONLY),

@@ -23,7 +23,8 @@ pub fn run(stage: &mut Stage, program: &Program) -> Result<(), Failure> {
         stage.watch(vec![Box::new(|trace| prepare(trace, dirs, program.scale))])?;
         let steps_of = |actor| program.steps.iter().filter(move |step| step.actor == actor);
         let job = |actor| -> Job {
-            let (steps, board): (Vec<Step>, _) = (steps_of(actor).copied().collect(), &board);
+            let steps: Vec<Step> = steps_of(actor).copied().collect();
+            let board = &board;
             Box::new(move |trace| {
                 repeat(trace, Actor::new(trace, dirs, board, actor, program.scale), &steps)
             })

@@ -10,7 +10,9 @@ use rustix::io::Errno;
 impl Turns<'_> {
     pub fn read(&mut self, step: &Step) -> Verdict {
         let index = self.pick(step, Some(libc::O_RDONLY))?;
-        let (way, at, len) = (step.way, step.at.offset(self.size(step.file)), step.len);
+        let way = step.way;
+        let at = step.at.offset(self.size(step.file));
+        let len = step.len;
         let fds = self.begin(index, transfer::name(way, false), &format!("{len} at {at}"));
         let real = self.trace.result(transfer::read(&fds.real, way, at, len));
         self.compare_bytes(at, real, transfer::read(&fds.local, way, at, len)).map(drop)
@@ -18,8 +20,11 @@ impl Turns<'_> {
 
     pub fn write(&mut self, step: &Step) -> Verdict {
         let index = self.pick(step, Some(libc::O_WRONLY))?;
-        let (way, at, len) = (step.way, step.at.offset(self.size(step.file)), step.len);
-        let (name, bytes) = (transfer::name(way, true), self.new_bytes(len));
+        let way = step.way;
+        let at = step.at.offset(self.size(step.file));
+        let len = step.len;
+        let name = transfer::name(way, true);
+        let bytes = self.new_bytes(len);
         let write = |fd: &_| transfer::write(fd, way, at, bytes);
         if self.both(index, name, &format!("{len} at {at}"), write)?.is_some() {
             self.wrote(index);
@@ -47,7 +52,8 @@ impl Turns<'_> {
         self.hand_over(1 - step.mount(), file, step.handover)?;
         let source = self.pick(step, Some(libc::O_RDONLY))?;
         let target = self.pick(&Step { file, ..*step }, Some(libc::O_WRONLY))?;
-        let (from, len) = (step.at.offset(self.size(step.file)), step.len);
+        let from = step.at.offset(self.size(step.file));
+        let len = step.len;
         let to = [from, 0, self.size(file)][step.pick % 3];
         if file == step.file && from.abs_diff(to) < len {
             return Ok(());
@@ -73,7 +79,9 @@ impl Turns<'_> {
 
     pub fn allocate(&mut self, step: &Step) -> Verdict {
         let index = self.pick(step, Some(libc::O_WRONLY))?;
-        let (verb, at, len) = (step.verb, step.at.offset(self.size(step.file)), step.len);
+        let verb = step.verb;
+        let at = step.at.offset(self.size(step.file));
+        let len = step.len;
         let fds = self.begin(index, "fallocate", &format!("{verb:?}, {len} at {at}"));
         self.trace.must(calls::allocate(&fds.real, verb, at, len))?;
         // tmpfs has no ZERO_RANGE.
@@ -87,7 +95,8 @@ impl Turns<'_> {
     pub fn seek_in_holes(&mut self, step: &Step) -> Verdict {
         let index = self.pick(step, None)?;
         let content = self.content(step.file);
-        let (size, mut at) = (content.len(), step.at.offset(content.len()));
+        let size = content.len();
+        let mut at = step.at.offset(content.len());
         let seek = |name, to: fn(u64) -> SeekFrom, at: usize| {
             let fd = &self.begin(index, name, &at.to_string()).real;
             let found = match self.trace.result(calls::seek(fd, to(at as u64))) {

@@ -36,14 +36,19 @@ impl Turns<'_> {
     }
 
     pub fn open(&mut self, step: &Step, flags: i32) -> Verdict<usize> {
-        let (mount, file, number) = (step.mount(), step.file, self.next_number());
-        let (name, local) = (FILES[file], self.dirs.local.join(FILES[file]));
+        let mount = step.mount();
+        let file = step.file;
+        let number = self.next_number();
+        let name = FILES[file];
+        let local = self.dirs.local.join(FILES[file]);
         let flags = if local.exists() { flags } else { flags | libc::O_CREAT };
         let text = flags_text(flags);
         self.trace.say(&format!("{}: fd{number} = open({name}, {text})", MOUNTS[mount]));
         let real = self.trace.must(calls::open(&self.dirs.mounts[mount].join(name), flags))?;
         let fds = Twins { real, local: calls::open(&local, flags & LOCAL).unwrap() };
-        let (has_written, has_stored, lock) = (false, false, None);
+        let has_written = false;
+        let has_stored = false;
+        let lock = None;
         let open = Descriptor { number, mount, file, flags, fds, has_written, has_stored, lock };
         self.descriptors.push(open);
         Ok(self.descriptors.len() - 1)
@@ -79,7 +84,8 @@ impl Turns<'_> {
             false => rustix::fs::fsync(&self.begin(index, "fsync", "").real),
         })?;
         let open = &mut self.descriptors[index];
-        (open.has_written, open.has_stored) = (false, false);
+        open.has_written = false;
+        open.has_stored = false;
         Ok(())
     }
 

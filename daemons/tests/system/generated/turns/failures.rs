@@ -11,7 +11,9 @@ use std::os::unix::fs::FileExt;
 
 impl Turns<'_> {
     pub fn failing_write(&mut self, step: &Step) -> Verdict {
-        let (verb, way, size) = (step.verb, step.way, self.size(step.file));
+        let verb = step.verb;
+        let way = step.way;
+        let size = self.size(step.file);
         if verb == Verb::OverQuota {
             // With this write the mount may drop earlier ones that it has not stored.
             for file in 0..FILES.len() {
@@ -21,7 +23,8 @@ impl Turns<'_> {
         }
         let index = self.pick(step, Some(libc::O_WRONLY))?;
         let len = if verb == Verb::OverQuota { QUOTA_BYTES + PAGE } else { step.len };
-        let (at, bytes) = (step.at.offset(size), self.new_bytes(len));
+        let at = step.at.offset(size);
+        let bytes = self.new_bytes(len);
         let start = if self.appends(index, way) { size } else { at };
         let good = if step.pick.is_multiple_of(3) { len / 2 } else { 0 };
         let trouble = match verb {

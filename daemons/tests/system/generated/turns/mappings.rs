@@ -21,13 +21,15 @@ impl Turns<'_> {
         if !step.pick.is_multiple_of(4) {
             self.stat(index)?;
         }
-        let (number, is_shared) = (self.next_number(), step.verb != Verb::MapPrivate);
+        let number = self.next_number();
+        let is_shared = step.verb != Verb::MapPrivate;
         let kind = if is_shared { "MAP_SHARED" } else { "MAP_PRIVATE" };
         let fds = self.begin(index, &format!("map{number} = mmap"), kind);
         let map = |fd| Mapping::new(fd, self.descriptors[index].flags, is_shared);
         let maps =
             Twins { real: self.trace.must(map(&fds.real))?, local: map(&fds.local).unwrap() };
-        let (mount, file) = (step.mount(), step.file);
+        let mount = step.mount();
+        let file = step.file;
         self.mappings.push(Mapped { number, mount, file, maps, has_stored: false });
         Ok(self.mappings.len() - 1)
     }

@@ -54,7 +54,8 @@ struct Turns<'a> {
 
 impl<'a> Turns<'a> {
     fn new(trace: &'a Trace, dirs: &'a Dirs) -> Turns<'a> {
-        let (descriptors, mappings) = (Vec::new(), Vec::new());
+        let descriptors = Vec::new();
+        let mappings = Vec::new();
         Turns { trace, dirs, descriptors, mappings, serial: 0 }
     }
 

@@ -52,7 +52,9 @@ pub struct Intruder {
 
 pub async fn run(machine: Machine, cluster: Cluster, stage: Stage) {
     let name = format!("intruder {}", machine.context.incarnation);
-    let (world, mut rng, mut keys) = (machine.world(), machine.rng(&name), BTreeMap::new());
+    let world = machine.world();
+    let mut rng = machine.rng(&name);
+    let mut keys = BTreeMap::new();
     while !machine.steps.is_reached(CALM) {
         tokio::time::sleep(Duration::from_millis(rng.range(1, 20))).await;
         let all = stage.credentials.lock().clone();
@@ -181,10 +183,9 @@ impl Intruder {
         let subject = mooseng_core::posix::rights::subject(&query).map_or(0, |inode| inode.get());
         let needs_root = [volume.secret, volume.closed].contains(&subject)
             || (by_root && subject == volume.private);
-        let (since, queries) = (
-            trace::now_ns(),
-            vec![pb::Query { query: Some(query), by_root, snapshot: None, ..Default::default() }],
-        );
+        let since = trace::now_ns();
+        let queries =
+            vec![pb::Query { query: Some(query), by_root, snapshot: None, ..Default::default() }];
         let Some(mut reply) = self
             .call::<calls::Query>(&pb::QueryRequest { session: 0, queries, ..Default::default() })
             .await
@@ -321,16 +322,14 @@ impl Intruder {
         let by_root = self.rng.chance(1, 2);
         let (op, needed) = self.draw_op(&opened, done + 1, by_root).await;
         let ops = vec![pb::Op { op: Some(op), by_root, ..Default::default() }];
-        let (since, batch) = (
-            trace::now_ns(),
-            pb::Batch {
-                session: opened.session,
-                first_seq: done + 1,
-                acked_seq: done,
-                ops,
-                settles: false,
-            },
-        );
+        let since = trace::now_ns();
+        let batch = pb::Batch {
+            session: opened.session,
+            first_seq: done + 1,
+            acked_seq: done,
+            ops,
+            settles: false,
+        };
         let reply =
             self.call::<calls::SubmitBatch>(&batch).await.filter(|reply| reply.errno == 0)?;
         if reply.results[0].errno == 0 {
@@ -339,8 +338,8 @@ impl Intruder {
             });
             self.stage.grants.check(&self.key, since, needed, &batch);
             stats::count("changes achieved");
-            (opened.first_inode, opened.inode_count) =
-                (opened.first_inode + 1, opened.inode_count - 1);
+            opened.first_inode = opened.first_inode + 1;
+            opened.inode_count = opened.inode_count - 1;
         }
         self.session = (opened.inode_count > 0).then_some((opened, done + 1));
         Some(())
@@ -353,9 +352,11 @@ impl Intruder {
         seq: u64,
         by_root: bool,
     ) -> (Op, Option<Rights>) {
-        let (here, there) = (self.volume(), self.volume());
+        let here = self.volume();
+        let there = self.volume();
         let needs = |root| Some(Rights { volume: here.path, write: true, root });
-        let (inode, name) = (opened.first_inode, Bytes::from(opened.first_inode.to_string()));
+        let inode = opened.first_inode;
+        let name = Bytes::from(opened.first_inode.to_string());
         let kind = pb::FileKind::Regular.into();
         let new = pb::CreateOp {
             parent: here.root,
@@ -450,7 +451,8 @@ impl Intruder {
         here: Volume,
         there: Volume,
     ) -> Option<Op> {
-        let (since, volume) = (trace::now_ns(), if there.path == "/" { 0 } else { there.root });
+        let since = trace::now_ns();
+        let volume = if there.path == "/" { 0 } else { there.root };
         let request = pb::OpenChunkRequest {
             session,
             request,
@@ -469,10 +471,8 @@ impl Intruder {
             chunk: chunk.id,
             ..Default::default()
         }));
-        let (extents, epochs) = (
-            vec![pb::Extent { file_off: 0, len: 1, source }],
-            vec![pb::ChunkEpoch { chunk: chunk.id, epoch: chunk.epoch }],
-        );
+        let extents = vec![pb::Extent { file_off: 0, len: 1, source }];
+        let epochs = vec![pb::ChunkEpoch { chunk: chunk.id, epoch: chunk.epoch }];
         Some(Op::Commit(pb::CommitOp { inode: here.file, extents, epochs, ..Default::default() }))
     }
 }

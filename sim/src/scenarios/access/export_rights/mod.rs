@@ -92,8 +92,8 @@ async fn run(seed: u64) {
     })
     .prepare();
     let Day { world, cluster, steps } = &day;
-    let (administrator, stage) =
-        (Administrator::of(world, cluster, Identified::FromTheStart), Stage::default());
+    let administrator = Administrator::of(world, cluster, Identified::FromTheStart);
+    let stage = Stage::default();
     day.form().await;
     for path in &VOLUMES[1..] {
         administrator
@@ -106,7 +106,8 @@ async fn run(seed: u64) {
     let shared = stage.clone();
     day.program(1, move |machine| build(machine, shared.clone()));
     steps.wait_for(BUILT).await;
-    let (shared, masters) = (stage.clone(), cluster.clone());
+    let shared = stage.clone();
+    let masters = cluster.clone();
     day.program(2, move |machine| intruder::run(machine, masters.clone(), shared.clone()));
 
     seam::spawn(world.clone().supervise());
@@ -238,7 +239,8 @@ impl Exports {
 
     /// Tries once to admit a new key like an export. After a failure the key may be admitted too.
     async fn admit_like(&mut self, day: &Day, slot: usize) -> Option<()> {
-        let (present, new) = (self.present[slot].as_mut()?, Credential::draw(NodeRole::Client));
+        let present = self.present[slot].as_mut()?;
+        let new = Credential::draw(NodeRole::Client);
         let name = format!("newcomer {}", trace::now_ns());
         let newcomer = intruder::Intruder::new(&day.world, &day.cluster, &self.stage, &new, &name);
         let key = new.public_key();
@@ -259,12 +261,13 @@ impl Exports {
 
     /// Makes an export with these rights, or with random ones. Names are used again, with other keys and volumes.
     async fn create(&mut self, slot: usize, rights: Option<Rights>) -> Credential {
-        let (name, volume) = (format!("export{slot}"), *self.rng.pick(&VOLUMES));
+        let name = format!("export{slot}");
+        let volume = *self.rng.pick(&VOLUMES);
         let rights = rights.unwrap_or_else(|| self.draw(volume));
         let new = Credential { export: name.clone(), ..Credential::draw(NodeRole::Client) };
         self.stage.credentials.lock().push(new.clone());
-        let (volume, export) =
-            (rights.volume, with(pb::ExportRow { name, ..Default::default() }, rights));
+        let volume = rights.volume;
+        let export = with(pb::ExportRow { name, ..Default::default() }, rights);
         let request = pb::CreateExportRequest {
             export: Some(export),
             path: volume.into(),

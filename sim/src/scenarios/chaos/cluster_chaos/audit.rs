@@ -17,8 +17,10 @@ use std::time::Duration;
 /// A new mount with this number, without caches, reads every file and checks it against the ledger.
 pub async fn audit(world: &Arc<World>, cluster: &Cluster, ledger: &Ledger, number: u32) {
     let done = Arc::new(Mutex::new(false));
-    let (ledger, finished) = (ledger.clone(), done.clone());
-    let (weak, cluster) = (Arc::downgrade(world), cluster.clone());
+    let ledger = ledger.clone();
+    let finished = done.clone();
+    let weak = Arc::downgrade(world);
+    let cluster = cluster.clone();
     let blocks_max = Sizes::of(&world.options).file;
     // A killed mount may still hold inodes, and the shortest deadline of a run ends before invariant G3 frees them
     // (`erasure_chaos`, seed 1551).
@@ -27,8 +29,10 @@ pub async fn audit(world: &Arc<World>, cluster: &Cluster, ledger: &Ledger, numbe
     let limits = Arc::new(limits);
     mount(world, number, move |context, mut config| {
         config.limits = limits.clone();
-        let (ledger, finished) = (ledger.clone(), finished.clone());
-        let (weak, cluster) = (weak.clone(), cluster.clone());
+        let ledger = ledger.clone();
+        let finished = finished.clone();
+        let weak = weak.clone();
+        let cluster = cluster.clone();
         Box::pin(async move {
             let client = connect(&context, &config).await;
             for name in ledger.names() {
@@ -60,7 +64,8 @@ async fn audit_file(
 ) -> Result<(), Errno> {
     // Cached directory entries may be as old as their time to live.
     client.drop_caches();
-    let (floors, before) = (ledger.floors(name), ledger.existence(name));
+    let floors = ledger.floors(name);
+    let before = ledger.existence(name);
     let found = client.lookup(ROOT, name.as_bytes()).await;
     match found {
         Ok(_) => {
@@ -79,7 +84,8 @@ async fn audit_file(
     let bytes = read_whole(client, InodeId(attr.inode), asked).await?;
     stats::add("blocks checked", (bytes.len() / BLOCK) as u64);
     if (bytes.len() as u64) < attr.size {
-        let (size, read) = (attr.size, bytes.len());
+        let size = attr.size;
+        let read = bytes.len();
         violation("O2", format!("audit: {name} has a size of {size}, but a read ends at {read}"));
     }
     let look = Look { first: 0, asked, bytes: &bytes, floors: &floors, own: false };

@@ -215,7 +215,8 @@ struct Program {
 
 fn add_clients(world: &Arc<World>, program: &Program) {
     for number in 1..=world.options.clients {
-        let (program, seed) = (program.clone(), world.options.seed);
+        let program = program.clone();
+        let seed = world.options.seed;
         let sizes = Sizes::of(&world.options);
         mount(world, number, move |context, config| {
             let program = program.clone();
@@ -230,8 +231,12 @@ fn add_clients(world: &Arc<World>, program: &Program) {
                 let looks = Rng::new(seed).fork(&format!("{name} looks"));
                 let sync_close = Rng::new(seed).fork(&format!("{name} closes")).chance(1, 3);
                 client.set_sync_close(sync_close);
-                let (open, held, files, failures) = (vec![], vec![], 0, 0);
-                let (ledger, ttl) = (program.ledger.clone(), config.limits.attr_ttl);
+                let open = vec![];
+                let held = vec![];
+                let files = 0;
+                let failures = 0;
+                let ledger = program.ledger.clone();
+                let ttl = config.limits.attr_ttl;
                 let worker = Worker {
                     context,
                     client,
@@ -460,7 +465,8 @@ impl Worker {
         let now = self.now();
         let open = &mut self.open[at];
         let since = *open.unsynced.get_or_insert(now);
-        let (name, handle) = (open.name.clone(), open.handle);
+        let name = open.name.clone();
+        let handle = open.handle;
         let bytes = self.ledger.write(&name, first, count);
         let written = self.client.write(handle, (first * BLOCK) as u64, bytes.into()).await;
         self.stop_using_if_failed(&name, written.map(drop), About::Writing, since)
@@ -472,8 +478,10 @@ impl Worker {
     }
 
     async fn fsync_of(&mut self, at: usize) -> Ended {
-        let (open, now) = (&self.open[at], self.now());
-        let (name, since) = (open.name.clone(), open.unsynced.unwrap_or(now));
+        let open = &self.open[at];
+        let now = self.now();
+        let name = open.name.clone();
+        let since = open.unsynced.unwrap_or(now);
         let position = self.ledger.position(&name);
         let synced = self.client.fsync(open.handle, false).await;
         if synced.is_ok() {
@@ -507,7 +515,8 @@ impl Worker {
     }
 
     async fn read_own_at(&mut self, at: usize, first: usize, count: usize) -> Ended {
-        let (open, since) = (&self.open[at], self.now());
+        let open = &self.open[at];
+        let since = self.now();
         let name = open.name.clone();
         let floors = self.ledger.floors(&name);
         let read = self.client.read(open.handle, (first * BLOCK) as u64, count * BLOCK).await;
@@ -528,7 +537,8 @@ impl Worker {
     async fn prove(&mut self) -> Ended {
         let since = trace::now_ns();
         self.create().await?;
-        let (at, count) = (self.open.len() - 1, self.sizes.write);
+        let at = self.open.len() - 1;
+        let count = self.sizes.write;
         self.write_at(at, 0, count).await?;
         self.fsync_of(at).await?;
         self.client.drop_caches();
@@ -565,7 +575,8 @@ impl Worker {
         if fresh {
             self.client.drop_caches();
         }
-        let (floors, before) = (self.ledger.floors(&name), self.ledger.existence(&name));
+        let floors = self.ledger.floors(&name);
+        let before = self.ledger.existence(&name);
         let since = self.now();
         let Some(inode) = self.look_up(&name).await? else {
             // If the caches were not dropped, the entry may be as old as its time to live.
@@ -597,7 +608,8 @@ impl Worker {
             Err(Errno::ENOENT) => None,
             Err(errno) => return Err(self.failed(errno, About::Name, name, since)),
         };
-        let (who, size) = (&self.context.name, found.map(|attr| attr.size));
+        let who = &self.context.name;
+        let size = found.map(|attr| attr.size);
         stats::count("lookups checked");
         self.ledger.check_lookup(who, name, since.ns, size, self.ttl);
         // What a mount has made itself it may find before the masters have applied it.
@@ -662,9 +674,12 @@ impl Worker {
     }
 
     async fn reopen(&mut self) -> Ended {
-        let (at, now) = (self.pick(), self.now());
+        let at = self.pick();
+        let now = self.now();
         let open = &self.open[at];
-        let (name, inode, handle) = (open.name.clone(), open.inode, open.handle);
+        let name = open.name.clone();
+        let inode = open.inode;
+        let handle = open.handle;
         let since = open.unsynced.unwrap_or(now);
         let position = self.ledger.position(&name);
         let flushed = self.client.flush(handle).await;

@@ -84,7 +84,8 @@ fn options(seed: u64, rng: &mut Rng) -> Options {
     if rng.chance(2, 3) {
         // A query then overtakes an operation or its answer, and a recall comes after the inode was given back.
         let net = &mut options.net;
-        (net.delay, net.delay_ms_max) = (Ratio::one_in(4), rng.range(40, 150));
+        net.delay = Ratio::one_in(4);
+        net.delay_ms_max = rng.range(40, 150);
         net.only = vec!["SubmitBatch".to_owned(), "Watch".to_owned()];
     }
     options
@@ -132,7 +133,8 @@ impl Track {
     /// Two racers on one mount begin. A rival on the other mount joins them after one of their calls.
     async fn race(&self, number: u32, rng: &mut Rng) {
         let first = rng.index(2);
-        let (owner, other) = (&self.racing[first], &self.racing[1 - first]);
+        let owner = &self.racing[first];
+        let other = &self.racing[1 - first];
         // A mount holds a directory that it has made. It must ask for the lease of any other one.
         let is_own = rng.chance(1, 2);
         let (maker, files) = if is_own { (owner, 0) } else { (&self.bystander, rng.range(1, 4)) };

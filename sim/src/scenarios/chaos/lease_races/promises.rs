@@ -123,7 +123,8 @@ impl Promises {
 
     /// A write on this machine has returned, which ends at the offset `bytes`.
     pub fn wrote(&self, host: &str, inode: InodeId, bytes: u64) {
-        let (session, at_ns) = (self.sessions.session_of(host), trace::now_ns());
+        let session = self.sessions.session_of(host);
+        let at_ns = trace::now_ns();
         self.file(inode, |file| file.writes.push(Length { bytes, session, at_ns }));
     }
 
@@ -259,7 +260,8 @@ impl State {
     fn given_back(&self, session: u64, inode: u64) -> Result<(), String> {
         let is_judged = |file: &&File| file.is_kept() && file.closed.session == session;
         let Some(file) = self.files.get(&inode).filter(is_judged) else { return Ok(()) };
-        let (committed, closed) = (file.committed(), file.closed.bytes);
+        let committed = file.committed();
+        let closed = file.closed.bytes;
         if committed < closed {
             return Err(format!("gives back inode {inode} with {committed} of {closed} bytes"));
         }
@@ -271,7 +273,8 @@ impl State {
         let file = &self.files[&inode];
         let is_earlier = |write: &&Length| write.session == session && write.at_ns < began_ns;
         let Some(write) = file.writes.iter().rfind(is_earlier) else { return Ok(()) };
-        let (committed, written) = (file.committed(), write.bytes);
+        let committed = file.committed();
+        let written = write.bytes;
         if file.is_kept() && committed < written {
             return Err(format!("renames inode {inode} with {committed} of {written} bytes"));
         }

@@ -194,12 +194,14 @@ impl Racer {
         name: &[u8],
         flags: i32,
     ) -> Result<(InodeId, Handle, u64), Errno> {
-        let (client, promises) = (&self.mount.client, &self.race.promises);
+        let client = &self.mount.client;
+        let promises = &self.race.promises;
         let attr = client.lookup(self.race.dir, name).await?;
         if attr.kind() != FileKind::Regular {
             return Err(Errno::EISDIR);
         }
-        let (inode, began_ns) = (InodeId(attr.inode), trace::now_ns());
+        let inode = InodeId(attr.inode);
+        let began_ns = trace::now_ns();
         let closed = promises.closed_bytes(inode);
         let handle = client.open_by_path(inode, flags, Attempt::First).await?;
         promises.opened(inode, began_ns);
@@ -279,7 +281,8 @@ impl Racer {
     // ---- names and attributes ----
 
     async fn renames(&mut self) -> Result<(), Errno> {
-        let (from, to) = (self.usual_name(), self.any_name());
+        let from = self.usual_name();
+        let to = self.any_name();
         let flags = if self.rng.chance(1, 6) { 1 } else { 0 };
         self.rename(from, to, flags).await
     }
@@ -303,7 +306,9 @@ impl Racer {
     }
 
     async fn links(&mut self) -> Result<(), Errno> {
-        let (from, to, client) = (self.usual_name(), self.any_name(), &self.mount.client);
+        let from = self.usual_name();
+        let to = self.any_name();
+        let client = &self.mount.client;
         let inode = InodeId(client.lookup(self.race.dir, from).await?.inode);
         client.link(inode, self.race.dir, to).await.map(drop)
     }

@@ -76,9 +76,11 @@ async fn meet(machine: Machine) -> [Arc<Kernel>; 2] {
 
 /// The second mount opens a file that the first one has just made. After `delay` the first one appends its last record.
 async fn recall(kernels: &[Arc<Kernel>; 2], path: &str, delay: Duration) {
-    let (mut holder, mut other) = (kernels[0].process(), kernels[1].process());
+    let mut holder = kernels[0].process();
+    let mut other = kernels[1].process();
     let fd = calm(holder.open(path, O_WRONLY | O_APPEND | O_CREAT).await);
-    let (ends, log) = (vec![(holder, fd)], Appended::default());
+    let ends = vec![(holder, fd)];
+    let log = Appended::default();
     let mut file = File { path: path.into(), kernels: kernels.clone(), ends, log };
     file.synced(0, SHORT).await;
     file.append(0, LONG).await;
@@ -114,14 +116,16 @@ impl File {
     }
 
     async fn append(&self, mount: usize, len: usize) -> (RecordId, Vec<u8>) {
-        let ((process, fd), (id, record)) = (&self.ends[mount], self.log.begin(mount as u32, len));
+        let (process, fd) = &self.ends[mount];
+        let (id, record) = self.log.begin(mount as u32, len);
         calm(process.write(*fd, &record).await);
         self.log.written(id);
         (id, record)
     }
 
     async fn synced(&self, mount: usize, len: usize) {
-        let ((process, fd), (id, _)) = (&self.ends[mount], self.append(mount, len).await);
+        let (process, fd) = &self.ends[mount];
+        let (id, _) = self.append(mount, len).await;
         calm(process.fsync(*fd).await);
         self.log.synced(id);
     }

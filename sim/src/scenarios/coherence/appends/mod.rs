@@ -67,16 +67,19 @@ async fn run(seed: u64) {
     let mut options = Options { clients: mounts, ..Options::draw(seed).with_points() };
     options.deadline_s = 4;
     if rng.chance(1, 3) {
-        (options.data, options.parity) = (2, 1);
+        options.data = 2;
+        options.parity = 1;
     }
     options.chunkservers = options.chunkservers.max(options.data + options.parity + 1);
     // A blackout would end the programs too.
     options.faults.kinds.retain(|kind| *kind != FaultKind::Blackout);
     let day = CalmDay::of(options).begin().await;
     masters_know_rules(&day).await;
-    let (log, connected) = (Appended::default(), Arc::new(tokio::sync::Barrier::new(mounts as _)));
+    let log = Appended::default();
+    let connected = Arc::new(tokio::sync::Barrier::new(mounts as _));
     let programs = (1..=mounts).map(|number| {
-        let (log, connected) = (log.clone(), connected.clone());
+        let log = log.clone();
+        let connected = connected.clone();
         day.program(number, move |machine| use_log(machine, number, log.clone(), connected.clone()))
     });
     let programs: Vec<_> = programs.collect();
@@ -118,7 +121,8 @@ async fn strike(day: &Day, rng: &mut Rng) {
 
 /// An outage that makes write-backs fail.
 async fn long_outage(day: &Day, rng: &mut Rng) {
-    let (world, limits) = (&day.world, day.world.limits());
+    let world = &day.world;
+    let limits = day.world.limits();
     let beyond = Duration::from_millis(rng.range(200, 3_000));
     match rng.below(3) {
         0 if plan::strikes(FaultClass::Kill) => {
@@ -171,13 +175,16 @@ async fn use_log(
     log: Appended,
     connected: Arc<tokio::sync::Barrier>,
 ) -> Mount {
-    let (client, mut rng) = (machine.mount().await, machine.rng(&format!("mount {number}")));
+    let client = machine.mount().await;
+    let mut rng = machine.rng(&format!("mount {number}"));
     let kernel = kernel_of(&machine, client.clone(), &number.to_string());
     let mount = Mount { number, client, kernel, steps: machine.steps.clone(), log };
     connected.wait().await;
-    let (writers, reads) = (rng.range(1, 3), rng.chance(2, 3));
+    let writers = rng.range(1, 3);
+    let reads = rng.chance(2, 3);
     let writers = (0..writers).map(|writer| {
-        let (process, rng) = (mount.kernel.process(), rng.fork(&format!("writer {writer}")));
+        let process = mount.kernel.process();
+        let rng = rng.fork(&format!("writer {writer}"));
         let makes = (number, writer) == (1, 0);
         Writer { mount: &mount, process, rng, unsynced: Vec::new(), bytes: 0 }.run(makes)
     });
@@ -212,7 +219,8 @@ impl Mount {
     /// Reads the end of the file again and again, through the kernel's pages or past them.
     async fn follow(&self, mut rng: Rng) {
         self.steps.wait_for(MADE).await;
-        let (mut process, flags) = (self.kernel.process(), [O_RDONLY, O_RDONLY, O_RDWR | O_APPEND]);
+        let mut process = self.kernel.process();
+        let flags = [O_RDONLY, O_RDONLY, O_RDWR | O_APPEND];
         let fd = self.open(&mut process, *rng.pick(&flags)).await;
         while !self.steps.is_reached(OVER) {
             // The readers of a mount wake up at nearly the same times.
@@ -246,7 +254,8 @@ struct Writer<'a> {
 
 impl Writer<'_> {
     async fn run(mut self, makes: bool) {
-        let (mount, steps) = (self.mount, &self.mount.steps);
+        let mount = self.mount;
+        let steps = &self.mount.steps;
         let flags = O_APPEND | *self.rng.pick(&[O_WRONLY, O_RDWR]);
         if !makes {
             steps.wait_for(MADE).await;
@@ -285,7 +294,8 @@ impl Writer<'_> {
         let Mount { number, client, log, .. } = self.mount;
         for _ in 0..records {
             let len = self.rng.range(HEAD_BYTES as u64, longest) as usize;
-            let ((id, record), losses) = (log.begin(*number, len), client.losses());
+            let (id, record) = log.begin(*number, len);
+            let losses = client.losses();
             self.bytes += len;
             if self.process.write(fd, &record).await.is_ok() {
                 log.written(id);

@@ -43,7 +43,9 @@ async fn run(seed: u64) {
 async fn append(machine: Machine, seed: u64) -> [Arc<Kernel>; 2] {
     let here = kernel_of(&machine, machine.mount().await, "here");
     let kernels = [here, kernel_of(&machine, machine.mount().await, "there")];
-    let (mut rng, mut programs, mut expected) = (Rng::new(seed).fork("parts"), vec![], vec![]);
+    let mut rng = Rng::new(seed).fork("parts");
+    let mut programs = vec![];
+    let mut expected = vec![];
     for kernel in &kernels {
         let mut program = kernel.process();
         let fd = calm(program.open(PATH, O_WRONLY | O_APPEND | O_CREAT).await);
@@ -76,7 +78,8 @@ async fn append(machine: Machine, seed: u64) -> [Arc<Kernel>; 2] {
     let found = content(&kernels[0], PATH).await;
     if found != expected {
         let same = found.iter().zip(&expected).take_while(|(one, other)| one == other).count();
-        let (has, should) = (found.len(), expected.len());
+        let has = found.len();
+        let should = expected.len();
         violation("O3", format!("the file has {has} of {should} bytes, and differs at {same}"));
     }
     kernels

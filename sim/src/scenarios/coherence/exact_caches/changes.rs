@@ -254,7 +254,8 @@ impl<'a> Planner<'a> {
 
     /// Writes blocks of a file that has at least `old` of them.
     fn fill(&mut self, node: Node, blocks: std::ops::Range<u64>, old: u64) -> Option<Fill> {
-        let (byte, bytes) = (self.rng.range(1, 256), self.draft.tree.block_bytes);
+        let byte = self.rng.range(1, 256);
+        let bytes = self.draft.tree.block_bytes;
         for block in old.min(blocks.start)..blocks.end {
             let value = if blocks.contains(&block) { byte } else { 0 };
             self.draft.set(Cell::Block(node, block), value)?;
@@ -262,7 +263,8 @@ impl<'a> Planner<'a> {
         if old < blocks.end {
             self.draft.set(Cell::Size(node), blocks.end)?;
         }
-        let (off, len) = (blocks.start * bytes, (blocks.end - blocks.start) * bytes);
+        let off = blocks.start * bytes;
+        let len = (blocks.end - blocks.start) * bytes;
         Some(Fill { off, len, byte: byte as u8 })
     }
 }

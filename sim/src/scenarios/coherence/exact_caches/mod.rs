@@ -227,7 +227,8 @@ impl Shared {
 
 pub(super) async fn run(seed: u64, twist: Twist) {
     let mut rng = Rng::new(seed).fork("exact caches");
-    let (faults, mounts) = (Faults::draw(&mut rng), rng.range(2, 5) as u32);
+    let faults = Faults::draw(&mut rng);
+    let mounts = rng.range(2, 5) as u32;
     let masters = if faults.leaders > 0 { 3 } else { 1 };
     // Keep the clock skew small: a leader with a wrong clock would transfer leadership, which stalls all programs.
     let day =
@@ -236,7 +237,8 @@ pub(super) async fn run(seed: u64, twist: Twist) {
     if faults.frames {
         day = day.frames(|options| disturb(options, &CALLS, &mut rng));
     }
-    let (day, work) = (day.prepare(), Work::draw(&mut rng));
+    let day = day.prepare();
+    let work = Work::draw(&mut rng);
     let shared = Arc::new(Shared {
         faults,
         early: Early::watch(&day.cluster),
@@ -303,7 +305,8 @@ async fn strike(day: &Day, shared: &Shared, rng: &mut Rng) {
 /// Kills, stops or cuts off a mount. Most often it has synced its changes before, so that the tree stays known.
 async fn strike_mount(day: &Day, shared: &Shared, rng: &mut Rng) {
     let hosts: Vec<_> = shared.stops.iter().collect();
-    let (world, (host, stops)) = (&day.world, *rng.pick(&hosts));
+    let world = &day.world;
+    let (host, stops) = *rng.pick(&hosts);
     sleep(Duration::from_millis(rng.range(500, 3_000))).await;
     *shared.resting.lock() = rng.chance(2, 3).then(|| host.clone());
     sleep(Duration::from_secs(1)).await;
@@ -327,7 +330,8 @@ async fn strike_mount(day: &Day, shared: &Shared, rng: &mut Rng) {
             }
             // Reads hang then, while notices still come.
             _ if rng.fork(&format!("servers {time_ms}")).chance(1, 3) => {
-                let (servers, mount) = (world.names(Role::Chunkserver), [host.clone()]);
+                let servers = world.names(Role::Chunkserver);
+                let mount = [host.clone()];
                 world.hole(&mount, &servers);
                 world.hole(&servers, &mount);
             }
@@ -370,7 +374,8 @@ impl Mount {
         machine.upgrade_often(&kernel, &config, false);
         shared.early.watch_kernel(&host, &kernel);
         let sights = Sights::new(shared.stops[&host].clone(), kernel.is_old());
-        let (changes, steps) = (Mutex::default(), machine.steps.clone());
+        let changes = Mutex::default();
+        let steps = machine.steps.clone();
         Arc::new(Mount { host, kernel, sights, changes, steps, shared })
     }
 
@@ -403,7 +408,8 @@ impl Mount {
 
     /// Makes the mount's changes durable, unless one is running.
     async fn sync(&self, round: &Round) {
-        let (session, (_, ended)) = (self.session(), *self.changes.lock());
+        let session = self.session();
+        let (_, ended) = *self.changes.lock();
         let is_needed = round.unsynced.lock().contains(&session);
         if is_needed
             && self.kernel.sync_all().await.is_ok()
@@ -421,7 +427,8 @@ impl Mount {
     }
 
     async fn within_bound<T>(&self, name: &str, call: impl Future<Output = T>) -> T {
-        let (Shared { faults, work, waits, struck, .. }, host) = (&*self.shared, &self.host);
+        let Shared { faults, work, waits, struck, .. } = &*self.shared;
+        let host = &self.host;
         let began_ns = trace::now_ns();
         let outcome = call.await;
         let took = Duration::from_nanos(trace::now_ns() - began_ns);

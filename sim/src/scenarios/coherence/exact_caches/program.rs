@@ -51,7 +51,8 @@ pub struct Program {
 
 impl Program {
     pub fn new(mount: &Arc<Mount>, rng: Rng) -> Program {
-        let (process, round) = (mount.kernel.process(), mount.shared.round());
+        let process = mount.kernel.process();
+        let round = mount.shared.round();
         Program {
             mount: mount.clone(),
             process,
@@ -142,7 +143,8 @@ impl Program {
     }
 
     async fn look_somehow(&mut self, path: &Path) {
-        let (read, write) = (Look::Open(O_RDONLY), Look::Open(O_RDWR));
+        let read = Look::Open(O_RDONLY);
+        let write = Look::Open(O_RDWR);
         let look = *self.rng.pick(&[Look::Stat, Look::Stat, Look::Readlink, read, read, write]);
         let keeps = self.rng.hit(self.mount.shared.work.keeps);
         self.look(path, look, keeps).await;
@@ -161,8 +163,10 @@ impl Program {
 
     /// Looks at a path. If it `keeps`, a descriptor stays open.
     async fn look(&mut self, path: &Path, look: Look, keeps: bool) {
-        let (mount, text) = (self.mount.clone(), self.round.tree.lock().text(path));
-        let (began_ns, sight) = (trace::now_ns(), mount.sights.now());
+        let mount = self.mount.clone();
+        let text = self.round.tree.lock().text(path);
+        let began_ns = trace::now_ns();
+        let sight = mount.sights.now();
         let mut opened = None;
         let outcome = match look {
             Look::Stat => {
@@ -180,8 +184,8 @@ impl Program {
                 }
             }
         };
-        let (what, seen) =
-            (format!("{look:?} of {text}"), outcome.as_ref().map_err(|errno| *errno));
+        let what = format!("{look:?} of {text}");
+        let seen = outcome.as_ref().map_err(|errno| *errno);
         let inode = seen.map(|seen| seen.attr.map(|attr| attr.inode));
         trace::operation(&mount.host, began_ns, &format!("{what}: {inode:?}"));
         if let (Some(fd), Err(Errno::EIO)) = (opened, seen)
@@ -220,7 +224,8 @@ impl Program {
         if self.rng.hit(self.mount.shared.work.loads) {
             return self.load(fd, node).await;
         }
-        let (began_ns, sight) = (trace::now_ns(), self.mount.sights.now());
+        let began_ns = trace::now_ns();
+        let sight = self.mount.sights.now();
         let with_attr = self.rng.chance(1, 3);
         let outcome = self.read(fd, with_attr).await;
         let what = format!("a look at the open node {node}");
@@ -255,8 +260,10 @@ impl Program {
 
     /// Reads a byte through a mapping.
     async fn load(&mut self, fd: Fd, node: Node) {
-        let (mount, block) = (&self.mount, self.rng.below(BLOCKS));
-        let (began_ns, sight) = (trace::now_ns(), mount.sights.now());
+        let mount = &self.mount;
+        let block = self.rng.below(BLOCKS);
+        let began_ns = trace::now_ns();
+        let sight = mount.sights.now();
         let off = block * self.round.tree.lock().block_bytes;
         if !self.round.tree.lock().has_block(node, block, sight) {
             return;
@@ -308,7 +315,8 @@ impl Program {
 
     async fn list(&mut self, fd: Fd) -> Result<Content, Errno> {
         self.process.rewinddir(fd).await?;
-        let (mut entries, count) = (Vec::new(), *self.rng.pick(&[3, usize::MAX]));
+        let mut entries = Vec::new();
+        let count = *self.rng.pick(&[3, usize::MAX]);
         loop {
             match self.mount.by_path("readdir", self.process.readdir(fd, count)).await {
                 Ok(found) if !found.is_empty() => entries.extend(found),
@@ -351,7 +359,8 @@ impl Program {
 
     /// Makes a change of one of these kinds, in the directory `within` or anywhere. Returns whether one was possible.
     async fn change(&mut self, kinds: &[Kind], within: Option<&Path>) -> bool {
-        let (mount, round) = (self.mount.clone(), self.round.clone());
+        let mount = self.mount.clone();
+        let round = self.round.clone();
         if !mount.may_change() {
             return false;
         }
@@ -360,7 +369,8 @@ impl Program {
         };
         let Planned { paths, calls, result, change } = planned;
         let path = paths.first().map_or(format!("{fd:?}"), |path| round.tree.lock().text(path));
-        let (began_ns, what) = (trace::now_ns(), format!("{calls:?} of {path}"));
+        let began_ns = trace::now_ns();
+        let what = format!("{calls:?} of {path}");
         round.tree.lock().begin(&change);
         mount.begin_change(&round);
         trace::operation(&mount.host, began_ns, &format!("begins {what}: {change:?}"));
@@ -386,7 +396,8 @@ impl Program {
 
     /// Draws a change, and the descriptor if it uses one that stays open.
     fn plan(&mut self, kinds: &[Kind], within: Option<&Path>) -> Option<(Planned, Option<Fd>)> {
-        let (tree, kind) = (self.round.tree.lock(), *self.rng.pick(kinds));
+        let tree = self.round.tree.lock();
+        let kind = *self.rng.pick(kinds);
         let kept = self.kept.get(self.rng.index(KEPT_MAX)).filter(|kept| {
             let alters = matches!(kind, Kind::Chmod | Kind::Truncate | Kind::Write);
             // After the end of its session a mount may have lost a removed file.
@@ -406,7 +417,8 @@ impl Program {
     }
 
     async fn change_path(&mut self, path: &str, calls: &Calls) -> Result<(), Errno> {
-        let (mount, process) = (&self.mount, &self.process);
+        let mount = &self.mount;
+        let process = &self.process;
         match calls {
             Calls::Create(fill) => self.write_file(path, O_CREAT | O_EXCL, *fill).await,
             Calls::Write(fill) => self.write_file(path, 0, Some(*fill)).await,
@@ -422,7 +434,8 @@ impl Program {
     }
 
     async fn change_open(&self, fd: Fd, calls: &Calls) -> Result<(), Errno> {
-        let (mount, process) = (&self.mount, &self.process);
+        let mount = &self.mount;
+        let process = &self.process;
         stats::count("changes through descriptors that stayed open");
         match calls {
             Calls::Chmod(mode) => mount.timed("fchmod", process.fchmod(fd, *mode)).await,

@@ -135,7 +135,9 @@ impl Faults {
             };
         }
         let mut some = |most: u64| if rng.chance(1, 2) { rng.range(1, most + 1) } else { 0 };
-        let (leaders, servers, mounts) = (some(2), some(2), some(3));
+        let leaders = some(2);
+        let servers = some(2);
+        let mounts = some(3);
         let space = if rng.chance(1, 3) { rng.range(1, 4) } else { 0 };
         Faults { leaders, servers, mounts, space, frames: rng.chance(1, 3), all_mounts }
     }
@@ -172,7 +174,8 @@ struct Mount {
 
 pub(super) async fn run(seed: u64, twist: Twist) {
     let mut rng = Rng::new(seed).fork("leases");
-    let (faults, mounts) = (Faults::draw(&mut rng), rng.range(1, 5) as u32);
+    let faults = Faults::draw(&mut rng);
+    let mounts = rng.range(1, 5) as u32;
     let masters = if faults.leaders > 0 { 3 } else { 1 };
     // Keep the clock skew small. If the masters' clocks were more than 5 s behind, the masters would store earlier
     // timestamps than a mount has given in its early answers.
@@ -269,7 +272,8 @@ async fn strike_space(day: &Day, times: u64, shared: &Shared, rng: &mut Rng) {
     let segment = world.limits().wal_segment_bytes;
     for _ in 0..times {
         tokio::time::sleep(Duration::from_millis(rng.range(500, 4_000))).await;
-        let (little, ms) = (rng.range(segment / 4, segment), rng.range(200, 1_500));
+        let little = rng.range(segment / 4, segment);
+        let ms = rng.range(200, 1_500);
         if plan::strikes(FaultClass::FullDisk) {
             stats::count("fault: masters without space");
             shared.waits.note(Away::Space, true);
@@ -424,11 +428,13 @@ async fn work(mount: &Mount, mut program: Program, is_first: bool) {
 
 /// A mount of an older version makes directories beside the files of the programs. None of its calls may fail.
 async fn use_old_version(machine: Machine, shared: Shared) {
-    let (limits, masters) = (machine.config.limits.clone(), machine.world().options.masters);
+    let limits = machine.config.limits.clone();
+    let masters = machine.world().options.masters;
     let mut rng = machine.rng("old version");
     let mut mount = OldMount::connect(&machine.context.name, masters, limits).await;
     for number in 0..rng.range(2, 8) {
-        let (name, program) = (format!("old{number}"), &rng.pick(&shared.journals).program);
+        let name = format!("old{number}");
+        let program = &rng.pick(&shared.journals).program;
         let dir = calm(mount.lookup(program).await).inode;
         loop {
             let began_ns = trace::now_ns();

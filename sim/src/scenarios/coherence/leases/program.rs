@@ -45,9 +45,11 @@ impl Program {
     pub fn new(mount: &Arc<Mount>, journal: &Arc<Journal>, start: u64, rng: Rng) -> Program {
         let prefix = format!("{}{start}-", journal.program);
         let sessions_lost = mount.kernel.stats().sessions_lost;
-        let (process, journal) = (mount.kernel.process(), journal.clone());
+        let process = mount.kernel.process();
+        let journal = journal.clone();
         let mount = mount.clone();
-        let (was_told, names) = (false, 0);
+        let was_told = false;
+        let names = 0;
         Program { mount, journal, process, rng, sessions_lost, was_told, prefix, names }
     }
 
@@ -122,7 +124,8 @@ impl Program {
         began_ns: u64,
         outcome: Result<T, Errno>,
     ) -> Result<T, Lost> {
-        let (host, waits) = (&self.mount.host, &self.mount.shared.waits);
+        let host = &self.mount.host;
+        let waits = &self.mount.shared.waits;
         waits.check(host, call, began_ns);
         if self.has_lost_session() {
             if !waits.explains_lost_session(host) {
@@ -142,7 +145,8 @@ impl Program {
 
     /// Changes names or attributes. [`Program::creates`] makes files.
     async fn changes(&mut self, change: Change) -> Result<(), Lost> {
-        let (began_ns, process) = (trace::now_ns(), &self.process);
+        let began_ns = trace::now_ns();
+        let process = &self.process;
         self.journal.begins(change.clone());
         let (call, outcome) = match &change {
             Change::Make(FileKind::Directory, path) => ("mkdir", process.mkdir(path).await),
@@ -172,7 +176,8 @@ impl Program {
 
     /// Appends a record to the file, or overwrites all of it with a longer content. Returns the new version.
     async fn writes(&mut self, fd: Fd, path: &str) -> Result<(Number, usize), Lost> {
-        let (value, len) = (self.rng.range(1, 256) as u8, self.rng.range(1, 3_000) as usize);
+        let value = self.rng.range(1, 256) as u8;
+        let len = self.rng.range(1, 3_000) as usize;
         let old = self.journal.bytes(path).len();
         let (off, data) = if old + len > BYTES_MAX || self.rng.chance(1, 2) {
             (0, vec![value; (old + 1).max(len)])
@@ -194,7 +199,8 @@ impl Program {
 
     /// Closes a file or a directory. `version` is the newest one of a file that the program has written.
     async fn closes(&mut self, fd: Fd, version: Option<(Number, usize)>) -> Result<(), Lost> {
-        let (began_ns, session) = (trace::now_ns(), self.journal.session());
+        let began_ns = trace::now_ns();
+        let session = self.journal.session();
         let closed = self.process.close(fd).await;
         self.judge("close", began_ns, closed)?;
         match version {
@@ -208,7 +214,8 @@ impl Program {
     }
 
     async fn syncs(&mut self, fd: Fd, version: Option<(Number, usize)>) -> Result<(), Lost> {
-        let (began_ns, session) = (trace::now_ns(), self.journal.session());
+        let began_ns = trace::now_ns();
+        let session = self.journal.session();
         let synced = self.process.fsync(fd).await;
         self.was_told = synced.is_err();
         self.judge("fsync", began_ns, synced)?;
@@ -294,7 +301,8 @@ impl Program {
     }
 
     async fn makes_file(&mut self, path: &str) -> Result<(), Lost> {
-        let (fd, mut version) = (self.creates(path).await?, None);
+        let fd = self.creates(path).await?;
+        let mut version = None;
         for _ in 0..self.rng.below(4) {
             version = Some(self.writes(fd, path).await?);
         }
@@ -441,7 +449,8 @@ impl Program {
     /// O11: if names were lost in a directory, the next fsync of that directory fails. Each loss is reported only once,
     /// so no file or directory may fail two fsyncs in a row.
     async fn hears_of_loss(&mut self, end: &End) -> Result<(), Lost> {
-        let (was_told, tree) = (std::mem::take(&mut self.was_told), self.journal.tree());
+        let was_told = std::mem::take(&mut self.was_told);
+        let tree = self.journal.tree();
         // A directory of the program may have got another name meanwhile.
         let own = |dir: &String| dir == self.top() || tree.kind(dir) == Some(FileKind::Directory);
         if let Some(dir) = end.lost_names_in.clone().filter(own)

@@ -32,7 +32,8 @@ struct Look {
 impl Look {
     /// A look that begins now.
     fn new(journal: Arc<Journal>, path: String) -> Look {
-        let (session, closed) = (journal.session(), journal.closed_versions());
+        let session = journal.session();
+        let closed = journal.closed_versions();
         Look {
             restarts: journal.restarts(),
             journal,
@@ -112,7 +113,9 @@ impl Program {
             _ => Ok(Vec::new()),
         };
         let content = self.judge("read", began_ns, content)?;
-        let (inode, kind, mode) = (attr.inode, attr.kind(), attr.mode & 0o7777);
+        let inode = attr.inode;
+        let kind = attr.kind();
+        let mode = attr.mode & 0o7777;
         Ok(Seen { inode, kind, mode, nlink: attr.nlink, mtime_ns: attr.mtime_ns, content })
     }
 
@@ -167,7 +170,8 @@ impl Program {
         let found = self.judge("lstat", look.began_ns, found)?;
         let Some(allowed) = self.allowed(&look) else { return Ok(()) };
         if !allowed.iter().any(|file| file.is_some() == found.is_some()) {
-            let (host, path) = (&self.mount.host, &look.path);
+            let host = &self.mount.host;
+            let path = &look.path;
             let is = if found.is_some() { "still shows" } else { "does not show" };
             violation("O3", format!("{host} {is} {path}; it may lead to {allowed:?}"));
         }
@@ -191,7 +195,9 @@ impl Program {
             look.journal.may_have(*file, closed, &bytes)
         };
         if !allowed.iter().flatten().any(is_right) {
-            let (host, path, len) = (&self.mount.host, &look.path, bytes.len());
+            let host = &self.mount.host;
+            let path = &look.path;
+            let len = bytes.len();
             let what = "which are older than those that were closed before, or were never written";
             violation("O3", format!("{host} reads {len} bytes of {path}, {what}"));
         }

@@ -55,9 +55,11 @@ async fn run(seed: u64) {
 }
 
 async fn takes_turns(machine: Machine, first: u64, turn: watch::Sender<u64>) -> Arc<Client> {
-    let (client, mut rng) = (machine.mount().await, machine.rng(&format!("turns {first}")));
+    let client = machine.mount().await;
+    let mut rng = machine.rng(&format!("turns {first}"));
     let kernel = Kernel::new(client.clone(), machine.config.limits.attr_ttl, rng.fork("kernel"));
-    let (mut process, mut other) = (kernel.process(), kernel.process());
+    let mut process = kernel.process();
+    let mut other = kernel.process();
     let turns = async {
         let mut next = None;
         for nth in (first..TURNS).step_by(2) {

@@ -144,7 +144,8 @@ struct Mount {
 
 pub(super) async fn run(seed: u64, twist: Twist) {
     let mut rng = Rng::new(seed).fork("locks");
-    let (faults, mounts) = (Faults::draw(&mut rng), rng.range(2, 5) as u32);
+    let faults = Faults::draw(&mut rng);
+    let mounts = rng.range(2, 5) as u32;
     // Keep the clock skew small: a leader with a wrong clock would transfer leadership, which stalls all programs.
     let day = twist(CalmDay::new(seed).masters(3)).clocks_off_ms(1_000);
     let mut day = day.clients(mounts).latency_us(200, 5_000);
@@ -202,7 +203,8 @@ async fn check_regularly(locks: Locks) {
 /// Lets the faults strike while the programs lock files.
 async fn strike(day: &Day, faults: Faults, locks: &Locks, rng: &mut Rng) {
     let least = Duration::from_millis(rng.range(5_000, 9_000));
-    let (mut leaders, mut mount) = (rng.fork("leaders"), rng.fork("mount"));
+    let mut leaders = rng.fork("leaders");
+    let mut mount = rng.fork("mount");
     let leaders_fail = strike_leaders(day, faults.leaders, &mut leaders, |_| {});
     tokio::join!(tokio::time::sleep(least), leaders_fail, async {
         if faults.mount {
@@ -238,8 +240,10 @@ async fn cut_off_first_mount(day: &Day, locks: &Locks, rng: &mut Rng) {
 
 impl Mount {
     async fn new(machine: &Machine, shared: Shared) -> (Arc<Mount>, Rng) {
-        let (client, host) = (machine.mount().await, machine.context.name.clone());
-        let (rng, ttl) = (machine.rng(&format!("locks {host}")), machine.config.limits.attr_ttl);
+        let client = machine.mount().await;
+        let host = machine.context.name.clone();
+        let rng = machine.rng(&format!("locks {host}"));
+        let ttl = machine.config.limits.attr_ttl;
         let kernel = Kernel::new(client, ttl, rng.fork("kernel"));
         machine.upgrade_often(&kernel, &machine.config, false);
         let steps = machine.steps.clone();
@@ -255,7 +259,8 @@ impl Mount {
     /// O11: whether a close or fsync may report bytes that were lost with a session after a close that did not wait.
     /// The next descriptor of each file does so once, also in a process that began later. Counts the report.
     fn reports_loss(&self) -> bool {
-        let (stats, mut reported) = (self.kernel.stats(), self.reported.lock());
+        let stats = self.kernel.stats();
+        let mut reported = self.reported.lock();
         reported.push(stats.lost_bytes);
         let times = reported.iter().filter(|lost| **lost == stats.lost_bytes).count();
         stats.sessions_lost > 0 && stats.lost_bytes > 0 && times <= numbers::FILES

@@ -80,7 +80,8 @@ impl Numbers {
             None => vec![number.value],
         };
         if !expected.contains(&found) {
-            let (file, nth) = (path(at.0), at.1);
+            let file = path(at.0);
+            let nth = at.1;
             let what = format!("{file}: number {nth} is {found}, expected one of {expected:?}");
             violation("O3", what);
         }

@@ -56,7 +56,8 @@ pub struct Program {
 
 impl Program {
     pub fn new(mount: &Arc<Mount>, rng: Rng) -> Program {
-        let (process, files) = (mount.kernel.process(), [None; FILES]);
+        let process = mount.kernel.process();
+        let files = [None; FILES];
         let sessions_lost = mount.kernel.stats().sessions_lost;
         let mount = mount.clone();
         Program { mount, process, files, sessions_lost, gets_signals: false, rng }
@@ -127,7 +128,8 @@ impl Program {
 
     /// O7: locks each file as a whole, which must succeed soon, and reads its numbers.
     pub async fn reads_all(mut self) {
-        let (call, kind) = (LockCall::Flock, Some(LockKind::Exclusive));
+        let call = LockCall::Flock;
+        let kind = Some(LockKind::Exclusive);
         let whole = FileLock { call, kind, start: 0, last: u64::MAX };
         for file in 0..FILES {
             if let Err(Lost) = self.reads_whole(file, whole).await {
@@ -226,8 +228,11 @@ impl Program {
         waits: bool,
     ) -> Result<Option<Hold>, Lost> {
         let owner = self.process.lock_owner(open.fd, lock.call);
-        let (owner, kind) = (self.judge("lock", owner)?, lock.kind.unwrap_or_default().into());
-        let (inode, start, last) = (open.inode, lock.start, lock.last);
+        let owner = self.judge("lock", owner)?;
+        let kind = lock.kind.unwrap_or_default().into();
+        let inode = open.inode;
+        let start = lock.start;
+        let last = lock.last;
         let pid = self.process.pid();
         let wanted = Lock { inode, owner, pid, kind, start, last, ..Lock::default() };
         let mount = self.mount.clone();
@@ -324,7 +329,8 @@ impl Program {
     fn has(&self, section: &Section) -> bool {
         let has = self.mount.shared.locks.has(&section.hold);
         if !has && !self.mount.shared.locks.has_ended(section.hold.session) {
-            let (host, hold) = (&self.mount.host, section.hold);
+            let host = &self.mount.host;
+            let hold = section.hold;
             let what = format!("{host}: {hold:?} is gone, and the program did not unlock it");
             violation("O15", what);
         }
@@ -334,7 +340,8 @@ impl Program {
     /// Locks the first number of the first file, and increases it.
     pub async fn locks_first_number(&mut self) -> Result<Option<Section>, Lost> {
         let open = self.open_so(0, true).await?;
-        let (call, kind) = (LockCall::Process, Some(LockKind::Exclusive));
+        let call = LockCall::Process;
+        let kind = Some(LockKind::Exclusive);
         let lock = FileLock { call, kind, start: 0, last: DISTANCE - 1 };
         let Some(mut section) = self.enter(open, lock, true).await? else { return Ok(None) };
         self.works(&mut section).await?;
@@ -469,7 +476,8 @@ impl Program {
             return Ok(());
         };
         stats::count("locks upgraded");
-        (section.lock, section.hold) = (lock, hold);
+        section.lock = lock;
+        section.hold = hold;
         section.in_use = Some(self.mount.shared.locks.uses(hold));
         self.works(section).await
     }
@@ -564,7 +572,8 @@ impl Program {
     /// O15: nothing of the lock is left.
     fn has_none(&self, section: &Section, after: &str) {
         if self.mount.shared.locks.has_left_part(&section.hold) {
-            let (host, hold) = (&self.mount.host, section.hold);
+            let host = &self.mount.host;
+            let hold = section.hold;
             violation("O15", format!("{host}: {hold:?} is still there after {after}"));
         }
     }

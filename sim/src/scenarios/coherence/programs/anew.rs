@@ -78,7 +78,8 @@ const IN_DIRECTORY: [InDirectory; 5] = [
 
 /// A process on the kernel `making` creates the names, and a process on the kernel `using` uses them.
 pub async fn program(making: Arc<Kernel>, using: Arc<Kernel>, mut rng: Rng) {
-    let (mut maker, mut user) = (making.process(), using.process());
+    let mut maker = making.process();
+    let mut user = using.process();
     calm(maker.mkdir(TOP).await);
     make(&mut maker, 0).await;
     for version in 1..=VERSIONS {
@@ -206,9 +207,11 @@ async fn in_directory(user: &mut Process, call: InDirectory, version: u8) -> Res
 /// Opens and reads a file. Returns its attributes if it holds this version.
 async fn open(user: &mut Process, path: &str, version: u8) -> Result<Option<Attr>, Errno> {
     let fd = user.open(path, O_RDONLY).await?;
-    let (attr, found) = (user.fstat(fd).await, user.pread(fd, 0, BYTES).await);
+    let attr = user.fstat(fd).await;
+    let found = user.pread(fd, 0, BYTES).await;
     user.close(fd).await?;
-    let (attr, found) = (attr?, found?);
+    let attr = attr?;
+    let found = found?;
     let is_right = !found.is_empty() && found.iter().all(|byte| *byte == version);
     Ok(is_right.then_some(attr))
 }

@@ -235,7 +235,8 @@ impl Log {
         if quiet == Some(state.began) {
             stats::count("reads compared with the whole file");
             if found != state.content {
-                let (found, content) = (parts(found), parts(&state.content));
+                let found = parts(found);
+                let content = parts(&state.content);
                 let what = "a read without a change at the same time";
                 violation("O3", format!("{what} returns {found:?} of a file with {content:?}"));
             }

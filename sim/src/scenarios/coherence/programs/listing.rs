@@ -80,7 +80,8 @@ async fn read(
     renaming: Option<u32>,
     rng: &mut Rng,
 ) -> Vec<DirEntry> {
-    let (mut found, mut renamed) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut renamed = 0;
     loop {
         let entries = calm(process.readdir(dir, rng.range(1, 40) as usize).await);
         if entries.is_empty() {

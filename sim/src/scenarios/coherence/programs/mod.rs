@@ -138,7 +138,8 @@ async fn race(machine: Machine, early: Early) -> Vec<Arc<Kernel>> {
     let mut rng = machine.rng("programs");
     let mut kernels = Vec::new();
     for number in 0..rng.range(1, 3) {
-        let (client, ttl) = (machine.mount().await, machine.config.limits.attr_ttl);
+        let client = machine.mount().await;
+        let ttl = machine.config.limits.attr_ttl;
         let kernel = Kernel::new(client, ttl, rng.fork(&format!("kernel {number}")));
         early.watch_kernel(&machine.context.name, &kernel);
         kernels.push(kernel);
@@ -165,7 +166,8 @@ async fn race(machine: Machine, early: Early) -> Vec<Arc<Kernel>> {
 
 /// Makes the files that programs on all mounts use, and returns the programs.
 async fn draw_programs(kernels: &[Arc<Kernel>], rng: &mut Rng) -> Vec<Program> {
-    let (calls, listers) = (names::swarm(rng), rng.range(0, 3));
+    let calls = names::swarm(rng);
+    let listers = rng.range(0, 3);
     let log = Log::make(&kernels[0], rng.chance(2, 3)).await;
     let [replaced, reopened] = Replaced::make(&kernels[0]).await;
     listing::make(&kernels[0], listers * kernels.len() as u64).await;
@@ -187,8 +189,8 @@ async fn draw_programs(kernels: &[Arc<Kernel>], rng: &mut Rng) -> Vec<Program> {
             let id = mount * listers + number;
             programs.push(Box::pin(listing::list(kernel.clone(), id, rng)));
         }
-        let (changes, uses) =
-            (rng.fork(&format!("changes {mount}")), rng.fork(&format!("uses {mount}")));
+        let changes = rng.fork(&format!("changes {mount}"));
+        let uses = rng.fork(&format!("uses {mount}"));
         programs.push(Box::pin(listing::change(kernel.clone(), mount, changes)));
         programs.push(Box::pin(replaced.clone().use_on(kernel.clone(), mount, uses)));
     }
@@ -249,7 +251,8 @@ async fn seen(kernel: &Arc<Kernel>) -> BTreeMap<String, String> {
 
 /// O7: what the programs' calls have cost the masters.
 fn check_queries(kernel: &Kernel, most_per_call: u64) {
-    let (calls, queries) = (kernel.calls(), kernel.queries());
+    let calls = kernel.calls();
+    let queries = kernel.queries();
     stats::add("system calls", calls);
     stats::add("queries for system calls", queries);
     if queries > QUERIES_AT_FIRST + calls * most_per_call {

@@ -83,7 +83,8 @@ pub async fn program(kernel: Arc<Kernel>, calls: Vec<Call>, id: String, mut rng:
         let first = rng.index(if call == Call::Mkdir { DIRECTORIES } else { NAMES.len() });
         let keeps_parent = call == Call::Rename && first < DIRECTORIES;
         let second = rng.index(if keeps_parent { DIRECTORIES } else { NAMES.len() });
-        let (at, to) = (NAMES[first], NAMES[second]);
+        let at = NAMES[first];
+        let to = NAMES[second];
         let new = format!("new{id}-{number}");
         let outcome = carry_out(&mut process, call, at, to, &new).await;
         stats::count("calls on racing names");

@@ -25,7 +25,8 @@ pub async fn strike(machine: &Machine, kernel: &Arc<Kernel>) {
     // masters.
     tokio::time::sleep(SEEN_AFTER * 3).await;
     let world = machine.world();
-    let (here, masters) = ([machine.context.name.clone()], world.names(Role::Master));
+    let here = [machine.context.name.clone()];
+    let masters = world.names(Role::Master);
     if plan::strikes(FaultClass::Partition) {
         world.cut(&here, &masters);
     }

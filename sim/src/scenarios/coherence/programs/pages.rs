@@ -15,7 +15,8 @@ use std::sync::Arc;
 const POLLS: u32 = 60;
 
 pub async fn program(here: Arc<Kernel>, there: Arc<Kernel>) {
-    let (mut reader, mut other) = (here.process(), there.process());
+    let mut reader = here.process();
+    let mut other = there.process();
     calm(reader.mkdir("pages").await);
     mappings_show_writes(&mut reader).await;
     tokio::time::sleep(SEEN_AFTER).await;
@@ -81,7 +82,8 @@ async fn mappings_show_writes_of_another_mount(reader: &mut Process, other: &mut
 }
 
 async fn a_renamed_file_is_read_anew(reader: &mut Process, other: &mut Process) {
-    let (first, second) = ("pages/first", "pages/second");
+    let first = "pages/first";
+    let second = "pages/second";
     make(reader, first).await;
     make(reader, second).await;
     tokio::time::sleep(SEEN_AFTER).await;

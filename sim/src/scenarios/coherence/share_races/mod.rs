@@ -67,7 +67,9 @@ async fn plays(machine: Machine, turns: Arc<Barrier>, empties_log: bool) -> Arc<
     let client = connect(&machine.context, &config).await;
     let rng = machine.rng(&format!("share races {}", machine.context.name));
     let kernel = Kernel::new(client.clone(), config.limits.attr_ttl, rng.fork("kernel"));
-    let (p, q, world) = (kernel.process(), kernel.process(), machine.world());
+    let p = kernel.process();
+    let q = kernel.process();
+    let world = machine.world();
     let mount = Mount { p, q, is_old: kernel.is_old(), world, rng, story: "" };
     let mut stage = Stage { is_a: machine.context.name == A, turns, mount };
     if empties_log {

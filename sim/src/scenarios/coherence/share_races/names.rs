@@ -303,7 +303,8 @@ async fn changed_twice(s: &mut Stage, machine: &Machine) {
     s.begin("changed twice").await;
     furnish(s).await;
     s.a(async |a| {
-        let (client, ttl) = (machine.mount().await, machine.config.limits.attr_ttl);
+        let client = machine.mount().await;
+        let ttl = machine.config.limits.attr_ttl;
         let third = Kernel::new(client, ttl, a.rng.fork("third")).process();
         calm(third.stat("/changed twice/a").await);
         a.world.slow_link(B, MASTER, 300);

@@ -15,9 +15,11 @@ const MODES: [u32; 9] = [0o777, 0o777, 0o755, 0o750, 0o711, 0o707, 0o700, 0o744,
 impl Run {
     /// Makes one change. Other scenarios check when a plain operation fails.
     pub fn change(&mut self) {
-        let (dir, file, volume) =
-            (self.draw_inode(true), self.draw_inode(false), self.draw_volume());
-        let (name, mode) = (self.draw_name(), *self.rng.pick(&MODES));
+        let dir = self.draw_inode(true);
+        let file = self.draw_inode(false);
+        let volume = self.draw_volume();
+        let name = self.draw_name();
+        let mode = *self.rng.pick(&MODES);
         let set = |inode| pb::SetattrOp { inode, ..Default::default() };
         let op = match self.rng.below(100) {
             0..16 => return self.create(dir, name, mode),
@@ -36,7 +38,8 @@ impl Run {
             }
             74..81 => Op::Link(pb::LinkOp { inode: file, parent: dir, name }),
             81..87 => {
-                let (new_parent, new_name) = (self.draw_inode(true), self.draw_name());
+                let new_parent = self.draw_inode(true);
+                let new_name = self.draw_name();
                 Op::Rename(pb::RenameOp {
                     parent: dir,
                     name,
@@ -72,7 +75,8 @@ impl Run {
         self.number += 1;
         let is_dir = self.rng.chance(2, 5);
         let kind = if is_dir { pb::FileKind::Directory } else { pb::FileKind::Regular }.into();
-        let (inode, [uid, gid]) = (self.number, [(); 2].map(|()| self.rng.range(1, 3) as u32));
+        let inode = self.number;
+        let [uid, gid] = [(); 2].map(|()| self.rng.range(1, 3) as u32);
         let op = pb::CreateOp { parent, name, inode, kind, mode, uid, gid, ..Default::default() };
         if self.submit(0, Op::Create(op)).is_ok() && is_dir && self.rng.chance(1, 3) {
             _ = self.submit(
@@ -87,14 +91,16 @@ impl Run {
         let now = self.now();
         let all = now.tree.paths(ROOT);
         let Some((top, _)) = self.pick(&all).filter(|_| all.len() > 6) else { return };
-        let (below, is_whole) = (format!("{top}/"), self.rng.chance(1, 3));
+        let below = format!("{top}/");
+        let is_whole = self.rng.chance(1, 3);
         for (path, ino) in
             all.iter().rev().filter(|(it, _)| it == top || is_whole && it.starts_with(&below))
         {
             let (dir, name) = path.rsplit_once('/').expect("a slash");
-            let (parent, name) =
-                (now.tree.find(ROOT, dir).expect("listed"), name.to_owned().into());
-            let (writer, pin) = (self.rng.below(3) as u32, self.rng.chance(1, 6));
+            let parent = now.tree.find(ROOT, dir).expect("listed");
+            let name = name.to_owned().into();
+            let writer = self.rng.below(3) as u32;
+            let pin = self.rng.chance(1, 6);
             let is_kept = now
                 .history
                 .snapshots
@@ -116,7 +122,8 @@ impl Run {
             0..5 => {
                 let [bytes, inodes] =
                     *self.rng.pick(&[[0, 0], [0, 0], [60_000, 0], [0, 20], [900_000, 90]]);
-                let (bytes, inodes) = (Some(bytes), Some(inodes).filter(|_| self.rng.chance(3, 4)));
+                let bytes = Some(bytes);
+                let inodes = Some(inodes).filter(|_| self.rng.chance(3, 4));
                 let limit = pb::LimitCmd { volume, bytes, inodes, lenient: false, owner: None };
                 expect(limit, self.usage(Usage::Limit(limit)), Ok(0));
             }
@@ -162,25 +169,22 @@ impl Run {
 
     /// O22: an allowance is at most a sixteenth of the room, and counts as promised until the next request gives it back.
     fn reserve(&mut self, volume: u64) {
-        let (now, want) = (self.now(), pb::Amount::new(self.rng.below(9_000), self.rng.below(3)));
+        let now = self.now();
+        let want = pb::Amount::new(self.rng.below(9_000), self.rng.below(3));
         let account =
             |run: &Run, volume| mooseng_namespace::account(run.view(), volume).expect("tables");
         let promised = |run: &Run| account(run, volume).promised.unwrap_or_default().parts();
         _ = self
             .submit(0, Op::Reserve(pb::ReserveOp { volume, owner: None, keep: None, want: None }));
-        let (before, right) = (
-            promised(self),
-            [0, 1].map(|nth| {
-                let rooms =
-                    now.tree.outwards(volume).filter(|it| now.quota(*it)[nth] > 0).map(|it| {
-                        let pb::AccountRow { used, promised, .. } = account(self, it);
-                        let taken =
-                            [used, promised].into_iter().flatten().map(|it| it.parts()[nth]);
-                        now.quota(it)[nth].saturating_sub(taken.sum()) / 16
-                    });
-                rooms.fold(want.parts()[nth], u64::min)
-            }),
-        );
+        let before = promised(self);
+        let right = [0, 1].map(|nth| {
+            let rooms = now.tree.outwards(volume).filter(|it| now.quota(*it)[nth] > 0).map(|it| {
+                let pb::AccountRow { used, promised, .. } = account(self, it);
+                let taken = [used, promised].into_iter().flatten().map(|it| it.parts()[nth]);
+                now.quota(it)[nth].saturating_sub(taken.sum()) / 16
+            });
+            rooms.fold(want.parts()[nth], u64::min)
+        });
         let op = pb::ReserveOp { volume, owner: None, keep: None, want: Some(want) };
         expect(
             op,
@@ -218,10 +222,10 @@ impl Run {
 
     /// O22: statfs(2) shows a volume's use, and the least room of the quotas around it. A mount knows if it may meet a quota.
     pub fn compare_usage(&mut self) {
-        let (inode, view) = (self.draw_inode(true), self.view());
-        let (now, account) = (&self.truth.model().now, |volume| {
-            mooseng_namespace::account(view, volume).expect("tables")
-        });
+        let inode = self.draw_inode(true);
+        let view = self.view();
+        let now = &self.truth.model().now;
+        let account = |volume| mooseng_namespace::account(view, volume).expect("tables");
         let (volume, used) = (now.tree.node(inode).volume, |volume| {
             account(volume).used.unwrap_or_default().parts()
         });

@@ -20,8 +20,8 @@ const FILE: u64 = 12_000;
 
 impl Run {
     pub fn write(&mut self, inode: u64) {
-        let (len, at) =
-            (*self.rng.pick(&[INLINE, INLINE, 700, 4_096, 9_000]), self.rng.below(FILE));
+        let len = *self.rng.pick(&[INLINE, INLINE, 700, 4_096, 9_000]);
+        let at = self.rng.below(FILE);
         let data = noise(&mut self.rng, len);
         _ = self.commit(inode, at, data, len == INLINE);
     }
@@ -33,7 +33,8 @@ impl Run {
         data: Bytes,
         is_inline: bool,
     ) -> Result<(), Errno> {
-        let (len, mut epochs) = (data.len() as u64, Vec::new());
+        let len = data.len() as u64;
+        let mut epochs = Vec::new();
         let source = Some(if is_inline {
             Source::Inline(data)
         } else {
@@ -43,7 +44,8 @@ impl Run {
             self.truth.model().sent(chunk).put(off, data);
             Source::Chunk(pb::ChunkRange { chunk, off, commit_index: 0 })
         });
-        let (extents, size_at_least) = (vec![pb::Extent { file_off, len, source }], file_off + len);
+        let extents = vec![pb::Extent { file_off, len, source }];
+        let size_at_least = file_off + len;
         self.submit(
             0,
             Op::Commit(pb::CommitOp {
@@ -66,8 +68,9 @@ impl Run {
             None => {}
         }
         self.number += 1;
-        let (session, request, data) =
-            (self.batches[0].session, self.number, *self.rng.pick(&[1, 1, 1, 2]));
+        let session = self.batches[0].session;
+        let request = self.number;
+        let data = *self.rng.pick(&[1, 1, 1, 2]);
         let layout = Some(pb::Layout { data, ..COPIES });
         let servers = (0..=data.into()).map(|shard: u64| 1 + (request + shard) % SERVERS).collect();
         let open = pb::OpenChunkCmd { session, request, layout, class: 0, servers, volume };
@@ -80,17 +83,16 @@ impl Run {
 
     /// Reads a file from an offset on, in the present or in a snapshot, and compares it with this content.
     pub fn compare_bytes(&mut self, snapshot: Option<u64>, inode: u64, right: &Content) {
-        let (asker, from) = (
-            pb::Query { snapshot, ..Default::default() },
-            self.rng.below(2) * self.rng.below(FILE),
-        );
+        let asker = pb::Query { snapshot, ..Default::default() };
+        let from = self.rng.below(2) * self.rng.below(FILE);
         let query = Query::Extents(pb::ExtentsQuery { inode, from, to: 0, limit: 1_000 });
-        let (result, mut model) = (self.ask((FULL, &asker), query), self.truth.model());
+        let result = self.ask((FULL, &asker), query);
+        let mut model = self.truth.model();
         let Ok(pb::QueryResult { result: Some(Found::Extents(page)), .. }) = result else {
             model.wrong(inode, &format!("a read in snapshot {snapshot:?} gives {result:?}"))
         };
-        let (mut found, to) =
-            (right.clone(), page.extents.last().filter(|_| !page.end).map(|it| it.file_off));
+        let mut found = right.clone();
+        let to = page.extents.last().filter(|_| !page.end).map(|it| it.file_off);
         found.clear(from..to.unwrap_or(u64::MAX));
         for pb::Extent { file_off, len, source } in page.extents {
             match source.expect("a source") {
@@ -110,7 +112,8 @@ impl Run {
 
     /// Clones from the present or a snapshot, or punches. Only a mistake, a quota or a bound of the file may refuse that.
     pub fn clone_into(&mut self, file: u64) {
-        let (now, other) = (self.now(), self.draw_inode(false));
+        let now = self.now();
+        let other = self.draw_inode(false);
         let source = *self.rng.pick(&[0, 0, 0, file, file, file, other, other, other, other, ROOT]);
         let inode = if self.rng.chance(1, 30) { ROOT } else { file };
         let past = self
@@ -132,7 +135,8 @@ impl Run {
             kill_priv: false,
             snapshot,
         };
-        let (target, from) = (now.tree.node(inode), from.nodes.get(&source));
+        let target = now.tree.node(inode);
+        let from = from.nodes.get(&source);
         let len = from.map_or(len, |it| len.min(it.content.size().saturating_sub(source_off)));
         let mistakes = [
             (keep_size && source != 0, Errno::EINVAL),
@@ -141,13 +145,15 @@ impl Run {
             (from.is_some_and(|it| it.volume != target.volume), Errno::EXDEV),
             (off == FILE_BYTES_MAX && len > 0, Errno::EFBIG),
         ];
-        let (was, done) = (row_in(self.view(), inode), self.submit(0, Op::Clone(op)));
+        let was = row_in(self.view(), inode);
+        let done = self.submit(0, Op::Clone(op));
         if let Some((_, errno)) = mistakes.into_iter().find(|(is_made, _)| *is_made) {
             return expect(op, done.err(), Some(errno));
         }
-        let (is, limits) = (row_in(self.view(), inode), limits());
-        let (most, inline_max) =
-            (u64::from(limits.purge_extents), limits.inline_total_bytes_max as u64);
+        let is = row_in(self.view(), inode);
+        let limits = limits();
+        let most = u64::from(limits.purge_extents);
+        let inline_max = limits.inline_total_bytes_max as u64;
         let is_right = match done {
             Ok(result) => {
                 (len.min(1)..=len).contains(&result.covered)
@@ -174,14 +180,17 @@ impl Run {
     /// lacks bytes, is of another volume, is an ordinary file, or has ended.
     pub fn move_bytes(&mut self) {
         let Some((_, old)) = self.pick(rows::<Chunks>(&self.masters)) else { return };
-        let (chunk, off) = (old.id, self.rng.below(2) * self.rng.below(old.committed_len + 1));
+        let chunk = old.id;
+        let off = self.rng.below(2) * self.rng.below(old.committed_len + 1);
         let len = (old.committed_len - off) >> self.rng.below(2);
         let is_there = old.volume == 0 || self.now().tree.volumes.contains_key(&old.volume);
         let volume =
             if is_there && self.rng.chance(7, 8) { old.volume } else { self.draw_volume() };
         self.number += 1;
-        let (inode, parent, kind, donor) =
-            (self.number, volume.max(ROOT), pb::FileKind::Regular.into(), self.rng.chance(7, 8));
+        let inode = self.number;
+        let parent = volume.max(ROOT);
+        let kind = pb::FileKind::Regular.into();
+        let donor = self.rng.chance(7, 8);
         let new = pb::CreateOp {
             parent,
             inode,

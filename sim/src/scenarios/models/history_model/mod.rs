@@ -147,8 +147,12 @@ impl Run {
     fn new(seed: u64) -> Run {
         let (outcomes, batches, chunks, taken, removals, listed) = Default::default();
         let first = pb::Command { time_ns: 1 << 60, rules: RULES, ..Default::default() };
-        let (rng, truth, log) = (Rng::new(seed), Truth::new(Duration::ZERO), vec![first]);
-        let (masters, twin, number) = (new_masters(), new_masters(), 0);
+        let rng = Rng::new(seed);
+        let truth = Truth::new(Duration::ZERO);
+        let log = vec![first];
+        let masters = new_masters();
+        let twin = new_masters();
+        let number = 0;
         let mut run = Run {
             rng,
             truth,
@@ -199,7 +203,8 @@ impl Run {
 
     fn propose(&mut self, kind: Kind) -> pb::Outcome {
         let stored = self.stored();
-        let (index, whole) = (self.log.len() as u64, self.log.last_mut().expect("a command"));
+        let index = self.log.len() as u64;
+        let whole = self.log.last_mut().expect("a command");
         let alone = pb::Command { proposals: vec![pb::Proposal { kind: Some(kind) }], ..*whole };
         whole.proposals.extend(alone.proposals.clone());
         let mut outcomes = self.masters.apply(Term(1), LogIndex(index), &alone).expect("tables");
@@ -230,8 +235,10 @@ impl Run {
 
     /// Applies an operation of the session with this place in [`GRANTS`].
     fn submit(&mut self, session: usize, op: Op) -> Result<pb::OpResult, Errno> {
-        let (before, last) = (self.view().clone(), &mut self.batches[session]);
-        (last.acked_seq, last.first_seq) = (last.first_seq, last.first_seq + 1);
+        let before = self.view().clone();
+        let last = &mut self.batches[session];
+        last.acked_seq = last.first_seq;
+        last.first_seq = last.first_seq + 1;
         let ops = vec![pb::Op { op: Some(op.clone()), ..Default::default() }];
         let batch = pb::Batch { ops, ..*last };
         let Some(outcome::Kind::Batch(reply)) = self.propose(Kind::Batch(batch)).kind else {
@@ -244,7 +251,8 @@ impl Run {
 
     /// O10. The next proposal begins another command, a second or many minutes later.
     fn end_command(&mut self) {
-        let (index, last) = (LogIndex(self.log.len() as u64), self.log.last().expect("a command"));
+        let index = LogIndex(self.log.len() as u64);
+        let last = self.log.last().expect("a command");
         if last.proposals.is_empty() {
             return;
         }
@@ -322,7 +330,8 @@ impl Run {
         by: (pb::Grant, &pb::Query),
         inode: u64,
     ) -> Result<Vec<pb::DirEntry>, Errno> {
-        let (mut all, limit) = (Vec::<pb::DirEntry>::new(), self.rng.range(1, 4) as u32);
+        let mut all = Vec::<pb::DirEntry>::new();
+        let limit = self.rng.range(1, 4) as u32;
         loop {
             let cookie = all.last().map_or(0, |last| last.cookie);
             let query = pb::ReaddirQuery { inode, cookie, limit, with_attrs: true, reads_max: 0 };

@@ -13,7 +13,8 @@ impl Run {
     pub fn inherit_replicas(&mut self) {
         let mut heirs = Vec::new();
         for (_, old) in rows::<Chunks>(&self.masters).into_iter().take(12) {
-            let (shard, server) = (self.rng.below(2) as u32, 1 + self.rng.below(SERVERS));
+            let shard = self.rng.below(2) as u32;
+            let server = 1 + self.rng.below(SERVERS);
             // The backup may know that a repair has begun.
             let begun = self.command(Kind::AllocReplica(pb::AllocReplicaCmd {
                 chunk: old.id,
@@ -35,7 +36,8 @@ impl Run {
                     .expect("tables")
                     .is_some_and(|it| it.has_adopted)
             };
-            let (replaced, had_adopted) = (old.replicas[new.shard as usize], has_adopted(self));
+            let replaced = old.replicas[new.shard as usize];
+            let had_adopted = has_adopted(self);
             for (replica, right) in [
                 (pb::Replica { server: 99, ..new }, Err(Errno::EINVAL)),
                 (pb::Replica { shard: old.replicas.len() as u32, ..new }, Ok(0)),
@@ -56,7 +58,8 @@ impl Run {
                     right,
                 );
             }
-            let (id, mut right) = (mooseng_core::ids::ChunkId(old.id), old.replicas);
+            let id = mooseng_core::ids::ChunkId(old.id);
+            let mut right = old.replicas;
             right[new.shard as usize] = new;
             let is_doubled = right.iter().filter(|it| it.server == new.server).count() > 1;
             let doomed = (ServerId(replaced.server), id, Generation(replaced.r#gen));

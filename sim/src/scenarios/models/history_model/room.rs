@@ -65,12 +65,10 @@ impl Run {
         let place = Some(self.rng.below(SERVERS + 1))
             .filter(|id| *id > 0)
             .map_or(Place::Servers, Place::Server);
-        let (most, lack) = (self.freed_by(&all, place), |place, bytes| Lack {
-            place,
-            least: bytes,
-            wanted: bytes,
-        });
-        let (too_much, nowhere) = (lack(place, most + 1), lack(Place::Server(99), 1));
+        let most = self.freed_by(&all, place);
+        let lack = |place, bytes| Lack { place, least: bytes, wanted: bytes };
+        let too_much = lack(place, most + 1);
+        let nowhere = lack(Place::Server(99), 1);
         expect(too_much, self.search(&[too_much], 1), None);
         expect(
             "two lacks, of which one cannot be met",
@@ -165,7 +163,8 @@ impl Run {
 
     /// The bytes at the place that a copy of the masters frees in the chunks of these losses.
     fn freed_by(&self, losses: &Losses, place: Place) -> u64 {
-        let (mut copy, snapshots) = (copy_of(self.view()), self.now().history.snapshots);
+        let mut copy = copy_of(self.view());
+        let snapshots = self.now().history.snapshots;
         let names = losses
             .names
             .keys()

@@ -21,10 +21,8 @@ pub struct Taken {
 impl Run {
     /// A name is taken once in each volume, but a repeated request succeeds.
     pub fn take_snapshot(&mut self, volume: u64) {
-        let (name, nonce) = (
-            if self.rng.chance(1, 20) { "..".into() } else { self.draw_name() },
-            self.rng.below(2),
-        );
+        let name = if self.rng.chance(1, 20) { "..".into() } else { self.draw_name() };
+        let nonce = self.rng.below(2);
         let all = self.now().history.snapshots;
         let old = all
             .into_iter()
@@ -33,7 +31,8 @@ impl Run {
         let period =
             (*self.rng.pick(&[Period::Unspecified, Period::Automatic, Period::Automatic])).into();
         let new = pb::SnapshotRow { name, nonce, period, ..Default::default() };
-        let (view, time_ns) = (self.view().clone(), self.log.last().expect("a command").time_ns);
+        let view = self.view().clone();
+        let time_ns = self.log.last().expect("a command").time_ns;
         let done = self.history(volume, Kind::Take(new.clone()));
         match old {
             Some(id) => expect(
@@ -69,7 +68,8 @@ impl Run {
     }
 
     pub fn compare_snapshots(&mut self) {
-        let (now, dir) = (self.now(), self.draw_inode(true));
+        let now = self.now();
+        let dir = self.draw_inode(true);
         self.compare_listing(&now, dir);
         let any = self
             .pick(Vec::from_iter(self.taken.keys().copied()))
@@ -136,8 +136,8 @@ impl Run {
             read_only: self.rng.chance(1, 5),
             ..FULL
         };
-        let (asker, all) =
-            (pb::Query { snapshot: Some(0), ..Default::default() }, &now.history.snapshots);
+        let asker = pb::Query { snapshot: Some(0), ..Default::default() };
+        let all = &now.history.snapshots;
         let around = || {
             volumes.iter().flat_map(|volume| all.iter().filter(move |(_, it)| it.volume == *volume))
         };
@@ -152,7 +152,8 @@ impl Run {
             .iter()
             .rfind(|(_, it)| it.dir == dir && !grant.read_only)
             .map(|(time, _)| *time);
-        let (by, getattr) = ((grant, &asker), Query::Getattr(pb::GetattrQuery { inode: dir }));
+        let by = (grant, &asker);
+        let getattr = Query::Getattr(pb::GetattrQuery { inode: dir });
         let foreign = pb::Grant { volume: u64::MAX, ..FULL };
         expect(
             "`.snapshots` outside of the export",

@@ -67,7 +67,8 @@ impl Run {
     pub fn discard(&mut self) {
         let all = self.now().history.trash;
         let Some((&time_ns, it)) = self.pick(&all) else { return };
-        let (session, inode) = (self.rng.index(GRANTS.len()), it.ino + self.rng.below(5) / 4);
+        let session = self.rng.index(GRANTS.len());
+        let inode = it.ino + self.rng.below(5) / 4;
         let mistakes = [
             (GRANTS[session].read_only, Errno::EROFS),
             (inode != it.ino, Errno::ENOENT),
@@ -77,8 +78,8 @@ impl Run {
             ),
             (all.values().any(|below| below.dir == inode), Errno::ENOTEMPTY),
         ];
-        let (op, right) =
-            (pb::DiscardOp { dir: it.dir, time_ns, inode }, mistakes.iter().find(|it| it.0));
+        let op = pb::DiscardOp { dir: it.dir, time_ns, inode };
+        let right = mistakes.iter().find(|it| it.0);
         expect((session, op), self.submit(session, Op::Discard(op)).err(), right.map(|it| it.1));
     }
 
@@ -101,9 +102,10 @@ impl Run {
 
     /// Compares an inode as the trash shows it. Returns whether it does.
     fn compare_removed(&mut self, now: &Moment, inode: u64) -> bool {
-        let (asker, node) =
-            (pb::Query { snapshot: Some(SNAPSHOT), ..Default::default() }, now.tree.node(inode));
-        let (all, attr) = (&now.history.trash, row_in(self.view(), inode).attr.unwrap_or_default());
+        let asker = pb::Query { snapshot: Some(SNAPSHOT), ..Default::default() };
+        let node = now.tree.node(inode);
+        let all = &now.history.trash;
+        let attr = row_in(self.view(), inode).attr.unwrap_or_default();
         let count = all.values().filter(|it| it.ino == inode).count() as u32;
         // A removed directory has the mtime from before it was emptied.
         let names = all
@@ -171,7 +173,8 @@ impl Run {
             })
         };
         for (&time_ns, it) in now.history.trash.iter().filter(|(_, it)| it.dir == dir) {
-            let (then, row) = (&self.removals[&time_ns], row_in(self.view(), it.ino));
+            let then = &self.removals[&time_ns];
+            let row = row_in(self.view(), it.ino);
             let entry = Entry {
                 time_ns,
                 is_routine: self.is_fleeting(now, time_ns),
