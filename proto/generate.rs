@@ -1,5 +1,6 @@
-//! `cargo run -p mooseng-proto` writes the Rust code of the .proto files into the crates that use it. The code is
-//! committed, so that a user's build needs neither protoc nor a generator. A test compares it with the .proto files.
+//! `cargo run -p mooseng-proto` writes the Rust code of the .proto files into the crates that use
+//! it. The code is committed, so that a user's build needs neither protoc nor a generator. A test
+//! compares it with the .proto files.
 #![expect(clippy::disallowed_methods, reason = "the generator writes into the repository")]
 
 use prost::Message;

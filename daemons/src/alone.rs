@@ -4,7 +4,8 @@ use crate::fail::Fail;
 use crate::nodes::{self, MasterPlan};
 use mooseng_master::AloneError;
 
-/// Makes the master the only one of its group. If no lost regions are named, asks for them on the standard input.
+/// Makes the master the only one of its group. If no lost regions are named, asks for them on the
+/// standard input.
 pub fn go(plan: &MasterPlan, mut lost: Vec<String>) -> Result<(), Fail> {
     let mut outcome = attempt(plan, &lost)?;
     if let Err(unconfirmed @ AloneError::Unconfirmed { .. }) = &outcome

@@ -17,13 +17,15 @@ pub(crate) struct Cli {
     /// Data directories, one for each disk; each must exist, and be empty or this server's own
     #[arg(long, value_delimiter = ',', value_name = "DIR")]
     data: Vec<PathBuf>,
-    /// The kind of all disks, such as ssd, or with DIR= of one [default: ssd or hdd, as Linux reports it]
+    /// The kind of all disks, such as ssd, or with DIR= of one [default: ssd or hdd, as Linux
+    /// reports it]
     #[arg(long, value_delimiter = ',', value_name = "[DIR=]KIND")]
     disk_kinds: Vec<String>,
     /// Address for clients, masters and other chunkservers [default: port 9422 of all addresses]
     #[arg(long, value_name = "ADDR")]
     listen: Option<String>,
-    /// Addresses by which others reach this chunkserver, separated by commas [default: those at which it listens]
+    /// Addresses by which others reach this chunkserver, separated by commas [default: those at
+    /// which it listens]
     #[arg(long, value_name = "ADDR")]
     advertise: Option<String>,
     /// Masters of the cluster, HOST or HOST:PORT, separated by commas
@@ -32,13 +34,16 @@ pub(crate) struct Cli {
     /// The word that `mooseng token chunkserver` prints; needed only at the first start
     #[arg(long, value_delimiter = ',', value_name = "TOKEN")]
     join: Vec<String>,
-    /// Where this server stands, such as rack=r1; the shards of a chunk share as few labels as possible
+    /// Where this server stands, such as rack=r1; the shards of a chunk share as few labels as
+    /// possible
     #[arg(long, value_delimiter = ',', value_name = "LABEL")]
     labels: Vec<String>,
-    /// Id of a registered disk that is lost, or has moved to another chunkserver; a refusal or `mooseng status` names it
+    /// Id of a registered disk that is lost, or has moved to another chunkserver; a refusal or
+    /// `mooseng status` names it
     #[arg(long, value_name = "DISK")]
     forget_disk: Vec<String>,
-    /// Id of another chunkserver's disk among --data, which joins this one with its replicas; refusals name the id
+    /// Id of another chunkserver's disk among --data, which joins this one with its replicas;
+    /// refusals name the id
     #[arg(long, value_delimiter = ',', value_name = "DISK")]
     adopt_disk: Vec<String>,
     /// Configuration file
@@ -94,8 +99,9 @@ fn run(cli: Cli) -> Result<(), Fail> {
         own => nodes::metrics_address(own, address::CHUNKSERVER_METRICS_PORT)?,
     };
     mooseng_core::seam::reuse_buffers();
-    // The network gets half of the cores, because the threads of the disks need the others. Fewer network threads also
-    // pass fewer requests to each other; each such request waits for a core to wake up.
+    // The network gets half of the cores, because the threads of the disks need the others. Fewer
+    // network threads also pass fewer requests to each other; each such request waits for a core to
+    // wake up.
     let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get());
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads((cores / 2).max(1))

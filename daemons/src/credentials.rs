@@ -9,7 +9,8 @@ use mooseng_core::trust::token::is_token;
 use std::path::Path;
 use std::sync::Arc;
 
-/// The admission of a program that looks among its user's credentials, and otherwise prints its code and waits.
+/// The admission of a program that looks among its user's credentials, and otherwise prints its
+/// code and waits.
 pub fn admission(program: &'static str, survivor: &str) -> Admission {
     let announce = Arc::new(move |code: &str| eprintln!("{program}: {}", waiting_line(code)));
     Admission {
@@ -20,8 +21,8 @@ pub fn admission(program: &'static str, survivor: &str) -> Admission {
     }
 }
 
-/// Reads the words of `--join`: a token, addresses of masters, or both. Returns the daemon's admission and all
-/// addresses. `masters` are those of `--masters`.
+/// Reads the words of `--join`: a token, addresses of masters, or both. Returns the daemon's
+/// admission and all addresses. `masters` are those of `--masters`.
 pub fn joining(
     program: &'static str,
     (words, masters): (&[String], &[String]),
@@ -73,7 +74,8 @@ pub fn is_file(source: &str) -> bool {
     looks_so || (is_small && std::fs::read_to_string(source).map_or(true, is_text))
 }
 
-/// Leaves an administrator's credential where the programs of this user find it. Returns the file's path.
+/// Leaves an administrator's credential where the programs of this user find it. Returns the file's
+/// path.
 pub fn leave(credential: &Credential) -> Result<String, Fail> {
     let place = shelf()?.place(credential);
     place.store(credential).map_err(|error| Fail::new(format!("{place}: {error}")))?;

@@ -1,7 +1,8 @@
 //! `mooseng dev`: a whole cluster and a mount in one process, for trying and developing.
 //!
-//! Every node has its own thread and runtime, and talks to the others on loopback, as separate daemons do. A
-//! later start with the same data directory continues the same cluster on the same ports.
+//! Every node has its own thread and runtime, and talks to the others on loopback, as separate
+//! daemons do. A later start with the same data directory continues the same cluster on the same
+//! ports.
 
 mod gateway;
 
@@ -34,7 +35,8 @@ use tokio::sync::{mpsc, oneshot};
 
 /// Name of the file in the data directory that describes the cluster there.
 const FILE: &str = "dev.json";
-/// Longest wait for the chunkservers at the start, and at the end for the command, for open files and for each node.
+/// Longest wait for the chunkservers at the start, and at the end for the command, for open files
+/// and for each node.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The name and the value of a variable of the environment.
@@ -64,8 +66,8 @@ pub(crate) struct DevArgs {
     /// Serve S3 too, at the port after those of the nodes; the command gets the variables AWS_*
     #[arg(long)]
     s3: bool,
-    /// Run this command when the mount is up, stop when it ends, and return its exit code; it gets SIGTERM when `dev`
-    /// is told to stop
+    /// Run this command when the mount is up, stop when it ends, and return its exit code; it gets
+    /// SIGTERM when `dev` is told to stop
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<String>,
 }
@@ -133,7 +135,8 @@ pub(crate) fn run(args: &DevArgs) -> Result<(), Fail> {
     let outcome = runtime.block_on(serve(args, plan, &data, mount, open_files));
     runtime.shutdown_timeout(Duration::from_secs(1));
     match outcome? {
-        // If a signal ended the command, the exit code is 128 plus the signal's number, as in a shell.
+        // If a signal ended the command, the exit code is 128 plus the signal's number, as in a
+        // shell.
         Some(status) if !status.success() => {
             std::process::exit(status.code().or_else(|| Some(128 + status.signal()?)).unwrap_or(1))
         }
@@ -280,7 +283,8 @@ async fn serve(
     outcome
 }
 
-/// Serves the mount until a signal, the end of the command, an umount(8) or the failure of a master.
+/// Serves the mount until a signal, the end of the command, an umount(8) or the failure of a
+/// master.
 async fn serve_mount(
     args: &DevArgs,
     environment: (Rlimit, &[Variable]),
@@ -307,8 +311,8 @@ async fn serve_mount(
     }
 }
 
-/// Runs a command to its end, with `open_files` as its limit of open files. If a signal stops this process, the command
-/// gets SIGTERM.
+/// Runs a command to its end, with `open_files` as its limit of open files. If a signal stops this
+/// process, the command gets SIGTERM.
 async fn command(
     words: &[String],
     (open_files, variables): (Rlimit, &[Variable]),
@@ -332,11 +336,13 @@ async fn command(
     ended.map_err(|e| failed(&e))?.map_err(|e| failed(&e))
 }
 
-/// Starts a child process with the soft limit of `open_files`. The child must not inherit the raised limit of this
-/// process, because programs that use select(2) fail with descriptors above 1023.
+/// Starts a child process with the soft limit of `open_files`. The child must not inherit the
+/// raised limit of this process, because programs that use select(2) fail with descriptors
+/// above 1023.
 fn spawn(command: &mut Command, open_files: Rlimit) -> std::io::Result<Child> {
-    // A child inherits its parent's limit, so this process has the low limit too while the child starts. If another
-    // thread opens a file at that moment, that fails only if this process has that many files open already.
+    // A child inherits its parent's limit, so this process has the low limit too while the child
+    // starts. If another thread opens a file at that moment, that fails only if this process has
+    // that many files open already.
     let raised = getrlimit(Resource::Nofile);
     let lowered = Rlimit { current: open_files.current, ..raised };
     setrlimit(Resource::Nofile, lowered)?;

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::process::ExitCode;
 
-/// Why a program stops, as one line. The exit code is 2 for a wrong command line or configuration, and 1 for every
-/// other failure.
+/// Why a program stops, as one line. The exit code is 2 for a wrong command line or configuration,
+/// and 1 for every other failure.
 #[derive(Debug)]
 pub struct Fail {
     code: u8,

@@ -5,8 +5,9 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// Files that libraries, logs and the runtime open in addition to replicas and connections.
 const SPARE: usize = 64;
 
-/// Raises the soft limit of open files to the hard limit, and warns if the hard limit is too low for `wanted` files.
-/// The soft limit is low only for the sake of programs that use select(2), which this one does not.
+/// Raises the soft limit of open files to the hard limit, and warns if the hard limit is too low
+/// for `wanted` files. The soft limit is low only for the sake of programs that use select(2),
+/// which this one does not.
 pub(crate) fn raise_limit(wanted: usize) {
     let now = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: now.maximum, maximum: now.maximum };
@@ -26,8 +27,8 @@ pub(crate) fn raise_limit(wanted: usize) {
     }
 }
 
-/// Files that a chunkserver with this number of disks may have open. It opens the file of a replica twice, because
-/// direct writes need a descriptor of their own.
+/// Files that a chunkserver with this number of disks may have open. It opens the file of a replica
+/// twice, because direct writes need a descriptor of their own.
 pub(crate) fn needed_by_chunkserver(limits: &mooseng_core::limits::Limits, disks: usize) -> usize {
     disks * 2 * limits.open_replicas_max + limits.connections_max
 }

@@ -1,4 +1,5 @@
-//! Serves HTTP for metrics and pages. Connections are few and short, so a client that never sends or reads costs little.
+//! Serves HTTP for metrics and pages. Connections are few and short, so a client that never sends
+//! or reads costs little.
 
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;

@@ -1,5 +1,5 @@
-//! The programs `mooseng`, `mooseng-master`, `mooseng-chunkserver` and `mooseng-mount`, and what they share:
-//! configuration, logging and signals.
+//! The programs `mooseng`, `mooseng-master`, `mooseng-chunkserver` and `mooseng-mount`, and what
+//! they share: configuration, logging and signals.
 #![cfg(not(feature = "sim"))]
 // Programs use files, processes and threads of the operating system directly.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]

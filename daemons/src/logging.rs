@@ -19,9 +19,10 @@ use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry, fmt, reload};
 
-/// MooseNG logs from level info on, other crates only errors. fuser logs nothing: it would log an error whenever the
-/// kernel no longer waits for an answer, for example after a signal. It returns the errors that end a mount.
-/// openraft's replication would log one for each append to a far master, and s3s for each missing key.
+/// MooseNG logs from level info on, other crates only errors. fuser logs nothing: it would log an
+/// error whenever the kernel no longer waits for an answer, for example after a signal. It returns
+/// the errors that end a mount. openraft's replication would log one for each append to a far
+/// master, and s3s for each missing key.
 const DEFAULT_LEVEL: &str =
     "info,openraft=error,openraft::replication=off,fuser=off,s3s=off,h2=error,tonic=error";
 /// The socket of syslog, which the journal serves too.
@@ -35,10 +36,12 @@ struct Sink {
 }
 
 static SINK: Mutex<Sink> = Mutex::new(Sink { file: None, syslog: None });
-/// Changes the level. Also the directory in which the program has started, from which a relative file is found.
+/// Changes the level. Also the directory in which the program has started, from which a relative
+/// file is found.
 static STARTED: OnceLock<(reload::Handle<Levels, Registry>, PathBuf)> = OnceLock::new();
 
-/// Starts logging for the whole process. A second call opens the file anew and sets the level; the format stays.
+/// Starts logging for the whole process. A second call opens the file anew and sets the level; the
+/// format stays.
 pub fn start(log: &Log) -> Result<(), Fail> {
     let levels = levels(log)?;
     let open = |path: &PathBuf| {
@@ -84,8 +87,8 @@ fn levels(log: &Log) -> Result<Levels, Fail> {
     level.parse().map(Levels).map_err(|e| wrong(log.level.as_deref().unwrap_or_default(), &e))
 }
 
-/// The level of each target. A setting may name a module as its lines do, such as `mooseng_raft`, or by its path in
-/// version 0.4.0, such as `mooseng::raft`.
+/// The level of each target. A setting may name a module as its lines do, such as `mooseng_raft`,
+/// or by its path in version 0.4.0, such as `mooseng::raft`.
 struct Levels(Targets);
 
 impl Levels {
@@ -118,7 +121,8 @@ impl Layer<Registry> for Levels {
     }
 }
 
-/// Whether standard error leads to the journal. A program may have inherited the variable without the stream.
+/// Whether standard error leads to the journal. A program may have inherited the variable without
+/// the stream.
 fn is_journal() -> bool {
     let named = |stream: Stat| format!("{}:{}", stream.st_dev, stream.st_ino);
     let own = rustix::fs::fstat(io::stderr()).ok().map(named);

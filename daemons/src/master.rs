@@ -23,26 +23,30 @@ pub(crate) struct Cli {
     /// Address for clients, chunkservers and other masters [default: port 9420 of all addresses]
     #[arg(long, value_name = "ADDR")]
     listen: Option<String>,
-    /// Addresses by which others reach this master, separated by commas [default: those at which it listens]
+    /// Addresses by which others reach this master, separated by commas [default: those at which it
+    /// listens]
     #[arg(long, value_name = "ADDR")]
     advertise: Option<String>,
     /// Address of the gRPC service [default: the port after --listen]
     #[arg(long, value_name = "ADDR")]
     grpc_listen: Option<String>,
-    /// The word that `mooseng token master` prints, or addresses of the masters of the cluster to join
+    /// The word that `mooseng token master` prints, or addresses of the masters of the cluster to
+    /// join
     #[arg(long, value_delimiter = ',', value_name = "TOKEN|ADDR")]
     join: Vec<String>,
-    /// Addresses of other masters that have moved, or that are not reached at those in the token, separated by commas
+    /// Addresses of other masters that have moved, or that are not reached at those in the token,
+    /// separated by commas
     #[arg(long, value_delimiter = ',', value_name = "ADDR")]
     masters: Vec<String>,
-    /// Where the master stands, such as region=eu; a mount is in the region of the master that answers fastest
+    /// Where the master stands, such as region=eu; a mount is in the region of the master that
+    /// answers fastest
     #[arg(long, value_delimiter = ',', value_name = "LABEL")]
     labels: Vec<String>,
     /// With --join: follow the other masters and answer the mounts of this region, but never vote
     #[arg(long)]
     observer: bool,
-    /// The majority of the masters is gone for good: go on as the only one. Asks for the names of the lost regions,
-    /// unless they are given as --alone=eu,us
+    /// The majority of the masters is gone for good: go on as the only one. Asks for the names of
+    /// the lost regions, unless they are given as --alone=eu,us
     #[arg(long, value_name = "LOST", num_args = 0.., value_delimiter = ',')]
     alone: Option<Vec<String>>,
     /// Configuration file
@@ -80,8 +84,8 @@ fn run(cli: Cli) -> Result<(), Fail> {
     let (admission, mut join) =
         credentials::joining("mooseng-master", (&cli.join, &cli.masters), &config)?;
     let named = config.masters_or(&cli.masters)?;
-    // These addresses alone make no new master of an empty directory. A token has only the masters' first addresses,
-    // which this machine may not reach.
+    // These addresses alone make no new master of an empty directory. A token has only the masters'
+    // first addresses, which this machine may not reach.
     if admission.token.is_some() || dir.join("superblock").exists() {
         join.splice(..0, named);
     }
@@ -104,7 +108,8 @@ fn run(cli: Cli) -> Result<(), Fail> {
             observe: None,
         },
     };
-    // Raft, the log and the state machine share one thread: passing work between threads costs more than the work.
+    // Raft, the log and the state machine share one thread: passing work between threads costs more
+    // than the work.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(Fail::runtime)?;
     if let Some(lost) = cli.alone {
@@ -143,7 +148,8 @@ async fn serve(
         biased;
         signal = stop.wait() => tracing::info!(signal, "signal received: the master stops"),
         never = metrics::serve(listener, METRICS, || Sample::of(master)) => match never {},
-        // The log or the tables failed. The process ends at once, so that it writes no more to them.
+        // The log or the tables failed. The process ends at once, so that it writes no more to
+        // them.
         reason = failed.recv() => return Err(Fail::new(reason.unwrap_or_default())),
     }
     running.stop().await;

@@ -16,7 +16,8 @@ pub fn for_tables(least: usize) -> usize {
     usize::try_from((usable / TABLES_DIVISOR).min(TABLES_BYTES_MAX)).unwrap_or(least).max(least)
 }
 
-/// The lowest memory limit of the control groups in `groups`, a text like /proc/self/cgroup, and of their parents, bytes.
+/// The lowest memory limit of the control groups in `groups`, a text like /proc/self/cgroup, and of
+/// their parents, bytes.
 fn limit_of(groups: &str, root: &Path) -> Option<u64> {
     let files =
         groups.lines().filter_map(|line| match line.split_once(':')?.1.split_once(":/")? {

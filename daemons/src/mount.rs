@@ -39,13 +39,14 @@ const PATIENCE: Duration = Duration::from_secs(30);
 #[derive(Default, Parser)]
 #[command(name = "mooseng-mount", version, about = "Mounts a MooseNG cluster")]
 pub(crate) struct Cli {
-    /// The credential file of an export, or masters as HOST or HOST:PORT, separated by commas; the configured ones if
-    /// only DIR is given
+    /// The credential file of an export, or masters as HOST or HOST:PORT, separated by commas; the
+    /// configured ones if only DIR is given
     #[arg(value_name = "[FILE|MASTERS] DIR", num_args = 1..=2, required = true)]
     places: Vec<String>,
-    /// Mount options as for mount(8), separated by commas: ro, noexec, suid, dev, noatime, allow_other, noallow_other,
-    /// nolock, sync_close, exact, open_age=SECONDS, remount, ...; also config=FILE, threads=N, credential=FILE, subdir=PATH,
-    /// region=NAME, metrics=ADDR, cache_dir=DIR, cache_size=SIZE, and export=NAME for an open export
+    /// Mount options as for mount(8), separated by commas: ro, noexec, suid, dev, noatime,
+    /// allow_other, noallow_other, nolock, sync_close, exact, open_age=SECONDS, remount, ...; also
+    /// config=FILE, threads=N, credential=FILE, subdir=PATH, region=NAME, metrics=ADDR,
+    /// cache_dir=DIR, cache_size=SIZE, and export=NAME for an open export
     #[arg(short = 'o', value_name = "OPTIONS")]
     options: Vec<String>,
     /// Stay in the foreground, for systemd services and containers
@@ -60,7 +61,8 @@ pub(crate) struct Cli {
     /// Threads that answer the kernel; 0 means one for each processor
     #[arg(long, default_value_t = 0)]
     threads: usize,
-    /// Replace the process of the mount at DIR by this program, with the same options and without unmounting
+    /// Replace the process of the mount at DIR by this program, with the same options and without
+    /// unmounting
     #[arg(long, conflicts_with_all = ["options", "foreground", "config", "threads", "takeover"])]
     upgrade: bool,
     /// Serve the running mount at DIR in place of its process, which must have the same export
@@ -82,7 +84,8 @@ pub(crate) struct Cli {
 
 /// The program `mooseng-mount`.
 pub fn main() -> ExitCode {
-    // mount(8) and umount(8) start this program through links that are named after the filesystem types.
+    // mount(8) and umount(8) start this program through links that are named after the filesystem
+    // types.
     let name = PathBuf::from(std::env::args_os().next().unwrap_or_default());
     match name.file_name().and_then(|name| name.to_str()) {
         Some("mount.mooseng" | "mount.fuse.mooseng") => return by_mount::main(),
@@ -162,8 +165,8 @@ fn check(cli: &Cli) -> Result<(Config, Plan), Fail> {
     let (mut masters, dir) = match cli.places.as_slice() {
         [dir] => (config.masters_or(&[])?, dir),
         [source, dir, ..] => {
-            // The mount table shows the source as typed, because `mount -a` looks there for the sources of fstab to see
-            // what is mounted already.
+            // The mount table shows the source as typed, because `mount -a` looks there for the
+            // sources of fstab to see what is mounted already.
             options.insert(0, format!("fsname={source}"));
             if credentials::is_file(source) {
                 flags.credential = Some(source.into());
@@ -355,7 +358,8 @@ async fn connect(
     }
 }
 
-/// Tells the parent, the log and systemd that the mount is up. A mount that `is_in_use` stays if the parent has left.
+/// Tells the parent, the log and systemd that the mount is up. A mount that `is_in_use` stays if
+/// the parent has left.
 fn announce(
     mounted: &Mounted,
     client: &Client,
@@ -378,7 +382,8 @@ fn announce(
     Ok(())
 }
 
-/// Gives a new client its cache and its root, logs what its user should know, and ends the sessions of dead mounts.
+/// Gives a new client its cache and its root, logs what its user should know, and ends the sessions
+/// of dead mounts.
 async fn prepare(client: &Arc<Client>, flags: &OptionFlags) -> Result<(), Fail> {
     let export = client.trust().credential().export.clone();
     if flags.export.is_empty() && !export.is_empty() {
@@ -397,7 +402,8 @@ async fn prepare(client: &Arc<Client>, flags: &OptionFlags) -> Result<(), Fail> 
     Ok(())
 }
 
-/// Serves the mount until umount(8) has removed it, or a signal makes this process unmount. Returns `true` if a successor has it.
+/// Serves the mount until umount(8) has removed it, or a signal makes this process unmount. Returns
+/// `true` if a successor has it.
 async fn serve_until_unmounted(
     mut mounted: Mounted,
     door: Door,
@@ -418,7 +424,8 @@ async fn serve_until_unmounted(
     };
     drop(door);
     tracing::info!(signal, "signal received: the mount ends");
-    // A supervisor that sees the mount gone may stop the network or the local daemons. `Client::end` reports a failure.
+    // A supervisor that sees the mount gone may stop the network or the local daemons.
+    // `Client::end` reports a failure.
     _ = tokio::time::timeout(WRITTEN_BACK_WITHIN, client.write_back_all()).await;
     if let Err(error) = mounted.unmount(PATIENCE).await {
         tracing::warn!(%error, "the unmount is not complete: the process ends all the same");
@@ -431,8 +438,8 @@ fn host_name() -> String {
     format!("{}:{}", mooseng_core::seam::host_name(), std::process::id())
 }
 
-/// Starts this program again in the background, and waits until the new process has mounted or ended. Returns the exit
-/// code.
+/// Starts this program again in the background, and waits until the new process has mounted or
+/// ended. Returns the exit code.
 fn start_in_background(cli: &Cli, plan: &Plan) -> Result<u8, Fail> {
     let failed = |e: std::io::Error| Fail::new(format!("cannot start in the background: {e}"));
     let program = std::env::current_exe().map_err(failed)?;
@@ -460,7 +467,8 @@ fn start_in_background(cli: &Cli, plan: &Plan) -> Result<u8, Fail> {
         }
         return Ok(0);
     }
-    // The process in the background has printed the reason, because both processes share standard error.
+    // The process in the background has printed the reason, because both processes share standard
+    // error.
     let status = child.wait().map_err(failed)?;
     Ok(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1))
 }

@@ -17,8 +17,8 @@ use tokio::sync::oneshot;
 
 /// Makes the data directory of the first master of a new cluster.
 ///
-/// `layout` is the cluster's default storage class. Returns the path of the administrator's credential, if the cluster
-/// has an identity and this user has a place for that.
+/// `layout` is the cluster's default storage class. Returns the path of the administrator's
+/// credential, if the cluster has an identity and this user has a place for that.
 pub fn format_master(
     dir: &Path,
     cluster: Uuid,
@@ -97,7 +97,8 @@ impl MoverThread {
 }
 
 impl RunningMaster {
-    /// Starts on the current runtime. If the master joins a cluster and its directory is missing, it is created.
+    /// Starts on the current runtime. If the master joins a cluster and its directory is missing,
+    /// it is created.
     pub async fn start(plan: MasterPlan) -> Result<RunningMaster, Fail> {
         let disk = if plan.config.join.is_empty() { open(&plan.dir)? } else { create(&plan.dir)? };
         let master = Master::start(plan.config, disk).await.map_err(Fail::new)?;
@@ -133,8 +134,8 @@ pub fn open(dir: &std::path::Path) -> Result<Arc<dyn Disk>, Fail> {
     Ok(RealDisk::open(dir).and_then(|it| it.for_its_owner()).map_err(|e| unusable(dir, &e))?)
 }
 
-/// Starts a chunkserver on the current runtime. A missing directory is not created: an unmounted disk
-/// must not look like an empty one.
+/// Starts a chunkserver on the current runtime. A missing directory is not created: an unmounted
+/// disk must not look like an empty one.
 pub async fn start_chunkserver(
     config: ChunkserverConfig,
     dirs: &[PathBuf],
@@ -177,15 +178,16 @@ pub fn warn_if_open(trust: &mooseng_core::trust::Trust) {
     );
 }
 
-/// The address to listen at, from the flag or the configuration. By default it is this port of all addresses, or of
-/// loopback while the cluster does not refuse strangers.
+/// The address to listen at, from the flag or the configuration. By default it is this port of all
+/// addresses, or of loopback while the cluster does not refuse strangers.
 pub fn listen_address(flag: Option<String>, config: &Config, port: u16) -> Result<String, Fail> {
     let default = || Ok(format!("{}:{port}", mooseng_wire::address::DEFAULT_HOST));
     flag.or(config.node.listen.clone()).map_or_else(default, |typed| address::parse(&typed, port))
 }
 
-/// The addresses by which others reach this node, from the flag or the configuration, separated by commas; `None` if
-/// those are the ones at which it listens. An address without a port gets the port of `listen`.
+/// The addresses by which others reach this node, from the flag or the configuration, separated by
+/// commas; `None` if those are the ones at which it listens. An address without a port gets the
+/// port of `listen`.
 pub fn advertised(
     flag: Option<String>,
     config: &Config,
@@ -195,7 +197,8 @@ pub fn advertised(
     typed.map(|typed| address::advertised(&typed, address::port_of(listen))).transpose()
 }
 
-/// Where a daemon serves its metrics, at `port` unless the setting names another; `None` if it does not serve them.
+/// Where a daemon serves its metrics, at `port` unless the setting names another; `None` if it does
+/// not serve them.
 pub fn metrics_address(typed: Option<&str>, port: u16) -> Result<Option<String>, Fail> {
     typed.map(|typed| address::parse(typed, port)).transpose()
 }

@@ -1,4 +1,5 @@
-//! SIGTERM and SIGINT ask a program to end cleanly, and SIGHUP to reopen its log. A daemon tells systemd when it serves.
+//! SIGTERM and SIGINT ask a program to end cleanly, and SIGHUP to reopen its log. A daemon tells
+//! systemd when it serves.
 
 use crate::config::{Config, Log};
 use crate::fail::Fail;
@@ -9,7 +10,8 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Receives SIGTERM and SIGINT. While the program is ending, more of them have no effect; only SIGKILL ends it at once.
+/// Receives SIGTERM and SIGINT. While the program is ending, more of them have no effect; only
+/// SIGKILL ends it at once.
 pub struct Stop {
     term: Signal,
     int: Signal,
@@ -31,8 +33,8 @@ impl Stop {
     }
 }
 
-/// From now on SIGHUP reads this configuration again, and applies its `[log]`. `log` is the one in force. Needs a
-/// tokio runtime.
+/// From now on SIGHUP reads this configuration again, and applies its `[log]`. `log` is the one in
+/// force. Needs a tokio runtime.
 pub fn reopen_log_at_hangup(file: Option<&Path>, mut log: Log) -> Result<(), Fail> {
     let mut hangups = catch(SignalKind::hangup())?;
     // A mount leaves its directory later.

@@ -49,7 +49,8 @@ pub(crate) fn bytes(text: &str) -> Option<u64> {
     Some((number * (1_u64 << (10 * power)) as f64).ceil() as u64)
 }
 
-/// Nanoseconds since 1970 of a time that is not in the future: `90m` for so long ago, or as for `date -d`, such as `yesterday 14:00`.
+/// Nanoseconds since 1970 of a time that is not in the future: `90m` for so long ago, or as for
+/// `date -d`, such as `yesterday 14:00`.
 pub(crate) fn moment_ns(text: &str) -> Option<u64> {
     let now_ns = mooseng_core::seam::wall_ns();
     if let Some(ms) = time_ms(text.trim().trim_end_matches("ago")) {
@@ -69,14 +70,16 @@ pub(crate) fn moment_ns(text: &str) -> Option<u64> {
     }
     let parsed = parse_datetime::parse_datetime(&text).ok()?;
     let at = parsed.as_zoned()?;
-    // Names such as CST and IST stand for several zones, so only that of the user's own zone counts.
+    // Names such as CST and IST stand for several zones, so only that of the user's own zone
+    // counts.
     let zone = at.strftime("%Z").to_string().to_lowercase();
     let ns = u64::try_from(at.timestamp().as_nanosecond()).ok()?;
     (ns <= mooseng_core::seam::wall_ns() && others.iter().all(|nth| words[*nth] == zone))
         .then_some(ns)
 }
 
-/// Whether a word of a time has one meaning. `date` also takes letters for time zones, and bare numbers for hours or years.
+/// Whether a word of a time has one meaning. `date` also takes letters for time zones, and bare
+/// numbers for hours or years.
 fn is_plain(words: &[&str], nth: usize) -> bool {
     const MONTHS: &str =
         "january february march april may june july august september october november december";
@@ -145,7 +148,8 @@ pub(crate) fn owner(text: &str) -> Result<Owner, Fail> {
     both.map(|(uid, gid)| Owner { uid, gid }).ok_or_else(malformed)
 }
 
-/// The id of a user that is given by its name or number, and its group if this machine knows the user.
+/// The id of a user that is given by its name or number, and its group if this machine knows the
+/// user.
 pub(crate) fn user(text: &str) -> Result<(u32, Option<u32>), Fail> {
     use nix::unistd::User;
     let number = text.trim().parse::<u32>().ok();

@@ -1,4 +1,5 @@
-//! Appends a note to a file of a cluster, and prints all notes: `cargo run --example notes -- CREDENTIAL TEXT`.
+//! Appends a note to a file of a cluster, and prints all notes:
+//! `cargo run --example notes -- CREDENTIAL TEXT`.
 
 #[cfg(not(feature = "sim"))]
 #[tokio::main]

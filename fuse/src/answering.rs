@@ -1,7 +1,8 @@
 //! Runs the work for requests that must wait, and lets killed programs end meanwhile.
 //!
-//! The kernel keeps even a killed program until its request is answered. So such a request gets EINTR, which no program
-//! sees. Its work is not cancelled, because the masters may have applied a part of it: it runs on as an *orphan*.
+//! The kernel keeps even a killed program until its request is answered. So such a request gets
+//! EINTR, which no program sees. Its work is not cancelled, because the masters may have applied a
+//! part of it: it runs on as an *orphan*.
 
 use crate::callers;
 use crate::filesystem::MooseFilesystem;
@@ -18,8 +19,9 @@ use std::task::Poll;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
-/// While a request waits, the mount checks at every second tick whether its program was killed. The kernel's
-/// FUSE_INTERRUPT cannot replace that: it comes only for the first signal, and not for the closes of an exiting program.
+/// While a request waits, the mount checks at every second tick whether its program was killed. The
+/// kernel's FUSE_INTERRUPT cannot replace that: it comes only for the first signal, and not for the
+/// closes of an exiting program.
 const TICK: Duration = Duration::from_millis(250);
 
 /// The result of a request's work.
@@ -30,7 +32,8 @@ pub(crate) trait Outcome: Send + 'static {
     }
 }
 
-/// The work for a request. Its future has some KiB, so it is boxed before anything wraps and thereby copies it.
+/// The work for a request. Its future has some KiB, so it is boxed before anything wraps and
+/// thereby copies it.
 type Work<T> = Pin<Box<dyn Future<Output = Result<T, Errno>> + Send>>;
 
 /// A file or directory that the client has opened for the kernel.
@@ -53,7 +56,8 @@ pub(crate) struct Orphans {
     list: watch::Sender<(u64, Vec<Orphan>)>,
     /// Whether the list has an orphan. Requests read this without taking a lock.
     any: AtomicBool,
-    /// One timer serves all requests, because a timer for each would wake the runtime's driver each time.
+    /// One timer serves all requests, because a timer for each would wake the runtime's driver each
+    /// time.
     tick: Notify,
 }
 
@@ -92,8 +96,9 @@ impl Orphans {
         found.map(|orphan| orphan.number)
     }
 
-    /// The orphan that must end before this request begins. The kernel no longer keeps the two apart, so a killed
-    /// program's write, truncation or unlock could otherwise undo that of a later program.
+    /// The orphan that must end before this request begins. The kernel no longer keeps the two
+    /// apart, so a killed program's write, truncation or unlock could otherwise undo that of a
+    /// later program.
     pub(crate) fn before(&self, call: Call) -> Option<u64> {
         self.newest(|other| other.ino == call.ino && is_ordered(other) && is_ordered(call))
     }
@@ -120,24 +125,27 @@ impl Orphans {
     }
 }
 
-/// Whether the request may change a file's content or locks. `Other` includes fallocate(2) and copy_file_range(2).
+/// Whether the request may change a file's content or locks. `Other` includes fallocate(2) and
+/// copy_file_range(2).
 fn is_ordered(call: Call) -> bool {
     use Kind::{Flush, Lock, Other, Release, Setattr, Write};
     matches!(call.kind, Write | Setattr | Other | Lock | Flush | Release)
 }
 
-/// The call for a request that the kernel makes by itself. The thread that it names does not wait for the answer.
+/// The call for a request that the kernel makes by itself. The thread that it names does not wait
+/// for the answer.
 pub(crate) fn of_kernel(mut call: Call) -> Call {
     call.caller.thread = 0;
     call
 }
 
 impl MooseFilesystem {
-    /// Runs the work for a request on this thread until it first waits, then on the runtime. So a call to another
-    /// machine is sent before any other thread must wake up. `send` answers the kernel with the result.
+    /// Runs the work for a request on this thread until it first waits, then on the runtime. So a
+    /// call to another machine is sent before any other thread must wake up. `send` answers the
+    /// kernel with the result.
     ///
-    /// The number of these tasks is not limited here: the kernel limits its open requests, and the work of an orphan
-    /// ends at the client's deadlines.
+    /// The number of these tasks is not limited here: the kernel limits its open requests, and the
+    /// work of an orphan ends at the client's deadlines.
     pub(crate) fn spawn<R: Send + 'static, T: Outcome, F>(
         &self,
         call: Call,
@@ -149,7 +157,8 @@ impl MooseFilesystem {
         self.run(call, reply, Box::pin(work(self.shared.clone())));
     }
 
-    /// [`MooseFilesystem::spawn`] for a request that needs permissions. Those through an open file need none.
+    /// [`MooseFilesystem::spawn`] for a request that needs permissions. Those through an open file
+    /// need none.
     pub(crate) fn spawn_for<R: Send + 'static, T: Outcome, F>(
         &self,
         call: Call,
@@ -208,8 +217,8 @@ impl MooseFilesystem {
 }
 
 impl Shared {
-    /// An orphan has ended. The client believes that the kernel has applied its result, so the kernel must drop what
-    /// it has cached of the inode.
+    /// An orphan has ended. The client believes that the kernel has applied its result, so the
+    /// kernel must drop what it has cached of the inode.
     async fn clear_up(&self, call: Call, opened: Option<OpenHandle>) {
         if matches!(call.kind, Kind::Write | Kind::Setattr | Kind::Other | Kind::Open | Kind::Lock)
         {

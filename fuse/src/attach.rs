@@ -1,4 +1,5 @@
-//! Creates a mount, and later removes exactly this mount, even if others have replaced or covered it.
+//! Creates a mount, and later removes exactly this mount, even if others have replaced or covered
+//! it.
 
 use crate::mount::KIND;
 use crate::options::Options;
@@ -16,10 +17,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-/// `STATX_MNT_ID_UNIQUE`: since Linux 6.8 the kernel also gives mounts numbers that it never reuses.
+/// `STATX_MNT_ID_UNIQUE`: since Linux 6.8 the kernel also gives mounts numbers that it never
+/// reuses.
 const MNT_ID_UNIQUE: StatxFlags = StatxFlags::from_bits_retain(0x4000);
 
-/// One particular mount. The mount point alone does not identify it, because other mounts may replace or cover it.
+/// One particular mount. The mount point alone does not identify it, because other mounts may
+/// replace or cover it.
 #[derive(Clone, Debug)]
 pub(crate) struct Place {
     pub(crate) point: PathBuf,
@@ -35,8 +38,8 @@ struct MountId {
     device: (u32, u32),
 }
 
-/// Mounts at `point`. The kernel's requests are read from the returned descriptor. The error is `PermissionDenied` if
-/// this process may not mount and fusermount3 cannot be started.
+/// Mounts at `point`. The kernel's requests are read from the returned descriptor. The error is
+/// `PermissionDenied` if this process may not mount and fusermount3 cannot be started.
 pub(crate) fn attach(
     point: &Path,
     source: &str,
@@ -60,8 +63,8 @@ impl Place {
         self.root()?.map_or(Ok(()), |root| detach(&root, &self.point))
     }
 
-    /// Opens the root of this mount; `None` if it is not the topmost one at its mount point. The descriptor refers to
-    /// this mount for as long as it is open.
+    /// Opens the root of this mount; `None` if it is not the topmost one at its mount point. The
+    /// descriptor refers to this mount for as long as it is open.
     pub(crate) fn root(&self) -> io::Result<Option<OwnedFd>> {
         let top = match open(&self.point) {
             Err(Errno::NOENT | Errno::NOTDIR) => return Ok(None),
@@ -70,8 +73,8 @@ impl Place {
         Ok(MountId::of(&top).is_ok_and(|id| id == self.id).then_some(top))
     }
 
-    /// Whether [`Place::detach`] is safe after this mount has ended. Before Linux 6.8 it is not: the kernel may have
-    /// given this mount's number to another one.
+    /// Whether [`Place::detach`] is safe after this mount has ended. Before Linux 6.8 it is not:
+    /// the kernel may have given this mount's number to another one.
     pub(crate) fn has_unique_number(&self) -> bool {
         self.id.unique
     }
@@ -83,8 +86,8 @@ impl Place {
 }
 
 impl MountId {
-    /// Identifies the mount that `dir` is on. Only the kernel is asked, because the process that serves the mount may
-    /// not answer.
+    /// Identifies the mount that `dir` is on. Only the kernel is asked, because the process that
+    /// serves the mount may not answer.
     fn of(dir: &OwnedFd) -> Result<MountId, Errno> {
         let flags = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;
         let found = rustix::fs::statx(dir, "", flags, MNT_ID_UNIQUE | StatxFlags::MNT_ID)?;
@@ -96,7 +99,8 @@ impl MountId {
     }
 }
 
-/// Opens the root of the topmost mount at `point`, without a request to the process that serves the mount.
+/// Opens the root of the topmost mount at `point`, without a request to the process that serves the
+/// mount.
 pub(crate) fn open(point: &Path) -> Result<OwnedFd, Errno> {
     // With O_DIRECTORY an automounter would mount again what has just been unmounted.
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -141,8 +145,8 @@ fn mount_directly(point: &Path, source: &str, options: &Options) -> Result<Owned
     Ok(device.into())
 }
 
-/// Mounts with fusermount3, which is setuid root and so can mount for ordinary users. It opens `/dev/fuse` and sends
-/// the descriptor over the socket that is its standard input.
+/// Mounts with fusermount3, which is setuid root and so can mount for ordinary users. It opens
+/// `/dev/fuse` and sends the descriptor over the socket that is its standard input.
 fn mount_by_helper(point: &Path, source: &str, options: &Options) -> io::Result<OwnedFd> {
     let source = source.replace('\\', r"\\").replace(',', r"\,");
     let subtype = KIND.trim_start_matches("fuse.");
@@ -187,8 +191,8 @@ pub fn receive_descriptor(socket: &UnixStream) -> io::Result<Option<OwnedFd>> {
     Ok(descriptors.flatten().next())
 }
 
-/// Unmounts with fusermount3, which removes the topmost mount at `point`. The caller must check first that this is the
-/// right one.
+/// Unmounts with fusermount3, which removes the topmost mount at `point`. The caller must check
+/// first that this is the right one.
 pub(crate) fn unmount_by_helper(point: &Path, lazy: bool) -> io::Result<()> {
     let mut command = Command::new("fusermount3");
     command.arg("-u");
@@ -202,9 +206,9 @@ pub(crate) fn unmount_by_helper(point: &Path, lazy: bool) -> io::Result<()> {
     Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
 }
 
-/// Locks `dir` until the returned file is dropped, so that two MooseNG processes do not mount there at the same time.
-/// Waits up to 1 s for another process to finish its mount. `None` if the directory could not be locked: the caller
-/// then mounts without this protection.
+/// Locks `dir` until the returned file is dropped, so that two MooseNG processes do not mount there
+/// at the same time. Waits up to 1 s for another process to finish its mount. `None` if the
+/// directory could not be locked: the caller then mounts without this protection.
 pub(crate) fn reserve(dir: &Path) -> Option<File> {
     let file = File::open(dir).ok()?;
     for _ in 0..100 {

@@ -35,7 +35,8 @@ impl MooseFilesystem {
 
     pub(crate) fn set_attributes(&self, call: Call, group: u32, set: SetAttr, reply: ReplyAttr) {
         self.spawn_for(call, (reply, attr), move |shared| async move {
-            // The kernel lets an owner give a file the group that it has, and a virtual `.snapshots` has root's.
+            // The kernel lets an owner give a file the group that it has, and a virtual
+            // `.snapshots` has root's.
             let is_virtual = shared.frontend.holder_of(call.ino).is_some();
             if is_virtual && set.gid == Some(0) && call.caller.user != 0 && group != 0 {
                 return Err(mooseng_core::errno::Errno::EPERM);

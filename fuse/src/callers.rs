@@ -4,13 +4,14 @@ use mooseng_client::kernel::Caller;
 use mooseng_core::posix::rights::UNSEEN_GROUPS;
 use std::sync::LazyLock;
 
-/// Numbers from capabilities(7). A file keeps setuid and setgid when a process with CAP_FSETID changes it. Only
-/// processes with CAP_SYS_ADMIN see the `trusted.*` attributes of a file in a list.
+/// Numbers from capabilities(7). A file keeps setuid and setgid when a process with CAP_FSETID
+/// changes it. Only processes with CAP_SYS_ADMIN see the `trusted.*` attributes of a file in a
+/// list.
 pub(crate) const CAP_FSETID: u32 = 4;
 pub(crate) const CAP_SYS_ADMIN: u32 = 21;
 
-/// Whether `/proc` numbers threads as the kernel's requests do. The `/proc` of an outer PID namespace does not, and
-/// lists several numbers for this process.
+/// Whether `/proc` numbers threads as the kernel's requests do. The `/proc` of an outer PID
+/// namespace does not, and lists several numbers for this process.
 static HAS_OUR_NUMBERS: LazyLock<bool> = LazyLock::new(|| {
     let status = std::fs::read("/proc/self/status").map(text);
     status.is_ok_and(|status| field(&status, "NSpid:").is_none_or(|ids| !ids.contains('\t')))
@@ -51,8 +52,9 @@ pub(crate) fn umask(thread: u32) -> Option<u32> {
 
 /// Whether the thread has a capability for this mount.
 ///
-/// If the thread has ended or this process cannot see it, root has all capabilities and other users have none. A thread
-/// that is seen to run in another user namespace than this process has none either.
+/// If the thread has ended or this process cannot see it, root has all capabilities and other users
+/// have none. A thread that is seen to run in another user namespace than this process has none
+/// either.
 pub(crate) fn capable(caller: Caller, capability: u32) -> bool {
     let theirs = path(caller.thread, "ns/user").and_then(|path| std::fs::read_link(path).ok());
     let ours = std::fs::read_link("/proc/self/ns/user").ok();
@@ -74,13 +76,14 @@ pub(crate) fn in_group<F: Future>(gid: Option<u32>, work: F) -> impl Future<Outp
     GROUP.scope(gid, work)
 }
 
-/// The groups by which the kernel judges the thread's access to files, as far as `/proc` or [`in_group`] tell them.
+/// The groups by which the kernel judges the thread's access to files, as far as `/proc` or
+/// [`in_group`] tell them.
 pub(crate) fn groups(caller: Caller) -> Option<Vec<u32>> {
     seen_groups(caller).or_else(|| Some(vec![GROUP.try_with(|gid| *gid).ok()??, UNSEEN_GROUPS]))
 }
 
-/// `None` if this process cannot see the thread, or if the thread acts under other ids than its own, as those of an NFS
-/// server do.
+/// `None` if this process cannot see the thread, or if the thread acts under other ids than its
+/// own, as those of an NFS server do.
 fn seen_groups(caller: Caller) -> Option<Vec<u32>> {
     let status = read(caller.thread, "status")?;
     let numbers = |name: &str| -> Option<Vec<u32>> {
@@ -92,19 +95,19 @@ fn seen_groups(caller: Caller) -> Option<Vec<u32>> {
     (numbers("Uid:")?.last() == Some(&caller.user)).then_some(groups)
 }
 
-/// Whether a signal has killed the thread, so that it never returns from its system call. False if this process cannot
-/// see the thread.
+/// Whether a signal has killed the thread, so that it never returns from its system call. False if
+/// this process cannot see the thread.
 ///
-/// `/proc/TID/stat` would say it more directly, but reading that file waits for an execve(2), which may wait for this
-/// mount.
+/// `/proc/TID/stat` would say it more directly, but reading that file waits for an execve(2), which
+/// may wait for this mount.
 pub(crate) fn is_killed(thread: u32) -> bool {
     read(thread, "status").is_some_and(|status| shows_kill(&status))
 }
 
 fn shows_kill(status: &str) -> bool {
     let signals = |name| set(status, name).unwrap_or(0);
-    // The kernel turns a deadly signal into SIGKILL for each thread. A thread that has acted on that gives up its memory
-    // and then closes its files, while the original signal stays pending.
+    // The kernel turns a deadly signal into SIGKILL for each thread. A thread that has acted on
+    // that gives up its memory and then closes its files, while the original signal stays pending.
     let is_exiting = field(status, "VmSize:").is_none();
     let pending = (signals("SigPnd:") | signals("ShdPnd:")) & !signals("SigBlk:");
     pending & (1 << (libc::SIGKILL - 1)) != 0 || (is_exiting && pending != 0)

@@ -11,7 +11,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// Preferred I/O size in stat(2): the largest kernel request.
 const BLKSIZE: u32 = 1 << 20;
 
-/// The root directory of a mount. The kernel gives it the number 1, also if it is the root of a volume.
+/// The root directory of a mount. The kernel gives it the number 1, also if it is the root of a
+/// volume.
 #[derive(Clone, Copy)]
 pub(crate) struct Root(pub(crate) InodeId);
 
@@ -93,8 +94,8 @@ fn time(ns: i64) -> SystemTime {
     if ns < 0 { UNIX_EPOCH - distance } else { UNIX_EPOCH + distance }
 }
 
-/// Converts a time that an application sets. A time outside the years 1677 to 2262 does not fit into 64 bits of
-/// nanoseconds and becomes the nearest one that does.
+/// Converts a time that an application sets. A time outside the years 1677 to 2262 does not fit
+/// into 64 bits of nanoseconds and becomes the nearest one that does.
 pub(crate) fn set_time(time: TimeOrNow) -> SetTime {
     let at = match time {
         TimeOrNow::Now => return SetTime::Now,

@@ -30,10 +30,12 @@ impl MooseFilesystem {
         MooseFilesystem { shared, runtime }
     }
 
-    /// Must be called once for each request about an inode, before all else. The turn must last until its handler returns.
+    /// Must be called once for each request about an inode, before all else. The turn must last
+    /// until its handler returns.
     fn begin(&self, request: &Request, ino: INodeNo, kind: Kind) -> (Call, Turn<'_>) {
-        // The kernel leaves the user out only on mounts with mapped ids, which this filesystem does not allow. No user
-        // has the id `u32::MAX`, so such a request would not get the rights of root.
+        // The kernel leaves the user out only on mounts with mapped ids, which this filesystem does
+        // not allow. No user has the id `u32::MAX`, so such a request would not get the rights of
+        // root.
         let user = request.uid().unwrap_or(u32::MAX);
         let caller = Caller { thread: request.pid(), user };
         let frontend = &self.shared.frontend;
@@ -120,7 +122,8 @@ impl Filesystem for MooseFilesystem {
         self.get_attributes(call, fh, (reply, attr));
     }
 
-    /// The kernel sends this in place of getattr if a program wants a time of birth that the kernel has not cached.
+    /// The kernel sends this in place of getattr if a program wants a time of birth that the kernel
+    /// has not cached.
     fn statx(
         &self,
         request: &Request,
@@ -155,8 +158,9 @@ impl Filesystem for MooseFilesystem {
     ) {
         let (call, _turn) = self.begin(request, ino, Kind::Setattr);
         let call = call.through(handle.map(|handle| Handle(handle.0)));
-        // The kernel sets the flag for a change of size if the caller lacks CAP_FSETID, and for every change of owner.
-        // The masters clear setuid and setgid at a change of owner by themselves.
+        // The kernel sets the flag for a change of size if the caller lacks CAP_FSETID, and for
+        // every change of owner. The masters clear setuid and setgid at a change of owner by
+        // themselves.
         let kill_priv = size.is_some() && kills_setid;
         let set = SetAttr {
             mode: mode.map(|mode| mode & 0o7777),
@@ -297,7 +301,8 @@ impl Filesystem for MooseFilesystem {
         });
     }
 
-    /// The kernel truncates a file at its open by setattr, so only that request clears setuid and setgid.
+    /// The kernel truncates a file at its open by setattr, so only that request clears setuid and
+    /// setgid.
     fn open(
         &self,
         request: &Request,
@@ -441,8 +446,8 @@ impl Filesystem for MooseFilesystem {
         );
     }
 
-    /// A signal ends only a wait for a lock, as on a local filesystem. If the handler of that request has not recorded it
-    /// yet, fuser calls this again when the handler has returned.
+    /// A signal ends only a wait for a lock, as on a local filesystem. If the handler of that
+    /// request has not recorded it yet, fuser calls this again when the handler has returned.
     fn interrupt(&self, _: &Request, interrupted: RequestId) -> Result<(), Errno> {
         self.shared.lock_waits.end(interrupted);
         Ok(())

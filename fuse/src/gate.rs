@@ -1,7 +1,7 @@
 //! Pauses the kernel's requests for a takeover.
 //!
-//! A thread of fuser cannot be stopped while it waits for a request. So each one stops after its next request, and the mount makes
-//! requests of its own until all have stopped.
+//! A thread of fuser cannot be stopped while it waits for a request. So each one stops after its
+//! next request, and the mount makes requests of its own until all have stopped.
 
 use crate::shared::Shared;
 use fuser::InitFlags;

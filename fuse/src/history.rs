@@ -1,5 +1,6 @@
-//! Requests about snapshots whose answer depends on the system call behind them (invariants X5, X10). The kernel does not name that
-//! call, so this reads it from `/proc`. That needs the right to trace the caller; without it the call counts as one that only reads.
+//! Requests about snapshots whose answer depends on the system call behind them (invariants X5,
+//! X10). The kernel does not name that call, so this reads it from `/proc`. That needs the right to
+//! trace the caller; without it the call counts as one that only reads.
 
 use crate::callers;
 use crate::filesystem::MooseFilesystem;
@@ -102,8 +103,8 @@ impl SystemCall {
     }
 }
 
-/// Whether the path ends in the past, by its names. One that only passes through does not, and neither does one of an overlay
-/// on top of a snapshot.
+/// Whether the path ends in the past, by its names. One that only passes through does not, and
+/// neither does one of an overlay on top of a snapshot.
 fn ends_in_past(path: &Path) -> bool {
     let mut names = Vec::new();
     for part in path.components() {
@@ -116,8 +117,9 @@ fn ends_in_past(path: &Path) -> bool {
 }
 
 impl Shared {
-    /// The directory in which a request of a thread of the group `gid` creates a name, or which it changes. A virtual `.snapshots`
-    /// becomes real for it, unless the path has come up from inside.
+    /// The directory in which a request of a thread of the group `gid` creates a name, or which it
+    /// changes. A virtual `.snapshots` becomes real for it, unless the path has come up from
+    /// inside.
     pub(crate) async fn changed(
         &self,
         call: Call,
@@ -166,7 +168,8 @@ impl MooseFilesystem {
         });
     }
 
-    /// Answers a request for the attributes of a directory of the past, by which the kernel may judge a permission.
+    /// Answers a request for the attributes of a directory of the past, by which the kernel may
+    /// judge a permission.
     pub(crate) fn get_past_attributes(&self, call: Call, reply: ReplyAttr) {
         let tests_writing = move || {
             let path = SystemCall::of(call.caller.thread).and_then(|it| it.tested());

@@ -7,8 +7,9 @@ use fuser::{InitFlags, KernelConfig};
 const MAX_WRITE: u32 = 1 << 20;
 /// Most background requests (read-ahead, releases) that the kernel sends at a time.
 const MAX_BACKGROUND: u16 = 64;
-/// Features that the mount requests if the kernel has them. FUSE_WRITEBACK_CACHE is left out on purpose: with it the
-/// kernel trusts its own size and times of a cached file, and would not see the changes of other mounts.
+/// Features that the mount requests if the kernel has them. FUSE_WRITEBACK_CACHE is left out on
+/// purpose: with it the kernel trusts its own size and times of a cached file, and would not see
+/// the changes of other mounts.
 const WANTED: [InitFlags; 8] = [
     InitFlags::FUSE_DONT_MASK,
     InitFlags::FUSE_EXPORT_SUPPORT,
@@ -20,22 +21,24 @@ const WANTED: [InitFlags; 8] = [
     InitFlags::FUSE_CACHE_SYMLINKS,
 ];
 
-/// FUSE_HAS_SYNCFS, for which fuser has no name: the kernel passes sync(2) and syncfs(2) on. It offers this only to a
-/// process with CAP_SYS_ADMIN outside any user namespace.
+/// FUSE_HAS_SYNCFS, for which fuser has no name: the kernel passes sync(2) and syncfs(2) on. It
+/// offers this only to a process with CAP_SYS_ADMIN outside any user namespace.
 const HAS_SYNCFS: InitFlags = InitFlags::from_bits_retain(1 << 44);
 
-/// With these the kernel asks the mount for each lock. Without them it keeps the locks by itself, and they hold only
-/// between programs of this mount.
+/// With these the kernel asks the mount for each lock. Without them it keeps the locks by itself,
+/// and they hold only between programs of this mount.
 const LOCKS: [InitFlags; 2] = [InitFlags::FUSE_POSIX_LOCKS, InitFlags::FUSE_FLOCK_LOCKS];
 
-/// With this the kernel checks the attributes before each read. That costs a file its pages after each write of this mount.
+/// With this the kernel checks the attributes before each read. That costs a file its pages after
+/// each write of this mount.
 const CHECKED_READS: InitFlags = InitFlags::FUSE_AUTO_INVAL_DATA;
 
-/// With this the kernel evaluates ACLs. It then checks all permissions, which it must not where all users count as one.
+/// With this the kernel evaluates ACLs. It then checks all permissions, which it must not where all
+/// users count as one.
 const ACLS: InitFlags = InitFlags::FUSE_POSIX_ACL;
 
-/// Requests the features and limits above, [`LOCKS`], [`CHECKED_READS`] and [`ACLS`] only if their flags are set. Returns
-/// what the kernel granted, for [`crate::STATS`].
+/// Requests the features and limits above, [`LOCKS`], [`CHECKED_READS`] and [`ACLS`] only if their
+/// flags are set. Returns what the kernel granted, for [`crate::STATS`].
 pub(crate) fn negotiate(
     config: &mut KernelConfig,
     locks: bool,
@@ -46,7 +49,8 @@ pub(crate) fn negotiate(
     let mut granted = InitFlags::FUSE_ASYNC_READ | InitFlags::FUSE_BIG_WRITES;
     granted |= config.capabilities() & InitFlags::FUSE_MAX_PAGES;
     let chosen = LOCKS.into_iter().filter(|_| locks).chain(checked_reads.then_some(CHECKED_READS));
-    // Older kernels get no descriptors that bypass the pages, and would send the parts of each long direct write at once.
+    // Older kernels get no descriptors that bypass the pages, and would send the parts of each long
+    // direct write at once.
     let bypasses = config.capabilities().contains(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);
     let chosen = chosen.chain(bypasses.then_some(InitFlags::FUSE_ASYNC_DIO));
     for flag in WANTED.into_iter().chain(chosen).chain(acls.then_some(ACLS)) {
@@ -55,7 +59,8 @@ pub(crate) fn negotiate(
             Err(_) => tracing::info!("this kernel lacks {flag:?}; the mount works without it"),
         }
     }
-    // fuser does not tell whether the kernel offers a flag without a name: it accepts the flag, and sends it if so.
+    // fuser does not tell whether the kernel offers a flag without a name: it accepts the flag, and
+    // sends it if so.
     let _ = config.add_capabilities(HAS_SYNCFS);
     let _ = config.set_max_write(MAX_WRITE);
     let _ = config.set_max_background(MAX_BACKGROUND);

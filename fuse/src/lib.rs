@@ -1,8 +1,9 @@
 //! Translates kernel FUSE requests to calls of the MooseNG client, and mounts and unmounts.
 //!
-//! What the client can answer without waiting is answered on the kernel's thread. Everything else moves to a task on
-//! the tokio runtime, together with its reply. The client decides what the kernel may cache. This crate
-//! decides what depends on the calling process: its capabilities, its groups, and whether it was killed.
+//! What the client can answer without waiting is answered on the kernel's thread. Everything else
+//! moves to a task on the tokio runtime, together with its reply. The client decides what the
+//! kernel may cache. This crate decides what depends on the calling process: its capabilities, its
+//! groups, and whether it was killed.
 #![cfg(not(feature = "sim"))]
 // A mount uses the operating system directly: mount tables, sysfs, threads.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]

@@ -15,7 +15,8 @@ use std::time::Duration;
 
 /// A reply that takes entries until the kernel's buffer is full.
 pub(crate) trait ListReply: Send + 'static {
-    /// Adds an entry, which the kernel may cache for `ttl`. Returns true if there was no room for it.
+    /// Adds an entry, which the kernel may cache for `ttl`. Returns true if there was no room for
+    /// it.
     fn add_or_full(&mut self, ino: INodeNo, entry: &ListedEntry, ttl: Duration) -> bool;
     fn finish(self, outcome: Result<(), Failure>);
 }
@@ -40,7 +41,8 @@ impl ListReply for ReplyDirectoryPlus {
     fn add_or_full(&mut self, ino: INodeNo, entry: &ListedEntry, ttl: Duration) -> bool {
         let child = ino.0;
         let name = OsStr::from_bytes(&entry.name);
-        // The client lists `.` and `..` without attributes. The kernel uses only their name, inode number and type.
+        // The client lists `.` and `..` without attributes. The kernel uses only their name, inode
+        // number and type.
         let bare = Attr { inode: child, kind: entry.kind.into(), ..Attr::default() };
         let attr = entry.attr.unwrap_or(bare);
         let ttl = if is_always_asked(&attr) { Duration::ZERO } else { ttl };

@@ -12,7 +12,8 @@ use mooseng_core::seam::Mutex;
 use std::collections::BTreeMap;
 use tokio::sync::oneshot;
 
-/// The end offset that the kernel uses for a lock that reaches to the end of the file, however long the file becomes.
+/// The end offset that the kernel uses for a lock that reaches to the end of the file, however long
+/// the file becomes.
 const OFFSET_MAX: u64 = i64::MAX.cast_unsigned();
 
 /// A lock as the kernel describes it.

@@ -27,8 +27,8 @@ pub const KIND: &str = "fuse.mooseng";
 pub struct MountConfig {
     /// The mount point.
     pub dir: PathBuf,
-    /// Addresses of masters, for display: in the attribute [`crate::MOUNT`], and as the source in the mount table
-    /// unless the option `fsname=` sets another source.
+    /// Addresses of masters, for display: in the attribute [`crate::MOUNT`], and as the source in
+    /// the mount table unless the option `fsname=` sets another source.
     pub masters: Vec<String>,
     /// How long the kernel may cache attributes and entries.
     pub ttl: Duration,
@@ -61,7 +61,8 @@ pub enum MountError {
     /// This process is not root, and fusermount3 is missing.
     #[error("mounting needs root, or fusermount3 in PATH")]
     NoRights,
-    /// The kernel refuses to make the mount read-only while files are open for writing, or removed and still open.
+    /// The kernel refuses to make the mount read-only while files are open for writing, or removed
+    /// and still open.
     #[error("{}: busy: files are open for writing, or removed and still open", .0.display())]
     InUse(PathBuf),
     /// An option after `-o` is unknown.
@@ -75,8 +76,8 @@ pub enum MountError {
     Failed(PathBuf, String),
 }
 
-/// A mount that this process serves. Dropping it unmounts without waiting for open files. Another mount that has
-/// replaced it at the mount point stays.
+/// A mount that this process serves. Dropping it unmounts without waiting for open files. Another
+/// mount that has replaced it at the mount point stays.
 pub struct Mounted {
     pub(crate) shared: std::sync::Weak<Shared>,
     pub(crate) place: Place,
@@ -94,7 +95,8 @@ impl Mounted {
         Mounted { place, is_own, thread: None, ended: None, shared: Arc::downgrade(shared) }
     }
 
-    /// Answers the kernel's requests from now on. `prepare` runs before the first one, when the kernel can be notified.
+    /// Answers the kernel's requests from now on. `prepare` runs before the first one, when the
+    /// kernel can be notified.
     pub(crate) fn serve(
         mut self,
         session: Session<MooseFilesystem>,
@@ -119,7 +121,8 @@ impl Mounted {
         self.place.device()
     }
 
-    /// Returns a function that lists the kinds of the kernel's requests so far, each with its count and its waits.
+    /// Returns a function that lists the kinds of the kernel's requests so far, each with its count
+    /// and its waits.
     pub fn requests(
         &self,
     ) -> impl Fn() -> Vec<(&'static str, u64, mooseng_core::latency::Histogram)> + use<> {
@@ -134,8 +137,8 @@ impl Mounted {
         &self.place.point
     }
 
-    /// Waits until the mount has ended or its connection to the kernel is aborted. Cancel safe. An error is returned
-    /// only once: later calls succeed.
+    /// Waits until the mount has ended or its connection to the kernel is aborted. Cancel safe. An
+    /// error is returned only once: later calls succeed.
     pub async fn ended(&mut self) -> io::Result<()> {
         let Some(receiver) = &mut self.ended else { return Ok(()) };
         let outcome = receiver.await.unwrap_or(Ok(()));
@@ -143,8 +146,8 @@ impl Mounted {
         outcome
     }
 
-    /// Unmounts. If files are open, the mount disappears from the directory tree now, but ends only when they are
-    /// closed. Waits for this end at most `patience`, then fails with `TimedOut`.
+    /// Unmounts. If files are open, the mount disappears from the directory tree now, but ends only
+    /// when they are closed. Waits for this end at most `patience`, then fails with `TimedOut`.
     pub async fn unmount(&mut self, patience: Duration) -> io::Result<()> {
         if self.ended.is_none() {
             return Ok(());
@@ -163,8 +166,8 @@ impl Mounted {
         }
     }
 
-    /// Whether the kernel's number for this mount cannot mean another one. Before Linux 6.8 the kernel may reuse the
-    /// number when this mount has ended.
+    /// Whether the kernel's number for this mount cannot mean another one. Before Linux 6.8 the
+    /// kernel may reuse the number when this mount has ended.
     fn can_be_identified(&self) -> bool {
         let ended = self.thread.as_ref().is_some_and(JoinHandle::is_finished);
         self.place.has_unique_number() || !ended
@@ -182,7 +185,8 @@ impl Drop for Mounted {
     }
 }
 
-/// Mounts `client`. Threads of the mount read the kernel's requests; work that must wait runs on `runtime`.
+/// Mounts `client`. Threads of the mount read the kernel's requests; work that must wait runs on
+/// `runtime`.
 pub fn mount(
     client: Arc<Client>,
     config: &MountConfig,
@@ -199,7 +203,8 @@ pub fn mount(
     let dir = check_mount_point(&config.dir)?;
     clear_dead(&dir)?;
     let reserved = attach::reserve(&dir);
-    // Another process may have mounted here before this one locked the directory, so the check is repeated.
+    // Another process may have mounted here before this one locked the directory, so the check is
+    // repeated.
     let dir = check_mount_point(&dir)?;
     let failed = |e: io::Error| MountError::Failed(dir.clone(), e.to_string());
     let shared = shared(client, config, &options, &dir);
@@ -279,8 +284,9 @@ pub(crate) fn session(
     let mut settings = Config::default();
     settings.n_threads = Some(threads(config));
     settings.clone_fd = true;
-    // The kernel already checks which users may access the mount. With another value, fuser would check the user of
-    // each request too, and so refuse a process that got an open file from an allowed user.
+    // The kernel already checks which users may access the mount. With another value, fuser would
+    // check the user of each request too, and so refuse a process that got an open file from an
+    // allowed user.
     Session::from_fd(
         MooseFilesystem::new(shared.clone(), runtime),
         device,
@@ -289,8 +295,8 @@ pub(crate) fn session(
     )
 }
 
-/// Raises the kernel's read-ahead, which also makes its read requests larger: 1024 instead of 8192 for each GiB. Only
-/// root may do this. If it fails, reads are slower.
+/// Raises the kernel's read-ahead, which also makes its read requests larger: 1024 instead of 8192
+/// for each GiB. Only root may do this. If it fails, reads are slower.
 fn raise_read_ahead(place: &Place) {
     let path = format!("/sys/class/bdi/{}/read_ahead_kb", place.device());
     if let Err(error) = std::fs::write(&path, READ_AHEAD_KB.to_string()) {

@@ -1,5 +1,5 @@
-//! Reads `/proc/self/mountinfo`. The kernel writes this list by itself, so it also works if the process that serves a
-//! mount does not answer.
+//! Reads `/proc/self/mountinfo`. The kernel writes this list by itself, so it also works if the
+//! process that serves a mount does not answer.
 
 use std::ffi::OsString;
 use std::os::fd::{AsFd, AsRawFd};
@@ -13,7 +13,8 @@ pub struct MountEntry {
     pub id: u64,
     /// `major:minor` of the superblock, the name of its `/sys/class/bdi` entry.
     pub device: String,
-    /// Whether the mount shows the root of its file system. A bind mount may show another directory.
+    /// Whether the mount shows the root of its file system. A bind mount may show another
+    /// directory.
     pub is_whole: bool,
     /// The mount point.
     pub point: PathBuf,
@@ -25,7 +26,8 @@ pub struct MountEntry {
     pub options: String,
 }
 
-/// All mounts that this process sees. If several have the same mount point, the last one covers the others.
+/// All mounts that this process sees. If several have the same mount point, the last one covers the
+/// others.
 pub fn read() -> std::io::Result<Vec<MountEntry>> {
     let raw = std::fs::read("/proc/self/mountinfo")?;
     Ok(raw.split(|byte| *byte == b'\n').filter_map(parse_line).collect())
@@ -67,7 +69,8 @@ fn parse_line(line: &[u8]) -> Option<MountEntry> {
     })
 }
 
-/// Decodes the octal escapes (`\040`) that the kernel writes for spaces, tabs, newlines and backslashes.
+/// Decodes the octal escapes (`\040`) that the kernel writes for spaces, tabs, newlines and
+/// backslashes.
 fn unescape(raw: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(raw.len());
     let mut rest = raw;

@@ -29,7 +29,8 @@ pub(crate) struct Link {
 pub(crate) struct KernelNotifier {
     /// Empty until the mount has started, when the kernel has cached nothing.
     pub(crate) link: OnceLock<Arc<Link>>,
-    /// The beginning of the unlisted names by which this process reaches a file. No other program can guess it.
+    /// The beginning of the unlisted names by which this process reaches a file. No other program
+    /// can guess it.
     secret: String,
     has_warned: Arc<AtomicBool>,
 }
@@ -91,7 +92,8 @@ impl KernelCache for KernelNotifier {
         let name = format!("{}{}-{number}", self.secret, ino.get());
         Box::pin(seam::blocking(move || {
             let place = &link?.place;
-            // The lookup offers the kernel the attributes, and the call then shows those that it has.
+            // The lookup offers the kernel the attributes, and the call then shows those that it
+            // has.
             let flags = AtFlags::STATX_DONT_SYNC | AtFlags::SYMLINK_NOFOLLOW;
             let root = place.root().ok().flatten().ok_or(Errno::NODEV);
             let found = root.and_then(|root| statx(root, name, flags, StatxFlags::SIZE));

@@ -24,8 +24,8 @@ const FLAGS: [(&str, &str, MountFlags); 13] = [
 const ACCESS_TIMES: MountFlags =
     MountFlags::NOATIME.union(MountFlags::RELATIME).union(MountFlags::STRICTATIME);
 
-/// Options that are accepted and ignored: those that only mount(8) or systemd use, and those that are always on for a
-/// MooseNG mount.
+/// Options that are accepted and ignored: those that only mount(8) or systemd use, and those that
+/// are always on for a MooseNG mount.
 const IGNORED: [&str; 17] = [
     "defaults",
     "auto",
@@ -45,8 +45,8 @@ const IGNORED: [&str; 17] = [
     "default_permissions",
     "seclabel",
 ];
-/// Beginnings of more ignored options, most of which have a value. When mount(8) remounts, it copies `user_id` and
-/// `group_id` from the mount table.
+/// Beginnings of more ignored options, most of which have a value. When mount(8) remounts, it
+/// copies `user_id` and `group_id` from the mount table.
 const IGNORED_PREFIXES: [&str; 8] =
     ["x-", "X-", "comment=", "user=", "uhelper=", "helper=", "user_id=", "group_id="];
 /// Beginnings of the options that the kernel passes on to SELinux or Smack.
@@ -67,7 +67,8 @@ pub(crate) struct Options {
     pub(crate) exact: bool,
     /// How old the state may be that answers at an open.
     pub(crate) open_age: Duration,
-    /// Every caller counts as one user, so the kernel must not check permissions by the caller's own.
+    /// Every caller counts as one user, so the kernel must not check permissions by the caller's
+    /// own.
     pub(crate) one_user: bool,
     /// The source to show in the mount table.
     pub(crate) source: Option<String>,
@@ -76,8 +77,8 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    /// Parses the options of a new mount. It is `nosuid,nodev` unless the list says otherwise, because users of other
-    /// machines can create files in it.
+    /// Parses the options of a new mount. It is `nosuid,nodev` unless the list says otherwise,
+    /// because users of other machines can create files in it.
     pub(crate) fn parse(list: &[String]) -> Result<Options, MountError> {
         Options::change(MountFlags::NOSUID | MountFlags::NODEV, list)
     }
@@ -151,8 +152,8 @@ impl Options {
         true
     }
 
-    /// The flags as options for fusermount3. It refuses options that it does not know, so these are left out. It adds
-    /// `nosuid,nodev` itself.
+    /// The flags as options for fusermount3. It refuses options that it does not know, so these are
+    /// left out. It adds `nosuid,nodev` itself.
     pub(crate) fn for_fusermount(&self) -> impl Iterator<Item = &'static str> {
         const KNOWN: [&str; 6] = ["ro", "noexec", "sync", "dirsync", "noatime", "nodiratime"];
         let flags = self.flags;
@@ -173,7 +174,8 @@ fn parse_age(text: &str) -> Option<Duration> {
     (age <= Duration::from_secs(1)).then_some(age)
 }
 
-/// Splits the text after `-o` at its commas. Commas in double quotes do not count, because SELinux contexts have some.
+/// Splits the text after `-o` at its commas. Commas in double quotes do not count, because SELinux
+/// contexts have some.
 pub fn split_options(text: &str) -> Vec<String> {
     let mut quoted = false;
     let parts = text.split(|character| {

@@ -14,9 +14,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-/// Filesystems of the kernel that programs need, this one among them. Covering one of them is taken for a mistake.
+/// Filesystems of the kernel that programs need, this one among them. Covering one of them is taken
+/// for a mistake.
 const NEVER_COVERED: [&str; 6] = ["proc", "sysfs", "devtmpfs", "devpts", "cgroup", "cgroup2"];
-/// A mount that does not answer within this time is not dead: the kernel refuses requests to a dead one at once.
+/// A mount that does not answer within this time is not dead: the kernel refuses requests to a dead
+/// one at once.
 const PROBE: Duration = Duration::from_secs(1);
 
 /// The absolute path of a mount point without symbolic links, also if a dead mount is there.
@@ -33,10 +35,11 @@ pub fn real_point(dir: &Path) -> io::Result<PathBuf> {
     }
 }
 
-/// Checks whether `dir` can be mounted on. Returns its absolute path without symbolic links. Needs no cluster, so a
-/// program can call this before it connects.
+/// Checks whether `dir` can be mounted on. Returns its absolute path without symbolic links. Needs
+/// no cluster, so a program can call this before it connects.
 ///
-/// `dir` may be a mount point already: of an automounter, of a container's volume, or of a dead MooseNG mount.
+/// `dir` may be a mount point already: of an automounter, of a container's volume, or of a dead
+/// MooseNG mount.
 pub fn check_mount_point(dir: &Path) -> Result<PathBuf, MountError> {
     let refused = |dir: &Path, e: io::Error| match e.kind() {
         io::ErrorKind::NotFound => MountError::Missing(dir.to_owned()),
@@ -68,7 +71,8 @@ fn check_rights() -> Result<(), MountError> {
     if root || helper() { Ok(()) } else { Err(MountError::NoRights) }
 }
 
-/// Removes the dead MooseNG mounts at `dir`. Below a new mount they would pile up, and show again after its unmount.
+/// Removes the dead MooseNG mounts at `dir`. Below a new mount they would pile up, and show again
+/// after its unmount.
 pub(crate) fn clear_dead(dir: &Path) -> Result<(), MountError> {
     let dead = || open_mooseng(dir).ok().filter(|(root, _)| has_ended(root));
     while let Some((root, entry)) = dead() {
@@ -87,8 +91,8 @@ pub fn is_dead(dir: &Path) -> bool {
     attach::open(dir).is_ok_and(|root| has_ended(&root))
 }
 
-/// Whether the process that served the mount with this root has ended. stat(2) cannot tell: the kernel may answer it
-/// from its cache, and a running mount may wait for its masters.
+/// Whether the process that served the mount with this root has ended. stat(2) cannot tell: the
+/// kernel may answer it from its cache, and a running mount may wait for its masters.
 fn has_ended(root: &OwnedFd) -> bool {
     let Ok(root) = root.try_clone() else { return false };
     let (send, answer) = std::sync::mpsc::channel();
@@ -101,9 +105,9 @@ fn has_ended(root: &OwnedFd) -> bool {
     matches!(answer.recv_timeout(PROBE), Ok(Err(Errno::NOTCONN | Errno::CONNABORTED)))
 }
 
-/// Unmounts the mount at `dir` (absolute, without symbolic links), and does not wait for its data. Fails if this is no
-/// MooseNG mount. With `lazy` the mount disappears from the directory tree at once, even if files are open or its
-/// process has ended.
+/// Unmounts the mount at `dir` (absolute, without symbolic links), and does not wait for its data.
+/// Fails if this is no MooseNG mount. With `lazy` the mount disappears from the directory tree at
+/// once, even if files are open or its process has ended.
 pub fn unmount(dir: &Path, lazy: bool) -> io::Result<()> {
     Unmounting::open(dir)?.unmount(lazy, false).map(drop)
 }
@@ -125,8 +129,9 @@ impl Unmounting {
         syncing::ask(&self.root)
     }
 
-    /// Unmounts as [`unmount`] does. With `aborts` all requests of programs fail first, as with `umount -f`, which only
-    /// root may do. Returns a value for a last [`Unmounting::sync`], unless this user cannot keep the mount for it.
+    /// Unmounts as [`unmount`] does. With `aborts` all requests of programs fail first, as with
+    /// `umount -f`, which only root may do. Returns a value for a last [`Unmounting::sync`], unless
+    /// this user cannot keep the mount for it.
     pub fn unmount(self, lazy: bool, aborts: bool) -> io::Result<Option<Unmounting>> {
         if lazy && !aborts {
             return attach::detach(&self.root, &self.dir).map(|()| Some(self));

@@ -1,4 +1,5 @@
-//! The state that all requests of a mount share, and functions that translate the client's results to replies.
+//! The state that all requests of a mount share, and functions that translate the client's results
+//! to replies.
 
 use crate::answering::{self, Orphans, Outcome};
 use crate::attach::Place;
@@ -94,8 +95,8 @@ impl Outcome for (Cacheable, OpenedFile) {
     }
 }
 
-/// Answers a request for an attribute's value or for the list of names. The number is the room that the kernel has, in
-/// bytes. With 0 it requests only the length.
+/// Answers a request for an attribute's value or for the list of names. The number is the room that
+/// the kernel has, in bytes. With 0 it requests only the length.
 pub(crate) fn xattr((reply, size): (ReplyXattr, u32), outcome: Result<Bytes, Errno>) {
     match outcome {
         Ok(value) if size == 0 => reply.size(value.len() as u32),

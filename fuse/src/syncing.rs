@@ -1,9 +1,9 @@
-//! Makes everything durable before an unmount. The kernel tells a FUSE server of an unmount only afterwards, so the
-//! program that unmounts must ask first:
+//! Makes everything durable before an unmount. The kernel tells a FUSE server of an unmount only
+//! afterwards, so the program that unmounts must ask first:
 //!
 //! - `mooseng umount` and the helper of umount(8) read the attribute [`SYNC`].
-//! - umount(8) without that helper calls statfs(2) to find the type of the filesystem, unless it has the flag `-c`, `-f`
-//!   or `-l`. The mount delays its answer.
+//! - umount(8) without that helper calls statfs(2) to find the type of the filesystem, unless it
+//!   has the flag `-c`, `-f` or `-l`. The mount delays its answer.
 
 use crate::callers;
 use crate::shared::Shared;
@@ -27,7 +27,8 @@ const REPORT_BYTES_MAX: usize = 4096;
 /// Why umount(8) must fail.
 pub(crate) struct Refusal {
     report: String,
-    /// The mount's own root, which makes the mount busy. An error of statfs(2) does not stop umount(8).
+    /// The mount's own root, which makes the mount busy. An error of statfs(2) does not stop
+    /// umount(8).
     _root: Option<OwnedFd>,
 }
 
@@ -50,7 +51,8 @@ impl Shared {
         }
     }
 
-    /// Must be called for each statfs(2). If the caller is umount(8), makes everything durable or the unmount fail.
+    /// Must be called for each statfs(2). If the caller is umount(8), makes everything durable or
+    /// the unmount fail.
     pub(crate) async fn before_statfs(self: &Arc<Shared>, caller: Caller) -> Result<(), Errno> {
         if self.client.is_durable() {
             return Ok(());

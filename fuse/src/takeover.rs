@@ -45,8 +45,9 @@ impl Mounted {
         Ok((Greeting { nonce, root, ..granted.greeting }, link.device.try_clone()?))
     }
 
-    /// Stops serving for the successor that has joined the session with this nonce. The mount then stays when this value is dropped,
-    /// and the process must end. After an error, which is a line for the user, the process goes on serving.
+    /// Stops serving for the successor that has joined the session with this nonce. The mount then
+    /// stays when this value is dropped, and the process must end. After an error, which is a line
+    /// for the user, the process goes on serving.
     pub async fn hand_over(&mut self, nonce: u64) -> Result<Handover, &'static str> {
         let (shared, root) = self
             .shared
@@ -73,7 +74,8 @@ pub struct Successor {
 }
 
 impl Successor {
-    /// For the mount at `config.dir`, which must have no symbolic links. The flags of the mount stay as they are.
+    /// For the mount at `config.dir`, which must have no symbolic links. The flags of the mount
+    /// stay as they are.
     pub fn new(
         client: Arc<Client>,
         config: &MountConfig,
@@ -97,7 +99,8 @@ impl Successor {
                 );
             }
         }
-        // fuser begins only with an INIT, which the kernel sends once. So it gets a copy from a socket.
+        // fuser begins only with an INIT, which the kernel sends once. So it gets a copy from a
+        // socket.
         let (ours, theirs) = UnixDatagram::pair().map_err(failed)?;
         let mut init = [0; 26];
         let flags = greeting.kernel_flags | fuser::InitFlags::FUSE_INIT_EXT.bits();

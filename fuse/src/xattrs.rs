@@ -1,5 +1,5 @@
-//! Requests about extended attributes. The client has those of files; the mount itself answers those that
-//! [`xattrs`] names.
+//! Requests about extended attributes. The client has those of files; the mount itself answers
+//! those that [`xattrs`] names.
 
 use crate::callers::{CAP_FSETID, CAP_SYS_ADMIN, capable, groups};
 use crate::filesystem::{MooseFilesystem, bytes};
@@ -51,7 +51,8 @@ impl MooseFilesystem {
                         let call = shared.changing(call, group).await?;
                         let keeps_setgid = |gid| {
                             let all = groups(call.caller).unwrap_or_default();
-                            // On a directory the bit is no privilege, so it stays if the caller may be a member.
+                            // On a directory the bit is no privilege, so it stays if the caller may
+                            // be a member.
                             let is_dir = shared
                                 .client
                                 .known_attr(call.ino)
@@ -140,7 +141,8 @@ impl MooseFilesystem {
 
     pub(crate) fn list_xattrs(&self, call: Call, size: u32, reply: ReplyXattr) {
         self.spawn_for(call, ((reply, size), xattr), move |shared| async move {
-            // As on a local filesystem, only callers with CAP_SYS_ADMIN see the names of `trusted.` attributes.
+            // As on a local filesystem, only callers with CAP_SYS_ADMIN see the names of `trusted.`
+            // attributes.
             let outcome = shared.client.listxattr(call.ino).await.map(|mut names| {
                 let trusted = |name: &Bytes| name.starts_with(b"trusted.");
                 if names.iter().any(trusted) && !capable(call.caller, CAP_SYS_ADMIN) {

@@ -1,5 +1,5 @@
-//! Measures how fast one thread applies commands to the state machine, and how much memory a file needs. Compare only
-//! results from the same machine.
+//! Measures how fast one thread applies commands to the state machine, and how much memory a file
+//! needs. Compare only results from the same machine.
 
 #[cfg(feature = "sim")]
 fn main() {

@@ -1,4 +1,5 @@
-//! `cargo run --example fuzz_corpus` writes the seeds of all decoders into the fuzzer's corpus. Other files there stay.
+//! `cargo run --example fuzz_corpus` writes the seeds of all decoders into the fuzzer's corpus.
+//! Other files there stay.
 #![expect(clippy::disallowed_methods, reason = "this program writes files of the repository")]
 
 use mooseng_proptests::decoders::ALL;

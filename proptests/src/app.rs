@@ -1,4 +1,5 @@
-//! An application that runs the model's operations through a client, on a real or a simulated cluster.
+//! An application that runs the model's operations through a client, on a real or a simulated
+//! cluster.
 
 use crate::{FsOp, FsOut, Ino, ModelFs, Stat};
 use bytes::Bytes;
@@ -14,7 +15,8 @@ const O_RDWR: i32 = 2;
 const O_CREAT: i32 = 0o100;
 const O_EXCL: i32 = 0o200;
 
-/// The application. It translates the model's numbers of inodes and handles into those of the client.
+/// The application. It translates the model's numbers of inodes and handles into those of the
+/// client.
 pub struct App {
     /// The mount.
     pub client: Arc<Client>,
@@ -30,7 +32,8 @@ impl App {
         App { client, inos: BTreeMap::from([(1, 1)]), handles: BTreeMap::new() }
     }
 
-    /// An application on another mount of the same filesystem. It knows the same inodes and has no open files.
+    /// An application on another mount of the same filesystem. It knows the same inodes and has no
+    /// open files.
     pub fn through(&self, client: Arc<Client>) -> App {
         App { client, inos: self.inos.clone(), handles: BTreeMap::new() }
     }
@@ -49,7 +52,8 @@ impl App {
         Ok(())
     }
 
-    /// The client's number of a model's inode. One that was never created gets a number that no inode has.
+    /// The client's number of a model's inode. One that was never created gets a number that no
+    /// inode has.
     fn real(&self, ino: Ino) -> InodeId {
         InodeId(self.inos.get(&ino).copied().unwrap_or(1 << 50))
     }
@@ -203,8 +207,8 @@ impl App {
         }
     }
 
-    /// Compares the filesystem, as this mount sees it, with the model: every inode that has a name. The error describes
-    /// the first difference.
+    /// Compares the filesystem, as this mount sees it, with the model: every inode that has a name.
+    /// The error describes the first difference.
     pub async fn compare(&mut self, model: &ModelFs) -> Result<(), String> {
         for (ino, node) in model.nodes().iter().filter(|(_, node)| node.nlink > 0) {
             self.same(FsOp::Getattr { ino: *ino }, model).await?;
@@ -241,11 +245,13 @@ impl App {
     }
 }
 
-/// Whether the kernel never sends this open or truncation to a filesystem, so that the results need not agree.
+/// Whether the kernel never sends this open or truncation to a filesystem, so that the results need
+/// not agree.
 ///
-/// - The kernel opens FIFOs and sockets by itself, and refuses to truncate anything but regular files.
-/// - No path leads to a removed file. If an application asked for one by its inode number, the masters would still
-///   answer until they purge the inode.
+/// - The kernel opens FIFOs and sockets by itself, and refuses to truncate anything but regular
+///   files.
+/// - No path leads to a removed file. If an application asked for one by its inode number, the
+///   masters would still answer until they purge the inode.
 pub fn kernel_answers(model: &ModelFs, op: &FsOp) -> bool {
     let (FsOp::Open { ino, .. } | FsOp::Truncate { ino, .. }) = op else { return false };
     model.nodes().get(ino).is_none_or(|node| node.kind != FileKind::Regular)

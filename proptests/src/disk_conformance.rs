@@ -1,5 +1,5 @@
-//! Checks that a [`Disk`] behaves as the trait promises. The same checks run on a directory of a real file system, on
-//! the disk in memory, and on the simulated disk.
+//! Checks that a [`Disk`] behaves as the trait promises. The same checks run on a directory of a
+//! real file system, on the disk in memory, and on the simulated disk.
 //!
 //! Durability is not checked here, because that needs a power loss. The simulator's tests check it.
 
@@ -213,7 +213,8 @@ fn handles_outlive_names(disk: &dyn Disk) {
     disk.remove("n2").expect("remove");
 }
 
-/// Writes directly with aligned and unaligned memory, offsets and lengths. Reads and mappings must return these bytes.
+/// Writes directly with aligned and unaligned memory, offsets and lengths. Reads and mappings must
+/// return these bytes.
 fn direct(disk: &dyn Disk) {
     let file = create(disk, "direct", b"before");
     let pattern: Vec<u8> = (0..6 * DIRECT_ALIGN).map(|i| (i / 7) as u8).collect();
@@ -292,7 +293,8 @@ fn space(disk: &dyn Disk) {
     assert!(!disk.describe().is_empty());
 }
 
-/// Makes random writes, truncations and holes in a file and in a vector. Both must have the same bytes after each.
+/// Makes random writes, truncations and holes in a file and in a vector. Both must have the same
+/// bytes after each.
 fn against_a_vector(disk: &dyn Disk, seed: u64) {
     let file = create(disk, "vector", b"");
     let mut model: Vec<u8> = Vec::new();

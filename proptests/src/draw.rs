@@ -36,8 +36,9 @@ impl Draw for SplitMix {
     }
 }
 
-/// Choices from a list of numbers, and zeros after its end. Each operation takes its choices from a list of its own. So
-/// when proptest removes an operation or shortens its list, the other operations make the same choices as before.
+/// Choices from a list of numbers, and zeros after its end. Each operation takes its choices from a
+/// list of its own. So when proptest removes an operation or shortens its list, the other
+/// operations make the same choices as before.
 #[derive(Clone, Debug)]
 pub struct Tape<'a>(pub &'a [u32]);
 

@@ -1,5 +1,6 @@
-//! Generates operations that mostly make sense. Each chooses its target from the inodes that the model has at that
-//! moment, so a program stays valid when proptest shrinks it. There are few names, so operations often collide.
+//! Generates operations that mostly make sense. Each chooses its target from the inodes that the
+//! model has at that moment, so a program stays valid when proptest shrinks it. There are few
+//! names, so operations often collide.
 
 use crate::draw::Draw;
 use crate::model::ModelFs;
@@ -121,7 +122,8 @@ impl Default for OpGen {
 }
 
 impl OpGen {
-    /// The next operation, which may fail. The model does not change until the caller applies the operation to it.
+    /// The next operation, which may fail. The model does not change until the caller applies the
+    /// operation to it.
     pub fn next(&mut self, model: &ModelFs, draw: &mut impl Draw) -> FsOp {
         let mut weights = self.weights.clone();
         let all = weights.all_mut().map(|w| u64::from(*w));
@@ -246,7 +248,8 @@ impl OpGen {
         let handle = handle(model, draw);
         let room = self.file_bytes_max.saturating_sub(len);
         let size = model.handles().get(&handle).and_then(|(_, ino)| model.nodes().get(ino));
-        // One write in four at the end leaves a gap of one byte, because mistakes show at the edges.
+        // One write in four at the end leaves a gap of one byte, because mistakes show at the
+        // edges.
         let gap = u64::from(self.stamp.is_multiple_of(4));
         let off = match draw.below(3) {
             0 => size.map_or(0, |node| node.data.len() as u64 + gap).min(room),

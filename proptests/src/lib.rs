@@ -1,5 +1,6 @@
-//! A filesystem in memory that is as simple as possible (the model), its operations, and a generator of operations. The
-//! property tests and the simulator compare the state machine and the client with this model.
+//! A filesystem in memory that is as simple as possible (the model), its operations, and a
+//! generator of operations. The property tests and the simulator compare the state machine and the
+//! client with this model.
 
 #[cfg(all(feature = "sim", not(madsim)))]
 compile_error!(

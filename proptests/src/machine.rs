@@ -1,4 +1,5 @@
-//! Runs the model's operations on the state machine, with the commands that clients and masters would send.
+//! Runs the model's operations on the state machine, with the commands that clients and masters
+//! would send.
 
 mod chunks;
 pub mod history;
@@ -44,7 +45,8 @@ struct Client {
     seq: u64,
     /// The client has acknowledged all replies up to this sequence number.
     acked: u64,
-    /// Inode numbers that the client may give to new inodes: first number, and the one after the last.
+    /// Inode numbers that the client may give to new inodes: first number, and the one after the
+    /// last.
     ids: Vec<(u64, u64)>,
     /// The open chunk, and the number of bytes in it.
     chunk: Option<(pb::Chunk, u64)>,
@@ -210,7 +212,8 @@ impl Machine {
 
     // ---- the model's operations ----
 
-    /// The state machine's number of a model's inode. One that was never created gets a number that no inode has.
+    /// The state machine's number of a model's inode. One that was never created gets a number that
+    /// no inode has.
     fn real(&self, ino: Ino) -> u64 {
         self.inos.get(&ino).copied().unwrap_or(1 << 62)
     }
@@ -220,7 +223,8 @@ impl Machine {
         FsOut::Stat(Stat::of(*ino.expect("a known inode").0, attr))
     }
 
-    /// Runs one operation of the model as `client`. An operation on a handle runs as the client that opened it.
+    /// Runs one operation of the model as `client`. An operation on a handle runs as the client
+    /// that opened it.
     pub fn run(&mut self, client: usize, op: &FsOp, draw: &mut impl Draw) -> Result<FsOut, Errno> {
         match op {
             FsOp::Lookup { parent, name } => {
@@ -351,7 +355,8 @@ impl Machine {
         }
     }
 
-    /// The number for the client's next new inode. Asks the masters for more numbers if none are left.
+    /// The number for the client's next new inode. Asks the masters for more numbers if none are
+    /// left.
     fn next_inode(&mut self, client: usize) -> u64 {
         self.clients[client].ids.retain(|(first, end)| first < end);
         if self.clients[client].ids.is_empty() {
@@ -485,7 +490,8 @@ impl Machine {
         }
         loop {
             match self.commit_to_chunk(client, inode, (off, data)) {
-                // The chunk was sealed or repaired meanwhile (invariant A3), so the bytes go into another one.
+                // The chunk was sealed or repaired meanwhile (invariant A3), so the bytes go into
+                // another one.
                 Err(Errno::ECANCELED) => self.clients[client].chunk = None,
                 // The commit would replace too many extents (invariant A9), so it is split.
                 Err(Errno::E2BIG) => {
@@ -570,8 +576,8 @@ impl Machine {
         }
     }
 
-    /// Sends an earlier batch again. The reply must be the same, or EPROTO if the masters have forgotten it. If the
-    /// batch were applied again, the comparison with the model would fail.
+    /// Sends an earlier batch again. The reply must be the same, or EPROTO if the masters have
+    /// forgotten it. If the batch were applied again, the comparison with the model would fail.
     fn send_again(&mut self, draw: &mut impl Draw) {
         let client = &self.clients[draw.below(CLIENTS as u64) as usize];
         let Some((first_seq, ops, reply)) = draw.pick(&client.sent).cloned() else { return };
@@ -596,7 +602,8 @@ impl Machine {
         }
     }
 
-    /// Sends a batch whose sequence numbers leave a gap. It must be refused as a whole and change nothing.
+    /// Sends a batch whose sequence numbers leave a gap. It must be refused as a whole and change
+    /// nothing.
     fn send_after_gap(&mut self, draw: &mut impl Draw) {
         let client = &self.clients[draw.below(CLIENTS as u64) as usize];
         let first_seq = client.seq + 2 + draw.below(3);
@@ -712,8 +719,8 @@ impl Machine {
         assert_eq!(live, shown.len(), "the number of inodes differs from the model");
     }
 
-    /// Applies the log to another state machine, which must come to the same outcomes and hashes. Calls `between` after
-    /// each command.
+    /// Applies the log to another state machine, which must come to the same outcomes and hashes.
+    /// Calls `between` after each command.
     pub fn replay(&self, ns: &mut Namespace, mut between: impl FnMut(&mut Namespace, u64)) {
         for (index, command, outcomes, hash) in &self.log {
             let again = ns.apply(Term(1), LogIndex(*index), command).expect("tables");

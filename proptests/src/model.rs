@@ -1,5 +1,5 @@
-//! The model: a filesystem on plain maps. Each rule stands here in its most obvious form, and no code is shared with
-//! the state machine that is compared with the model.
+//! The model: a filesystem on plain maps. Each rule stands here in its most obvious form, and no
+//! code is shared with the state machine that is compared with the model.
 
 use crate::ops::{FsOp, FsOut, Ino, Kind, Stat};
 use mooseng_core::errno::Errno;
@@ -49,11 +49,13 @@ pub struct ModelFs {
     pub now: i64,
     /// From rules 15 on, a change forgets a ctime after this one, because the clock was set back.
     pub horizon: i64,
-    /// Number of the rules that operations are applied by. From rules 3 on, an inode without names and open handles
-    /// lingers until [`ModelFs::purge`], every change of content removes file capabilities, ctime never falls, and mtime
-    /// rises with every change of content even if `now` does not.
+    /// Number of the rules that operations are applied by. From rules 3 on, an inode without names
+    /// and open handles lingers until [`ModelFs::purge`], every change of content removes file
+    /// capabilities, ctime never falls, and mtime rises with every change of content even if `now`
+    /// does not.
     pub rules: u32,
-    /// Inodes do not linger, whichever the rules: without names and open handles they are removed at once.
+    /// Inodes do not linger, whichever the rules: without names and open handles they are removed
+    /// at once.
     pub frugal: bool,
     nodes: BTreeMap<Ino, Node>,
     /// Client and inode of each open handle.
@@ -270,7 +272,8 @@ impl ModelFs {
             // Another change came at the same time, or by a clock that is ahead.
             old + 1
         } else {
-            // A program has set the time into the future. Now it is the present again, but later than the last change.
+            // A program has set the time into the future. Now it is the present again, but later
+            // than the last change.
             let present = now.max(node.ctime + 1);
             if present == old { old + 1 } else { present }
         };
@@ -415,7 +418,8 @@ impl ModelFs {
         }
         let noreplace = flags == 1;
         let exchange = flags == 2;
-        // Linux checks both directories before it checks the names. So the first two calls have a valid name.
+        // Linux checks both directories before it checks the names. So the first two calls have a
+        // valid name.
         self.live_dir(old.0, b"x")?;
         self.live_dir(new.0, b"x")?;
         let source = self.live_dir(old.0, old.1)?.entries.get(old.1).copied();

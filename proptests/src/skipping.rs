@@ -2,8 +2,9 @@
 
 use std::io::Write;
 
-/// Says that the running test, or a part of it, does not run here, and why. The line also goes to the end of the file
-/// that the variable `MOOSENG_SKIPPED` names, so that `.ci/run` can count such lines.
+/// Says that the running test, or a part of it, does not run here, and why. The line also goes to
+/// the end of the file that the variable `MOOSENG_SKIPPED` names, so that `.ci/run` can count such
+/// lines.
 #[allow(clippy::disallowed_types, reason = "the file is the test run's, not the product's")]
 pub fn skipped(why: &str) {
     let line = format!("SKIPPED {}: {why}\n", std::thread::current().name().unwrap_or("a test"));

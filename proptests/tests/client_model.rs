@@ -1,5 +1,5 @@
-//! Runs random operations on a client and on the model. Every call must have the same result on both. Now and then a
-//! server restarts.
+//! Runs random operations on a client and on the model. Every call must have the same result on
+//! both. Now and then a server restarts.
 
 use crate::cluster::{Cluster, holding, limits, seeds};
 use mooseng_client::Client;
@@ -13,16 +13,16 @@ use mooseng_proptests::{
 };
 use std::time::Duration;
 
-/// Runs `steps` operations on one mount. Now and then a server restarts, a new mount replaces the old one, or all files
-/// as a second mount sees them are compared with the model.
+/// Runs `steps` operations on one mount. Now and then a server restarts, a new mount replaces the
+/// old one, or all files as a second mount sees them are compared with the model.
 async fn run(name: &str, seed: u64, layout: Layout, steps: u32, limits: Limits) {
     let mut draw = SplitMix(seed);
     let mut cluster = Cluster::start(name, layout, layout.shards().max(3), limits).await;
     let mut app = App::new(cluster.client().await);
     let mut generator =
         OpGen { weights: Weights::swarm(&mut draw), clients: 1, ..OpGen::default() };
-    // A new cluster soon follows the newest rules. The model has no lingering inodes, because they are not compared
-    // (see below).
+    // A new cluster soon follows the newest rules. The model has no lingering inodes, because they
+    // are not compared (see below).
     let mut model = ModelFs::new(0);
     model.rules = RULES;
     model.frugal = true;
@@ -33,9 +33,10 @@ async fn run(name: &str, seed: u64, layout: Layout, steps: u32, limits: Limits) 
         }
         let expected = model.apply(&op).map(FsOut::timeless);
         let found = app.run(&op).await;
-        // The operation is about a removed inode, to which no path leads. The masters still answer for such an inode
-        // until they purge it. For a lookup in a removed directory, the client uses the directory that has its name
-        // now. So these operations may succeed, except for changes of names.
+        // The operation is about a removed inode, to which no path leads. The masters still answer
+        // for such an inode until they purge it. For a lookup in a removed directory, the client
+        // uses the directory that has its name now. So these operations may succeed, except for
+        // changes of names.
         if expected == Err(Errno::ESTALE) {
             let wrong = found.is_ok() && changes_names(&op);
             assert!(!wrong, "seed {seed} step {step}: a removed inode accepted {op:?}");
@@ -62,7 +63,8 @@ async fn run(name: &str, seed: u64, layout: Layout, steps: u32, limits: Limits) 
             }
             3 => {
                 app.sync().await.expect("fsync");
-                // The other mount finds inodes by their numbers, and so may overtake changes of their names.
+                // The other mount finds inodes by their numbers, and so may overtake changes of
+                // their names.
                 app.client.fsync_dir(ROOT).await.expect("fsync of the root");
                 let mut other = app.through(cluster.client().await);
                 other.compare(&model).await.unwrap_or_else(|what| panic!("seed {seed}: {what}"));
@@ -91,8 +93,8 @@ fn changes_names(op: &FsOp) -> bool {
     )
 }
 
-/// Compares two listings of every directory: the one that applications get, in small parts and partly from the cache,
-/// and the one of the masters.
+/// Compares two listings of every directory: the one that applications get, in small parts and
+/// partly from the cache, and the one of the masters.
 async fn listings_agree(client: &Client) -> Result<(), String> {
     let mut dirs = vec![(ROOT, ROOT)];
     while let Some((dir, parent)) = dirs.pop() {
@@ -155,8 +157,8 @@ async fn single_copies_agree_with_the_model() {
     }
 }
 
-/// Here the client may use cached names and attributes for a second. No other client changes anything, so they must
-/// always be right.
+/// Here the client may use cached names and attributes for a second. No other client changes
+/// anything, so they must always be right.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cached_names_agree_with_the_model() {
     for seed in seeds(3000, 2) {
@@ -164,7 +166,8 @@ async fn cached_names_agree_with_the_model() {
     }
 }
 
-/// Here the client holds what it uses, and answers most operations before the masters have applied them.
+/// Here the client holds what it uses, and answers most operations before the masters have applied
+/// them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn early_answers_agree_with_the_model() {
     for seed in seeds(4000, 4) {

@@ -1,5 +1,5 @@
-//! A real cluster in this process: a master and chunkservers with files in a temporary directory, and connections over
-//! loopback.
+//! A real cluster in this process: a master and chunkservers with files in a temporary directory,
+//! and connections over loopback.
 
 use mooseng_chunkserver::{Chunkserver, ChunkserverConfig};
 use mooseng_client::{Client, ClientConfig};
@@ -15,8 +15,9 @@ use std::time::Duration;
 
 const CLUSTER: Uuid = Uuid([9; 16]);
 
-/// Tiny sizes, so that little data already reaches every limit. The timeouts are those of production, because the
-/// cluster runs in real time. `attr_ttl` is the time to live of cached names and attributes.
+/// Tiny sizes, so that little data already reaches every limit. The timeouts are those of
+/// production, because the cluster runs in real time. `attr_ttl` is the time to live of cached
+/// names and attributes.
 pub fn limits(attr_ttl: Duration) -> Limits {
     let production = Limits::production();
     Limits {
@@ -146,7 +147,8 @@ pub fn seeds(first: u64, count: u64) -> std::ops::Range<u64> {
     first..first + wanted.unwrap_or(count)
 }
 
-/// The limits of a client that holds what it uses, and answers most operations before the masters have applied them.
+/// The limits of a client that holds what it uses, and answers most operations before the masters
+/// have applied them.
 pub fn holding() -> Limits {
     Limits { inodes_held_max: 1000, inode_range: 64, ..limits(Limits::production().attr_ttl) }
 }

@@ -1,8 +1,9 @@
-//! Runs [`mooseng_proptests::decoders`] on arbitrary bytes, on valid inputs with some changes, and on the fuzzer's
-//! corpus. The corpus also keeps each input on which the fuzzer once failed.
+//! Runs [`mooseng_proptests::decoders`] on arbitrary bytes, on valid inputs with some changes, and
+//! on the fuzzer's corpus. The corpus also keeps each input on which the fuzzer once failed.
 //!
 //! A decoder must not panic. At any time it may use at most 16 times the size of its input, plus
-//! [`Decoder::fixed_bytes`]. To check this, the allocator of this program counts the memory of each thread.
+//! [`Decoder::fixed_bytes`]. To check this, the allocator of this program counts the memory of each
+//! thread.
 
 // Decoders do the same in both worlds.
 #![cfg(not(feature = "sim"))]

@@ -1,4 +1,5 @@
-//! Runs the checks of `disk_conformance` on a temporary directory, on the disk in memory, and on the simulated disk.
+//! Runs the checks of `disk_conformance` on a temporary directory, on the disk in memory, and on
+//! the simulated disk.
 
 #[cfg(not(feature = "sim"))]
 #[expect(clippy::disallowed_methods, reason = "the tests make and remove directories")]

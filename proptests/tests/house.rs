@@ -1,11 +1,13 @@
-//! Rules for sources and docs that the compiler does not check: imports inside the client and the master, sizes of files and folders,
-//! marks of open work, vague words, references to the protocol's invariants, and the form of the manual.
+//! Rules for sources and docs that the compiler does not check: imports inside the client and the
+//! master, sizes of files and folders, marks of open work, vague words, references to the
+//! protocol's invariants, and the form of the manual.
 #![expect(clippy::disallowed_methods, reason = "these tests read the repository")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// The parts of `src/client` and `src/master`. A part imports only from the parts before it, and from `lib.rs`.
+/// The parts of `src/client` and `src/master`. A part imports only from the parts before it, and
+/// from `lib.rs`.
 const PARTS: [(&str, &str); 2] = [
     (
         "client",
@@ -28,7 +30,8 @@ const INVARIANTS_PAGES: [&str; 4] = [
     "docs/internals/upkeep-invariants.md",
 ];
 
-/// Words that hide who does what. They are written in two parts here, because this file is checked too.
+/// Words that hide who does what. They are written in two parts here, because this file is checked
+/// too.
 const VAGUE_WORDS: [&str; 5] = [
     concat!("who", "ever"),
     concat!("whom", "ever"),
@@ -43,7 +46,8 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("a workspace").to_path_buf()
 }
 
-/// Every source file of the repository that is not generated, with its text, by path relative to the root.
+/// Every source file of the repository that is not generated, with its text, by path relative to
+/// the root.
 fn sources() -> BTreeMap<String, String> {
     files(&["rs"])
 }
@@ -135,7 +139,8 @@ fn statements(text: &str) -> Vec<String> {
     lines
 }
 
-/// The parts of a crate that a line of the file `inside` it names, by an absolute path or through `super`.
+/// The parts of a crate that a line of the file `inside` it names, by an absolute path or through
+/// `super`.
 fn parts_named(inside: &str, line: &str) -> BTreeSet<String> {
     let depth = inside.split('/').count() - usize::from(inside.ends_with("/mod.rs"));
     let mut names = names_after("crate::", line);
@@ -302,8 +307,8 @@ fn no_line_is_marked_as_open_work() {
     assert!(marked.is_empty(), "{}", marked.join("\n"));
 }
 
-/// The first vague word of a line. The Unix user `nobody` may be named in backquotes, or in a line with its number or
-/// the word `uid`.
+/// The first vague word of a line. The Unix user `nobody` may be named in backquotes, or in a line
+/// with its number or the word `uid`.
 fn vague_word(line: &str) -> Option<&'static str> {
     let line = line.to_lowercase();
     // This program is not optimised, and nearly all lines end here.
@@ -355,8 +360,9 @@ fn is_invariant(word: &str) -> bool {
     !number.is_empty() && number.bytes().all(|b| b.is_ascii_digit())
 }
 
-/// The names that follow the word "invariant" or "invariants" in a text, with their line numbers. A list of names may have
-/// commas, "and", "or" and "to", and may go on in the next line of a comment.
+/// The names that follow the word "invariant" or "invariants" in a text, with their line numbers. A
+/// list of names may have commas, "and", "or" and "to", and may go on in the next line of a
+/// comment.
 fn named_invariants(text: &str) -> Vec<(usize, &str)> {
     let mut named = Vec::new();
     let mut expected = false;

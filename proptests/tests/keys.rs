@@ -1,4 +1,5 @@
-//! Compares the listings of a bucket with those of a sorted set, for any prefix, delimiter, start and size of a page.
+//! Compares the listings of a bucket with those of a sorted set, for any prefix, delimiter, start
+//! and size of a page.
 
 use crate::cluster::{Cluster, holding, seeds};
 use mooseng_core::erasure::Layout;

@@ -209,7 +209,8 @@ async fn the_library_agrees_with_the_model() {
         model.frugal = true;
         for step in 0..800 {
             let mut op = generator.next(&model, &mut draw);
-            // The model checks no permissions, so root makes all inodes. A directory gets its mode from the umask.
+            // The model checks no permissions, so root makes all inodes. A directory gets its mode
+            // from the umask.
             if let FsOp::Create { uid, mode, kind, .. } = &mut op {
                 *uid = 0;
                 *mode = if *kind == Kind::Directory { *mode & 0o777 } else { *mode };

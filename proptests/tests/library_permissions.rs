@@ -1,4 +1,5 @@
-//! Several users make random calls through `mooseng::fs` and on a local directory. Linux is the model for paths, modes and ACLs.
+//! Several users make random calls through `mooseng::fs` and on a local directory. Linux is the
+//! model for paths, modes and ACLs.
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -171,7 +172,8 @@ async fn on_cluster(fs: &Filesystem, path: &str, call: &Call) -> io::Result<Stri
     Ok(shown!(fs.metadata(path).await?))
 }
 
-/// Changes a call whose outcome depends on the `fs.protected_` settings of this machine, unless they are those of the library.
+/// Changes a call whose outcome depends on the `fs.protected_` settings of this machine, unless
+/// they are those of the library.
 fn portable(call: Call) -> Call {
     let is_on = |name| {
         fs::read_to_string(format!("/proc/sys/fs/protected_{name}"))

@@ -1,8 +1,9 @@
-//! Runs random operations on the model and on a directory of the local file system, to check that the model is right
-//! about POSIX.
+//! Runs random operations on the model and on a directory of the local file system, to check that
+//! the model is right about POSIX.
 //!
-//! Not compared: operations on removed inodes, calls that the kernel answers by itself, and what differs between local
-//! file systems (sizes of directories, xattrs of special files, xattrs outside `user.`).
+//! Not compared: operations on removed inodes, calls that the kernel answers by itself, and what
+//! differs between local file systems (sizes of directories, xattrs of special files, xattrs
+//! outside `user.`).
 
 use mooseng_core::errno::Errno;
 use mooseng_proptests::{FsOp, FsOut, Ino, Kind, ModelFs, OpGen, SplitMix, Stat, Weights};
@@ -14,7 +15,8 @@ use std::path::PathBuf;
 const ROOT: Ino = 1;
 const SETGID: u32 = 0o2000;
 
-/// A local directory. All its inodes stay open, so that the file system does not give their numbers to new inodes.
+/// A local directory. All its inodes stay open, so that the file system does not give their numbers
+/// to new inodes.
 struct Local {
     path: PathBuf,
     /// A descriptor for each inode, by the model's numbers.
@@ -127,7 +129,8 @@ impl Local {
         fs::chownat(self.fd(ino), "", uid, gid, AtFlags::EMPTY_PATH)
     }
 
-    /// Creates an inode with the attributes that it gets from a process of the operation's user and group.
+    /// Creates an inode with the attributes that it gets from a process of the operation's user and
+    /// group.
     fn create(&mut self, op: &FsOp) -> OsResult<Ino> {
         let FsOp::Create { parent, name, ino, kind, mode, uid, gid, target } = op else {
             panic!("{op:?}");
@@ -268,14 +271,14 @@ pub fn comparable(model: &ModelFs, op: &FsOp) -> bool {
         FsOp::Open { ino, .. } | FsOp::Truncate { ino, .. } => kind(ino) == Some(Kind::Regular),
         // The kernel checks the target before the name.
         FsOp::Create { kind: Kind::Symlink, target, .. } => !target.is_empty(),
-        // The kernel looks up both names before it renames. If both are wrong, it may return another error than the
-        // model.
+        // The kernel looks up both names before it renames. If both are wrong, it may return
+        // another error than the model.
         FsOp::Rename { parent, name, new_parent, new_name, .. } => {
             let known = kind(parent).is_some() && kind(new_parent).is_some();
             known && name.len().max(new_name.len()) < 256
         }
-        // A chown(2) without a new owner also removes setuid and setgid, but a filesystem gets this from the kernel as
-        // a change of mode.
+        // A chown(2) without a new owner also removes setuid and setgid, but a filesystem gets this
+        // from the kernel as a change of mode.
         FsOp::Chown { uid: None, gid: None, .. } => false,
         FsOp::Readlink { ino } => kind(ino) == Some(Kind::Symlink),
         FsOp::Chmod { ino, .. } => kind(ino) != Some(Kind::Symlink),

@@ -1,5 +1,5 @@
-//! Runs random operations on the state machine and on the model. Every operation must have the same result on both, and
-//! all invariants of the state machine must hold after it.
+//! Runs random operations on the state machine and on the model. Every operation must have the same
+//! result on both, and all invariants of the state machine must hold after it.
 
 use mooseng_core::limits::Limits;
 use mooseng_namespace::Namespace;
@@ -108,7 +108,8 @@ fn limits_in_the_log_override_those_of_the_master() {
     assert_eq!(hash(Limits::tiny()), hash(Limits::production()));
 }
 
-/// The same log must lead to the same states on a master that writes checkpoints and restarts from them.
+/// The same log must lead to the same states on a master that writes checkpoints and restarts from
+/// them.
 #[cfg(not(feature = "sim"))]
 #[expect(clippy::disallowed_methods, reason = "the test makes and removes a directory")]
 mod on_disk {

@@ -1,5 +1,6 @@
-//! Checks the tests of the state machine themselves. With a bug planted in the state machine, the comparison with the
-//! model or an invariant must fail. Without one, the random operations must reach the rare branches.
+//! Checks the tests of the state machine themselves. With a bug planted in the state machine, the
+//! comparison with the model or an invariant must fail. Without one, the random operations must
+//! reach the rare branches.
 //!
 //! All of this is one test, because a planted bug affects the whole process.
 
@@ -13,8 +14,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Each bug must be found with one of this many seeds.
 const SEEDS_MAX: u64 = 20;
 
-/// A clock for this process: each reading is 1 ns later than the one before. With the feature `sim` and no simulation,
-/// the default clock stands still.
+/// A clock for this process: each reading is 1 ns later than the one before. With the feature `sim`
+/// and no simulation, the default clock stands still.
 struct Ticks(AtomicU64);
 
 impl ClockSource for Ticks {

@@ -1,5 +1,5 @@
-//! Tests that gain nothing from the simulator, or need the real operating system. They form one binary, so that the
-//! library is linked once and long tests run at the same time.
+//! Tests that gain nothing from the simulator, or need the real operating system. They form one
+//! binary, so that the library is linked once and long tests run at the same time.
 #![cfg(not(feature = "sim"))]
 
 mod client_model;

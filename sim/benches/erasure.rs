@@ -1,4 +1,5 @@
-//! Measures how fast parity is encoded and shards are rebuilt: `cargo bench --features sim --bench erasure`.
+//! Measures how fast parity is encoded and shards are rebuilt:
+//! `cargo bench --features sim --bench erasure`.
 
 mod timing;
 
@@ -25,8 +26,8 @@ fn main() {
         measure(&format!("encode {layout}"), amount, || {
             codec.encode_into(black_box(&cells), &mut outputs);
         });
-        // Rebuilds the first data shard from the others and the first parity shard, as degraded reads and
-        // repair do.
+        // Rebuilds the first data shard from the others and the first parity shard, as degraded
+        // reads and repair do.
         let sources: Vec<usize> = (1..=k).collect();
         let combination = codec.combination(&sources, 0).expect("k sources");
         let given: Vec<&[u8]> = cells[1..].iter().copied().chain([parity[0].as_slice()]).collect();

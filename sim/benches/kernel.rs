@@ -1,8 +1,9 @@
-//! Compares the cost of a seed in two ways: its program makes system calls to the kernel model, or calls the client
-//! directly. Run with `cargo bench --features sim --bench kernel`.
+//! Compares the cost of a seed in two ways: its program makes system calls to the kernel model, or
+//! calls the client directly. Run with `cargo bench --features sim --bench kernel`.
 //!
-//! The program uses six files of a calm cluster. Each seed runs in a process of its own, both ways in turn. The cost is
-//! the processor time of that process, so other work on the machine hardly changes it.
+//! The program uses six files of a calm cluster. Each seed runs in a process of its own, both ways
+//! in turn. The cost is the processor time of that process, so other work on the machine hardly
+//! changes it.
 #![expect(clippy::disallowed_methods, reason = "it starts processes and measures their real costs")]
 
 use madsim::runtime::Runtime;
@@ -58,7 +59,8 @@ fn main() {
     );
 }
 
-/// Runs a seed in a process of its own. Returns the processor time that the process took, nanoseconds.
+/// Runs a seed in a process of its own. Returns the processor time that the process took,
+/// nanoseconds.
 fn cost(way: &str, seed: u64) -> u64 {
     let own = std::env::current_exe().expect("own executable");
     let output = Command::new(own).args([CHILD, way, &seed.to_string()]).output();

@@ -40,7 +40,8 @@ fn draw(rng: &mut Rng, ino: u64) -> FsOp {
     }
 }
 
-/// A linearizable history: calls take effect in the order in which they begin, and are answered a little later.
+/// A linearizable history: calls take effect in the order in which they begin, and are answered a
+/// little later.
 fn history(operations: u64) -> History<u64, FsOp, Out> {
     let mut rng = Rng::new(1).fork("history");
     let mut fs = ModelFs::new(0);

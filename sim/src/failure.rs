@@ -1,4 +1,5 @@
-//! How a run fails: at once, with the oracle whose property was violated and the kind of the failure.
+//! How a run fails: at once, with the oracle whose property was violated and the kind of the
+//! failure.
 
 use mooseng_core::seam::Mutex;
 use serde::{Deserialize, Serialize};
@@ -37,8 +38,8 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// Whether an oracle reported it. False for a panic, an assertion of the library, a process that died, and a run
-    /// that took too long.
+    /// Whether an oracle reported it. False for a panic, an assertion of the library, a process
+    /// that died, and a run that took too long.
     pub fn by_oracle(&self) -> bool {
         let number = self.oracle.strip_prefix('O');
         number.is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit()))

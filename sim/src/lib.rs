@@ -14,7 +14,8 @@ pub mod models;
 pub mod oracles;
 pub mod plan;
 pub mod rng;
-// A unit test that named the scenarios would compile all of them, and with them the library, a second time.
+// A unit test that named the scenarios would compile all of them, and with them the library, a
+// second time.
 #[cfg(not(test))]
 pub mod scenarios;
 pub mod stats;

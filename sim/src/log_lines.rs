@@ -1,6 +1,6 @@
-//! Prints the library's own log between the lines of the timeline, for an engineer who looks into one run:
-//! set `MOOSENG_LOG=debug` and run a single seed. These lines are not part of the trace, so printing them
-//! does not change the run.
+//! Prints the library's own log between the lines of the timeline, for an engineer who looks into
+//! one run: set `MOOSENG_LOG=debug` and run a single seed. These lines are not part of the trace,
+//! so printing them does not change the run.
 
 use crate::trace;
 use crate::world::here;
@@ -53,7 +53,8 @@ impl Subscriber for Printer {
     fn exit(&self, _span: &Id) {}
 }
 
-/// Prints the library's log from the level that `MOOSENG_LOG` names, if it is set. Fails if it names none.
+/// Prints the library's log from the level that `MOOSENG_LOG` names, if it is set. Fails if it
+/// names none.
 pub fn install() -> Result<(), String> {
     let text = std::env::var("MOOSENG_LOG").unwrap_or_default();
     if text.is_empty() || text == "off" {

@@ -18,9 +18,9 @@ fn main() {
     }
 }
 
-/// From now on the program exits without an error if the reader of its output closes the pipe, as `| head` does.
-/// Otherwise `println!` would panic then. Runs print from inside the simulated world, where a panic counts as a crash
-/// of the code under test.
+/// From now on the program exits without an error if the reader of its output closes the pipe, as
+/// `| head` does. Otherwise `println!` would panic then. Runs print from inside the simulated
+/// world, where a panic counts as a crash of the code under test.
 fn exit_when_stdout_is_closed() {
     let default_hook = panic::take_hook();
     panic::set_hook(Box::new(move |info| {

@@ -1,5 +1,5 @@
-//! Random numbers drawn from the run's seed. Every part of a simulation forks a generator of its own by name,
-//! so that an additional draw in one part does not change the numbers of another.
+//! Random numbers drawn from the run's seed. Every part of a simulation forks a generator of its
+//! own by name, so that an additional draw in one part does not change the numbers of another.
 
 /// xoshiro256++, seeded through SplitMix64.
 #[derive(Clone, Debug)]
@@ -41,8 +41,8 @@ impl Rng {
         Rng(std::array::from_fn(|_| split_mix(&mut state)))
     }
 
-    /// A generator whose numbers depend only on `name` and on the state of this generator: its seed, and how many
-    /// numbers it has drawn. Forking draws no number.
+    /// A generator whose numbers depend only on `name` and on the state of this generator: its
+    /// seed, and how many numbers it has drawn. Forking draws no number.
     pub fn fork(&self, name: &str) -> Rng {
         let mut state = self.0[0] ^ self.0[2].rotate_left(17);
         for byte in name.bytes() {

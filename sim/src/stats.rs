@@ -1,5 +1,5 @@
-//! Counters of this run: operations completed, fsyncs acknowledged, faults injected. A sweep adds them up
-//! over its seeds and fails if a counter that the scenario requires is zero.
+//! Counters of this run: operations completed, fsyncs acknowledged, faults injected. A sweep adds
+//! them up over its seeds and fails if a counter that the scenario requires is zero.
 
 use mooseng_core::seam::Mutex;
 use std::collections::BTreeMap;

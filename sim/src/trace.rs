@@ -1,6 +1,6 @@
 //! What happened in this run, in two forms:
-//! - a rolling hash over the simulated time, node, kind and payload of each event. It must be the same in every process
-//!   that runs the seed (oracle O12);
+//! - a rolling hash over the simulated time, node, kind and payload of each event. It must be the
+//!   same in every process that runs the seed (oracle O12);
 //! - a timeline for people: lines that say what happened, with time and machine.
 //!
 //! One process runs one seed, so this state is global to the process.
@@ -148,8 +148,8 @@ pub fn operation(node: &str, since_ns: u64, text: &str) {
     add(Kind::Operation, node, text, Some(since_ns));
 }
 
-/// Adds the failure that ended the run to the timeline, at the time of the last event. Needed for panics and for the
-/// time limit: only an oracle writes a line itself when it fails.
+/// Adds the failure that ended the run to the timeline, at the time of the last event. Needed for
+/// panics and for the time limit: only an oracle writes a line itself when it fails.
 pub fn broken(text: &str) {
     let time_ns = last_ns();
     let entry = Entry {

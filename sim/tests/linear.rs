@@ -1,5 +1,5 @@
-//! Compares the checker of O1 (linearizability) with exhaustive search, on small histories of the model filesystem.
-//! Half of them are linearizable, the others are corrupted on purpose.
+//! Compares the checker of O1 (linearizability) with exhaustive search, on small histories of the
+//! model filesystem. Half of them are linearizable, the others are corrupted on purpose.
 
 use mooseng_core::errno::Errno;
 use mooseng_proptests::{FsOp, FsOut, ModelFs};
@@ -52,12 +52,13 @@ struct Pending {
     key: u64,
     invoked: u64,
     op: FsOp,
-    /// The log index at which the call took effect, and its result; `None` if it has not taken effect.
+    /// The log index at which the call took effect, and its result; `None` if it has not taken
+    /// effect.
     effect: Option<(u64, Out)>,
 }
 
-/// Makes a history: clients call the model filesystem, and the calls take effect and are answered at random
-/// moments.
+/// Makes a history: clients call the model filesystem, and the calls take effect and are answered
+/// at random moments.
 struct Maker {
     rng: Rng,
     fs: ModelFs,
@@ -165,7 +166,8 @@ fn calls(history: &mut Small) -> Vec<&mut Seen> {
 
 /// Corrupts the history in one way. By chance it may still be linearizable.
 fn corrupt(history: &mut Small, rng: &mut Rng) {
-    // The results in the log show some corruption that no caller can see. Half of the histories keep these results.
+    // The results in the log show some corruption that no caller can see. Half of the histories
+    // keep these results.
     let keep_outs = rng.chance(1, 2);
     match rng.below(8) {
         0 => swap_outs(history, rng),
@@ -247,14 +249,15 @@ fn out_of(call: &Seen) -> Option<&Out> {
     }
 }
 
-/// Whether this call may come next in the order: `left`, the calls without a place, has none that was answered before
-/// this one began.
+/// Whether this call may come next in the order: `left`, the calls without a place, has none that
+/// was answered before this one began.
 fn may_come(call: &Seen, left: &[&Seen]) -> bool {
     left.iter().all(|other| answered(other).is_none_or(|at| at >= call.invoked))
 }
 
-/// Whether the calls can be ordered so that the order agrees with real time and gives each call the answer that its
-/// caller got. The order has all answered calls, and any of the changes with an unknown outcome.
+/// Whether the calls can be ordered so that the order agrees with real time and gives each call the
+/// answer that its caller got. The order has all answered calls, and any of the changes with an
+/// unknown outcome.
 fn some_order(fs: &ModelFs, left: &[&Seen]) -> bool {
     if left.iter().all(|call| answered(call).is_none()) {
         return true;
@@ -272,8 +275,8 @@ fn some_order(fs: &ModelFs, left: &[&Seen]) -> bool {
     })
 }
 
-/// Whether the order of the log is such an order: with all changes of an index together, and each read after the
-/// changes of its index. `at` is the index reached so far.
+/// Whether the order of the log is such an order: with all changes of an index together, and each
+/// read after the changes of its index. `at` is the index reached so far.
 fn order_of_log(history: &Small, fs: &ModelFs, at: u64, left: &[&Seen]) -> bool {
     for (place, read) in left.iter().enumerate().filter(|(_, call)| is_read(&call.op)) {
         let Fate::Answered { index, out, .. } = &read.fate else { continue };
@@ -292,8 +295,8 @@ fn order_of_log(history: &Small, fs: &ModelFs, at: u64, left: &[&Seen]) -> bool 
     order_of_log(history, &next, at + 1, &rest)
 }
 
-/// Applies the changes that the log has at index `at`. Returns the filesystem after them and the calls that are left;
-/// `None` if these changes may not come next.
+/// Applies the changes that the log has at index `at`. Returns the filesystem after them and the
+/// calls that are left; `None` if these changes may not come next.
 fn group<'a>(
     history: &'a Small,
     fs: &ModelFs,

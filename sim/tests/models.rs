@@ -1,5 +1,5 @@
-//! Tests of components without a cluster: the store, the tables and the write-ahead log on simulated disks, and the
-//! checker of O1.
+//! Tests of components without a cluster: the store, the tables and the write-ahead log on
+//! simulated disks, and the checker of O1.
 
 mod linear;
 mod store;
@@ -8,8 +8,8 @@ mod wal_model;
 
 use mooseng_sim::harness::due::Due;
 
-/// The programs of a module's small world that this run tries, and whether these are all. A filter or `--include-ignored`
-/// asks for all.
+/// The programs of a module's small world that this run tries, and whether these are all. A filter
+/// or `--include-ignored` asks for all.
 fn due<T>(module: &str, mut programs: Vec<T>) -> (Vec<T>, bool) {
     let is_asked = |arg: String| arg == "--include-ignored" || arg.contains("small");
     let all = programs.len();

@@ -1,5 +1,6 @@
-//! Tests of the program `mooseng-sim` from the command line: exit codes, sweeps that continue, minimised failures that
-//! replay, the bank, and the timeline page. The page is also opened in a browser, if there is one.
+//! Tests of the program `mooseng-sim` from the command line: exit codes, sweeps that continue,
+//! minimised failures that replay, the bank, and the timeline page. The page is also opened in a
+//! browser, if there is one.
 #![expect(clippy::disallowed_methods, reason = "the test reads the files that the program writes")]
 
 use mooseng_sim::failure::{Failure, Kind, PROCESS};
@@ -96,7 +97,8 @@ fn a_sweep_continues_where_it_ended() {
         let args =
             ["sweep", "toy_journal", "--seeds", seeds, "--state", &dir.0.display().to_string()];
         let (code, text) = program(&args);
-        // No seed may fail. But so few seeds may lack a required kind of fault, which gives exit code 1.
+        // No seed may fail. But so few seeds may lack a required kind of fault, which gives exit
+        // code 1.
         assert!(code == 0 || code == 1, "{code}: {text}");
         state(&dir)
     };
@@ -156,7 +158,8 @@ fn a_failure_is_minimised_and_replays() {
     assert!(text.contains("4 runs, all as the file says"), "{text}");
 }
 
-/// Minimising keeps the fault and the operations that a failure needs, and leaves out most of the others.
+/// Minimising keeps the fault and the operations that a failure needs, and leaves out most of the
+/// others.
 #[test]
 fn a_minimised_plan_keeps_the_faults_that_the_failure_needs() {
     let dir = Dir::new("needs");
@@ -179,7 +182,8 @@ fn a_minimised_plan_keeps_the_faults_that_the_failure_needs() {
     let (strikes, frames, operations) = size(&small);
     let before = size(&whole);
     assert!(strikes < before.0 && frames <= before.1 && operations < before.2, "{text}");
-    // The bug shows when a client repeats an operation. Without a lost frame or a dead machine no client does.
+    // The bug shows when a client repeats an operation. Without a lost frame or a dead machine no
+    // client does.
     assert!(strikes + frames > 0 && operations > 0, "{text}");
 }
 

@@ -2,7 +2,8 @@
 
 use mooseng_sim::harness::Branch::{self, Bug, Mark};
 
-/// What was wrong, the scenario, the seed, and how the run shows that it still reaches the branch that was wrong.
+/// What was wrong, the scenario, the seed, and how the run shows that it still reaches the branch
+/// that was wrong.
 #[rustfmt::skip]
 pub const ALL: &[(&str, &str, u64, Branch)] = &[
     ("the_model_drops_capabilities_at_a_truncation", "client_model", 661_141_645, Mark("cut ends capabilities")),

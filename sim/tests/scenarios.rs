@@ -1,7 +1,8 @@
-//! The simulations of the test suite, with one process per seed: every scenario, planted bugs that must be caught, and
-//! one seed of each general scenario in several processes, which must all do the same. `MOOSENG_SEEDS=1000` sets the number of
-//! seeds, `MOOSENG_SEED=7` runs exactly one. Without a filter only what is [`Due`] runs in full: other planted bugs
-//! count as ignored, and other scenarios run a part of their seeds. `--include-ignored` runs everything.
+//! The simulations of the test suite, with one process per seed: every scenario, planted bugs that
+//! must be caught, and one seed of each general scenario in several processes, which must all do
+//! the same. `MOOSENG_SEEDS=1000` sets the number of seeds, `MOOSENG_SEED=7` runs exactly one.
+//! Without a filter only what is [`Due`] runs in full: other planted bugs count as ignored, and
+//! other scenarios run a part of their seeds. `--include-ignored` runs everything.
 
 mod regressions;
 
@@ -11,8 +12,9 @@ use mooseng_sim::{harness, scenarios};
 
 /// Number of processes that run the same seed, unless `MOOSENG_PROCESSES` sets another.
 const PROCESSES: u64 = 2;
-/// Scenarios with at least so many seeds in the suite are the general ones. Together they use all of the simulator, so
-/// only these are compared between processes, unless `MOOSENG_PROCESSES` is set.
+/// Scenarios with at least so many seeds in the suite are the general ones. Together they use all
+/// of the simulator, so only these are compared between processes, unless `MOOSENG_PROCESSES` is
+/// set.
 const GENERAL_SEEDS: u64 = 20;
 /// A bug that may need more seeds than this is left to `mooseng-sim bank`.
 const HUNT_SEEDS_MAX: u64 = 20;
@@ -42,7 +44,8 @@ fn main() {
         trials.push(Trial::test(name, || Ok(harness::regression(scenario, *seed, *branch)?)));
     }
     for planted in scenarios::PLANTED.iter() {
-        // A bug that is a patch needs another build of the sources. Only `mooseng-sim bank` hunts such bugs.
+        // A bug that is a patch needs another build of the sources. Only `mooseng-sim bank` hunts
+        // such bugs.
         if harness::patched::is_patch(planted.bug).expect("readable patches") {
             continue;
         }
@@ -57,8 +60,8 @@ fn main() {
         );
     }
     args.filter = args.filter.as_deref().map(harness::former_names::current_test);
-    // The command that repeats a failure names a scenario. It must not also run the tests whose names only contain that
-    // of the scenario, such as those of planted bugs.
+    // The command that repeats a failure names a scenario. It must not also run the tests whose
+    // names only contain that of the scenario, such as those of planted bugs.
     args.exact |= args.filter.as_deref().is_some_and(|name| scenarios::find(name).is_some());
     libtest_mimic::run(&args, trials).exit();
 }

@@ -1,6 +1,7 @@
-//! The small world of the tables (component model O8) is tried completely: every program of one or two steps, with a
-//! crash at every call that changes the disk, and every fate of the unsynced data. Cases in which two units of this
-//! data survive take long, and run only with `MOOSENG_SMALL=full`.
+//! The small world of the tables (component model O8) is tried completely: every program of one or
+//! two steps, with a crash at every call that changes the disk, and every fate of the unsynced
+//! data. Cases in which two units of this data survive take long, and run only with
+//! `MOOSENG_SMALL=full`.
 
 use mooseng_sim::models::tables::{small_programs, small_world};
 

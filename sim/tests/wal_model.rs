@@ -1,5 +1,5 @@
-//! The write-ahead log on a disk that crashes, fails and rots (component model O8), and the planted bug DAMAGED_LOG_CUT_AS_TORN, which
-//! the model must find.
+//! The write-ahead log on a disk that crashes, fails and rots (component model O8), and the planted
+//! bug DAMAGED_LOG_CUT_AS_TORN, which the model must find.
 
 use crate::store::alone;
 use mooseng_core::marks;

@@ -27,7 +27,8 @@ fn no_master() -> NotAdmitted {
 }
 
 impl Keeper {
-    /// Asks one master after the other to admit this process. With `root` it believes only masters of this root.
+    /// Asks one master after the other to admit this process. With `root` it believes only masters
+    /// of this root.
     pub(super) async fn enrol(&mut self, root: Option<Bytes>) -> Result<(), NotAdmitted> {
         let root = self.admission.token.as_ref().map(|token| token.root.clone()).or(root);
         let mut last = no_master();
@@ -35,7 +36,8 @@ impl Keeper {
         for master in self.masters() {
             let peer = match self.meet(&master, root.as_ref()).await {
                 Ok(peer) => peer,
-                // One wrong address, or one master with an old certificate, does not decide for the others.
+                // One wrong address, or one master with an old certificate, does not decide for the
+                // others.
                 Err(error @ NotAdmitted::Refused(_)) => {
                     refused = Some(error);
                     continue;
@@ -52,7 +54,8 @@ impl Keeper {
         }
         Err(match refused {
             Some(refused) if last == no_master() => refused,
-            // The other address may still admit the process, but the refusal is more likely what the user must know.
+            // The other address may still admit the process, but the refusal is more likely what
+            // the user must know.
             Some(refused) => NotAdmitted::Unreachable(format!("{refused} (and {last})")),
             None => last,
         })
@@ -121,7 +124,8 @@ impl Keeper {
         find(NodeRole::Tool).or_else(|| is_mount.then(|| find(NodeRole::Client))?)
     }
 
-    /// Enters with a credential of this user. A mount takes it as its own; a daemon has it admit the daemon's key.
+    /// Enters with a credential of this user. A mount takes it as its own; a daemon has it admit
+    /// the daemon's key.
     async fn enter_by(
         &mut self,
         place: &Place,
@@ -163,7 +167,8 @@ impl Keeper {
             ..request_for(&own)
         };
         let mut reply = self.call(&showing(own.clone()), master, &request).await?;
-        // With the master's own key the handshake proves that this process can read the master's directory.
+        // With the master's own key the handshake proves that this process can read the master's
+        // directory.
         if reply.certificate.is_empty()
             && request.export.is_empty()
             && let Some(found) = master_credential(&reply.directory)

@@ -98,13 +98,15 @@ impl Keeper {
             (None, Some(place)) => {
                 return Err(format!("{place}: there is no such credential file"));
             }
-            // A daemon with a number and without a credential is from before its cluster had an identity.
+            // A daemon with a number and without a credential is from before its cluster had an
+            // identity.
             (None, None) if process.identity.node != 0 => {
                 Trust::new(Stage::Clear, Credential::draw(role))
             }
             (None, None) => Trust::new(Stage::Waiting, Credential::draw(role)),
         };
-        // A master may advertise a wrong address for a moment, while its machine's network comes up.
+        // A master may advertise a wrong address for a moment, while its machine's network comes
+        // up.
         let mut listed = trust.addresses();
         listed.retain(|address| !process.masters.contains(address));
         process.masters.extend(listed);
@@ -115,8 +117,8 @@ impl Keeper {
         Ok(Keeper { process, admission, pool, stored, unstored: None, announced: String::new() })
     }
 
-    /// The pool for all calls of the process. The keeper's own calls keep a connection to each master open, so the
-    /// process needs no handshake when another master begins to lead.
+    /// The pool for all calls of the process. The keeper's own calls keep a connection to each
+    /// master open, so the process needs no handshake when another master begins to lead.
     pub fn pool(&self) -> &Arc<Pool> {
         &self.pool
     }
@@ -137,8 +139,8 @@ impl Keeper {
         all
     }
 
-    /// Works until the process may call the masters. Gives up when they have been unreachable for `patience`, or when
-    /// no administrator has admitted the process within an hour.
+    /// Works until the process may call the masters. Gives up when they have been unreachable for
+    /// `patience`, or when no administrator has admitted the process within an hour.
     pub async fn enter(&mut self, patience: Duration) -> Result<(), NotAdmitted> {
         let began = seam::now();
         let mut answered = seam::now();
@@ -165,7 +167,8 @@ impl Keeper {
         self.spawn_with(Box::new(|why| tracing::error!("the masters refuse this process: {why}")))
     }
 
-    /// Works in the background. `refused` gets each new reason for which the masters refuse the process.
+    /// Works in the background. `refused` gets each new reason for which the masters refuse the
+    /// process.
     pub fn spawn_with(self, refused: Box<dyn Fn(String) + Send>) -> Keeping {
         Keeping(seam::spawn(self.run(refused)))
     }
@@ -191,7 +194,8 @@ impl Keeper {
                     tokio::time::sleep(limits.vouch_period).await;
                 }
                 Err(error) => {
-                    // The process's own calls only say that no majority has answered, and this error has the remedy.
+                    // The process's own calls only say that no majority has answered, and this
+                    // error has the remedy.
                     if !trust.is_usable() && seam::now() >= warning_due {
                         tracing::warn!("this process cannot call the masters yet: {error}");
                         warning_due = seam::now() + WARNED_EVERY;
@@ -232,7 +236,8 @@ impl Keeper {
         outcome
     }
 
-    /// Asks over the connections that the process has whether the cluster has got an identity, and then enrols.
+    /// Asks over the connections that the process has whether the cluster has got an identity, and
+    /// then enrols.
     async fn look_for_identity(&mut self) -> Result<(), NotAdmitted> {
         for master in self.masters() {
             match self.pool.vouch(&master, self.process.limits.connect_deadline).await {
@@ -256,7 +261,8 @@ impl Keeper {
             refresh(&self.pool, &self.masters(), &self.process.limits, &self.admission.survivor)
                 .await;
         let own = self.trust().credential();
-        // An older token must not lead the process back to an old root, which a removed master still has.
+        // An older token must not lead the process back to an old root, which a removed master
+        // still has.
         if self.admission.token.as_ref().is_some_and(|token| token.version > own.roster().version) {
             return self
                 .enrol(None)
@@ -278,8 +284,9 @@ impl Keeper {
         of.disks.iter().all(|disk| self.process.disks.iter().any(|own| own.0 == disk[..]))
     }
 
-    /// The key that is to replace the present one. The masters keep only the successor that they have admitted last, and a
-    /// request without an answer may reach them after a later one. So the key is stored, and all requests name the same.
+    /// The key that is to replace the present one. The masters keep only the successor that they
+    /// have admitted last, and a request without an answer may reach them after a later one. So the
+    /// key is stored, and all requests name the same.
     async fn successor(&mut self) -> Result<Credential, NotAdmitted> {
         let mut own = (*self.trust().credential()).clone();
         if let Some(stored) = own.successor.take().filter(|it| self.has_all_copies(it)) {
@@ -295,8 +302,9 @@ impl Keeper {
         Ok(new)
     }
 
-    /// Takes a new key, because a disk with a copy of the old one has left the server. The masters refuse the old key
-    /// when the server has registered with the new one, so the new one is stored first.
+    /// Takes a new key, because a disk with a copy of the old one has left the server. The masters
+    /// refuse the old key when the server has registered with the new one, so the new one is stored
+    /// first.
     async fn replace_key(&mut self) -> Result<(), NotAdmitted> {
         let new = self.successor().await?;
         let new = self.have_signed(new).await?;
@@ -331,8 +339,8 @@ impl Keeper {
         }
     }
 
-    /// Writes to all places at once. A disk that hangs must not keep the process from asking the masters, so the write
-    /// goes on by itself after a while.
+    /// Writes to all places at once. A disk that hangs must not keep the process from asking the
+    /// masters, so the write goes on by itself after a while.
     async fn write(&self, credential: Credential) -> Result<(), String> {
         let writes = self.process.places.iter().cloned().map(|place| {
             let credential = credential.clone();
@@ -349,8 +357,8 @@ impl Keeper {
     }
 }
 
-/// The newest credential in these places, and its serial if all places have it. A damaged copy is an error only if
-/// there is no other.
+/// The newest credential in these places, and its serial if all places have it. A damaged copy is
+/// an error only if there is no other.
 fn newest(places: &[Place]) -> Result<(Option<Credential>, Option<u64>), String> {
     let loaded: Vec<_> = places.iter().map(Place::load).collect();
     let Some(newest) = loaded.iter().flatten().flatten().max_by_key(|one| one.serial) else {
@@ -379,8 +387,8 @@ fn check_fits(credential: &Credential, process: &Process) -> Result<(), String> 
     }
 }
 
-/// Asks the masters at these addresses for their roster, and takes the one that invariant H2 allows. `survivor` is
-/// [`Admission::survivor`].
+/// Asks the masters at these addresses for their roster, and takes the one that invariant H2
+/// allows. `survivor` is [`Admission::survivor`].
 pub async fn refresh(
     pool: &Arc<Pool>,
     masters: &[String],
@@ -401,7 +409,8 @@ pub async fn refresh(
     while let Some(answer) = asked.next().await {
         match answer {
             Ok((key, pb::VouchReply { roster: Some(roster) })) => {
-                // One master is enough to find others that have moved. Only their keys count, wherever they answer.
+                // One master is enough to find others that have moved. Only their keys count,
+                // wherever they answer.
                 let is_known =
                     |master: &&pb::RosterMaster| known.has_key(&key) && known.has_key(&master.key);
                 for master in roster.masters.iter().filter(is_known).take(known.masters.len()) {
@@ -431,8 +440,9 @@ pub async fn refresh(
             }
         }
     }
-    // The process obeys each master of a roster that a majority has lately vouched for, and so also one that goes on
-    // alone. Otherwise that master might be one that was removed meanwhile, and only a person can tell.
+    // The process obeys each master of a roster that a majority has lately vouched for, and so also
+    // one that goes on alone. Otherwise that master might be one that was removed meanwhile, and
+    // only a person can tell.
     let vouched = trust.credential();
     if follow_restored(trust, &answers, survivor)? {
         trust.vouched(limits.ticket_period);
@@ -460,8 +470,8 @@ pub async fn refresh(
     Err(not_vouched(&errors, masters.len()))
 }
 
-/// Takes the roster of a restored master, which is in no earlier roster. So an administrator must have named its whole
-/// key (invariant U2). Returns whether the roster was taken.
+/// Takes the roster of a restored master, which is in no earlier roster. So an administrator must
+/// have named its whole key (invariant U2). Returns whether the roster was taken.
 fn follow_restored(
     trust: &Trust,
     answers: &vouch::Answers,

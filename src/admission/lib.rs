@@ -1,7 +1,8 @@
 //! How a process gets its credential and keeps it up to date.
 //!
-//! A [`Keeper`] loads the credential, or has the masters admit a new key (`enrol`). From then on it asks the masters
-//! for their roster, has its key signed anew when the root changes, and stores each change.
+//! A [`Keeper`] loads the credential, or has the masters admit a new key (`enrol`). From then on it
+//! asks the masters for their roster, has its key signed anew when the root changes, and stores
+//! each change.
 
 // The unit tests run in the real world.
 #![cfg(not(all(test, feature = "sim")))]
@@ -22,20 +23,22 @@ use mooseng_core::pb;
 use mooseng_core::trust::credential::Place;
 use std::sync::Arc;
 
-/// What a process may use to get into its cluster. If nothing here helps, it waits for an administrator.
+/// What a process may use to get into its cluster. If nothing here helps, it waits for an
+/// administrator.
 #[derive(Clone)]
 pub struct Admission {
-    /// The credential of a mount or an administrator. Daemons keep theirs in their data directories.
+    /// The credential of a mount or an administrator. Daemons keep theirs in their data
+    /// directories.
     pub credential: Option<Place>,
     /// The token of `--join`.
     pub token: Option<pb::JoinToken>,
-    /// The daemon joins by its settings alone, as at every boot. Its directory may then be an empty mount point, so it takes the
-    /// place of no daemon that the cluster knows (invariant A2).
+    /// The daemon joins by its settings alone, as at every boot. Its directory may then be an empty
+    /// mount point, so it takes the place of no daemon that the cluster knows (invariant A2).
     pub is_unattended: bool,
     /// The open export that a mount wants; empty for any.
     pub export: String,
-    /// The short key of a master that has gone on alone, and that an administrator wants the process to follow; the
-    /// whole key of a restored one; or empty (invariants R4 and U2).
+    /// The short key of a master that has gone on alone, and that an administrator wants the
+    /// process to follow; the whole key of a restored one; or empty (invariants R4 and U2).
     pub survivor: String,
     /// The credentials that this user has on this machine.
     pub shelf: Option<Shelf>,

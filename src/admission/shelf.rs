@@ -1,4 +1,5 @@
-//! The directory in which a user keeps credentials of administrators and mounts, for any number of clusters.
+//! The directory in which a user keeps credentials of administrators and mounts, for any number of
+//! clusters.
 
 use mooseng_core::pb::{Credential, NodeRole};
 use mooseng_core::seam::Disk;
@@ -11,7 +12,8 @@ use std::sync::Arc;
 pub struct Shelf(pub Arc<dyn Disk>);
 
 impl Shelf {
-    /// The directory of this user: `MOOSENG_CREDENTIALS`, or else `mooseng` in the directory for configuration.
+    /// The directory of this user: `MOOSENG_CREDENTIALS`, or else `mooseng` in the directory for
+    /// configuration.
     #[cfg(not(feature = "sim"))]
     pub fn path() -> Option<std::path::PathBuf> {
         let given = |name| {
@@ -22,7 +24,8 @@ impl Shelf {
         given("MOOSENG_CREDENTIALS").or_else(|| Some(configuration()?.join("mooseng")))
     }
 
-    /// Opens the directory at [`Shelf::path`], and creates it if it is missing. `None` if that fails.
+    /// Opens the directory at [`Shelf::path`], and creates it if it is missing. `None` if that
+    /// fails.
     #[cfg(not(feature = "sim"))]
     pub fn of_user() -> Option<Shelf> {
         Some(Shelf(mooseng_core::seam::real::RealDisk::create(Shelf::path()?).ok()?))
@@ -38,11 +41,12 @@ impl Shelf {
         }
     }
 
-    /// The credential of a role for the master that answers at `address` and has shown `proof`; of several the one with
-    /// the newest roster.
+    /// The credential of a role for the master that answers at `address` and has shown `proof`; of
+    /// several the one with the newest roster.
     ///
-    /// A credential that only lists the address counts too. So a process does not begin anew with an impostor at the
-    /// address of its masters. Pass no address for a master on this machine, where clusters come and go.
+    /// A credential that only lists the address counts too. So a process does not begin anew with
+    /// an impostor at the address of its masters. Pass no address for a master on this machine,
+    /// where clusters come and go.
     pub fn find(
         &self,
         role: NodeRole,
@@ -70,8 +74,9 @@ impl Shelf {
     }
 }
 
-/// The credential in the directory that a master on this machine has named as its own; `None` if this process cannot
-/// read it. Any listener can name any directory, so the caller must send requests only to a peer with the same key.
+/// The credential in the directory that a master on this machine has named as its own; `None` if
+/// this process cannot read it. Any listener can name any directory, so the caller must send
+/// requests only to a peer with the same key.
 #[cfg(not(feature = "sim"))]
 pub fn master_credential(directory: &[u8]) -> Option<Credential> {
     use std::os::unix::ffi::OsStrExt;

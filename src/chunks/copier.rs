@@ -1,5 +1,6 @@
-//! Copies ranges of chunks into an open one, for the mover (invariant U5). It runs in a chunkserver, and has no session: the leader's
-//! command brings the tickets for exactly these chunks.
+//! Copies ranges of chunks into an open one, for the mover (invariant U5). It runs in a
+//! chunkserver, and has no session: the leader's command brings the tickets for exactly these
+//! chunks.
 
 use super::encode::{Packer, Rope, ShardPayload, stripes};
 use super::open_chunk::{NotAppended, OpenChunk, learn_servers};
@@ -31,7 +32,8 @@ struct Copier<'a> {
     target: OpenChunk,
 }
 
-/// Carries out the command CopyRuns, and begins no append after `rests_at`. `None` if the command is malformed.
+/// Carries out the command CopyRuns, and begins no append after `rests_at`. `None` if the command
+/// is malformed.
 pub async fn copy(
     (pool, limits): (&Arc<Pool>, &Arc<Limits>),
     request: &pb::CopyRequest,
@@ -114,7 +116,8 @@ impl Copier<'_> {
         .await
     }
 
-    /// The bytes for this range of the target. They are zeros between the runs, and for runs that are `gone`.
+    /// The bytes for this range of the target. They are zeros between the runs, and for runs that
+    /// are `gone`.
     async fn read(&self, range: Range<u64>, gone: &mut Vec<u32>) -> Result<Rope, Failure> {
         let parts = Vec::from_iter(MovedRun::within(self.runs, range.clone()));
         let read = |(nth, part)| async move { (nth, part, self.fetch(part).await) };

@@ -1,5 +1,6 @@
-//! How the bytes of files are laid out in an append. For a chunk of copies they are packed one after another. For a
-//! chunk of k+m shards they are cut into cells, and parity cells are added. Each block gets a CRC.
+//! How the bytes of files are laid out in an append. For a chunk of copies they are packed one
+//! after another. For a chunk of k+m shards they are cut into cells, and parity cells are added.
+//! Each block gets a CRC.
 
 use bytes::{Bytes, BytesMut};
 use mooseng_core::checksum::block_crc;
@@ -11,11 +12,12 @@ use std::collections::VecDeque;
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
-/// Parts with fewer bytes of whole blocks than this are copied into a common buffer. Longer ones are sent without a
-/// copy.
+/// Parts with fewer bytes of whole blocks than this are copied into a common buffer. Longer ones
+/// are sent without a copy.
 const GATHER_BELOW: usize = 16 << 10;
 
-/// From this length on, a run is worth up to a block of padding that aligns its blocks with those of its file.
+/// From this length on, a run is worth up to a block of padding that aligns its blocks with those
+/// of its file.
 const SHIFTED_FROM: u64 = 256 << 10;
 
 /// Rounds up to the next block.
@@ -129,7 +131,8 @@ pub struct Packer {
 }
 
 impl Packer {
-    /// An append that begins at `start` (a block's boundary) and holds at most `limit` bytes (whole blocks).
+    /// An append that begins at `start` (a block's boundary) and holds at most `limit` bytes (whole
+    /// blocks).
     pub fn new(start: u64, limit: u64) -> Packer {
         debug_assert!(start.is_multiple_of(BLOCK) && limit.is_multiple_of(BLOCK));
         Packer { start, rope: Rope::default(), limit }
@@ -145,10 +148,11 @@ impl Packer {
         self.rope.is_empty()
     }
 
-    /// Moves as many bytes as fit from the front of the run into the append. Returns their offset in the chunk and
-    /// their number, or `None` when the append is full. A run of a block or more begins on a block's boundary, so that
-    /// a read of one of its blocks needs only one block of the chunk. For the same reason a long run begins as far
-    /// behind the boundary as at `file_off` in its file. A run below a block is not split.
+    /// Moves as many bytes as fit from the front of the run into the append. Returns their offset
+    /// in the chunk and their number, or `None` when the append is full. A run of a block or more
+    /// begins on a block's boundary, so that a read of one of its blocks needs only one block of
+    /// the chunk. For the same reason a long run begins as far behind the boundary as at `file_off`
+    /// in its file. A run below a block is not split.
     pub fn pack(&mut self, run: &mut Rope, file_off: u64) -> Option<(u64, u64)> {
         let aligned = if run.len() >= BLOCK { block_up(self.rope.len()) } else { self.rope.len() };
         let begin = aligned
@@ -170,8 +174,8 @@ impl Packer {
         let mut out = ShardPayload { len: self.rope.len(), ..ShardPayload::default() };
         let mut gathered = BytesMut::new();
         while !self.rope.is_empty() {
-            // The whole blocks that lie in the first part. They go without a copy if they are long, or if no other part
-            // could share a buffer with them.
+            // The whole blocks that lie in the first part. They go without a copy if they are long,
+            // or if no other part could share a buffer with them.
             let whole = self.rope.front_len() / BLOCK_BYTES * BLOCK_BYTES;
             if whole >= GATHER_BELOW
                 || (whole > 0 && gathered.is_empty() && self.rope.parts.len() == 1)
@@ -203,15 +207,15 @@ fn push_gathered(gathered: &mut BytesMut, payload: &mut Vec<Bytes>) {
     }
 }
 
-/// The CRC of each block of a payload that begins with the block of number `first`. Every part of the payload but the
-/// last is a whole number of blocks.
+/// The CRC of each block of a payload that begins with the block of number `first`. Every part of
+/// the payload but the last is a whole number of blocks.
 fn crcs(chunk: ChunkId, shard: u8, first: u32, payload: &[Bytes]) -> Vec<u32> {
     let blocks = payload.iter().flat_map(|part| part.chunks(BLOCK_BYTES));
     (first..).zip(blocks).map(|(block, data)| block_crc(chunk, shard, block, data)).collect()
 }
 
-/// Cuts whole stripes into cells and computes their parity. The first of them has the number `first_stripe` in the
-/// chunk. Returns one payload for each shard, data shards first.
+/// Cuts whole stripes into cells and computes their parity. The first of them has the number
+/// `first_stripe` in the chunk. Returns one payload for each shard, data shards first.
 pub fn stripes(codec: &Codec, chunk: ChunkId, first_stripe: u64, data: Rope) -> Vec<ShardPayload> {
     let layout = codec.layout();
     debug_assert!(data.len().is_multiple_of(layout.stripe_bytes()));
@@ -234,7 +238,8 @@ pub fn stripes(codec: &Codec, chunk: ChunkId, first_stripe: u64, data: Rope) -> 
     shards.into_iter().enumerate().map(finish).collect()
 }
 
-/// The layout for bytes that do not fill a stripe: as many copies as survive the loss of the same number of servers.
+/// The layout for bytes that do not fill a stripe: as many copies as survive the loss of the same
+/// number of servers.
 pub fn partial_layout(layout: Layout) -> Layout {
     Layout::copies(layout.parity() as u32 + 1).unwrap_or(layout)
 }

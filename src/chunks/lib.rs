@@ -1,4 +1,5 @@
-//! Appends bytes to a chunk and reads them from its replicas, for mounts and for the chunkservers that copy for the mover.
+//! Appends bytes to a chunk and reads them from its replicas, for mounts and for the chunkservers
+//! that copy for the mover.
 //!
 //! **Invariant:** this crate knows no inode and no session.
 

@@ -1,7 +1,8 @@
-//! A chunk that this client writes: its servers, how much was appended to it, and how much of that is durable.
+//! A chunk that this client writes: its servers, how much was appended to it, and how much of that
+//! is durable.
 //!
-//! Logical offsets and lengths count the chunk's data. A shard of a k+m chunk with k > 1 has only some cells of the
-//! data, so its own offsets and lengths are smaller.
+//! Logical offsets and lengths count the chunk's data. A shard of a k+m chunk with k > 1 has only
+//! some cells of the data, so its own offsets and lengths are smaller.
 
 use super::encode::ShardPayload;
 use super::waits::{Patience, Waits};
@@ -42,7 +43,8 @@ pub struct Site {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Number of logical bytes that every server has acknowledged, rounded up to where the next append begins.
+    /// Number of logical bytes that every server has acknowledged, rounded up to where the next
+    /// append begins.
     len: u64,
     /// Number of logical bytes that are durable on every server.
     durable: u64,
@@ -52,8 +54,8 @@ struct State {
     failed: bool,
     /// Whether a task has started to report the failure to the masters.
     reported: bool,
-    /// Whether the chunk takes no more appends, for example because a server's disk is full. The bytes that were
-    /// acknowledged before can still be synced and committed.
+    /// Whether the chunk takes no more appends, for example because a server's disk is full. The
+    /// bytes that were acknowledged before can still be synced and committed.
     full: bool,
     /// Whether a sync is under way.
     syncing: bool,
@@ -86,7 +88,8 @@ pub struct OpenChunk {
 /// Why a chunk cannot be written any more.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChunkFailed {
-    /// The servers that failed, each with its error. Empty if the chunk was sealed, or given up before.
+    /// The servers that failed, each with its error. Empty if the chunk was sealed, or given up
+    /// before.
     pub bad: Vec<(ServerId, String)>,
     /// The server that has held the writer up. Its replica has all committed bytes.
     pub slow: Option<ServerId>,
@@ -103,12 +106,14 @@ impl ChunkFailed {
 pub enum NotAppended {
     /// The chunk is lost, and its uncommitted bytes must be placed in another one.
     Failed(ChunkFailed),
-    /// The disks of these servers are full. The chunk takes no more, but keeps the bytes acknowledged before.
+    /// The disks of these servers are full. The chunk takes no more, but keeps the bytes
+    /// acknowledged before.
     Full(Vec<ServerId>),
 }
 
 impl OpenChunk {
-    /// A chunk from the masters' answer; `None` if that is malformed, or if the chunk has been sealed since.
+    /// A chunk from the masters' answer; `None` if that is malformed, or if the chunk has been
+    /// sealed since.
     pub fn new(info: &pb::ChunkInfo, session: NthSession, limits: &Limits) -> Option<OpenChunk> {
         let chunk = info.chunk.as_ref()?;
         let layout = Layout::try_from(chunk.layout.as_ref()?).ok()?;
@@ -158,8 +163,9 @@ impl OpenChunk {
         &self.sites
     }
 
-    /// Gives the chunk up, and ends the syncs that wait. Returns `true` for the first call. Its caller must report the
-    /// failure to the masters, even if a failed sync has given the chunk up before, because a sync reports nothing.
+    /// Gives the chunk up, and ends the syncs that wait. Returns `true` for the first call. Its
+    /// caller must report the failure to the masters, even if a failed sync has given the chunk up
+    /// before, because a sync reports nothing.
     pub fn fail(&self) -> bool {
         let first = {
             let mut state = self.state.lock();
@@ -185,8 +191,8 @@ impl OpenChunk {
         self.state.lock().placements -= 1;
     }
 
-    /// Whether the client must seal the chunk now, because it is full and no placement waits for its commit. Returns
-    /// `true` only once.
+    /// Whether the client must seal the chunk now, because it is full and no placement waits for
+    /// its commit. Returns `true` only once.
     pub fn begin_seal(&self) -> bool {
         let full = self.room() < self.layout.stripe_bytes();
         let mut state = self.state.lock();
@@ -197,8 +203,9 @@ impl OpenChunk {
 
     // ---- appends ----
 
-    /// Sends one append to all servers at once. `shards` has one payload for each site, or a single one for all copies.
-    /// On success all servers have acknowledged `len` more logical bytes, and with `sync` made the chunk durable.
+    /// Sends one append to all servers at once. `shards` has one payload for each site, or a single
+    /// one for all copies. On success all servers have acknowledged `len` more logical bytes, and
+    /// with `sync` made the chunk durable.
     pub async fn append(
         &self,
         (pool, waits): (&Arc<Pool>, &Waits),
@@ -225,8 +232,8 @@ impl OpenChunk {
                 create: offset == 0,
                 sync,
                 server: site.server.get(),
-                // A server that has restarted since the leader opened the chunk refuses to create the replica, because
-                // it does not remember which replicas were deleted.
+                // A server that has restarted since the leader opened the chunk refuses to create
+                // the replica, because it does not remember which replicas were deleted.
                 incarnation: if offset == 0 { site.incarnation } else { 0 },
                 wish: site.wish.clone().filter(|_| offset == 0),
             };
@@ -271,8 +278,9 @@ impl OpenChunk {
         Ok(())
     }
 
-    /// Dials all servers before the first one gets bytes. These would fill the queue of a slow link, and the handshakes
-    /// with the others would fail. A stripe always fills it, so k+m also needs the connections for its syncs now.
+    /// Dials all servers before the first one gets bytes. These would fill the queue of a slow
+    /// link, and the handshakes with the others would fail. A stripe always fills it, so k+m also
+    /// needs the connections for its syncs now.
     async fn connect(&self, pool: &Arc<Pool>) {
         let dials = self.sites.iter().map(|site| async move {
             let for_syncs = async {
@@ -285,8 +293,8 @@ impl OpenChunk {
         join_all(dials).await;
     }
 
-    /// Makes at least `up_to` logical bytes durable on every server. Callers that come while a sync is under way share
-    /// the next one.
+    /// Makes at least `up_to` logical bytes durable on every server. Callers that come while a sync
+    /// is under way share the next one.
     pub async fn sync(
         &self,
         (pool, waits): (&Arc<Pool>, &Waits),
@@ -359,9 +367,10 @@ impl OpenChunk {
     }
 }
 
-/// Whether the refusal means that the masters have deleted the chunk, or sealed it, which cuts off uncommitted bytes.
-/// The server has not failed then. A server that has restarted and may have lost acknowledged bytes refuses the call
-/// with WrongIncarnation instead. A ticket that has ended counts the same: the next chunk brings a new one.
+/// Whether the refusal means that the masters have deleted the chunk, or sealed it, which cuts off
+/// uncommitted bytes. The server has not failed then. A server that has restarted and may have lost
+/// acknowledged bytes refuses the call with WrongIncarnation instead. A ticket that has ended
+/// counts the same: the next chunk brings a new one.
 fn is_sealed(error: &CallError) -> bool {
     let CallError::Refused(refusal) = error else { return false };
     matches!(
@@ -373,9 +382,10 @@ fn is_sealed(error: &CallError) -> bool {
     )
 }
 
-/// Calls a chunkserver. Repeats the call once if the connection was lost, and until the deadline while the server is
-/// busy. This is safe, because the server answers a repeated append or sync as done. The pauses double, because each
-/// attempt sends the payload again, and a disk that hangs may stay busy for long.
+/// Calls a chunkserver. Repeats the call once if the connection was lost, and until the deadline
+/// while the server is busy. This is safe, because the server answers a repeated append or sync as
+/// done. The pauses double, because each attempt sends the payload again, and a disk that hangs may
+/// stay busy for long.
 async fn call_again<C: Call>(
     pool: &Arc<Pool>,
     address: &str,
@@ -441,7 +451,8 @@ pub fn named(site: &Site) -> pb::Replica {
     pb::Replica { r#gen: generation.get(), shard: site.replica.shard, server: site.server.get() }
 }
 
-/// Most logical bytes that this client puts into a chunk of this layout. They are whole stripes, and at least one.
+/// Most logical bytes that this client puts into a chunk of this layout. They are whole stripes,
+/// and at least one.
 fn capacity(layout: Layout, limits: &Limits) -> u64 {
     let stripe = layout.stripe_bytes();
     let most = CHUNK_BYTES_MAX as u64 / stripe * stripe;

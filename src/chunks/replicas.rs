@@ -1,8 +1,9 @@
 //! Reads blocks from the chunkservers that have them.
 //!
-//! Every block is checked against its CRC, which covers chunk, shard and block number, before it is used. If a
-//! replica fails, is too short or does not match its CRCs, the client reads another one; a damaged one is also reported
-//! for repair. If a server takes much longer than reads usually do, the client asks the others meanwhile (invariant N3).
+//! Every block is checked against its CRC, which covers chunk, shard and block number, before it is
+//! used. If a replica fails, is too short or does not match its CRCs, the client reads another one;
+//! a damaged one is also reported for repair. If a server takes much longer than reads usually do,
+//! the client asks the others meanwhile (invariant N3).
 
 mod stripes;
 
@@ -26,18 +27,22 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
-/// Most pieces under way on links that are crowded or unknown, because these may all be this machine's own (invariant N2).
+/// Most pieces under way on links that are crowded or unknown, because these may all be this
+/// machine's own (invariant N2).
 const PIECES_MAX: usize = 8;
-/// Most long reads under way on one slow link. The second one keeps it busy between two calls of the first.
+/// Most long reads under way on one slow link. The second one keeps it busy between two calls of
+/// the first.
 const TURNS_MAX: usize = 2;
 /// Behind slow links the copies of a chunk share a read in parts of so many bytes.
 const PART_BYTES: u64 = 256 << 10;
 /// A read of at most so many bytes waits for no turn.
 const SHORT_BYTES: u64 = 16 << 10;
-/// A read is hedged when it takes so many times as long as those of the chunk's quickest server, and at least this long.
+/// A read is hedged when it takes so many times as long as those of the chunk's quickest server,
+/// and at least this long.
 const HEDGE_FACTOR: u32 = 4;
 const HEDGE_AFTER_MIN: Duration = Duration::from_millis(50);
-/// On a link with room to spare it is also hedged when it takes this much longer, so that busy disks do not hide a stopped server.
+/// On a link with room to spare it is also hedged when it takes this much longer, so that busy
+/// disks do not hide a stopped server.
 const HEDGE_LATE_MAX: Duration = Duration::from_millis(200);
 /// A read is hedged after this long while no server of the chunk has answered one.
 const HEDGE_AFTER_FIRST: Duration = Duration::from_millis(300);
@@ -51,7 +56,8 @@ pub enum Bad {
     Gone,
     /// Bytes do not match their CRCs, or are missing.
     Corrupt,
-    /// The server reports that it cannot read the replica. A disk error may pass, and damage may be repaired.
+    /// The server reports that it cannot read the replica. A disk error may pass, and damage may be
+    /// repaired.
     Unreadable,
     /// The server did not answer, is busy, or wants a newer ticket.
     Silent,
@@ -194,8 +200,8 @@ impl Replicas {
         info.sites.iter().for_each(|site| _ = self.queue(site));
     }
 
-    /// How many windows a long stream should read ahead to keep all servers busy (invariant N4). One window suffices for three, and
-    /// for any number behind a slow link of this machine.
+    /// How many windows a long stream should read ahead to keep all servers busy (invariant N4).
+    /// One window suffices for three, and for any number behind a slow link of this machine.
     pub fn windows(&self) -> u64 {
         let is_roomy = guard!(READER_KEEPS_ONE_WINDOW, self.is_roomy.load(Ordering::Relaxed));
         if is_roomy { self.queues.lock().len().max(3) as u64 - 2 } else { 1 }
@@ -222,7 +228,8 @@ impl Replicas {
         }
     }
 
-    /// Reads and verifies the whole blocks `[low, high)`. Returns them in their order, each part with its offset.
+    /// Reads and verifies the whole blocks `[low, high)`. Returns them in their order, each part
+    /// with its offset.
     pub async fn blocks(&self, info: &Info, low: u64, high: u64) -> Result<Vec<(u64, Bytes)>, Bad> {
         if !info.layout.is_copies() {
             return self.striped(info, low, high).await;
@@ -249,8 +256,8 @@ impl Replicas {
         self.hedged(info, first, len, || self.read(info, first, off, len), others).await
     }
 
-    /// Waits until one of the best copies has a turn, and puts that one first. An earlier choice would leave one server with a
-    /// queue while the other rests.
+    /// Waits until one of the best copies has a turn, and puts that one first. An earlier choice
+    /// would leave one server with a queue while the other rests.
     async fn first_free(&self, info: &Info, order: &mut [&Site]) -> Option<OwnedSemaphorePermit> {
         loop {
             order.sort_by_cached_key(|it| self.is_doubtful(info, it));
@@ -285,8 +292,8 @@ impl Replicas {
         Err(worst)
     }
 
-    /// Runs `read`, which asks `site` for `len` bytes. Begins `otherwise` if that fails, or beside it if it takes long. The first
-    /// bytes count.
+    /// Runs `read`, which asks `site` for `len` bytes. Begins `otherwise` if that fails, or beside
+    /// it if it takes long. The first bytes count.
     async fn hedged<R: Future<Output = F::Output>, F: Future<Output = Result<Bytes, Bad>>>(
         &self,
         info: &Info,
@@ -327,8 +334,9 @@ impl Replicas {
         }
     }
 
-    /// Returns when a read that begins now should be hedged. One read at a time probes whether that helps; the others follow if
-    /// it shows that their server is slow. The time `queued` behind this mount's other reads is no reason to probe.
+    /// Returns when a read that begins now should be hedged. One read at a time probes whether that
+    /// helps; the others follow if it shows that their server is slow. The time `queued` behind
+    /// this mount's other reads is no reason to probe.
     async fn is_overdue(
         &self,
         info: &Info,
@@ -364,13 +372,14 @@ impl Replicas {
         self.times.lock().entry(site.server).and_modify(slowest).or_insert(time);
     }
 
-    /// After how long a read from this replica is hedged. `None` if other servers of its region would be no quicker: a second
-    /// read would only crowd a slow link.
+    /// After how long a read from this replica is hedged. `None` if other servers of its region
+    /// would be no quicker: a second read would only crowd a slow link.
     fn patience(&self, info: &Info, site: &Site, len: u64) -> Option<Duration> {
         let near = || info.sites.iter().filter(|other| other.region == site.region);
         let piece = |site: &Site| self.pool.piece(&site.address, Direction::In) as u64;
         let is_quick = |site: &&Site| len <= piece(site);
-        // Servers of parity shards are seldom read, so their links seem quick even behind a slow link of this machine.
+        // Servers of parity shards are seldom read, so their links seem quick even behind a slow
+        // link of this machine.
         let sources = info.layout.data();
         let can_hedge = near().count() > sources && near().filter(is_quick).count() >= sources;
         maybe!(!can_hedge && near().any(|it| is_quick(&it)), "too few quick links to hedge");
@@ -383,8 +392,9 @@ impl Replicas {
         guard!(READ_WAITS_FOR_SLOW_SERVER, can_hedge).then_some(patience)
     }
 
-    /// Replicas in the order in which to ask them. Slow and dead servers come last, and far ones before them. Of the
-    /// others the one with the shortest backlog is first. Among equal ones the chunk decides, so that one server caches it.
+    /// Replicas in the order in which to ask them. Slow and dead servers come last, and far ones
+    /// before them. Of the others the one with the shortest backlog is first. Among equal ones the
+    /// chunk decides, so that one server caches it.
     fn order<'a>(&self, info: &'a Info) -> Vec<&'a Site> {
         let now = seam::now();
         let mut slow = self.slow.lock();
@@ -411,7 +421,8 @@ impl Replicas {
         order.into_iter().map(|(_, _, site)| site).collect()
     }
 
-    /// Reads blocks from one replica and verifies them: with one call, or piece by piece if the link is too slow.
+    /// Reads blocks from one replica and verifies them: with one call, or piece by piece if the
+    /// link is too slow.
     async fn read(&self, info: &Info, site: &Site, offset: u64, len: u64) -> Result<Bytes, Bad> {
         let queued = Queued(self.queue(site), len);
         let (piece, is_known) = self.piece_of(site, &queued.0);
@@ -429,7 +440,8 @@ impl Replicas {
         Box::pin(self.read_in_pieces(info, site, offset, len)).await
     }
 
-    /// Most bytes that one call should ask of this replica, and whether its own link has shown that.
+    /// Most bytes that one call should ask of this replica, and whether its own link has shown
+    /// that.
     fn piece_of(&self, site: &Site, queue: &Queue) -> (u64, bool) {
         let piece = self.pool.piece(&site.address, Direction::In) as u64 / BLOCK * BLOCK;
         if seam::now() >= *queue.known_until.lock() {
@@ -460,11 +472,13 @@ impl Replicas {
         while (all.len() as u64) < len {
             let is_known = self.piece_of(site, &queue).1;
             let is_roomy = is_known && self.has_room(site);
-            // On a link that may be very slow, a second call could miss its deadline behind the first.
+            // On a link that may be very slow, a second call could miss its deadline behind the
+            // first.
             let _first = if is_known { None } else { Some(queue.first.lock().await) };
             let _piece = if is_roomy { None } else { Some(self.pieces.acquire().await) };
             if failed_until() > failed_before {
-                // The server has failed another read meanwhile. This one need not wait for a deadline of its own.
+                // The server has failed another read meanwhile. This one need not wait for a
+                // deadline of its own.
                 return Err(Bad::Silent);
             }
             let done = all.len() as u64;
@@ -524,7 +538,8 @@ impl Replicas {
         Ok(data)
     }
 
-    /// What a failed call says about the replica. Reports a damaged one, and remembers a server that did not answer.
+    /// What a failed call says about the replica. Reports a damaged one, and remembers a server
+    /// that did not answer.
     fn failed(&self, chunk: ChunkId, site: &Site, error: &CallError) -> Bad {
         tracing::debug!(%chunk, server = %site.server, %error, "cannot read a replica");
         match error.code() {
@@ -565,10 +580,11 @@ impl Replicas {
     }
 }
 
-/// Which of two replicas' failures decides what the reader does. A hole is certain, and ends the read. After a silent
-/// server or a disk error the reader tries again, because these may pass, even if another replica is damaged for good.
-/// So it does if a replica is missing beside a damaged one, because its disk may just have moved (invariant A11). The chunk is
-/// gone only if every replica is.
+/// Which of two replicas' failures decides what the reader does. A hole is certain, and ends the
+/// read. After a silent server or a disk error the reader tries again, because these may pass, even
+/// if another replica is damaged for good. So it does if a replica is missing beside a damaged one,
+/// because its disk may just have moved (invariant A11). The chunk is gone only if every replica
+/// is.
 fn worse(a: Bad, b: Bad) -> Bad {
     let may_have_moved = (a.min(b), a.max(b)) == (Bad::Gone, Bad::Corrupt);
     if may_have_moved { Bad::Unreadable } else { a.max(b) }

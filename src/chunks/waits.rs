@@ -1,6 +1,6 @@
-//! Finds the chunkservers that delay this mount's writes. A write goes to several servers at once, so their times can be
-//! compared whatever its size is. The leader adds up the findings of all mounts, and a writer leaves a server that
-//! holds it up (invariant N3).
+//! Finds the chunkservers that delay this mount's writes. A write goes to several servers at once,
+//! so their times can be compared whatever its size is. The leader adds up the findings of all
+//! mounts, and a writer leaves a server that holds it up (invariant N3).
 
 use super::open_chunk::Site;
 use futures_util::stream::FuturesUnordered;
@@ -16,32 +16,36 @@ use std::time::Duration;
 /// A server is late if it takes twice as long as the others, and this much longer.
 const LATE_BY: Duration = Duration::from_millis(10);
 
-/// A server holds a writer up while it takes so many times as long as the slowest other one, and this much longer.
+/// A server holds a writer up while it takes so many times as long as the slowest other one, and
+/// this much longer.
 const HOLDS_UP_FACTOR: u32 = 4;
 const HOLDS_UP_BY: Duration = Duration::from_millis(20);
 /// A writer leaves a chunk when calls in a row have held it up for this long together.
 const PATIENCE: Duration = Duration::from_millis(200);
-/// On a crowded link a call may take this much longer. TCP needs 1.4 s there for a packet that is lost three times.
+/// On a crowded link a call may take this much longer. TCP needs 1.4 s there for a packet that is
+/// lost three times.
 const CROWDED_BY: Duration = Duration::from_secs(2);
 /// While a call takes longer than this, the writer pings the chunk's servers at this interval.
 const PING_AFTER: Duration = Duration::from_millis(40);
 const PING_DEADLINE: Duration = Duration::from_secs(2);
 
-/// How long the servers of one chunk may still hold its writer up; `None` for those that it does not leave.
+/// How long the servers of one chunk may still hold its writer up; `None` for those that it does
+/// not leave.
 #[derive(Debug, Default)]
 pub struct Patience(Mutex<Vec<Option<Duration>>>);
 
 impl Patience {
-    /// The masters have chosen the `avoided` servers although the writer wanted others, so the next chunk would have them
-    /// too. A server in another region than the others is slower by its distance.
+    /// The masters have chosen the `avoided` servers although the writer wanted others, so the next
+    /// chunk would have them too. A server in another region than the others is slower by its
+    /// distance.
     pub fn new(sites: &[Site], avoided: &[u64]) -> Patience {
         let is_one_region = sites.iter().all(|site| site.region == sites[0].region);
         let may_leave = |site: &Site| is_one_region && !avoided.contains(&site.server.get());
         Patience(Mutex::new(sites.iter().map(|site| may_leave(site).then_some(PATIENCE)).collect()))
     }
 
-    /// Awaits one call for each server. Returns the replies and their times; the reply of a server that the writer should
-    /// leave is missing.
+    /// Awaits one call for each server. Returns the replies and their times; the reply of a server
+    /// that the writer should leave is missing.
     async fn gather<F: Future>(
         &self,
         (pool, sites): (&Pool, &[Site]),
@@ -67,8 +71,9 @@ impl Patience {
         (replies, times)
     }
 
-    /// Returns when one server holds up a round of pings. Busy disks make all calls long, and the writer's patience with
-    /// them, but they delay no ping. On a slow link a new connection for the pings could fail.
+    /// Returns when one server holds up a round of pings. Busy disks make all calls long, and the
+    /// writer's patience with them, but they delay no ping. On a slow link a new connection for the
+    /// pings could fail.
     async fn stopped(&self, pool: &Arc<Pool>, sites: &[Site]) -> usize {
         let is_quick = |site: &Site| pool.piece(&site.address, Direction::Out) > FIRST_PIECE_BYTES;
         loop {
@@ -87,8 +92,9 @@ impl Patience {
         }
     }
 
-    /// Waits for the answer of the last server, which holds the writer up after the time `free`. `None` if the writer should leave it.
-    /// That time may grow meanwhile, when other calls show that the links are crowded.
+    /// Waits for the answer of the last server, which holds the writer up after the time `free`.
+    /// `None` if the writer should leave it. That time may grow meanwhile, when other calls show
+    /// that the links are crowded.
     async fn last<T>(
         &self,
         nth: usize,
@@ -126,7 +132,8 @@ fn lateness_allowed(pool: &Pool, sites: &[Site]) -> Duration {
 
 /// A writer avoids a server that it has left for this long.
 pub const AVOIDED_FOR: Duration = Duration::from_secs(30);
-/// Meanwhile it has no new findings. So each report counts so many late calls, if at least three in a row were late.
+/// Meanwhile it has no new findings. So each report counts so many late calls, if at least three in
+/// a row were late.
 const REPEATED_CALLS: u64 = 5;
 const LATE_IN_ROW: u64 = 3;
 
@@ -147,8 +154,8 @@ pub struct Waits {
 }
 
 impl Waits {
-    /// Makes one call for each of these servers at once, and compares their times. Fails with a server that the writer should
-    /// leave.
+    /// Makes one call for each of these servers at once, and compares their times. Fails with a
+    /// server that the writer should leave.
     pub async fn of<F: Future>(
         &self,
         pool: &Arc<Pool>,

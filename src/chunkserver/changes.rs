@@ -1,4 +1,5 @@
-//! Adds and removes the disks of a running chunkserver, and takes back those that were missing at its start (invariants D1 and D3).
+//! Adds and removes the disks of a running chunkserver, and takes back those that were missing at
+//! its start (invariants D1 and D3).
 
 use super::drives::{Drive, Drives};
 use super::starting::{self, Opening};
@@ -83,7 +84,8 @@ impl Shared {
     }
 }
 
-/// Writes the list to the working disks, except `without`. Fails if there are some, and none has taken it.
+/// Writes the list to the working disks, except `without`. Fails if there are some, and none has
+/// taken it.
 async fn record(shared: &Shared, list: &DiskList, without: Option<Uuid>) -> Result<(), String> {
     let drives = shared.drives();
     let working = drives.stores().filter(|it| it.fault().is_empty() && Some(it.uuid()) != without);
@@ -219,7 +221,8 @@ async fn remove(shared: &Arc<Shared>, id: Uuid, force: bool) -> Result<(), Strin
     Ok(())
 }
 
-/// Lets the disk get no new replicas. Fails if it has or is getting some, unless the removal is forced.
+/// Lets the disk get no new replicas. Fails if it has or is getting some, unless the removal is
+/// forced.
 fn close_to_replicas(
     shared: &Shared,
     drive: &Arc<Drive>,
@@ -274,7 +277,8 @@ pub(super) async fn await_opening(shared: Arc<Shared>, opening: Opening) {
     }
 }
 
-/// Looks into the directory of a missing disk again and again, until one of the server's disks is there or this one is removed.
+/// Looks into the directory of a missing disk again and again, until one of the server's disks is
+/// there or this one is removed.
 pub(super) async fn look_for(shared: Arc<Shared>, path: String) {
     let Some(opener) = shared.config.opener.clone() else { return };
     let is_missing = |disk: &Claimed| {

@@ -128,9 +128,10 @@ impl Drives {
         self.open.iter().find(|drive| drive.store().status(id).is_some())
     }
 
-    /// A disk for a new replica, chosen at random, weighted by free space. The choice is among the disks of the kind that
-    /// answer promptly and have `wanted` bytes free. Failing that it is among those with that much room, then among other kinds
-    /// unless the wish is strict, and then in the same order among those with any room.
+    /// A disk for a new replica, chosen at random, weighted by free space. The choice is among the
+    /// disks of the kind that answer promptly and have `wanted` bytes free. Failing that it is
+    /// among those with that much room, then among other kinds unless the wish is strict, and then
+    /// in the same order among those with any room.
     ///
     /// A replica that leaves the disk `from` goes to the emptiest one instead.
     fn with_room(
@@ -195,7 +196,8 @@ pub(super) struct New<'a> {
     pub from: Option<&'a Arc<Drive>>,
 }
 
-/// Keeps the disk of a new replica in [`Placing`] until that disk knows it, or the request is dropped.
+/// Keeps the disk of a new replica in [`Placing`] until that disk knows it, or the request is
+/// dropped.
 pub(super) struct Placed<'a> {
     shared: &'a Shared,
     id: ReplicaId,
@@ -221,8 +223,9 @@ impl Shared {
         self.writer_of(id).ok_or(StoreError::NoSuchReplica(id))
     }
 
-    /// The disk that has the replica or is getting it, so that a repeated request puts none on a second disk. Otherwise a disk
-    /// for the `new` one, which counts as getting the replica while the [`Placed`] lives.
+    /// The disk that has the replica or is getting it, so that a repeated request puts none on a
+    /// second disk. Otherwise a disk for the `new` one, which counts as getting the replica while
+    /// the [`Placed`] lives.
     pub(super) fn place(
         &self,
         id: ReplicaId,

@@ -12,7 +12,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Reads of at most this many bytes are answered at once, without another thread, if their bytes are in memory.
+/// Reads of at most this many bytes are answered at once, without another thread, if their bytes
+/// are in memory.
 const INLINE_READ_BYTES: u64 = 256 << 10;
 /// Most replicas in one Stat call.
 const STAT_REPLICAS_MAX: usize = 4096;
@@ -119,13 +120,16 @@ fn obey(shared: &Shared, term: u64) -> Result<(), Refusal> {
     Err(Refusal::new(RefusalCode::StaleTerm, what))
 }
 
-/// Refuses an append that was meant for another server, or for an earlier incarnation of this one (invariant A2).
+/// Refuses an append that was meant for another server, or for an earlier incarnation of this one
+/// (invariant A2).
 ///
-/// This address may have belonged to another server before, for example until the machine got a new disk. The masters
-/// would never look for that server's replica here, but the client would count it as stored.
+/// This address may have belonged to another server before, for example until the machine got a new
+/// disk. The masters would never look for that server's replica here, but the client would count it
+/// as stored.
 ///
-/// An append that creates a replica names the server's incarnation at the time when the masters opened the chunk. If
-/// the server has restarted since, it has forgotten which replicas were deleted, and this one may be among them.
+/// An append that creates a replica names the server's incarnation at the time when the masters
+/// opened the chunk. If the server has restarted since, it has forgotten which replicas were
+/// deleted, and this one may be among them.
 fn check_addressee(shared: &Shared, question: &pb::AppendRequest) -> Result<(), Refusal> {
     let server = question.server;
     let incarnation = question.incarnation;
@@ -165,8 +169,8 @@ async fn append(shared: &Shared, peer: &Peer, request: Incoming) -> Result<Outgo
     Ok(Outgoing::new::<calls::Append>(&reply))
 }
 
-/// Makes a replica durable. Refused if another incarnation of this server acknowledged the bytes, or if the replica is
-/// shorter than the client needs (invariant A1).
+/// Makes a replica durable. Refused if another incarnation of this server acknowledged the bytes,
+/// or if the replica is shorter than the client needs (invariant A1).
 async fn sync(shared: &Shared, peer: &Peer, request: &Incoming) -> Result<Outgoing, Refusal> {
     let question = request.decode::<calls::Sync>()?;
     check_ticket(shared, peer, &question.ticket, question.replica, Right::Write)?;
@@ -194,7 +198,8 @@ async fn read(shared: &Shared, peer: &Peer, request: &Incoming) -> Result<Outgoi
     let store = writer.store();
     let mut blocks = read_blocks(shared, &writer, id, offset, len).await.map_err(refusal)?;
     if blocks.length < offset.saturating_add(len) && store.status(id).is_some_and(|s| s.corrupt) {
-        // The end of a damaged replica may be readable by now. If it is not, the reply holds only the blocks before it.
+        // The end of a damaged replica may be readable by now. If it is not, the reply holds only
+        // the blocks before it.
         let _ = writer.review(id).await;
         blocks = read_blocks(shared, &writer, id, offset, len).await.map_err(refusal)?;
     }
@@ -205,7 +210,8 @@ async fn read(shared: &Shared, peer: &Peer, request: &Incoming) -> Result<Outgoi
     Ok(Outgoing::new::<calls::Read>(&reply).with_payload(vec![data]))
 }
 
-/// Reads from memory if the range is short and its bytes are there, else on a thread that may wait for the disk.
+/// Reads from memory if the range is short and its bytes are there, else on a thread that may wait
+/// for the disk.
 async fn read_blocks(
     shared: &Shared,
     writer: &Writer,
@@ -224,8 +230,8 @@ async fn read_blocks(
     writer.read(id, offset, len).await
 }
 
-/// Seals a replica. If it is shorter than asked, it stays as it is, and the reply gives its length; 0 if this server
-/// does not have it.
+/// Seals a replica. If it is shorter than asked, it stays as it is, and the reply gives its length;
+/// 0 if this server does not have it.
 async fn seal(shared: &Shared, request: &Incoming) -> Result<Outgoing, Refusal> {
     let question = request.decode::<calls::Seal>()?;
     obey(shared, question.term)?;
@@ -254,9 +260,10 @@ async fn delete(shared: &Shared, request: &Incoming) -> Result<Outgoing, Refusal
         drives.clone()
     };
     shared.paused.give_up(id).await;
-    // A failed create or an earlier delete may have removed the replica's file without syncing the directory, and a
-    // power loss would bring the file back. So every disk syncs the directories of such removals. A disk that is
-    // out of use cannot do that: the delete fails, and the leader repeats it.
+    // A failed create or an earlier delete may have removed the replica's file without syncing the
+    // directory, and a power loss would bring the file back. So every disk syncs the directories of
+    // such removals. A disk that is out of use cannot do that: the delete fails, and the leader
+    // repeats it.
     let is_absent = drives.of(id).is_none();
     for drive in &drives.open {
         // Up to 0.3.0 a repeated rebuild could leave the replica on two disks.

@@ -1,9 +1,9 @@
 //! The chunkserver: stores the bytes of chunks on its disks.
 //!
-//! It is a shell around one [`Store`] for each disk. It answers the calls of clients and masters ([`handler`]), reports
-//! to the leading master ([`link`]), builds replicas from others ([`rebuild`]) and reads its own to find rot
-//! ([`scrub`]). It decides nothing about chunks: the masters' committed state says which replicas exist, how long they
-//! are and which are deleted.
+//! It is a shell around one [`Store`] for each disk. It answers the calls of clients and masters
+//! ([`handler`]), reports to the leading master ([`link`]), builds replicas from others
+//! ([`rebuild`]) and reads its own to find rot ([`scrub`]). It decides nothing about chunks: the
+//! masters' committed state says which replicas exist, how long they are and which are deleted.
 
 // The unit tests run in the real world.
 #![cfg(not(all(test, feature = "sim")))]
@@ -58,11 +58,11 @@ use tokio::sync::{Semaphore, watch};
 /// Configuration of a chunkserver.
 #[derive(Clone, Debug)]
 pub struct ChunkserverConfig {
-    /// Address on which the server listens, `host:port`; port 0 takes a free one, and the host may be
-    /// [`address::DEFAULT_HOST`].
+    /// Address on which the server listens, `host:port`; port 0 takes a free one, and the host may
+    /// be [`address::DEFAULT_HOST`].
     pub listen: String,
-    /// Addresses at which masters, clients and other chunkservers reach the server, separated by commas; empty for
-    /// those on which it listens.
+    /// Addresses at which masters, clients and other chunkservers reach the server, separated by
+    /// commas; empty for those on which it listens.
     pub advertise: String,
     /// Addresses of masters. One that answers is enough to find the leader.
     pub masters: Vec<String>,
@@ -70,13 +70,15 @@ pub struct ChunkserverConfig {
     pub labels: Vec<String>,
     /// Bounds and intervals.
     pub limits: Arc<Limits>,
-    /// The cluster that the server must belong to; `None` accepts that of the masters at the first registration.
+    /// The cluster that the server must belong to; `None` accepts that of the masters at the first
+    /// registration.
     pub cluster: Option<Uuid>,
     /// The data directories, unless [`Chunkserver::start`] gets open disks.
     pub dirs: Vec<PathBuf>,
     /// Opens these, and those that an administrator adds later.
     pub opener: Option<Opener>,
-    /// Says with the remedy why a directory that an administrator adds is no place for replicas. It may block.
+    /// Says with the remedy why a directory that an administrator adds is no place for replicas. It
+    /// may block.
     pub unfit: Option<fn(&Path) -> Option<String>>,
     /// The kinds of the disks in these directories. An empty path stands for all others.
     pub kinds: Vec<(PathBuf, String)>,
@@ -84,7 +86,8 @@ pub struct ChunkserverConfig {
     pub machine: String,
     /// Registered disks that are lost for good.
     pub forget_disks: Vec<Uuid>,
-    /// Disks of other servers of the cluster that join this one with their replicas. Unknown ids are ignored.
+    /// Disks of other servers of the cluster that join this one with their replicas. Unknown ids
+    /// are ignored.
     pub adopt_disks: Vec<Uuid>,
     /// How the server gets its credential. Without this it talks in clear and answers every caller.
     pub admission: Option<Admission>,
@@ -136,7 +139,8 @@ pub enum StartError {
     NoDisk,
 }
 
-/// A running chunkserver. If it is dropped without [`Chunkserver::stop`], its tasks end a little later.
+/// A running chunkserver. If it is dropped without [`Chunkserver::stop`], its tasks end a little
+/// later.
 pub struct Chunkserver {
     shared: Arc<Shared>,
     server: Arc<Server>,
@@ -225,8 +229,9 @@ fn add(counter: &AtomicU64, by: usize) {
 }
 
 impl Chunkserver {
-    /// Claims the disks and recovers them, while heartbeats tell the masters that the server is starting. Then the
-    /// server listens and serves its replicas, and registers with the leader in the background.
+    /// Claims the disks and recovers them, while heartbeats tell the masters that the server is
+    /// starting. Then the server listens and serves its replicas, and registers with the leader in
+    /// the background.
     pub fn start(
         config: ChunkserverConfig,
         disks: Vec<Arc<dyn Disk>>,
@@ -297,8 +302,9 @@ impl Chunkserver {
         Ok(Chunkserver { shared, server, stop, refused, keeping })
     }
 
-    /// Waits until the masters refuse this server for a reason that waiting does not cure. Returns one line that names
-    /// the reason and the remedy. Until it is stopped, the server goes on serving and trying to register.
+    /// Waits until the masters refuse this server for a reason that waiting does not cure. Returns
+    /// one line that names the reason and the remedy. Until it is stopped, the server goes on
+    /// serving and trying to register.
     pub async fn refused(&self) -> String {
         let mut refused = self.refused.clone();
         let why = match refused.wait_for(Option::is_some).await {
@@ -478,8 +484,9 @@ impl Shared {
         self.tasks.lock().push(seam::spawn(until(self.stopped.clone(), work)));
     }
 
-    /// Appends to the disk that has the replica, or creates the replica on a disk with room. `memory` is the request's
-    /// share of the server's memory, which is freed when the bytes are in the queue of the disk.
+    /// Appends to the disk that has the replica, or creates the replica on a disk with room.
+    /// `memory` is the request's share of the server's memory, which is freed when the bytes are in
+    /// the queue of the disk.
     async fn append(
         &self,
         (append, wish): (Append, pb::DiskWish),
@@ -500,8 +507,9 @@ impl Shared {
     }
 }
 
-/// Moves the bytes into the disk's queue, which holds a bounded number of them. From then on they do not count against
-/// the server's memory for long requests, so a slow disk leaves that memory to the others.
+/// Moves the bytes into the disk's queue, which holds a bounded number of them. From then on they
+/// do not count against the server's memory for long requests, so a slow disk leaves that memory to
+/// the others.
 async fn append_to(
     writer: &Arc<Writer>,
     append: Append,

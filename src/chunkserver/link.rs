@@ -1,5 +1,5 @@
-//! The chunkserver's connection with the leader: it registers there and sends heartbeats. It also sends reports of
-//! its replicas, periodically and when the leader asks for one.
+//! The chunkserver's connection with the leader: it registers there and sends heartbeats. It also
+//! sends reports of its replicas, periodically and when the leader asks for one.
 
 use super::masters::Masters;
 use super::report::Report;
@@ -26,9 +26,11 @@ pub(super) struct Link {
     server: Arc<Server>,
     masters: Masters,
     own: address::Own,
-    /// The server's addresses at the last look; the masters give the first to programs that know only one.
+    /// The server's addresses at the last look; the masters give the first to programs that know
+    /// only one.
     addresses: Vec<String>,
-    /// The version of the server's disks at the last registration, and its key once these have changed.
+    /// The version of the server's disks at the last registration, and its key once these have
+    /// changed.
     known_by: (u64, bytes::Bytes),
     registered: bool,
     /// Time between two heartbeats: this server's setting, or the leader's if that is shorter.
@@ -80,8 +82,8 @@ impl Link {
             if !self.registered {
                 self.register().await;
             } else if let Some(term) = self.heartbeat().await {
-                // A call that deletes a replica or reports a damaged one may have been lost. So the leader compares its
-                // tables with a report now and then.
+                // A call that deletes a replica or reports a damaged one may have been lost. So the
+                // leader compares its tables with a report now and then.
                 let due =
                     self.report.is_none() && begun.since(self.reported) > self.report_period();
                 if due || fault!("chunkserver: report begun anew") {
@@ -95,7 +97,8 @@ impl Link {
         }
     }
 
-    /// Looks at the machine's addresses. Returns whether they have changed; the server then registers again.
+    /// Looks at the machine's addresses. Returns whether they have changed; the server then
+    /// registers again.
     async fn follow_addresses(&mut self) -> bool {
         let mut found = self.own.look(&self.masters.addresses(), None).await;
         if found.is_empty() {
@@ -113,7 +116,8 @@ impl Link {
         true
     }
 
-    /// Has the server register again when its disks have changed, and with the new key that the removal of a disk brings.
+    /// Has the server register again when its disks have changed, and with the new key that the
+    /// removal of a disk brings.
     fn follow_disks(&mut self) {
         let version = self.shared.drives().version;
         if version > 0 {
@@ -127,8 +131,8 @@ impl Link {
         self.shared.limits.server_heartbeat * 2
     }
 
-    /// Deadline of a heartbeat: the next one is due then. So several in a row may be lost before this server counts as
-    /// dead.
+    /// Deadline of a heartbeat: the next one is due then. So several in a row may be lost before
+    /// this server counts as dead.
     fn heartbeat_deadline(&self) -> Duration {
         self.shared.limits.server_heartbeat
     }
@@ -152,7 +156,8 @@ impl Link {
         else {
             return;
         };
-        // The network may have come up during the call. Then a refusal is about an address that the server has left.
+        // The network may have come up during the call. Then a refusal is about an address that the
+        // server has left.
         if let Err(error) = self.accept(known, &reply).await
             && !self.follow_addresses().await
         {
@@ -268,7 +273,8 @@ impl Link {
                 self.has_digests = reply.has_digests;
                 self.shared.has_tiers.store(reply.has_tiers, Ordering::Relaxed);
                 self.masters.heard(reply.roster_version);
-                // The leader asks until it has a complete report. One that is under way for this leader goes on.
+                // The leader asks until it has a complete report. One that is under way for this
+                // leader goes on.
                 let under_way = self.report.as_ref().is_some_and(|r| r.asked_in == reply.term);
                 if reply.send_report && !under_way {
                     mark!("chunkserver: leader wants a full report");
@@ -295,15 +301,17 @@ impl Link {
         None
     }
 
-    /// Keeps these damaged replicas for the next heartbeat, because this one did not reach the leader.
+    /// Keeps these damaged replicas for the next heartbeat, because this one did not reach the
+    /// leader.
     fn restore(&self, bad: &[ReplicaId]) {
         for store in self.shared.drives().stores() {
             store.restore_bad(bad.iter().copied().filter(|id| store.status(*id).is_some()));
         }
     }
 
-    /// Goes on with the report that is under way until it is done or the next heartbeat is due. A call without an answer is
-    /// repeated after that heartbeat. A new leader asks for a report of its own.
+    /// Goes on with the report that is under way until it is done or the next heartbeat is due. A
+    /// call without an answer is repeated after that heartbeat. A new leader asks for a report of
+    /// its own.
     async fn send_report(&mut self, due: Mono) {
         let server = self.shared.known().server.map_or(0, |it| it.0);
         let deadline = self.deadline();

@@ -13,7 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// A master that is asked who leads has at least this long to answer, even if the next heartbeat is due earlier.
+/// A master that is asked who leads has at least this long to answer, even if the next heartbeat is
+/// due earlier.
 const LOOK_LEAST: Duration = Duration::from_millis(100);
 
 pub(super) struct Masters {
@@ -22,15 +23,18 @@ pub(super) struct Masters {
     configured: Vec<String>,
     /// How many of them the configuration names.
     given: usize,
-    /// The master that is believed to lead: a configured one, or the one that another master named as leader.
+    /// The master that is believed to lead: a configured one, or the one that another master named
+    /// as leader.
     leader: String,
     /// Whether that master did not answer the last call in time.
     silent: bool,
     /// Index in `configured` of the master that was last chosen because another one had failed.
     next: usize,
-    /// How often [`Masters::find_newer_leader`] has asked another master. Determines which one is next.
+    /// How often [`Masters::find_newer_leader`] has asked another master. Determines which one is
+    /// next.
     looks: usize,
-    /// Masters that belong to another cluster, with their refusals. Emptied when a master answers a call.
+    /// Masters that belong to another cluster, with their refusals. Emptied when a master answers a
+    /// call.
     other_cluster: BTreeMap<String, String>,
     outage: Outage,
     logged: LoggedRefusal,
@@ -83,7 +87,8 @@ impl Masters {
         }
     }
 
-    /// Adds the masters of the credential, so that the server finds them when the configured ones are gone.
+    /// Adds the masters of the credential, so that the server finds them when the configured ones
+    /// are gone.
     fn add_roster(&mut self) {
         self.configured.truncate(self.given);
         let mut listed = self.pool.trust().addresses();
@@ -91,7 +96,8 @@ impl Masters {
         self.configured.extend(listed);
     }
 
-    /// Calls the master that is believed to lead. If that master names another one as leader, calls this one instead.
+    /// Calls the master that is believed to lead. If that master names another one as leader, calls
+    /// this one instead.
     pub async fn ask<C: Call>(
         &mut self,
         request: &C::Request,
@@ -138,8 +144,8 @@ impl Masters {
             if matches!(&error, CallError::Refused(refusal) if refusal.code == RefusalCode::Busy) {
                 return None;
             }
-            // After one lost message the same master is called again, because no other master could answer for the
-            // leader.
+            // After one lost message the same master is called again, because no other master could
+            // answer for the leader.
             if matches!(error, CallError::Deadline) && !self.silent {
                 mark!("chunkserver: a silent master is asked again");
                 self.silent = true;
@@ -154,9 +160,10 @@ impl Masters {
         None
     }
 
-    /// Called after each heartbeat, which the leader answered in `term`. A leader that is cut off from the other
-    /// masters may still answer, and does not know that they have elected another one. So this asks one of the others,
-    /// in turn, who leads. If that is a leader of a later term, the next calls go there.
+    /// Called after each heartbeat, which the leader answered in `term`. A leader that is cut off
+    /// from the other masters may still answer, and does not know that they have elected another
+    /// one. So this asks one of the others, in turn, who leads. If that is a leader of a later
+    /// term, the next calls go there.
     pub async fn find_newer_leader(&mut self, term: u64, due: Mono) {
         let others: Vec<&String> = self.configured.iter().filter(|m| **m != self.leader).collect();
         if others.is_empty() {
@@ -175,9 +182,10 @@ impl Masters {
         }
     }
 
-    /// Sends heartbeats that say that this server is opening its disks, until the caller drops the future. On spinning
-    /// disks the opening may take many times as long as `server_dead`. While one of the disks does not answer, no
-    /// heartbeats are sent: the start may never end, and the masters should treat the server like any that is gone.
+    /// Sends heartbeats that say that this server is opening its disks, until the caller drops the
+    /// future. On spinning disks the opening may take many times as long as `server_dead`. While
+    /// one of the disks does not answer, no heartbeats are sent: the start may never end, and the
+    /// masters should treat the server like any that is gone.
     pub async fn announce_start(
         &mut self,
         server: Option<ServerId>,
@@ -213,7 +221,8 @@ impl Masters {
         }
     }
 
-    /// Notes if a master belongs to another cluster. If all configured ones do, reports that waiting does not help.
+    /// Notes if a master belongs to another cluster. If all configured ones do, reports that
+    /// waiting does not help.
     fn note_other_cluster(&mut self, master: &str, error: &CallError) {
         if error.wrong_cluster() {
             self.other_cluster.insert(master.to_owned(), error.to_string());
@@ -221,7 +230,8 @@ impl Masters {
         let refusals =
             self.configured[..self.given].iter().map(|master| self.other_cluster.get(master));
         let refusals: Option<Vec<&String>> = refusals.collect();
-        // This is the refusal of the first master, whichever was asked last: the log leaves out repeated lines.
+        // This is the refusal of the first master, whichever was asked last: the log leaves out
+        // repeated lines.
         if let Some(why) = refusals.and_then(|all| all.first().copied().cloned()) {
             mark!("chunkserver: all masters are another cluster's");
             self.refuse(format!("{why}; correct the masters' addresses or the data directories"));

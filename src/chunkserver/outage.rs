@@ -1,5 +1,5 @@
-//! Decides when to log that no master answers, or that the masters refuse this server. Short outages are not logged,
-//! because an election takes about a second.
+//! Decides when to log that no master answers, or that the masters refuse this server. Short
+//! outages are not logged, because an election takes about a second.
 
 use mooseng_core::seam::Mono;
 use mooseng_wire::{CallError, RefusalCode};
@@ -24,7 +24,8 @@ pub(super) struct Outage {
 }
 
 impl Outage {
-    /// `master`, asked at `asked`, has not answered by `now`. Returns the line to log, if one is due.
+    /// `master`, asked at `asked`, has not answered by `now`. Returns the line to log, if one is
+    /// due.
     pub fn failed(
         &mut self,
         (asked, now): (Mono, Mono),
@@ -46,7 +47,8 @@ impl Outage {
         Some(format!("no master has answered for {seconds} s: {}", reasons.join("; ")))
     }
 
-    /// Ends the outage, because a master has answered. Returns whether to log that: only if the outage was logged.
+    /// Ends the outage, because a master has answered. Returns whether to log that: only if the
+    /// outage was logged.
     pub fn ended(&mut self) -> bool {
         std::mem::take(self).logged
     }
@@ -61,8 +63,8 @@ pub(super) struct LoggedRefusal {
 }
 
 impl LoggedRefusal {
-    /// The masters have refused this server for this reason. Returns whether to log that: a new reason at once, and the
-    /// same one every minute.
+    /// The masters have refused this server for this reason. Returns whether to log that: a new
+    /// reason at once, and the same one every minute.
     pub fn refused(&mut self, why: &str, now: Mono) -> bool {
         let is_due = why != self.why || now >= self.due;
         if is_due {

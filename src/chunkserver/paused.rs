@@ -1,4 +1,5 @@
-//! Rebuilds that rest between two slices. They are kept in memory only: after a restart a rebuild begins anew.
+//! Rebuilds that rest between two slices. They are kept in memory only: after a restart a rebuild
+//! begins anew.
 
 use mooseng_core::seam::{self, Mutex};
 use mooseng_store::{Build, ReplicaId, Store};

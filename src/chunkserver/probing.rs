@@ -13,8 +13,8 @@ use tokio::sync::watch;
 const SUMMED_EACH_TIME: u64 = 16 << 10;
 
 impl Drive {
-    /// Recovers a disk and probes it, so that no heartbeat calls it fine before that. `kind` is empty for the kind of its
-    /// device. Blocks.
+    /// Recovers a disk and probes it, so that no heartbeat calls it fine before that. `kind` is
+    /// empty for the kind of its device. Blocks.
     pub fn open(
         disk: Claimed,
         kind: String,

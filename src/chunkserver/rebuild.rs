@@ -1,9 +1,10 @@
-//! Builds a shard from the replicas of other servers: by copying one, or for k+m chunks by combining any `k` shards.
-//! Every block is verified when it is read from a source, and again after it was written, before the new replica counts
-//! (invariant A7). The shard is built in pieces, so that memory is bounded for every layout.
+//! Builds a shard from the replicas of other servers: by copying one, or for k+m chunks by
+//! combining any `k` shards. Every block is verified when it is read from a source, and again after
+//! it was written, before the new replica counts (invariant A7). The shard is built in pieces, so
+//! that memory is bounded for every layout.
 //!
-//! Between regions the leader asks for one *slice* at a time, and the rebuild rests in between. Within a
-//! region it rests only if a slow link has used up most of the command's time.
+//! Between regions the leader asks for one *slice* at a time, and the rebuild rests in between.
+//! Within a region it rests only if a slow link has used up most of the command's time.
 
 use super::drives::{Drive, New};
 use super::handler::refusal;
@@ -26,7 +27,8 @@ use std::time::Duration;
 const SOURCES_BYTES_MAX: usize = 16 << 20;
 /// Each piece from another region costs a round trip, so it is this many times as long.
 const FAR_PIECES: usize = 4;
-/// The reads of a slice end this long before the leader's deadline, so that it hears how far they came.
+/// The reads of a slice end this long before the leader's deadline, so that it hears how far they
+/// came.
 const ANSWER_TIME: Duration = Duration::from_secs(2);
 
 /// Why a source cannot be used.
@@ -64,8 +66,8 @@ struct Rebuild<'a> {
     wish: pb::DiskWish,
 }
 
-/// Carries out a Rebuild command. The reply names the sources that are corrupt. Its length is 0 if too few others are
-/// left, so that nothing was built.
+/// Carries out a Rebuild command. The reply names the sources that are corrupt. Its length is 0 if
+/// too few others are left, so that nothing was built.
 pub(super) async fn rebuild(
     shared: &Arc<Shared>,
     request: pb::RebuildRequest,
@@ -162,7 +164,8 @@ struct Chosen {
 }
 
 impl Rebuild<'_> {
-    /// Whether a repeated command finds the target here, sealed at the right length and without damage.
+    /// Whether a repeated command finds the target here, sealed at the right length and without
+    /// damage.
     async fn is_done(&self) -> bool {
         let id = self.target;
         let length = self.length;
@@ -231,7 +234,8 @@ impl Rebuild<'_> {
         Ok(Some(seam::blocking(move || build.finish()).await.map_err(refusal)?))
     }
 
-    /// Length of the piece that begins at `at`. It suits the slowest link to a chosen source (invariant N2).
+    /// Length of the piece that begins at `at`. It suits the slowest link to a chosen source
+    /// (invariant N2).
     fn piece_bytes(&self, chosen: &Chosen, at: u64) -> usize {
         let piece =
             |index: &usize| self.shared.pool.piece(&self.sources[*index].address, Direction::In);
@@ -243,8 +247,8 @@ impl Rebuild<'_> {
         self.end.saturating_sub(at).min(most) as usize
     }
 
-    /// Picks `k` different shards whose sources have not failed. For a slice the target's twin suffices, so that the
-    /// bytes cross between regions once.
+    /// Picks `k` different shards whose sources have not failed. For a slice the target's twin
+    /// suffices, so that the bytes cross between regions once.
     fn choose(&self) -> Result<Chosen, Refusal> {
         let is_twin =
             |source: &Source| source.id.shard == self.target.shard && source.fault.is_none();
@@ -253,7 +257,8 @@ impl Rebuild<'_> {
         }
         let mut by_shard: BTreeMap<u8, usize> = BTreeMap::new();
         for (index, source) in self.sources.iter().enumerate() {
-            // All copies are candidates, even if two have the same number: any one of them is enough.
+            // All copies are candidates, even if two have the same number: any one of them is
+            // enough.
             let shard = if self.layout.is_copies() { index as u8 } else { source.id.shard };
             if source.fault.is_none() {
                 by_shard.entry(shard).or_insert(index);
@@ -274,8 +279,8 @@ impl Rebuild<'_> {
         Ok(Chosen { sources, combination })
     }
 
-    /// Reads and verifies the same piece of each chosen source. If a source fails, `chosen` gets another one in its
-    /// place, which is also used for all later pieces.
+    /// Reads and verifies the same piece of each chosen source. If a source fails, `chosen` gets
+    /// another one in its place, which is also used for all later pieces.
     async fn fetch(&mut self, chosen: &mut Chosen, at: u64) -> Result<Vec<Piece>, Refusal> {
         let len = self.piece_bytes(chosen, at);
         if len == 0 {
@@ -363,9 +368,9 @@ fn verified(id: ReplicaId, at: u64, data: &[u8], crcs: &[u32]) -> Option<Vec<boo
     data.chunks(BLOCK_BYTES).zip(crcs).zip(first..).map(hole).collect()
 }
 
-/// Computes a piece of the target and adds it to the build. A block that is a hole in one source becomes a hole of the
-/// target, even if other servers have not punched it yet: holes are whole stripes, and committed before any server
-/// punches them (invariant A6).
+/// Computes a piece of the target and adds it to the build. A block that is a hole in one source
+/// becomes a hole of the target, even if other servers have not punched it yet: holes are whole
+/// stripes, and committed before any server punches them (invariant A6).
 fn write(
     mut build: Build,
     combination: &Combination,

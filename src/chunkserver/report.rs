@@ -1,5 +1,6 @@
-//! A report of this server's replicas. It first narrows the chunk ids down to the ranges in which the leader's digests differ from
-//! the server's own, and then lists the replicas in these (invariant A13).
+//! A report of this server's replicas. It first narrows the chunk ids down to the ranges in which
+//! the leader's digests differ from the server's own, and then lists the replicas in these
+//! (invariant A13).
 
 use super::{Shared, handler};
 use mooseng_core::checksum::{DIGEST_LEVELS, REPORT_RANGES_MAX, replica_digest};
@@ -45,7 +46,8 @@ impl Report {
         })
     }
 
-    /// Keeps the ranges whose digests differ from these. It reads the state of all replicas in the present ranges.
+    /// Keeps the ranges whose digests differ from these. It reads the state of all replicas in the
+    /// present ranges.
     pub fn narrow(&mut self, shared: &Shared, theirs: pb::DigestsReply) {
         let pb::DigestsReply { term, bits, end, ranges, sums } = theirs;
         if end == 0 || bits >= u64::BITS {
@@ -54,7 +56,8 @@ impl Report {
         }
         let mut sums = BTreeMap::from_iter(ranges.into_iter().zip(sums));
         for found in shared.drives().stores().flat_map(|store| self.replicas(store, None)) {
-            // Every length is a multiple of the block size, so the leader's digest differs for these replicas.
+            // Every length is a multiple of the block size, so the leader's digest differs for
+            // these replicas.
             let is_doubtful = guard!(DIGEST_HIDES_DAMAGE, found.corrupt || !found.sealed);
             let id = found.id;
             let length = found.length + u64::from(is_doubtful);

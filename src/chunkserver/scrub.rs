@@ -1,4 +1,5 @@
-//! Scrubs the disks: checks every replica periodically and slowly, so that rot is found while other replicas are good.
+//! Scrubs the disks: checks every replica periodically and slowly, so that rot is found while other
+//! replicas are good.
 
 use super::Shared;
 use super::drives::Drive;
@@ -10,8 +11,9 @@ use std::time::Duration;
 /// Number of replicas that are listed at a time.
 const PAGE: usize = 256;
 
-/// Scrubs one disk again and again: at most `scrub_bytes_per_second`, and with at least `scrub_period` from the beginning of one
-/// pass to the next. It goes on where the disk's record says that the last process has stopped.
+/// Scrubs one disk again and again: at most `scrub_bytes_per_second`, and with at least
+/// `scrub_period` from the beginning of one pass to the next. It goes on where the disk's record
+/// says that the last process has stopped.
 pub(super) async fn run(shared: Arc<Shared>, drive: Arc<Drive>) {
     let period = shared.limits.scrub_period;
     let record = drive.state.lock().record;

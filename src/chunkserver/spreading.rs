@@ -1,5 +1,6 @@
-//! Replicas that should leave their disks: all those of a disk that an administrator drains, and some of a disk that is fuller
-//! than its neighbours (invariant D3). The heartbeats name them, and the leader has them rebuilt.
+//! Replicas that should leave their disks: all those of a disk that an administrator drains, and
+//! some of a disk that is fuller than its neighbours (invariant D3). The heartbeats name them, and
+//! the leader has them rebuilt.
 
 use super::Shared;
 use super::drives::Drive;
@@ -21,7 +22,8 @@ pub(super) struct Giving {
     is_uneven: bool,
     /// The last replica that a heartbeat has named.
     after: Option<ReplicaId>,
-    /// The lengths of the replicas that another disk has taken over. The delay of freeing may keep them for hours.
+    /// The lengths of the replicas that another disk has taken over. The delay of freeing may keep
+    /// them for hours.
     moved: BTreeMap<ReplicaId, u64>,
     moved_bytes: u64,
 }
@@ -43,8 +45,9 @@ impl Giving {
 }
 
 impl Drive {
-    /// Some replicas that should leave, and the bytes of all that should, for a disk beside one that is as full as `emptiest`.
-    /// `builds` are under way, and do not show in the disks' space yet.
+    /// Some replicas that should leave, and the bytes of all that should, for a disk beside one
+    /// that is as full as `emptiest`. `builds` are under way, and do not show in the disks' space
+    /// yet.
     fn surplus(&self, emptiest: Fill, builds: usize) -> (Vec<ReplicaId>, u64) {
         let own = self.fill();
         let giving = &mut self.state.lock().giving;
@@ -82,7 +85,8 @@ impl Shared {
         }
     }
 
-    /// The next replicas of the draining disks. They take turns, so that those that cannot move hold up no others.
+    /// The next replicas of the draining disks. They take turns, so that those that cannot move
+    /// hold up no others.
     pub(super) fn leaving(&self) -> Vec<ReplicaId> {
         let mut all = Vec::new();
         for drive in &self.drives().open {
@@ -94,7 +98,8 @@ impl Shared {
         all
     }
 
-    /// Some replicas of the fullest disk of each kind that has a much emptier neighbour, and the bytes of all that should move.
+    /// Some replicas of the fullest disk of each kind that has a much emptier neighbour, and the
+    /// bytes of all that should move.
     pub(super) fn surplus(&self) -> (Vec<ReplicaId>, u64) {
         let drives = self.drives();
         let mut kinds = BTreeMap::<_, Vec<&Arc<Drive>>>::new();

@@ -1,4 +1,5 @@
-//! Claims and opens the disks at a start. A disk that fails or does not answer stops no server that has another one (invariant D1).
+//! Claims and opens the disks at a start. A disk that fails or does not answer stops no server that
+//! has another one (invariant D1).
 
 use super::ChunkserverConfig;
 use super::drives::Drive;
@@ -47,7 +48,8 @@ impl Opener {
     }
 }
 
-/// Adopts and forgets disks as configured, and claims all: the open `disks`, or else the configured and the added directories.
+/// Adopts and forgets disks as configured, and claims all: the open `disks`, or else the configured
+/// and the added directories.
 pub(super) async fn claim(
     config: &ChunkserverConfig,
     disks: Vec<Arc<dyn Disk>>,
@@ -91,7 +93,8 @@ pub(super) async fn claim(
 /// The end of the opening of a disk.
 pub(super) type Opening = BoxFuture<'static, Result<Arc<Drive>, DiskError>>;
 
-/// Begins to open a disk, whose kind is that of its directory in the settings, or else the one in the list, or that of all disks.
+/// Begins to open a disk, whose kind is that of its directory in the settings, or else the one in
+/// the list, or that of all disks.
 pub(super) fn opening(config: &ChunkserverConfig, list: &DiskList, disk: Claimed) -> Opening {
     let given = Some(list.kind(disk.uuid())).filter(|kind| !kind.is_empty());
     let kind = config.kind_of(&disk.describe()).or(given).or(config.kind_of(""));
@@ -100,7 +103,8 @@ pub(super) fn opening(config: &ChunkserverConfig, list: &DiskList, disk: Claimed
     Box::pin(seam::blocking(move || Drive::open(disk, kind, &limits)))
 }
 
-/// Opens all disks at the same time. If some hang while others are open, returns those as missing, each with its opening.
+/// Opens all disks at the same time. If some hang while others are open, returns those as missing,
+/// each with its opening.
 pub(super) async fn open(
     config: &ChunkserverConfig,
     list: &DiskList,

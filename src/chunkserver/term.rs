@@ -1,5 +1,6 @@
-//! The highest Raft term that a master has named to this server. The server refuses commands of lower terms (invariant A2),
-//! so that a deposed leader cannot delete or cut replicas that its successor has just created.
+//! The highest Raft term that a master has named to this server. The server refuses commands of
+//! lower terms (invariant A2), so that a deposed leader cannot delete or cut replicas that its
+//! successor has just created.
 
 use super::drives::Drives;
 use mooseng_core::codec::{self, kind};
@@ -13,8 +14,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 const FILE: &str = "term";
 
-/// A new term counts at once and is written to the first working disk soon after. After a crash in between, the leader's next
-/// call names the term again.
+/// A new term counts at once and is written to the first working disk soon after. After a crash in
+/// between, the leader's next call names the term again.
 pub(super) struct Terms {
     highest: Arc<AtomicU64>,
     /// Whether a task is writing the term.
@@ -54,7 +55,8 @@ impl Terms {
         term.0 >= before
     }
 
-    /// Starts to write the highest term, unless a task is writing already; that task also writes terms that come later.
+    /// Starts to write the highest term, unless a task is writing already; that task also writes
+    /// terms that come later.
     fn remember(&self) {
         let store = self.drives.lock().stores().find(|store| !store.failed()).cloned();
         let Some(store) = store.filter(|_| !self.writing.swap(true, Ordering::AcqRel)) else {

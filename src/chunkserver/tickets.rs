@@ -1,5 +1,5 @@
-//! The ticket keys of this server, and the check of tickets (invariant H5). The keys come with the leader's answers and are
-//! never stored.
+//! The ticket keys of this server, and the check of tickets (invariant H5). The keys come with the
+//! leader's answers and are never stored.
 
 use mooseng_core::limits::Limits;
 use mooseng_core::seam::{self, Mono, RwLock};
@@ -17,8 +17,8 @@ impl Tickets {
         self.0.read().last().map_or(0, |(key, _)| key.epoch)
     }
 
-    /// Takes the keys in an answer of the leader. A key also ends by itself, so that a server that is cut off from the
-    /// masters does not serve a revoked mount for ever.
+    /// Takes the keys in an answer of the leader. A key also ends by itself, so that a server that
+    /// is cut off from the masters does not serve a revoked mount for ever.
     pub fn learn(&self, named: &[pb::TicketKey], limits: &Limits) {
         // A deposed leader may name keys that were withdrawn.
         if named.last().is_none_or(|newest| newest.epoch < self.epoch()) {

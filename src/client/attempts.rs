@@ -1,9 +1,10 @@
 //! Which errno a program gets when its path leads to a removed or replaced file or directory.
 //!
-//! The kernel resolves paths with cached names, so a call may reach a file or directory that another mount has
-//! already removed or replaced. If the mount answers ESTALE, the kernel looks up every name of the path anew and
-//! repeats the call once. So the mount answers the first attempt with ESTALE, and the second one with the error that
-//! a local filesystem gives in such a race. Programs never see ESTALE.
+//! The kernel resolves paths with cached names, so a call may reach a file or directory that
+//! another mount has already removed or replaced. If the mount answers ESTALE, the kernel looks up
+//! every name of the path anew and repeats the call once. So the mount answers the first attempt
+//! with ESTALE, and the second one with the error that a local filesystem gives in such a race.
+//! Programs never see ESTALE.
 
 use mooseng_core::errno::Errno;
 use mooseng_core::guard;
@@ -14,18 +15,22 @@ pub enum Attempt {
     /// The kernel resolved the path with cached names.
     #[default]
     First,
-    /// The first attempt was answered with ESTALE, and the kernel has looked up every name of the path anew.
+    /// The first attempt was answered with ESTALE, and the kernel has looked up every name of the
+    /// path anew.
     Second,
 }
 
-/// How a call reaches the inode that it works on. This decides whether the kernel repeats the call after ESTALE.
+/// How a call reaches the inode that it works on. This decides whether the kernel repeats the call
+/// after ESTALE.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
-    /// By a directory and a name in it that is created, removed or renamed. The kernel repeats the call.
+    /// By a directory and a name in it that is created, removed or renamed. The kernel repeats the
+    /// call.
     Name,
     /// By an inode that a path led to. The kernel repeats the call.
     Inode,
-    /// By a directory in which a name is looked up, or which is listed. The kernel repeats only some of these calls.
+    /// By a directory in which a name is looked up, or which is listed. The kernel repeats only
+    /// some of these calls.
     Directory,
     /// By a descriptor that was opened before. The kernel repeats nothing.
     Descriptor,
@@ -36,8 +41,9 @@ impl Attempt {
     pub fn answer(self, way: Way, errno: Errno) -> Errno {
         let gone = errno == Errno::ESTALE;
         match (way, self) {
-            // The masters answer ENOENT for every operation in a removed directory, and for a removed name. The
-            // kernel still has both in its cache, and ESTALE makes it look them up again.
+            // The masters answer ENOENT for every operation in a removed directory, and for a
+            // removed name. The kernel still has both in its cache, and ESTALE makes it look them
+            // up again.
             (Way::Name, Attempt::First)
                 if gone || guard!(REMADE_DIR_GIVES_ENOENT, errno == Errno::ENOENT) =>
             {

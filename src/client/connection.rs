@@ -51,7 +51,8 @@ pub struct Connection {
     pub client: Arc<Client>,
     /// It holds at most the open handles.
     dropped: mpsc::UnboundedSender<Handle>,
-    /// By their handles, the accepted writes that wait for room in the client, or whose errors were not reported yet.
+    /// By their handles, the accepted writes that wait for room in the client, or whose errors were
+    /// not reported yet.
     behind: Arc<Mutex<BTreeMap<Handle, Behind>>>,
 }
 
@@ -76,7 +77,8 @@ impl Connection {
         OwnedFile { connection: self.clone(), inode: InodeId(inode), handle }
     }
 
-    /// Waits until the client has all accepted writes. Returns the first error that no file has reported.
+    /// Waits until the client has all accepted writes. Returns the first error that no file has
+    /// reported.
     pub async fn settled(&self) -> Result<(), Errno> {
         let all = Vec::from_iter(self.behind.lock().values().cloned());
         let ended = join_all(all.clone()).await;
@@ -116,8 +118,8 @@ impl OwnedFile {
         ended.inspect(move |_| drop(all.lock().remove(&handle)))
     }
 
-    /// Gives this file the bytes of a range of `source`, from the offset `to` on. The files share them where they can. Returns their
-    /// number, which is smaller at the end of the source.
+    /// Gives this file the bytes of a range of `source`, from the offset `to` on. The files share
+    /// them where they can. Returns their number, which is smaller at the end of the source.
     pub async fn copy_from(
         &self,
         source: &OwnedFile,

@@ -1,11 +1,11 @@
 //! Everything of a mount except FUSE: sessions, caches, write-back, striping, retries.
 //!
-//! Methods named `*_cached` and `*_buffered` never wait, so a kernel thread may call them directly. The others are
-//! asynchronous, each with a deadline. No lock is held across an await.
+//! Methods named `*_cached` and `*_buffered` never wait, so a kernel thread may call them directly.
+//! The others are asynchronous, each with a deadline. No lock is held across an await.
 //!
-//! **Floors:** each part imports only from parts before it: `types`, `attempts`, `operations`, `masters`, `cache`,
-//! `session`, `chunks`, `handles`, `loader`, `writeback`, `early`, `ops`, `kernel`. Only `ops` and this file have
-//! methods of [`Client`].
+//! **Floors:** each part imports only from parts before it: `types`, `attempts`, `operations`,
+//! `masters`, `cache`, `session`, `chunks`, `handles`, `loader`, `writeback`, `early`, `ops`,
+//! `kernel`. Only `ops` and this file have methods of [`Client`].
 
 // The unit tests run in the real world.
 #![cfg(not(all(test, feature = "sim")))]
@@ -110,8 +110,8 @@ pub struct Client {
 impl Client {
     /// Finds the leader and opens a session. Background tasks run on the calling tokio runtime.
     ///
-    /// The client uses a credential that this user has for the cluster. Without one it logs the `mooseng admit` that
-    /// lets it in, and waits for that.
+    /// The client uses a credential that this user has for the cluster. Without one it logs the
+    /// `mooseng admit` that lets it in, and waits for that.
     pub async fn connect(config: ClientConfig) -> Result<Arc<Client>, ConnectError> {
         #[cfg(not(any(feature = "sim", test)))]
         let admission =
@@ -121,7 +121,8 @@ impl Client {
         Client::connect_with(config, admission).await
     }
 
-    /// [`Client::connect`] with a credential or another way into the cluster. Without any the client talks in clear.
+    /// [`Client::connect`] with a credential or another way into the cluster. Without any the
+    /// client talks in clear.
     pub fn connect_with(
         config: ClientConfig,
         admission: Option<Admission>,
@@ -129,8 +130,9 @@ impl Client {
         Client::connect_after(config, admission, None)
     }
 
-    /// [`Client::connect_with`] for the successor of a mount's process. If that still runs, the client joins its session, and
-    /// must do nothing until [`kernel::Frontend::take_over`]. The greeting of a process that has crashed has no nonce.
+    /// [`Client::connect_with`] for the successor of a mount's process. If that still runs, the
+    /// client joins its session, and must do nothing until [`kernel::Frontend::take_over`]. The
+    /// greeting of a process that has crashed has no nonce.
     pub fn connect_after(
         mut config: ClientConfig,
         admission: Option<Admission>,
@@ -289,8 +291,8 @@ impl Client {
         *self.tasks.lock() = vec![watching, giving_back, housekeeping, locating, guarding, sharing];
     }
 
-    /// Writes everything back, closes the session and stops. Returns the first error of a write-back, or EIO if the
-    /// masters did not answer all operations in time.
+    /// Writes everything back, closes the session and stops. Returns the first error of a
+    /// write-back, or EIO if the masters did not answer all operations in time.
     pub async fn shutdown(&self) -> Result<(), Errno> {
         let written = self.writeback.commit_at_end().await;
         self.writeback.tidy_at_end().await;
@@ -315,29 +317,34 @@ impl Client {
         self.pool.close();
     }
 
-    /// The cluster that this client is connected to; all zeros if neither a master nor the configuration has named it.
+    /// The cluster that this client is connected to; all zeros if neither a master nor the
+    /// configuration has named it.
     pub fn cluster(&self) -> Uuid {
         self.cluster
     }
 
-    /// Whether the masters keep locks on files. Those of version 0.1.0 do not, nor do newer ones in a group with them.
+    /// Whether the masters keep locks on files. Those of version 0.1.0 do not, nor do newer ones in
+    /// a group with them.
     pub fn has_locks(&self) -> bool {
         self.session.masters_have(mooseng_core::posix::Feature::Locks)
     }
 
-    /// Lets the nearest master answer at an open, from a state that is at most so old. Then an open may miss what another
-    /// mount has created or closed in that time. By default it is zero, and the leader answers.
+    /// Lets the nearest master answer at an open, from a state that is at most so old. Then an open
+    /// may miss what another mount has created or closed in that time. By default it is zero, and
+    /// the leader answers.
     pub fn set_open_age(&self, age: Duration) {
         self.cache.timed.followers.set_open_age(age.min(self.limits.attr_ttl));
     }
 
-    /// Forbids answers with a time to live: the client then uses only what it shares or holds, and asks no follower.
+    /// Forbids answers with a time to live: the client then uses only what it shares or holds, and
+    /// asks no follower.
     pub fn set_exact(&self) {
         self.cache.timed.forbid();
     }
 
-    /// Keeps the data that the client reads on this disk too, at most `bytes_max` of it. Fails with `WouldBlock` if another
-    /// client uses the disk for that. Only the first call that succeeds has an effect.
+    /// Keeps the data that the client reads on this disk too, at most `bytes_max` of it. Fails with
+    /// `WouldBlock` if another client uses the disk for that. Only the first call that succeeds has
+    /// an effect.
     pub async fn set_cache(
         &self,
         disk: Arc<dyn seam::Disk>,
@@ -349,14 +356,15 @@ impl Client {
         Ok(())
     }
 
-    /// Drops all cached attributes, names, extents and data except uncommitted bytes, for measurements and tests with
-    /// cold caches.
+    /// Drops all cached attributes, names, extents and data except uncommitted bytes, for
+    /// measurements and tests with cold caches.
     pub fn drop_caches(&self) {
         self.cache.drop_clean();
         self.fetcher.drop_cache();
     }
 
-    /// How often written bytes were lost before their commit. The kernel's page cache may still hold the lost bytes.
+    /// How often written bytes were lost before their commit. The kernel's page cache may still
+    /// hold the lost bytes.
     pub fn losses(&self) -> u64 {
         self.cache.dirty.losses()
     }
@@ -424,7 +432,8 @@ impl Client {
         }
     }
 
-    /// How often housekeeping runs: a quarter of the age at which dirty data is written back, within bounds.
+    /// How often housekeeping runs: a quarter of the age at which dirty data is written back,
+    /// within bounds.
     fn tick_interval(&self) -> Duration {
         (self.limits.dirty_age_max / 4).clamp(Duration::from_millis(50), Duration::from_millis(250))
     }
@@ -464,7 +473,8 @@ async fn enter(
     Ok((keeper.pool().clone(), Some(keeper)))
 }
 
-/// Keeps the credential up to date. If the cluster gets its identity later, the masters know the client by its session.
+/// Keeps the credential up to date. If the cluster gets its identity later, the masters know the
+/// client by its session.
 fn keep(mut keeper: Keeper, session: Arc<OnceLock<Weak<Session>>>) -> Keeping {
     keeper.process.claim = Arc::new(move || {
         let nonce = session.get().and_then(Weak::upgrade).map_or(0, |session| session.nonce());
@@ -485,8 +495,8 @@ impl Drop for Client {
     }
 }
 
-/// Writes back old data, pins files that stay open, gives back what is not used, and sends queued operations that no
-/// caller waits for.
+/// Writes back old data, pins files that stay open, gives back what is not used, and sends queued
+/// operations that no caller waits for.
 async fn housekeeping(client: Weak<Client>, interval: Duration) {
     let mut released = seam::now();
     loop {

@@ -1,7 +1,7 @@
 //! Fills the cache with what the masters know.
 //!
-//! Queries do not travel in the session's stream. So [`Loader::ask`] first waits for the operations on the inode that
-//! were answered early: their effects must be in the answer.
+//! Queries do not travel in the session's stream. So [`Loader::ask`] first waits for the operations
+//! on the inode that were answered early: their effects must be in the answer.
 
 use crate::cache::Cache;
 use crate::cache::inode::Inode;
@@ -21,7 +21,8 @@ use std::time::Duration;
 /// Extents asked for at a time.
 const EXTENTS_ASKED: u32 = 1024;
 
-/// The same for a short read of a file with more extents than the mount keeps. Further ones would be evicted unused.
+/// The same for a short read of a file with more extents than the mount keeps. Further ones would
+/// be evicted unused.
 const EXTENTS_ASKED_FEW: u32 = 32;
 
 /// Asks the masters about inodes, and records attributes and extents in the cache.
@@ -44,7 +45,8 @@ impl Loader {
         Loader { limits: cache.limits.clone(), cache, session, queries, fetcher }
     }
 
-    /// Like [`Queries::ask`], but only after the masters have applied what was answered early about the inode.
+    /// Like [`Queries::ask`], but only after the masters have applied what was answered early about
+    /// the inode.
     pub async fn ask(&self, query: Query) -> Result<Answer, Errno> {
         self.ask_within(query, Duration::ZERO).await
     }
@@ -59,7 +61,8 @@ impl Loader {
         self.ask_raw_within(query, age).await?.checked()
     }
 
-    /// Like [`Loader::ask`], but the answer may come from a state that is `age` old, and may hold an errno.
+    /// Like [`Loader::ask`], but the answer may come from a state that is `age` old, and may hold
+    /// an errno.
     pub async fn ask_raw_within(&self, query: Query, age: Duration) -> Result<Answer, Errno> {
         self.catch_up(&query).await?;
         let followers = &self.cache.timed.followers;
@@ -92,8 +95,8 @@ impl Loader {
         Ok(())
     }
 
-    /// Loads the extents from the file offset `from` on, together with the attributes, from a state that is at most
-    /// `age` old.
+    /// Loads the extents from the file offset `from` on, together with the attributes, from a state
+    /// that is at most `age` old.
     pub async fn load_extents(
         &self,
         inode: &Arc<Inode>,
@@ -103,8 +106,8 @@ impl Loader {
         self.load(inode, (from, 0), shrunk!(EXTENTS_ASKED), age).await
     }
 
-    /// [`Loader::load_extents`] for a read that lacks the extent at `from`. Asks for none that are cached. With `is_short`
-    /// the read needs only few.
+    /// [`Loader::load_extents`] for a read that lacks the extent at `from`. Asks for none that are
+    /// cached. With `is_short` the read needs only few.
     pub async fn load_gap(
         &self,
         inode: &Arc<Inode>,
@@ -119,7 +122,8 @@ impl Loader {
         self.load(inode, (from, to.filter(|_| is_short).unwrap_or(0)), limit, age).await
     }
 
-    /// The first extents of `[from, to)` as the leader has them now, without caching them, and whether these are all.
+    /// The first extents of `[from, to)` as the leader has them now, without caching them, and
+    /// whether these are all.
     pub async fn extents(
         &self,
         inode: InodeId,
@@ -165,7 +169,8 @@ impl Loader {
         Ok(attr)
     }
 
-    /// Asks the leader for the inode's attributes. Returns them with this mount's uncommitted writes included.
+    /// Asks the leader for the inode's attributes. Returns them with this mount's uncommitted
+    /// writes included.
     pub async fn getattr_fresh(&self, ino: InodeId) -> Result<pb::Attr, Errno> {
         self.getattr_within(ino, Duration::ZERO).await
     }
@@ -179,8 +184,8 @@ impl Loader {
         let query = Query::Getattr(pb::GetattrQuery { inode: ino.get() });
         let answer = match self.ask_within(query, age).await {
             Err(Errno::ESTALE) => {
-                // The masters have deleted the inode. If it may still be in use here, programs get its last known
-                // attributes.
+                // The masters have deleted the inode. If it may still be in use here, programs get
+                // its last known attributes.
                 let inode = self.cache.table.get(ino).ok_or(Errno::ESTALE)?;
                 self.cache.deleted(&inode);
                 let view = inode.lock().view();

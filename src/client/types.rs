@@ -97,7 +97,8 @@ impl SetAttr {
 /// Data for the kernel's page cache.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pages {
-    /// The bytes in order. They are fewer than requested only if the file ends there by the size that the kernel knows.
+    /// The bytes in order. They are fewer than requested only if the file ends there by the size
+    /// that the kernel knows.
     pub pieces: Vec<Bytes>,
     /// Pages that the kernel must drop later.
     pub old: Option<OldPages>,
@@ -117,8 +118,8 @@ pub struct OldPages {
     pub inode: InodeId,
     /// Offset of the first such page.
     pub from: u64,
-    /// How long to wait before the kernel is told to drop them. After this time no read returns cut-off bytes any more,
-    /// so the kernel cannot cache them again.
+    /// How long to wait before the kernel is told to drop them. After this time no read returns
+    /// cut-off bytes any more, so the kernel cannot cache them again.
     pub after: Duration,
 }
 
@@ -192,7 +193,8 @@ pub struct Stats {
     pub dirty_bytes: u64,
     /// Failed write-backs.
     pub failed_writebacks: u64,
-    /// Written bytes that were lost while no program had the file open, so that no program got the error.
+    /// Written bytes that were lost while no program had the file open, so that no program got the
+    /// error.
     pub lost_bytes: u64,
     /// Sessions opened, the first included.
     pub sessions: u64,

@@ -15,10 +15,11 @@ pub fn crc32c_parts(parts: &[&[u8]]) -> u32 {
     digest.finalize() as u32
 }
 
-/// The CRC of one block on disk and on the wire. It is seeded with the block's place (chunk, shard, index of the block
-/// in the replica), so that a block in the wrong place does not match. The shard is 0 for copies, so that all copies of
-/// a chunk have the same CRCs. A short last block is padded with zeros to
-/// [`BLOCK_BYTES`](crate::limits::BLOCK_BYTES). Never 0, which means "never written" in the CRC table.
+/// The CRC of one block on disk and on the wire. It is seeded with the block's place (chunk, shard,
+/// index of the block in the replica), so that a block in the wrong place does not match. The shard
+/// is 0 for copies, so that all copies of a chunk have the same CRCs. A short last block is padded
+/// with zeros to [`BLOCK_BYTES`](crate::limits::BLOCK_BYTES). Never 0, which means "never written"
+/// in the CRC table.
 pub fn block_crc(chunk: ChunkId, shard: u8, block: u32, data: &[u8]) -> u32 {
     static ZEROS: [u8; crate::limits::BLOCK_BYTES] = [0; crate::limits::BLOCK_BYTES];
     debug_assert!(data.len() <= ZEROS.len());
@@ -35,8 +36,9 @@ pub fn block_crc(chunk: ChunkId, shard: u8, block: u32, data: &[u8]) -> u32 {
     if crc == 0 { u32::MAX } else { crc }
 }
 
-/// The entry of the CRC table for a block that is a hole (docs/internals/disk-format.md). It depends on the block's
-/// place like [`block_crc`], so that a damaged entry does not look like a hole. Never 0.
+/// The entry of the CRC table for a block that is a hole (docs/internals/disk-format.md). It
+/// depends on the block's place like [`block_crc`], so that a damaged entry does not look like a
+/// hole. Never 0.
 pub fn hole_crc(chunk: ChunkId, shard: u8, block: u32) -> u32 {
     let chunk = chunk.0.to_le_bytes();
     let block = block.to_le_bytes();
@@ -54,7 +56,8 @@ pub enum Block {
     Bad,
 }
 
-/// Checks block `block` of a shard against its entry `crc`, which is a [`block_crc`] or a [`hole_crc`].
+/// Checks block `block` of a shard against its entry `crc`, which is a [`block_crc`] or a
+/// [`hole_crc`].
 pub fn judge(chunk: ChunkId, shard: u8, block: u32, data: &[u8], crc: u32) -> Block {
     if block_crc(chunk, shard, block, data) == crc {
         Block::Good
@@ -65,7 +68,8 @@ pub fn judge(chunk: ChunkId, shard: u8, block: u32, data: &[u8], crc: u32) -> Bl
     }
 }
 
-/// The [`block_crc`] of each block of `data`. The first has index `first_block` in its replica, the last may be short.
+/// The [`block_crc`] of each block of `data`. The first has index `first_block` in its replica, the
+/// last may be short.
 pub fn block_crcs(chunk: ChunkId, shard: u8, first_block: u32, data: &[u8]) -> Vec<u32> {
     data.chunks(crate::limits::BLOCK_BYTES)
         .zip(first_block..)

@@ -1,5 +1,5 @@
-//! Records with a kind, a version and a CRC: the format of superblocks, of the chunkserver's `term` file, and of the
-//! heads of replicas and table files. docs/internals/disk-format.md lists them.
+//! Records with a kind, a version and a CRC: the format of superblocks, of the chunkserver's `term`
+//! file, and of the heads of replicas and table files. docs/internals/disk-format.md lists them.
 //!
 //! ```text
 //!  0        4      6         8        12       16            16 + length
@@ -7,8 +7,8 @@
 //!  | "MNGr" | kind | version | length | CRC32C | body           |     integers little-endian
 //!  +--------+------+---------+--------+--------+----------------+
 //! ```
-//! The CRC covers bytes 0..12 and the body. The 16 bytes before the body mean the same in every version, so that a
-//! program can tell a record of a newer version from a damaged one.
+//! The CRC covers bytes 0..12 and the body. The 16 bytes before the body mean the same in every
+//! version, so that a program can tell a record of a newer version from a damaged one.
 
 use crate::checksum::crc32c_parts;
 use crate::seam::{Disk, OpenMode};
@@ -16,8 +16,9 @@ use std::io;
 
 const MAGIC: [u8; 4] = *b"MNGr";
 const VERSION: u16 = 1;
-/// Version of a master's superblock record if its tables follow apply rules that version 0.1.0 of the program does not
-/// know (invariant V3). That program refuses such a record, and so does not apply the log by older rules.
+/// Version of a master's superblock record if its tables follow apply rules that version 0.1.0 of
+/// the program does not know (invariant V3). That program refuses such a record, and so does not
+/// apply the log by older rules.
 pub const SUPERBLOCK_WITH_RULES: u16 = 2;
 /// Bytes before a record's body.
 pub const HEADER_BYTES: usize = 16;
@@ -99,7 +100,8 @@ pub enum CodecError {
 }
 
 impl CodecError {
-    /// Whether the disk returned bytes that are not the expected record. False if the disk returned an error.
+    /// Whether the disk returned bytes that are not the expected record. False if the disk returned
+    /// an error.
     pub fn is_damage(&self) -> bool {
         match self {
             CodecError::Io(_) => false,
@@ -161,7 +163,8 @@ fn le32(bytes: &[u8]) -> u32 {
     u32::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3]])
 }
 
-/// Replaces a file by one record, durably and atomically: after a crash the file has either its old or its new content.
+/// Replaces a file by one record, durably and atomically: after a crash the file has either its old
+/// or its new content.
 pub fn write_file(
     disk: &dyn Disk,
     path: &str,
@@ -190,10 +193,11 @@ pub fn write_file_as(
     disk.sync_dir(parent(path))
 }
 
-/// The message in a file written by [`write_file`]; `None` if there is no such file. Errors name the file.
+/// The message in a file written by [`write_file`]; `None` if there is no such file. Errors name
+/// the file.
 ///
-/// Syncs the file's directory first: the process that wrote the file may have been killed between rename and sync, and
-/// the caller relies on the message to survive a power loss.
+/// Syncs the file's directory first: the process that wrote the file may have been killed between
+/// rename and sync, and the caller relies on the message to survive a power loss.
 pub fn read_file<M: prost::Message + Default>(
     disk: &dyn Disk,
     path: &str,

@@ -65,7 +65,8 @@ errnos!(
 );
 
 impl Errno {
-    /// From the number that a message or the kernel gives for a failed call. 0 and below are no errno and become EIO.
+    /// From the number that a message or the kernel gives for a failed call. 0 and below are no
+    /// errno and become EIO.
     pub fn new(value: i32) -> Errno {
         if value > 0 { Errno(value) } else { Errno::EIO }
     }

@@ -1,4 +1,5 @@
-//! A type for each kind of id and log position, so that the compiler notices if two kinds are mixed up.
+//! A type for each kind of id and log position, so that the compiler notices if two kinds are mixed
+//! up.
 
 use std::fmt;
 
@@ -60,15 +61,16 @@ ids! {
     Seq "q";
     /// The log index of the command that created a replica.
     Generation "g";
-    /// A client's own number for its sessions, 1 for the first. Unlike the [`SessionId`] it is known before the masters
-    /// have opened the session.
+    /// A client's own number for its sessions, 1 for the first. Unlike the [`SessionId`] it is
+    /// known before the masters have opened the session.
     NthSession "n";
     /// A random number that names one start of a chunkserver.
     Incarnation "b";
 }
 
-/// The bits from this one on of a Raft term, of a roster's version and of a ticket key's number are the cluster's
-/// epoch. So each of them is higher than all that masters of earlier epochs can reach (invariant R4).
+/// The bits from this one on of a Raft term, of a roster's version and of a ticket key's number are
+/// the cluster's epoch. So each of them is higher than all that masters of earlier epochs can reach
+/// (invariant R4).
 pub const EPOCH_SHIFT: u32 = 32;
 
 impl Term {
@@ -91,13 +93,15 @@ pub struct ReplicaKey {
 pub const ROOT: InodeId = InodeId(1);
 
 impl InodeId {
-    /// Marks the numbers that a mount gives to `.snapshots` and all below it. They stay below 2^53, because some programs keep
-    /// inode numbers as floats. Bit 52 alone would also mark the ids of epoch 4,096, but no epoch gives 2^39 ids.
+    /// Marks the numbers that a mount gives to `.snapshots` and all below it. They stay below 2^53,
+    /// because some programs keep inode numbers as floats. Bit 52 alone would also mark the ids of
+    /// epoch 4,096, but no epoch gives 2^39 ids.
     pub const PAST_BITS: u64 = 1 << 52 | 1 << 39;
     /// The bits of the id that such a number keeps.
     pub const KEPT_IN_PAST: u64 = (1 << 31) - 1;
 
-    /// Whether a mount has given this number to `.snapshots`, or to an inode below it. Mounts of version 0.3.0 set bit 63.
+    /// Whether a mount has given this number to `.snapshots`, or to an inode below it. Mounts of
+    /// version 0.3.0 set bit 63.
     pub fn is_past(self) -> bool {
         self.0 & (u64::MAX << 53 | InodeId::PAST_BITS) == InodeId::PAST_BITS || self.0 >> 63 == 1
     }

@@ -1,9 +1,10 @@
-//! What the labels that an administrator types mean. A label that a daemon has registered stays as it is, because another
-//! meaning could move its data.
+//! What the labels that an administrator types mean. A label that a daemon has registered stays as
+//! it is, because another meaning could move its data.
 
 use crate::pb::region_of;
 
-/// The labels that one typed label stands for: `Region = eu,rack=r1` gives `region=eu` and `rack=r1`.
+/// The labels that one typed label stands for: `Region = eu,rack=r1` gives `region=eu` and
+/// `rack=r1`.
 pub fn meant(typed: &str) -> Vec<String> {
     let one = |label: &str| {
         let by_colon = || label.split_once(':').filter(|it| it.0.eq_ignore_ascii_case("region"));
@@ -24,7 +25,8 @@ pub fn meant(typed: &str) -> Vec<String> {
     all
 }
 
-/// Whether a registered label counts otherwise than it was meant. Spaces around names and values have never counted.
+/// Whether a registered label counts otherwise than it was meant. Spaces around names and values
+/// have never counted.
 pub fn is_misread(label: &str) -> bool {
     let read = match label.split_once('=') {
         Some((name, value)) => format!("{}={}", name.trim(), value.trim()),
@@ -33,8 +35,8 @@ pub fn is_misread(label: &str) -> bool {
     !read.is_empty() && meant(label) != [read]
 }
 
-/// The labels of a daemon that starts with `typed`, and has registered `own`. A new label that differs only in case from one of
-/// its own or of the `others` takes that spelling.
+/// The labels of a daemon that starts with `typed`, and has registered `own`. A new label that
+/// differs only in case from one of its own or of the `others` takes that spelling.
 pub fn settle(typed: &[String], own: &[String], others: &[String]) -> Vec<String> {
     let known = || own.iter().chain(others);
     let spelt = |label: String| {

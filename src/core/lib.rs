@@ -1,5 +1,6 @@
-//! The ground that all parts of MooseNG share: numbers, limits, messages, checksums, the meaning of POSIX operations,
-//! keys, and the seam to the operating system. This crate is internal; programs use the crate `mooseng`.
+//! The ground that all parts of MooseNG share: numbers, limits, messages, checksums, the meaning of
+//! POSIX operations, keys, and the seam to the operating system. This crate is internal; programs
+//! use the crate `mooseng`.
 
 #[cfg(all(feature = "sim", not(madsim)))]
 compile_error!(
@@ -29,8 +30,8 @@ pub mod trust;
 /// Whether this build is for simulations.
 pub const IS_SIMULATED: bool = cfg!(feature = "sim");
 
-/// Refuses to compile a crate whose feature `sim` differs from that of this crate. Such a crate would use real timers in
-/// a simulation.
+/// Refuses to compile a crate whose feature `sim` differs from that of this crate. Such a crate
+/// would use real timers in a simulation.
 #[macro_export]
 macro_rules! assert_same_world {
     () => {

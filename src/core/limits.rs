@@ -1,19 +1,20 @@
-//! The bounds and defaults that several modules share or that settings change. The module `checks` states how they
-//! relate. A bound that only one module needs stands there.
+//! The bounds and defaults that several modules share or that settings change. The module `checks`
+//! states how they relate. A bound that only one module needs stands there.
 //!
-//! Daemons run with [`Limits::production`]. With [`Limits::tiny`] a short simulation reaches rare states: full
-//! segments, checkpoints, sealed chunks, forgotten replies.
+//! Daemons run with [`Limits::production`]. With [`Limits::tiny`] a short simulation reaches rare
+//! states: full segments, checkpoints, sealed chunks, forgotten replies.
 
 mod checks;
 
 use std::time::Duration;
 
-/// Bytes that one CRC covers. Each append to a chunk begins at a multiple of this. Part of the disk format.
+/// Bytes that one CRC covers. Each append to a chunk begins at a multiple of this. Part of the disk
+/// format.
 pub const BLOCK_BYTES: usize = 4096;
 /// Bytes of one cell of a stripe in a k+m chunk. Part of the disk format.
 pub const CELL_BYTES: usize = 64 << 10;
-/// Most bytes in a chunk of any layout, parity not counted. Part of the disk format: the size of the CRC table follows
-/// from it.
+/// Most bytes in a chunk of any layout, parity not counted. Part of the disk format: the size of
+/// the CRC table follows from it.
 pub const CHUNK_BYTES_MAX: usize = 64 << 20;
 /// Most data shards of a chunk.
 pub const DATA_SHARDS_MAX: usize = 32;
@@ -29,36 +30,45 @@ pub const LINKS_MAX: u32 = 65_000;
 pub const XATTR_NAME_BYTES_MAX: usize = 255;
 /// Longest xattr value, bytes (Linux XATTR_SIZE_MAX).
 pub const XATTR_VALUE_BYTES_MAX: usize = 64 << 10;
-/// Largest file, bytes. It is so far below the ends of `off_t` and `u64` that sums of offsets cannot overflow.
+/// Largest file, bytes. It is so far below the ends of `off_t` and `u64` that sums of offsets
+/// cannot overflow.
 pub const FILE_BYTES_MAX: u64 = 1 << 60;
-/// Longest body of a frame, bytes. A frame whose header claims more is refused before its body is read.
+/// Longest body of a frame, bytes. A frame whose header claims more is refused before its body is
+/// read.
 pub const FRAME_BODY_BYTES_MAX: usize = 8 << 20;
 /// Longest payload of a frame, bytes.
 pub const FRAME_PAYLOAD_BYTES_MAX: usize = 16 << 20;
-/// Longest body of a request, bytes. It is shorter than a reply's, because a server holds the requests of many peers.
+/// Longest body of a request, bytes. It is shorter than a reply's, because a server holds the
+/// requests of many peers.
 pub const REQUEST_BODY_BYTES_MAX: usize = 1 << 20;
 /// Longest payload of a request, bytes.
 pub const REQUEST_PAYLOAD_BYTES_MAX: usize = 4 << 20;
-/// Number of directories of replicas that a chunkserver examines at the same time when it opens a disk.
+/// Number of directories of replicas that a chunkserver examines at the same time when it opens a
+/// disk.
 pub const DIRS_EXAMINED_AT_ONCE: usize = 16;
 
-/// How long a client waits for the leader's answer to a Watch beyond the time that the call may wait for news. The
-/// leader ends its wait so early that half of this time is left to confirm its lead and to answer.
+/// How long a client waits for the leader's answer to a Watch beyond the time that the call may
+/// wait for news. The leader ends its wait so early that half of this time is left to confirm its
+/// lead and to answer.
 pub const WATCH_ANSWER_TIME: Duration = Duration::from_secs(1);
-/// A mount relies on its shares for this long after it has sent a Watch that the leader has answered (invariant S9).
+/// A mount relies on its shares for this long after it has sent a Watch that the leader has
+/// answered (invariant S9).
 pub const SHARES_RELIED_ON: Duration = Duration::from_secs(2);
-/// The leader waits this long at most for a mount to acknowledge a notice. The time beyond [`SHARES_RELIED_ON`] is for
-/// that mount to empty its kernel's caches, and for clocks that differ in speed.
+/// The leader waits this long at most for a mount to acknowledge a notice. The time beyond
+/// [`SHARES_RELIED_ON`] is for that mount to empty its kernel's caches, and for clocks that differ
+/// in speed.
 pub const NOTICE_WAIT_MAX: Duration = Duration::from_millis(2500);
 
-/// Number of the newest apply rules that this program knows (invariant V1). docs/internals/invariants.md lists what each number
-/// changed. Version 0.1.0 of the program has no such number and counts as 0.
+/// Number of the newest apply rules that this program knows (invariant V1).
+/// docs/internals/invariants.md lists what each number changed. Version 0.1.0 of the program has no
+/// such number and counts as 0.
 pub const RULES: u32 = 16;
 /// Most holes of a chunk. If more of its ranges are unreferenced, only the largest become holes.
 pub const HOLES_MAX: usize = 1024;
 /// A gateway uses the secret of a key for so long after it has asked for it (invariant W4).
 pub const SECRET_RELIED_ON: Duration = Duration::from_secs(1);
-/// How fast bytes move for balance, compaction and conversion for each chunkserver, unless an administrator says.
+/// How fast bytes move for balance, compaction and conversion for each chunkserver, unless an
+/// administrator says.
 pub const MOVE_BYTES_PER_SECOND: u64 = 8 << 20;
 /// Most disks of a chunkserver.
 pub const DISKS_MAX: usize = 256;
@@ -78,8 +88,8 @@ const _: () = assert!(DATA_SHARDS_MAX < SHARDS_MAX && SHARDS_MAX < 256);
 #[derive(Clone, Debug)]
 pub struct Limits {
     // Raft and sessions
-    /// Normally [`RULES`]. A simulated upgrade sets 0 for the masters that behave like version 0.1.0, which ignores the
-    /// number of a command.
+    /// Normally [`RULES`]. A simulated upgrade sets 0 for the masters that behave like version
+    /// 0.1.0, which ignores the number of a command.
     pub rules_known: u32,
     /// Leader heartbeat interval.
     pub heartbeat: Duration,
@@ -87,43 +97,49 @@ pub struct Limits {
     pub election_min: Duration,
     /// Election timeout, upper end.
     pub election_max: Duration,
-    /// Whether the leader answers reads by its lease (invariant L1). Otherwise it asks a majority for each, which is right
-    /// even if its clock stands still, as that of a virtual machine does while its host stops it.
+    /// Whether the leader answers reads by its lease (invariant L1). Otherwise it asks a majority
+    /// for each, which is right even if its clock stands still, as that of a virtual machine does
+    /// while its host stops it.
     pub leader_lease: bool,
     /// Deadline of one append call between masters.
     pub append_deadline: Duration,
-    /// A master whose wall clock is further than this from the masters' median should not lead (invariant B3).
+    /// A master whose wall clock is further than this from the masters' median should not lead
+    /// (invariant B3).
     pub clock_off_max: Duration,
-    /// Time between two checks of the cluster's health by a master. With 0 there are no events, samples and metrics of
-    /// the cluster.
+    /// Time between two checks of the cluster's health by a master. With 0 there are no events,
+    /// samples and metrics of the cluster.
     pub check_period: Duration,
     /// For so long after a jump of its clock the leader thins out no snapshots.
     pub clock_doubt: Duration,
     /// Most bytes of proposals packed into one log entry.
     pub entry_bytes_max: usize,
-    /// Most proposals that wait to be packed into a log entry. The leader refuses more as busy, and clients retry them.
+    /// Most proposals that wait to be packed into a log entry. The leader refuses more as busy, and
+    /// clients retry them.
     pub proposals_waiting_max: usize,
     /// Bytes of recent log entries that a master keeps decoded in memory.
     pub log_cache_bytes: usize,
     /// Size of a write-ahead log segment.
     pub wal_segment_bytes: u64,
-    /// Size of the overlay at which a checkpoint begins. The overlay holds applied changes until a checkpoint has them.
+    /// Size of the overlay at which a checkpoint begins. The overlay holds applied changes until a
+    /// checkpoint has them.
     pub overlay_bytes_checkpoint: usize,
     /// Size of the overlay at which proposals wait for the checkpoint.
     pub overlay_bytes_max: usize,
-    /// Size of the cache of a master's tables. If this is not set, `mooseng-master` takes a sixteenth of its machine's or
-    /// container's memory if that is more, and 4 GiB at most.
+    /// Size of the cache of a master's tables. If this is not set, `mooseng-master` takes a
+    /// sixteenth of its machine's or container's memory if that is more, and 4 GiB at most.
     pub redb_cache_bytes: usize,
     /// The table file is written anew when it is larger than four times its rows plus this.
     pub table_slack_bytes: u64,
     /// Log entries kept after a checkpoint, for followers that lag.
     pub log_entries_kept: u64,
-    /// Bytes of snapshot rows in one call between masters. Only the last row of a call may exceed this.
+    /// Bytes of snapshot rows in one call between masters. Only the last row of a call may exceed
+    /// this.
     pub snapshot_piece_bytes: usize,
     /// A session whose client is silent for this long is ended by a committed command.
     pub session_ttl: Duration,
-    /// Longest wait of a client's Watch at the leader, and so the time from one sign of life of an idle client to the
-    /// next. To a master that does not know Watch, the client sends keepalives at this interval.
+    /// Longest wait of a client's Watch at the leader, and so the time from one sign of life of an
+    /// idle client to the next. To a master that does not know Watch, the client sends keepalives
+    /// at this interval.
     pub keepalive: Duration,
     /// How long a client retries one operation before it fails with EIO.
     pub operation_deadline: Duration,
@@ -153,50 +169,59 @@ pub struct Limits {
     pub server_heartbeat: Duration,
     /// A chunkserver that is silent for this long gets no new chunks.
     pub server_suspect: Duration,
-    /// A chunkserver that is silent for this long is declared dead, and repair of its chunks begins.
+    /// A chunkserver that is silent for this long is declared dead, and repair of its chunks
+    /// begins.
     pub server_dead: Duration,
     /// Deadline of one append or sync call to a chunkserver.
     pub chunk_write_deadline: Duration,
     /// Deadline of one read call, after which the client asks another replica.
     pub chunk_read_deadline: Duration,
-    /// Garbage in a chunk at which the leader turns its dead ranges into holes. While a chunkserver is nearly full, one
-    /// block of garbage is enough.
+    /// Garbage in a chunk at which the leader turns its dead ranges into holes. While a chunkserver
+    /// is nearly full, one block of garbage is enough.
     pub punch_garbage_bytes: u64,
-    /// Replicas that the leader has each chunkserver rebuild at the same time. Twice as many copies go into each region beside them.
+    /// Replicas that the leader has each chunkserver rebuild at the same time. Twice as many copies
+    /// go into each region beside them.
     pub repairs_at_once: usize,
     /// A client seals a chunk after this time if its class has copies in other regions.
     pub copy_seal: Duration,
-    /// How long the trash keeps a removed name. With 0 it keeps none, and a new cluster begins without a trash.
+    /// How long the trash keeps a removed name. With 0 it keeps none, and a new cluster begins
+    /// without a trash.
     pub trash_time: Duration,
     /// A chunk that wastes a tenth of its space is compacted when it has not changed for this long.
     pub compact_after: Duration,
-    /// Age at which the small files and the ends of files in a class of k+m are coded. Mounts store them as copies.
+    /// Age at which the small files and the ends of files in a class of k+m are coded. Mounts store
+    /// them as copies.
     pub code_after: Duration,
-    /// Most bytes that a client sends in one append call. A chunkserver takes the appends of clients with any setting.
+    /// Most bytes that a client sends in one append call. A chunkserver takes the appends of
+    /// clients with any setting.
     pub append_bytes_max: usize,
     /// Requests that may wait for one disk of a chunkserver; more are refused as busy.
     pub store_queue_max: usize,
-    /// Bytes of appends that may wait for one disk of a chunkserver or be under way on it; more are refused as busy.
+    /// Bytes of appends that may wait for one disk of a chunkserver or be under way on it; more are
+    /// refused as busy.
     pub store_queue_bytes_max: usize,
-    /// If a disk of a chunkserver does not answer for this long, its replicas count as lost until it answers. If that
-    /// happens while the server is opening its disks, the server sends no heartbeats until the disk answers.
+    /// If a disk of a chunkserver does not answer for this long, its replicas count as lost until
+    /// it answers. If that happens while the server is opening its disks, the server sends no
+    /// heartbeats until the disk answers.
     pub disk_silence_max: Duration,
-    /// Space that a chunkserver keeps free on each disk, so that it can still delete replicas when the disk is full. On
-    /// a small disk it is a twentieth of the disk.
+    /// Space that a chunkserver keeps free on each disk, so that it can still delete replicas when
+    /// the disk is full. On a small disk it is a twentieth of the disk.
     pub disk_reserve_bytes: u64,
-    /// Most zeros that the store writes behind a short append, so that the syncs of the next appends are quick.
+    /// Most zeros that the store writes behind a short append, so that the syncs of the next
+    /// appends are quick.
     pub prewrite_bytes: u64,
     /// Replica files that a chunkserver keeps open on one disk.
     pub open_replicas_max: usize,
-    /// How far the length in a replica's header may lag behind the durable length. After a restart the store checks the
-    /// blocks beyond the recorded length.
+    /// How far the length in a replica's header may lag behind the durable length. After a restart
+    /// the store checks the blocks beyond the recorded length.
     pub recorded_lag_bytes: u64,
     /// How fast a chunkserver scrubs each disk, bytes per second.
     pub scrub_bytes_per_second: u64,
     /// Shortest time from the beginning of one scrub of a disk to the next.
     pub scrub_period: Duration,
-    /// Time between two probes of each disk of a chunkserver. A probe writes and syncs one block, with the scrub's progress.
-    /// With 0 a disk's fault shows only when a client meets it, and each start begins a new scrub.
+    /// Time between two probes of each disk of a chunkserver. A probe writes and syncs one block,
+    /// with the scrub's progress. With 0 a disk's fault shows only when a client meets it, and each
+    /// start begins a new scrub.
     pub probe_period: Duration,
     /// Replicas in one page of a chunkserver's report.
     pub report_page: usize,
@@ -205,8 +230,8 @@ pub struct Limits {
     /// Rebuilds that one chunkserver runs at the same time.
     pub rebuilds_at_once: usize,
     // Client
-    /// How long the kernel and the client may use cached attributes and entries that the mount does not share. With 0
-    /// they cache none, and the mount takes no shares.
+    /// How long the kernel and the client may use cached attributes and entries that the mount does
+    /// not share. With 0 they cache none, and the mount takes no shares.
     pub attr_ttl: Duration,
     /// Most dirty bytes of one mount. While there are more, writes wait.
     pub dirty_bytes_max: usize,
@@ -220,31 +245,34 @@ pub struct Limits {
     pub data_cache_bytes: usize,
     /// Number of chunks whose servers a client remembers.
     pub chunks_known_max: usize,
-    /// When the results of one call reach this many bytes, the leader answers no further queries of that call.
+    /// When the results of one call reach this many bytes, the leader answers no further queries of
+    /// that call.
     pub query_reply_bytes: usize,
     /// Inodes whose attributes a client keeps.
     pub inodes_cached_max: usize,
-    /// Most inodes that a client holds, so that it need not wait for the masters. With 0 it holds none, and waits for
-    /// them at each change.
+    /// Most inodes that a client holds, so that it need not wait for the masters. With 0 it holds
+    /// none, and waits for them at each change.
     pub inodes_held_max: usize,
-    /// Most records of shares in the leader's memory. A record covers 64 consecutive inodes of one mount, and takes
-    /// about 100 bytes. With 0 a leader grants no shares, and a mount takes none.
+    /// Most records of shares in the leader's memory. A record covers 64 consecutive inodes of one
+    /// mount, and takes about 100 bytes. With 0 a leader grants no shares, and a mount takes none.
     pub share_blocks_max: usize,
     // Wire
     /// Requests under way on one connection.
     pub requests_in_flight_max: usize,
     /// Connections that one server accepts.
     pub connections_max: usize,
-    /// Most bytes of long requests that a server holds in memory. Further long requests wait in their sockets. A
-    /// request counts from its first byte until its reply; an append counts only until it is in the queue of its disk.
-    /// A chunkserver has room for one more of the longest requests for each of its disks.
+    /// Most bytes of long requests that a server holds in memory. Further long requests wait in
+    /// their sockets. A request counts from its first byte until its reply; an append counts only
+    /// until it is in the queue of its disk. A chunkserver has room for one more of the longest
+    /// requests for each of its disks.
     pub receive_bytes_max: usize,
     /// Deadline of connect and handshake.
     pub connect_deadline: Duration,
-    /// A process that waits for replies on a connection pings the server after this much silence. If it waits for none,
-    /// it pings after ten times as long.
+    /// A process that waits for replies on a connection pings the server after this much silence.
+    /// If it waits for none, it pings after ten times as long.
     pub ping_after: Duration,
-    /// A server that has been silent for this long in spite of a ping counts as gone: the calls on the connection fail.
+    /// A server that has been silent for this long in spite of a ping counts as gone: the calls on
+    /// the connection fail.
     pub silence_max: Duration,
     /// A server closes a connection on which it has received nothing for this long.
     pub connection_idle_max: Duration,
@@ -256,55 +284,61 @@ pub struct Limits {
     pub drain_max: Duration,
     /// Whether two processes on one machine go on over a Unix socket after their TLS handshake.
     pub local_sockets: bool,
-    /// Whether a master takes every connection of root or its own user on its machine for an administrator's, without
-    /// proof that the caller can read its directory. A port forwarder then lends these rights to all its callers.
+    /// Whether a master takes every connection of root or its own user on its machine for an
+    /// administrator's, without proof that the caller can read its directory. A port forwarder then
+    /// lends these rights to all its callers.
     pub trust_local_users: bool,
     /// Whether log, snapshots and copies are compressed on their way to and from other regions.
     pub compression: bool,
 
     // Identity
-    /// The leader draws a new ticket key at this interval. A ticket is good for at most twice as long.
+    /// The leader draws a new ticket key at this interval. A ticket is good for at most twice as
+    /// long.
     pub ticket_period: Duration,
     /// A process asks the masters for their roster at this interval.
     pub vouch_period: Duration,
 }
 
 impl Limits {
-    /// How long a chunkserver may be opening its disks before it counts as silent: an hour in production.
+    /// How long a chunkserver may be opening its disks before it counts as silent: an hour in
+    /// production.
     ///
-    /// A spinning disk with several hundred thousand replicas takes most of an hour to open. Copying these replicas to
-    /// other servers would take even longer, so the masters wait. If the server restarts before it has opened its
-    /// disks, its time does not begin anew.
+    /// A spinning disk with several hundred thousand replicas takes most of an hour to open.
+    /// Copying these replicas to other servers would take even longer, so the masters wait. If the
+    /// server restarts before it has opened its disks, its time does not begin anew.
     pub fn server_start_max(&self) -> Duration {
         self.server_dead * 60
     }
 
-    /// For how long a mount may use a name after it has asked the masters for it. A kernel counts the time to live from
-    /// the moment when it gets the name, which is a little later. Other mounts may have the default, whatever this
-    /// process has.
+    /// For how long a mount may use a name after it has asked the masters for it. A kernel counts
+    /// the time to live from the moment when it gets the name, which is a little later. Other
+    /// mounts may have the default, whatever this process has.
     pub fn name_use_max(&self) -> Duration {
         self.attr_ttl.max(Limits::production().attr_ttl) * 2
     }
 
-    /// How old the state may be from which a follower answers a mount. The rest of `attr_ttl` is left for caching.
+    /// How old the state may be from which a follower answers a mount. The rest of `attr_ttl` is
+    /// left for caching.
     pub fn follower_age(&self) -> Duration {
         self.attr_ttl * 3 / 4
     }
 
-    /// A session that holds what another one wants is ended after this much silence, 10 s in production. A client's
-    /// Watch may be lost once meanwhile. Clients rely on a lease for at most 2 s after their last sign of life.
+    /// A session that holds what another one wants is ended after this much silence, 10 s in
+    /// production. A client's Watch may be lost once meanwhile. Clients rely on a lease for at most
+    /// 2 s after their last sign of life.
     pub fn holder_silence_max(&self) -> Duration {
         let unanswered = self.keepalive + WATCH_ANSWER_TIME;
         (unanswered * 5 / 3).max(Duration::from_secs(4)).min(self.session_ttl)
     }
 
-    /// How long the leader waits before it uses a new ticket key, so that the chunkservers have it: 10 s in production.
+    /// How long the leader waits before it uses a new ticket key, so that the chunkservers have it:
+    /// 10 s in production.
     pub fn ticket_delay(&self) -> Duration {
         (self.ticket_period / 60).max(self.server_heartbeat * 2)
     }
 
-    /// For this time after a leader's call a master neither stands nor votes for another: 300 ms in production. It is
-    /// also the deadline of a vote, and so the longest round trip to a majority.
+    /// For this time after a leader's call a master neither stands nor votes for another: 300 ms in
+    /// production. It is also the deadline of a vote, and so the longest round trip to a majority.
     pub fn promise(&self) -> Duration {
         self.election_max / 2
     }

@@ -1,15 +1,17 @@
-//! Macros that tie the code to its simulations. Without the feature `sim` only `invariant!` has an effect,
-//! except in the unit tests of the crate that uses them.
+//! Macros that tie the code to its simulations. Without the feature `sim` only `invariant!` has an
+//! effect, except in the unit tests of the crate that uses them.
 //!
-//! - `mark!("torn tail cut")` counts how often a rare branch was reached, `maybe!(condition, "name")` how often a
-//!   condition held.
-//! - `guard!(ENDED_SESSION_ACCEPTED, session.ended)` has the value of its condition. In a simulation with the planted bug ENDED_SESSION_ACCEPTED it is always
-//!   false; the simulator's tables of planted bugs (`sim/src/scenarios/*/mutants.rs`) say what that breaks.
-//! - `fault!("queue full")` is sometimes true in simulations with fault points. The code then behaves as if a rare but
-//!   legal event had happened, such as a full queue.
-//! - `shrunk!(PAGE)` is the constant `PAGE`. In some simulations it is 3 for the whole run, and `shrunk!(PIECE_BYTES, 4096)` is
-//!   4096, so that small workloads cross the size.
-//! - `invariant!(condition, "why")` panics in all builds if the condition does not hold. Simulations can switch it off.
+//! - `mark!("torn tail cut")` counts how often a rare branch was reached,
+//!   `maybe!(condition, "name")` how often a condition held.
+//! - `guard!(ENDED_SESSION_ACCEPTED, session.ended)` has the value of its condition. In a
+//!   simulation with the planted bug ENDED_SESSION_ACCEPTED it is always false; the simulator's
+//!   tables of planted bugs (`sim/src/scenarios/*/mutants.rs`) say what that breaks.
+//! - `fault!("queue full")` is sometimes true in simulations with fault points. The code then
+//!   behaves as if a rare but legal event had happened, such as a full queue.
+//! - `shrunk!(PAGE)` is the constant `PAGE`. In some simulations it is 3 for the whole run, and
+//!   `shrunk!(PIECE_BYTES, 4096)` is 4096, so that small workloads cross the size.
+//! - `invariant!(condition, "why")` panics in all builds if the condition does not hold.
+//!   Simulations can switch it off.
 
 mod active {
     use parking_lot::{Mutex, MutexGuard};
@@ -68,8 +70,8 @@ mod active {
         state().bug_reached
     }
 
-    /// The planted bugs whose sites the code reached, switched on or not. In a run that did not reach a bug's site the
-    /// bug changes nothing.
+    /// The planted bugs whose sites the code reached, switched on or not. In a run that did not
+    /// reach a bug's site the bug changes nothing.
     pub fn sites() -> BTreeSet<&'static str> {
         state().sites.clone()
     }
@@ -84,8 +86,8 @@ mod active {
         FIRES.get().is_some_and(|fires| fires(name))
     }
 
-    /// Sets whether `invariant!` panics. Simulations switch it off to learn whether their oracles notice a violation by
-    /// themselves.
+    /// Sets whether `invariant!` panics. Simulations switch it off to learn whether their oracles
+    /// notice a violation by themselves.
     pub fn assert_invariants(on: bool) {
         ASSERTING.store(on, Ordering::Relaxed);
     }
@@ -136,8 +138,8 @@ macro_rules! guard {
     };
 }
 
-/// Whether this planted bug is switched on; constant false without the feature `sim`. Only `guard!` and the patches in
-/// `sim/planted` and `sim/changes` use it.
+/// Whether this planted bug is switched on; constant false without the feature `sim`. Only `guard!`
+/// and the patches in `sim/planted` and `sim/changes` use it.
 #[macro_export]
 macro_rules! planted {
     ($bug:ident) => {{
@@ -152,8 +154,8 @@ macro_rules! planted {
     }};
 }
 
-/// Whether the fault point of this name fires now: the code then behaves as if a rare but legal event had happened.
-/// Constant false without the feature `sim`.
+/// Whether the fault point of this name fires now: the code then behaves as if a rare but legal
+/// event had happened. Constant false without the feature `sim`.
 #[macro_export]
 macro_rules! fault {
     ($name:literal) => {{
@@ -168,7 +170,8 @@ macro_rules! fault {
     }};
 }
 
-/// The constant `$size`, at which the code changes its way; `$small` or 3 for the whole of some simulations.
+/// The constant `$size`, at which the code changes its way; `$small` or 3 for the whole of some
+/// simulations.
 #[macro_export]
 macro_rules! shrunk {
     ($size:ident) => {

@@ -1,7 +1,9 @@
-//! The paths that modules had in version 0.4.0, when they all lay in the crate `mooseng`. Two things still go by them:
-//! the targets in the setting `[log] level`, and the names by which a seed shrinks sizes.
+//! The paths that modules had in version 0.4.0, when they all lay in the crate `mooseng`. Two
+//! things still go by them: the targets in the setting `[log] level`, and the names by which a seed
+//! shrinks sizes.
 
-/// The path that a module has now, and the one that it had. The first entry that fits a path counts.
+/// The path that a module has now, and the one that it had. The first entry that fits a path
+/// counts.
 pub const MODULES: &[(&str, &str)] = &[
     ("mooseng_core::fill", "mooseng::placement::balance"),
     ("mooseng_core::labels", "mooseng::placement::labels"),

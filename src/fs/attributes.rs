@@ -120,7 +120,8 @@ impl Filesystem {
         Ok(attr)
     }
 
-    /// The value of an extended attribute, as from getxattr(2); ENODATA if there is none. ACLs have Linux's names and form.
+    /// The value of an extended attribute, as from getxattr(2); ENODATA if there is none. ACLs have
+    /// Linux's names and form.
     pub async fn xattr(
         &self,
         path: impl AsRef<Path>,

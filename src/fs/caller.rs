@@ -1,4 +1,5 @@
-//! The user for whom calls are made, and what modes and ACLs allow that user. On a mount the kernel decides this.
+//! The user for whom calls are made, and what modes and ACLs allow that user. On a mount the kernel
+//! decides this.
 
 use super::Filesystem;
 use mooseng_core::errno::{Errno, refuse_if};
@@ -59,7 +60,8 @@ impl Caller {
         self
     }
 
-    /// Sets the permission bits that new files and directories do not get, unless a default ACL decides.
+    /// Sets the permission bits that new files and directories do not get, unless a default ACL
+    /// decides.
     pub fn umask(self, umask: u32) -> Caller {
         Caller { umask, ..self }
     }
@@ -93,7 +95,8 @@ impl Caller {
         self.uid == 0 || self.uid == attr.uid
     }
 
-    /// Runs calls of the client, which itself checks the rights of the export, and those to snapshots and the trash.
+    /// Runs calls of the client, which itself checks the rights of the export, and those to
+    /// snapshots and the trash.
     pub(super) fn runs<F: Future>(
         self: &Arc<Caller>,
         calls: F,
@@ -115,7 +118,8 @@ impl Filesystem {
             return Ok(());
         }
         let inode = self.client().guarded(*attr).await?;
-        // An ACL with an empty mask does not count. One of the groups that have entries must give all permissions.
+        // An ACL with an empty mask does not count. One of the groups that have entries must give
+        // all permissions.
         let mut named = if inode.mode & 0o070 == 0 { vec![inode.gid] } else { groups_of(&inode) };
         named.retain(|gid| groups.contains(gid));
         if named.is_empty() {
@@ -125,7 +129,8 @@ impl Filesystem {
         refuse_if(!named.into_iter().any(allows), Errno::EACCES)
     }
 
-    /// Refuses to take the name of `named` out of the directory. `as_dir`: the call is one for directories.
+    /// Refuses to take the name of `named` out of the directory. `as_dir`: the call is one for
+    /// directories.
     pub(super) async fn may_remove(
         &self,
         dir: &Attr,

@@ -23,9 +23,10 @@ enum Done {
 
 /// An open regular file.
 ///
-/// As with `tokio::fs`, a write may go on in the background, and the next call reports its error. After `flush` or
-/// [`File::close`] every client that opens the file finds the bytes; [`File::sync_all`] makes them durable. A file that is dropped
-/// is closed in the background, and only [`Filesystem::sync_all`](super::Filesystem::sync_all) could report an error of that.
+/// As with `tokio::fs`, a write may go on in the background, and the next call reports its error.
+/// After `flush` or [`File::close`] every client that opens the file finds the bytes;
+/// [`File::sync_all`] makes them durable. A file that is dropped is closed in the background, and
+/// only [`Filesystem::sync_all`](super::Filesystem::sync_all) could report an error of that.
 ///
 /// # Examples
 ///

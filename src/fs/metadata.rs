@@ -162,13 +162,15 @@ impl DirEntry {
         type_of(self.listed.kind)
     }
 
-    /// The attributes that came with the listing. EACCES if the caller may not search the directory.
+    /// The attributes that came with the listing. EACCES if the caller may not search the
+    /// directory.
     pub fn metadata(&self) -> io::Result<Metadata> {
         Ok(Metadata(self.listed.attr.ok_or(Errno::EACCES)?))
     }
 }
 
-/// The entries of a directory without `.` and `..`, in no particular order. A name that stays meanwhile comes exactly once.
+/// The entries of a directory without `.` and `..`, in no particular order. A name that stays
+/// meanwhile comes exactly once.
 ///
 /// # Examples
 ///

@@ -1,8 +1,10 @@
-//! Uses the files of a cluster without a mount, in the manner of `std::fs` and `tokio::fs`. docs/guide/library.md is the manual.
+//! Uses the files of a cluster without a mount, in the manner of `std::fs` and `tokio::fs`.
+//! docs/guide/library.md is the manual.
 //!
-//! Paths begin at the root of the credential's export, with or without a slash, and so do the absolute targets of symbolic links.
-//! Calls fail as the system calls of Linux do, and [`io::Error::raw_os_error`] has their errno. EIO means that the cluster has not
-//! answered in time, or that the session has ended; the call may then have taken effect.
+//! Paths begin at the root of the credential's export, with or without a slash, and so do the
+//! absolute targets of symbolic links. Calls fail as the system calls of Linux do, and
+//! [`io::Error::raw_os_error`] has their errno. EIO means that the cluster has not answered in
+//! time, or that the session has ended; the call may then have taken effect.
 
 mod attributes;
 mod caller;
@@ -26,7 +28,8 @@ use std::sync::Arc;
 /// How often a call follows its path, if other clients keep replacing what it leads to.
 const ATTEMPTS_MAX: u32 = 8;
 
-/// The files of one export, as one [`Caller`] may use them. Clones share their session and their caches.
+/// The files of one export, as one [`Caller`] may use them. Clones share their session and their
+/// caches.
 ///
 /// # Examples
 ///
@@ -49,11 +52,11 @@ pub struct Filesystem {
 }
 
 impl Filesystem {
-    /// Connects with a file that `mooseng export create` has written, as the user of this process. Background tasks run on the
-    /// calling tokio runtime.
+    /// Connects with a file that `mooseng export create` has written, as the user of this process.
+    /// Background tasks run on the calling tokio runtime.
     ///
-    /// Fails with `NotFound` or `InvalidData` for the file, with `TimedOut` if no master answers within 30 s, and with
-    /// `PermissionDenied` if the masters refuse the credential.
+    /// Fails with `NotFound` or `InvalidData` for the file, with `TimedOut` if no master answers
+    /// within 30 s, and with `PermissionDenied` if the masters refuse the credential.
     ///
     /// # Examples
     ///
@@ -90,7 +93,8 @@ impl Filesystem {
         }
     }
 
-    /// Returns when all earlier changes of all clones are durable. Fails once for each loss of changes whose calls had succeeded.
+    /// Returns when all earlier changes of all clones are durable. Fails once for each loss of
+    /// changes whose calls had succeeded.
     ///
     /// # Examples
     ///
@@ -110,8 +114,9 @@ impl Filesystem {
         Ok(self.client().sync_all().await.map_err(|lost| lost.errno).and(written)?)
     }
 
-    /// [`Filesystem::sync_all`], and then ends the session of all clones. A program that exits without it may lose its latest
-    /// changes, and others wait up to 10 s for the files that it has made.
+    /// [`Filesystem::sync_all`], and then ends the session of all clones. A program that exits
+    /// without it may lose its latest changes, and others wait up to 10 s for the files that it has
+    /// made.
     pub async fn close(self) -> io::Result<()> {
         let written = self.connection.settled().await;
         Ok(self.client().end().await.map_err(|lost| lost.errno).and(written)?)
@@ -121,7 +126,8 @@ impl Filesystem {
         &self.connection.client
     }
 
-    /// Makes a call with paths for the caller. ESTALE tells that a path leads to another inode by now.
+    /// Makes a call with paths for the caller. ESTALE tells that a path leads to another inode by
+    /// now.
     async fn call<T, F: Future<Output = Result<T, Errno>>>(
         &self,
         attempt: impl Fn() -> F,

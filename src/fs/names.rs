@@ -123,7 +123,8 @@ impl Filesystem {
         .await
     }
 
-    /// Removes a directory with all below it. It follows no symbolic link, also if one takes the place of a directory meanwhile.
+    /// Removes a directory with all below it. It follows no symbolic link, also if one takes the
+    /// place of a directory meanwhile.
     pub async fn remove_dir_all(&self, path: impl AsRef<Path>) -> io::Result<()> {
         let path = path.as_ref();
         let client = self.client();
@@ -166,7 +167,8 @@ impl Filesystem {
         self.remove_dir(path).await
     }
 
-    /// Moves a name and replaces `to`, as rename(2) does. After a crash `to` never shows an older content of the moved file.
+    /// Moves a name and replaces `to`, as rename(2) does. After a crash `to` never shows an older
+    /// content of the moved file.
     ///
     /// # Examples
     ///

@@ -103,8 +103,8 @@ impl OpenOptions {
 }
 
 impl Filesystem {
-    /// Opens a regular file, as open(2) does. EISDIR for a directory, ENXIO for a device, a FIFO or a socket, and EINVAL for
-    /// options that contradict each other.
+    /// Opens a regular file, as open(2) does. EISDIR for a directory, ENXIO for a device, a FIFO or
+    /// a socket, and EINVAL for options that contradict each other.
     pub async fn open_with(
         &self,
         path: impl AsRef<Path>,
@@ -179,15 +179,17 @@ impl Filesystem {
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
     }
 
-    /// Makes these bytes the content of a file. Other clients find them afterwards, and [`Filesystem::sync_all`] makes them durable.
+    /// Makes these bytes the content of a file. Other clients find them afterwards, and
+    /// [`Filesystem::sync_all`] makes them durable.
     pub async fn write(&self, path: impl AsRef<Path>, bytes: impl AsRef<[u8]>) -> io::Result<()> {
         let mut file = self.create(path).await?;
         file.write_all(bytes.as_ref()).await?;
         file.close().await
     }
 
-    /// Gives `to` the content of `from`, and returns its length. A new file gets the mode of `from` less the umask. Within one volume
-    /// and class the two share their bytes. EINVAL if both are one file.
+    /// Gives `to` the content of `from`, and returns its length. A new file gets the mode of `from`
+    /// less the umask. Within one volume and class the two share their bytes. EINVAL if both are
+    /// one file.
     pub async fn copy(&self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<u64> {
         let mut source = self.open(from).await?;
         let attr = source.metadata().await?.0;

@@ -7,7 +7,8 @@ use std::ops::RangeFrom;
 pub(super) struct Cursor<K>(K);
 
 impl<K: Default> Cursor<K> {
-    /// Where this round begins. Unless it calls [`Cursor::set`], the next round begins at the first key.
+    /// Where this round begins. Unless it calls [`Cursor::set`], the next round begins at the first
+    /// key.
     pub(super) fn take(&mut self) -> K {
         std::mem::take(&mut self.0)
     }

@@ -1,7 +1,8 @@
-//! The master: a thin shell around the replicated namespace. It answers clients, chunkservers and administrators, and
-//! does the background work while it leads.
+//! The master: a thin shell around the replicated namespace. It answers clients, chunkservers and
+//! administrators, and does the background work while it leads.
 //!
-//! Each part imports only from those before it in this list. All use `Shared` and the leader's state of this file.
+//! Each part imports only from those before it in this list. All use `Shared` and the leader's
+//! state of this file.
 //!
 //! - `cursor`: where a scan goes on.
 //! - `leadership`: whether this master may act as the leader.
@@ -70,15 +71,19 @@ const READERS_ASIDE: usize = 3;
 /// Configuration of a master.
 #[derive(Clone)]
 pub struct MasterConfig {
-    /// Address to bind, `host:port`; port 0 picks a free one, and the host may be [`address::DEFAULT_HOST`].
+    /// Address to bind, `host:port`; port 0 picks a free one, and the host may be
+    /// [`address::DEFAULT_HOST`].
     pub listen: String,
-    /// Addresses at which other processes reach this master, separated by commas; the bound ones if absent.
+    /// Addresses at which other processes reach this master, separated by commas; the bound ones if
+    /// absent.
     pub advertise: Option<String>,
     /// Id of the cluster that the data directory must belong to; any cluster if absent.
     pub cluster: Option<Uuid>,
-    /// Masters to ask for admission when the data directory is empty. Later: addresses to which masters may have moved.
+    /// Masters to ask for admission when the data directory is empty. Later: addresses to which
+    /// masters may have moved.
     pub join: Vec<String>,
-    /// As typed. Only the first region counts: a mount is in the region of the master that answers fastest.
+    /// As typed. Only the first region counts: a mount is in the region of the master that answers
+    /// fastest.
     pub labels: Vec<String>,
     /// Whether a master that joins never votes. The data directory remembers that.
     pub observer: bool,
@@ -86,7 +91,8 @@ pub struct MasterConfig {
     pub admission: Option<Admission>,
     /// Bounds and times.
     pub limits: Arc<Limits>,
-    /// Called when this master can not go on, because its log or tables failed. The process must then end.
+    /// Called when this master can not go on, because its log or tables failed. The process must
+    /// then end.
     pub fatal: FatalHook,
     /// Gets every applied command (for simulations).
     pub observe: Option<Observe>,
@@ -166,11 +172,11 @@ pub struct Latencies {
     pub queries: Latency,
 }
 
-/// What the leader knows beyond the log: when it last heard from each chunkserver and session, and what its jobs have
-/// found out. Each part belongs to the file that declares its type.
+/// What the leader knows beyond the log: when it last heard from each chunkserver and session, and
+/// what its jobs have found out. Each part belongs to the file that declares its type.
 ///
-/// A new term begins with an empty state. All times to live then start anew, so that a new leader does not expire a
-/// session that the old one has just kept alive (invariant B2).
+/// A new term begins with an empty state. All times to live then start anew, so that a new leader
+/// does not expire a session that the old one has just kept alive (invariant B2).
 #[derive(Default)]
 struct LeaderState {
     /// Raft term in which this state was collected; it is discarded when the term changes.
@@ -218,8 +224,8 @@ impl LeaderState {
     /// Replaces the state of an earlier term by that of a new one.
     fn begin(&mut self, term: Term) {
         let now = leadership::clock();
-        // This leader may have answered calls before its first background round. Seals that those calls have left to
-        // the background work must not get lost.
+        // This leader may have answered calls before its first background round. Seals that those
+        // calls have left to the background work must not get lost.
         let unsent_seals = self.unsent_seals.carry_over();
         let stalls = self.stalls;
         let newest_key = self.newest_key;
@@ -307,8 +313,8 @@ impl Shared {
         self.leader_state.lock()
     }
 
-    /// Commits a command, and waits until this master has applied it. Returns the entry's term and index, and the
-    /// outcome.
+    /// Commits a command, and waits until this master has applied it. Returns the entry's term and
+    /// index, and the outcome.
     fn propose(
         &self,
         kind: pb::proposal::Kind,
@@ -316,7 +322,8 @@ impl Shared {
         self.raft.propose(pb::Proposal { kind: Some(kind) })
     }
 
-    /// Reads the tables for background work, on another thread. An error of the tables ends this master.
+    /// Reads the tables for background work, on another thread. An error of the tables ends this
+    /// master.
     async fn aside<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> Result<T, TableError> + Send + 'static,
@@ -326,7 +333,8 @@ impl Shared {
         self.raft.read_aside(read).await.ok_or_else(stopping)?.map_err(self.stops())
     }
 
-    /// Ends this master because its tables could not be read. The error itself is never sent as a reply (invariant C2).
+    /// Ends this master because its tables could not be read. The error itself is never sent as a
+    /// reply (invariant C2).
     pub(crate) fn broken(&self, error: &TableError) -> Refusal {
         (self.fatal)(&format!("tables: {error}"));
         Refusal::new(RefusalCode::ShuttingDown, "this master's tables failed; it is shutting down")
@@ -339,8 +347,8 @@ impl Shared {
 }
 
 impl Master {
-    /// Starts on a data directory that [`format()`] prepared, or on an empty one if there are masters to join. Its
-    /// tasks run on the current runtime.
+    /// Starts on a data directory that [`format()`] prepared, or on an empty one if there are
+    /// masters to join. Its tasks run on the current runtime.
     pub fn start(
         config: MasterConfig,
         disk: Arc<dyn Disk>,
@@ -359,8 +367,8 @@ impl Master {
         pool.set_region(pb::region_of(&config.labels));
         let trust = pool.trust();
         moves::refuse_copy(&config, &disk, &member, &pool).await?;
-        // The port is bound first, because the other masters are told the bound address. Calls that arrive before Raft
-        // has started are refused as NotLeader.
+        // The port is bound first, because the other masters are told the bound address. Calls that
+        // arrive before Raft has started are refused as NotLeader.
         let router = Arc::new(rpc::Router::new(trust.clone(), pool.region()));
         let known = superblock::on_the_wire(&member);
         let listen = address::to_bind(&config.listen, trust);
@@ -370,9 +378,10 @@ impl Master {
         let advertise = config.advertise.as_deref().unwrap_or_default();
         let mut own = address::Own::new(advertise, server.local_addr());
         let addresses = take_address(&config, &disk, &mut member, &pool, &mut own).await?;
-        // Damage was found while the master last ran. It asks the group once to admit it under a new number. If no
-        // master answers, it starts with its own files, which may still be usable. The next start asks again, because
-        // the group may have admitted it although the reply was lost.
+        // Damage was found while the master last ran. It asks the group once to admit it under a
+        // new number. If no master answers, it starts with its own files, which may still be
+        // usable. The next start asks again, because the group may have admitted it although the
+        // reply was lost.
         if !member.damage.is_empty() {
             let why = member.damage.clone();
             rejoin::rejoin(&disk, &mut member, &config, trust, &why, Duration::ZERO).await?;
@@ -440,8 +449,8 @@ impl Master {
         admin::Admin::new(self.shared.clone())
     }
 
-    /// What `mover::run` needs. Without a mover the cluster neither compacts nor converts while this master
-    /// leads. Stop it before the master.
+    /// What `mover::run` needs. Without a mover the cluster neither compacts nor converts while
+    /// this master leads. Stop it before the master.
     pub fn mover_link(&self) -> MoverLink {
         MoverLink { shared: self.shared.clone(), master: seam::Spawner::current() }
     }
@@ -457,7 +466,8 @@ impl Master {
     }
 }
 
-/// Loads the master's credential. A new master waits here until it is admitted. Returns the pool for its calls.
+/// Loads the master's credential. A new master waits here until it is admitted. Returns the pool
+/// for its calls.
 async fn enter(
     config: &MasterConfig,
     disk: &Arc<dyn Disk>,
@@ -477,7 +487,8 @@ async fn enter(
     if member.node == 0 {
         let refused =
             |why| StartError::Credential(format!("no master has admitted this one: {why}"));
-        // The first reason goes to the log, because the start would otherwise be silent for a minute.
+        // The first reason goes to the log, because the start would otherwise be silent for a
+        // minute.
         match keeper.enter(superblock::JOIN_DEADLINE / 12).await {
             Err(why @ NotAdmitted::Unreachable(_)) => {
                 tracing::warn!("no master has admitted this one yet: {why}");
@@ -490,8 +501,8 @@ async fn enter(
     Ok((keeper.pool().clone(), Some(keeper.spawn())))
 }
 
-/// Returns the master's addresses. A new master joins its group under the first one. Any other keeps the address that its
-/// group knows in `member`, until the group has recorded a new one.
+/// Returns the master's addresses. A new master joins its group under the first one. Any other
+/// keeps the address that its group knows in `member`, until the group has recorded a new one.
 async fn take_address(
     config: &MasterConfig,
     disk: &Arc<dyn Disk>,
@@ -514,9 +525,9 @@ async fn take_address(
     Ok(addresses)
 }
 
-/// Makes the hook that is called when this master can not go on. If its log or tables are damaged, the hook first
-/// records that in the superblock, so that the next start asks the group to admit this master anew ([`rejoin`]).
-/// `running` is the Raft node once it has started.
+/// Makes the hook that is called when this master can not go on. If its log or tables are damaged,
+/// the hook first records that in the superblock, so that the next start asks the group to admit
+/// this master anew ([`rejoin`]). `running` is the Raft node once it has started.
 fn noting_damage(
     fatal: FatalHook,
     superblock: Arc<Superblock>,

@@ -62,7 +62,8 @@ impl Handler for Router {
                 return Ok(Outgoing::new::<calls::Vouch>(&pb::VouchReply { roster }));
             }
             let Some(shared) = self.shared.get().cloned() else {
-                // This master may take long to start. With this answer the caller asks the other masters meanwhile.
+                // This master may take long to start. With this answer the caller asks the other
+                // masters meanwhile.
                 return Err(Refusal::new(RefusalCode::NotLeader, ""));
             };
             route(shared, peer, request).await

@@ -1,4 +1,5 @@
-//! Shared by the tests of this module: temporary data directories, and masters that listen on loopback.
+//! Shared by the tests of this module: temporary data directories, and masters that listen on
+//! loopback.
 
 use super::admin::AdminServer;
 use super::{Master, MasterConfig, format};
@@ -54,7 +55,8 @@ pub(super) fn config(listen: &str, join: Vec<String>, limits: Limits) -> MasterC
     }
 }
 
-/// Makes `disk` the data directory of the first master of a new cluster, whose default class is 1+1.
+/// Makes `disk` the data directory of the first master of a new cluster, whose default class is
+/// 1+1.
 pub(super) fn format_first(disk: &Arc<dyn Disk>) {
     let layout = Layout::new(1, 1).unwrap();
     format(disk, Uuid([5; 16]), layout, &Limits::production()).unwrap();

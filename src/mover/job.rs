@@ -1,4 +1,5 @@
-//! One job of the mover: a chunkserver copies runs into the chunks of a donor, and the masters redirect their references (invariant U5).
+//! One job of the mover: a chunkserver copies runs into the chunks of a donor, and the masters
+//! redirect their references (invariant U5).
 
 use super::{Stop, plan};
 use mooseng_client::{Client, Destination, Donor};
@@ -58,7 +59,8 @@ impl Jobs<'_> {
         moved
     }
 
-    /// Fills the donor up to `end`. After a failure its bytes go on in another chunk, with another worker.
+    /// Fills the donor up to `end`. After a failure its bytes go on in another chunk, with another
+    /// worker.
     async fn fill(&self, job: &mut Job<'_>, end: u64) -> Result<(), Stop> {
         let mut failures = 0;
         let mut backoff = self.link.limits().backoff();
@@ -87,7 +89,8 @@ impl Jobs<'_> {
         Ok(())
     }
 
-    /// Has the worker append to one chunk, in slices that wait for the limit of speed, and commits each.
+    /// Has the worker append to one chunk, in slices that wait for the limit of speed, and commits
+    /// each.
     async fn fill_chunk(
         &self,
         job: &mut Job<'_>,
@@ -127,7 +130,8 @@ impl Jobs<'_> {
         Ok(())
     }
 
-    /// Waits until the donor's chunks are as safe as their class wants, and then gives them the references.
+    /// Waits until the donor's chunks are as safe as their class wants, and then gives them the
+    /// references.
     async fn redirect(&self, Job { donor, runs, gone, .. }: &Job<'_>) -> Result<(), Stop> {
         let limits = self.link.limits();
         let mut backoff = limits.backoff().within(limits.copy_seal * 20);

@@ -1,6 +1,7 @@
-//! The mover compacts chunks and converts them to other classes and layouts (invariants U5 and U6). It runs beside each master,
-//! and works while that one leads: it has chunkservers copy live bytes into new chunks, and has their references
-//! redirected. Garbage collection then frees the old bytes.
+//! The mover compacts chunks and converts them to other classes and layouts (invariants U5 and U6).
+//! It runs beside each master, and works while that one leads: it has chunkservers copy live bytes
+//! into new chunks, and has their references redirected. Garbage collection then frees the old
+//! bytes.
 //!
 //! All that it knows is soft state. If it ends midway, its donor goes with its session.
 
@@ -37,16 +38,20 @@ use std::time::Duration;
 const CHUNKS_AT_ONCE: usize = 256;
 /// Most chunks that one search notes for moving, and most that it watches for changes.
 const CHUNKS_MAX: usize = 1 << 18;
-/// Most runs of one job, and most replicas of its sources, so that a command to its worker can name all of them.
+/// Most runs of one job, and most replicas of its sources, so that a command to its worker can name
+/// all of them.
 const RUNS_IN_JOB: usize = 16 << 10;
 const SOURCES_IN_JOB: usize = 1024;
 /// Jobs that share a session, which may have only so many open chunks.
 const JOBS_IN_SESSION: usize = mooseng_core::posix::OPEN_CHUNKS_MAX / 2;
-/// After a search of all chunks that has found nothing to convert, the next one waits for so many times as long.
+/// After a search of all chunks that has found nothing to convert, the next one waits for so many
+/// times as long.
 const WHOLE_PAUSE_FACTOR: u32 = 200;
-/// The pause after a search is this many times as long as the search, which so takes 5 % of a core at most.
+/// The pause after a search is this many times as long as the search, which so takes 5 % of a core
+/// at most.
 const PAUSE_FACTOR: u32 = 20;
-/// A search that no administrator waits for also pauses between its pages when it has read for so long.
+/// A search that no administrator waits for also pauses between its pages when it has read for so
+/// long.
 const SPRINT: Duration = Duration::from_secs(1);
 /// Longest pause after jobs have failed.
 const FAILED_PAUSE_MAX: Duration = Duration::from_secs(300);
@@ -91,13 +96,15 @@ struct Mover<'a> {
     term: Term,
     /// Only while there is work.
     clients: Vec<Arc<Client>>,
-    /// Until then a search reads only the chunks that have lost bytes, unless a conversion is asked for.
+    /// Until then a search reads only the chunks that have lost bytes, unless a conversion is asked
+    /// for.
     whole_at: Mono,
     backlog: Backlog,
-    /// Chunks that may move when they have stopped changing: their version, and since when they have it.
+    /// Chunks that may move when they have stopped changing: their version, and since when they
+    /// have it.
     watched: BTreeMap<ChunkId, Seen<plan::Version>>,
-    /// The first chunk that the last search had no room to note. The next one notes from there on, because the bytes of the
-    /// earlier chunks may be unable to move.
+    /// The first chunk that the last search had no room to note. The next one notes from there on,
+    /// because the bytes of the earlier chunks may be unable to move.
     first: Option<ChunkId>,
     /// The count of requests for conversion that are carried out.
     converted: u64,
@@ -105,7 +112,8 @@ struct Mover<'a> {
     asked: Seen<u64>,
 }
 
-/// Runs for as long as the master does. It reads many rows, so it should not share the master's thread.
+/// Runs for as long as the master does. It reads many rows, so it should not share the master's
+/// thread.
 pub fn run(link: MoverLink) -> seam::BoxFuture<'static, ()> {
     Box::pin(follow_terms(link))
 }
@@ -177,8 +185,8 @@ impl Mover<'_> {
         })
     }
 
-    /// Reads the chunks. Seals the open ones whose bytes should move, and returns the others. Also returns how long the reading
-    /// took, without the waits for seals.
+    /// Reads the chunks. Seals the open ones whose bytes should move, and returns the others. Also
+    /// returns how long the reading took, without the waits for seals.
     async fn search(&mut self) -> Result<(Work, Duration), TableError> {
         let asked = self.link.view().get::<Counters>(&0)?.unwrap_or_default().conversions;
         self.asked = if asked == self.asked.value { self.asked } else { Seen::now(asked) };
@@ -237,7 +245,8 @@ impl Mover<'_> {
                 let _ = self.link.seal(id).await;
             }
         }
-        // Under the rules of 0.3.0 a mount's late commit in the old class does not renew the request.
+        // Under the rules of 0.3.0 a mount's late commit in the old class does not renew the
+        // request.
         if began.since(self.asked.since) > self.link.limits().compact_after * 2 {
             self.converted = asked;
         }
@@ -285,7 +294,8 @@ impl Mover<'_> {
         }
     }
 
-    /// Takes about a chunk's worth of bytes out of the work. Returns their runs as they are now, and their part of the backlog.
+    /// Takes about a chunk's worth of bytes out of the work. Returns their runs as they are now,
+    /// and their part of the backlog.
     fn next_job(
         &mut self,
         work: &mut Work,

@@ -1,5 +1,5 @@
-//! Finds the bytes that should move: those that waste space in their chunk, and those of another class or layout than
-//! they should have (invariant U6). It only reads the tables.
+//! Finds the bytes that should move: those that waste space in their chunk, and those of another
+//! class or layout than they should have (invariant U6). It only reads the tables.
 
 use mooseng_client::Destination;
 use mooseng_core::erasure::Layout;
@@ -23,12 +23,14 @@ pub(super) struct Group {
     pub to: Destination,
     /// They stay where they are if they are too few to save space as k+m.
     pub is_optional: bool,
-    /// The other volumes that may read them. No block or stripe gets bytes that some of its readers may not have (invariant Y5).
+    /// The other volumes that may read them. No block or stripe gets bytes that some of its readers
+    /// may not have (invariant Y5).
     pub lent_to: Vec<u64>,
 }
 
 impl Group {
-    /// The layout for so many bytes: copies if the padding of k+m would take more space. `None` if they should stay.
+    /// The layout for so many bytes: copies if the padding of k+m would take more space. `None` if
+    /// they should stay.
     pub fn layout_for(&self, bytes: u64) -> Option<Layout> {
         let layout = self.to.layout;
         let parity = self.to.layout.parity() as u64;
@@ -45,11 +47,13 @@ impl Group {
 /// What should become of one chunk.
 #[derive(Default)]
 pub(super) struct Finding {
-    /// Longest ranges of the chunk that references cover without a gap. Their `donor_off` is not set.
+    /// Longest ranges of the chunk that references cover without a gap. Their `donor_off` is not
+    /// set.
     pub runs: BTreeMap<Group, Vec<MovedRun>>,
     /// Whether some must move because an administrator has asked for it.
     pub is_asked: bool,
-    /// Changes with the chunk's content. `None` unless the finding depends on how long that has been the same.
+    /// Changes with the chunk's content. `None` unless the finding depends on how long that has
+    /// been the same.
     pub version: Option<Version>,
     /// Whether the chunk is open, and should be sealed now.
     pub needs_seal: bool,
@@ -74,7 +78,8 @@ pub(super) struct Search<'a> {
 /// A reference: its offset in the chunk, its length, and its file.
 type Reference = (u64, u64, InodeId);
 
-/// Where the run after `end` bytes of a donor begins. A run of a block or more begins at a block, as a mount writes it.
+/// Where the run after `end` bytes of a donor begins. A run of a block or more begins at a block,
+/// as a mount writes it.
 pub(super) fn next_offset(end: u64, run: &MovedRun) -> u64 {
     if run.len >= BLOCK_BYTES as u64 { end.next_multiple_of(BLOCK_BYTES as u64) } else { end }
 }
@@ -92,8 +97,8 @@ fn add(runs: &mut Vec<MovedRun>, chunk: u64, (off, len, _): Reference) {
 }
 
 impl Search<'_> {
-    /// Leaves out those of these ascending chunks in which [`Search::examine`] would find nothing. This takes three searches
-    /// of the tables in all, and not three for each chunk.
+    /// Leaves out those of these ascending chunks in which [`Search::examine`] would find nothing.
+    /// This takes three searches of the tables in all, and not three for each chunk.
     pub fn sift(&self, chunks: &mut Vec<(ChunkId, pb::Chunk)>) -> Result<(), TableError> {
         let (Some(first), Some(last), false) = (chunks.first(), chunks.last(), self.is_converting)
         else {
@@ -112,7 +117,8 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// Examines a chunk. `is_quiet` tells whether it has had this [`Finding::version`] for long enough.
+    /// Examines a chunk. `is_quiet` tells whether it has had this [`Finding::version`] for long
+    /// enough.
     pub fn examine(
         &self,
         chunk: &pb::Chunk,
@@ -177,7 +183,8 @@ impl Search<'_> {
         (Duration::from_nanos(self.now_ns.saturating_sub(chunk.opened_ns)), self.limits.code_after)
     }
 
-    /// Sorts the references that should move into their groups. `own` is the conversion within the chunk's class.
+    /// Sorts the references that should move into their groups. `own` is the conversion within the
+    /// chunk's class.
     fn sort(
         &self,
         chunk: &pb::Chunk,
@@ -203,7 +210,8 @@ impl Search<'_> {
             let to = Destination { volume, class, layout: Layout::new(data, parity).ok()?, region };
             Some(Group { to, is_optional, lent_to: Vec::new() })
         };
-        // The references of snapshots name no inode, and count as those of a file that asks for nothing.
+        // The references of snapshots name no inode, and count as those of a file that asks for
+        // nothing.
         let mut last = (InodeId(u64::MAX), None);
         let mut has_donor = false;
         for reference in references {
@@ -224,7 +232,8 @@ impl Search<'_> {
             }
         }
         if has_donor {
-            // The chunk has just been filled, and its donor is about to go. A request for conversion stays open until then.
+            // The chunk has just been filled, and its donor is about to go. A request for
+            // conversion stays open until then.
             maybe!(found.is_asked, "conversion waits for a donor");
             let is_asked = guard!(DONOR_ENDS_CONVERSION, found.is_asked);
             *found = Finding { is_asked, ..Finding::default() };

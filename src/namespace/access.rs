@@ -1,5 +1,5 @@
-//! The commands that change whom the cluster knows: its root and roster, admitted keys, tokens and exports. Keys and
-//! secrets arrive inside the commands.
+//! The commands that change whom the cluster knows: its root and roster, admitted keys, tokens and
+//! exports. Keys and secrets arrive inside the commands.
 
 use super::state::{Outcome, State};
 use super::tables::{Authority, Cluster, Exports, Gate, Masters, Parties, Servers, Sessions};
@@ -124,7 +124,8 @@ impl State<'_> {
         Ok(self.db.get::<Parties>(&key.to_vec())?.ok_or(Errno::EACCES)?)
     }
 
-    /// Admits a key, unless it is known already. With a node, it replaces the key of that master or chunkserver.
+    /// Admits a key, unless it is known already. With a node, it replaces the key of that master or
+    /// chunkserver.
     fn admit(&mut self, cmd: &pb::AdmitCmd) -> Outcome<()> {
         let party = cmd.party.as_ref().ok_or(Errno::EINVAL)?;
         if party.node == 0 && self.db.contains::<Parties>(&party.key.to_vec())? {
@@ -159,7 +160,8 @@ impl State<'_> {
         }
     }
 
-    /// Puts the party's key into the row of its node, and revokes the key that stood there. The caller saves that row.
+    /// Puts the party's key into the row of its node, and revokes the key that stood there. The
+    /// caller saves that row.
     pub fn bind(&mut self, party: pb::PartyRow, key: &mut Bytes) -> Outcome<()> {
         let old = std::mem::replace(key, party.key.clone());
         if old != party.key {
@@ -219,7 +221,8 @@ impl State<'_> {
             self.revoke(&export.key)?;
         }
         if guard!(ADDED_KEY_OUTLASTS_EXPORT, self.has(Feature::Guards)) {
-            // An administrator has admitted each of these rows, so one command may read all of them.
+            // An administrator has admitted each of these rows, so one command may read all of
+            // them.
             let all: Vec<_> =
                 self.db.range::<Parties>(&Vec::new(), None).collect::<Result<_, _>>()?;
             for (_, party) in
@@ -233,7 +236,8 @@ impl State<'_> {
         self.end_sessions(|session| session.export == name)
     }
 
-    /// The table has only the open sessions and a bounded number of tombstones, so one command may read all of it.
+    /// The table has only the open sessions and a bounded number of tombstones, so one command may
+    /// read all of it.
     pub fn end_sessions(&mut self, ends: impl Fn(&pb::SessionRow) -> bool) -> Outcome<()> {
         let all: Vec<_> =
             self.db.range::<Sessions>(&SessionId(0), None).collect::<Result<_, _>>()?;

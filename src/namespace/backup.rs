@@ -1,4 +1,5 @@
-//! A backup: all rows of the tables at one moment, in one file. It has no bytes of chunks, but it has the cluster's keys.
+//! A backup: all rows of the tables at one moment, in one file. It has no bytes of chunks, but it
+//! has the cluster's keys.
 
 use mooseng_core::codec::{self, CodecError, HEADER_BYTES, kind};
 use mooseng_core::ids::Uuid;
@@ -81,20 +82,23 @@ fn prefix(head: &BackupHead) -> String {
     format!("mooseng-{:.8}-", cluster_text(head))
 }
 
-/// Removes all but `last` of the cluster's backups up to this one, and what killed commands have left of theirs. Blocks.
+/// Removes all but `last` of the cluster's backups up to this one, and what killed commands have
+/// left of theirs. Blocks.
 pub fn prune(head: &BackupHead, disk: &dyn Disk, last: usize) -> Result<(), BackupError> {
     let mut older = disk.list("")?;
     let prefix = prefix(head);
     let own = file_name(head);
-    // Files with later names are from a time when the clock was ahead, or another command is writing them.
+    // Files with later names are from a time when the clock was ahead, or another command is
+    // writing them.
     older.retain(|name| name.starts_with(&prefix) && *name < own);
     let whole = older.iter().filter(|name| name.ends_with(SUFFIX)).rev().skip(last - 1);
     let parts = older.iter().filter(|name| name.ends_with(PART));
     Ok(whole.chain(parts).try_for_each(|name| disk.remove(name))?)
 }
 
-/// Writes the file `name` from a backup's first piece on, and gets the other pieces by `ask`. Only a backup of the same cluster is
-/// replaced. Returns the file's length, bytes. The outer error is that of `ask`. Blocks while it writes.
+/// Writes the file `name` from a backup's first piece on, and gets the other pieces by `ask`. Only
+/// a backup of the same cluster is replaced. Returns the file's length, bytes. The outer error is
+/// that of `ask`. Blocks while it writes.
 pub async fn write<E, F: Future<Output = Result<BackupPiece, E>>>(
     (disk, name): (Arc<dyn Disk>, &str),
     mut piece: BackupPiece,
@@ -113,7 +117,8 @@ pub async fn write<E, F: Future<Output = Result<BackupPiece, E>>>(
     }
 }
 
-/// Writes a backup beside its place. Until [`Writer::finish`] an older file of this name stays as it is.
+/// Writes a backup beside its place. Until [`Writer::finish`] an older file of this name stays as
+/// it is.
 struct Writer {
     disk: Arc<dyn Disk>,
     temporary: String,
@@ -218,7 +223,8 @@ impl Backup {
         self.each_piece(|_| Ok(()))
     }
 
-    /// Replaces the rows of `db` by those of the backup, as the state after the entry `last`. Blocks.
+    /// Replaces the rows of `db` by those of the backup, as the state after the entry `last`.
+    /// Blocks.
     pub fn install(&self, db: &mut Db, last: pb::RaftLogId) -> Result<(), BackupError> {
         let mut install = db.begin_install()?;
         self.each_piece(|piece| Ok(install.push_piece(&piece.rows)?))?;

@@ -1,5 +1,6 @@
-//! Verifies every invariant of the state machine. It reads all rows, so it is for tests, simulations and tools. Only
-//! the numbers of directories, and the rows about sessions, locks and servers, stay in memory.
+//! Verifies every invariant of the state machine. It reads all rows, so it is for tests,
+//! simulations and tools. Only the numbers of directories, and the rows about sessions, locks and
+//! servers, stay in memory.
 
 mod chunks;
 mod files;
@@ -51,22 +52,29 @@ pub fn check(read: &impl Read) -> Result<(), Violation> {
 
 /// Checks over all rows:
 ///
-/// - Names: every entry names an inode of the same kind and has exactly one row in `Cookies`. Link counts, entry
-///   counts and parents agree with the entries. Every directory is reachable from the root.
-/// - Files: extents do not overlap, and lie within the size or under a cut. The counts in the inode's row agree with
-///   its extents, cuts and xattrs. The orphans are exactly the inodes that a purge has to free.
-/// - Chunks: every extent lies within its chunk's committed length, and the reverse index agrees with the extents. The
-///   indexes by server and session, and the lists of degraded, deletable and deleting chunks, agree with the chunks.
-///   The replicas of a chunk are different shards on different servers.
-/// - Sessions: both indexes of pins agree with each other and with the inodes. Exactly the unacknowledged replies are
-///   kept. Ranges of inode ids do not overlap. Ended sessions have neither replies nor inode ids nor open chunks.
-/// - Locks: no two locks exclude each other. Each waiting request has something to wait for. Locks and requests belong
-///   to an inode that is not gone, and to a session that has no tombstone. Their indexes agree with them.
+/// - Names: every entry names an inode of the same kind and has exactly one row in `Cookies`. Link
+///   counts, entry counts and parents agree with the entries. Every directory is reachable from the
+///   root.
+/// - Files: extents do not overlap, and lie within the size or under a cut. The counts in the
+///   inode's row agree with its extents, cuts and xattrs. The orphans are exactly the inodes that a
+///   purge has to free.
+/// - Chunks: every extent lies within its chunk's committed length, and the reverse index agrees
+///   with the extents. The indexes by server and session, and the lists of degraded, deletable and
+///   deleting chunks, agree with the chunks. The replicas of a chunk are different shards on
+///   different servers.
+/// - Sessions: both indexes of pins agree with each other and with the inodes. Exactly the
+///   unacknowledged replies are kept. Ranges of inode ids do not overlap. Ended sessions have
+///   neither replies nor inode ids nor open chunks.
+/// - Locks: no two locks exclude each other. Each waiting request has something to wait for. Locks
+///   and requests belong to an inode that is not gone, and to a session that has no tombstone.
+///   Their indexes agree with them.
 /// - Leases: inodes are held only by sessions whose clients know leases.
-/// - Volumes: an inode is in the volume of its directories or is the root of one inside it, and its bytes are in chunks
-///   of its volume. Each open session has the present grant of its export.
-/// - History: each past row is kept by one snapshot that shows it, and each past extent has its reference.
-/// - Totals, the accounts of volumes and the sums of directories agree with the rows. So do the names in the trash.
+/// - Volumes: an inode is in the volume of its directories or is the root of one inside it, and its
+///   bytes are in chunks of its volume. Each open session has the present grant of its export.
+/// - History: each past row is kept by one snapshot that shows it, and each past extent has its
+///   reference.
+/// - Totals, the accounts of volumes and the sums of directories agree with the rows. So do the
+///   names in the trash.
 pub fn violations(read: &View) -> Vec<Violation> {
     let mut tally = Tally::new();
     pass(read, &mut tally);

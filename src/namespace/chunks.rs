@@ -1,8 +1,9 @@
-//! The life of a chunk: a session opens it, it is sealed, repair replaces replicas, and it is deleted in the end.
+//! The life of a chunk: a session opens it, it is sealed, repair replaces replicas, and it is
+//! deleted in the end.
 //!
-//! The replicas that make up a chunk are its *set*. Each change of the set of a chunk in use raises the chunk's epoch.
-//! The command that creates replicas gives them a generation, a number that is never given again, so that their names
-//! stay unique (invariant A2).
+//! The replicas that make up a chunk are its *set*. Each change of the set of a chunk in use raises
+//! the chunk's epoch. The command that creates replicas gives them a generation, a number that is
+//! never given again, so that their names stay unique (invariant A2).
 
 mod adoption;
 mod copies;
@@ -45,8 +46,8 @@ pub(super) fn is_degraded(chunk: &Chunk) -> bool {
     chunk.state() != ChunkState::Deleting && chunk.replicas.len() < shards_of(chunk)
 }
 
-/// The row of a replica that is not in its chunk's set, because it is unfinished or doomed. It holds all parts of the
-/// replica id, because it may outlive the chunk's row.
+/// The row of a replica that is not in its chunk's set, because it is unfinished or doomed. It
+/// holds all parts of the replica id, because it may outlive the chunk's row.
 fn pending_row(chunk: &Chunk, replica: Replica) -> PendingReplicaRow {
     let data_shards = chunk.layout.map_or(0, |layout| layout.data);
     PendingReplicaRow { replica: Some(replica), data_shards, since_ns: 0 }
@@ -77,9 +78,10 @@ impl State<'_> {
 
     // ---- life of a chunk ----
 
-    /// Opens a chunk on the given servers, one for each shard in order. A repeated request gets the chunk that the
-    /// first one opened; EPROTO if that is forgotten. Copies may be fewer than the layout asks for, but at least two,
-    /// or one if it asks for one; k+m chunks need all shards (invariant A8).
+    /// Opens a chunk on the given servers, one for each shard in order. A repeated request gets the
+    /// chunk that the first one opened; EPROTO if that is forgotten. Copies may be fewer than the
+    /// layout asks for, but at least two, or one if it asks for one; k+m chunks need all shards
+    /// (invariant A8).
     pub fn open_chunk(&mut self, cmd: &pb::OpenChunkCmd) -> Outcome<Chunk> {
         let id = SessionId(cmd.session);
         let mut session = self.db.get::<Sessions>(&id)?.ok_or(Errno::ESTALE)?;
@@ -142,7 +144,8 @@ impl State<'_> {
         Ok(())
     }
 
-    /// Refuses a server that can not be given replicas: an unknown one (EINVAL), a dead or removed one (EAGAIN).
+    /// Refuses a server that can not be given replicas: an unknown one (EINVAL), a dead or removed
+    /// one (EAGAIN).
     pub(super) fn vet_server(&self, server: u64) -> Outcome<()> {
         let row = self.db.get::<Servers>(&ServerId(server))?.ok_or(Errno::EINVAL)?;
         match row.state() {
@@ -170,8 +173,8 @@ impl State<'_> {
         self.chunk(cmd.chunk)
     }
 
-    /// Seals a chunk at its committed length, if it is open. Bytes that its servers hold beyond this length never
-    /// become part of a file (invariant A3).
+    /// Seals a chunk at its committed length, if it is open. Bytes that its servers hold beyond
+    /// this length never become part of a file (invariant A3).
     pub fn seal(&mut self, id: ChunkId) -> Outcome<()> {
         let mut chunk = self.chunk(id.get())?;
         if chunk.state() != ChunkState::Open {
@@ -192,8 +195,8 @@ impl State<'_> {
         Ok(OpResult::default())
     }
 
-    /// Begins to delete a sealed chunk. EBUSY if the reverse index still has a reference to it (invariant A6). Unfinished
-    /// repair replicas are deleted too.
+    /// Begins to delete a sealed chunk. EBUSY if the reverse index still has a reference to it
+    /// (invariant A6). Unfinished repair replicas are deleted too.
     pub fn delete_chunk(&mut self, cmd: &pb::DeleteChunkCmd) -> Outcome<Chunk> {
         let id = ChunkId(cmd.chunk);
         let mut chunk = self.chunk(cmd.chunk)?;
@@ -223,8 +226,9 @@ impl State<'_> {
         Ok(chunk)
     }
 
-    /// Records that servers have deleted these replicas: doomed ones, or those of a chunk that is being deleted. The
-    /// chunk's row is deleted with its last replica. Returns how many replicas the chunk still has.
+    /// Records that servers have deleted these replicas: doomed ones, or those of a chunk that is
+    /// being deleted. The chunk's row is deleted with its last replica. Returns how many replicas
+    /// the chunk still has.
     pub fn forget_replicas(&mut self, cmd: &pb::ForgetReplicasCmd) -> Outcome<u64> {
         let id = ChunkId(cmd.chunk);
         for gone in &cmd.gone {
@@ -246,9 +250,9 @@ impl State<'_> {
         Ok(chunk.replicas.len() as u64)
     }
 
-    /// Takes a dead server's replicas out of a chunk that is being deleted, so that the deletion does not wait for
-    /// that server. They are listed as doomed, and will be deleted if the server comes back. EBUSY if the chunk is not
-    /// being deleted.
+    /// Takes a dead server's replicas out of a chunk that is being deleted, so that the deletion
+    /// does not wait for that server. They are listed as doomed, and will be deleted if the server
+    /// comes back. EBUSY if the chunk is not being deleted.
     pub(super) fn doom_on_server(&mut self, id: ChunkId, server: ServerId) -> Outcome<()> {
         let chunk = self.chunk(id.get())?;
         refuse_if(chunk.state() != ChunkState::Deleting, Errno::EBUSY)?;
@@ -258,7 +262,8 @@ impl State<'_> {
         gone.into_iter().try_for_each(|replica| self.doom(&chunk, replica))
     }
 
-    /// Forgets at most `most` doomed replicas of a removed server, which will never delete them. Returns how many.
+    /// Forgets at most `most` doomed replicas of a removed server, which will never delete them.
+    /// Returns how many.
     pub(super) fn forget_doomed(&mut self, server: ServerId, most: usize) -> Outcome<usize> {
         let first = |server| (server, ChunkId(0), Generation(0));
         let from = first(server);
@@ -281,7 +286,8 @@ impl State<'_> {
 
     // ---- repair ----
 
-    /// Lists a new replica of a sealed chunk as unfinished, before a server builds it, and returns its generation.
+    /// Lists a new replica of a sealed chunk as unfinished, before a server builds it, and returns
+    /// its generation.
     pub fn alloc_replica(&mut self, cmd: &pb::AllocReplicaCmd) -> Outcome<u64> {
         let chunk = self.chunk(cmd.chunk)?;
         refuse_if(chunk.state() != ChunkState::Sealed, Errno::EBUSY)?;
@@ -304,29 +310,32 @@ impl State<'_> {
         Ok(rows.into_iter().filter_map(|row| row.replica).collect())
     }
 
-    /// Lists a replica that has left its chunk's set, or was never finished, as doomed: its server is to delete it. A
-    /// removed server deletes nothing any more, so its replicas are not listed.
+    /// Lists a replica that has left its chunk's set, or was never finished, as doomed: its server
+    /// is to delete it. A removed server deletes nothing any more, so its replicas are not listed.
     pub(super) fn doom(&mut self, chunk: &Chunk, replica: Replica) -> Outcome<()> {
         let server = self.db.get::<Servers>(&ServerId(replica.server))?;
         if server.is_none_or(|row| row.state() == ServerState::Removed) {
             return Ok(());
         }
         let key = (ServerId(replica.server), ChunkId(chunk.id), Generation(replica.r#gen));
-        // A backup finds a replica that has moved in its new place, so only those of a deleted chunk wait.
+        // A backup finds a replica that has moved in its new place, so only those of a deleted
+        // chunk wait.
         let since_ns = if chunk.state() == ChunkState::Deleting { self.given_up().ns } else { 0 };
         Ok(self
             .db
             .put::<Doomed>(&key, &PendingReplicaRow { since_ns, ..pending_row(chunk, replica) })?)
     }
 
-    /// Adds a verified repair replica to the set of a sealed chunk (invariant A7). It takes the place of the replica with
-    /// the same shard and the generation `old_gen`. If `old_gen` is 0, the set must not have this shard yet.
+    /// Adds a verified repair replica to the set of a sealed chunk (invariant A7). It takes the
+    /// place of the replica with the same shard and the generation `old_gen`. If `old_gen` is 0,
+    /// the set must not have this shard yet.
     ///
     /// - EBUSY: the chunk is not sealed.
-    /// - ESTALE: the set has changed since the caller read it, or the new replica is not listed as unfinished. If it
-    ///   was dropped from that list, its server may have deleted it already.
+    /// - ESTALE: the set has changed since the caller read it, or the new replica is not listed as
+    ///   unfinished. If it was dropped from that list, its server may have deleted it already.
     /// - EEXIST: `old_gen` is 0, but the set has this shard.
-    /// - EAGAIN, EINVAL: the server of the new replica is dead or removed, or has another shard of the chunk.
+    /// - EAGAIN, EINVAL: the server of the new replica is dead or removed, or has another shard of
+    ///   the chunk.
     pub fn replace_replica(&mut self, cmd: &pb::ReplaceReplicaCmd) -> Outcome<Chunk> {
         let id = ChunkId(cmd.chunk);
         let mut chunk = self.chunk(cmd.chunk)?;
@@ -362,7 +371,8 @@ impl State<'_> {
         self.changed_set(chunk)
     }
 
-    /// Saves a chunk whose replicas or copies have changed. A new one may lack holes that the others have.
+    /// Saves a chunk whose replicas or copies have changed. A new one may lack holes that the
+    /// others have.
     pub(super) fn changed_set(&mut self, mut chunk: Chunk) -> Outcome<Chunk> {
         chunk.replicas.sort_by_key(|r| r.shard);
         chunk.epoch += 1;
@@ -371,8 +381,9 @@ impl State<'_> {
         Ok(chunk)
     }
 
-    /// Takes a bad or surplus replica or copy out of the chunk, or drops an unfinished repair replica. It is doomed then.
-    /// EBUSY if the set would have too few replicas left to read the chunk.
+    /// Takes a bad or surplus replica or copy out of the chunk, or drops an unfinished repair
+    /// replica. It is doomed then. EBUSY if the set would have too few replicas left to read the
+    /// chunk.
     pub fn drop_replica(&mut self, cmd: &pb::DropReplicaCmd) -> Outcome<Chunk> {
         let id = ChunkId(cmd.chunk);
         let mut chunk = self.chunk(cmd.chunk)?;

@@ -1,7 +1,7 @@
 //! Clones: a range of a file gets the extents of another range, or none (invariants Y1 and Y2).
 //!
-//! A clone refers only to bytes to which its source refers at that moment. So it revives no chunk and no hole, and leaves
-//! every map of holes valid.
+//! A clone refers only to bytes to which its source refers at that moment. So it revives no chunk
+//! and no hole, and leaves every map of holes valid.
 
 use super::extents::{live_extents, overlapping};
 use super::files::{Displaced, vet_regular};
@@ -66,7 +66,8 @@ impl State<'_> {
         }
     }
 
-    /// How many bytes of the source's range `file` may get at once, and at most `most` extents that overlap these bytes.
+    /// How many bytes of the source's range `file` may get at once, and at most `most` extents that
+    /// overlap these bytes.
     fn shared(&self, file: &Inode, op: &CloneOp, most: usize) -> Outcome<(u64, Vec<Extent>)> {
         let source = self.source(op)?;
         vet_regular(&source)?;
@@ -99,7 +100,8 @@ impl State<'_> {
         Ok(!guard!(CLONE_SHARES_OTHER_CLASS, chunk.class != file.attr.class))
     }
 
-    /// Whether the file stays within its bounds, or at least does not grow, if these pieces replace what it loses.
+    /// Whether the file stays within its bounds, or at least does not grow, if these pieces replace
+    /// what it loses.
     fn has_room(&self, file: &Inode, lost: &Displaced, pieces: &[Extent]) -> bool {
         let is_inline = |piece: &&Extent| matches!(piece.source, Some(Source::Inline(_)));
         let added: u64 = pieces.iter().filter(is_inline).map(|piece| piece.len).sum();

@@ -1,5 +1,5 @@
-//! Names: create, link, unlink, rmdir. The kernel checks permissions and sticky bits (`default_permissions`). This
-//! module refuses only what no caller may do.
+//! Names: create, link, unlink, rmdir. The kernel checks permissions and sticky bits
+//! (`default_permissions`). This module refuses only what no caller may do.
 
 use super::files::Content;
 use super::sessions::note_used;
@@ -34,8 +34,8 @@ impl State<'_> {
         pb::CookieRow { name: name.to_vec().into(), inode, kind }
     }
 
-    /// Points a name at an inode. A name that existed before keeps its cookie, so that a client that is reading the
-    /// directory gets it exactly once.
+    /// Points a name at an inode. A name that existed before keeps its cookie, so that a client
+    /// that is reading the directory gets it exactly once.
     pub fn put_entry(
         &mut self,
         dir: &Inode,
@@ -64,8 +64,8 @@ impl State<'_> {
 
     // ---- operations ----
 
-    /// Creates an inode of any kind. EEXIST comes with the attributes of the inode that has the name, so that the
-    /// client can open that inode if the application did not set O_EXCL.
+    /// Creates an inode of any kind. EEXIST comes with the attributes of the inode that has the
+    /// name, so that the client can open that inode if the application did not set O_EXCL.
     pub fn create(&mut self, session: &mut SessionRow, op: &CreateOp) -> Outcome<OpResult> {
         if op.nameless {
             return self.create_nameless(session, op);
@@ -153,9 +153,9 @@ impl State<'_> {
         Ok(OpResult { attr: Some(victim), parent, victim: Some(victim), ..OpResult::default() })
     }
 
-    /// Takes a name from a file or an empty directory. If the mount of the session `pin` may have the inode open, the
-    /// same command pins it, so that it can not be purged between removal and pin (invariant E3). The mount still sees an
-    /// open directory, empty and with nlink 0.
+    /// Takes a name from a file or an empty directory. If the mount of the session `pin` may have
+    /// the inode open, the same command pins it, so that it can not be purged between removal and
+    /// pin (invariant E3). The mount still sees an open directory, empty and with nlink 0.
     pub fn lose_name(
         &mut self,
         pin: Option<SessionId>,

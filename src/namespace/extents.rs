@@ -1,8 +1,9 @@
 //! The extent map of an inode, the reverse index from chunks to extents, and cuts.
 //!
-//! A truncation frees a bounded number of extents at once. The others stay in the table under a *cut*, a range of the
-//! file whose extents no longer count. Reads skip cuts, a commit into a cut takes its range out of the cut, and purges
-//! free the extents under cuts step by step. A cut covers whole extents.
+//! A truncation frees a bounded number of extents at once. The others stay in the table under a
+//! *cut*, a range of the file whose extents no longer count. Reads skip cuts, a commit into a cut
+//! takes its range out of the cut, and purges free the extents under cuts step by step. A cut
+//! covers whole extents.
 
 use super::history::{Stamped, Version};
 use super::state::{Inode, Outcome, State};
@@ -19,7 +20,8 @@ pub(super) fn end_of(extent: &Extent) -> u64 {
     extent.file_off + extent.len
 }
 
-/// At most `max` extents that overlap `[from, to)`, in order and not clipped. Extents under cuts are among them.
+/// At most `max` extents that overlap `[from, to)`, in order and not clipped. Extents under cuts
+/// are among them.
 pub(super) fn overlapping(
     read: &impl Read,
     inode: InodeId,
@@ -129,8 +131,9 @@ impl State<'_> {
         Ok(())
     }
 
-    /// Removes an extent, which must be exactly as in the table. If parts of it stay in the file, the caller puts them
-    /// back. After that it calls [`State::note_unreferenced`] for the part that is gone.
+    /// Removes an extent, which must be exactly as in the table. If parts of it stay in the file,
+    /// the caller puts them back. After that it calls [`State::note_unreferenced`] for the part
+    /// that is gone.
     pub fn drop_extent(&mut self, inode: &mut Inode, extent: &Extent) -> Outcome<()> {
         self.retire::<Extents>(self.scope(inode), &(inode.id(), extent.file_off))?;
         self.unlink_extent(inode, extent)
@@ -154,8 +157,9 @@ impl State<'_> {
         Ok(())
     }
 
-    /// Records that `extent` does not refer to its bytes of a chunk any more. If the chunk is sealed and this was the
-    /// last reference to it, it becomes deletable; otherwise the bytes count as its garbage.
+    /// Records that `extent` does not refer to its bytes of a chunk any more. If the chunk is
+    /// sealed and this was the last reference to it, it becomes deletable; otherwise the bytes
+    /// count as its garbage.
     pub fn note_unreferenced(&mut self, extent: &Extent) -> Outcome<()> {
         let Some(Source::Chunk(range)) = &extent.source else { return Ok(()) };
         let id = ChunkId(range.chunk);
@@ -170,9 +174,10 @@ impl State<'_> {
         self.is_referenced_near(chunk, 0)
     }
 
-    /// Does the same, but searches the chunk from `off` on first, and then the part before. A reference at `off` has
-    /// just been deleted, and most of those deleted earlier lay before it. Until the next checkpoint their tombstones
-    /// are in the overlay, and it takes time to skip them.
+    /// Does the same, but searches the chunk from `off` on first, and then the part before. A
+    /// reference at `off` has just been deleted, and most of those deleted earlier lay before it.
+    /// Until the next checkpoint their tombstones are in the overlay, and it takes time to skip
+    /// them.
     fn is_referenced_near(&self, chunk: ChunkId, off: u64) -> Outcome<bool> {
         let [start, near, end] = [(chunk, 0), (chunk, off), (ChunkId(chunk.0 + 1), 0)]
             .map(|(chunk, off)| (chunk, off, InodeId(0), 0));
@@ -184,7 +189,8 @@ impl State<'_> {
         Ok(false)
     }
 
-    /// Removes `[from, to)` from the inode's extents and cuts. Extents that reach across an end of the range are split.
+    /// Removes `[from, to)` from the inode's extents and cuts. Extents that reach across an end of
+    /// the range are split.
     pub fn clear_range(&mut self, inode: &mut Inode, (from, to): (u64, u64)) -> Outcome<()> {
         if inode.row.extents == 0 {
             return self.uncut(inode, (from, to));
@@ -202,12 +208,14 @@ impl State<'_> {
         self.uncut(inode, (from, to))
     }
 
-    /// Adds an extent in place of those that it overlaps, and joins it with its neighbours where possible.
+    /// Adds an extent in place of those that it overlaps, and joins it with its neighbours where
+    /// possible.
     pub fn place(&mut self, inode: &mut Inode, piece: Extent) -> Outcome<()> {
         let end = end_of(&piece);
         self.clear_range(inode, (piece.file_off, end))?;
         let mut piece = piece;
-        // If the file has cuts, a neighbour may lie under one of them, and then its bytes do not count.
+        // If the file has cuts, a neighbour may lie under one of them, and then its bytes do not
+        // count.
         if inode.row.cuts == 0 && inode.row.extents > 0 {
             let id = inode.id();
             if let Some((key, left)) = self.db.last_before::<Extents>(&(id, piece.file_off))?
@@ -229,8 +237,8 @@ impl State<'_> {
 
     // ---- cuts ----
 
-    /// Truncates a file of `size` bytes to `from`. Frees as many extents as the command's budget allows and leaves the
-    /// rest under a cut.
+    /// Truncates a file of `size` bytes to `from`. Frees as many extents as the command's budget
+    /// allows and leaves the rest under a cut.
     pub fn cut(&mut self, inode: &mut Inode, from: u64, size: u64) -> Outcome<()> {
         if inode.row.extents == 0 || from >= size {
             return Ok(());
@@ -270,8 +278,8 @@ impl State<'_> {
         Ok(())
     }
 
-    /// Removes everything from `from` on from the cuts. Returns where the last cut ended before, or 0 if none reached
-    /// beyond `from`.
+    /// Removes everything from `from` on from the cuts. Returns where the last cut ended before, or
+    /// 0 if none reached beyond `from`.
     fn drop_cuts_from(&mut self, inode: &mut Inode, from: u64) -> Outcome<u64> {
         let mut last = 0;
         for (start, end) in self.cuts_over(inode, (from, u64::MAX))? {
@@ -309,7 +317,8 @@ impl State<'_> {
         self.unlist_if_clean(inode)
     }
 
-    /// Takes an inode out of `Orphans` if there is nothing to purge for it: it has no cuts, and a name, a pin or the trash keeps it.
+    /// Takes an inode out of `Orphans` if there is nothing to purge for it: it has no cuts, and a
+    /// name, a pin or the trash keeps it.
     fn unlist_if_clean(&mut self, inode: &Inode) -> Outcome<()> {
         if inode.row.cuts == 0 && !inode.awaits_purge() {
             self.db.delete::<Orphans>(&inode.id())?;
@@ -319,7 +328,8 @@ impl State<'_> {
 
     // ---- freeing ----
 
-    /// Removes extents that begin in `[from, to)` until `budget` is used up. Returns whether all of them are gone.
+    /// Removes extents that begin in `[from, to)` until `budget` is used up. Returns whether all of
+    /// them are gone.
     fn free_range(
         &mut self,
         inode: &mut Inode,
@@ -341,9 +351,10 @@ impl State<'_> {
         Ok(done)
     }
 
-    /// Saves an inode that lost a name or a pin. If that was the last one, the inode lingers: an application that has
-    /// just looked up its name must still find it, and a mount that has just opened it needs time to pin it. If nothing
-    /// may linger now (`State::lingers`), the inode is freed at once, as far as the command's budget allows.
+    /// Saves an inode that lost a name or a pin. If that was the last one, the inode lingers: an
+    /// application that has just looked up its name must still find it, and a mount that has just
+    /// opened it needs time to pin it. If nothing may linger now (`State::lingers`), the inode is
+    /// freed at once, as far as the command's budget allows.
     pub fn save_or_free(&mut self, mut inode: Inode) -> Outcome<Attr> {
         if !inode.is_orphan() {
             return self.save(inode);
@@ -356,7 +367,8 @@ impl State<'_> {
         self.free(inode)
     }
 
-    /// Frees an inode that is gone, as far as the command's budget allows, unless the trash keeps it.
+    /// Frees an inode that is gone, as far as the command's budget allows, unless the trash keeps
+    /// it.
     pub fn free(&mut self, mut inode: Inode) -> Outcome<Attr> {
         if inode.row.trashed > 0 {
             self.free_locks(inode.id())?;
@@ -388,7 +400,8 @@ impl State<'_> {
         Ok(())
     }
 
-    /// Removes the inode's locks, and frees extents and then xattrs, at most `max` of these together. Returns how many.
+    /// Removes the inode's locks, and frees extents and then xattrs, at most `max` of these
+    /// together. Returns how many.
     fn free_all(&mut self, inode: &mut Inode, max: u32) -> Outcome<u32> {
         self.free_locks(inode.id())?;
         let mut left = max;
@@ -411,8 +424,8 @@ impl State<'_> {
         Ok(max - left)
     }
 
-    /// Deletes the row of an inode that has no extents and xattrs left. `listed` tells whether it is in `Orphans`.
-    /// Returns whether the inode is gone.
+    /// Deletes the row of an inode that has no extents and xattrs left. `listed` tells whether it
+    /// is in `Orphans`. Returns whether the inode is gone.
     fn remove_if_empty(&mut self, inode: &Inode, listed: bool) -> Outcome<bool> {
         if inode.row.extents > 0 || inode.row.xattrs > 0 {
             return Ok(false);
@@ -431,9 +444,10 @@ impl State<'_> {
         Ok(true)
     }
 
-    /// One bounded step of purging. It frees an inode that has neither name nor pin; if the inode lingers, only when
-    /// the command says so, and not while the trash keeps it. Of any other inode it frees the extents under its cuts. Returns how many rows it freed;
-    /// ENOENT if there is nothing to purge for this inode.
+    /// One bounded step of purging. It frees an inode that has neither name nor pin; if the inode
+    /// lingers, only when the command says so, and not while the trash keeps it. Of any other inode
+    /// it frees the extents under its cuts. Returns how many rows it freed; ENOENT if there is
+    /// nothing to purge for this inode.
     pub fn purge_inode(&mut self, cmd: &pb::PurgeInodeCmd) -> Outcome<u64> {
         let id = InodeId(cmd.inode);
         self.write_dir()?;
@@ -466,8 +480,8 @@ impl State<'_> {
     }
 }
 
-/// Joins two extents that are adjacent in the file, if they are adjacent in the same chunk too, or if both are inline
-/// and short enough together.
+/// Joins two extents that are adjacent in the file, if they are adjacent in the same chunk too, or
+/// if both are inline and short enough together.
 fn join(left: &Extent, right: &Extent, inline_max: u64) -> Option<Extent> {
     if end_of(left) != right.file_off {
         return None;

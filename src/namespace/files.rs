@@ -1,4 +1,5 @@
-//! Content and attributes of inodes: commits of extents, and setattr (truncation, chmod, chown, times).
+//! Content and attributes of inodes: commits of extents, and setattr (truncation, chmod, chown,
+//! times).
 
 use super::extents::{end_of, live_extents, overlapping};
 use super::state::{Inode, Outcome, State};
@@ -17,10 +18,12 @@ use mooseng_tables::Read;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-/// Most extents that one operation may replace, as a multiple of those that one purge may free (invariant A9). A file that
-/// was written in small pieces has so many extents that replacing all of them at once would hold up other operations.
+/// Most extents that one operation may replace, as a multiple of those that one purge may free
+/// (invariant A9). A file that was written in small pieces has so many extents that replacing all
+/// of them at once would hold up other operations.
 const REPLACED_PER_PURGE: usize = 8;
-/// A file may have one more extent for so many of its bytes, so that no writes of whole sectors meet the limit.
+/// A file may have one more extent for so many of its bytes, so that no writes of whole sectors
+/// meet the limit.
 const SECTOR_BYTES: u64 = 512;
 
 /// The extents that an operation makes part of a file.
@@ -48,12 +51,14 @@ pub(super) struct Displaced {
 pub(super) type ContentChunks = BTreeMap<u64, pb::Chunk>;
 
 impl State<'_> {
-    /// Checks whether the content may become part of the file. Returns its chunks, and by how many bytes the file grows.
+    /// Checks whether the content may become part of the file. Returns its chunks, and by how many
+    /// bytes the file grows.
     ///
     /// - EINVAL: the extents are malformed, out of order, or overlap.
     /// - EFBIG: the file would be too long, or have too many extents or too much inline content.
     /// - ECANCELED: invariant A3 forbids the session to refer to a range of a chunk.
-    /// - E2BIG: the content would replace too many extents at once; the client can commit it in steps (invariant A9).
+    /// - E2BIG: the content would replace too many extents at once; the client can commit it in
+    ///   steps (invariant A9).
     pub fn vet_content(
         &self,
         session: SessionId,
@@ -111,8 +116,8 @@ impl State<'_> {
         (inline.max(inode.row.inline_bytes), extents)
     }
 
-    /// What the inode loses when `[from, to)` is cleared. Each replaced extent is subtracted from `replaceable`; E2BIG if
-    /// that does not suffice.
+    /// What the inode loses when `[from, to)` is cleared. Each replaced extent is subtracted from
+    /// `replaceable`; E2BIG if that does not suffice.
     pub fn displaced(
         &self,
         inode: &Inode,
@@ -137,8 +142,9 @@ impl State<'_> {
         Ok(lost)
     }
 
-    /// Refuses a range of a chunk unless this session opened the chunk, and the chunk is either sealed with the range
-    /// within its sealed length, or open with the same replica set that the client synced against (invariant A3).
+    /// Refuses a range of a chunk unless this session opened the chunk, and the chunk is either
+    /// sealed with the range within its sealed length, or open with the same replica set that the
+    /// client synced against (invariant A3).
     fn vet_range(
         &self,
         session: SessionId,
@@ -188,9 +194,10 @@ impl State<'_> {
                 range.commit_index = self.index.get();
                 let end = range.off + piece.len;
                 if let Some(chunk) = chunks.get_mut(&range.chunk) {
-                    // The client stored the bytes between the last committed ones and these, but committed no extent
-                    // for them. They count as garbage, although a later commit may still refer to them: the leader
-                    // looks for references before it makes holes. A gap shorter than a block is padding (invariant A4).
+                    // The client stored the bytes between the last committed ones and these, but
+                    // committed no extent for them. They count as garbage, although a later commit
+                    // may still refer to them: the leader looks for references before it makes
+                    // holes. A gap shorter than a block is padding (invariant A4).
                     let gap = range.off.saturating_sub(chunk.committed_len);
                     if gap >= BLOCK_BYTES as u64 {
                         self.add_garbage(ChunkId(chunk.id), gap)?;
@@ -200,7 +207,8 @@ impl State<'_> {
             }
             self.place(inode, piece)?;
         }
-        // The mover may have ended its search for this file's bytes while the mount still had these.
+        // The mover may have ended its search for this file's bytes while the mount still had
+        // these.
         let is_late = inode.row.converts && chunks.values().any(|it| it.class != inode.attr.class);
         if guard!(LATE_BYTES_STAY_UNCONVERTED, is_late && self.has(Feature::LateConversion)) {
             self.counters.conversions += 1;
@@ -230,8 +238,8 @@ impl State<'_> {
         } else {
             op
         };
-        // The client has copied the file's inline content to a chunk (invariant A4). If the file has changed since the
-        // client read that content, this commit would bring old bytes back.
+        // The client has copied the file's inline content to a chunk (invariant A4). If the file
+        // has changed since the client read that content, this commit would bring old bytes back.
         if guard!(
             INLINE_MOVED_OVER_NEWER_DATA,
             op.if_change.is_some_and(|change| change != inode.attr.change)
@@ -249,8 +257,9 @@ impl State<'_> {
         self.save_content(inode, op)
     }
 
-    /// Points ranges whose content is still what the client has read at its copies of them (invariant A12). What other mounts have
-    /// cached or hold stays right, so they get no notice and no recall.
+    /// Points ranges whose content is still what the client has read at its copies of them
+    /// (invariant A12). What other mounts have cached or hold stays right, so they get no notice
+    /// and no recall.
     ///
     /// EPERM: the file has privileges, which it would keep if a client lied about the content.
     pub fn rewrite(&mut self, session: SessionId, op: &RewriteOp) -> Outcome<OpResult> {
@@ -286,7 +295,8 @@ impl State<'_> {
         Ok(OpResult { covered, ..OpResult::default() })
     }
 
-    /// Saves a file whose extents have changed, with the size, times and privileges that this commit gives it.
+    /// Saves a file whose extents have changed, with the size, times and privileges that this
+    /// commit gives it.
     pub fn save_content(&mut self, mut inode: Inode, op: &CommitOp) -> Outcome<OpResult> {
         self.content_changed(&mut inode);
         self.redated(&mut inode, op.keep_mtime);
@@ -340,10 +350,12 @@ impl State<'_> {
     }
 }
 
-/// The commit with the offsets at which an append puts its extents now (invariant K1). Counts the append in the inode.
+/// The commit with the offsets at which an append puts its extents now (invariant K1). Counts the
+/// append in the inode.
 ///
-/// Appends change no bytes that the file has. So if only appends have followed `op.if_change`, the moved pieces are
-/// still the file's content. Otherwise they stay inline, and the append succeeds without them.
+/// Appends change no bytes that the file has. So if only appends have followed `op.if_change`, the
+/// moved pieces are still the file's content. Otherwise they stay inline, and the append succeeds
+/// without them.
 fn anchor(inode: &mut Inode, op: &CommitOp) -> CommitOp {
     let size = inode.attr.size;
     let change = inode.attr.change;

@@ -1,12 +1,13 @@
-//! Holes: ranges of sealed chunks to which no file refers, so that the servers may free their blocks (invariant A6).
+//! Holes: ranges of sealed chunks to which no file refers, so that the servers may free their
+//! blocks (invariant A6).
 //!
-//! The map of holes is committed before any server frees a block. A client that reads a freed block therefore has
-//! outdated extents, and fetches them again.
+//! The map of holes is committed before any server frees a block. A client that reads a freed block
+//! therefore has outdated extents, and fetches them again.
 //!
-//! The writer of a chunk may still commit extents in it after the chunk was sealed. Such a commit raises the version of
-//! the map of holes, and a new map that was computed before the commit is refused. A commit into a hole is refused,
-//! too: the client still has the bytes, because it keeps them until they are committed, and writes them to another
-//! chunk.
+//! The writer of a chunk may still commit extents in it after the chunk was sealed. Such a commit
+//! raises the version of the map of holes, and a new map that was computed before the commit is
+//! refused. A commit into a hole is refused, too: the client still has the bytes, because it keeps
+//! them until they are committed, and writes them to another chunk.
 
 use super::state::{Outcome, State};
 use super::tables::{Chunks, Garbage, Holes, Punching, Refs};
@@ -19,15 +20,16 @@ use mooseng_core::posix::Feature;
 use mooseng_core::{guard, mark};
 use mooseng_tables::{Read, TableError};
 
-/// Holes of this chunk begin and end at multiples of this, bytes: one block for copies, one stripe for k+m. Because
-/// whole stripes are freed, no remaining parity cell was computed from freed bytes.
+/// Holes of this chunk begin and end at multiples of this, bytes: one block for copies, one stripe
+/// for k+m. Because whole stripes are freed, no remaining parity cell was computed from freed
+/// bytes.
 pub fn hole_unit(chunk: &pb::Chunk) -> u64 {
     let layout = chunk.layout.and_then(|layout| Layout::try_from(layout).ok());
     layout.map_or(u64::MAX, Layout::stripe_bytes)
 }
 
-/// The dead ranges of a sealed chunk, in order: no extent refers to them, so they can become holes. Each consists of
-/// whole [units](hole_unit).
+/// The dead ranges of a sealed chunk, in order: no extent refers to them, so they can become holes.
+/// Each consists of whole [units](hole_unit).
 pub fn dead_ranges(read: &impl Read, chunk: &pb::Chunk) -> Result<Vec<Hole>, TableError> {
     let unit = hole_unit(chunk);
     let from = first_ref(ChunkId(chunk.id), 0);
@@ -49,7 +51,8 @@ pub fn next_holes(read: &impl Read, chunk: &pb::Chunk) -> Result<pb::HolesRow, T
     Ok(pb::HolesRow { holes: largest(dead_ranges(read, chunk)?, &known.holes), ..known })
 }
 
-/// At most [`HOLES_MAX`] of the dead ranges: first those that contain holes already, then the largest.
+/// At most [`HOLES_MAX`] of the dead ranges: first those that contain holes already, then the
+/// largest.
 fn largest(mut dead: Vec<Hole>, known: &[Hole]) -> Vec<Hole> {
     if dead.len() > HOLES_MAX {
         let punched = |range: &Hole| {
@@ -95,8 +98,9 @@ impl State<'_> {
         Ok(next_hole(&row.holes, from).is_some_and(|hole| hole.from < end))
     }
 
-    /// Must be called when a sealed chunk gets a new reference. It raises the version of the map of holes, so that
-    /// `punch_chunk` refuses maps that were computed before: a range that was dead then may be in use now.
+    /// Must be called when a sealed chunk gets a new reference. It raises the version of the map of
+    /// holes, so that `punch_chunk` refuses maps that were computed before: a range that was dead
+    /// then may be in use now.
     pub fn outdate_hole_maps(&mut self, id: ChunkId) -> Outcome<()> {
         mark!("reference to a sealed chunk");
         let mut row = self.holes(id)?;
@@ -104,7 +108,8 @@ impl State<'_> {
         Ok(self.db.put::<Holes>(&id, &row)?)
     }
 
-    /// Has the leader ask the chunk's servers again to free its holes, because a new replica may not have them.
+    /// Has the leader ask the chunk's servers again to free its holes, because a new replica may
+    /// not have them.
     pub fn punch_again(&mut self, id: ChunkId) -> Outcome<()> {
         if !self.holes(id)?.holes.is_empty() && !self.db.contains::<Punching>(&id)? {
             self.db.put::<Punching>(&id, &pb::SinceRow::default())?;
@@ -159,9 +164,9 @@ impl State<'_> {
         Ok(row.version)
     }
 
-    /// Whether a reference begins in the hole, or the last one before the hole reaches into it. Not found is a longer
-    /// reference that begins even earlier. [`dead_ranges`] has respected it, and the version of the map proves that no
-    /// reference was added since.
+    /// Whether a reference begins in the hole, or the last one before the hole reaches into it. Not
+    /// found is a longer reference that begins even earlier. [`dead_ranges`] has respected it, and
+    /// the version of the map proves that no reference was added since.
     fn refers_into(&self, id: ChunkId, hole: &Hole) -> Outcome<bool> {
         let from = first_ref(id, hole.from);
         let to = first_ref(id, hole.end);
@@ -172,8 +177,8 @@ impl State<'_> {
         Ok(before.is_some_and(|((chunk, off, ..), row)| chunk == id && off + row.len > hole.from))
     }
 
-    /// Records that every server of the chunk has freed its holes. ESTALE: the chunk's replica set or its map of holes
-    /// has changed meanwhile.
+    /// Records that every server of the chunk has freed its holes. ESTALE: the chunk's replica set
+    /// or its map of holes has changed meanwhile.
     pub fn punched(&mut self, cmd: &pb::PunchedCmd) -> Outcome<u64> {
         let id = ChunkId(cmd.chunk);
         let chunk = self.db.get::<Chunks>(&id)?.ok_or(Errno::ENOENT)?;
@@ -184,8 +189,8 @@ impl State<'_> {
     }
 }
 
-/// Refuses a map unless its holes are in order, apart from each other and made of whole units within the chunk, and
-/// cover every earlier hole.
+/// Refuses a map unless its holes are in order, apart from each other and made of whole units
+/// within the chunk, and cover every earlier hole.
 fn vet_map(chunk: &pb::Chunk, old: &[Hole], new: &[Hole]) -> Outcome<()> {
     let unit = hole_unit(chunk);
     let end = chunk.committed_len.next_multiple_of(unit);

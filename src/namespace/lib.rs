@@ -1,16 +1,20 @@
-//! The namespace: the replicated state machine. Inodes, names, extents, chunks, sessions and servers are rows of
-//! ordered tables. [`Namespace::apply`] carries out the commands of the log, [`query`] answers a query from any
-//! consistent view of the tables, and [`check`] verifies every invariant.
+//! The namespace: the replicated state machine. Inodes, names, extents, chunks, sessions and
+//! servers are rows of ordered tables. [`Namespace::apply`] carries out the commands of the log,
+//! [`query`] answers a query from any consistent view of the tables, and [`check`] verifies every
+//! invariant.
 //!
-//! **Invariant:** `apply` is a pure function of state and command. It reads no clock and draws no random numbers; time
-//! and ids arrive inside the command, and the bounds that it obeys are in the tables. If a table can not be read, the
-//! result is a [`TableError`], which must end the process and never becomes a reply (invariant C2).
+//! **Invariant:** `apply` is a pure function of state and command. It reads no clock and draws no
+//! random numbers; time and ids arrive inside the command, and the bounds that it obeys are in the
+//! tables. If a table can not be read, the result is a [`TableError`], which must end the process
+//! and never becomes a reply (invariant C2).
 //!
-//! A client's operation checks everything before it writes, so an operation that fails changes nothing. Each operation
-//! of a batch succeeds or fails by itself, because a batch mixes independent calls of many threads. Where one operation
-//! depends on another, the client waits for the reply to the first before it sends the second. Only if the client has
-//! told a program that an operation succeeded, and that fails after all, the session ends there (invariant G4). And if the
-//! commit fails that a rename of the same file needs, the rename and the rest of the batch are refused (invariant B5).
+//! A client's operation checks everything before it writes, so an operation that fails changes
+//! nothing. Each operation of a batch succeeds or fails by itself, because a batch mixes
+//! independent calls of many threads. Where one operation depends on another, the client waits for
+//! the reply to the first before it sends the second. Only if the client has told a program that an
+//! operation succeeded, and that fails after all, the session ends there (invariant G4). And if the
+//! commit fails that a rename of the same file needs, the rename and the rest of the batch are
+//! refused (invariant B5).
 
 // The unit tests run in the real world.
 #![cfg(not(all(test, feature = "sim")))]
@@ -76,14 +80,15 @@ use mooseng_tables::{Db, Read, TableError};
 use state::{Outcome, State, settle};
 use std::sync::Arc;
 
-/// How many of a session's latest requests for a chunk are remembered, so that a repeated request gets the same chunk.
+/// How many of a session's latest requests for a chunk are remembered, so that a repeated request
+/// gets the same chunk.
 pub const CHUNK_REQUESTS_KEPT: u64 = 64;
 /// Most tombstones of ended sessions; beyond that the oldest is deleted.
 pub const TOMBSTONES_MAX: u64 = 4096;
 /// Most ranges of inode ids that a session keeps; beyond that the oldest is dropped.
 pub const INODE_RANGES_MAX: usize = 8;
-/// Most xattrs of an inode. Even with the longest names, their list fits into the 64 KiB that Linux allows
-/// (XATTR_LIST_MAX).
+/// Most xattrs of an inode. Even with the longest names, their list fits into the 64 KiB that Linux
+/// allows (XATTR_LIST_MAX).
 pub const XATTRS_MAX: u32 = 256;
 /// Most unfinished repair replicas of a chunk.
 pub const PENDING_REPLICAS_MAX: usize = 64;
@@ -95,8 +100,8 @@ pub struct Namespace {
 }
 
 impl Namespace {
-    /// The state machine over these tables, empty or not. The bounds in `limits` apply until `InitCluster` stores the
-    /// cluster's own.
+    /// The state machine over these tables, empty or not. The bounds in `limits` apply until
+    /// `InitCluster` stores the cluster's own.
     pub fn new(db: Db, limits: Arc<Limits>) -> Namespace {
         Namespace { db, limits }
     }

@@ -1,5 +1,6 @@
-//! Locks on ranges of files for the programs of all mounts (invariants F1 to F6). The kernel's locks by flock(2), fcntl(2)
-//! and open file descriptions all come here, unless the mount holds the file.
+//! Locks on ranges of files for the programs of all mounts (invariants F1 to F6). The kernel's
+//! locks by flock(2), fcntl(2) and open file descriptions all come here, unless the mount holds the
+//! file.
 
 mod circles;
 pub mod claims;
@@ -32,8 +33,8 @@ fn file_locks(read: &impl Read, id: InodeId) -> Result<FileLocks, TableError> {
     Ok(file)
 }
 
-/// The claim for a new lock. EINVAL if its range or its kind is wrong, or if the inode is neither a regular file nor a
-/// directory.
+/// The claim for a new lock. EINVAL if its range or its kind is wrong, or if the inode is neither a
+/// regular file nor a directory.
 fn new_claim(read: &impl Read, session: SessionId, lock: Option<Lock>) -> Outcome<Claim> {
     let lock = lock.ok_or(Errno::EINVAL)?;
     let kind = inode(read, InodeId(lock.inode))?.attr.kind();
@@ -44,8 +45,9 @@ fn new_claim(read: &impl Read, session: SessionId, lock: Option<Lock>) -> Outcom
     Ok(Claim { number: 0, session, request: 0, waits: false, lock })
 }
 
-/// The first lock in the file that conflicts with the one in the query. If there is none, the kind of the returned lock
-/// is unspecified. If the query names a request, the answer only says whether that request waits: see [`vet_granted`].
+/// The first lock in the file that conflicts with the one in the query. If there is none, the kind
+/// of the returned lock is unspecified. If the query names a request, the answer only says whether
+/// that request waits: see [`vet_granted`].
 pub(super) fn conflicting(read: &impl Read, q: &pb::LockQuery) -> Outcome<Lock> {
     if q.request > 0 {
         return vet_granted(read, q).map(|()| Lock::default());
@@ -71,8 +73,8 @@ pub fn sessions_in_the_way(
         .collect())
 }
 
-/// Fails with EINPROGRESS while the request in the query waits for its lock, and with ESTALE if its session has ended
-/// (invariant F5).
+/// Fails with EINPROGRESS while the request in the query waits for its lock, and with ESTALE if its
+/// session has ended (invariant F5).
 fn vet_granted(read: &impl Read, q: &pb::LockQuery) -> Outcome<()> {
     let session = SessionId(q.session);
     let owner = q.lock.ok_or(Errno::EINVAL)?.owner;
@@ -87,8 +89,9 @@ fn vet_granted(read: &impl Read, q: &pb::LockQuery) -> Outcome<()> {
     Ok(())
 }
 
-/// Whether the session has a lock that a request of another session waits for, or any lock in a file for which
-/// `is_wanted` is true. Looks at no more than `FILES_VETTED_MAX` of the session's files.
+/// Whether the session has a lock that a request of another session waits for, or any lock in a
+/// file for which `is_wanted` is true. Looks at no more than `FILES_VETTED_MAX` of the session's
+/// files.
 pub fn has_wanted_lock(
     read: &impl Read,
     session: SessionId,
@@ -112,8 +115,8 @@ pub fn has_wanted_lock(
 impl State<'_> {
     // ---- operations ----
 
-    /// Locks a range of a file, or lets the request wait (EINPROGRESS). A request that waits already keeps its place,
-    /// so that the client can repeat it.
+    /// Locks a range of a file, or lets the request wait (EINPROGRESS). A request that waits
+    /// already keeps its place, so that the client can repeat it.
     pub fn lock(&mut self, session: SessionId, op: &pb::LockOp) -> Outcome<OpResult> {
         self.write_dir()?;
         if guard!(HELD_FILE_LOCKED_BY_OTHERS, self.has(Feature::LocalLocks)) {
@@ -188,7 +191,8 @@ impl State<'_> {
         Ok(OpResult::default())
     }
 
-    /// Whether another session has locked the file, waits for a lock on it, or has pinned it because it is open there.
+    /// Whether another session has locked the file, waits for a lock on it, or has pinned it
+    /// because it is open there.
     pub fn is_used_by_others(&self, id: InodeId) -> Outcome<bool> {
         for pin in self.db.range::<Pins>(&(id, SessionId(0)), Some(&(id, SessionId(u64::MAX)))) {
             if pin?.0.1 != self.session {
@@ -199,8 +203,8 @@ impl State<'_> {
         Ok(guard!(LOCKED_FILE_HELD_BY_ANOTHER, is_locked))
     }
 
-    /// Cancels a waiting request. EALREADY if the request does not wait any more: then it was granted, even if its
-    /// owner has unlocked the range since (invariant F5).
+    /// Cancels a waiting request. EALREADY if the request does not wait any more: then it was
+    /// granted, even if its owner has unlocked the range since (invariant F5).
     fn take_back(&mut self, session: SessionId, id: InodeId, request: u64) -> Outcome<OpResult> {
         let mut file = file_locks(self.db, id)?;
         file.remove(|claim| claim.waits && claim.is_request(session, request));
@@ -215,8 +219,8 @@ impl State<'_> {
         Ok(self.first_locked_by(session, InodeId(0))?.is_some())
     }
 
-    /// Removes locks and requests of an ended session, file by file. Stops before the next file when it has read at
-    /// least `most` rows.
+    /// Removes locks and requests of an ended session, file by file. Stops before the next file
+    /// when it has read at least `most` rows.
     pub fn drop_locks_of(&mut self, session: SessionId, most: usize) -> Outcome<()> {
         let mut rows = 0;
         let mut from = InodeId(0);
@@ -244,8 +248,9 @@ impl State<'_> {
         Ok(first.map(|((_, id), _)| id))
     }
 
-    /// Removes the locks of an inode that is being freed. They can only belong to mounts that were too slow to pin it.
-    /// Its waiting requests count as granted: their programs go on, and find that the file is gone.
+    /// Removes the locks of an inode that is being freed. They can only belong to mounts that were
+    /// too slow to pin it. Its waiting requests count as granted: their programs go on, and find
+    /// that the file is gone.
     pub fn free_locks(&mut self, id: InodeId) -> Outcome<()> {
         if self.counters.locks == 0 {
             return Ok(());

@@ -1,4 +1,5 @@
-//! What the tables keep for administrators: the latest events, samples of space and load, and times of maintenance.
+//! What the tables keep for administrators: the latest events, samples of space and load, and times
+//! of maintenance.
 
 use super::state::{Outcome, State};
 use super::tables::{Events, Samples, Servers};
@@ -11,7 +12,8 @@ use mooseng_tables::Read;
 pub const EVENTS_KEPT: u64 = 4096;
 const MINUTE_NS: u64 = 60_000_000_000;
 const DAY: u64 = 24 * 60;
-/// Samples that are older than the first number of minutes are thinned to one in the second number of minutes.
+/// Samples that are older than the first number of minutes are thinned to one in the second number
+/// of minutes.
 const THINNED: [(u64, u64); 2] = [(DAY, 15), (30 * DAY, 360)];
 /// Samples are kept for this many minutes.
 const SAMPLES_KEPT: u64 = 730 * DAY;

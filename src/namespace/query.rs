@@ -49,20 +49,22 @@ impl Asker {
     }
 }
 
-/// Answers one query of an administrator from the view. Two things that the tables do not know are left to the master:
-/// which chunkservers are alive (here all that are not dead or removed), and the free bytes of statfs.
+/// Answers one query of an administrator from the view. Two things that the tables do not know are
+/// left to the master: which chunkservers are alive (here all that are not dead or removed), and
+/// the free bytes of statfs.
 pub fn query(read: &impl Read, query: &pb::Query) -> Result<QueryResult, TableError> {
     answer_to(Asker::Administrator, None, read, query)
 }
 
-/// As [`query`], but the answer names an inode that a session holds: its latest changes may still be on their way.
+/// As [`query`], but the answer names an inode that a session holds: its latest changes may still
+/// be on their way.
 pub fn query_settled(read: &impl Read, query: &pb::Query) -> Result<QueryResult, TableError> {
     answer_to(Asker::Session(SessionId(0)), None, read, query)
 }
 
-/// As [`query`], but for the client of this session. The answer names an inode that the client needs and that another
-/// session holds. Mounts of version 0.1.0 name session 0. They are answered, because while they have sessions nothing
-/// is held.
+/// As [`query`], but for the client of this session. The answer names an inode that the client
+/// needs and that another session holds. Mounts of version 0.1.0 name session 0. They are answered,
+/// because while they have sessions nothing is held.
 pub fn query_by(
     session: SessionId,
     read: &impl Read,
@@ -71,7 +73,8 @@ pub fn query_by(
     query_as(session, None, read, query)
 }
 
-/// As [`query_by`], for a user who needs permissions at the inodes that a query about objects passes.
+/// As [`query_by`], for a user who needs permissions at the inodes that a query about objects
+/// passes.
 pub(super) fn query_as(
     session: SessionId,
     user: Option<User>,
@@ -109,7 +112,8 @@ pub fn cluster(read: &impl Read) -> Result<Option<pb::ClusterRow>, TableError> {
     read.get::<Cluster>(&0)
 }
 
-/// Time of the latest command, nanoseconds since 1970; 0 before the first one. No later command gets an earlier time.
+/// Time of the latest command, nanoseconds since 1970; 0 before the first one. No later command
+/// gets an earlier time.
 pub fn time_ns(read: &impl Read) -> Result<u64, TableError> {
     Ok(read.get::<Counters>(&0)?.map_or(0, |row| row.time_ns))
 }
@@ -206,7 +210,8 @@ fn lookup(
     Ok(asker.inode(read, id)?.attr)
 }
 
-/// The entries after `q.cookie`, in order of their cookies. The client adds "." and ".." (cookies 1 and 2) itself.
+/// The entries after `q.cookie`, in order of their cookies. The client adds "." and ".." (cookies 1
+/// and 2) itself.
 fn readdir(
     asker: Asker,
     read: &impl Read,
@@ -259,7 +264,8 @@ pub(super) fn target(
     Ok(read.get::<Dentries>(&(dir, row.name.to_vec()))?.map(|it| (it.inode, it.kind)))
 }
 
-/// An entry of the directory. With attributes, also the session in the inode's row that holds it, or 0.
+/// An entry of the directory. With attributes, also the session in the inode's row that holds it,
+/// or 0.
 fn dir_entry(
     read: &impl Read,
     dir: &Inode,
@@ -282,8 +288,8 @@ fn readlink(link: Inode) -> Outcome<bytes::Bytes> {
     }
 }
 
-/// At most `limit` extents that overlap `[from, to)`, without those under cuts. If `to` is 0, the range goes to the end
-/// of the file. Ranges without an extent read as zeros.
+/// At most `limit` extents that overlap `[from, to)`, without those under cuts. If `to` is 0, the
+/// range goes to the end of the file. Ranges without an extent read as zeros.
 fn extents(read: &impl Read, file: Inode, q: &pb::ExtentsQuery) -> Outcome<ExtentsResult> {
     if file.attr.kind() != FileKind::Regular {
         return Err(if file.is_dir() { Errno::EISDIR } else { Errno::EINVAL }.into());
@@ -340,7 +346,8 @@ fn listxattr(read: &impl Read, inode: &Inode) -> Outcome<NamesResult> {
 fn chunks(read: &impl Read, q: &pb::ChunksQuery) -> Outcome<ChunksResult> {
     let ids = q.chunks.iter().take(ROWS_MAX);
     let infos = ids.map(|&id| chunk_info(read, ChunkId(id))).collect::<Result<Vec<_>, _>>()?;
-    // A reader of a deleted chunk must ask for the file's extents again, even if a server of the chunk is silent.
+    // A reader of a deleted chunk must ask for the file's extents again, even if a server of the
+    // chunk is silent.
     let is_deleted = |info: &ChunkInfo| {
         info.chunk.as_ref().is_some_and(|chunk| chunk.state() == pb::ChunkState::Deleting)
     };

@@ -7,13 +7,15 @@ use mooseng_core::ids::{EPOCH_SHIFT, NodeId};
 use mooseng_core::pb::{self, regions_cmd::Kind};
 use mooseng_tables::Read;
 
-/// The bits of an id from this one on are the cluster's epoch, and those of a class's number from the second one on.
+/// The bits of an id from this one on are the cluster's epoch, and those of a class's number from
+/// the second one on.
 const ID_SHIFT: u32 = 40;
 const CLASS_SHIFT: u32 = 16;
 /// Epochs end below this, so that they fit into the numbers of classes.
 pub const EPOCHS: u64 = 1 << (u32::BITS - CLASS_SHIFT);
 
-/// The lowest id of an epoch. It is above all that masters of earlier epochs have given or will give (invariant B4).
+/// The lowest id of an epoch. It is above all that masters of earlier epochs have given or will
+/// give (invariant B4).
 pub fn first_id(epoch: u64) -> u64 {
     (epoch << ID_SHIFT) + 1
 }
@@ -37,8 +39,9 @@ impl State<'_> {
         Ok(self.db.put::<RegionSettings>(&0, &settings)?)
     }
 
-    /// Begins a later epoch. These tables may lack the last commands of the one before. So all ids jump, and all
-    /// sessions end, because their clients may have got answers that are not true any more.
+    /// Begins a later epoch. These tables may lack the last commands of the one before. So all ids
+    /// jump, and all sessions end, because their clients may have got answers that are not true any
+    /// more.
     pub fn begin_epoch(&mut self, epoch: u64) -> Outcome<()> {
         let row = self.db.get::<Cluster>(&0)?.ok_or(Errno::ENOENT)?;
         refuse_if(epoch <= row.cluster_epoch, Errno::EINVAL)?;
@@ -54,7 +57,8 @@ impl State<'_> {
         self.end_sessions(|_| true)
     }
 
-    /// Makes all ids that are given from now on belong to this epoch. EINVAL if ids have no room for it.
+    /// Makes all ids that are given from now on belong to this epoch. EINVAL if ids have no room
+    /// for it.
     pub(super) fn raise_ids(&mut self, epoch: u64) -> Outcome<()> {
         if epoch >= EPOCHS {
             return Err(Errno::EINVAL.into());

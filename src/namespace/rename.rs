@@ -52,7 +52,8 @@ impl State<'_> {
             && target.entry.inode == source.entry.inode
         {
             mark!("rename onto another name of the same inode");
-            // As in Linux, both names stay. The directories do not change, so the reply has no attributes of them.
+            // As in Linux, both names stay. The directories do not change, so the reply has no
+            // attributes of them.
             return Ok(OpResult { attr: Some(source.inode.attr), ..OpResult::default() });
         }
         let across = op.parent != op.new_parent;
@@ -102,7 +103,8 @@ impl State<'_> {
         self.new_inode(dir, &effects::as_create(new)).map(Some)
     }
 
-    /// Writes both directories, which have so many more subdirectories now. Returns their attributes.
+    /// Writes both directories, which have so many more subdirectories now. Returns their
+    /// attributes.
     fn save_dirs(
         &mut self,
         Dirs { mut old, new }: Dirs,
@@ -118,12 +120,13 @@ impl State<'_> {
         Ok((Some(self.save(old)?), Some(self.save(new)?)))
     }
 
-    /// The inode with this name in the directory; `None` if there is none. A file may lose its name while another
-    /// session holds it, a directory may not (invariant G1).
+    /// The inode with this name in the directory; `None` if there is none. A file may lose its name
+    /// while another session holds it, a directory may not (invariant G1).
     ///
-    /// `moves` tells whether the inode gets another name. Then the holder of a file must first commit what was written
-    /// to it, because a new name must not lead to old content (invariant B5). A client answers a rename early only if it has
-    /// looked the file up, so that its maker has given it back. There a refusal would end the session for nothing.
+    /// `moves` tells whether the inode gets another name. Then the holder of a file must first
+    /// commit what was written to it, because a new name must not lead to old content (invariant
+    /// B5). A client answers a rename early only if it has looked the file up, so that its maker
+    /// has given it back. There a refusal would end the session for nothing.
     fn side(&self, dir: &Inode, name: &[u8], moves: bool) -> Outcome<Option<Side>> {
         let Some(entry) = self.dentry(dir, name)? else { return Ok(None) };
         let is_dir = entry.kind() == FileKind::Directory;
@@ -132,8 +135,8 @@ impl State<'_> {
         Ok(Some(Side { name: name.to_vec(), entry, inode }))
     }
 
-    /// Refuses to move a directory below itself (EINVAL), and to replace a directory that contains the source
-    /// (ENOTEMPTY, or EINVAL for an exchange).
+    /// Refuses to move a directory below itself (EINVAL), and to replace a directory that contains
+    /// the source (ENOTEMPTY, or EINVAL for an exchange).
     fn vet_ancestry(&self, op: &RenameOp, source: &Side, target: Option<&Side>) -> Outcome<()> {
         if op.parent == op.new_parent {
             return Ok(());
@@ -152,8 +155,8 @@ impl State<'_> {
         Ok(())
     }
 
-    /// Whether the directory `dir` is `top` or below it, found by walking up to the root. If the tables should have a
-    /// cycle of directories, the walk ends with ELOOP.
+    /// Whether the directory `dir` is `top` or below it, found by walking up to the root. If the
+    /// tables should have a cycle of directories, the walk ends with ELOOP.
     fn is_below(&self, mut dir: u64, top: &Side) -> Outcome<bool> {
         let top = top.entry.inode;
         for _ in 0..=self.counters.inodes {
@@ -228,8 +231,8 @@ fn vet_kinds(source: &Side, target: Option<&Side>, exchange: bool) -> Result<(),
     }
 }
 
-/// Refuses a rename between two directories that would give one of them too many links (EMLINK). Each subdirectory
-/// counts as one.
+/// Refuses a rename between two directories that would give one of them too many links (EMLINK).
+/// Each subdirectory counts as one.
 fn vet_links(
     source: &Side,
     target: Option<&Side>,

@@ -1,4 +1,5 @@
-//! Checks operations and queries against the grant of their export (invariant H4), by the permissions of [`mooseng_core::posix::rights`].
+//! Checks operations and queries against the grant of their export (invariant H4), by the
+//! permissions of [`mooseng_core::posix::rights`].
 
 mod acls;
 
@@ -17,12 +18,13 @@ use mooseng_core::posix::rights::{Guarded, READ, SEARCH, User, WRITE, subject};
 use mooseng_core::posix::{Feature, Target, Touch, touched};
 use mooseng_tables::{Read, TableError};
 
-/// Most references to chunks that one query searches for readable files. A client that misses a chunk in the answer
-/// asks for the extents of its file again, and gets the tickets with them.
+/// Most references to chunks that one query searches for readable files. A client that misses a
+/// chunk in the answer asks for the extents of its file again, and gets the tickets with them.
 const REFS_MAX: usize = 256;
 
 impl State<'_> {
-    /// Refuses an operation that the grant does not allow. Inodes outside of it seem not to exist (ESTALE).
+    /// Refuses an operation that the grant does not allow. Inodes outside of it seem not to exist
+    /// (ESTALE).
     pub(super) fn vet_rights(&self, grant: &Grant, op: &Op, by_root: bool) -> Outcome<()> {
         match op {
             Op::MakeVolume(_) | Op::Clone(pb::CloneOp { across: true, .. }) => {
@@ -92,7 +94,8 @@ impl State<'_> {
             (Op::Rename(pb::RenameOp { whiteout: Some(new), .. }), User::Mapped(user)) => {
                 refuse_if(new.uid != user.uid || new.gid != user.gid, Errno::EPERM)
             }
-            // A holder answers its programs early, and a refusal afterwards would end its session (invariant G4).
+            // A holder answers its programs early, and a refusal afterwards would end its session
+            // (invariant G4).
             (Op::Hold(op), User::Ordinary { .. }) => {
                 refuse_if(self.inode(op.inode)?.attr.uid == 0, Errno::EBUSY)
             }
@@ -179,8 +182,8 @@ pub fn query_within(
     Ok(result)
 }
 
-/// The answer to a query that the grant does not allow. If another session holds the inode, that session may have
-/// changed the mode already, so the client must recall the inode and ask again.
+/// The answer to a query that the grant does not allow. If another session holds the inode, that
+/// session may have changed the mode already, so the client must recall the inode and ask again.
 fn refused(
     session: SessionId,
     read: &impl Read,
@@ -198,8 +201,8 @@ fn refused(
     Ok(pb::QueryResult { errno: errno.get(), ..Default::default() })
 }
 
-/// Leaves a mount that may only write a file the places of its extents. They name chunk 0, which does not exist, so a
-/// read fails and does not return zeros.
+/// Leaves a mount that may only write a file the places of its extents. They name chunk 0, which
+/// does not exist, so a read fails and does not return zeros.
 fn conceal(found: &mut pb::ExtentsResult) {
     found.chunks.clear();
     for extent in &mut found.extents {
@@ -215,7 +218,8 @@ fn lend(info: &mut pb::ChunkInfo, ranges: Vec<pb::Hole>) {
     info.lent = ranges;
 }
 
-/// Restricts the tickets for those chunks of a file that belong to a volume outside of the grant (invariant Y5).
+/// Restricts the tickets for those chunks of a file that belong to a volume outside of the grant
+/// (invariant Y5).
 fn narrow(
     grant: &Grant,
     read: &impl Read,
@@ -235,7 +239,8 @@ fn narrow(
     Ok(())
 }
 
-/// Whether the chunk has bytes of a file that the grant may read. Each reference that is searched lowers `refs_left`.
+/// Whether the chunk has bytes of a file that the grant may read. Each reference that is searched
+/// lowers `refs_left`.
 fn may_read_chunk(
     grant: &Grant,
     read: &impl Read,

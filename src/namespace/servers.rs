@@ -24,8 +24,9 @@ const LOST_LABELS_MAX: usize = 8;
 pub const DEFAULT_CLASS: &str = "default";
 
 impl State<'_> {
-    /// Initialises an empty state machine with the cluster's identity, its bounds, the default class and the root
-    /// directory. Repeating the command changes nothing; EEXIST if it names another cluster.
+    /// Initialises an empty state machine with the cluster's identity, its bounds, the default
+    /// class and the root directory. Repeating the command changes nothing; EEXIST if it names
+    /// another cluster.
     pub fn init_cluster(&mut self, cmd: &pb::InitClusterCmd) -> Outcome<u64> {
         if let Some(known) = self.db.get::<Cluster>(&0)? {
             let same = known.cluster == cmd.cluster;
@@ -81,15 +82,17 @@ impl State<'_> {
         Ok(())
     }
 
-    /// Gives a master's data directory an id, or confirms the one that it has. The incarnation identifies the
-    /// directory. EEXIST if the directory claims an id that belongs to another one (invariant B4).
+    /// Gives a master's data directory an id, or confirms the one that it has. The incarnation
+    /// identifies the directory. EEXIST if the directory claims an id that belongs to another one
+    /// (invariant B4).
     pub fn register_master(&mut self, cmd: &pb::RegisterMasterCmd) -> Outcome<u64> {
         refuse_if(cmd.incarnation.is_empty(), Errno::EINVAL)?;
         let known = self.db.get::<MasterIncarnations>(&cmd.incarnation.to_vec())?;
         let node = match known {
             Some(known) if cmd.node == 0 || cmd.node == known.id => known.id,
             Some(_) => return Err(Errno::EEXIST.into()),
-            // Id 1 belongs to the founder, even if another master joins before the founder has registered.
+            // Id 1 belongs to the founder, even if another master joins before the founder has
+            // registered.
             None if cmd.node == 0 => self.counters.next_node.max(FOUNDER + 1),
             None if self.db.contains::<Masters>(&NodeId(cmd.node))? => {
                 mark!("empty directory under a known master id refused");
@@ -110,8 +113,8 @@ impl State<'_> {
         Ok(node)
     }
 
-    /// Gives the row of a master that joins its key. The master waits for its vote, unless this key has had one under
-    /// an earlier number. EEXIST if the number belongs to another key.
+    /// Gives the row of a master that joins its key. The master waits for its vote, unless this key
+    /// has had one under an earlier number. EEXIST if the number belongs to another key.
     fn bind_master(&mut self, row: &mut MasterRow, key: &bytes::Bytes) -> Outcome<()> {
         let party = self.party(key)?;
         if self.db.get::<Masters>(&NodeId(row.node))?.is_some_and(|known| known.key != *key) {
@@ -122,8 +125,9 @@ impl State<'_> {
         self.bind(pb::PartyRow { node: row.node, ..party }, &mut row.key)
     }
 
-    /// Registers a chunkserver by its uuid and updates its address, labels and disks. A dead server becomes active
-    /// again, or draining if it was draining when it died. ESTALE if the server was removed.
+    /// Registers a chunkserver by its uuid and updates its address, labels and disks. A dead server
+    /// becomes active again, or draining if it was draining when it died. ESTALE if the server was
+    /// removed.
     pub fn register_server(&mut self, cmd: &pb::RegisterServerCmd) -> Outcome<u64> {
         refuse_if(Uuid::from_bytes(&cmd.uuid).is_none(), Errno::EINVAL)?;
         let party = (!cmd.key.is_empty()).then(|| self.party(&cmd.key)).transpose()?;
@@ -165,7 +169,8 @@ impl State<'_> {
         Ok(row.id)
     }
 
-    /// Begins or ends the drain of a disk. ENOENT if the server has no such disk, EBUSY if it would have no other one left.
+    /// Begins or ends the drain of a disk. ENOENT if the server has no such disk, EBUSY if it would
+    /// have no other one left.
     pub fn drain_disk(&mut self, cmd: &pb::DrainDiskCmd) -> Outcome<()> {
         let row = self.db.get::<Servers>(&ServerId(cmd.server))?;
         let mut row = row.filter(|row| row.disks.contains(&cmd.disk)).ok_or(Errno::ENOENT)?;
@@ -177,8 +182,8 @@ impl State<'_> {
         Ok(self.db.put::<Servers>(&ServerId(row.id), &row)?)
     }
 
-    /// Declares a server active, draining or dead. Only the server's row changes, however many chunks it has: repair
-    /// finds the chunks of dead servers in `ServerChunks`.
+    /// Declares a server active, draining or dead. Only the server's row changes, however many
+    /// chunks it has: repair finds the chunks of dead servers in `ServerChunks`.
     pub fn server_state(&mut self, cmd: &pb::ServerStateCmd) -> Outcome<u64> {
         let id = ServerId(cmd.server);
         let mut row = self.db.get::<Servers>(&id)?.ok_or(Errno::ENOENT)?;
@@ -198,14 +203,16 @@ impl State<'_> {
         Ok(cmd.server)
     }
 
-    /// One bounded step of removing a chunkserver that will never come back (invariant A2). The command is repeated until
-    /// the server's row is gone.
+    /// One bounded step of removing a chunkserver that will never come back (invariant A2). The
+    /// command is repeated until the server's row is gone.
     ///
-    /// 1. While the server is only dead, it may still come back. So its replicas of chunks that are being deleted are
-    ///    listed as doomed. EBUSY at the first chunk that is not being deleted and has a replica on the server.
-    /// 2. When no chunk has a replica on it, the server is marked as removed and can not register again.
-    /// 3. Then its doomed replicas are forgotten, and its row last of all. Its uuid stays known; otherwise the server
-    ///    could register with its old disks as a new one.
+    /// 1. While the server is only dead, it may still come back. So its replicas of chunks that are
+    ///    being deleted are listed as doomed. EBUSY at the first chunk that is not being deleted
+    ///    and has a replica on the server.
+    /// 2. When no chunk has a replica on it, the server is marked as removed and can not register
+    ///    again.
+    /// 3. Then its doomed replicas are forgotten, and its row last of all. Its uuid stays known;
+    ///    otherwise the server could register with its old disks as a new one.
     pub fn remove_server(&mut self, cmd: &pb::RemoveServerCmd) -> Outcome<u64> {
         let id = ServerId(cmd.server);
         let mut row = self.db.get::<Servers>(&id)?.ok_or(Errno::ENOENT)?;
@@ -240,9 +247,9 @@ impl State<'_> {
         Ok(rows.into_iter().map(|((_, chunk), _)| chunk).collect())
     }
 
-    /// Creates a storage class. Repeating the command changes nothing; EEXIST if the name has another layout. For the
-    /// name "default" it changes the layout of class 0, which then applies to new chunks. A policy replaces the class's
-    /// own.
+    /// Creates a storage class. Repeating the command changes nothing; EEXIST if the name has
+    /// another layout. For the name "default" it changes the layout of class 0, which then applies
+    /// to new chunks. A policy replaces the class's own.
     pub fn put_class(&mut self, cmd: &pb::PutClassCmd) -> Outcome<u64> {
         vet_layout(cmd.layout.as_ref())?;
         if cmd.name.is_empty() || cmd.name.len() > mooseng_core::limits::NAME_BYTES_MAX {
@@ -267,7 +274,8 @@ impl State<'_> {
         Ok(id.into())
     }
 
-    /// Takes a class's name and policy away. Its row stays, because an inode may have got the class a moment ago.
+    /// Takes a class's name and policy away. Its row stays, because an inode may have got the class
+    /// a moment ago.
     pub fn remove_class(&mut self, name: &str) -> Outcome<u64> {
         let key = name.as_bytes().to_vec();
         let id = self.db.get::<ClassNames>(&key)?.ok_or(Errno::ENOENT)?.id;

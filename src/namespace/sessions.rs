@@ -1,5 +1,5 @@
-//! Sessions: each applies its operations exactly once and in order (invariant B1), pins the files that its mount has open,
-//! and owns ranges of inode ids.
+//! Sessions: each applies its operations exactly once and in order (invariant B1), pins the files
+//! that its mount has open, and owns ranges of inode ids.
 
 use super::state::{Fault, Inode, Outcome, State};
 use super::tables::{
@@ -16,13 +16,14 @@ use mooseng_core::{guard, mark, maybe};
 use mooseng_tables::Read;
 
 impl State<'_> {
-    /// Opens a session, or finds the one that an earlier request with the same nonce opened. ESTALE if that session has
-    /// ended.
+    /// Opens a session, or finds the one that an earlier request with the same nonce opened. ESTALE
+    /// if that session has ended.
     pub fn open_session(&mut self, cmd: &pb::OpenSessionCmd) -> Outcome<pb::OpenSessionReply> {
         if let Some(known) = self.db.get::<SessionNonces>(&cmd.client_nonce)? {
             mark!("session opened again by nonce");
             let session = self.db.get::<Sessions>(&SessionId(known.id))?.ok_or(Errno::ESTALE)?;
-            // A mount also asks for the session of a dead one, which may be from before the cluster had an identity.
+            // A mount also asks for the session of a dead one, which may be from before the cluster
+            // had an identity.
             let is_foreign = !session.export.is_empty() && session.export != cmd.export;
             return if session.ended || is_foreign {
                 Err(Errno::ESTALE.into())
@@ -72,12 +73,12 @@ impl State<'_> {
         }
     }
 
-    /// Ends a session for good. Its open chunks are sealed at their committed length, and its pins and locks are
-    /// dropped. A tombstone stays, whose `last_seq` tells the client which of its unanswered operations were applied
-    /// (invariant B1).
+    /// Ends a session for good. Its open chunks are sealed at their committed length, and its pins
+    /// and locks are dropped. A tombstone stays, whose `last_seq` tells the client which of its
+    /// unanswered operations were applied (invariant B1).
     ///
-    /// One command drops a bounded number of pins and locks, and returns how many pins. The leader repeats it while the
-    /// session has any of them.
+    /// One command drops a bounded number of pins and locks, and returns how many pins. The leader
+    /// repeats it while the session has any of them.
     pub fn end_session(&mut self, cmd: &pb::EndSessionCmd) -> Outcome<u64> {
         let id = SessionId(cmd.session);
         let session = self.db.get::<Sessions>(&id)?.ok_or(Errno::ESTALE)?;
@@ -91,8 +92,8 @@ impl State<'_> {
         self.drop_claims(id, self.limits.purge_extents.max(1) as usize)
     }
 
-    /// Drops at most `most` pins, and about as many locks, of a session that has ended. The session becomes a tombstone
-    /// when none are left. Returns how many pins were dropped.
+    /// Drops at most `most` pins, and about as many locks, of a session that has ended. The session
+    /// becomes a tombstone when none are left. Returns how many pins were dropped.
     pub fn drop_claims(&mut self, id: SessionId, most: usize) -> Outcome<u64> {
         let pins = self.pinned_by(id, most + 1)?;
         if guard!(ENDED_SESSION_KEEPS_LOCKS, self.has_locks(id)?) {
@@ -123,8 +124,8 @@ impl State<'_> {
         self.trim_tombstones()
     }
 
-    /// Marks the session as ended, so that no operation of it is accepted from now on. Seals its open chunks, and
-    /// forgets its replies and requests.
+    /// Marks the session as ended, so that no operation of it is accepted from now on. Seals its
+    /// open chunks, and forgets its replies and requests.
     pub fn close_session(&mut self, id: SessionId, mut session: SessionRow) -> Outcome<()> {
         for chunk in self.chunks_of(id)? {
             self.seal(chunk)?;
@@ -149,7 +150,8 @@ impl State<'_> {
         Ok(self.db.put::<Sessions>(&id, &session)?)
     }
 
-    /// Deletes the oldest tombstone, and with it all that is known of its session, if there are too many.
+    /// Deletes the oldest tombstone, and with it all that is known of its session, if there are too
+    /// many.
     fn trim_tombstones(&mut self) -> Outcome<()> {
         if self.counters.tombstones <= TOMBSTONES_MAX {
             return Ok(());
@@ -165,10 +167,11 @@ impl State<'_> {
         Ok(())
     }
 
-    /// Applies a batch exactly once and in order (invariant B1). A new operation must have the number after the session's
-    /// last one. An operation that was applied before is not applied again: its reply is the remembered one, or EPROTO
-    /// if that is forgotten. If an operation fails that was answered early, the session ends before it (invariant G4). If an
-    /// operation fails that is needed, those after it are refused.
+    /// Applies a batch exactly once and in order (invariant B1). A new operation must have the
+    /// number after the session's last one. An operation that was applied before is not applied
+    /// again: its reply is the remembered one, or EPROTO if that is forgotten. If an operation
+    /// fails that was answered early, the session ends before it (invariant G4). If an operation
+    /// fails that is needed, those after it are refused.
     pub fn batch(&mut self, batch: &pb::Batch) -> Outcome<BatchReply> {
         let id = SessionId(batch.session);
         let Some(mut session) = self.db.get::<Sessions>(&id)? else {
@@ -234,8 +237,9 @@ impl State<'_> {
         }
     }
 
-    /// Ends the session before an operation that has failed although the client had told a program that it succeeded.
-    /// Later operations may depend on it, so none of them is applied: what the session loses is a suffix.
+    /// Ends the session before an operation that has failed although the client had told a program
+    /// that it succeeded. Later operations may depend on it, so none of them is applied: what the
+    /// session loses is a suffix.
     fn break_off(
         &mut self,
         session: SessionRow,
@@ -269,7 +273,8 @@ impl State<'_> {
         Ok(OpResult { errno: errno.get(), held, ..OpResult::default() })
     }
 
-    /// Remembers the result of the session's latest operation, in case the client sends the operation again.
+    /// Remembers the result of the session's latest operation, in case the client sends the
+    /// operation again.
     fn remember(
         &mut self,
         session: &mut SessionRow,
@@ -319,7 +324,8 @@ impl State<'_> {
             op::Op::Hold(op) => self.hold(op),
             op::Op::Release(op) => self.release(op),
             op::Op::MakeVolume(op) => self.make_volume(op),
-            // The leader refused an operation, and put this one in its place to keep the sequence without a gap.
+            // The leader refused an operation, and put this one in its place to keep the sequence
+            // without a gap.
             op::Op::Refused(op) => Err(Errno::new(op.errno.max(1)).into()),
         }
     }
@@ -342,8 +348,8 @@ impl State<'_> {
         OpResult { first_inode, inode_count, ..OpResult::default() }
     }
 
-    /// Gives the session a new range of inode ids: the first id and their number. The session can still use what is
-    /// left of its older ranges.
+    /// Gives the session a new range of inode ids: the first id and their number. The session can
+    /// still use what is left of its older ranges.
     fn grant_inodes(&mut self, session: &mut SessionRow, count: u32) -> (u64, u32) {
         let first = self.counters.next_inode;
         let end = first + u64::from(count);
@@ -403,7 +409,8 @@ impl State<'_> {
         Ok(())
     }
 
-    /// Drops the session's pin, if it has one. An inode without a name lingers or is freed with its last pin.
+    /// Drops the session's pin, if it has one. An inode without a name lingers or is freed with its
+    /// last pin.
     fn unpin(&mut self, session: SessionId, id: InodeId) -> Outcome<Option<pb::Attr>> {
         if self.db.get::<Pins>(&(id, session))?.is_none() {
             return Ok(None);

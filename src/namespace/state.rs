@@ -1,4 +1,5 @@
-//! The state in which one command is applied: the tables, the counters, and the command's time and log position.
+//! The state in which one command is applied: the tables, the counters, and the command's time and
+//! log position.
 
 use super::history::{Scope, Stamped, Version};
 use super::leases::open_sessions;
@@ -49,7 +50,8 @@ pub(super) fn settle<T>(outcome: Outcome<T>) -> Result<Result<T, Errno>, TableEr
     }
 }
 
-/// An inode's row, with the attributes taken out of it. [`State::save`] puts them back and writes the row.
+/// An inode's row, with the attributes taken out of it. [`State::save`] puts them back and writes
+/// the row.
 #[derive(Clone, Debug)]
 pub(super) struct Inode {
     pub attr: Attr,
@@ -101,7 +103,8 @@ impl Inode {
         if self.is_gone() { Err(Errno::ESTALE.into()) } else { Ok(self) }
     }
 
-    /// Records the directory that has the inode's name now. Only the rows of directories know their parent.
+    /// Records the directory that has the inode's name now. Only the rows of directories know their
+    /// parent.
     pub fn moved(&mut self, parent: InodeId) {
         if self.is_dir() {
             self.row.parent = parent.get();
@@ -121,7 +124,8 @@ pub(super) fn dir(read: &impl Read, id: InodeId) -> Outcome<Inode> {
     if dir.is_dir() { Ok(dir) } else { Err(Errno::ENOTDIR.into()) }
 }
 
-/// Refuses names that no directory entry can have. "." and ".." are no entries: the kernel resolves them itself.
+/// Refuses names that no directory entry can have. "." and ".." are no entries: the kernel resolves
+/// them itself.
 pub(super) fn vet_name(name: &[u8]) -> Result<(), Errno> {
     refuse_if(name.len() > NAME_BYTES_MAX, Errno::ENAMETOOLONG)?;
     let reserved = name.is_empty() || name == b"." || name == b"..";
@@ -170,10 +174,11 @@ pub(super) struct State<'a> {
     pub db: &'a mut Db,
     pub term: Term,
     pub index: LogIndex,
-    /// The command's time, or that of an earlier command if that was later, nanoseconds. It only fills timestamps
-    /// (invariant B3).
+    /// The command's time, or that of an earlier command if that was later, nanoseconds. It only
+    /// fills timestamps (invariant B3).
     pub now: i64,
-    /// Number of the rules by which this command is applied: the highest of all commands so far (invariant V2).
+    /// Number of the rules by which this command is applied: the highest of all commands so far
+    /// (invariant V2).
     pub rules: u32,
     /// The session whose operation is being applied.
     pub session: SessionId,
@@ -181,17 +186,18 @@ pub(super) struct State<'a> {
     pub at: Moment,
     /// Whether the client has told a program already that the operation succeeded.
     pub early: bool,
-    /// Whether the session's export squashes root. Then no file keeps setuid when the session changes its content.
+    /// Whether the session's export squashes root. Then no file keeps setuid when the session
+    /// changes its content.
     pub squashed: bool,
-    /// Whether an inode that loses its last name and pin lingers. While the leader's disk is nearly full, such an inode
-    /// is freed at once, so that removing files makes room.
+    /// Whether an inode that loses its last name and pin lingers. While the leader's disk is nearly
+    /// full, such an inode is freed at once, so that removing files makes room.
     pub lingers: bool,
     pub counters: pb::CountersRow,
     pub limits: ApplyLimits,
     /// Whether the cluster was initialised.
     pub ready: bool,
-    /// How many extents and xattrs of removed or truncated files this command may still free. Later purges free the
-    /// rest.
+    /// How many extents and xattrs of removed or truncated files this command may still free. Later
+    /// purges free the rest.
     pub purge_budget: u32,
     /// The time to live that the reply to `OpenSession` names; it decides nothing here.
     pub session_ttl_ms: u64,
@@ -202,8 +208,8 @@ pub(super) struct State<'a> {
     /// The last result of [`State::keeper`]. Successive rows mostly have the same scope.
     pub last_keeper: Option<(Scope, u64)>,
     pub ledger: Ledger,
-    /// The directory that was saved last, until its row is written. Successive operations often change the same
-    /// directory, and then its row is written only once.
+    /// The directory that was saved last, until its row is written. Successive operations often
+    /// change the same directory, and then its row is written only once.
     unwritten: Option<Inode>,
 }
 
@@ -220,7 +226,8 @@ impl<'a> State<'a> {
         if rules > limits.rules_known {
             return Err(TableError::Rules(rules, limits.rules_known));
         }
-        // Not the command's own number: a restore by version 0.3.0 names 7 there, over tables that follow 14.
+        // Not the command's own number: a restore by version 0.3.0 names 7 there, over tables that
+        // follow 14.
         mooseng_core::posix::vet_released(rules).map_err(TableError::Unreleased)?;
         if !Feature::Leases.is_in(counters.rules) && Feature::Leases.is_in(rules) {
             counters.old_sessions = open_sessions(db)?;
@@ -314,7 +321,8 @@ impl<'a> State<'a> {
         let scope = self.scope(&inode);
         let id = inode.id();
         let (_, row) = inode.into_row();
-        // No snapshot shows leases, pins and where an inode counts, so reading a file makes no version.
+        // No snapshot shows leases, pins and where an inode counts, so reading a file makes no
+        // version.
         if self.keeper(scope)? > 0
             && let Some(mut old) = self.db.get::<Stamped<Inodes>>(&id)?
         {
@@ -337,8 +345,8 @@ impl<'a> State<'a> {
         self.put_row::<Inodes>(scope, &id, row)
     }
 
-    /// Writes the row of the directory that was saved last. Must be called before the rows of inodes are read or
-    /// changed without [`State::inode`] and [`State::save`].
+    /// Writes the row of the directory that was saved last. Must be called before the rows of
+    /// inodes are read or changed without [`State::inode`] and [`State::save`].
     pub fn write_dir(&mut self) -> Result<(), TableError> {
         self.unwritten.take().map_or(Ok(()), |dir| self.write(dir))
     }

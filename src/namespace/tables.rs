@@ -1,5 +1,5 @@
-//! The tables of the state machine, with the key and the row of each. They hold everything that the masters agree on.
-//! Indexes are tables too. Thanks to them, no command has to scan a whole table.
+//! The tables of the state machine, with the key and the row of each. They hold everything that the
+//! masters agree on. Indexes are tables too. Thanks to them, no command has to scan a whole table.
 
 use mooseng_core::ids::{ChunkId, Generation, InodeId, NodeId, Seq, ServerId, SessionId};
 use mooseng_core::pb;
@@ -37,11 +37,13 @@ tables! {
     Cookies = 5: (InodeId, u64) => pb::CookieRow;
     /// (inode, file offset) -> a piece of the file. Pieces of one inode never overlap.
     Extents = 6: (InodeId, u64) => pb::Extent;
-    /// (inode, first byte) -> end: the cuts, truncated ranges whose extents no longer count and wait to be purged.
+    /// (inode, first byte) -> end: the cuts, truncated ranges whose extents no longer count and
+    /// wait to be purged.
     Cuts = 7: (InodeId, u64) => pb::CutRow;
     /// (inode, name) -> value.
     Xattrs = 8: (InodeId, Vec<u8>) => pb::XattrRow;
-    /// Inodes for which `PurgeInodeCmd` has rows to free: they have neither name nor pin, or they have cuts.
+    /// Inodes for which `PurgeInodeCmd` has rows to free: they have neither name nor pin, or they
+    /// have cuts.
     Orphans = 9: InodeId => pb::EmptyRow;
     /// (inode, session): the session pins the inode, because its mount has it open.
     Pins = 10: (InodeId, SessionId) => pb::EmptyRow;
@@ -59,14 +61,16 @@ tables! {
     ChunkRequests = 16: (SessionId, u64) => pb::IdRow;
     /// Chunks.
     Chunks = 17: ChunkId => pb::Chunk;
-    /// (chunk, offset in it, inode, offset in the file) -> length: the reverse of `Extents`, and of those in `Past`.
+    /// (chunk, offset in it, inode, offset in the file) -> length: the reverse of `Extents`, and of
+    /// those in `Past`.
     Refs = 18: (ChunkId, u64, InodeId, u64) => pb::RefRow;
     /// (session, chunk): open chunks by their writer.
     OpenChunks = 19: (SessionId, ChunkId) => pb::EmptyRow;
     /// (server, chunk): the server has a replica in the chunk's set.
     ServerChunks = 20: (ServerId, ChunkId) => pb::EmptyRow;
-    /// Chunks whose set has fewer replicas than their layout asks for. A dead server's chunks are not added here,
-    /// because declaring a server dead must not change a row for each of them; repair finds them in `ServerChunks`.
+    /// Chunks whose set has fewer replicas than their layout asks for. A dead server's chunks are
+    /// not added here, because declaring a server dead must not change a row for each of them;
+    /// repair finds them in `ServerChunks`.
     Degraded = 21: ChunkId => pb::EmptyRow;
     /// Sealed chunks that no extent refers to.
     Deletable = 22: ChunkId => pb::EmptyRow;
@@ -74,7 +78,8 @@ tables! {
     Deleting = 23: ChunkId => pb::SinceRow;
     /// (chunk, generation) -> an unfinished repair replica.
     PendingReplicas = 24: (ChunkId, Generation) => pb::PendingReplicaRow;
-    /// (server, chunk, generation) -> a replica that was taken out of its chunk's set and is to be deleted.
+    /// (server, chunk, generation) -> a replica that was taken out of its chunk's set and is to be
+    /// deleted.
     Doomed = 25: (ServerId, ChunkId, Generation) => pb::PendingReplicaRow;
     /// Chunkservers.
     Servers = 26: ServerId => pb::ServerRow;
@@ -88,21 +93,25 @@ tables! {
     Classes = 30: u64 => pb::StorageClass;
     /// A class's name -> its id.
     ClassNames = 31: Vec<u8> => pb::IdRow;
-    /// Chunks with garbage: about how many of their bytes have lost their reference since the chunk got its last holes.
+    /// Chunks with garbage: about how many of their bytes have lost their reference since the chunk
+    /// got its last holes.
     Garbage = 32: ChunkId => pb::GarbageRow;
     /// Sealed chunks -> their holes, the ranges that no extent may refer to ever again.
     Holes = 33: ChunkId => pb::HolesRow;
     /// Chunks with holes that some of their servers may not have freed.
     Punching = 34: ChunkId => pb::SinceRow;
-    /// (inode, number) -> a lock, or a request that waits for one. Requests are in the order in which they came.
+    /// (inode, number) -> a lock, or a request that waits for one. Requests are in the order in
+    /// which they came.
     Locks = 35: (InodeId, u64) => pb::LockRow;
     /// (session, inode): the session has locks or requests there.
     SessionLocks = 36: (SessionId, InodeId) => pb::EmptyRow;
-    /// (session, owner, number) -> the inode whose lock the owner waits for; `number` as in `Locks`.
+    /// (session, owner, number) -> the inode whose lock the owner waits for; `number` as in
+    /// `Locks`.
     LockWaits = 37: (SessionId, u64, u64) => pb::IdRow;
     /// One row, key 0, once the cluster has an identity: its root, roster and tokens.
     Authority = 38: u64 => pb::AuthorityRow;
-    /// One row, key 0, beside that of `Authority`: the ticket keys, and whether strangers are refused.
+    /// One row, key 0, beside that of `Authority`: the ticket keys, and whether strangers are
+    /// refused.
     Gate = 39: u64 => pb::GateRow;
     /// The fingerprint of each admitted key -> its role.
     Parties = 40: Vec<u8> => pb::PartyRow;
@@ -110,13 +119,15 @@ tables! {
     Exports = 41: Vec<u8> => pb::ExportRow;
     /// Volumes by their root directories.
     Volumes = 42: InodeId => pb::VolumeRow;
-    /// One row, key 0, once an administrator has set one of them: the order of the regions, and their limits.
+    /// One row, key 0, once an administrator has set one of them: the order of the regions, and
+    /// their limits.
     RegionSettings = 43: u64 => pb::RegionsRow;
     /// The latest events by their numbers.
     Events = 44: u64 => pb::EventRow;
     /// Samples of space and load by the minute since 1970; older ones are thinned.
     Samples = 45: u64 => pb::SampleRow;
-    /// One row, key 0, once anything in it is set: backups, the delay of freeing, and the speed of moves.
+    /// One row, key 0, once anything in it is set: backups, the delay of freeing, and the speed of
+    /// moves.
     Upkeep = 46: u64 => pb::UpkeepRow;
     /// (volume, id) -> a snapshot that is not deleted.
     Snapshots = 47: (u64, u64) => pb::SnapshotRow;
@@ -128,7 +139,8 @@ tables! {
     Past = 50: Vec<u8> => pb::PastRow;
     /// (snapshot, serial) -> a row of `Past` that this snapshot keeps. No newer one shows the row.
     Kept = 51: (u64, u64) => pb::KeptRow;
-    /// (directory, time in nanoseconds) -> a name that was removed from it. No two names have the same time.
+    /// (directory, time in nanoseconds) -> a name that was removed from it. No two names have the
+    /// same time.
     Trash = 52: (InodeId, u64) => pb::TrashRow;
     /// The times in `Trash` -> their directories.
     Removals = 53: u64 => pb::IdRow;
@@ -142,13 +154,15 @@ tables! {
     Sums = 57: InodeId => pb::SumRow;
     /// Directory -> changes that its row in `Sums`, and those above, still lack.
     Unsummed = 58: InodeId => pb::SumRow;
-    /// (file, directory) -> how many names it has there, without the one by which it counts in a sum.
+    /// (file, directory) -> how many names it has there, without the one by which it counts in a
+    /// sum.
     Links = 59: (InodeId, InodeId) => pb::LinksRow;
     /// One row, key 0, while the names of an upgraded cluster are being counted.
     Census = 60: u64 => pb::CensusRow;
     /// One row, key 0: the numbers of chunks.
     ChunkTotals = 61: u64 => pb::ChunkTotalsRow;
-    /// (level, server, range of chunk ids) -> the digest of the server's replicas there, unless it is 0.
+    /// (level, server, range of chunk ids) -> the digest of the server's replicas there, unless it
+    /// is 0.
     Digests = 62: (u64, ServerId, u64) => pb::DigestRow;
     /// The keys of access for S3, by their ids.
     AccessKeys = 63: Vec<u8> => pb::AccessKeyRow;

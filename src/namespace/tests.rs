@@ -34,7 +34,8 @@ use mooseng_tables::Read;
 
 const ROOT: u64 = 1;
 
-/// A namespace with four chunkservers and one session. All invariants are checked after every command.
+/// A namespace with four chunkservers and one session. All invariants are checked after every
+/// command.
 pub(super) struct Rig {
     pub ns: Namespace,
     /// Log index of the last command.
@@ -97,7 +98,8 @@ impl Rig {
         Rig::new(Limits::tiny())
     }
 
-    /// The cluster under these rules, with a session from after its upgrade in place of the first one.
+    /// The cluster under these rules, with a session from after its upgrade in place of the first
+    /// one.
     pub fn upgraded(mut self, rules: u32) -> Rig {
         self.rules = rules;
         self.end_session(self.session);
@@ -156,7 +158,8 @@ impl Rig {
         let batch = pb::Batch { session: self.session, first_seq, acked_seq, ops, settles: false };
         match self.ask(Kind::Batch(batch)).kind {
             Some(outcome::Kind::Batch(mut reply)) => {
-                // A repeated batch gets the same reply again, only with the time of the later command.
+                // A repeated batch gets the same reply again, only with the time of the later
+                // command.
                 assert!(std::mem::take(&mut reply.time_ns) >= self.time);
                 reply
             }

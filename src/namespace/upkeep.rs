@@ -1,4 +1,5 @@
-//! What the tables say about backups, the delay of freeing and the speed of moves; and replicas of another history.
+//! What the tables say about backups, the delay of freeing and the speed of moves; and replicas of
+//! another history.
 
 use super::first_id;
 use super::state::{Outcome, State};
@@ -47,8 +48,8 @@ impl State<'_> {
         pb::SinceRow { ns: if self.has(Feature::Upkeep) { self.counters.steady_ns() } else { 0 } }
     }
 
-    /// Puts replicas that masters of an earlier epoch have built in the places of their shards (invariant U3). Returns how
-    /// many.
+    /// Puts replicas that masters of an earlier epoch have built in the places of their shards
+    /// (invariant U3). Returns how many.
     pub fn inherit_replicas(&mut self, cmd: &pb::AdoptReplicasCmd) -> Outcome<u64> {
         self.vet_server(cmd.to)?;
         let own = first_id(self.db.get::<Cluster>(&0)?.unwrap_or_default().cluster_epoch);

@@ -1,4 +1,5 @@
-//! Counts the inodes and bytes that files use: all that the tables hold, those of each volume, and those below each directory.
+//! Counts the inodes and bytes that files use: all that the tables hold, those of each volume, and
+//! those below each directory.
 
 mod accounts;
 mod owners;

@@ -1,5 +1,6 @@
-//! Volumes. The number of a volume is the inode number of its root directory; inodes and chunks carry it. No rename and
-//! no link crosses the border of a volume, so the number of an inode never changes once it has content.
+//! Volumes. The number of a volume is the inode number of its root directory; inodes and chunks
+//! carry it. No rename and no link crosses the border of a volume, so the number of an inode never
+//! changes once it has content.
 
 use super::history::past_key;
 use super::state::{Outcome, State, settle};
@@ -60,8 +61,8 @@ impl State<'_> {
         self.db.put::<Volumes>(&InodeId(row.volume), row)
     }
 
-    /// Records how far the leader's work on a volume has come (invariants Y4 and Y6). ESTALE if the volume is gone,
-    /// EBUSY if an export has overtaken its removal.
+    /// Records how far the leader's work on a volume has come (invariants Y4 and Y6). ESTALE if the
+    /// volume is gone, EBUSY if an export has overtaken its removal.
     pub fn set_stage(&mut self, cmd: &pb::StageCmd) -> Outcome<()> {
         use VolumeStage::*;
         let id = InodeId(cmd.volume);
@@ -118,7 +119,8 @@ impl State<'_> {
             };
             self.put_volume(&row)?;
             if let Some(pb::Amount { bytes, inodes }) = op.limit {
-                // A mount that sees the new volume may not know yet that there are quotas (invariant Q3).
+                // A mount that sees the new volume may not know yet that there are quotas
+                // (invariant Q3).
                 self.set_limit(&pb::LimitCmd {
                     volume: op.inode,
                     bytes: Some(bytes),

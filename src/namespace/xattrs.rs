@@ -61,7 +61,8 @@ impl State<'_> {
         Ok(OpResult { attr, ..OpResult::default() })
     }
 
-    /// Deletes an attribute if the inode has it, and returns whether it had. The caller saves the inode.
+    /// Deletes an attribute if the inode has it, and returns whether it had. The caller saves the
+    /// inode.
     pub fn drop_xattr(&mut self, inode: &mut Inode, name: &[u8]) -> Outcome<bool> {
         let key = (inode.id(), name.to_vec());
         let Some(old) = self.db.get::<Xattrs>(&key)? else { return Ok(false) };

@@ -79,11 +79,13 @@ pub(super) fn vet_new_key(key: &str) -> Result<()> {
     }
 }
 
-/// The metadata in which programs such as rclone and s3cmd keep a file's time or hash, and which they trust more than the ETag. Other
-/// metadata outlives a content, because a file that `undo` or `cp -a` has made may need it to be decrypted.
+/// The metadata in which programs such as rclone and s3cmd keep a file's time or hash, and which
+/// they trust more than the ETag. Other metadata outlives a content, because a file that `undo` or
+/// `cp -a` has made may need it to be decrypted.
 const OF_CONTENT: [&str; 5] = ["mtime", "md5chksum", "s3cmd-attrs", "file-mtime", "mc-attrs"];
 
-/// The description of an inode that has this ETag now. A mount may have stored any bytes there, or changed the file since.
+/// The description of an inode that has this ETag now. A mount may have stored any bytes there, or
+/// changed the file since.
 pub(super) fn about(stored: Bytes, etag: &str) -> About {
     let mut about = About::decode(stored).unwrap_or_default();
     if about.etag == etag {
@@ -110,7 +112,8 @@ impl Bucket {
         Ok(refuse_if(self.top.is_past() || self.store.client().grant().read_only, Errno::EROFS)?)
     }
 
-    /// Follows a key. In the result the directories begin with the bucket. With `opens` a readable file is opened.
+    /// Follows a key. In the result the directories begin with the bucket. With `opens` a readable
+    /// file is opened.
     pub(super) async fn follow(
         &self,
         key: &str,

@@ -1,8 +1,8 @@
-//! What the operations of S3 mean for files, without HTTP (invariants W1 to W4). A bucket is a directory in the root of an export, and
-//! an object is a file below it.
+//! What the operations of S3 mean for files, without HTTP (invariants W1 to W4). A bucket is a
+//! directory in the root of an export, and an object is a file below it.
 //!
-//! **Invariant:** a gateway keeps no state that matters. It takes no leases and no shares, so it asks the leader for each request,
-//! and no mount ever waits for a dead one.
+//! **Invariant:** a gateway keeps no state that matters. It takes no leases and no shares, so it
+//! asks the leader for each request, and no mount ever waits for a dead one.
 
 // The unit tests run in the real world.
 #![cfg(not(all(test, feature = "sim")))]
@@ -85,7 +85,8 @@ impl Store {
         }
     }
 
-    /// Connects the gateway at this URL with a credential file. The error is a line for the administrator.
+    /// Connects the gateway at this URL with a credential file. The error is a line for the
+    /// administrator.
     #[cfg(not(feature = "sim"))]
     pub async fn connect(
         credential: &std::path::Path,
@@ -189,8 +190,9 @@ impl Store {
         Ok(bucket)
     }
 
-    /// The bucket of this name, which need not exist. `BUCKET--SNAPSHOT` is a snapshot unless a directory has that name. An anonymous
-    /// caller needs a public bucket, and reads only what all users may read.
+    /// The bucket of this name, which need not exist. `BUCKET--SNAPSHOT` is a snapshot unless a
+    /// directory has that name. An anonymous caller needs a public bucket, and reads only what all
+    /// users may read.
     pub async fn bucket(&self, name: &str, is_anonymous: bool) -> Result<Bucket> {
         let named =
             |name| Bucket::new(self, (self.client().root(), format!("{name}/")), is_anonymous);
@@ -217,7 +219,8 @@ impl Store {
         Ok(bucket)
     }
 
-    /// The bucket's directory in the snapshot that has this name, or else in the only one that has it in the letters of a bucket.
+    /// The bucket's directory in the snapshot that has this name, or else in the only one that has
+    /// it in the letters of a bucket.
     async fn snapshot(&self, bucket: &Bucket, wanted: &str) -> Result<InodeId> {
         let client = self.client();
         let dir = InodeId(bucket.head().await?.0.inode);

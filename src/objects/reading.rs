@@ -50,8 +50,8 @@ impl Bucket {
 }
 
 impl Object {
-    /// Reads the first bytes of a range within the object, and takes them out of the range. Fails with [`Error::Changed`] rather than
-    /// return bytes that a mount has written since.
+    /// Reads the first bytes of a range within the object, and takes them out of the range. Fails
+    /// with [`Error::Changed`] rather than return bytes that a mount has written since.
     pub fn read<'a>(&'a mut self, range: &'a mut Range<u64>) -> BoxFuture<'a, Result<Vec<Bytes>>> {
         as_gateway(async move {
             let open = self.open.as_ref().ok_or(Errno::EISDIR)?;
@@ -71,7 +71,8 @@ impl Object {
         })
     }
 
-    /// Asks the leader whether the file still has its content. An ETag never returns, so it has had it all the time.
+    /// Asks the leader whether the file still has its content. An ETag never returns, so it has had
+    /// it all the time.
     pub(super) async fn vet(&mut self) -> Result<()> {
         let Some(open) = &self.open else { return Ok(()) };
         let query = pb::ObjectQuery { inode: open.inode.get(), ..Default::default() };
@@ -99,7 +100,8 @@ impl Object {
         Ok(hasher.finish())
     }
 
-    /// The parts that it was uploaded in; none if it came in one request, or if a mount has changed it or their list.
+    /// The parts that it was uploaded in; none if it came in one request, or if a mount has changed
+    /// it or their list.
     pub async fn parts(&self) -> Result<Vec<pb::Part>> {
         let (Some(open), mut all) = (&self.open, Vec::new()) else { return Ok(Vec::new()) };
         for nth in 0..(self.about.parts.min(super::PARTS_MAX) as usize).div_ceil(PARTS_PER_XATTR) {

@@ -1,4 +1,5 @@
-//! Deletes objects and buckets. A directory that a gateway has made goes with its last key; one that a mount has made stays.
+//! Deletes objects and buckets. A directory that a gateway has made goes with its last key; one
+//! that a mount has made stays.
 
 use super::bucket::vet_key;
 use super::writing::operation;
@@ -53,7 +54,8 @@ impl Bucket {
         Err(Error::Changed)
     }
 
-    /// Removes those of a key's directories that have become needless. One that stays after an error shows in no listing.
+    /// Removes those of a key's directories that have become needless. One that stays after an
+    /// error shows in no listing.
     pub(super) async fn prune(&self, key: &str, dirs: &[u64]) {
         let mut levels = Vec::from_iter(dirs[..dirs.len() - 1].iter().zip(key.split('/')));
         while let Some((parent, name)) = levels.pop() {
@@ -68,8 +70,8 @@ impl Bucket {
         }
     }
 
-    /// Whether it has other keys than the empty directories of mounts. A client that deletes all keys which it has listed leaves such
-    /// directories, and then expects to delete the bucket.
+    /// Whether it has other keys than the empty directories of mounts. A client that deletes all
+    /// keys which it has listed leaves such directories, and then expects to delete the bucket.
     async fn has_objects(&self) -> Result<bool> {
         let mut last = String::new();
         loop {
@@ -86,7 +88,8 @@ impl Bucket {
         }
     }
 
-    /// Removes the directory with this key and those below it, if all are left over from keys. Returns whether it is gone.
+    /// Removes the directory with this key and those below it, if all are left over from keys.
+    /// Returns whether it is gone.
     pub(super) async fn prune_tree(&self, key: &str) -> Result<bool> {
         if !self
             .list(Listing { prefix: key, limit: 1, ..Listing::default() })
@@ -100,7 +103,8 @@ impl Bucket {
         self.remove_dirs(dirs, false).await
     }
 
-    /// The directory with this key and those below it, each after its parent; `None` if they have other files than parts.
+    /// The directory with this key and those below it, each after its parent; `None` if they have
+    /// other files than parts.
     async fn empty_tree(&self, key: &str) -> Result<Option<Vec<Dir>>> {
         let found = self.find(key).await?;
         let parent = found.dirs.iter().rev().nth(1).copied().unwrap_or(0);
@@ -121,7 +125,8 @@ impl Bucket {
         Ok(Some(dirs))
     }
 
-    /// Returns whether all but the bucket itself are gone. With `ends_bucket` those that mounts have made go too.
+    /// Returns whether all but the bucket itself are gone. With `ends_bucket` those that mounts
+    /// have made go too.
     async fn remove_dirs(&self, mut dirs: Vec<Dir>, ends_bucket: bool) -> Result<bool> {
         while let Some((parent @ 1.., name, _)) = dirs.pop() {
             let op = pb::ObjectOp { ends_bucket, ..operation(ObjectAction::Prune, parent, &name) };

@@ -1,5 +1,6 @@
-//! Uploads in parts. An upload is the directory `.mooseng-uploads/ID` of its bucket while that is an object, and its parts are the
-//! objects in there. So every gateway knows it, and its completion only joins extents.
+//! Uploads in parts. An upload is the directory `.mooseng-uploads/ID` of its bucket while that is
+//! an object, and its parts are the objects in there. So every gateway knows it, and its completion
+//! only joins extents.
 
 use super::bucket::{about, vet_new_key};
 use super::checksums::{self, Hasher};
@@ -132,7 +133,8 @@ impl Bucket {
             .ok_or(Error::NoSuchUpload)
     }
 
-    /// The directories of all uploads, also of those that a dead gateway has half made or half removed.
+    /// The directories of all uploads, also of those that a dead gateway has half made or half
+    /// removed.
     pub(super) async fn upload_dirs(&self) -> Result<Vec<(String, Attr)>> {
         let Some(dir) = self.find(&format!("{UPLOADS}/")).await?.attr else {
             return Ok(Vec::new());
@@ -143,7 +145,8 @@ impl Bucket {
             .or_else(|error| error.is_stale().then(Vec::new).ok_or(error))
     }
 
-    /// The uploads of keys with this prefix, by their keys and ids, and without their headers and tags.
+    /// The uploads of keys with this prefix, by their keys and ids, and without their headers and
+    /// tags.
     pub async fn uploads(&self, prefix: &str) -> Result<Vec<Upload>> {
         let mut all = Vec::new();
         for some in self.upload_dirs().await?.chunks(AT_ONCE) {
@@ -192,7 +195,8 @@ impl Bucket {
         Ok(())
     }
 
-    /// Makes the parts of an upload one object. A repeated call succeeds for as long as that object has the key.
+    /// Makes the parts of an upload one object. A repeated call succeeds for as long as that object
+    /// has the key.
     pub fn complete<'a>(
         &'a self,
         key: &'a str,
@@ -295,7 +299,8 @@ impl Upload {
         part.finish(About { etag, checksum, ..About::default() }).await.map_err(of_upload)
     }
 
-    /// Makes a range within an object a part. Its bytes are read only for a checksum that the upload wants.
+    /// Makes a range within an object a part. Its bytes are read only for a checksum that the
+    /// upload wants.
     pub async fn copy(
         &self,
         number: u32,
@@ -363,8 +368,9 @@ impl Upload {
         }
     }
 
-    /// Gives the writer the bytes of the parts. A quota counts them twice meanwhile, so where it refuses that, the parts go that the
-    /// writer has already. The client must send these again if the completion fails afterwards.
+    /// Gives the writer the bytes of the parts. A quota counts them twice meanwhile, so where it
+    /// refuses that, the parts go that the writer has already. The client must send these again if
+    /// the completion fails afterwards.
     async fn fill(&self, writer: &Writer, parts: &[Part]) -> Result<()> {
         let mut left = Vec::new();
         let mut end = 0;
@@ -417,8 +423,8 @@ pub struct Sweeper {
 }
 
 impl Sweeper {
-    /// Removes the uploads that have got no part for `age`, and returns their number. An upload must seem so old in two rounds, so
-    /// that a clock which is wrong for a while removes none.
+    /// Removes the uploads that have got no part for `age`, and returns their number. An upload
+    /// must seem so old in two rounds, so that a clock which is wrong for a while removes none.
     pub async fn sweep(&mut self, store: &Store, age: Duration) -> Result<usize> {
         let before = std::mem::take(&mut self.suspects);
         let mut removed = 0;

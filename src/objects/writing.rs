@@ -1,5 +1,5 @@
-//! Writes objects. The bytes go into a file without a name, which ends with the gateway's session. One operation of the masters
-//! then gives it its key (invariant W1).
+//! Writes objects. The bytes go into a file without a name, which ends with the gateway's session.
+//! One operation of the masters then gives it its key (invariant W1).
 
 use super::bucket::vet_new_key;
 use super::{ATTEMPTS_MAX, Bucket, Error, Object, Result, UMASK, as_gateway};
@@ -58,7 +58,8 @@ impl Bucket {
         for _ in 0..ATTEMPTS_MAX {
             let ObjectResult { dirs, etag, .. } = *self.place_of(key).await?;
             condition.vet(&etag)?;
-            // Directories that are made later pass the volume, the class, the group and the default ACL of this one on.
+            // Directories that are made later pass the volume, the class, the group and the default
+            // ACL of this one on.
             let dir = InodeId(dirs[dirs.len() - 1]);
             let new = NewFile {
                 mode: with_umask(0o666, UMASK),
@@ -87,7 +88,8 @@ impl Bucket {
         Err(Error::Changed)
     }
 
-    /// Stores an object whose bytes are all in memory, with the ETag in `about`. That takes fewer round trips than a [`Writer`].
+    /// Stores an object whose bytes are all in memory, with the ETag in `about`. That takes fewer
+    /// round trips than a [`Writer`].
     pub async fn put(
         &self,
         key: &str,
@@ -146,7 +148,8 @@ impl Bucket {
         if is_free { Ok(found) } else { Err(Error::Conflict) }
     }
 
-    /// Copies an object. Within one volume and class no bytes move. The copy has the headers, tags and checksum of `about`.
+    /// Copies an object. Within one volume and class no bytes move. The copy has the headers, tags
+    /// and checksum of `about`.
     pub async fn copy(
         &self,
         source: &mut Object,
@@ -203,7 +206,8 @@ impl Writer {
         source.vet().await
     }
 
-    /// Gives the object its key, with the ETag in `about`. Every gateway and mount finds it afterwards.
+    /// Gives the object its key, with the ETag in `about`. Every gateway and mount finds it
+    /// afterwards.
     pub fn finish(mut self, mut about: About) -> BoxFuture<'static, Result<Stored>> {
         as_gateway(async move {
             match &self.file {

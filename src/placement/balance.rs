@@ -6,8 +6,8 @@ use mooseng_core::ids::ServerId;
 use mooseng_core::{guard, pb};
 
 impl Regions<'_> {
-    /// The step that moves a replica or copy of a sealed chunk to `target`. `None` if the chunk would then share more
-    /// failure domains, or if the server cannot take `length` bytes of it.
+    /// The step that moves a replica or copy of a sealed chunk to `target`. `None` if the chunk
+    /// would then share more failure domains, or if the server cannot take `length` bytes of it.
     pub fn shift(
         &self,
         (chunk, bad): (&pb::Chunk, &Bad),

@@ -9,7 +9,8 @@ use mooseng_core::ids::ServerId;
 pub struct Candidate {
     /// The chunkserver.
     pub server: ServerId,
-    /// Failure domains of the server, such as `rack=a`. The shards of a chunk go to different ones if possible.
+    /// Failure domains of the server, such as `rack=a`. The shards of a chunk go to different ones
+    /// if possible.
     pub labels: Vec<String>,
     /// Free bytes on all its working disks together.
     pub free_bytes: u64,
@@ -31,8 +32,8 @@ pub struct NoRoom {
     pub needed: usize,
 }
 
-/// A server gets no new shards if its emptiest disk has no more free space than this: the rest is for deletes, seals
-/// and repairs that are under way.
+/// A server gets no new shards if its emptiest disk has no more free space than this: the rest is
+/// for deletes, seals and repairs that are under way.
 pub const RESERVE_BYTES: u64 = 8 << 20;
 
 /// Whether a server gets new shards if its emptiest disk has this many bytes free.
@@ -40,17 +41,18 @@ pub fn has_room(room_bytes: u64) -> bool {
     room_bytes > RESERVE_BYTES
 }
 
-/// How many of a server's free bytes files can fill. Checksums take a thousandth, and the file system's records about as much.
+/// How many of a server's free bytes files can fill. Checksums take a thousandth, and the file
+/// system's records about as much.
 pub fn writable(free_bytes: u64) -> u64 {
     (free_bytes - free_bytes / 512).saturating_sub(RESERVE_BYTES)
 }
 
-/// Picks distinct servers for a chunk of `data` + `parity` shards, none of them in `avoid`. Each shard goes to one of
-/// the servers that share the fewest failure domains with the shards before it: at random, weighted by free space. The
-/// same arguments give the same answer.
+/// Picks distinct servers for a chunk of `data` + `parity` shards, none of them in `avoid`. Each
+/// shard goes to one of the servers that share the fewest failure domains with the shards before
+/// it: at random, weighted by free space. The same arguments give the same answer.
 ///
-/// Only a replicated chunk (`data == 1`) may get fewer than `data + parity` servers, but at least two if it asks for
-/// two copies or more. Repair adds the other copies later.
+/// Only a replicated chunk (`data == 1`) may get fewer than `data + parity` servers, but at least
+/// two if it asks for two copies or more. Repair adds the other copies later.
 pub fn choose(
     candidates: &[Candidate],
     data: usize,
@@ -61,8 +63,8 @@ pub fn choose(
     spread(candidates, (data, parity, 0), avoid, &[], seed)
 }
 
-/// Picks one more server for a chunk that has shards on the servers `beside`: another server, in another failure domain
-/// if possible, and with room for a shard of `length` bytes.
+/// Picks one more server for a chunk that has shards on the servers `beside`: another server, in
+/// another failure domain if possible, and with room for a shard of `length` bytes.
 pub fn choose_one(
     candidates: &[Candidate],
     beside: &[ServerId],
@@ -79,7 +81,8 @@ impl Candidate {
     }
 }
 
-/// Picks distinct servers for `data + parity` shards of `length` bytes, of a chunk that has shards on `beside` already.
+/// Picks distinct servers for `data + parity` shards of `length` bytes, of a chunk that has shards
+/// on `beside` already.
 fn spread(
     candidates: &[Candidate],
     (data, parity, length): (usize, usize, u64),
@@ -115,8 +118,8 @@ fn spread(
     Ok(placed.split_off(beside.len()))
 }
 
-/// The server that must get one of the `left` shards of every chunk, if its free space is ever to be used up: the others
-/// together have no more than the other shards need.
+/// The server that must get one of the `left` shards of every chunk, if its free space is ever to
+/// be used up: the others together have no more than the other shards need.
 fn needed_by_all(weights: &[u64], left: usize) -> Option<usize> {
     let (at, most) = weights.iter().enumerate().max_by_key(|(_, weight)| **weight)?;
     let total: u128 = weights.iter().map(|w| u128::from(*w)).sum();
@@ -124,7 +127,8 @@ fn needed_by_all(weights: &[u64], left: usize) -> Option<usize> {
     (has_choice && u128::from(*most) * left as u128 >= total).then_some(at)
 }
 
-/// A random index, each with a probability in proportion to its weight. `random` is evenly distributed.
+/// A random index, each with a probability in proportion to its weight. `random` is evenly
+/// distributed.
 fn pick(weights: &[u64], random: u64) -> usize {
     let total: u128 = weights.iter().map(|w| u128::from(*w)).sum();
     let mut point = (u128::from(random) * total) >> 64;

@@ -1,5 +1,5 @@
-//! Which copies a chunk gets in other regions, and what becomes of them (invariant R3). A region *has* a chunk if it can be
-//! read there without any other region.
+//! Which copies a chunk gets in other regions, and what becomes of them (invariant R3). A region
+//! *has* a chunk if it can be read there without any other region.
 
 use super::choose::choose_one;
 use super::regions::{Regions, servers_of};
@@ -55,7 +55,8 @@ impl Regions<'_> {
                 .any(|copy| !self.stays(copy, bad) || !self.is_wanted(chunk, copy, bad))
     }
 
-    /// Whether the policy needs this copy: its region gets copies, and does not have the shard otherwise.
+    /// Whether the policy needs this copy: its region gets copies, and does not have the shard
+    /// otherwise.
     fn is_wanted(&self, chunk: &pb::Chunk, copy: &Replica, bad: &Bad) -> bool {
         let region = self.region_of(copy);
         let is_twin = |other: &Replica| {
@@ -67,8 +68,9 @@ impl Regions<'_> {
             && !chunk.stored().filter(|other| *other != copy).any(is_twin)
     }
 
-    /// A copy that should take the place of its shard's replica: the replica is lost or misplaced, and the copy lies
-    /// where the policy wants a replica and no copy. So a class moves to the region of its copies without moving bytes.
+    /// A copy that should take the place of its shard's replica: the replica is lost or misplaced,
+    /// and the copy lies where the policy wants a replica and no copy. So a class moves to the
+    /// region of its copies without moving bytes.
     pub(super) fn heir(&self, chunk: &pb::Chunk, bad: &Bad) -> Option<Replica> {
         let parity = chunk.layout?.parity as usize;
         let fits = |one: &Replica| {
@@ -89,7 +91,8 @@ impl Regions<'_> {
         chunk.copies.iter().find(is_heir).copied()
     }
 
-    /// The step for a chunk whose repair finds no server but those of its copies. The set comes first.
+    /// The step for a chunk whose repair finds no server but those of its copies. The set comes
+    /// first.
     pub(super) fn make_way(&self, chunk: &pb::Chunk, bad: &Bad, seed: u64) -> Option<Repair> {
         self.shards(chunk, bad).sources()?;
         let settled = self.shards(chunk, bad).settled();
@@ -108,8 +111,8 @@ impl Regions<'_> {
         })
     }
 
-    /// The step for a chunk with a whole set: a copy that a region lacks, or else the end of one that is not wanted.
-    /// A good copy stays until all wanted ones are whole.
+    /// The step for a chunk with a whole set: a copy that a region lacks, or else the end of one
+    /// that is not wanted. A good copy stays until all wanted ones are whole.
     pub(super) fn plan_copies(&self, chunk: &pb::Chunk, bad: &Bad, seed: u64) -> Option<Repair> {
         let is_behind = self.behind(chunk, bad).next().is_some();
         if chunk.state() != ChunkState::Sealed || chunk.committed_len == 0 {

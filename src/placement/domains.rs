@@ -1,15 +1,17 @@
-//! Failure domains (invariant A10). Each label of a server names one, such as `rack=a` or `room=2`, and so does its
-//! machine. A chunk is *crowded* if
-//! moving one of its shards to another server would lower the number of labels that its shards share pair by pair.
+//! Failure domains (invariant A10). Each label of a server names one, such as `rack=a` or `room=2`,
+//! and so does its machine. A chunk is *crowded* if moving one of its shards to another server
+//! would lower the number of labels that its shards share pair by pair.
 //!
-//! That number falls with every move, so moves come to an end, and the shards then lie as evenly as the servers allow.
+//! That number falls with every move, so moves come to an end, and the shards then lie as evenly as
+//! the servers allow.
 
 use mooseng_core::guard;
 use mooseng_core::ids::ServerId;
 use mooseng_core::pb::{self, region_of};
 use std::collections::BTreeMap;
 
-/// What two shards on one server share. It is more than all labels that a shard can share with all others.
+/// What two shards on one server share. It is more than all labels that a shard can share with all
+/// others.
 const SAME_SERVER: usize = 1 << 16;
 
 /// Where a server stands, in numbers, because audits compare servers for every chunk.
@@ -32,8 +34,8 @@ impl Site {
     }
 }
 
-/// The labels of each of these servers, and further ones for those that share their machine with some others: the same host in
-/// their address, or the same kernel.
+/// The labels of each of these servers, and further ones for those that share their machine with
+/// some others: the same host in their address, or the same kernel.
 pub fn domain_labels(rows: &[pb::ServerRow]) -> Vec<Vec<String>> {
     fn machine(row: &pb::ServerRow) -> [(&str, &str); 2] {
         [
@@ -95,8 +97,9 @@ impl Domains {
         others.map(|other| site.shared_with(other)).sum()
     }
 
-    /// The replica whose move to a server that passes `can_take` spreads the chunk best; `None` if no move spreads it.
-    /// A shard stays in its region, which the policy of its class has chosen, unless it shares its server.
+    /// The replica whose move to a server that passes `can_take` spreads the chunk best; `None` if
+    /// no move spreads it. A shard stays in its region, which the policy of its class has chosen,
+    /// unless it shares its server.
     pub(super) fn crowded<'a>(
         &self,
         chunk: &'a pb::Chunk,

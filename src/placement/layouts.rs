@@ -9,7 +9,8 @@ use std::time::Duration;
 pub enum Conversion {
     /// Copies should become this layout of k+m, if enough of them come together to save space.
     Saves(u32, u32),
-    /// The bytes must get this layout, or as many copies as survive the same losses if they are very few.
+    /// The bytes must get this layout, or as many copies as survive the same losses if they are
+    /// very few.
     Due(u32, u32),
 }
 
@@ -18,7 +19,8 @@ fn copies_for(layout: Layout) -> Layout {
     Layout { data: 1, ..layout }
 }
 
-/// The conversion of a chunk's bytes that belong into `class`; `None` if they are as they should be.
+/// The conversion of a chunk's bytes that belong into `class`; `None` if they are as they should
+/// be.
 ///
 /// - `is_asked`: an administrator wants the existing bytes of their file in this class.
 /// - `age`: of the chunk.

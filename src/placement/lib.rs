@@ -1,5 +1,6 @@
-//! Pure decisions: on which servers shards lie, and which shard is repaired next. The leader passes what it knows of
-//! the servers and puts the decision into a command, so that every master applies the same one.
+//! Pure decisions: on which servers shards lie, and which shard is repaired next. The leader passes
+//! what it knows of the servers and puts the decision into a command, so that every master applies
+//! the same one.
 
 // The unit tests run in the real world.
 #![cfg(not(all(test, feature = "sim")))]

@@ -1,5 +1,6 @@
-//! In which regions the shards of a chunk lie (invariant R1). This narrows the choices of `choose` and `repair`, and moves
-//! shards that lie in the wrong region or crowd a failure domain (invariant A10).
+//! In which regions the shards of a chunk lie (invariant R1). This narrows the choices of `choose`
+//! and `repair`, and moves shards that lie in the wrong region or crowd a failure domain (invariant
+//! A10).
 
 use super::choose::{Candidate, NoRoom, choose, choose_one};
 use super::domains::Domains;
@@ -41,8 +42,8 @@ impl Regions<'_> {
         placed.iter().filter(|server| self.region(**server) == region).count()
     }
 
-    /// Whether the policy lets `shards` shards of a chunk that can lose `spare` lie in this region. A server without a
-    /// region may stand in any of them, so it helps no chunk to survive one.
+    /// Whether the policy lets `shards` shards of a chunk that can lose `spare` lie in this region.
+    /// A server without a region may stand in any of them, so it helps no chunk to survive one.
     pub(super) fn allows(&self, region: &str, shards: usize, spare: usize) -> bool {
         if guard!(ALL_SHARDS_IN_ONE_REGION, self.policy.survive_region) {
             return !region.is_empty() && shards <= spare;
@@ -63,8 +64,9 @@ impl Regions<'_> {
         self.misplaced(&servers_of(&chunk.replicas), data).is_some()
     }
 
-    /// Whether the chunk is misplaced or crowded, or has two shards on one server. Servers that are silent, dead or full count as places for its shards,
-    /// because they may return or get room; those that are being emptied or are removed do not.
+    /// Whether the chunk is misplaced or crowded, or has two shards on one server. Servers that are
+    /// silent, dead or full count as places for its shards, because they may return or get room;
+    /// those that are being emptied or are removed do not.
     pub fn is_below_policy(&self, chunk: &pb::Chunk) -> bool {
         let counts = |server| {
             let state = self.servers.get(&server).map(|view| view.state);
@@ -79,7 +81,8 @@ impl Regions<'_> {
                 || self.domains.crowded(chunk, counts).is_some())
     }
 
-    /// All servers as [`ServerView::offer`] gives them, of which only those that pass `test` can be chosen.
+    /// All servers as [`ServerView::offer`] gives them, of which only those that pass `test` can be
+    /// chosen.
     pub(super) fn candidates(
         &self,
         (kind, can_wait): (&str, bool),
@@ -89,8 +92,8 @@ impl Regions<'_> {
         all.map(|one| Candidate { alive: one.alive && test(one.server), ..one }).collect()
     }
 
-    /// A server that the policy allows beside `placed` and that is not in `avoid`: if possible at home, or in the
-    /// region `near` if the class has no home.
+    /// A server that the policy allows beside `placed` and that is not in `avoid`: if possible at
+    /// home, or in the region `near` if the class has no home.
     fn next(
         &self,
         (placed, avoid): (&[ServerId], &[ServerId]),
@@ -111,8 +114,8 @@ impl Regions<'_> {
         })
     }
 
-    /// [`choose`] for a writer in the region `near`, which may be unknown. If too few servers fit the policy, others
-    /// take the remaining shards, so that writers go on.
+    /// [`choose`] for a writer in the region `near`, which may be unknown. If too few servers fit
+    /// the policy, others take the remaining shards, so that writers go on.
     pub fn choose(
         &self,
         layout: pb::Layout,
@@ -143,8 +146,8 @@ impl Regions<'_> {
         Ok(placed)
     }
 
-    /// [`plan`] with a target that fits the policy. A chunk that has all its shards moves one that is misplaced, then
-    /// gets its copies, and then spreads over failure domains.
+    /// [`plan`] with a target that fits the policy. A chunk that has all its shards moves one that
+    /// is misplaced, then gets its copies, and then spreads over failure domains.
     pub fn plan(&self, chunk: &pb::Chunk, bad: &Bad, seed: u64) -> Repair {
         if let Some(copy) = self.heir(chunk, bad) {
             return Repair::Promote(copy);
@@ -194,7 +197,8 @@ impl Regions<'_> {
         self.wish.kinds().find_map(|kind| self.spread_on(kind, chunk, bad, seed))
     }
 
-    /// The same with disks of this kind. No replica leaves the wished kind for that, because it would be moved back.
+    /// The same with disks of this kind. No replica leaves the wished kind for that, because it
+    /// would be moved back.
     fn spread_on(&self, kind: &str, chunk: &pb::Chunk, bad: &Bad, seed: u64) -> Option<Repair> {
         if chunk.state() == pb::ChunkState::Deleting {
             return None;
@@ -223,8 +227,9 @@ impl Regions<'_> {
         self.moving(chunk, bad, moved, target)
     }
 
-    /// The step that takes a replica or copy off its disk. It goes to another disk of its server if one has room, which keeps the
-    /// chunk's failure domains, and otherwise to another server. A move that `can_wait` leaves the users' room alone.
+    /// The step that takes a replica or copy off its disk. It goes to another disk of its server if
+    /// one has room, which keeps the chunk's failure domains, and otherwise to another server. A
+    /// move that `can_wait` leaves the users' room alone.
     pub fn vacate(
         &self,
         (chunk, bad): (&pb::Chunk, &Bad),
@@ -246,7 +251,8 @@ impl Regions<'_> {
         target.and_then(|target| self.moving(chunk, bad, moved, target)).unwrap_or(Repair::Blocked)
     }
 
-    /// The replica's own server if that has room on this kind of disk, or else another one of its region.
+    /// The replica's own server if that has room on this kind of disk, or else another one of its
+    /// region.
     fn refuge(
         &self,
         (chunk, bad): (&pb::Chunk, &Bad),
@@ -265,7 +271,8 @@ impl Regions<'_> {
         choose_one(&near, &self.shards(chunk, bad).others(moved.shard), length, seed).ok()
     }
 
-    /// The step that brings a replica or copy to another disk of the wished kind; `None` if there is no room.
+    /// The step that brings a replica or copy to another disk of the wished kind; `None` if there
+    /// is no room.
     pub fn relocate(
         &self,
         (chunk, bad): (&pb::Chunk, &Bad),
@@ -298,8 +305,8 @@ impl Regions<'_> {
         Some(Repair::Rebuild { shard: moved.shard, old, target, sources })
     }
 
-    /// A server for this shard that fits the policy. Without a home the shard stays in its region, or else joins the
-    /// first.
+    /// A server for this shard that fits the policy. Without a home the shard stays in its region,
+    /// or else joins the first.
     fn target(&self, chunk: &pb::Chunk, bad: &Bad, shard: u32, seed: u64) -> Option<ServerId> {
         let layout = chunk.layout?;
         let length = Layout::try_from(&layout).ok()?.shard_len(chunk.committed_len);

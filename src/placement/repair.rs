@@ -42,12 +42,14 @@ pub struct ServerView {
 }
 
 impl ServerView {
-    /// Whether replicas on this server count as good. A silent server's do, until a command declares the server dead.
+    /// Whether replicas on this server count as good. A silent server's do, until a command
+    /// declares the server dead.
     pub fn counts(&self) -> bool {
         matches!(self.state, pb::ServerState::Active | pb::ServerState::Draining)
     }
 
-    /// The server with only its disks of this kind, or with all if that is empty. A move `can_wait`, and gets less room.
+    /// The server with only its disks of this kind, or with all if that is empty. A move
+    /// `can_wait`, and gets less room.
     pub fn offer(&self, server: ServerId, kind: &str, can_wait: bool) -> Candidate {
         let (free_bytes, room_bytes, spare_bytes) =
             match self.kinds.iter().find(|it| it.kind == kind) {
@@ -80,7 +82,8 @@ impl ServerView {
 /// How far a chunk is from losing data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Health {
-    /// Number of good shards beyond the `k` that reading needs. If it is negative, the chunk cannot be read.
+    /// Number of good shards beyond the `k` that reading needs. If it is negative, the chunk cannot
+    /// be read.
     pub spare: i32,
     /// Number of shards that must be rebuilt or moved.
     pub missing: u32,
@@ -93,8 +96,8 @@ pub enum Repair {
     Nothing,
     /// Seal the chunk at its committed length, because it is open and has lost a replica.
     Seal,
-    /// Seal the chunk when its writer has had time to fill it. It is open and was begun with fewer copies than its
-    /// layout has, and a server could take another copy now.
+    /// Seal the chunk when its writer has had time to fill it. It is open and was begun with fewer
+    /// copies than its layout has, and a server could take another copy now.
     SealInTime,
     /// Build the shard on `target` from the sources, then commit the change of replicas.
     Rebuild {
@@ -107,9 +110,11 @@ pub enum Repair {
         /// Good replicas on servers that answer, for the target to read from.
         sources: Vec<pb::Replica>,
     },
-    /// Seal the chunk if its writer does not, because only a sealed chunk is copied to other regions.
+    /// Seal the chunk if its writer does not, because only a sealed chunk is copied to other
+    /// regions.
     SealToCopy,
-    /// As `Rebuild`, but the new replica is a copy in another region, and `old` is one too (invariant R3).
+    /// As `Rebuild`, but the new replica is a copy in another region, and `old` is one too
+    /// (invariant R3).
     Copy {
         /// The data shard to copy.
         shard: u32,
@@ -142,7 +147,8 @@ pub fn health(chunk: &pb::Chunk, servers: &BTreeMap<ServerId, ServerView>, bad: 
     }
 }
 
-/// How many of these replicas help to read the chunk: all if it is stored as copies, otherwise one of each shard.
+/// How many of these replicas help to read the chunk: all if it is stored as copies, otherwise one
+/// of each shard.
 pub fn distinct<'a>(chunk: &pb::Chunk, replicas: impl Iterator<Item = &'a pb::Replica>) -> usize {
     if chunk.layout.is_some_and(|layout| layout.data == 1) {
         return replicas.count();
@@ -180,7 +186,8 @@ pub(super) fn plan_on(
     let layout = chunk.layout.unwrap_or_default();
     let Some(sources) = shards.sources() else { return Repair::Blocked };
     let length = Layout::try_from(&layout).map_or(0, |l| l.shard_len(chunk.committed_len));
-    // The first missing shard that some server can take. Which servers can take a shard differs from shard to shard.
+    // The first missing shard that some server can take. Which servers can take a shard differs
+    // from shard to shard.
     let placed = shards.missing().into_iter().find_map(|shard| {
         let taken = shards.beside(shard);
         let all = servers.iter().map(|(server, view)| view.offer(*server, kind, shards.has(shard)));
@@ -208,23 +215,26 @@ pub(super) struct Shards<'a> {
 }
 
 impl<'a> Shards<'a> {
-    /// Good replicas and copies on servers that answer; `None` if they do not suffice to read the chunk.
+    /// Good replicas and copies on servers that answer; `None` if they do not suffice to read the
+    /// chunk.
     pub fn sources(self) -> Option<Vec<pb::Replica>> {
         let answers = |replica: &&pb::Replica| self.servers[&ServerId(replica.server)].alive;
         let found: Vec<pb::Replica> = self.good_stored().filter(answers).copied().collect();
         (distinct(self.chunk, found.iter()) >= self.chunk.layout?.data as usize).then_some(found)
     }
 
-    /// Servers that cannot take this shard, because a server holds at most one shard of a chunk: those with a copy or a
-    /// replica of another shard, and those with a good replica of this one. A server whose replica of this shard is bad can take the
-    /// new one, which replaces the bad one.
+    /// Servers that cannot take this shard, because a server holds at most one shard of a chunk:
+    /// those with a copy or a replica of another shard, and those with a good replica of this one.
+    /// A server whose replica of this shard is bad can take the new one, which replaces the bad
+    /// one.
     pub fn beside(self, shard: u32) -> Vec<ServerId> {
         let others = self.chunk.replicas.iter().filter(|r| r.shard != shard);
         let good = self.good_replicas();
         others.chain(good).chain(&self.chunk.copies).map(|r| ServerId(r.server)).collect()
     }
 
-    /// The servers with good replicas of the other shards, whose failure domains this shard should avoid.
+    /// The servers with good replicas of the other shards, whose failure domains this shard should
+    /// avoid.
     pub fn others(self, shard: u32) -> Vec<ServerId> {
         let others = self.good_replicas().filter(|replica| replica.shard != shard);
         others.map(|replica| ServerId(replica.server)).collect()
@@ -252,8 +262,8 @@ impl<'a> Shards<'a> {
         settled.map(|r| r.shard).collect()
     }
 
-    /// Shards without a good replica on an active server. Those without any good replica come first. The others are good
-    /// but on draining servers, so they only have to move.
+    /// Shards without a good replica on an active server. Those without any good replica come
+    /// first. The others are good but on draining servers, so they only have to move.
     fn missing(self) -> Vec<u32> {
         let layout = self.chunk.layout.unwrap_or_default();
         let settled = self.settled();

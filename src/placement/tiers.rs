@@ -4,7 +4,8 @@ use mooseng_core::guard;
 use mooseng_core::pb::{DiskWish, Layout, StorageClass};
 use std::time::Duration;
 
-/// Longest time for which aged bytes stay on their disks, so that their conversion can take them along.
+/// Longest time for which aged bytes stay on their disks, so that their conversion can take them
+/// along.
 const GRACE_MAX: Duration = Duration::from_secs(3600);
 
 /// The kind of disk for a chunk.
@@ -17,7 +18,8 @@ pub struct Wish<'a> {
 }
 
 impl<'a> Wish<'a> {
-    /// For a chunk of this class, layout and age. A converted chunk is young, but has the later layout.
+    /// For a chunk of this class, layout and age. A converted chunk is young, but has the later
+    /// layout.
     pub fn of(class: &'a StorageClass, layout: Option<Layout>, age: Duration) -> Wish<'a> {
         let Some(tiers) = &class.tiers else { return Wish::default() };
         let is_later = class.after.is_some_and(|after| {
@@ -40,8 +42,8 @@ impl<'a> Wish<'a> {
     }
 }
 
-/// Whether an aged chunk should wait for the mover, which would copy its bytes a second time otherwise. Few bytes are never
-/// converted, so the wait ends unless the mover `is_behind`.
+/// Whether an aged chunk should wait for the mover, which would copy its bytes a second time
+/// otherwise. Few bytes are never converted, so the wait ends unless the mover `is_behind`.
 pub fn awaits_conversion(
     class: &StorageClass,
     layout: Option<Layout>,

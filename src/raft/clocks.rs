@@ -1,15 +1,17 @@
 //! Invariant B3: how far this node's wall clock is from the median of the masters' wall clocks.
 //!
-//! Each answer to an append names the clock of the follower. The leader computes the median and sends it to the
-//! followers, so that a new leader can judge its own clock at once. Readings are kept for a while: this node's
-//! monotonic clock tells how much later it is now. So a change of its own wall clock shows in the next comparison.
+//! Each answer to an append names the clock of the follower. The leader computes the median and
+//! sends it to the followers, so that a new leader can judge its own clock at once. Readings are
+//! kept for a while: this node's monotonic clock tells how much later it is now. So a change of its
+//! own wall clock shows in the next comparison.
 
 use mooseng_core::seam::Mutex;
 use mooseng_core::seam::{self, Mono};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The clock in an answer that took longer is ignored, because it may be wrong by half of that time.
+/// The clock in an answer that took longer is ignored, because it may be wrong by half of that
+/// time.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 /// Older readings are ignored.
 const READING_AGE_MAX: Duration = Duration::from_secs(10);
@@ -69,8 +71,8 @@ impl Clocks {
         Clocks { state: Mutex::default(), limit_ms: millis(limit).unsigned_abs() }
     }
 
-    /// Notes the clock that master `node` named in its answer to a call. The call was sent at `sent`. 0 means that
-    /// the answer names no clock.
+    /// Notes the clock that master `node` named in its answer to a call. The call was sent at
+    /// `sent`. 0 means that the answer names no clock.
     pub fn note_answer(&self, node: u64, wall_ms: u64, sent: Mono) {
         let at = seam::now();
         let took = at.since(sent);
@@ -86,7 +88,8 @@ impl Clocks {
         self.state.lock().peers.get(&node).is_some_and(|read| seam::now().since(read.at) <= within)
     }
 
-    /// On a follower: notes the median that the leader sent. 0 means that the leader does not know it.
+    /// On a follower: notes the median that the leader sent. 0 means that the leader does not know
+    /// it.
     pub fn note_median(&self, median_ms: u64) {
         let at = seam::now();
         let mut state = self.state.lock();
@@ -95,8 +98,9 @@ impl Clocks {
         }
     }
 
-    /// On the leader: computes the median of the voters' clocks if a majority of these is known. A median that is
-    /// near none of the clocks is ignored, for example the mean of two clocks that are an hour apart.
+    /// On the leader: computes the median of the voters' clocks if a majority of these is known. A
+    /// median that is near none of the clocks is ignored, for example the mean of two clocks that
+    /// are an hour apart.
     pub fn update_median(&self, me: u64, voters: &[u64]) {
         let at = seam::now();
         let own = wall_ms().cast_signed();
@@ -120,8 +124,9 @@ impl Clocks {
         self.state.lock().median?.wall_ms_at(seam::now())
     }
 
-    /// The median that the leader sends to its followers; 0 if it is unknown. Also 0 if only the leader's own clock
-    /// is near it, because such a median does not show that the followers' clocks are wrong.
+    /// The median that the leader sends to its followers; 0 if it is unknown. Also 0 if only the
+    /// leader's own clock is near it, because such a median does not show that the followers'
+    /// clocks are wrong.
     pub fn median_ms(&self) -> u64 {
         if !self.state.lock().others_near {
             return 0;
@@ -129,15 +134,16 @@ impl Clocks {
         self.median().map_or(0, i64::cast_unsigned)
     }
 
-    /// How far this node's clock is ahead of the median (negative if behind), milliseconds; `None` if it is within
-    /// the limit.
+    /// How far this node's clock is ahead of the median (negative if behind), milliseconds; `None`
+    /// if it is within the limit.
     pub fn off_by(&self) -> Option<i64> {
         let median = self.median()?;
         let ahead = wall_ms().cast_signed().saturating_sub(median);
         (ahead.unsigned_abs() > self.limit_ms).then_some(ahead)
     }
 
-    /// The time for a command, nanoseconds since 1970: this node's clock, or the median if that clock is wrong.
+    /// The time for a command, nanoseconds since 1970: this node's clock, or the median if that
+    /// clock is wrong.
     pub fn stamp_ns(&self) -> u64 {
         match (self.off_by(), self.median()) {
             (Some(_), Some(median)) => median.unsigned_abs().saturating_mul(1_000_000),
@@ -165,7 +171,8 @@ mod tests {
 
     const HOUR_MS: i64 = 3_600_000;
 
-    /// What master 1 of three knows if the clocks of the other two are ahead of its own by these milliseconds.
+    /// What master 1 of three knows if the clocks of the other two are ahead of its own by these
+    /// milliseconds.
     fn known_to_first(ahead: [i64; 2]) -> Clocks {
         let clocks = Clocks::new(Duration::from_secs(5));
         for (node, ahead) in [2, 3].into_iter().zip(ahead) {

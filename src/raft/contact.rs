@@ -1,5 +1,5 @@
-//! When this master last heard a leader, and what the others have answered while it leads. Its lease (invariant L1) and its
-//! elections (invariant L2) follow from that.
+//! When this master last heard a leader, and what the others have answered while it leads. Its
+//! lease (invariant L1) and its elections (invariant L2) follow from that.
 
 use super::types::{Members, Vote};
 use mooseng_core::guard;
@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// The part of a follower's promise that the leader relies on, per cent. The rest covers clocks of different speeds.
+/// The part of a follower's promise that the leader relies on, per cent. The rest covers clocks of
+/// different speeds.
 const LEASE_PERCENT: u32 = 80;
 
 /// What the leader knows about one other master.
@@ -117,8 +118,9 @@ impl Contact {
         }
     }
 
-    /// Whether this master has answered no other process within `promise`. Only then can this one release it from all
-    /// its promises: a leader that restarts does not remember that it has given up its lease.
+    /// Whether this master has answered no other process within `promise`. Only then can this one
+    /// release it from all its promises: a leader that restarts does not remember that it has given
+    /// up its lease.
     pub fn owes_only(&self, process: u64, promise: Duration) -> bool {
         let (caller, since) = self.state.lock().caller;
         caller == process && seam::now().since(since) > promise
@@ -149,8 +151,8 @@ impl Contact {
         sent.map_or(Duration::MAX, |sent| seam::now().since(sent))
     }
 
-    /// `node` has accepted `vote` in an append that left at `sent`, and has promised to vote for no other master for
-    /// this time.
+    /// `node` has accepted `vote` in an append that left at `sent`, and has promised to vote for no
+    /// other master for this time.
     pub fn note_answer(&self, vote: Vote, node: u64, sent: Mono, promise: Duration) {
         let lease = promise * LEASE_PERCENT / 100;
         let mut state = self.state.lock();
@@ -172,8 +174,8 @@ impl Contact {
             .is_some_and(|follower| std::mem::replace(&mut follower.fails, fails) != fails)
     }
 
-    /// An empty append has taken this time. The estimate falls at once and rises slowly, because a busy master answers
-    /// late although it is near.
+    /// An empty append has taken this time. The estimate falls at once and rises slowly, because a
+    /// busy master answers late although it is near.
     pub fn note_round_trip(&self, node: u64, took: Duration) {
         if let Some(follower) = self.state.lock().followers.get_mut(&node) {
             let risen = follower.round_trip.map_or(took, |known| (known * 7 + took) / 8);

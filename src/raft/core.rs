@@ -1,5 +1,5 @@
-//! What the tasks of a master's Raft node share, and two of these tasks: [`watch`] ends the node when openraft fails,
-//! [`maintain`] does the periodic work.
+//! What the tasks of a master's Raft node share, and two of these tasks: [`watch`] ends the node
+//! when openraft fails, [`maintain`] does the periodic work.
 
 use super::ProposeError;
 use super::clocks::Clocks;
@@ -25,7 +25,8 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 use tokio::sync::{Mutex, Semaphore, mpsc, oneshot};
 
-/// Longest wait for the outcome of a proposal. After it the client sends the operations again under the same numbers.
+/// Longest wait for the outcome of a proposal. After it the client sends the operations again under
+/// the same numbers.
 pub const PROPOSE_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Called once when the node has failed, with one line that says why.
@@ -76,8 +77,8 @@ impl Core {
         Some((NodeId(leader), self.pool.trust().routes().master(leader, &master.address)))
     }
 
-    /// The refusal of a proposal or read by a node that does not lead. It names the leader if another node is known
-    /// to lead.
+    /// The refusal of a proposal or read by a node that does not lead. It names the leader if
+    /// another node is known to lead.
     pub(super) fn not_leader(&self) -> ProposeError {
         let other = self.leader().filter(|(node, _)| *node != self.node);
         ProposeError::NotLeader(other.map(|(_, address)| address))
@@ -111,15 +112,16 @@ impl Core {
         self.voter_ids().into_iter().filter(|id| *id != self.node.0).collect()
     }
 
-    /// Whether a change of the membership is under way. Until it ends, a commit needs a majority of the old voters and
-    /// one of the new voters.
+    /// Whether a change of the membership is under way. Until it ends, a commit needs a majority of
+    /// the old voters and one of the new voters.
     pub fn is_between_memberships(&self) -> bool {
         let config = self.raft.metrics().borrow().membership_config.clone();
         config.membership().get_joint_config().len() > 1
     }
 
-    /// Least number of masters that must store an entry before it is committed. During a change of the membership an
-    /// entry needs a majority of the old voters and one of the new voters, so this is the larger of the two.
+    /// Least number of masters that must store an entry before it is committed. During a change of
+    /// the membership an entry needs a majority of the old voters and one of the new voters, so
+    /// this is the larger of the two.
     pub fn quorum(&self) -> usize {
         let config = self.raft.metrics().borrow().membership_config.clone();
         let majorities = config.membership().get_joint_config().iter().map(|set| set.len() / 2 + 1);
@@ -146,8 +148,8 @@ impl Core {
         LogIndex(config.log_id().map_or(0, |id| id.index + 1))
     }
 
-    /// Proposes a command and waits until this node has applied it. Returns term and index of its log entry, and its
-    /// outcome.
+    /// Proposes a command and waits until this node has applied it. Returns term and index of its
+    /// log entry, and its outcome.
     pub async fn propose(&self, proposal: pb::Proposal) -> Result<Done, ProposeError> {
         if !self.is_leader() {
             return Err(self.not_leader());
@@ -165,19 +167,20 @@ impl Core {
         }
     }
 
-    /// Whether this node may still have to apply entries that were committed before its restart. The clients may have
-    /// their answers already, so reads must include these entries.
+    /// Whether this node may still have to apply entries that were committed before its restart.
+    /// The clients may have their answers already, so reads must include these entries.
     ///
-    /// A leader of a new term has applied all of them when it applies the first entry of its own term. But openraft
-    /// lets an only master continue in its old term without such an entry. Then the whole log that the node had
-    /// at its start must be applied.
+    /// A leader of a new term has applied all of them when it applies the first entry of its own
+    /// term. But openraft lets an only master continue in its old term without such an entry. Then
+    /// the whole log that the node had at its start must be applied.
     pub(super) fn is_replaying(&self) -> bool {
         let (term, last) = self.at_start;
         self.term() == term && self.applied() < last
     }
 
-    /// Whether a second entry in flight pays: there are other voters, and a majority is near. openraft sends one append
-    /// at a time, so with a far majority the second entry only makes proposals wait for one more round trip.
+    /// Whether a second entry in flight pays: there are other voters, and a majority is near.
+    /// openraft sends one append at a time, so with a far majority the second entry only makes
+    /// proposals wait for one more round trip.
     pub(super) fn overlaps_entries(&self) -> bool {
         let is_near = |id| {
             self.peers.contact.round_trip(id).is_none_or(|time| {
@@ -200,12 +203,12 @@ impl Core {
         }
     }
 
-    /// Holds proposals back until a checkpoint is written (invariant C3) if the changed rows take too much memory, or if the
-    /// checkpoint of still more rows might not fit on the disk.
+    /// Holds proposals back until a checkpoint is written (invariant C3) if the changed rows take
+    /// too much memory, or if the checkpoint of still more rows might not fit on the disk.
     ///
-    /// While space is low, the leader proposes only commands that free space. The second reason does not hold them
-    /// back as long as the log has another segment: on a disk without room for any checkpoint they are the only way
-    /// to make room.
+    /// While space is low, the leader proposes only commands that free space. The second reason
+    /// does not hold them back as long as the log has another segment: on a disk without room for
+    /// any checkpoint they are the only way to make room.
     pub(super) async fn wait_for_room(&self) {
         loop {
             let finished = self.shared.finished.notified();
@@ -249,8 +252,8 @@ pub async fn watch(core: Arc<Core>) {
     }
 }
 
-/// The periodic work of a node: starts checkpoints, purges the log behind them, prepares log segments, watches the
-/// free space, and writes pending log records if nothing else does.
+/// The periodic work of a node: starts checkpoints, purges the log behind them, prepares log
+/// segments, watches the free space, and writes pending log records if nothing else does.
 pub async fn maintain(core: Arc<Core>, mut space: Space) {
     let mut bytes_at_checkpoint = 0;
     let mut rounds_without_space = 0u32;
@@ -265,20 +268,22 @@ pub async fn maintain(core: Arc<Core>, mut space: Space) {
         let (bytes, log_is_low, job) = core.log.with_wal(|wal| {
             // An error fences the log, and the next write reports it.
             let _ = wal.flush();
-            // While the disk has no room for the next segment, only every 16th round tries to prepare it.
+            // While the disk has no room for the next segment, only every 16th round tries to
+            // prepare it.
             rounds_without_space =
                 if wal.space_is_low() { (rounds_without_space + 1) % 16 } else { 0 };
             let job = if rounds_without_space == 0 { wal.spare_wanted() } else { None };
             (wal.stats().bytes, wal.space_is_low(), job)
         });
-        // Only entries that a checkpoint covers can be purged from the log. With little free space the checkpoint
-        // begins earlier.
+        // Only entries that a checkpoint covers can be purged from the log. With little free space
+        // the checkpoint begins earlier.
         let segment = core.limits.wal_segment_bytes;
         let low = core.space.is_low();
         let log_bytes_max = if low || core.space.is_tight() { segment / 2 } else { segment * 4 };
         let since = bytes - bytes_at_checkpoint;
-        // If the log has no next segment, a checkpoint frees one of the old ones. The last one that was asked for may
-        // not have begun for want of space; then proposals wait, and the log does not grow.
+        // If the log has no next segment, a checkpoint frees one of the old ones. The last one that
+        // was asked for may not have begun for want of space; then proposals wait, and the log does
+        // not grow.
         let overlay = core.shared.overlay_bytes();
         let log_is_long = since >= log_bytes_max || log_is_low && (since > 0 || overlay > 0);
         // With a full overlay proposals wait, so the log would never become long.

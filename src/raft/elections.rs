@@ -1,5 +1,6 @@
-//! When a master stands for election (invariant L2), and the heartbeats that keep the others from it. openraft's own timer
-//! is off, because it raises the term of a master that is cut off, which then deposes the leader when it returns.
+//! When a master stands for election (invariant L2), and the heartbeats that keep the others from
+//! it. openraft's own timer is off, because it raises the term of a master that is cut off, which
+//! then deposes the leader when it returns.
 
 use super::contact::is_majority;
 use super::core::Core;
@@ -13,7 +14,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Regions from this place in the order on stand at the same time, so that a group has a leader within two seconds.
+/// Regions from this place in the order on stand at the same time, so that a group has a leader
+/// within two seconds.
 const LAST_TURN: u32 = 2;
 
 fn between(least: Duration, most: Duration) -> Duration {
@@ -21,14 +23,15 @@ fn between(least: Duration, most: Duration) -> Duration {
     Duration::from_nanos(seam::rng::random_range(nanos(least), nanos(most)))
 }
 
-/// A silence after which a follower stands. It is longer than the promises of the others, which may have heard the
-/// leader one heartbeat later.
+/// A silence after which a follower stands. It is longer than the promises of the others, which may
+/// have heard the leader one heartbeat later.
 fn patience(limits: &Limits) -> Duration {
     between(limits.election_min.max(limits.promise() * 3 / 2), limits.election_max)
 }
 
-/// How much longer this node waits than those of a region that is to lead: for each turn, as long as an election takes.
-/// A master whose large packets vanish lets all others go first (invariant L4).
+/// How much longer this node waits than those of a region that is to lead: for each turn, as long
+/// as an election takes. A master whose large packets vanish lets all others go first (invariant
+/// L4).
 fn deference(core: &Core) -> Duration {
     if core.peers.reach.is_unfit() {
         return super::reach::election_time(&core.limits);
@@ -73,8 +76,9 @@ pub async fn run(core: Arc<Core>) {
     }
 }
 
-/// After a handover (invariant B3), the other followers keep their promise to the old leader. Among more than three voters
-/// the chosen master needs their votes. So it stands again when the promises end, which is before their patience does.
+/// After a handover (invariant B3), the other followers keep their promise to the old leader. Among
+/// more than three voters the chosen master needs their votes. So it stands again when the promises
+/// end, which is before their patience does.
 async fn stand_again(core: &Core, members: &Members) {
     let limits = &core.limits;
     let contact = &core.peers.contact;
@@ -98,8 +102,9 @@ async fn stand_alone(core: &Core) {
     }
 }
 
-/// Sends a heartbeat to each member that openraft's own do not reach: it sends none during a long append or a
-/// snapshot, nor for a while after an error. Returns the time until the next one is due.
+/// Sends a heartbeat to each member that openraft's own do not reach: it sends none during a long
+/// append or a snapshot, nor for a while after an error. Returns the time until the next one is
+/// due.
 fn beat(core: &Core, vote: Vote, members: &Members) -> Duration {
     let every = core.limits.heartbeat * 11 / 10;
     let others = members.nodes().filter(|(id, _)| **id != core.node.0);
@@ -169,8 +174,9 @@ impl Core {
         !is_followed && contact.silence() > self.limits.promise() && last >= self.last_log()
     }
 
-    /// Whether the request for this vote may go to openraft, which lets a leader vote at any time. A leader counts
-    /// itself in the majority of its lease, so it votes only after it has given that up.
+    /// Whether the request for this vote may go to openraft, which lets a leader vote at any time.
+    /// A leader counts itself in the majority of its lease, so it votes only after it has given
+    /// that up.
     pub(super) fn may_vote(&self, candidate: Vote) -> bool {
         if self.lease().is_some() {
             mark!("raft: a leader with a lease refuses a vote");

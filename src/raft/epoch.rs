@@ -1,5 +1,5 @@
-//! The epoch of a group. A master that goes on alone begins a new one, and from then on there are two histories, which
-//! must never meet (invariant R4).
+//! The epoch of a group. A master that goes on alone begins a new one, and from then on there are
+//! two histories, which must never meet (invariant R4).
 
 use super::RaftConfig;
 use super::types::{LogCommand, Master, entry_bytes};
@@ -12,10 +12,12 @@ use openraft::{EntryPayload, Membership};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The terms of a restored group have random bits from this one on, so that two restores into one epoch differ.
+/// The terms of a restored group have random bits from this one on, so that two restores into one
+/// epoch differ.
 const RESTORE_SHIFT: u32 = 16;
 
-/// Whether a restored group in the term `own` must take the term `seen` for one of another history that is not older.
+/// Whether a restored group in the term `own` must take the term `seen` for one of another history
+/// that is not older.
 pub fn is_of_other_restore(seen: Term, own: Term) -> bool {
     seen.epoch() >= own.epoch() && seen.0 >> RESTORE_SHIFT != own.0 >> RESTORE_SHIFT
 }
@@ -31,8 +33,8 @@ impl Epoch {
         Epoch { own, has_ended: false.into() }
     }
 
-    /// Refuses a caller of another epoch. The refusal names no term: the caller would stand above it, and its entries
-    /// would replace those of this master.
+    /// Refuses a caller of another epoch. The refusal names no term: the caller would stand above
+    /// it, and its entries would replace those of this master.
     pub fn check(&self, callers: u64) -> Result<(), Refusal> {
         let code = if guard!(EPOCHS_EXCHANGE_ENTRIES, callers < self.own) {
             RefusalCode::Superseded
@@ -60,8 +62,8 @@ impl Epoch {
     }
 }
 
-/// Appends the two entries with which this master begins its epoch: the command, and a membership of itself alone. It
-/// then commits them together with all that its log held before.
+/// Appends the two entries with which this master begins its epoch: the command, and a membership
+/// of itself alone. It then commits them together with all that its log held before.
 ///
 /// Each entry has a term of its own, so that the next start finds out what a crash has left to do.
 pub fn begin(config: &RaftConfig, wal: &mut Wal) -> Result<(), WalError> {

@@ -1,5 +1,6 @@
-//! A follower knows the age of its state, because it keeps asking the leader what is committed (invariant L3). When it has
-//! applied the index of an answer, it has everything that was committed before it asked. No clocks are compared.
+//! A follower knows the age of its state, because it keeps asking the leader what is committed
+//! (invariant L3). When it has applied the index of an answer, it has everything that was committed
+//! before it asked. No clocks are compared.
 
 use super::ProposeError;
 use super::core::Core;
@@ -15,9 +16,11 @@ use tokio::sync::Notify;
 
 /// No follower answers from an older state, whatever a query accepts.
 pub const AGE_MAX: Duration = Duration::from_secs(1);
-/// A follower goes on asking for this long after a query. An idle mount sends one twice in this time.
+/// A follower goes on asking for this long after a query. An idle mount sends one twice in this
+/// time.
 const ASKS_FOR: Duration = Duration::from_secs(60);
-/// Answers that a follower remembers. It needs older ones while it has not applied the index of the newest.
+/// Answers that a follower remembers. It needs older ones while it has not applied the index of the
+/// newest.
 const ANSWERS_KEPT: usize = 16;
 
 /// The leader's answers to a follower.
@@ -51,7 +54,8 @@ impl Following {
         self.answered.notify_waiters();
     }
 
-    /// How long before `moment` a state with this index was complete. A quarter is added for a slow clock.
+    /// How long before `moment` a state with this index was complete. A quarter is added for a slow
+    /// clock.
     fn age(&self, applied: LogIndex, moment: Mono) -> Option<Duration> {
         let state = self.state.lock();
         let reached = state
@@ -63,9 +67,10 @@ impl Following {
 }
 
 impl Core {
-    /// Waits until this node has applied `at_least`, and everything that was committed `age_max` before this call (invariant
-    /// L3). Returns the age of a view that is taken afterwards: at most `age_max`, and at most 1 s.
-    /// Names the leader if that takes longer than a round trip to it may.
+    /// Waits until this node has applied `at_least`, and everything that was committed `age_max`
+    /// before this call (invariant L3). Returns the age of a view that is taken afterwards: at most
+    /// `age_max`, and at most 1 s. Names the leader if that takes longer than a round trip to it
+    /// may.
     pub async fn follow(
         &self,
         at_least: LogIndex,
@@ -98,7 +103,8 @@ impl Core {
     }
 }
 
-/// Asks the leader once in each heartbeat interval, while queries come. The calls overlap where the leader is far.
+/// Asks the leader once in each heartbeat interval, while queries come. The calls overlap where the
+/// leader is far.
 pub async fn run(core: Arc<Core>) {
     let mut calls = FuturesUnordered::new();
     loop {

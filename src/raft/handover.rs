@@ -1,8 +1,10 @@
-//! Invariant B3: a leader whose wall clock is far from the masters' median hands the leadership over to a master whose clock
-//! is near the median. The order of the regions is another reason to hand over.
+//! Invariant B3: a leader whose wall clock is far from the masters' median hands the leadership
+//! over to a master whose clock is near the median. The order of the regions is another reason to
+//! hand over.
 //!
-//! A group without a leader is worse than a leader with a wrong clock. So the leader continues until it finds a
-//! suitable master. After the handover it may stand for election again, like any other master.
+//! A group without a leader is worse than a leader with a wrong clock. So the leader continues
+//! until it finds a suitable master. After the handover it may stand for election again, like any
+//! other master.
 
 use super::core::Core;
 use super::propose::IN_FLIGHT_MAX;
@@ -18,11 +20,12 @@ const HEARTBEATS_PER_ROUND: u64 = 10;
 const WRONG_ROUNDS: u32 = 2;
 /// Rounds from one attempt to hand over to the next, because each attempt makes proposals wait.
 const REST_ROUNDS: u32 = 30;
-/// The leader begins to hand over only if a follower with a correct clock lacks at most this many entries.
+/// The leader begins to hand over only if a follower with a correct clock lacks at most this many
+/// entries.
 const BEHIND_MAX: u64 = 64;
 
-/// While this node leads: updates the median of the clocks, and hands over if its own clock is wrong. Runs for the
-/// life of the node.
+/// While this node leads: updates the median of the clocks, and hands over if its own clock is
+/// wrong. Runs for the life of the node.
 pub async fn run(core: Arc<Core>) {
     let limits = &core.limits;
     let mut rounds = Rounds::default();
@@ -77,13 +80,14 @@ impl Rounds {
             return;
         };
         maybe!(_done, "raft: a wrong clock hands over");
-        // Also after a successful attempt: if many clocks disagree, the leadership must not change all the time.
+        // Also after a successful attempt: if many clocks disagree, the leadership must not change
+        // all the time.
         self.rest = REST_ROUNDS;
     }
 }
 
-/// Tries to make one of these followers the leader. Returns whether this node's term has ended; `None` if all of them
-/// lag too far behind to try.
+/// Tries to make one of these followers the leader. Returns whether this node's term has ended;
+/// `None` if all of them lag too far behind to try.
 pub async fn attempt(core: &Core, near: &[u64]) -> Option<bool> {
     near.iter().find_map(|id| matched(core, *id, BEHIND_MAX))?;
     let term = core.term();
@@ -91,7 +95,8 @@ pub async fn attempt(core: &Core, near: &[u64]) -> Option<bool> {
     Some(core.term() != term)
 }
 
-/// The last entry that follower `node` is known to have; `None` if it lacks more than `behind_max` entries.
+/// The last entry that follower `node` is known to have; `None` if it lacks more than `behind_max`
+/// entries.
 fn matched(core: &Core, node: u64, behind_max: u64) -> Option<LogId> {
     let metrics = core.raft.metrics();
     let metrics = metrics.borrow();
@@ -99,8 +104,8 @@ fn matched(core: &Core, node: u64, behind_max: u64) -> Option<LogId> {
     (matched.index + behind_max >= metrics.last_log_index?).then_some(matched)
 }
 
-/// Asks one of the masters `near` the median, which must have the whole log, to stand for election. Until that master
-/// leads or the attempt fails, this node adds no entries to the log.
+/// Asks one of the masters `near` the median, which must have the whole log, to stand for election.
+/// Until that master leads or the attempt fails, this node adds no entries to the log.
 async fn hand_over(core: &Core, near: &[u64]) {
     let pause = core.limits.election_min;
     let poll = core.limits.heartbeat / 10;
@@ -117,7 +122,8 @@ async fn hand_over(core: &Core, near: &[u64]) {
             None => tokio::time::sleep(poll).await,
         }
     };
-    // The follower stands in spite of its promise, and the call may reach it at any later time (invariant L1).
+    // The follower stands in spite of its promise, and the call may reach it at any later time
+    // (invariant L1).
     core.peers.contact.renounce(term.0);
     // After any other error the follower may have received the call, so its election may come.
     if let Err(CallError::Refused(refusal)) = ask_to_stand(core, term, node, last).await {
@@ -133,8 +139,8 @@ async fn hand_over(core: &Core, near: &[u64]) {
     }
 }
 
-/// Asks follower `node` to stand for election. The call names the present term, which the election ends. So a repeated
-/// call has no effect.
+/// Asks follower `node` to stand for election. The call names the present term, which the election
+/// ends. So a repeated call has no effect.
 async fn ask_to_stand(core: &Core, term: Term, node: u64, last: LogId) -> Result<(), CallError> {
     let member = core.members().into_iter().find(|member| member.node.0 == node);
     let Some(member) = member else {

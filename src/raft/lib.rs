@@ -1,15 +1,18 @@
-//! The replicated log: openraft over [`mooseng_wal`], [`mooseng_tables`] and [`mooseng_wire`]. Each master runs one
-//! [`RaftNode`].
+//! The replicated log: openraft over [`mooseng_wal`], [`mooseng_tables`] and [`mooseng_wire`]. Each
+//! master runs one [`RaftNode`].
 //!
-//! openraft's core, the log and the state machine run on the runtime that calls [`RaftNode::start`]. The log is
-//! synced on the runtime's own threads; checkpoints and snapshots are written on threads that may block for long.
+//! openraft's core, the log and the state machine run on the runtime that calls
+//! [`RaftNode::start`]. The log is synced on the runtime's own threads; checkpoints and snapshots
+//! are written on threads that may block for long.
 //!
-//! **A damaged master.** If the log or the tables are damaged, missing or older than they were, the master may have
-//! lost votes and entries that it acknowledged. It must not take part under its id again, so [`RaftNode::start`]
-//! fails. If [`StartError::is_damage`] is true, the master can enter its group again under a new id, because the other
-//! masters still have that data. [`RaftNode::corruption`] reports damage to the tables that was found after the start.
+//! **A damaged master.** If the log or the tables are damaged, missing or older than they were, the
+//! master may have lost votes and entries that it acknowledged. It must not take part under its id
+//! again, so [`RaftNode::start`] fails. If [`StartError::is_damage`] is true, the master can enter
+//! its group again under a new id, because the other masters still have that data.
+//! [`RaftNode::corruption`] reports damage to the tables that was found after the start.
 //!
-//! **A full disk.** The module `space` decides when the leader may propose only commands that free space.
+//! **A full disk.** The module `space` decides when the leader may propose only commands that free
+//! space.
 
 // The unit tests run in the real world.
 #![cfg(not(all(test, feature = "sim")))]
@@ -101,7 +104,8 @@ pub struct RaftConfig {
     pub restore: Vec<pb::Proposal>,
     /// Called once when the node has failed.
     pub fatal: FatalHook,
-    /// Called for every applied entry and installed snapshot, in the order of the log. Nothing is applied meanwhile.
+    /// Called for every applied entry and installed snapshot, in the order of the log. Nothing is
+    /// applied meanwhile.
     pub observe: Option<Observe>,
 }
 
@@ -112,7 +116,8 @@ pub enum StartError {
     Log(#[from] WalError),
     #[error(transparent)]
     Tables(#[from] TableError),
-    /// The id joined the group with another data directory (invariant B4), or this program cannot use the tables.
+    /// The id joined the group with another data directory (invariant B4), or this program cannot
+    /// use the tables.
     #[error("{0}")]
     Identity(String),
     /// Votes or entries that this id acknowledged are missing (invariant B4).
@@ -123,8 +128,8 @@ pub enum StartError {
 }
 
 impl StartError {
-    /// Whether durable data of this node is lost or damaged. The node must not take part under its id again. The other
-    /// masters of its group, if there are any, still have that data.
+    /// Whether durable data of this node is lost or damaged. The node must not take part under its
+    /// id again. The other masters of its group, if there are any, still have that data.
     pub fn is_damage(&self) -> bool {
         match self {
             StartError::Log(error) => matches!(error, WalError::Corrupt { .. }),
@@ -173,8 +178,8 @@ const REPLACE: &str = "remove this master from the group and start a new one in 
                        directory with --join; a single master can go on only with an earlier copy of \
                        its whole directory, and loses all later changes";
 
-/// Creates an empty log in a new data directory. Call this before the node id is written to the directory, because
-/// a node with an id and without a log refuses to start (invariant B4).
+/// Creates an empty log in a new data directory. Call this before the node id is written to the
+/// directory, because a node with an id and without a log refuses to start (invariant B4).
 pub fn prepare(disk: &Arc<dyn Disk>, limits: &Limits) -> Result<(), WalError> {
     Wal::open(disk.clone(), limits).map(drop)
 }
@@ -201,7 +206,8 @@ pub struct RaftNode {
 }
 
 impl RaftNode {
-    /// Opens log and tables, applies the entries that are known to be committed, and joins the group.
+    /// Opens log and tables, applies the entries that are known to be committed, and joins the
+    /// group.
     pub async fn start(config: RaftConfig, pool: Arc<Pool>) -> Result<Arc<RaftNode>, StartError> {
         check_present(&config)?;
         let work = DiskWork::default();
@@ -271,7 +277,8 @@ impl RaftNode {
         Ok(Arc::new(node))
     }
 
-    /// Checks that this node belongs to its group, or creates the group. After an error nothing of the node runs.
+    /// Checks that this node belongs to its group, or creates the group. After an error nothing of
+    /// the node runs.
     async fn enter_group(&self, config: &RaftConfig) -> Result<(), StartError> {
         let raft = &self.core.raft;
         let entered = match check_membership(config, raft).await {
@@ -285,8 +292,8 @@ impl RaftNode {
         entered
     }
 
-    /// A request of this peer takes long to arrive. If the peer leads, its heartbeats wait behind these bytes, and this
-    /// node must not take it for dead.
+    /// A request of this peer takes long to arrive. If the peer leads, its heartbeats wait behind
+    /// these bytes, and this node must not take it for dead.
     pub fn arriving(&self, peer: &Peer) {
         let leader = self.core.raft.metrics().borrow().current_leader;
         if peer.identity.role == Role::Master && leader == Some(peer.identity.node) {
@@ -304,16 +311,16 @@ impl RaftNode {
         self.core.peers.epoch.has_ended()
     }
 
-    /// Sets how many regions may elect a leader before this node stands. While its clock is wrong, all may.
-    /// `None` if the regions have no order.
+    /// Sets how many regions may elect a leader before this node stands. While its clock is wrong,
+    /// all may. `None` if the regions have no order.
     pub fn set_turn(&self, turn: Option<u32>) {
         let is_off = self.core.clocks.off_by().is_some();
         let turn = turn.map_or(0, |turn| if is_off { u32::MAX } else { turn });
         self.core.turn.store(turn, Ordering::Relaxed);
     }
 
-    /// On the leader: asks this voter to lead, and returns whether the term has ended. `None` if the voter's clock is
-    /// wrong, or its log too short.
+    /// On the leader: asks this voter to lead, and returns whether the term has ended. `None` if
+    /// the voter's clock is wrong, or its log too short.
     pub async fn hand_over(&self, to: NodeId) -> Option<bool> {
         handover::attempt(&self.core, &self.core.clocks.near(&[to.0])).await
     }
@@ -334,7 +341,8 @@ impl RaftNode {
         (LogIndex(inner.last.map_or(0, |id| id.index + 1)), inner.machine.db().view())
     }
 
-    /// Notes that a query has arrived, so that the next ones need not wait for the syncs of the log.
+    /// Notes that a query has arrived, so that the next ones need not wait for the syncs of the
+    /// log.
     pub fn queried(&self) {
         self.core.log.queried();
     }
@@ -361,7 +369,8 @@ impl RaftNode {
         self.core.shared.lock().machine.db().corruption()
     }
 
-    /// Whether no leader has called this node for this time, or no majority has answered it as the leader.
+    /// Whether no leader has called this node for this time, or no majority has answered it as the
+    /// leader.
     pub fn is_unheard_for(&self, time: std::time::Duration) -> bool {
         let contact = &self.core.peers.contact;
         match self.core.leadership() {
@@ -411,7 +420,8 @@ impl RaftNode {
         members::remove(&self.core, node).await
     }
 
-    /// Answers the calls RaftVote, RaftAppend, RaftSnapshot, Committed, Join, Leader and StandForElection.
+    /// Answers the calls RaftVote, RaftAppend, RaftSnapshot, Committed, Join, Leader and
+    /// StandForElection.
     pub async fn handle(&self, peer: Arc<Peer>, request: Incoming) -> Result<Outgoing, Refusal> {
         self.core.handle(&peer, request).await
     }
@@ -513,9 +523,10 @@ fn check_present(config: &RaftConfig) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Invariant B4: log and tables must fit together. If the log ends before the checkpoint, an older copy of the log was
-/// restored, unless the log announces the snapshot that has replaced the tables. If the log does not begin right after
-/// the checkpoint or earlier, the entries between them are missing.
+/// Invariant B4: log and tables must fit together. If the log ends before the checkpoint, an older
+/// copy of the log was restored, unless the log announces the snapshot that has replaced the
+/// tables. If the log does not begin right after the checkpoint or earlier, the entries between
+/// them are missing.
 fn check_not_rolled_back(
     config: &RaftConfig,
     wal: &Wal,
@@ -540,8 +551,8 @@ fn check_not_rolled_back(
     Ok(())
 }
 
-/// Invariant B4: this must be the directory with which this node joined the group. A single voter may have got a new
-/// superblock, because no other master can give it back its state.
+/// Invariant B4: this must be the directory with which this node joined the group. A single voter
+/// may have got a new superblock, because no other master can give it back its state.
 async fn check_membership(
     config: &RaftConfig,
     raft: &openraft::Raft<types::Types>,
@@ -565,8 +576,9 @@ async fn check_membership(
     )))
 }
 
-/// Whether this node led a group with other masters when it stopped. It must not go on in that term (invariant C1): its last entry
-/// may have been cut off as a torn tail, although it had rotted and others have it.
+/// Whether this node led a group with other masters when it stopped. It must not go on in that term
+/// (invariant C1): its last entry may have been cut off as a torn tail, although it had rotted and
+/// others have it.
 async fn has_led_others(
     config: &RaftConfig,
     log: &Log,
@@ -585,8 +597,8 @@ async fn has_led_others(
     Ok(members.effective().nodes().count() > 1)
 }
 
-/// The error for a node whose openraft did not start because of `why`. Damage to the tables, if some was found, is the
-/// cause of that.
+/// The error for a node whose openraft did not start because of `why`. Damage to the tables, if
+/// some was found, is the cause of that.
 fn start_error(shared: &Shared, why: String) -> StartError {
     let corruption = shared.lock().machine.db().corruption();
     corruption.map_or(StartError::Raft(why), |what| StartError::Lost(format!("{what}; {REPLACE}")))
@@ -614,8 +626,8 @@ fn openraft_config(config: &RaftConfig) -> Result<Config, StartError> {
         cluster_name: config.cluster.to_string(),
         // openraft sends heartbeats only every one and a half intervals, when it checks its timers.
         heartbeat_interval: (ms(limits.heartbeat) * 2 / 3).max(1),
-        // Without its timer openraft uses the first of these times only as the deadline of a vote. For the second
-        // one after a leader's call it refuses votes.
+        // Without its timer openraft uses the first of these times only as the deadline of a vote.
+        // For the second one after a leader's call it refuses votes.
         enable_elect: false,
         election_timeout_min: ms(limits.promise()).saturating_sub(1),
         election_timeout_max: ms(limits.promise()),

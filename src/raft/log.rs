@@ -1,6 +1,6 @@
-//! openraft's log storage over [`mooseng_wal`]. Entries and votes are written on the calling thread and are durable
-//! before openraft gets its answer. While mounts send queries, another thread syncs the entries. Recent entries stay
-//! decoded in memory.
+//! openraft's log storage over [`mooseng_wal`]. Entries and votes are written on the calling thread
+//! and are durable before openraft gets its answer. While mounts send queries, another thread syncs
+//! the entries. Recent entries stay decoded in memory.
 //!
 //! openraft counts log entries from 0, `wal` from 1.
 
@@ -27,8 +27,8 @@ use tokio::sync::watch;
 
 /// Another thread syncs the log only if the last query is at most so old.
 const QUERIED_WITHIN: Duration = Duration::from_secs(1);
-/// Passing a sync to another thread slows one down that is shorter than this. So if no query has arrived during such a
-/// sync, the next ones are inline for [`INLINE_FOR`].
+/// Passing a sync to another thread slows one down that is shorter than this. So if no query has
+/// arrived during such a sync, the next ones are inline for [`INLINE_FOR`].
 const SHORT_SYNC: Duration = Duration::from_millis(2);
 const INLINE_FOR: Duration = Duration::from_millis(20);
 
@@ -36,17 +36,19 @@ const INLINE_FOR: Duration = Duration::from_millis(20);
 #[derive(Clone)]
 pub struct Log {
     state: Arc<Mutex<State>>,
-    /// Held while another thread syncs. Of two syncs at once only one would get an error of the disk.
+    /// Held while another thread syncs. Of two syncs at once only one would get an error of the
+    /// disk.
     sync_turn: Arc<tokio::sync::Mutex<()>>,
     /// A leader whose disk hangs for longer stands still, so that the others elect a new one.
     patience: Duration,
     checkpointed: watch::Receiver<Checkpointed>,
-    /// openraft gets the stored vote as that of a candidate, so that it does not go on leading in that term.
+    /// openraft gets the stored vote as that of a candidate, so that it does not go on leading in
+    /// that term.
     pub steps_down: bool,
 }
 
-/// The last entry that the durable checkpoint covers, as an index of [`mooseng_wal`]. `None` means that no further
-/// checkpoint will become durable.
+/// The last entry that the durable checkpoint covers, as an index of [`mooseng_wal`]. `None` means
+/// that no further checkpoint will become durable.
 pub type Checkpointed = Option<u64>;
 
 struct State {
@@ -123,8 +125,8 @@ impl Log {
         work(&mut self.state().wal)
     }
 
-    /// Whether the log holds an entry with this id. Also true for indexes below the last purged entry, because the log
-    /// no longer knows the ids of entries there.
+    /// Whether the log holds an entry with this id. Also true for indexes below the last purged
+    /// entry, because the log no longer knows the ids of entries there.
     pub fn holds(&self, id: &LogId) -> bool {
         let id = id_to_wal(id);
         let state = self.state();
@@ -141,8 +143,9 @@ impl Log {
     }
 }
 
-/// Estimates the bytes that a decoded entry takes in memory: twice its encoded length, plus a struct and two or three
-/// allocations for each proposal and operation. Small operations take many times their encoded length.
+/// Estimates the bytes that a decoded entry takes in memory: twice its encoded length, plus a
+/// struct and two or three allocations for each proposal and operation. Small operations take many
+/// times their encoded length.
 fn memory(entry: &Entry, encoded: usize) -> usize {
     const ALLOCATION: usize = 32;
     let EntryPayload::Normal(command) = &entry.payload else {
@@ -207,8 +210,8 @@ impl State {
         self.wal.sync()
     }
 
-    /// Entries in `[from, to)` by openraft's indexes, from memory where possible. Stops after about `bytes_max` bytes,
-    /// but returns at least one entry if there is any.
+    /// Entries in `[from, to)` by openraft's indexes, from memory where possible. Stops after about
+    /// `bytes_max` bytes, but returns at least one entry if there is any.
     fn read(&self, from: u64, to: u64, bytes_max: usize) -> Result<Vec<Entry>, String> {
         let recent_from = self.recent.front().map_or(u64::MAX, |(entry, _)| entry.log_id.index);
         let mut out = Vec::new();
@@ -224,7 +227,8 @@ impl State {
             }
         }
         let mut next = out.last().map_or(from, |entry| entry.log_id.index + 1);
-        // The entries from disk end before the recent ones if `bytes_max` is reached or the log has no more.
+        // The entries from disk end before the recent ones if `bytes_max` is reached or the log has
+        // no more.
         if next < recent_from.min(to) {
             return Ok(out);
         }
@@ -254,7 +258,8 @@ fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     (from, to)
 }
 
-/// The leader adds no further entry to an AppendEntries call once its entries reach this many bytes.
+/// The leader adds no further entry to an AppendEntries call once its entries reach this many
+/// bytes.
 const REPLICATE_BYTES_MAX: usize = 1 << 20;
 
 impl RaftLogReader<Types> for Log {
@@ -342,8 +347,8 @@ impl RaftLogStorage<Types> for Log {
         self.state().truncate(&log_id).map_err(write_error)
     }
 
-    /// Waits until a durable checkpoint covers the entries, and only then removes them. openraft does not wait: it
-    /// calls this as soon as it has passed a snapshot to the state machine.
+    /// Waits until a durable checkpoint covers the entries, and only then removes them. openraft
+    /// does not wait: it calls this as soon as it has passed a snapshot to the state machine.
     async fn purge(&mut self, upto: LogId) -> Result<(), StorageError<u64>> {
         let needed = upto.index + 1;
         let reached = self

@@ -1,12 +1,13 @@
-//! openraft's state machine over the tables. It applies commands in memory, writes checkpoints in the background,
-//! and installs snapshots.
+//! openraft's state machine over the tables. It applies commands in memory, writes checkpoints in
+//! the background, and installs snapshots.
 //!
-//! openraft knows no checkpoints. It has each node build snapshots of its own state, and purges only entries that the
-//! last of them covers. So to build a snapshot means here to write a checkpoint. A follower that needs a snapshot does
-//! not get the checkpoint, but a view of the current state.
+//! openraft knows no checkpoints. It has each node build snapshots of its own state, and purges
+//! only entries that the last of them covers. So to build a snapshot means here to write a
+//! checkpoint. A follower that needs a snapshot does not get the checkpoint, but a view of the
+//! current state.
 //!
-//! **A full disk.** A checkpoint that finds the disk full changes nothing and is tried again until there is room.
-//! Reads and commands continue meanwhile. Only the log cannot be purged.
+//! **A full disk.** A checkpoint that finds the disk full changes nothing and is tried again until
+//! there is room. Reads and commands continue meanwhile. Only the log cannot be purged.
 
 use super::log::{Checkpointed, Log};
 use super::types::{Entry, LogId, Members, Types, id_from_pb, id_to_pb, membership_from_pb};
@@ -67,8 +68,8 @@ pub enum SnapshotBody {
     Checkpoint,
     /// A view of all tables, to be sent to a follower.
     Outgoing(View),
-    /// Rows from another master, which are durable but not yet installed. If openraft rejects the snapshot, the module
-    /// `receive` takes the rows back and drops them where blocking is allowed.
+    /// Rows from another master, which are durable but not yet installed. If openraft rejects the
+    /// snapshot, the module `receive` takes the rows back and drops them where blocking is allowed.
     Received(Arc<Mutex<Option<Received>>>),
 }
 
@@ -94,8 +95,8 @@ pub struct Shared {
     pub finished: Notify,
     /// Whether openraft has started.
     running: AtomicBool,
-    /// Whether to try the next checkpoint even if the disk might have no room for it, because the log cannot continue
-    /// without it.
+    /// Whether to try the next checkpoint even if the disk might have no room for it, because the
+    /// log cannot continue without it.
     pub pressed: AtomicBool,
     operations: AtomicU64,
     /// Number of the rules that the last command was applied by.
@@ -151,7 +152,8 @@ impl Shared {
         self.inner.lock()
     }
 
-    /// Tells that openraft has started. From now on openraft asks for snapshots to send them to followers.
+    /// Tells that openraft has started. From now on openraft asks for snapshots to send them to
+    /// followers.
     pub fn set_running(&self) {
         self.running.store(true, Ordering::Relaxed);
     }
@@ -161,7 +163,8 @@ impl Shared {
         self.operations.load(Ordering::Relaxed)
     }
 
-    /// Number of the rules that commands are applied by. Entries are sent only to masters that know it.
+    /// Number of the rules that commands are applied by. Entries are sent only to masters that know
+    /// it.
     pub fn rules(&self) -> u32 {
         self.rules.load(Ordering::Relaxed)
     }
@@ -224,8 +227,8 @@ impl Shared {
         Ok(results)
     }
 
-    /// Freezes the state for a checkpoint. `None` if no entry was applied yet, if another checkpoint is being written,
-    /// or if the disk might have no room.
+    /// Freezes the state for a checkpoint. `None` if no entry was applied yet, if another
+    /// checkpoint is being written, or if the disk might have no room.
     fn begin(&self) -> Option<Begun> {
         let pressed = self.pressed.swap(false, Ordering::Relaxed);
         let mut inner = self.lock();
@@ -332,8 +335,8 @@ impl RaftSnapshotBuilder<Types> for Builder {
 }
 
 impl Builder {
-    /// The checkpoint to write. `None` if none could begin: openraft then gets the last durable one again. If there is
-    /// no durable one yet, this waits until the disk has room.
+    /// The checkpoint to write. `None` if none could begin: openraft then gets the last durable one
+    /// again. If there is no durable one yet, this waits until the disk has room.
     async fn begun(&mut self) -> Result<Option<Begun>, StorageError<u64>> {
         let mut backoff = Backoff::constant(FULL_PAUSE);
         while self.begun.is_none() && self.shared.lock().durable.is_none() {
@@ -346,7 +349,8 @@ impl Builder {
         Ok(self.begun.take())
     }
 
-    /// Writes a checkpoint, and tries again while the disk is full. Commands that free space are applied meanwhile.
+    /// Writes a checkpoint, and tries again while the disk is full. Commands that free space are
+    /// applied meanwhile.
     async fn write(&self, checkpoint: Checkpoint) -> Result<Finished, StorageError<u64>> {
         let mut checkpoint = Box::new(checkpoint);
         let mut backoff = Backoff::constant(FULL_PAUSE);
@@ -453,8 +457,9 @@ impl RaftStateMachine<Types> for Applier {
         installed
     }
 
-    /// While openraft starts, it calls this to learn which entries may be purged: the answer is the durable checkpoint.
-    /// Later it calls this when a follower needs purged entries: the answer is the current state.
+    /// While openraft starts, it calls this to learn which entries may be purged: the answer is the
+    /// durable checkpoint. Later it calls this when a follower needs purged entries: the answer is
+    /// the current state.
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<Types>>, StorageError<u64>> {
         let inner = self.shared.lock();
         if !self.shared.running.load(Ordering::Relaxed) {

@@ -1,9 +1,10 @@
-//! Masters join and leave at run time. A new master gets a node id through the log, follows as a learner, and
-//! becomes a voter when it has caught up and, in a cluster with an identity, an administrator has said so. An
-//! **observer** stays a learner.
+//! Masters join and leave at run time. A new master gets a node id through the log, follows as a
+//! learner, and becomes a voter when it has caught up and, in a cluster with an identity, an
+//! administrator has said so. An **observer** stays a learner.
 //!
-//! **A damaged master** joins again as a new member: with a new id and an empty log, but at its old address. A single
-//! change of the membership later makes the new id a voter and removes the old one.
+//! **A damaged master** joins again as a new member: with a new id and an empty log, but at its old
+//! address. A single change of the membership later makes the new id a voter and removes the old
+//! one.
 
 use super::ProposeError;
 use super::core::Core;
@@ -30,7 +31,8 @@ use std::time::Duration;
 const CAUGHT_UP_ENTRIES: u64 = 64;
 /// Longest wait for a change of the membership.
 const CHANGE_DEADLINE: Duration = Duration::from_secs(10);
-/// Calls of [`join`] that begin with the same master. A master that does not lead names the leader for the next call.
+/// Calls of [`join`] that begin with the same master. A master that does not lead names the leader
+/// for the next call.
 const CALLS_PER_MASTER: u32 = 3;
 
 type Changed = Result<ClientWriteResponse<Types>, RaftError<u64, ClientWriteError<u64, Master>>>;
@@ -49,8 +51,9 @@ pub struct Member {
 }
 
 impl super::RaftNode {
-    /// The last committed entry that `node` is known to have had; 0 if this master knows of none. A leader knows what
-    /// its followers have acknowledged in this term, and a follower that its leader has all committed entries.
+    /// The last committed entry that `node` is known to have had; 0 if this master knows of none. A
+    /// leader knows what its followers have acknowledged in this term, and a follower that its
+    /// leader has all committed entries.
     pub fn acknowledged_by(&self, node: NodeId) -> LogIndex {
         if self.leader().is_some_and(|(leader, _)| leader == node) {
             return self.applied();
@@ -81,9 +84,9 @@ pub enum NotJoined {
     Failed(String),
 }
 
-/// Asks the masters, one after another, to add this new one. Call this before [`super::RaftNode::start`]. After a
-/// failure call it again with the same incarnation, which gets the same id. The caller must store the incarnation that the
-/// request has in the end.
+/// Asks the masters, one after another, to add this new one. Call this before
+/// [`super::RaftNode::start`]. After a failure call it again with the same incarnation, which gets
+/// the same id. The caller must store the incarnation that the request has in the end.
 pub async fn join(
     pool: &Arc<Pool>,
     masters: &[String],
@@ -113,7 +116,8 @@ pub async fn join(
                         });
                     }
                     _ => {
-                        // An earlier request, whose reply was lost, has got a number before this master had its key.
+                        // An earlier request, whose reply was lost, has got a number before this
+                        // master had its key.
                         if guard!(JOIN_KEEPS_TAKEN_INCARNATION, reply.errno == Errno::EEXIST.get())
                         {
                             request.incarnation = seam::rng::random_uuid().bytes();
@@ -135,8 +139,8 @@ pub async fn join(
     Err(NotJoined::Failed(last_error))
 }
 
-/// Registers a master in the log and adds it to the group as a learner. The same incarnation gets the same id again, or
-/// `None` if it has got its id with another key or without one.
+/// Registers a master in the log and adds it to the group as a learner. The same incarnation gets
+/// the same id again, or `None` if it has got its id with another key or without one.
 pub async fn add(
     core: &Core,
     address: String,
@@ -144,8 +148,8 @@ pub async fn add(
     key: bytes::Bytes,
     observer: bool,
 ) -> Result<Option<NodeId>, ProposeError> {
-    // Only the first master's disk holds the settings of the new cluster. No other master may lead before they are
-    // in the log.
+    // Only the first master's disk holds the settings of the new cluster. No other master may lead
+    // before they are in the log.
     if !is_founded(core)? {
         mark!("raft: a master is to join a cluster that is being founded");
         return Err(ProposeError::Refused("the cluster is being founded: ask again".to_owned()));
@@ -209,8 +213,9 @@ pub async fn remove(core: &Core, node: NodeId) -> Result<(), ProposeError> {
     .await
 }
 
-/// Refuses to remove the voter `without` unless a majority of the present voters answers, and also a majority of the
-/// remaining ones. Otherwise the change could neither be committed nor taken back.
+/// Refuses to remove the voter `without` unless a majority of the present voters answers, and also
+/// a majority of the remaining ones. Otherwise the change could neither be committed nor taken
+/// back.
 fn check_majorities(core: &Core, members: &[Member], without: NodeId) -> Result<(), ProposeError> {
     let before: Vec<NodeId> = members.iter().filter(|m| m.voter).map(|m| m.node).collect();
     let left: Vec<NodeId> = before.iter().copied().filter(|node| *node != without).collect();
@@ -229,7 +234,8 @@ fn check_majorities(core: &Core, members: &[Member], without: NodeId) -> Result<
     Ok(())
 }
 
-/// Makes one change of the membership at a time. Tries again while openraft is still committing an earlier one.
+/// Makes one change of the membership at a time. Tries again while openraft is still committing an
+/// earlier one.
 async fn change<F: Future<Output = Changed>>(
     core: &Core,
     begin: impl Fn() -> F,
@@ -258,8 +264,8 @@ async fn change<F: Future<Output = Changed>>(
     result.unwrap_or(Err(ProposeError::Deadline))
 }
 
-/// The periodic work of the leader: removes replaced members, completes interrupted changes of the membership, and
-/// turns learners that have caught up into voters. Runs until it is aborted.
+/// The periodic work of the leader: removes replaced members, completes interrupted changes of the
+/// membership, and turns learners that have caught up into voters. Runs until it is aborted.
 pub async fn run(core: Arc<Core>) {
     loop {
         tokio::time::sleep(core.limits.heartbeat * 2).await;
@@ -271,8 +277,9 @@ pub async fn run(core: Arc<Core>) {
         }
         if is_half_changed(&core) {
             let none = BTreeSet::new();
-            // Adding no voter makes openraft take the missing second step. `false` removes voters of the old
-            // membership from the group: as learners they would soon become voters again.
+            // Adding no voter makes openraft take the missing second step. `false` removes voters
+            // of the old membership from the group: as learners they would soon become voters
+            // again.
             let changed = change(&core, || {
                 core.raft.change_membership(ChangeMembers::AddVoterIds(none.clone()), false)
             });
@@ -304,8 +311,9 @@ pub async fn run(core: Arc<Core>) {
     }
 }
 
-/// On the leader: the members whose addresses in the membership must change (invariant B6). A member at whose address
-/// another one has arrived loses it, because two members at one address mean that the newer replaces the older.
+/// On the leader: the members whose addresses in the membership must change (invariant B6). A
+/// member at whose address another one has arrived loses it, because two members at one address
+/// mean that the newer replaces the older.
 fn moved_members(core: &Core) -> BTreeMap<u64, Master> {
     if !core.is_leader() || core.is_between_memberships() {
         return BTreeMap::new();
@@ -327,9 +335,10 @@ fn moved_members(core: &Core) -> BTreeMap<u64, Master> {
     changed.collect()
 }
 
-/// The voters after `node` has become one. It takes the place of the voter at the same address, whose data is lost. If
-/// both counted as voters, even for a moment, a majority of three masters would need the new one. And the whole group
-/// would stop if its machine, which has just lost a disk, failed again.
+/// The voters after `node` has become one. It takes the place of the voter at the same address,
+/// whose data is lost. If both counted as voters, even for a moment, a majority of three masters
+/// would need the new one. And the whole group would stop if its machine, which has just lost a
+/// disk, failed again.
 fn voters_with(core: &Core, node: NodeId) -> BTreeSet<u64> {
     let config = core.raft.metrics().borrow().membership_config.clone();
     let members = config.membership();
@@ -339,15 +348,17 @@ fn voters_with(core: &Core, node: NodeId) -> BTreeSet<u64> {
     voters.filter(stays).chain([node.0]).collect()
 }
 
-/// Whether a change of the membership was interrupted after the first of its two steps. openraft (0.9.25) takes the
-/// second step only while the caller that began the change waits for it, and that caller may have ended or given up.
-/// Until the second step every commit needs a majority of the old voters and one of the new voters.
+/// Whether a change of the membership was interrupted after the first of its two steps. openraft
+/// (0.9.25) takes the second step only while the caller that began the change waits for it, and
+/// that caller may have ended or given up. Until the second step every commit needs a majority of
+/// the old voters and one of the new voters.
 fn is_half_changed(core: &Core) -> bool {
     core.is_leader() && core.changing.try_lock().is_ok() && core.is_between_memberships()
 }
 
-/// A member that can be removed because a newer member has the same address: its data directory is lost. A voter is
-/// removed only when the newer member votes in its place, so that the number of voters never falls.
+/// A member that can be removed because a newer member has the same address: its data directory is
+/// lost. A voter is removed only when the newer member votes in its place, so that the number of
+/// voters never falls.
 fn replaced_member(core: &Core) -> Option<NodeId> {
     if !core.is_leader() {
         return None;
@@ -388,7 +399,8 @@ fn learner_to_promote(core: &Core) -> Option<NodeId> {
     ready.map(|member| member.node)
 }
 
-/// Observers, and the learners that wait for `mooseng master add`. One that takes the place of a voter does not wait.
+/// Observers, and the learners that wait for `mooseng master add`. One that takes the place of a
+/// voter does not wait.
 fn waiting_learners(core: &Core, members: &[Member]) -> Vec<NodeId> {
     let has_identity = guard!(UNAPPROVED_MASTER_VOTES, core.pool.trust().stage() == Stage::Member);
     let waits = |member: &&Member| {

@@ -40,7 +40,8 @@ use std::time::Duration;
 /// How often one piece is sent again before the whole snapshot is given up.
 const SNAPSHOT_RETRIES: u32 = 8;
 
-/// Most pieces of a snapshot under way. Together they are at most as long as one piece of the link (invariant N2).
+/// Most pieces of a snapshot under way. Together they are at most as long as one piece of the link
+/// (invariant N2).
 const SNAPSHOT_PIECES_MAX: usize = 16;
 
 type AppendError = RPCError<u64, Master, RaftError<u64>>;
@@ -86,22 +87,25 @@ impl Peers {
         })
     }
 
-    /// Waits until openraft's core has handled all earlier reports of the replication tasks, but for one heartbeat
-    /// interval at most. Called before a replication task learns that its follower has a higher vote.
+    /// Waits until openraft's core has handled all earlier reports of the replication tasks, but
+    /// for one heartbeat interval at most. Called before a replication task learns that its
+    /// follower has a higher vote.
     ///
-    /// The task (openraft 0.9.25) ends at once when it learns that, before the core does. But an earlier report about
-    /// the follower may make the core pass a snapshot to the task. If the task has ended by then, the core ends too
-    /// ("replication channel closed"), and with it the whole node.
+    /// The task (openraft 0.9.25) ends at once when it learns that, before the core does. But an
+    /// earlier report about the follower may make the core pass a snapshot to the task. If the task
+    /// has ended by then, the core ends too ("replication channel closed"), and with it the whole
+    /// node.
     ///
-    /// The core answers requests between two batches of reports. So after two answers it has handled all reports that
-    /// were made before the first request.
+    /// The core answers requests between two batches of reports. So after two answers it has
+    /// handled all reports that were made before the first request.
     async fn wait_for_reports(&self) {
         let Some(raft) = self.raft.get() else { return };
         let twice = async {
             raft.with_raft_state(|_| ()).await?;
             raft.with_raft_state(|_| ()).await
         };
-        // If the core is too busy to answer in time, the danger remains. If it has ended, there is nothing to wait for.
+        // If the core is too busy to answer in time, the danger remains. If it has ended, there is
+        // nothing to wait for.
         let _ = tokio::time::timeout(self.limits.heartbeat, twice).await;
     }
 
@@ -160,7 +164,8 @@ impl Peers {
         Ok(reply)
     }
 
-    /// Most bytes that one call should carry to the master `node`, whose address in the membership is `listed` (invariant N2).
+    /// Most bytes that one call should carry to the master `node`, whose address in the membership
+    /// is `listed` (invariant N2).
     pub fn piece(&self, node: NodeId, listed: &str) -> usize {
         let address = self.pool.trust().routes().for_raft(node.0, listed);
         address.map_or(FIRST_PIECE_BYTES, |address| self.pool.piece(&address, Direction::Out))
@@ -185,7 +190,8 @@ impl Peers {
         self.send_empty(master.clone(), self.empty_append(vote, to, master), || {});
     }
 
-    /// Sends an append without entries in a task, which calls `matched` if the follower has the position that it names.
+    /// Sends an append without entries in a task, which calls `matched` if the follower has the
+    /// position that it names.
     fn send_empty(
         self: &Arc<Peers>,
         master: Master,
@@ -225,8 +231,9 @@ pub struct Link {
     peers: Arc<Peers>,
     target: NodeId,
     master: Master,
-    /// The append call under way, if it has entries. openraft drops an append after a heartbeat interval and repeats
-    /// it, but the call may take longer. So the call runs in a task, and the repeated append waits for that task.
+    /// The append call under way, if it has entries. openraft drops an append after a heartbeat
+    /// interval and repeats it, but the call may take longer. So the call runs in a task, and the
+    /// repeated append waits for that task.
     appending: Option<(pb::RaftAppendRequest, Call)>,
     /// The last entry that the peer has confirmed on this link.
     matched: Arc<Mutex<Option<LogId>>>,
@@ -254,7 +261,8 @@ fn rules_of(entry: &Entry) -> u32 {
     }
 }
 
-/// Drops the entries of an append that do not fit into `piece` bytes (invariant N2), but not the first one.
+/// Drops the entries of an append that do not fit into `piece` bytes (invariant N2), but not the
+/// first one.
 fn shortened(
     mut request: pb::RaftAppendRequest,
     mut payload: Vec<Bytes>,
@@ -299,8 +307,9 @@ impl Link {
         (request, payload)
     }
 
-    /// Sends an append without entries, and answers at once from what the peer has confirmed before. openraft sends one
-    /// after each commit, and the next entry would wait a round trip for it.
+    /// Sends an append without entries, and answers at once from what the peer has confirmed
+    /// before. openraft sends one after each commit, and the next entry would wait a round trip for
+    /// it.
     fn append_nothing(
         &self,
         request: pb::RaftAppendRequest,
@@ -315,8 +324,8 @@ impl Link {
         }
     }
 
-    /// Sends entries. If a call with the first of them is under way, waits for that one instead: under load each
-    /// repetition has more entries, and none would reach a far peer in time.
+    /// Sends entries. If a call with the first of them is under way, waits for that one instead:
+    /// under load each repetition has more entries, and none would reach a far peer in time.
     async fn append(
         &mut self,
         request: pb::RaftAppendRequest,
@@ -353,8 +362,9 @@ impl Link {
         Ok(reply)
     }
 
-    /// Sends one piece of a snapshot, several times if necessary, and beyond that while the snapshot `is_worth` it. `confirmed` has the
-    /// bytes that the follower has, and a receiver for each piece that is being repeated.
+    /// Sends one piece of a snapshot, several times if necessary, and beyond that while the
+    /// snapshot `is_worth` it. `confirmed` has the bytes that the follower has, and a receiver for
+    /// each piece that is being repeated.
     async fn send_piece(
         &self,
         request: &pb::RaftSnapshotRequest,
@@ -367,7 +377,8 @@ impl Link {
         let mut backoff = Backoff::constant(self.peers.limits.heartbeat);
         loop {
             let payload = if piece.is_empty() { Vec::new() } else { vec![piece.clone()] };
-            // The majority may need this follower, so a lost piece is soon sent again. Its disk may be slow, though.
+            // The majority may need this follower, so a lost piece is soon sent again. Its disk may
+            // be slow, though.
             let limits = &self.peers.limits;
             let deadline = (limits.election_max * (1 << retries)).min(limits.append_deadline * 10);
             maybe!(retries > 0, "raft: snapshot piece sent again");
@@ -412,7 +423,8 @@ impl Link {
             meta: Some(pb::RaftSnapshotMeta {
                 last_log: meta.last_log_id.as_ref().map(id_to_pb),
                 membership: Some(members_to_pb(&meta.last_membership)),
-                // Each attempt has an id of its own, so that the follower does not mix the pieces of two attempts.
+                // Each attempt has an id of its own, so that the follower does not mix the pieces
+                // of two attempts.
                 id: format!("{}-{:016x}", meta.snapshot_id, seam::rng::random_u64()),
                 state_hash: view.hash(),
             }),
@@ -445,7 +457,8 @@ impl Link {
                 let this = pb::RaftSnapshotRequest { done: last.is_none(), ..request.clone() };
                 after = last;
                 request.offset = request.offset + piece.len() as u64;
-                // The leader waits for the follower as long as a new snapshot would take to come this far.
+                // The leader waits for the follower as long as a new snapshot would take to come
+                // this far.
                 let until = seam::now() + seam::now().since(began);
                 let is_worth = move || seam::now() < until && !view.is_in_the_way();
                 sent.push_back(async move {
@@ -474,14 +487,16 @@ impl Link {
     }
 }
 
-/// The rows after the key `from`, about so many bytes of them, and the key of the last one unless they end the snapshot.
+/// The rows after the key `from`, about so many bytes of them, and the key of the last one unless
+/// they end the snapshot.
 async fn cut(
     view: View,
     from: Vec<u8>,
     bytes: usize,
 ) -> Result<(Bytes, Option<Vec<u8>>), StreamingError<Types, Fatal<u64>>> {
-    // On a full disk a checkpoint may have to wait until this view is dropped. Without the checkpoint the log
-    // is not purged, and the disk stays full. The next attempt sends a newer state.
+    // On a full disk a checkpoint may have to wait until this view is dropped. Without the
+    // checkpoint the log is not purged, and the disk stays full. The next attempt sends a newer
+    // state.
     if view.is_in_the_way() {
         mark!("raft: snapshot given up for a checkpoint");
         let why = "a checkpoint needs the disk space of this snapshot".to_owned();
@@ -505,9 +520,10 @@ impl RaftNetwork<Types> for Link {
             self.peers.wait_for_reports().await;
             return Ok(AppendEntriesResponse::HigherVote(highest));
         }
-        // openraft reads the entries from the log after it has chosen `prev_log_id`. If this node was deposed, the new
-        // leader may have replaced or purged entries in between. Then the entries do not follow `prev_log_id`, and a
-        // follower that does not know the new term yet would accept them at the wrong place.
+        // openraft reads the entries from the log after it has chosen `prev_log_id`. If this node
+        // was deposed, the new leader may have replaced or purged entries in between. Then the
+        // entries do not follow `prev_log_id`, and a follower that does not know the new term yet
+        // would accept them at the wrong place.
         let first_index = rpc.prev_log_id.as_ref().map_or(0, |prev| prev.index + 1);
         let begins_there =
             rpc.entries.first().is_none_or(|entry| entry.log_id.index == first_index);

@@ -12,8 +12,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::sync::{mpsc, oneshot};
 
-/// Most log entries that are appended and not yet applied, and so the number of [`Core::slots`]. Unless
-/// [`Core::overlaps_entries`], an entry takes all slots: while it is written, proposals gather for the next one.
+/// Most log entries that are appended and not yet applied, and so the number of [`Core::slots`].
+/// Unless [`Core::overlaps_entries`], an entry takes all slots: while it is written, proposals
+/// gather for the next one.
 pub const IN_FLIGHT_MAX: u32 = 2;
 
 /// An entry of this many bytes is short enough for every link.
@@ -61,7 +62,8 @@ pub async fn run(core: Arc<Core>, mut queue: mpsc::Receiver<Waiting>) {
         maybe!(batch.len() > 1, "raft: proposals packed");
         let (proposals, answers): (Vec<_>, Vec<_>) = batch
             .into_iter()
-            // A caller that has given up must expect either outcome, so its proposal can be dropped.
+            // A caller that has given up must expect either outcome, so its proposal can be
+            // dropped.
             .filter(|waiting| !waiting.answer.is_closed())
             .map(|waiting| (waiting.proposal, waiting.answer))
             .unzip();
@@ -100,8 +102,9 @@ fn piece_of_majority(core: &Core) -> usize {
     pieces.get(pieces.len() / 2).copied().unwrap_or(usize::MAX)
 }
 
-/// Waits for the outcome of an entry; `None` if it stays unknown. openraft never answers if another leader commits the
-/// entry and this node then gets it as part of a snapshot. So the wait ends when this node no longer leads in `term`.
+/// Waits for the outcome of an entry; `None` if it stays unknown. openraft never answers if another
+/// leader commits the entry and this node then gets it as part of a snapshot. So the wait ends when
+/// this node no longer leads in `term`.
 async fn outcome<E>(
     core: &Core,
     term: Term,
@@ -137,8 +140,8 @@ fn answer(
             }
             return;
         }
-        // openraft says this also of an entry that was appended here before another master was elected. The new leader
-        // may still commit that entry.
+        // openraft says this also of an entry that was appended here before another master was
+        // elected. The new leader may still commit that entry.
         Some(Err(ClientWriteError::ForwardToLeader(_))) => {
             let leader = core.leader().map_or("unknown".to_owned(), |(_, address)| address);
             ProposeError::Unknown(format!("this master no longer leads; the leader is {leader}"))

@@ -1,12 +1,13 @@
-//! Purges the log entries that the durable checkpoint covers, except the last ones: a follower that is slightly behind
-//! may still need them.
+//! Purges the log entries that the durable checkpoint covers, except the last ones: a follower that
+//! is slightly behind may still need them.
 //!
-//! A follower that is being sent a snapshot will need all entries after that snapshot. So these are kept until it has
-//! caught up. Otherwise, under steady load, it would need the next snapshot as soon as it has installed this one. If
-//! the log takes more space than the disk has left, they are purged all the same.
+//! A follower that is being sent a snapshot will need all entries after that snapshot. So these are
+//! kept until it has caught up. Otherwise, under steady load, it would need the next snapshot as
+//! soon as it has installed this one. If the log takes more space than the disk has left, they are
+//! purged all the same.
 //!
-//! openraft's own policy (0.9.25) does not consider snapshots that are being sent. It is switched off, and this
-//! module decides instead.
+//! openraft's own policy (0.9.25) does not consider snapshots that are being sent. It is switched
+//! off, and this module decides instead.
 
 use super::core::Core;
 use super::types::{LogId, Master};
@@ -19,20 +20,22 @@ use std::sync::Arc;
 /// The log keeps so many segments for followers even if the disk has less space left.
 const SEGMENTS_ALWAYS_HELD: u64 = 32;
 
-/// Followers that are being sent a snapshot or are catching up after one. For each of them the last entry that it does
-/// not need any more (openraft's index). Shared by its clones.
+/// Followers that are being sent a snapshot or are catching up after one. For each of them the last
+/// entry that it does not need any more (openraft's index). Shared by its clones.
 #[derive(Clone, Default)]
 pub struct Held(Arc<Mutex<BTreeMap<u64, u64>>>);
 
 impl Held {
-    /// Keeps the entries after `covers` for the follower `target`, which is being sent a snapshot up to `covers`.
+    /// Keeps the entries after `covers` for the follower `target`, which is being sent a snapshot
+    /// up to `covers`.
     pub fn begin(&self, target: u64, covers: Option<&LogId>) {
         let covers = covers.map_or(0, |id| id.index);
         self.0.lock().insert(target, covers);
     }
 
-    /// The last entry that none of these followers needs; `None` if there is no such follower. First removes those that
-    /// have caught up: they have installed their snapshot and lack at most `kept` entries.
+    /// The last entry that none of these followers needs; `None` if there is no such follower.
+    /// First removes those that have caught up: they have installed their snapshot and lack at most
+    /// `kept` entries.
     fn upto(&self, metrics: &RaftMetrics<u64, Master>, kept: u64) -> Option<u64> {
         let mut held = self.0.lock();
         // Only a leader replicates.
@@ -67,13 +70,15 @@ pub async fn purge(core: &Core) {
     }
 }
 
-/// The last entry to purge (openraft's index), and a number of entries that are too few for a purge. Each purge costs a
-/// record and a sync, and while a follower catches up, more entries can be purged all the time.
+/// The last entry to purge (openraft's index), and a number of entries that are too few for a
+/// purge. Each purge costs a record and a sync, and while a follower catches up, more entries can
+/// be purged all the time.
 fn target(core: &Core) -> Option<(u64, u64)> {
     let metrics = core.raft.metrics();
     let metrics = metrics.borrow();
     let kept = core.limits.log_entries_kept;
-    // On a nearly full disk a free segment is more important than entries that a follower might ask for.
+    // On a nearly full disk a free segment is more important than entries that a follower might ask
+    // for.
     let kept_now = if core.space.is_low() { 0 } else { kept };
     // For openraft the durable checkpoint is this node's last snapshot.
     let covered = metrics.snapshot?.index.checked_sub(kept_now)?;

@@ -1,6 +1,6 @@
-//! Invariant L4: a leader whose large packets vanish gives way. With a wrong MTU on its port its heartbeats pass, but log
-//! entries, clients' batches and long replies do not. The leader may never see a request that it cannot commit, so it
-//! sends large pings to find out.
+//! Invariant L4: a leader whose large packets vanish gives way. With a wrong MTU on its port its
+//! heartbeats pass, but log entries, clients' batches and long replies do not. The leader may never
+//! see a request that it cannot commit, so it sends large pings to find out.
 
 use super::contact::is_majority;
 use super::core::Core;
@@ -18,7 +18,8 @@ const PING_BYTES: usize = 10 << 10;
 /// Pause between two rounds of pings while all pass, and otherwise.
 const PAUSE: Duration = Duration::from_secs(3);
 const PAUSE_IN_DOUBT: Duration = Duration::from_millis(500);
-/// For so long only small packets must have reached a master. A connection that a cut has broken is replaced sooner.
+/// For so long only small packets must have reached a master. A connection that a cut has broken is
+/// replaced sooner.
 const DOUBT_TIME: Duration = Duration::from_secs(5);
 /// A master gives way at most once in this time, because the others may be no better.
 const REST: Duration = Duration::from_secs(30);
@@ -73,8 +74,8 @@ enum Passing {
     Nothing,
 }
 
-/// Runs for the life of the node. Pings the other voters while this node leads, and after it has given way until large
-/// packets pass again.
+/// Runs for the life of the node. Pings the other voters while this node leads, and after it has
+/// given way until large packets pass again.
 pub async fn run(core: Arc<Core>) {
     let reach = &core.peers.reach;
     // By master: since when only small packets pass, and whether the log says so.
@@ -119,7 +120,8 @@ pub async fn run(core: Arc<Core>) {
         if core.is_leader() && now >= rested_at {
             mark!("raft: a leader whose large packets vanish gives way");
             tracing::warn!("large packets reach no majority; this master lets another one lead");
-            // A handover would need a follower with the whole log, and the last entries may not reach any.
+            // A handover would need a follower with the whole log, and the last entries may not
+            // reach any.
             reach.0.lock().silent = (term.0, now + election_time(&core.limits));
             rested_at = now + REST;
         }

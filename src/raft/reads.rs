@@ -1,8 +1,10 @@
-//! The leader makes sure that it still leads before it answers a read: by its lease, or else by one round of empty
-//! appends for all reads that wait (invariant L1). openraft's own confirmation fails beyond a round trip of 66 ms.
+//! The leader makes sure that it still leads before it answers a read: by its lease, or else by one
+//! round of empty appends for all reads that wait (invariant L1). openraft's own confirmation fails
+//! beyond a round trip of 66 ms.
 //!
-//! It suffices that the master leads at one moment after the read has arrived, and has applied all that it has named to
-//! followers as committed. Every change that a client knew of before is then part of any view that is taken later.
+//! It suffices that the master leads at one moment after the read has arrived, and has applied all
+//! that it has named to followers as committed. Every change that a client knew of before is then
+//! part of any view that is taken later.
 
 use super::ProposeError;
 use super::core::Core;
@@ -16,7 +18,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
-/// Most rounds under way. Where the majority is far, a read need not wait for the end of an earlier round.
+/// Most rounds under way. Where the majority is far, a read need not wait for the end of an earlier
+/// round.
 const ROUNDS_MAX: usize = 4;
 /// The age of a leader's state is rounded up to such a part of what a query accepts.
 const AGE_STEPS: u32 = 10;
@@ -42,16 +45,17 @@ impl Core {
         self.peers.contact.has_lease(vote, &members).then_some(Term(vote.leader_id.term))
     }
 
-    /// The last entry applied, if that includes all that was committed before this node led in `term`.
+    /// The last entry applied, if that includes all that was committed before this node led in
+    /// `term`.
     fn applied_in(&self, term: Term) -> Option<LogIndex> {
         let last = self.shared.lock().last?;
         let is_own = (last.leader_id.term, last.leader_id.node_id) == (term.0, self.node.0);
         (is_own && !self.is_replaying()).then_some(LogIndex(last.index + 1))
     }
 
-    /// Makes sure that this node still leads after this call began (invariant L1), and waits until it has applied
-    /// everything that was acknowledged before the call. A view taken afterwards answers linearizable reads.
-    /// Returns the term, and the last entry applied.
+    /// Makes sure that this node still leads after this call began (invariant L1), and waits until
+    /// it has applied everything that was acknowledged before the call. A view taken afterwards
+    /// answers linearizable reads. Returns the term, and the last entry applied.
     pub async fn read_index(&self) -> Result<(Term, LogIndex), ProposeError> {
         // A follower may apply an entry before the leader does, and show it to a client.
         let announced = LogIndex(self.peers.contact.announced());
@@ -79,9 +83,9 @@ impl Core {
         waited.unwrap_or(Err(ProposeError::Deadline))
     }
 
-    /// The term and the age of the state of a leader whose majority is so far that it has no lease just now (invariant L3).
-    /// `None` if it has one, or if [`Core::read_index`] is needed: the leader has not applied `at_least`, or no
-    /// majority has followed it within `age_max`.
+    /// The term and the age of the state of a leader whose majority is so far that it has no lease
+    /// just now (invariant L3). `None` if it has one, or if [`Core::read_index`] is needed: the
+    /// leader has not applied `at_least`, or no majority has followed it within `age_max`.
     pub fn without_lease(&self, at_least: LogIndex, age_max: Duration) -> Option<(Term, Duration)> {
         let (vote, members) =
             self.leadership().filter(|_| self.limits.leader_lease && self.lease().is_none())?;
@@ -107,7 +111,8 @@ impl Core {
     }
 }
 
-/// Answers reads until the queue is closed. A round counts only for the reads that were waiting when it began.
+/// Answers reads until the queue is closed. A round counts only for the reads that were waiting
+/// when it began.
 pub async fn run(core: Arc<Core>, mut queue: mpsc::Receiver<Reader>) {
     let mut rounds = FuturesUnordered::new();
     loop {
@@ -123,7 +128,8 @@ pub async fn run(core: Arc<Core>, mut queue: mpsc::Receiver<Reader>) {
         maybe!(readers.len() > 1, "raft: reads confirmed together");
         let core = &core;
         rounds.push(async move {
-            // openraft's own confirmation allows one heartbeat interval, which a far majority always misses.
+            // openraft's own confirmation allows one heartbeat interval, which a far majority
+            // always misses.
             let limits = &core.limits;
             let deadline = if guard!(READ_CONFIRMATION_TIMES_OUT, true) {
                 limits.promise()
@@ -138,7 +144,8 @@ pub async fn run(core: Arc<Core>, mut queue: mpsc::Receiver<Reader>) {
     }
 }
 
-/// Waits until a majority has answered appends that were sent from now on; `None` if this node does not lead.
+/// Waits until a majority has answered appends that were sent from now on; `None` if this node does
+/// not lead.
 async fn round(core: &Core) -> Option<Term> {
     let began = seam::now();
     let (vote, members) = core.leadership()?;

@@ -1,8 +1,9 @@
 //! Answers the calls of other masters.
 //!
-//! **A snapshot on a full disk.** This master writes the rows of a snapshot to a file of their own, and passes the
-//! snapshot to openraft only when all rows are durable. If the disk has no room for them, this master refuses the
-//! snapshot and keeps its state, and the leader sends a newer snapshot later.
+//! **A snapshot on a full disk.** This master writes the rows of a snapshot to a file of their own,
+//! and passes the snapshot to openraft only when all rows are durable. If the disk has no room for
+//! them, this master refuses the snapshot and keeps its state, and the leader sends a newer
+//! snapshot later.
 
 use super::core::Core;
 use super::machine::{Shared, SnapshotBody, checkpoint_meta, describe};
@@ -24,28 +25,30 @@ use std::sync::Arc;
 use tokio::sync::{MutexGuard, oneshot};
 use tokio::task::JoinHandle;
 
-/// The rows of a snapshot are made durable after so many of the longest pieces, so that a restart loses no more.
+/// The rows of a snapshot are made durable after so many of the longest pieces, so that a restart
+/// loses no more.
 const PIECES_UNSAVED_MAX: u64 = 32;
 
 /// The snapshot that is being received, or the last one that was.
 #[derive(Default)]
 pub struct Receiving {
-    /// Names the leader's attempt to send a snapshot. Empty after a failure, so that its first piece begins anew.
+    /// Names the leader's attempt to send a snapshot. Empty after a failure, so that its first
+    /// piece begins anew.
     id: String,
     /// Bytes received so far.
     offset: u64,
     /// The rows received so far, until the last piece has come.
     install: Option<Box<Install>>,
-    /// Installs the snapshot after its last piece. This may take longer than a call: if the sender repeats the last
-    /// piece, that call waits for the same task.
+    /// Installs the snapshot after its last piece. This may take longer than a call: if the sender
+    /// repeats the last piece, that call waits for the same task.
     finishing: Option<JoinHandle<Result<Vote, Refusal>>>,
     /// Dropping these wakes the calls whose pieces have come before their turn.
     early: Vec<oneshot::Sender<()>>,
 }
 
 impl Receiving {
-    /// Waits until a complete snapshot is installed, and returns this node's vote. `None` if no snapshot is being
-    /// installed.
+    /// Waits until a complete snapshot is installed, and returns this node's vote. `None` if no
+    /// snapshot is being installed.
     async fn finish(&mut self) -> Result<Option<Vote>, Refusal> {
         let Some(finishing) = &mut self.finishing else { return Ok(None) };
         let finished = finishing.await;
@@ -91,7 +94,8 @@ fn refusal(error: ProposeError) -> Refusal {
     }
 }
 
-/// The two masters between which a call goes, as the call names them. The sender's id is in the handshake.
+/// The two masters between which a call goes, as the call names them. The sender's id is in the
+/// handshake.
 struct Envelope<'a> {
     from_incarnation: &'a [u8],
     to: u64,
@@ -112,8 +116,9 @@ macro_rules! envelope {
 }
 
 impl Core {
-    /// Answers a call of [`calls::RaftPreVote`], [`calls::RaftVote`], [`calls::RaftAppend`], [`calls::RaftSnapshot`],
-    /// [`calls::StandForElection`], [`calls::Committed`], [`calls::Join`] or [`calls::Leader`].
+    /// Answers a call of [`calls::RaftPreVote`], [`calls::RaftVote`], [`calls::RaftAppend`],
+    /// [`calls::RaftSnapshot`], [`calls::StandForElection`], [`calls::Committed`], [`calls::Join`]
+    /// or [`calls::Leader`].
     pub(super) async fn handle(&self, peer: &Peer, request: Incoming) -> Result<Outgoing, Refusal> {
         match request.method {
             calls::RaftVote::METHOD | calls::RaftPreVote::METHOD => {
@@ -129,10 +134,11 @@ impl Core {
         }
     }
 
-    /// Invariant B4: a master is its id together with the incarnation of its data directory. Refuses a call that is meant
-    /// for another master. Refuses a caller whose id joined the group with another incarnation, because that caller has
-    /// lost votes and entries that it acknowledged. Also refuses a caller that does not know the rules (V3), or is
-    /// of another epoch (R4).
+    /// Invariant B4: a master is its id together with the incarnation of its data directory.
+    /// Refuses a call that is meant for another master. Refuses a caller whose id joined the group
+    /// with another incarnation, because that caller has lost votes and entries that it
+    /// acknowledged. Also refuses a caller that does not know the rules (V3), or is of another
+    /// epoch (R4).
     fn check(&self, peer: &Peer, envelope: &Envelope<'_>) -> Result<(), Refusal> {
         self.peers.epoch.check(envelope.epoch)?;
         rules::check(peer, self.shared.rules())?;
@@ -195,7 +201,8 @@ impl Core {
             leader_commit: opt_id_from_pb(&request.commit).map_err(bad)?,
             entries: entries(&request, prev_log_id, &incoming.payload).map_err(bad)?,
         };
-        // Also before openraft answers: this node must not decide to stand while its promise is on the way (invariant L2).
+        // Also before openraft answers: this node must not decide to stand while its promise is on
+        // the way (invariant L2).
         let contact = &self.peers.contact;
         contact.note_vote(rpc.vote);
         if rpc.vote >= self.raft.metrics().borrow().vote {
@@ -305,8 +312,8 @@ impl Core {
         }
     }
 
-    /// Begins to receive the snapshot `id`. If the one before it is complete, waits until that is installed; otherwise
-    /// drops it.
+    /// Begins to receive the snapshot `id`. If the one before it is complete, waits until that is
+    /// installed; otherwise drops it.
     async fn begin_receiving(&self, receiving: &mut Receiving, id: &str) -> Result<(), Refusal> {
         let _ = receiving.finish().await;
         let before = std::mem::take(receiving).install;
@@ -347,7 +354,8 @@ impl Core {
         std::mem::take(&mut *receiving).install.inspect(|install| install.leave());
     }
 
-    /// Whether the state includes the entry `id`. If so, everything up to that entry is durable here.
+    /// Whether the state includes the entry `id`. If so, everything up to that entry is durable
+    /// here.
     fn has_applied(&self, id: LogId) -> bool {
         self.shared.lock().last.is_some_and(|last| last.index >= id.index)
     }
@@ -370,8 +378,8 @@ impl Core {
         Ok(Outgoing::new::<calls::StandForElection>(&pb::StandReply {}))
     }
 
-    /// Refuses unless the caller leads in this term and this node has the log up to `last`: a node with a shorter log
-    /// would not be elected, and its election would only depose the leader.
+    /// Refuses unless the caller leads in this term and this node has the log up to `last`: a node
+    /// with a shorter log would not be elected, and its election would only depose the leader.
     fn check_candidacy(&self, caller: u64, term: u64, last: Option<u64>) -> Result<(), Refusal> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
@@ -384,7 +392,8 @@ impl Core {
         Ok(())
     }
 
-    /// Tells a follower an index up to which everything is committed that was before the call (invariant L3).
+    /// Tells a follower an index up to which everything is committed that was before the call
+    /// (invariant L3).
     async fn handle_committed(&self, peer: &Peer, request: &Incoming) -> Result<Outgoing, Refusal> {
         let request = request.decode::<calls::Committed>()?;
         self.check(peer, &envelope!(request))?;
@@ -448,7 +457,8 @@ impl Core {
     }
 }
 
-/// The entries of an append call. Each index must be the one after the entry before, beginning after `prev`.
+/// The entries of an append call. Each index must be the one after the entry before, beginning
+/// after `prev`.
 fn entries(
     request: &pb::RaftAppendRequest,
     prev: Option<LogId>,
@@ -473,8 +483,8 @@ fn entries(
     Ok(out)
 }
 
-/// Makes a complete snapshot durable, and only then passes it to openraft. After an error during the installation
-/// openraft would end the node, even if the disk was full only for a moment.
+/// Makes a complete snapshot durable, and only then passes it to openraft. After an error during
+/// the installation openraft would end the node, even if the disk was full only for a moment.
 async fn install_received(
     raft: Raft<Types>,
     shared: Arc<Shared>,

@@ -1,5 +1,6 @@
-//! Keeps `apply` from waiting for the disk. While the tables are cold, other threads first apply each proposal to a scratch copy.
-//! That brings its rows into the cache, and needs no list of what each operation reads.
+//! Keeps `apply` from waiting for the disk. While the tables are cold, other threads first apply
+//! each proposal to a scratch copy. That brings its rows into the cache, and needs no list of what
+//! each operation reads.
 
 use super::machine::Shared;
 use super::types::{Entry, LogId};
@@ -8,7 +9,8 @@ use mooseng_core::{fault, guard, pb, seam};
 use mooseng_tables::{Read, TableError};
 use openraft::entry::EntryPayload;
 
-/// So many calls of `apply` are rehearsed after a slow read. With warm tables a rehearsal would only double the work.
+/// So many calls of `apply` are rehearsed after a slow read. With warm tables a rehearsal would
+/// only double the work.
 const AFTER_SLOW_READ: u32 = 16;
 /// A smaller cache loses the pages before `apply` reads them, bytes.
 const CACHE_BYTES_MIN: usize = 1 << 20;

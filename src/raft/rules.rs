@@ -1,9 +1,11 @@
-//! The number of the *rules* that commands are applied by (V1 to V3 in docs/internals/invariants.md).
+//! The number of the *rules* that commands are applied by (V1 to V3 in
+//! docs/internals/invariants.md).
 //!
-//! Programs of two versions might apply the same command in two ways, and the tables of their masters would differ. So
-//! each command carries the number of its rules. The leader raises the number only when every member has said that it
-//! knows the higher one. The tables store the number, which never falls. Masters that do not know the number in use get
-//! no entries and no snapshots, and their votes and entries are refused.
+//! Programs of two versions might apply the same command in two ways, and the tables of their
+//! masters would differ. So each command carries the number of its rules. The leader raises the
+//! number only when every member has said that it knows the higher one. The tables store the
+//! number, which never falls. Masters that do not know the number in use get no entries and no
+//! snapshots, and their votes and entries are refused.
 
 use super::core::Core;
 use mooseng_core::posix::vet_released;
@@ -15,15 +17,16 @@ use std::sync::atomic::Ordering;
 /// Heartbeat intervals from one check of the group by its leader to the next.
 const HEARTBEATS_PER_CHECK: u32 = 10;
 
-/// While this node leads, raises the number as soon as all members allow it. Ends when the group follows the highest
-/// rules that this program knows.
+/// While this node leads, raises the number as soon as all members allow it. Ends when the group
+/// follows the highest rules that this program knows.
 pub async fn raise(core: Arc<Core>) {
     loop {
         let wanted = if core.is_leader() { known_by_all(&core).await } else { 0 };
         let raises = wanted > core.shared.rules();
         core.shared.raising.store(if raises { wanted } else { 0 }, Ordering::Relaxed);
         if raises {
-            // An empty command, which only brings the number into the log. Another command may do that first.
+            // An empty command, which only brings the number into the log. Another command may do
+            // that first.
             if core.propose(pb::Proposal { kind: None }).await.is_ok() {
                 tracing::info!("all masters know rules {wanted}: commands follow them from now on");
             }
@@ -31,13 +34,15 @@ pub async fn raise(core: Arc<Core>) {
         if core.shared.rules() == core.limits.rules_known && core.limits.rules_known > 0 {
             return;
         }
-        // A new leader checks soon, because a new cluster is founded only when it follows the newest rules.
+        // A new leader checks soon, because a new cluster is founded only when it follows the
+        // newest rules.
         let pause = if core.is_leader() && !raises { HEARTBEATS_PER_CHECK } else { 1 };
         tokio::time::sleep(core.limits.heartbeat * pause).await;
     }
 }
 
-/// The highest number that every member knows. A member that does not answer, or is of no release, knows none.
+/// The highest number that every member knows. A member that does not answer, or is of no release,
+/// knows none.
 async fn known_by_all(core: &Core) -> u32 {
     let mut known = core.limits.rules_known;
     for member in core.members() {
@@ -58,7 +63,8 @@ async fn known_by_all(core: &Core) -> u32 {
     known
 }
 
-/// Refuses the calls of a master that does not know the rules in use: it must neither get votes nor send entries.
+/// Refuses the calls of a master that does not know the rules in use: it must neither get votes nor
+/// send entries.
 pub fn check(peer: &Peer, rules: u32) -> Result<(), Refusal> {
     if vet_released(peer.rules).is_err() {
         let why = format!("master {} is of no release: start a release there", peer.identity.node);

@@ -1,5 +1,5 @@
-//! The async runtime for openraft: tokio's tasks and timers (madsim's with the feature `sim`), and clock and random
-//! numbers of [`mooseng_core::seam`].
+//! The async runtime for openraft: tokio's tasks and timers (madsim's with the feature `sim`), and
+//! clock and random numbers of [`mooseng_core::seam`].
 
 use mooseng_core::seam::{self, Mono};
 use openraft::async_runtime::TokioOneShotSender;

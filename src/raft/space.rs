@@ -1,20 +1,22 @@
 //! The free space on a master's disk.
 //!
-//! **The reserve.** Even removing files needs disk space, for the log and for checkpoints. So each master has a file of
-//! reserved blocks, [`RESERVE`], as large as a log segment and a small checkpoint. When the rest of the disk has less
-//! free space than that, the master removes the file: its space is now *low*. While space is low, the leader proposes
-//! only commands that free space, and their log entries and checkpoints use the blocks of the former reserve.
-//! Operations that need more space fail with ENOSPC (`master::space`). When enough space is free, the master creates
-//! the reserve again, and the leader accepts all operations. Each master watches its own disk, but only the leader's
-//! disk decides what is proposed.
+//! **The reserve.** Even removing files needs disk space, for the log and for checkpoints. So each
+//! master has a file of reserved blocks, [`RESERVE`], as large as a log segment and a small
+//! checkpoint. When the rest of the disk has less free space than that, the master removes the
+//! file: its space is now *low*. While space is low, the leader proposes only commands that free
+//! space, and their log entries and checkpoints use the blocks of the former reserve. Operations
+//! that need more space fail with ENOSPC (`master::space`). When enough space is free, the master
+//! creates the reserve again, and the leader accepts all operations. Each master watches its own
+//! disk, but only the leader's disk decides what is proposed.
 //!
-//! **Checkpoints** begin earlier while space is low, because the log can reuse a segment only when a checkpoint covers
-//! its entries. Proposals wait while the checkpoint of the pending changes might not fit on the disk
-//! (`Core::wait_for_room`). A checkpoint that finds the disk full is tried again until there is room (`machine`).
+//! **Checkpoints** begin earlier while space is low, because the log can reuse a segment only when
+//! a checkpoint covers its entries. Proposals wait while the checkpoint of the pending changes
+//! might not fit on the disk (`Core::wait_for_room`). A checkpoint that finds the disk full is
+//! tried again until there is room (`machine`).
 //!
-//! **The table file** may have free pages inside, which checkpoints use first. So these pages count as free space. If
-//! they are enough for a small checkpoint, the disk need not have room for another log segment, because the log can
-//! always reuse its old segments.
+//! **The table file** may have free pages inside, which checkpoints use first. So these pages count
+//! as free space. If they are enough for a small checkpoint, the disk need not have room for
+//! another log segment, because the log can always reuse its old segments.
 
 use super::work::DiskWork;
 use mooseng_core::limits::{BLOCK_BYTES, Limits};
@@ -42,7 +44,8 @@ pub struct Space {
 pub struct SpaceNeeds {
     /// Whether the disk had no room for the log's next segment.
     pub log_is_low: bool,
-    /// Space that a checkpoint of a few rows takes, bytes; 0 if the free pages of the table file are enough.
+    /// Space that a checkpoint of a few rows takes, bytes; 0 if the free pages of the table file
+    /// are enough.
     pub checkpoint_bytes: u64,
     /// Space that the checkpoint of all pending changes takes, bytes.
     pub pending_bytes: u64,
@@ -51,9 +54,9 @@ pub struct SpaceNeeds {
 impl SpaceNeeds {
     /// What log and tables need for a further segment and a small checkpoint, bytes.
     ///
-    /// If the table file has enough free pages for a checkpoint, no free segment is required. Otherwise space might
-    /// stay low for ever: the table file keeps its size when rows are removed, so the rest of the disk may never again
-    /// have room for a segment.
+    /// If the table file has enough free pages for a checkpoint, no free segment is required.
+    /// Otherwise space might stay low for ever: the table file keeps its size when rows are
+    /// removed, so the rest of the disk may never again have room for a segment.
     fn segment_and_checkpoint(&self, segment_bytes: u64) -> u64 {
         match self.checkpoint_bytes {
             0 => 0,
@@ -61,8 +64,8 @@ impl SpaceNeeds {
         }
     }
 
-    /// How many of the disk's `free` bytes new commands can use before space is low, even after the checkpoint of the
-    /// pending changes.
+    /// How many of the disk's `free` bytes new commands can use before space is low, even after the
+    /// checkpoint of the pending changes.
     fn spare_bytes(&self, free: u64, segment_bytes: u64) -> u64 {
         free.saturating_sub(self.segment_and_checkpoint(segment_bytes) + self.pending_bytes)
     }
@@ -95,8 +98,9 @@ impl SpaceState {
         self.spare.load(Ordering::Relaxed)
     }
 
-    /// Largest size of one log entry, bytes. In the worst case each byte of an entry changes a row, each changed row
-    /// copies a page of the table file, and the checkpoint with these pages must fit on the disk.
+    /// Largest size of one log entry, bytes. In the worst case each byte of an entry changes a row,
+    /// each changed row copies a page of the table file, and the checkpoint with these pages must
+    /// fit on the disk.
     pub fn entry_bytes_max(&self, limits: &Limits) -> usize {
         let fits = usize::try_from(self.free.load(Ordering::Relaxed) / BLOCK_BYTES as u64);
         fits.unwrap_or(usize::MAX).clamp(512, limits.entry_bytes_max)
@@ -104,7 +108,8 @@ impl SpaceState {
 }
 
 impl Space {
-    /// Removes the reserve of an earlier process, because log and tables may need its blocks to open.
+    /// Removes the reserve of an earlier process, because log and tables may need its blocks to
+    /// open.
     pub fn new(disk: Arc<dyn Disk>, limits: &Limits, work: DiskWork) -> Space {
         let mut space = Space {
             disk,
@@ -124,7 +129,8 @@ impl Space {
         self.state.clone()
     }
 
-    /// Reads the free space and creates or removes the reserve. If the disk cannot tell, it counts as not full.
+    /// Reads the free space and creates or removes the reserve. If the disk cannot tell, it counts
+    /// as not full.
     pub async fn update(&mut self, needs: SpaceNeeds) {
         let free = self.disk.space().map_or(u64::MAX, |space| space.free);
         // A reserve that is created now takes its blocks from the free ones.
@@ -138,8 +144,9 @@ impl Space {
             // A quarter of it stays free, or the next write would make space low again.
             let available = not_needed - not_needed / 4;
             let wanted = self.segment_bytes + needs.checkpoint_bytes;
-            // Half of the wanted size is enough, so that space does not stay low for much longer than necessary. If the
-            // table file has free pages inside, the rest of the disk may never have more room, so one block is enough.
+            // Half of the wanted size is enough, so that space does not stay low for much longer
+            // than necessary. If the table file has free pages inside, the rest of the disk may
+            // never have more room, so one block is enough.
             let least = if needs.checkpoint_bytes > 0 { wanted / 2 } else { BLOCK_BYTES as u64 };
             self.create_reserve(available.min(wanted), least).await;
         }

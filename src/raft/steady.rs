@@ -1,4 +1,5 @@
-//! Invariant B3: the leader's steady time, which is its wall clock without the jumps. Delays count in it.
+//! Invariant B3: the leader's steady time, which is its wall clock without the jumps. Delays count
+//! in it.
 
 use super::core::Core;
 use mooseng_core::guard;
@@ -38,8 +39,9 @@ pub(super) struct Steady {
 }
 
 impl Core {
-    /// The present time. A new leader goes on at the steady time of the last command, unless that was just a moment ago. So a
-    /// long time without a leader does not count, because it looks like a jump.
+    /// The present time. A new leader goes on at the steady time of the last command, unless that
+    /// was just a moment ago. So a long time without a leader does not count, because it looks like
+    /// a jump.
     pub(super) fn time(&self) -> Time {
         let term = self.term();
         let wall_ns = self.clocks.stamp_ns();

@@ -190,7 +190,8 @@ async fn a_single_master_keeps_its_state_and_does_not_start_without_its_log() {
     assert_eq!(again.node.with_namespace(|namespace| namespace.db().hash()), hash);
     again.stop().await;
 
-    // Invariant B4: the master does not start if its log is missing or older than its tables, or if all files are missing.
+    // Invariant B4: the master does not start if its log is missing or older than its tables, or if
+    // all files are missing.
     remove(&place.dir.join("wal")).expect("removed");
     let refused = place.start(true).await.err().expect("refused");
     assert!(matches!(refused, StartError::Lost(_)), "{refused}");
@@ -294,7 +295,8 @@ async fn masters_join_fail_over_and_leave() {
     let refused = follower.node.propose(session(2001)).await.expect_err("refused");
     assert_eq!(refused, ProposeError::NotLeader(Some(leader.address.clone())));
 
-    // Invariant B4: the first master does not start with the identity of another directory, and leaves nothing running.
+    // Invariant B4: the first master does not start with the identity of another directory, and
+    // leaves nothing running.
     let other = Place { incarnation: Uuid([66; 16]), ..first_home.clone() };
     let disk = other.disk();
     let refused = other.start_on(disk.clone(), false).await.err().expect("refused");
@@ -341,8 +343,8 @@ struct Blockade {
     ended: AtomicBool,
 }
 
-/// Queues as many jobs as may run at once. They take turns with the node's own jobs, in the order of the queue, and
-/// end when `ended` is set, or after 20 s.
+/// Queues as many jobs as may run at once. They take turns with the node's own jobs, in the order
+/// of the queue, and end when `ended` is set, or after 20 s.
 #[allow(clippy::disallowed_methods)]
 fn block(work: &DiskWork) -> Arc<Blockade> {
     let blockade = Arc::new(Blockade::default());
@@ -361,8 +363,8 @@ fn block(work: &DiskWork) -> Arc<Blockade> {
     blockade
 }
 
-/// The handler of the last piece is dropped while the snapshot is being installed. The first piece of another snapshot
-/// must wait until that is done.
+/// The handler of the last piece is dropped while the snapshot is being installed. The first piece
+/// of another snapshot must wait until that is done.
 #[tokio::test]
 async fn a_complete_snapshot_is_installed_even_if_its_handler_is_dropped() {
     let places = [1, 2].map(|node| place("dropped", node, Limits::tiny()));
@@ -389,7 +391,8 @@ async fn a_complete_snapshot_is_installed_even_if_its_handler_is_dropped() {
         send("one", false).await.expect("the handler ends").expect("the rows are accepted");
     }
 
-    // The last piece waits behind the first blockade, and the installation after it behind the second.
+    // The last piece waits behind the first blockade, and the installation after it behind the
+    // second.
     let before_last_piece = block(&core.shared.work);
     tokio::task::yield_now().await;
     let handler = send("one", true);
@@ -418,7 +421,8 @@ async fn a_complete_snapshot_is_installed_even_if_its_handler_is_dropped() {
     places.iter().for_each(|place| remove(&place.dir).expect("removed"));
 }
 
-/// A snapshot of all rows of `from` in two pieces: the first has the rows, the last one (`done`) is empty.
+/// A snapshot of all rows of `from` in two pieces: the first has the rows, the last one (`done`) is
+/// empty.
 fn snapshot_request(from: &Running, to: &Running, id: &str, done: bool) -> Incoming {
     use mooseng_wire::{Call, calls};
     use prost::Message;

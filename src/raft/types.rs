@@ -1,6 +1,7 @@
 //! The type parameters of openraft, and how its types are encoded on the wire and on disk.
 //!
-//! openraft counts log entries from 0. Everywhere else the first entry has index 1, so that 0 can mean "none".
+//! openraft counts log entries from 0. Everywhere else the first entry has index 1, so that 0 can
+//! mean "none".
 
 use super::machine::SnapshotBody;
 use super::runtime::Runtime;

@@ -1,4 +1,5 @@
-//! Long work on a node's disk. It runs to its end even if its caller is dropped, and a stopping node waits for it.
+//! Long work on a node's disk. It runs to its end even if its caller is dropped, and a stopping
+//! node waits for it.
 
 use mooseng_core::seam;
 use std::sync::Arc;
@@ -18,7 +19,8 @@ impl Default for DiskWork {
 }
 
 impl DiskWork {
-    /// Runs `work` where blocking is allowed. `None` if the node is stopping: then nothing was done.
+    /// Runs `work` where blocking is allowed. `None` if the node is stopping: then nothing was
+    /// done.
     pub async fn run<T, F>(&self, work: F) -> Option<T>
     where
         F: FnOnce() -> T + Send + 'static,
@@ -34,7 +36,8 @@ impl DiskWork {
         Some(seam::blocking(work).await)
     }
 
-    /// Waits for all running jobs and refuses further ones. Afterwards the node's directory can be opened again.
+    /// Waits for all running jobs and refuses further ones. Afterwards the node's directory can be
+    /// opened again.
     pub async fn end(&self) {
         let all = self.0.acquire_many(JOBS_MAX).await;
         self.0.close();

@@ -1,4 +1,5 @@
-//! Remembers which replicas the masters have deleted, so that a late append or rebuild does not create them again.
+//! Remembers which replicas the masters have deleted, so that a late append or rebuild does not
+//! create them again.
 
 use super::format::ReplicaId;
 use mooseng_core::ids::Generation;
@@ -7,12 +8,13 @@ use std::collections::{BTreeSet, VecDeque};
 /// Number of ids that are remembered: more than a disk's queue has requests.
 const IDS_MAX: usize = 4096;
 
-/// The ids of the replicas that were deleted last. An append that arrives after the delete of its replica must not
-/// create the replica again, because the masters would never delete it a second time.
+/// The ids of the replicas that were deleted last. An append that arrives after the delete of its
+/// replica must not create the replica again, because the masters would never delete it a second
+/// time.
 ///
-/// Only the last [`IDS_MAX`] ids are kept. Of the others only the latest generation is known, and every replica up to
-/// that generation counts as deleted. If the first append to an undeleted one comes so late, it is refused, and the
-/// client opens another chunk.
+/// Only the last [`IDS_MAX`] ids are kept. Of the others only the latest generation is known, and
+/// every replica up to that generation counts as deleted. If the first append to an undeleted one
+/// comes so late, it is refused, and the client opens another chunk.
 #[derive(Clone, Default)]
 pub(super) struct Deleted {
     order: VecDeque<ReplicaId>,

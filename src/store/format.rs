@@ -21,7 +21,8 @@ pub(super) const BLOCK: u64 = BLOCK_BYTES as u64;
 pub(super) const HEADER_BYTES: usize = 4096;
 /// Offset of the second copy of the header.
 const SECOND_COPY: usize = 2048;
-/// A copy of the header lies within one sector, so a torn write leaves either the old copy or the new one.
+/// A copy of the header lies within one sector, so a torn write leaves either the old copy or the
+/// new one.
 const SECTOR_BYTES: usize = 512;
 /// The directory of all replicas.
 pub(super) const CHUNKS: &str = "chunks";
@@ -33,9 +34,9 @@ pub(super) const BUILD_ENDING: &str = ".build";
 // The CRC table of a copy has 64 KiB. The disk format depends on that.
 const _: () = assert!(CHUNK_BYTES_MAX / BLOCK_BYTES * 4 == 64 << 10);
 
-/// Names the bytes of one shard on one server; no id is ever used twice (invariant A2). It consists of the chunk, the log
-/// index of the command that created the replica, and the shard. `data_shards` is the layout's `k`, which determines
-/// the longest length and the seed of the CRCs.
+/// Names the bytes of one shard on one server; no id is ever used twice (invariant A2). It consists
+/// of the chunk, the log index of the command that created the replica, and the shard.
+/// `data_shards` is the layout's `k`, which determines the longest length and the seed of the CRCs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReplicaId {
     /// The chunk.
@@ -120,8 +121,8 @@ impl ReplicaId {
         format!("{}/{}{BUILD_ENDING}", self.dir(), self.name())
     }
 
-    /// The id of the replica in a file of `chunks/xx`, from the name alone: a damaged header must not hide which
-    /// replica was lost.
+    /// The id of the replica in a file of `chunks/xx`, from the name alone: a damaged header must
+    /// not hide which replica was lost.
     pub(super) fn from_file_name(dir: &str, file: &str) -> Option<ReplicaId> {
         let mut parts = file.strip_suffix(DATA_ENDING)?.split('-');
         let hex = |part: Option<&str>| u64::from_str_radix(part?, 16).ok();
@@ -150,7 +151,8 @@ impl fmt::Debug for ReplicaId {
 /// The state that the header records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Recorded {
-    /// Number of bytes that were durable when the header was written. After a crash they count without a check.
+    /// Number of bytes that were durable when the header was written. After a crash they count
+    /// without a check.
     pub synced: u64,
     /// Nothing more is appended. The length is then exactly `synced`.
     pub sealed: bool,
@@ -190,8 +192,8 @@ pub(super) enum HeaderError {
     Version(u16),
 }
 
-/// Whether a damaged header was never made durable. The first sync makes both copies durable, so a copy that is still
-/// zero shows that no sync of this replica was ever acknowledged.
+/// Whether a damaged header was never made durable. The first sync makes both copies durable, so a
+/// copy that is still zero shows that no sync of this replica was ever acknowledged.
 pub(super) fn never_synced(block: &[u8]) -> bool {
     let copies = [block.get(..SECTOR_BYTES), block.get(SECOND_COPY..SECOND_COPY + SECTOR_BYTES)];
     copies.into_iter().any(|copy| copy.is_none_or(|copy| copy.iter().all(|byte| *byte == 0)))
@@ -203,8 +205,8 @@ pub(super) fn decode_header(id: ReplicaId, block: &[u8]) -> Result<Recorded, Hea
     let mut best: Result<Recorded, HeaderError> = Err(HeaderError::Damaged);
     for copy in copies.into_iter().flatten() {
         best = match (best, decode_copy(id, copy)) {
-            // Until its seal a replica only grows, and it is never unsealed. So a sealed copy is the later one, else
-            // the copy that records more bytes.
+            // Until its seal a replica only grows, and it is never unsealed. So a sealed copy is
+            // the later one, else the copy that records more bytes.
             (Ok(one), Ok(two)) => Ok(if one.rank() >= two.rank() { one } else { two }),
             (_, Err(HeaderError::Version(version))) => return Err(HeaderError::Version(version)),
             (Err(_), other) => other,

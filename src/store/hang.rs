@@ -1,4 +1,5 @@
-//! A disk that neither answers nor fails: after `disk_silence_max` its replicas count as lost, until it answers again.
+//! A disk that neither answers nor fails: after `disk_silence_max` its replicas count as lost,
+//! until it answers again.
 
 use super::Store;
 use mooseng_core::mark;
@@ -8,7 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// A disk that has kept a call waiting for longer than this gets no new replica while another disk has room.
+/// A disk that has kept a call waiting for longer than this gets no new replica while another disk
+/// has room.
 const LAG: Duration = Duration::from_secs(1);
 /// Number of the batch of deletes among the calls; the others are numbered from 1.
 const BATCH: u64 = 0;
@@ -32,8 +34,8 @@ impl Calls {
     }
 }
 
-/// A call that waits for the disk until this value is dropped. It begins on the thread that carries it out, because
-/// time spent waiting for a free thread says nothing about the disk.
+/// A call that waits for the disk until this value is dropped. It begins on the thread that carries
+/// it out, because time spent waiting for a free thread says nothing about the disk.
 pub struct Call {
     store: Arc<Store>,
     number: u64,
@@ -62,8 +64,8 @@ impl Store {
         self.begin(|_| BATCH)
     }
 
-    /// The writer begins the next delete of its batch, so the disk has answered the last one. The time is measured anew
-    /// from here: a batch may take long as a whole, a single step may not.
+    /// The writer begins the next delete of its batch, so the disk has answered the last one. The
+    /// time is measured anew from here: a batch may take long as a whole, a single step may not.
     pub(super) fn begin_step(&self) {
         if let Some(begun) = self.calls.lock().begun.get_mut(&BATCH) {
             *begun = seam::now();
@@ -94,14 +96,16 @@ impl Store {
         self.hung.load(Ordering::Acquire)
     }
 
-    /// Checks whether the disk answers; called before each heartbeat. Returns true if the disk has begun to answer
-    /// again. The masters then need a new report, because they count its replicas as lost.
+    /// Checks whether the disk answers; called before each heartbeat. Returns true if the disk has
+    /// begun to answer again. The masters then need a new report, because they count its replicas
+    /// as lost.
     pub fn watch(&self) -> bool {
         let hangs = {
             let mut calls = self.calls.lock();
             let overdue = calls.longest() > self.limits().disk_silence_max;
-            // After a pause of the whole process every call looks overdue, although the disk is about to answer. So
-            // the disk counts as hanging only after two overdue checks in a row.
+            // After a pause of the whole process every call looks overdue, although the disk is
+            // about to answer. So the disk counts as hanging only after two overdue checks in a
+            // row.
             std::mem::replace(&mut calls.overdue, overdue) && overdue
         };
         let before = self.hung.swap(hangs, Ordering::AcqRel);
@@ -115,7 +119,8 @@ impl Store {
         if answers && !self.failed() {
             mark!("store: disk answers again");
             tracing::warn!("{}: answers again; its replicas count again", self.describe());
-            // All replicas were reported as bad when the disk hung. Only the damaged ones still are.
+            // All replicas were reported as bad when the disk hung. Only the damaged ones still
+            // are.
             let good = |id| self.find(id).is_none_or(|replica| !replica.progress().corrupt());
             self.lock_bad().retain(|id| !good(*id));
         }

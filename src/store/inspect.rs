@@ -1,12 +1,14 @@
-//! Tells which replicas recovery would find on a disk, without changing anything. Tests and simulations use this.
+//! Tells which replicas recovery would find on a disk, without changing anything. Tests and
+//! simulations use this.
 
 use super::format::{CHUNKS, ReplicaId};
 use super::open::{ExamineError, examine};
 use mooseng_core::seam::Disk;
 use std::io;
 
-/// Every replica on `disk` with the length that recovery would give it. If `disk` is an image of the durable bytes,
-/// this is the state after a power loss, and tests compare it with the bytes that the store has acknowledged.
+/// Every replica on `disk` with the length that recovery would give it. If `disk` is an image of
+/// the durable bytes, this is the state after a power loss, and tests compare it with the bytes
+/// that the store has acknowledged.
 pub fn inspect(disk: &dyn Disk) -> io::Result<Vec<(ReplicaId, u64)>> {
     let mut all = Vec::new();
     if !disk.exists(CHUNKS)? {

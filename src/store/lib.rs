@@ -7,17 +7,18 @@
 //! chunks/xx/<replica>.dat    4 KiB header | CRC table | data; xx is the low byte of the chunk id
 //! chunks/xx/<replica>.build  a replica being built; renamed when it is whole, verified and durable
 //! ```
-//! Header, CRC table and data share one file so that **one** fdatasync makes an append durable: bytes and
-//! their CRCs together. A separate file for the table would need two syncs, and a crash between them would leave
-//! durable bytes without durable CRCs. The table has its full size from the start (64 KiB for copies), so the data
-//! is contiguous in the file and aligned to 4 KiB.
+//! Header, CRC table and data share one file so that **one** fdatasync makes an append durable:
+//! bytes and their CRCs together. A separate file for the table would need two syncs, and a crash
+//! between them would leave durable bytes without durable CRCs. The table has its full size from
+//! the start (64 KiB for copies), so the data is contiguous in the file and aligned to 4 KiB.
 //!
-//! A replica grows only by appends at its current length, and the bytes below that length never change (invariant A4). So
-//! the store needs no journal: after a crash it trusts everything up to the length recorded in the header, checks the
-//! blocks beyond against their CRCs, and cuts the file at the first block that does not match.
+//! A replica grows only by appends at its current length, and the bytes below that length never
+//! change (invariant A4). So the store needs no journal: after a crash it trusts everything up to
+//! the length recorded in the header, checks the blocks beyond against their CRCs, and cuts the
+//! file at the first block that does not match.
 //!
-//! [`Store`] is synchronous. [`Writer`] is the queue in front of it. It carries out waiting requests in batches, and
-//! syncs each replica once for a whole batch.
+//! [`Store`] is synchronous. [`Writer`] is the queue in front of it. It carries out waiting
+//! requests in batches, and syncs each replica once for a whole batch.
 
 // The unit tests run in the real world.
 #![cfg(not(all(test, feature = "sim")))]
@@ -95,7 +96,8 @@ pub enum StoreError {
     /// Bytes do not match their CRC.
     #[error("{0}")]
     Corrupt(String),
-    /// A write or a sync of this disk failed, so it is out of use until the chunkserver starts again.
+    /// A write or a sync of this disk failed, so it is out of use until the chunkserver starts
+    /// again.
     #[error("disk {0} has failed")]
     DiskFailed(String),
     /// Only the reserve is left on this disk.
@@ -104,8 +106,8 @@ pub enum StoreError {
     /// The disk returned an error for a read.
     #[error("{0}")]
     Read(String),
-    /// The disk's queue is full, the replica is being built, or the process has no free file descriptor. The caller
-    /// tries again later.
+    /// The disk's queue is full, the replica is being built, or the process has no free file
+    /// descriptor. The caller tries again later.
     #[error("disk {0} is busy; try again")]
     Busy(String),
     /// The store is being closed.
@@ -124,8 +126,8 @@ pub struct Status {
     pub durable: u64,
     /// Nothing more is ever appended.
     pub sealed: bool,
-    /// The replica counts as damaged: blocks cannot be read or do not match their CRCs, bytes are missing, or its whole
-    /// disk is out of use.
+    /// The replica counts as damaged: blocks cannot be read or do not match their CRCs, bytes are
+    /// missing, or its whole disk is out of use.
     pub corrupt: bool,
     /// It counts so only because its disk takes no writes, and is a source of last resort.
     pub is_readable: bool,

@@ -1,4 +1,5 @@
-//! The list of a chunkserver's disks, of which each superblock has a copy, and which of them are missing at a start (invariant D1).
+//! The list of a chunkserver's disks, of which each superblock has a copy, and which of them are
+//! missing at a start (invariant D1).
 
 use super::superblock::{Claimed, DiskError, SUPERBLOCK, Unclaimed};
 use mooseng_core::guard;
@@ -25,7 +26,8 @@ pub struct MissingDisk {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct DiskList {
     version: u64,
-    /// A path is empty if an older version has written the list, or if the server has only this disk.
+    /// A path is empty if an older version has written the list, or if the server has only this
+    /// disk.
     places: BTreeMap<Uuid, DiskPlace>,
     removed: Vec<String>,
 }
@@ -71,7 +73,8 @@ impl DiskList {
         self.version += 1;
     }
 
-    /// Removes a disk. Later starts leave its directory out, although their settings may still name it.
+    /// Removes a disk. Later starts leave its directory out, although their settings may still name
+    /// it.
     pub fn remove(&mut self, disk: Uuid, path: &str) {
         self.places.remove(&disk);
         self.removed.push(path.to_owned());
@@ -106,8 +109,9 @@ impl DiskList {
         unusable.retain(|other| stays(&other.path));
     }
 
-    /// The registered disks that are not among `disks`. Each must have a directory that is unusable, or one that is empty. That
-    /// is taken out of `disks`, because it may be a mount point.
+    /// The registered disks that are not among `disks`. Each must have a directory that is
+    /// unusable, or one that is empty. That is taken out of `disks`, because it may be a mount
+    /// point.
     pub(super) fn find_missing(
         &self,
         disks: &mut Vec<Claimed>,
@@ -121,7 +125,8 @@ impl DiskList {
         absent.sort_by_key(|(_, place)| place.path.is_empty());
         let mut missing = Vec::new();
         for (&id, place) in absent {
-            // Another disk may be mounted in its place, because the devices have changed their order.
+            // Another disk may be mounted in its place, because the devices have changed their
+            // order.
             let is_taken =
                 disks.iter().any(|it| !it.is_fresh() && is_same(&it.describe(), &place.path));
             let fits = |path: &str| place.path.is_empty() || is_taken || is_same(path, &place.path);

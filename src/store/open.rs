@@ -1,4 +1,5 @@
-//! Opens a disk: finds out which replicas are on it and how much of each counts, and recovers them from a crash.
+//! Opens a disk: finds out which replicas are on it and how much of each counts, and recovers them
+//! from a crash.
 
 use super::deleted::Deleted;
 use super::format::{
@@ -25,8 +26,8 @@ pub(super) const PIECE_BYTES: usize = 1 << 20;
 
 const OUT_OF_FILES_REMEDY: &str = "raise the limit of open files, or free memory";
 
-/// The chunk store of one disk. Any thread may read. Calls that write come from one thread at a time, that of the
-/// [`Writer`](super::Writer).
+/// The chunk store of one disk. Any thread may read. Calls that write come from one thread at a
+/// time, that of the [`Writer`](super::Writer).
 pub struct Store {
     claimed: Claimed,
     limits: Arc<Limits>,
@@ -57,10 +58,11 @@ pub struct Store {
 }
 
 impl Store {
-    /// Opens the store on a disk that [`assemble`](super::assemble) claimed, and recovers it from a crash. The bytes of
-    /// a replica up to its recorded length count without a check. Blocks beyond must match their CRCs: the file is cut
-    /// at the first that does not, and those before it are made durable. Half-built replicas are removed. Other files
-    /// that are not replicas are left alone (invariant A2).
+    /// Opens the store on a disk that [`assemble`](super::assemble) claimed, and recovers it from a
+    /// crash. The bytes of a replica up to its recorded length count without a check. Blocks beyond
+    /// must match their CRCs: the file is cut at the first that does not, and those before it are
+    /// made durable. Half-built replicas are removed. Other files that are not replicas are left
+    /// alone (invariant A2).
     pub fn open(claimed: Claimed, limits: Arc<Limits>) -> Result<Store, DiskError> {
         let store = Store {
             claimed,
@@ -85,8 +87,9 @@ impl Store {
         examined.map(|()| store)
     }
 
-    /// Examines several directories at a time. On a spinning disk the start spends most of its time waiting for reads.
-    /// If several wait, the disk can serve them in the order that needs the least seeking.
+    /// Examines several directories at a time. On a spinning disk the start spends most of its time
+    /// waiting for reads. If several wait, the disk can serve them in the order that needs the
+    /// least seeking.
     fn examine_all(&self) -> Result<(), DiskError> {
         let disk = self.disk();
         self.claimed.pulse().beat();
@@ -104,9 +107,10 @@ impl Store {
         Ok(())
     }
 
-    /// The result of a call on a directory while the disk is being opened. An error takes this disk out of use, but the
-    /// server starts: the replicas found here so far can be read, and the masters repair those that the server does not
-    /// report. Only running out of file descriptors or memory aborts the start.
+    /// The result of a call on a directory while the disk is being opened. An error takes this disk
+    /// out of use, but the server starts: the replicas found here so far can be read, and the
+    /// masters repair those that the server does not report. Only running out of file descriptors
+    /// or memory aborts the start.
     fn or_fence<T: Default>(&self, path: &str, done: io::Result<T>) -> Result<T, DiskError> {
         done.or_else(|error| {
             if self.busy(&error).is_some() {
@@ -119,15 +123,16 @@ impl Store {
         })
     }
 
-    /// Takes the replicas of one directory into the store. Returns the number of files that are not replicas.
+    /// Takes the replicas of one directory into the store. Returns the number of files that are not
+    /// replicas.
     fn examine_dir(&self, dir: &str) -> Result<u64, DiskError> {
         let path = format!("{CHUNKS}/{dir}");
         let files = match self.disk().list(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotADirectory => return Ok(1),
             listed => self.or_fence(&path, listed)?,
         };
-        // The process that made these names may have been killed before it synced them. From here on a replica that is
-        // found under its name counts as durable.
+        // The process that made these names may have been killed before it synced them. From here
+        // on a replica that is found under its name counts as durable.
         self.or_fence(&path, self.disk().sync_dir(&path))?;
         self.lock_dirs().insert(path, true);
         self.claimed.pulse().beat();
@@ -152,8 +157,8 @@ impl Store {
         }
         let Some(id) = ReplicaId::from_file_name(dir, file) else { return Ok(false) };
         let progress = match self.load_replica(id) {
-            // An error of one file affects only its replica: the masters repair it elsewhere, and `review` examines the
-            // file again.
+            // An error of one file affects only its replica: the masters repair it elsewhere, and
+            // `review` examines the file again.
             Err(ExamineError::Io(error)) if self.busy(&error).is_none() => {
                 let disk = self.describe();
                 tracing::warn!("{disk}/{}: not readable, counts as damaged: {error}", id.path());
@@ -180,7 +185,8 @@ impl Store {
             // Too few descriptors or memory: the next attempt examines the file from the beginning.
             Err(error) if self.busy(&error).is_some() => return Err(ExamineError::Io(error)),
             Ok(true) => progress.recorded = progress.length,
-            // A full disk has not failed. The replica counts as damaged until `review` finds room to recover it.
+            // A full disk has not failed. The replica counts as damaged until `review` finds room
+            // to recover it.
             Err(error) if seam::is_full(&error) => {
                 mark!("store: no room to recover a replica");
                 progress.durable = progress.recorded;
@@ -201,8 +207,9 @@ impl Store {
         Ok(progress)
     }
 
-    /// Examines a replica again if its end could not be read or recovered when it was opened, and takes over the blocks
-    /// that can be read by now. Returns the replica's length. Called by the [`Writer`](super::Writer).
+    /// Examines a replica again if its end could not be read or recovered when it was opened, and
+    /// takes over the blocks that can be read by now. Returns the replica's length. Called by the
+    /// [`Writer`](super::Writer).
     pub fn review(&self, id: ReplicaId) -> Result<u64, StoreError> {
         self.usable()?;
         let replica = self.found(id)?;
@@ -222,8 +229,9 @@ impl Store {
         Ok(replica.progress().length)
     }
 
-    /// Makes the blocks that were found durable, so that the durable length is the whole length. Returns false if that
-    /// was not possible, because the replica is damaged or a block can no longer be read.
+    /// Makes the blocks that were found durable, so that the durable length is the whole length.
+    /// Returns false if that was not possible, because the replica is damaged or a block can no
+    /// longer be read.
     fn recover(&self, id: ReplicaId, found: &Found) -> io::Result<bool> {
         if found.fault != Fault::None {
             return Ok(false);
@@ -332,7 +340,8 @@ impl Store {
         page.map(|(_, replica)| self.judged(replica.status())).collect()
     }
 
-    /// The status as the masters see it: all replicas of a disk that has failed or hangs count as damaged.
+    /// The status as the masters see it: all replicas of a disk that has failed or hangs count as
+    /// damaged.
     fn judged(&self, status: Status) -> Status {
         let is_gone = status.corrupt || self.hangs() || self.is_lost.load(Ordering::Acquire);
         Status {
@@ -347,7 +356,8 @@ impl Store {
         std::mem::take(&mut *self.lock_bad()).into_iter().collect()
     }
 
-    /// Puts back replicas that [`take_bad`](Store::take_bad) returned, because the heartbeat did not reach a leader.
+    /// Puts back replicas that [`take_bad`](Store::take_bad) returned, because the heartbeat did
+    /// not reach a leader.
     pub fn restore_bad(&self, ids: impl IntoIterator<Item = ReplicaId>) {
         self.lock_bad().extend(ids);
     }
@@ -388,8 +398,9 @@ impl Store {
         self.bad.lock()
     }
 
-    /// Turns an error of a write into the answer to the request. A full disk stays in use. Any other error takes the
-    /// disk out of use, because it is unknown which bytes were written; the write is not tried again.
+    /// Turns an error of a write into the answer to the request. A full disk stays in use. Any
+    /// other error takes the disk out of use, because it is unknown which bytes were written; the
+    /// write is not tried again.
     pub(super) fn fail(&self, what: &str, error: io::Error) -> StoreError {
         if seam::is_full(&error) {
             mark!("store: disk full");
@@ -403,8 +414,8 @@ impl Store {
         self.busy(&error).unwrap_or_else(|| self.fail(what, error))
     }
 
-    /// The answer to a request if the process has no descriptor or memory left to open a file; `None` for other errors.
-    /// The disk stays in use, and the caller tries again later.
+    /// The answer to a request if the process has no descriptor or memory left to open a file;
+    /// `None` for other errors. The disk stays in use, and the caller tries again later.
     pub(super) fn busy(&self, error: &io::Error) -> Option<StoreError> {
         if !seam::is_out_of_files(error) {
             return None;
@@ -438,9 +449,10 @@ impl Store {
     }
 }
 
-/// Writes the blocks beyond the recorded length again, byte for byte. After a failed sync the kernel keeps them in
-/// memory as if they were on the disk, so another sync alone would promise nothing. Returns false if a block cannot be
-/// read again or does not match its CRC this time, because only verified blocks may be written.
+/// Writes the blocks beyond the recorded length again, byte for byte. After a failed sync the
+/// kernel keeps them in memory as if they were on the disk, so another sync alone would promise
+/// nothing. Returns false if a block cannot be read again or does not match its CRC this time,
+/// because only verified blocks may be written.
 fn rewrite_tail(file: &dyn DiskFile, id: ReplicaId, found: &Found) -> io::Result<bool> {
     let mut at = found.recorded;
     while at < found.length {
@@ -513,7 +525,8 @@ impl Found {
 /// Why a replica's file could not be examined.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ExamineError {
-    /// The file could not be opened. An error while reading its bytes is a [`Fault`] of the replica instead.
+    /// The file could not be opened. An error while reading its bytes is a [`Fault`] of the replica
+    /// instead.
     #[error("{0}")]
     Io(io::Error),
     /// The file has a format version that this program does not know.
@@ -529,7 +542,8 @@ impl ExamineError {
         }
     }
 
-    /// What to do where this error aborts the start. Of the I/O errors only a lack of descriptors or memory does.
+    /// What to do where this error aborts the start. Of the I/O errors only a lack of descriptors
+    /// or memory does.
     fn remedy(&self) -> &'static str {
         match self {
             ExamineError::Io(_) => OUT_OF_FILES_REMEDY,
@@ -551,8 +565,8 @@ pub(super) fn examine(disk: &dyn Disk, id: ReplicaId) -> Result<Found, ExamineEr
     Ok(found)
 }
 
-/// Reads a replica's file a second time, because one wrong read must not cost synced bytes. Of both results the one
-/// counts that found more: a read cannot match a CRC by mistake.
+/// Reads a replica's file a second time, because one wrong read must not cost synced bytes. Of both
+/// results the one counts that found more: a read cannot match a CRC by mistake.
 fn look_again(file: &dyn DiskFile, id: ReplicaId, found: Found) -> Result<Found, ExamineError> {
     file.forget_cached();
     let again = look(file, id)?;
@@ -590,8 +604,8 @@ fn look(file: &dyn DiskFile, id: ReplicaId) -> Result<Found, ExamineError> {
     };
     if !sealed && found.fault == Fault::None {
         verify_tail(file, id, whole.min(id.len_max()), &mut found);
-        // The recorded length is unknown, so a bad block may be rot in durable bytes instead of a torn tail. Nothing is
-        // cut off then.
+        // The recorded length is unknown, so a bad block may be rot in durable bytes instead of a
+        // torn tail. Nothing is cut off then.
         let once_synced = header.is_none() && !format::never_synced(bytes);
         if once_synced && found.length < found.table_end {
             mark!("store: header and a block damaged");

@@ -1,4 +1,5 @@
-//! Probes a disk, so that a fault shows although no client uses the disk (invariant D2). Each probe writes the disk's record.
+//! Probes a disk, so that a fault shows although no client uses the disk (invariant D2). Each probe
+//! writes the disk's record.
 
 use super::Store;
 use super::format::{CHUNKS, ReplicaId};
@@ -11,7 +12,8 @@ use prost::Message;
 use std::io;
 use std::sync::atomic::Ordering;
 
-/// The file of the record. It is overwritten in place, so that a probe needs neither space nor an inode.
+/// The file of the record. It is overwritten in place, so that a probe needs neither space nor an
+/// inode.
 pub(super) const FILE: &str = "probe";
 const RECORD_BYTES: usize = 512;
 /// A probe looks for the files of so many replicas, and after a miss for up to the second number.
@@ -29,8 +31,8 @@ impl Store {
         read().unwrap_or_default()
     }
 
-    /// Takes the disk out of use if it was wiped or takes no writes. Then looks for the files of some replicas after `after`,
-    /// and returns the last of them.
+    /// Takes the disk out of use if it was wiped or takes no writes. Then looks for the files of
+    /// some replicas after `after`, and returns the last of them.
     pub fn probe(&self, record: &pb::DiskRecord, after: Option<ReplicaId>) -> Option<ReplicaId> {
         for name in [SUPERBLOCK, CHUNKS] {
             if self.lacks(name) {

@@ -1,4 +1,5 @@
-//! Turns blocks of a sealed replica into holes, because no file refers to them any more (invariant A6).
+//! Turns blocks of a sealed replica into holes, because no file refers to them any more (invariant
+//! A6).
 
 use super::format::{self, BLOCK, ReplicaId};
 use super::{Store, StoreError};
@@ -9,9 +10,9 @@ use mooseng_core::seam::DiskFile;
 use std::ops::Range;
 
 impl Store {
-    /// Frees ranges of whole blocks of a sealed replica. First their entries in the CRC table are marked as holes,
-    /// durably; only then are the blocks freed. After a crash in between the blocks still take space. The leader got no
-    /// answer then, and repeats the command.
+    /// Frees ranges of whole blocks of a sealed replica. First their entries in the CRC table are
+    /// marked as holes, durably; only then are the blocks freed. After a crash in between the
+    /// blocks still take space. The leader got no answer then, and repeats the command.
     pub fn punch(&self, id: ReplicaId, holes: &[Hole]) -> Result<(), StoreError> {
         self.usable()?;
         let replica = self.found(id)?;
@@ -27,15 +28,16 @@ impl Store {
             return Err(StoreError::Bad(format!("replica {id} is not punched: {what}")));
         }
         let file = self.file(&replica)?;
-        // Entries that are holes already are written again: a process that was killed may not have synced them.
+        // Entries that are holes already are written again: a process that was killed may not have
+        // synced them.
         for hole in holes {
             self.mark_hole(&*file, id, hole.from..hole.end)?;
         }
         mark!("store: holes punched");
         file.sync_data().map_err(|e| self.fence("holes", &e))?;
         for hole in holes.iter().filter(|hole| hole.from < hole.end) {
-            // On a full disk the file system may lack a block that it needs to record the hole. The disk has not failed
-            // then, and the leader repeats the command.
+            // On a full disk the file system may lack a block that it needs to record the hole. The
+            // disk has not failed then, and the leader repeats the command.
             file.punch_hole(id.data_start() + hole.from, hole.end - hole.from)
                 .map_err(|e| self.fail("punch", e))?;
         }

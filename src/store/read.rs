@@ -1,5 +1,5 @@
-//! Reads whole blocks with their stored CRCs, which the reader checks. Also checks whole replicas, for scrubs and for
-//! the masters.
+//! Reads whole blocks with their stored CRCs, which the reader checks. Also checks whole replicas,
+//! for scrubs and for the masters.
 
 use super::format::{self, BLOCK, ReplicaId};
 use super::open::PIECE_BYTES;
@@ -13,7 +13,8 @@ use mooseng_core::{mark, shrunk};
 use std::io;
 use std::sync::Arc;
 
-/// Reads of sealed replicas map the file if they have at least this many bytes. Shorter reads are cheaper as a copy.
+/// Reads of sealed replicas map the file if they have at least this many bytes. Shorter reads are
+/// cheaper as a copy.
 const MAP_BYTES: usize = 128 << 10;
 
 /// Whole blocks of a replica.
@@ -53,8 +54,8 @@ impl Span {
     }
 }
 
-/// Returns the CRCs and the data. The CRCs are read after the data: if a block becomes a hole meanwhile, its CRC
-/// already says so.
+/// Returns the CRCs and the data. The CRCs are read after the data: if a block becomes a hole
+/// meanwhile, its CRC already says so.
 fn read_span(file: &dyn DiskFile, id: ReplicaId, span: &Span) -> io::Result<(Vec<u8>, Bytes)> {
     let start = id.data_start() + span.from;
     let data = if span.sealed && span.bytes() >= shrunk!(MAP_BYTES, 8 << 10) {
@@ -73,8 +74,9 @@ fn read_span(file: &dyn DiskFile, id: ReplicaId, span: &Span) -> io::Result<(Vec
 }
 
 impl Store {
-    /// The blocks that cover `[offset, offset + len)`, if they are in memory. `None` if reading them, or opening the
-    /// file, would wait for the disk: the calling thread serves other disks too.
+    /// The blocks that cover `[offset, offset + len)`, if they are in memory. `None` if reading
+    /// them, or opening the file, would wait for the disk: the calling thread serves other disks
+    /// too.
     pub fn read_resident(
         &self,
         id: ReplicaId,
@@ -98,8 +100,9 @@ impl Store {
         Ok(crcs.map(|crcs| span.blocks(&crcs, data)))
     }
 
-    /// The blocks that cover `[offset, offset + len)`; may wait for the disk. Large reads of sealed replicas
-    /// map the file. An open replica may still be cut short, and mapped memory must not be cut.
+    /// The blocks that cover `[offset, offset + len)`; may wait for the disk. Large reads of sealed
+    /// replicas map the file. An open replica may still be cut short, and mapped memory must not be
+    /// cut.
     pub fn read(&self, id: ReplicaId, offset: u64, len: u64) -> Result<Blocks, StoreError> {
         let span = self.span(id, offset, len)?;
         if span.bytes() == 0 {
@@ -110,8 +113,8 @@ impl Store {
             Ok((crcs, data)) => return Ok(span.blocks(&crcs, data)),
             Err(error) => error,
         };
-        // A seal may have cut off blocks during the read. The length is shorter then, and the read is repeated once at
-        // most, because a replica is sealed only once.
+        // A seal may have cut off blocks during the read. The length is shorter then, and the read
+        // is repeated once at most, because a replica is sealed only once.
         if self.span(id, offset, len)?.to < span.to {
             mark!("store: read again what a seal has cut");
             return self.read(id, offset, len);
@@ -133,9 +136,9 @@ impl Store {
         Ok(Span { replica, from, to, length: now.length, sealed: now.sealed })
     }
 
-    /// Reads a whole replica and checks every block; returns the indexes of the bad ones. If there are any, the replica
-    /// counts as damaged and is reported to the masters. If there are none, an earlier read error has passed, and the
-    /// replica counts as good again.
+    /// Reads a whole replica and checks every block; returns the indexes of the bad ones. If there
+    /// are any, the replica counts as damaged and is reported to the masters. If there are none, an
+    /// earlier read error has passed, and the replica counts as good again.
     pub fn verify(&self, id: ReplicaId) -> Result<Vec<u32>, StoreError> {
         let mut bad = Vec::new();
         let mut at = 0;
@@ -158,7 +161,8 @@ impl Store {
         Ok(())
     }
 
-    /// Checks the blocks from `at` on, at most 1 MiB of them. Returns where the next piece begins, `None` at the end.
+    /// Checks the blocks from `at` on, at most 1 MiB of them. Returns where the next piece begins,
+    /// `None` at the end.
     pub fn verify_piece(
         &self,
         id: ReplicaId,
@@ -174,7 +178,8 @@ impl Store {
         let file = self.file(&replica)?;
         let mut found = bad_blocks(&*file, id, at, to);
         if !found.is_empty() {
-            // A seal may have cut off blocks during the read; then they no longer belong to the replica.
+            // A seal may have cut off blocks during the read; then they no longer belong to the
+            // replica.
             mark!("store: bad block looked at again");
             found = bad_blocks(&*file, id, at, to.min(replica.progress().length));
         }
@@ -190,8 +195,8 @@ impl Store {
     }
 }
 
-/// Indexes of the blocks in `[at, to)` that cannot be read or do not match their CRCs. The CRCs are read after the
-/// data, as in [`read_span`].
+/// Indexes of the blocks in `[at, to)` that cannot be read or do not match their CRCs. The CRCs are
+/// read after the data, as in [`read_span`].
 fn bad_blocks(file: &dyn DiskFile, id: ReplicaId, at: u64, to: u64) -> Vec<u32> {
     let blocks = to.saturating_sub(at) / BLOCK;
     let mut data = vec![0; (blocks * BLOCK) as usize];

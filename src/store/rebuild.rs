@@ -1,5 +1,5 @@
-//! Builds a replica from the bytes of others. Its file has another name until it is whole, verified and durable, so
-//! that a half-built one is never taken for a replica.
+//! Builds a replica from the bytes of others. Its file has another name until it is whole, verified
+//! and durable, so that a half-built one is never taken for a replica.
 
 use super::format::{self, BLOCK, Recorded, ReplicaId};
 use super::open::{PIECE_BYTES, first_bad};
@@ -23,7 +23,8 @@ pub struct Build {
 }
 
 impl Store {
-    /// Begins to build a replica of `length` bytes. A file that an earlier attempt left is replaced.
+    /// Begins to build a replica of `length` bytes. A file that an earlier attempt left is
+    /// replaced.
     pub fn build(self: &Arc<Store>, id: ReplicaId, length: u64) -> Result<Build, StoreError> {
         self.usable()?;
         if length > id.len_max() || !length.is_multiple_of(BLOCK) {
@@ -35,9 +36,9 @@ impl Store {
             Entry::Occupied(_) => return Err(StoreError::Busy(self.describe())),
             Entry::Vacant(place) => drop(place.insert(false)),
         }
-        // The masters may have deleted the replica before this command arrived, or may do so now. `disown` first notes
-        // the id as deleted and then looks for a build. Here the build is noted first, so one of the two notices the
-        // other.
+        // The masters may have deleted the replica before this command arrived, or may do so now.
+        // `disown` first notes the id as deleted and then looks for a build. Here the build is
+        // noted first, so one of the two notices the other.
         self.not_disowned(id).inspect_err(|_| self.end_build(id))?;
         let opened = self.disk().open(&id.build_path(), OpenMode::Create);
         let opened = opened.map_err(|error| self.fail_open("create", error));
@@ -59,7 +60,8 @@ impl Store {
         self.lock_building().len()
     }
 
-    /// A disk that joins a running server learns from another one which replicas the masters have deleted.
+    /// A disk that joins a running server learns from another one which replicas the masters have
+    /// deleted.
     pub fn disown_like(&self, other: &Store) {
         *self.lock_deleted() = other.lock_deleted().clone();
     }
@@ -72,8 +74,8 @@ impl Store {
         self.building.lock()
     }
 
-    /// The masters have deleted this replica: a build under its id does not finish, and neither an append nor a rebuild
-    /// that arrives late creates it. Called before [`delete`](Store::delete).
+    /// The masters have deleted this replica: a build under its id does not finish, and neither an
+    /// append nor a rebuild that arrives late creates it. Called before [`delete`](Store::delete).
     pub fn disown(&self, id: ReplicaId) {
         self.lock_deleted().insert(id);
         if let Some(disowned) = self.lock_building().get_mut(&id) {
@@ -88,7 +90,8 @@ impl Build {
         self.crcs.len() as u64 * BLOCK
     }
 
-    /// Adds whole blocks and computes their CRCs. `holes[i]`: block `i` is a hole, whatever its bytes are.
+    /// Adds whole blocks and computes their CRCs. `holes[i]`: block `i` is a hole, whatever its
+    /// bytes are.
     pub fn write(&mut self, data: &[u8], holes: &[bool]) -> Result<(), StoreError> {
         let id = self.id;
         let at = self.length();
@@ -120,8 +123,9 @@ impl Build {
         Ok(())
     }
 
-    /// Makes the replica durable, reads it back from the disk and checks every block (invariant A7). Only then the file gets
-    /// the replica's name, and that is made durable too. Returns the replica's length.
+    /// Makes the replica durable, reads it back from the disk and checks every block (invariant
+    /// A7). Only then the file gets the replica's name, and that is made durable too. Returns the
+    /// replica's length.
     pub fn finish(mut self) -> Result<u64, StoreError> {
         let store = self.store.clone();
         let id = self.id;
@@ -160,7 +164,8 @@ impl Build {
         }
         let before = store.lock_replicas().insert(id, Replica::new(id, progress));
         if before.is_some() {
-            // A repeated command finds the replica of an earlier build damaged, and builds it again.
+            // A repeated command finds the replica of an earlier build damaged, and builds it
+            // again.
             mark!("store: rebuilt over an older try");
         }
         store.lock_bad().remove(&id);
@@ -177,15 +182,17 @@ impl Build {
         renamed.map_err(|e| store.fail("rebuild", e))?;
         self.finished = true;
         store.sync_names(&BTreeSet::from([id.dir()])).inspect_err(|_| {
-            // The build was not acknowledged, so its file is removed, and the leader has the replica built again.
+            // The build was not acknowledged, so its file is removed, and the leader has the
+            // replica built again.
             if !store.failed() && store.find(id).is_none() {
                 let _ = self.unpublish();
             }
         })
     }
 
-    /// Removes the finished file. Its name may be durable already, so the removal must become durable too: the next
-    /// delete on this disk syncs the directory. Deletes of this replica are refused until the build has ended.
+    /// Removes the finished file. Its name may be durable already, so the removal must become
+    /// durable too: the next delete on this disk syncs the directory. Deletes of this replica are
+    /// refused until the build has ended.
     fn unpublish(&self) -> Result<(), StoreError> {
         let store = &self.store;
         let id = self.id;
@@ -194,7 +201,8 @@ impl Build {
         removed.map_err(|error| store.fence("delete", &error))
     }
 
-    /// Checks that these bytes are in the file. Used for the header and the CRC table, which have no block CRCs.
+    /// Checks that these bytes are in the file. Used for the header and the CRC table, which have
+    /// no block CRCs.
     fn reads_back(&self, at: u64, wanted: &[u8]) -> Result<(), StoreError> {
         let mut there = vec![0; wanted.len()];
         self.file

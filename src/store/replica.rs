@@ -14,11 +14,11 @@ pub(super) enum Fault {
     /// Nothing is known to be wrong.
     #[default]
     None,
-    /// A block could not be read, or did not match its CRC. The disk may have failed only for a moment: the replica
-    /// counts as good again when all its blocks have been read and match.
+    /// A block could not be read, or did not match its CRC. The disk may have failed only for a
+    /// moment: the replica counts as good again when all its blocks have been read and match.
     Seen,
-    /// When the replica was opened, its end could not be read or recovered. So it is unknown which blocks follow
-    /// `length`.
+    /// When the replica was opened, its end could not be read or recovered. So it is unknown which
+    /// blocks follow `length`.
     Unread,
     /// The file is shorter than the durable length that its header records.
     Lost,
@@ -39,7 +39,8 @@ pub(super) struct Progress {
     pub named: bool,
     /// What is known to be wrong with the replica.
     pub fault: Fault,
-    /// If this is greater than `length`, the file has zeros between the two, written in advance for the next appends.
+    /// If this is greater than `length`, the file has zeros between the two, written in advance for
+    /// the next appends.
     pub prewritten: u64,
 }
 
@@ -48,7 +49,8 @@ impl Progress {
         self.fault != Fault::None
     }
 
-    /// Whether the file may have, or should have, more bytes than `length`. It must not be changed then.
+    /// Whether the file may have, or should have, more bytes than `length`. It must not be changed
+    /// then.
     pub fn unknown(&self) -> bool {
         matches!(self.fault, Fault::Unread | Fault::Lost)
     }
@@ -100,7 +102,8 @@ impl Replica {
 }
 
 impl Store {
-    /// The replica's open file. Opens it if necessary, and then closes the one that was opened longest ago.
+    /// The replica's open file. Opens it if necessary, and then closes the one that was opened
+    /// longest ago.
     pub(super) fn file(&self, replica: &Arc<Replica>) -> Result<Arc<dyn DiskFile>, StoreError> {
         let mut slot = replica.file.lock();
         if let Some(file) = &*slot {
@@ -135,13 +138,15 @@ impl Store {
         replica.file.lock().take();
     }
 
-    /// The replica's file if it is open. Never waits for the disk, nor for another thread that is opening the file.
+    /// The replica's file if it is open. Never waits for the disk, nor for another thread that is
+    /// opening the file.
     pub(super) fn file_if_open(replica: &Replica) -> Option<Arc<dyn DiskFile>> {
         replica.file.try_lock().and_then(|slot| slot.clone())
     }
 
-    /// Remembers that the replica holds an open file, and closes others above the limit. Files with bytes that are
-    /// not durable yet stay open: the kernel might not report an error of their write-back to a handle opened later.
+    /// Remembers that the replica holds an open file, and closes others above the limit. Files with
+    /// bytes that are not durable yet stay open: the kernel might not report an error of their
+    /// write-back to a handle opened later.
     pub(super) fn note_opened(&self, replica: &Arc<Replica>) {
         let mut opened = self.opened.lock();
         opened.push_back(Arc::downgrade(replica));

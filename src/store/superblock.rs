@@ -1,5 +1,5 @@
-//! The superblock of a disk: which cluster, chunkserver and disk it is, and which other disks the server has. So an
-//! unmounted or foreign disk never looks like an empty one (invariant A2).
+//! The superblock of a disk: which cluster, chunkserver and disk it is, and which other disks the
+//! server has. So an unmounted or foreign disk never looks like an empty one (invariant A2).
 
 use super::list::{DiskList, MissingDisk};
 use mooseng_core::codec::{self, CodecError, kind};
@@ -17,7 +17,8 @@ const LOCK: &str = "LOCK";
 const IGNORED_NAMES: [&str; 6] =
     [LOCK, "lost+found", "superblock.new", "term", super::probe::FILE, super::format::CHUNKS];
 
-/// The remedy for a disk that cannot be used. The program cannot know whether other servers have its data.
+/// The remedy for a disk that cannot be used. The program cannot know whether other servers have
+/// its data.
 const SET_ASIDE: &str =
     "start without this disk, and keep it until `mooseng status` shows no unreadable chunks";
 
@@ -40,7 +41,8 @@ pub struct Unclaimed {
     pub path: String,
     /// Why not.
     pub error: DiskError,
-    /// Whether a disk that has failed or is not mounted explains the error. Otherwise a setting is wrong.
+    /// Whether a disk that has failed or is not mounted explains the error. Otherwise a setting is
+    /// wrong.
     pub is_fault: bool,
 }
 
@@ -119,8 +121,9 @@ impl Claimed {
         Ok(())
     }
 
-    /// Makes this a disk of the running server with this id, cluster and number. The directory must be empty, or have been a
-    /// disk of that server. With `has_left` it was removed from there, so the masters may have forgotten its replicas.
+    /// Makes this a disk of the running server with this id, cluster and number. The directory must
+    /// be empty, or have been a disk of that server. With `has_left` it was removed from there, so
+    /// the masters may have forgotten its replicas.
     pub fn join(
         &self,
         (uuid, cluster, server): (Uuid, Uuid, ServerId),
@@ -170,11 +173,12 @@ pub fn assemble(
     assemble_claims(seam::concurrently(disks.len(), disks, claim), cluster, forget)
 }
 
-/// Checks the directories of one chunkserver. Empty ones become its own. A disk is refused if a live process uses it, if it
-/// belongs to another server or another cluster than `cluster`, or if its superblock is of an unknown version.
+/// Checks the directories of one chunkserver. Empty ones become its own. A disk is refused if a
+/// live process uses it, if it belongs to another server or another cluster than `cluster`, or if
+/// its superblock is of an unknown version.
 ///
-/// The server goes without a registered disk if that disk's directory is there but empty or unusable (invariant D1), or if `forget`
-/// names the disk. Any other unusable directory is refused.
+/// The server goes without a registered disk if that disk's directory is there but empty or
+/// unusable (invariant D1), or if `forget` names the disk. Any other unusable directory is refused.
 pub fn assemble_claims(
     claims: Vec<Result<Claimed, Unclaimed>>,
     cluster: Option<Uuid>,
@@ -200,8 +204,8 @@ pub fn assemble_claims(
     let uuid = known.and_then(|known| Uuid::from_bytes(&known.uuid));
     let uuid = uuid.unwrap_or_else(rng::random_uuid);
     for disk in disks.iter().filter(|disk| disk.fresh) {
-        // At first the superblock of each new disk lists only that disk. After a crash here, none lists a disk that has
-        // no superblock yet.
+        // At first the superblock of each new disk lists only that disk. After a crash here, none
+        // lists a disk that has no superblock yet.
         disk.update(|new| (new.uuid, new.disks) = (uuid.bytes(), vec![new.disk.clone()]))?;
     }
     let server = disks.iter().map(|disk| disk.superblock().server).max().unwrap_or(0);
@@ -223,12 +227,13 @@ pub fn assemble_claims(
     Ok(Assembled { uuid, server, cluster, disks, missing, list })
 }
 
-/// Makes the disks whose ids are in `moved` leave their server (invariant A11). They join the server of the other disks, or
-/// if these have none, form a new one. Each keeps its replicas and its cluster, loses the credential of its former
-/// server, and gets a new id, so a second call does nothing. [`assemble`] completes the move.
+/// Makes the disks whose ids are in `moved` leave their server (invariant A11). They join the
+/// server of the other disks, or if these have none, form a new one. Each keeps its replicas and
+/// its cluster, loses the credential of its former server, and gets a new id, so a second call does
+/// nothing. [`assemble`] completes the move.
 ///
-/// Changes nothing and fails if a disk belongs to another cluster, or if a new server would be formed although
-/// `knows_masters` is false.
+/// Changes nothing and fails if a disk belongs to another cluster, or if a new server would be
+/// formed although `knows_masters` is false.
 pub fn adopt(
     disks: &[Arc<dyn Disk>],
     cluster: Option<Uuid>,
@@ -289,7 +294,8 @@ pub fn adopt(
 }
 
 impl super::Store {
-    /// Writes cluster and server into the disk's superblock, durably; done once, after the first registration.
+    /// Writes cluster and server into the disk's superblock, durably; done once, after the first
+    /// registration.
     pub fn bind(&self, cluster: Uuid, server: ServerId) -> Result<(), DiskError> {
         self.claimed().update(|new| (new.cluster, new.server) = (cluster.bytes(), server.0))
     }
@@ -299,7 +305,8 @@ impl super::Store {
         self.claimed().update(|new| list.fill(new))
     }
 
-    /// Whether the disk once belonged to another server, so that it may hold replicas which the masters have forgotten.
+    /// Whether the disk once belonged to another server, so that it may hold replicas which the
+    /// masters have forgotten.
     pub fn is_adopted(&self) -> bool {
         self.claimed().superblock.lock().adopted
     }

@@ -1,5 +1,6 @@
-//! Several threads use one store on a real directory: one writes, seals, punches, rebuilds and deletes, the others read
-//! and verify. Every block that they read has the bytes written there or is a hole, and no replica counts as damaged.
+//! Several threads use one store on a real directory: one writes, seals, punches, rebuilds and
+//! deletes, the others read and verify. Every block that they read has the bytes written there or
+//! is a hole, and no replica counts as damaged.
 #![expect(clippy::disallowed_methods, reason = "the test makes threads and a directory")]
 
 use super::*;
@@ -36,8 +37,8 @@ fn append(store: &Store, id: ReplicaId, from: u64, blocks: u64) {
     assert_eq!(store.append(&append).unwrap(), (from + blocks) * BLOCK);
 }
 
-/// Makes a sealed replica of 12 blocks, and punches a hole in it. Every fourth replica is rebuilt. The others are
-/// appended to and sealed, and the seal cuts off their last 4 blocks.
+/// Makes a sealed replica of 12 blocks, and punches a hole in it. Every fourth replica is rebuilt.
+/// The others are appended to and sealed, and the seal cuts off their last 4 blocks.
 fn make_replica(store: &Arc<Store>, id: ReplicaId) {
     if id.chunk.0.is_multiple_of(4) {
         let mut build = store.build(id, 12 * BLOCK).unwrap();
@@ -55,8 +56,8 @@ fn make_replica(store: &Arc<Store>, id: ReplicaId) {
     store.punch(id, &[Hole { from: 2 * BLOCK, end: 5 * BLOCK }]).unwrap();
 }
 
-/// Reads up to 8 blocks of a replica and checks them; with `verify` also checks all its blocks. Returns the number of
-/// blocks read.
+/// Reads up to 8 blocks of a replica and checks them; with `verify` also checks all its blocks.
+/// Returns the number of blocks read.
 fn read_and_check(store: &Store, id: ReplicaId, verify: bool) -> Result<u64, StoreError> {
     if verify {
         let bad = store.verify(id)?;

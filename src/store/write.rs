@@ -1,4 +1,5 @@
-//! The calls that change a replica: append, sync, seal, delete. One thread at a time changes a replica, and one deletes.
+//! The calls that change a replica: append, sync, seal, delete. One thread at a time changes a
+//! replica, and one deletes.
 
 use super::format::{self, BLOCK, CHUNKS, Recorded, ReplicaId};
 use super::replica::{Progress, Replica};
@@ -16,18 +17,20 @@ use std::sync::atomic::Ordering;
 
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
-/// Appends of fewer bytes than this go into blocks that were written as zeros in advance: a sync that makes a file
-/// longer changes the file system's metadata too and takes about twice as long (measured on ext4: 240 against 130 us).
+/// Appends of fewer bytes than this go into blocks that were written as zeros in advance: a sync
+/// that makes a file longer changes the file system's metadata too and takes about twice as long
+/// (measured on ext4: 240 against 130 us).
 const PREWRITE_BELOW: usize = 64 << 10;
 /// Bytes written as zeros at a time: as many as the replica already has, within these bounds.
 const PREWRITE_MIN: u64 = 128 << 10;
 /// See [`PREWRITE_MIN`].
 const PREWRITE_MAX: u64 = 1 << 20;
 
-/// An append of at least this many bytes is written past the page cache: that costs less processor time, and the sync
-/// finds the bytes on the disk already.
+/// An append of at least this many bytes is written past the page cache: that costs less processor
+/// time, and the sync finds the bytes on the disk already.
 const DIRECT_BYTES: usize = 256 << 10;
-/// The write-back of an append of at least this many bytes is started early, so that the sync has less to wait for.
+/// The write-back of an append of at least this many bytes is started early, so that the sync has
+/// less to wait for.
 const WRITEBACK_BYTES: usize = 256 << 10;
 
 /// Bytes to append to a replica. Their CRCs were checked.
@@ -41,9 +44,9 @@ pub struct Append {
 }
 
 impl Append {
-    /// Checks shape and CRCs, in one pass over the data. `offset` is on a block boundary, there is one CRC per
-    /// block, and only the last block may be short (it is padded with zeros). `create`: the replica is created if this
-    /// disk does not have it.
+    /// Checks shape and CRCs, in one pass over the data. `offset` is on a block boundary, there is
+    /// one CRC per block, and only the last block may be short (it is padded with zeros). `create`:
+    /// the replica is created if this disk does not have it.
     pub fn checked(
         id: ReplicaId,
         offset: u64,
@@ -104,9 +107,9 @@ impl Append {
 }
 
 impl Store {
-    /// Appends, but not durably; returns the replica's new length. An append is accepted only at the current length,
-    /// and an exact duplicate is answered as done (invariant A1). Every append begins a new block, so that no block is ever
-    /// written twice (invariant A4).
+    /// Appends, but not durably; returns the replica's new length. An append is accepted only at
+    /// the current length, and an exact duplicate is answered as done (invariant A1). Every append
+    /// begins a new block, so that no block is ever written twice (invariant A4).
     pub fn append(&self, append: &Append) -> Result<u64, StoreError> {
         self.usable()?;
         let replica = match self.find(append.id) {
@@ -134,7 +137,8 @@ impl Store {
         Ok(append.end())
     }
 
-    /// Makes the file longer than a short append needs, so that the syncs of the next appends are quick.
+    /// Makes the file longer than a short append needs, so that the syncs of the next appends are
+    /// quick.
     fn prewrite(&self, replica: &Replica, file: &dyn DiskFile, append: &Append) -> io::Result<()> {
         let now = replica.progress();
         if append.data.len() >= PREWRITE_BELOW || append.end() <= now.prewritten {
@@ -174,8 +178,8 @@ impl Store {
         Ok(())
     }
 
-    /// Cuts the file at the replica's length after a failed append, so that no part of the append can be read. Returns
-    /// the answer to the append.
+    /// Cuts the file at the replica's length after a failed append, so that no part of the append
+    /// can be read. Returns the answer to the append.
     fn undo(
         &self,
         replica: &Replica,
@@ -198,8 +202,8 @@ impl Store {
         }
     }
 
-    /// Answers an append that does not begin at the end of the replica, or comes after the seal: done if exactly these
-    /// bytes are there already, else refused (invariant A1).
+    /// Answers an append that does not begin at the end of the replica, or comes after the seal:
+    /// done if exactly these bytes are there already, else refused (invariant A1).
     fn answer_duplicate(
         &self,
         replica: &Arc<Replica>,
@@ -233,7 +237,8 @@ impl Store {
         self.ensure_dir(&id.dir())?;
         let opened = self.disk().open(&id.path(), OpenMode::Create);
         let file = opened.map_err(|e| self.fail_open("create", e))?;
-        // The file is emptied first, because an earlier create that failed half-way may have left it.
+        // The file is emptied first, because an earlier create that failed half-way may have left
+        // it.
         let header = format::encode_header(id, Recorded::default());
         if let Err(error) = file.set_len(0).and_then(|()| file.write_at(0, &header)) {
             let answer = self.fail("create", error);
@@ -244,8 +249,8 @@ impl Store {
         let replica = Replica::new(id, Progress::default());
         replica.hold(file);
         self.lock_replicas().insert(id, replica.clone());
-        // A delete first disowns the replica and then looks for it. So either it finds the replica that was inserted
-        // here, or this check fails.
+        // A delete first disowns the replica and then looks for it. So either it finds the replica
+        // that was inserted here, or this check fails.
         if let Err(answer) = self.not_disowned(id) {
             self.lock_replicas().remove(&id);
             let _ = self.disk().remove(&id.path());
@@ -285,8 +290,8 @@ impl Store {
         Ok(())
     }
 
-    /// Makes everything appended so far to these replicas durable: one fdatasync for each, and for a new replica also a
-    /// sync of its directory. Returns the durable length of each, in order.
+    /// Makes everything appended so far to these replicas durable: one fdatasync for each, and for
+    /// a new replica also a sync of its directory. Returns the durable length of each, in order.
     pub fn sync(&self, ids: &[ReplicaId]) -> Vec<Result<u64, StoreError>> {
         let synced: Vec<_> = ids.iter().map(|id| self.sync_data(*id)).collect();
         let replicas = synced.iter().flatten().map(|(replica, _)| replica);
@@ -315,7 +320,8 @@ impl Store {
         }
         self.usable()?;
         let file = self.file(&replica)?;
-        // The header may record only the length that an earlier sync made durable. This sync makes the header durable.
+        // The header may record only the length that an earlier sync made durable. This sync makes
+        // the header durable.
         if now.durable >= now.recorded + self.limits().recorded_lag_bytes {
             let recorded = Recorded { synced: now.durable, sealed: false };
             file.write_at(0, &format::encode_header(id, recorded))
@@ -327,7 +333,8 @@ impl Store {
         Ok((replica, now.length))
     }
 
-    /// Makes the names in these directories durable, and the names of the directories themselves if they are new.
+    /// Makes the names in these directories durable, and the names of the directories themselves if
+    /// they are new.
     pub(super) fn sync_names(&self, dirs: &BTreeSet<String>) -> Result<(), StoreError> {
         if dirs.is_empty() {
             return Ok(());
@@ -340,7 +347,8 @@ impl Store {
             |e: io::Error| self.busy(&e).unwrap_or_else(|| self.fence("sync of a directory", &e));
         if new.iter().any(|dir| dirs.contains(dir)) {
             self.disk().sync_dir(CHUNKS).map_err(failed)?;
-            // Marks only the directories listed above: one created after the sync began may not be durable yet.
+            // Marks only the directories listed above: one created after the sync began may not be
+            // durable yet.
             let mut known = self.lock_dirs();
             known.extend(new.into_iter().map(|dir| (dir, true)));
         }
@@ -351,8 +359,8 @@ impl Store {
         self.usable()
     }
 
-    /// Fixes the replica's length at `length`, rounded up to a block, durably; what lies beyond is cut off.
-    /// Refused if the replica is shorter, or sealed at another length.
+    /// Fixes the replica's length at `length`, rounded up to a block, durably; what lies beyond is
+    /// cut off. Refused if the replica is shorter, or sealed at another length.
     pub fn seal(&self, id: ReplicaId, length: u64) -> Result<u64, StoreError> {
         self.usable()?;
         let replica = self.found(id)?;
@@ -365,14 +373,15 @@ impl Store {
             let what = format!("replica {id} is sealed at {}, not at {length}", now.length);
             return if now.length == asked { Ok(asked) } else { Err(StoreError::Bad(what)) };
         }
-        // This must be an error: an answer with the replica's length would look like a successful seal.
+        // This must be an error: an answer with the replica's length would look like a successful
+        // seal.
         if now.corrupt() {
             return Err(StoreError::Corrupt(format!("replica {id} is damaged")));
         }
         self.sync(&[id]).swap_remove(0)?;
         self.end_at(&replica, asked)?;
-        // The open file may hold a second descriptor, for writes past the page cache, which is not needed any more.
-        // Readers open the file again.
+        // The open file may hold a second descriptor, for writes past the page cache, which is not
+        // needed any more. Readers open the file again.
         self.close_file(&replica);
         Ok(asked)
     }
@@ -382,8 +391,8 @@ impl Store {
         let id = replica.id;
         let now = replica.progress();
         let file = self.file(replica)?;
-        // The header must be durable before the cut. Otherwise a crash in between could leave a file that is shorter
-        // than its header records, and the replica would count as damaged.
+        // The header must be durable before the cut. Otherwise a crash in between could leave a
+        // file that is shorter than its header records, and the replica would count as damaged.
         let recorded = Recorded { synced: asked, sealed: true };
         file.write_at(0, &format::encode_header(id, recorded))
             .and_then(|()| file.sync_data())
@@ -405,15 +414,17 @@ impl Store {
         Ok(())
     }
 
-    /// Removes replicas durably; one that is not here counts as removed. Refused with [`StoreError::Busy`] while one of
-    /// them is being built, because the build creates and removes a file under the same name.
+    /// Removes replicas durably; one that is not here counts as removed. Refused with
+    /// [`StoreError::Busy`] while one of them is being built, because the build creates and removes
+    /// a file under the same name.
     pub fn delete(&self, ids: &[ReplicaId]) -> Result<(), StoreError> {
-        // The files stay on a failed disk. They leave its list, which so tells what the cluster still needs of it.
+        // The files stay on a failed disk. They leave its list, which so tells what the cluster
+        // still needs of it.
         self.usable()
             .inspect_err(|_| ids.iter().for_each(|id| _ = self.lock_replicas().remove(id)))?;
         ids.iter().try_for_each(|id| self.not_being_built(*id))?;
-        // An earlier delete may have removed files and failed to sync their directories. When the master repeats it,
-        // there is nothing left to remove, so these directories are synced here.
+        // An earlier delete may have removed files and failed to sync their directories. When the
+        // master repeats it, there is nothing left to remove, so these directories are synced here.
         let mut dirs = std::mem::take(&mut *self.lock_unsynced());
         for id in ids {
             if self.lock_replicas().remove(id).is_none() {
@@ -441,7 +452,8 @@ impl Store {
         self.unsynced.lock()
     }
 
-    /// Makes everything durable and records it in the headers, so that the next start has nothing to check.
+    /// Makes everything durable and records it in the headers, so that the next start has nothing
+    /// to check.
     pub fn close(&self) -> Result<(), StoreError> {
         self.usable()?;
         let all: Vec<Arc<Replica>> = self.lock_replicas().values().cloned().collect();

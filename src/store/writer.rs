@@ -1,6 +1,7 @@
-//! The queue in front of a disk. The requests that wait for one replica are a batch: the writer carries them out in order,
-//! makes the replica durable with one sync, and answers them. Batches of different replicas run at once, so that none waits for
-//! another's sync. Deletes make one batch together, because they share the syncs of directories.
+//! The queue in front of a disk. The requests that wait for one replica are a batch: the writer
+//! carries them out in order, makes the replica durable with one sync, and answers them. Batches of
+//! different replicas run at once, so that none waits for another's sync. Deletes make one batch
+//! together, because they share the syncs of directories.
 
 use super::{Append, Blocks, ReplicaId, Store, StoreError};
 use mooseng_core::pb::Hole;
@@ -16,8 +17,8 @@ type Answer = Result<u64, StoreError>;
 /// An append that arrives before its predecessor waits at most this long for it.
 const REORDER_WAIT: Duration = Duration::from_millis(100);
 
-/// Appends of at most this many bytes may be carried out on the thread that read the request. Handing a longer one to
-/// another thread costs little in comparison to its own work.
+/// Appends of at most this many bytes may be carried out on the thread that read the request.
+/// Handing a longer one to another thread costs little in comparison to its own work.
 const HERE_BYTES_MAX: usize = 64 << 10;
 
 /// Most batches under way on one disk. Each takes a thread.
@@ -53,8 +54,8 @@ impl Job {
     }
 }
 
-/// An append whose bytes count against the disk's queue until it has been carried out, even if the caller has stopped
-/// waiting for the answer.
+/// An append whose bytes count against the disk's queue until it has been carried out, even if the
+/// caller has stopped waiting for the answer.
 #[derive(Clone)]
 pub struct Admitted {
     append: Append,
@@ -75,7 +76,8 @@ struct Queue {
 }
 
 impl Queue {
-    /// Begins the batch of the oldest request that need not wait. No request overtakes another one for its replica.
+    /// Begins the batch of the oldest request that need not wait. No request overtakes another one
+    /// for its replica.
     fn take(&mut self) -> Option<Vec<Pending>> {
         let has_room = guard!(DISK_SYNCS_IN_TURN, self.running.len() < BATCHES_MAX);
         if !has_room && !self.running.is_empty() {
@@ -106,12 +108,14 @@ impl Queue {
     }
 }
 
-/// Carries out every change of the replicas of one disk, even if the caller has stopped waiting for the answer.
+/// Carries out every change of the replicas of one disk, even if the caller has stopped waiting for
+/// the answer.
 pub struct Writer {
     store: Arc<Store>,
     queue: Mutex<Queue>,
-    /// Number of batches in which something succeeded. An append that waits for its predecessor tries again when this
-    /// changes. Its own refusals do not count, or it would try again without a pause.
+    /// Number of batches in which something succeeded. An append that waits for its predecessor
+    /// tries again when this changes. Its own refusals do not count, or it would try again without
+    /// a pause.
     progress: watch::Sender<u64>,
     /// Changes when a batch has ended.
     idle: watch::Sender<()>,
@@ -121,8 +125,8 @@ pub struct Writer {
     room: Arc<Semaphore>,
 }
 
-/// Most reads and checks that wait for one disk at the same time. So a disk that hangs blocks at most this many of the
-/// process's threads for blocking work, and the others serve the other disks.
+/// Most reads and checks that wait for one disk at the same time. So a disk that hangs blocks at
+/// most this many of the process's threads for blocking work, and the others serve the other disks.
 const READS_AT_ONCE: usize = 32;
 
 impl Writer {
@@ -149,9 +153,9 @@ impl Writer {
         self.in_turn(read).await.0
     }
 
-    /// Counts the append's bytes against the room of the queue, or refuses with [`StoreError::Busy`] if there is none
-    /// left. So a disk that hangs holds a bounded number of bytes, and the server need not count them against its own
-    /// memory for requests any more.
+    /// Counts the append's bytes against the room of the queue, or refuses with
+    /// [`StoreError::Busy`] if there is none left. So a disk that hangs holds a bounded number of
+    /// bytes, and the server need not count them against its own memory for requests any more.
     pub fn admit(&self, append: Append) -> Result<Admitted, StoreError> {
         let bytes = u32::try_from(append.bytes()).unwrap_or(u32::MAX);
         match self.room.clone().try_acquire_many_owned(bytes) {
@@ -177,7 +181,8 @@ impl Writer {
         self.in_turn(move |store| store.verify(id)).await
     }
 
-    /// Carries out work that may wait for the disk, on a thread for blocking work. At most `READS_AT_ONCE` at a time.
+    /// Carries out work that may wait for the disk, on a thread for blocking work. At most
+    /// `READS_AT_ONCE` at a time.
     async fn in_turn<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Arc<Store>) -> T + Send + 'static,
@@ -192,8 +197,8 @@ impl Writer {
         .await
     }
 
-    /// [`Store::append`]; with `sync` the bytes are durable when it returns. Returns the replica's length. An append
-    /// that arrives before its predecessor waits up to `REORDER_WAIT` for it.
+    /// [`Store::append`]; with `sync` the bytes are durable when it returns. Returns the replica's
+    /// length. An append that arrives before its predecessor waits up to `REORDER_WAIT` for it.
     pub async fn append(self: &Arc<Writer>, admitted: Admitted, sync: bool) -> Answer {
         let deadline = seam::now() + REORDER_WAIT;
         let mut progress = self.progress.subscribe();
@@ -212,15 +217,16 @@ impl Writer {
                 return answer;
             }
             mark!("store: append waits for its predecessor");
-            // The predecessor may be in any of the next batches. If it is not carried out in time, the last refusal is
-            // the answer.
+            // The predecessor may be in any of the next batches. If it is not carried out in time,
+            // the last refusal is the answer.
             if tokio::time::timeout(left, progress.changed()).await.is_err() {
                 return answer;
             }
         }
     }
 
-    /// Makes the replica durable, up to `up_to` at least (invariant A1). Returns its durable length.
+    /// Makes the replica durable, up to `up_to` at least (invariant A1). Returns its durable
+    /// length.
     pub async fn sync(self: &Arc<Writer>, id: ReplicaId, up_to: u64) -> Answer {
         self.submit(Job::Sync(id, up_to)).await
     }
@@ -287,14 +293,16 @@ impl Writer {
             (queue.running.is_empty(), queue.take())
         };
         if let Some(batch) = batch {
-            // The batch has a task of its own, because this caller may be dropped while others still wait for answers.
+            // The batch has a task of its own, because this caller may be dropped while others
+            // still wait for answers.
             let here = is_idle && is_quick(&batch);
             seam::spawn_eager(self.clone().carry_out(batch, here));
         }
         answered.await.unwrap_or(Err(StoreError::Closed))
     }
 
-    /// Carries out a batch, if `here` on the thread that read its request. Its answer is then sent from there.
+    /// Carries out a batch, if `here` on the thread that read its request. Its answer is then sent
+    /// from there.
     async fn carry_out(self: Arc<Writer>, batch: Vec<Pending>, here: bool) {
         let store = self.store.clone();
         let key = batch[0].job.key();
@@ -327,16 +335,17 @@ impl Writer {
     }
 }
 
-/// Whether the batch is one small synced append. Everything else takes longer, and a thread that reads requests should
-/// not be kept busy with many of them.
+/// Whether the batch is one small synced append. Everything else takes longer, and a thread that
+/// reads requests should not be kept busy with many of them.
 fn is_quick(batch: &[Pending]) -> bool {
     let small =
         |job: &Job| matches!(job, Job::Append(job, true) if job.append.bytes() <= HERE_BYTES_MAX);
     batch.len() == 1 && batch.iter().all(|pending| small(&pending.job))
 }
 
-/// Carries out one batch. The results are in the order of the jobs. Syncs and deletes are collected first and then
-/// carried out together, one sync for each replica and directory; their results replace those of the first pass.
+/// Carries out one batch. The results are in the order of the jobs. Syncs and deletes are collected
+/// first and then carried out together, one sync for each replica and directory; their results
+/// replace those of the first pass.
 fn run(store: &Store, jobs: Vec<Job>) -> Vec<Answer> {
     let mut to_sync = BTreeSet::new();
     let mut to_delete = Vec::new();

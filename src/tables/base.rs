@@ -27,14 +27,16 @@ pub(super) struct Store {
 }
 
 impl Store {
-    /// Removes the file of this name, if there is one, and creates a new one. Nothing of it is durable yet.
+    /// Removes the file of this name, if there is one, and creates a new one. Nothing of it is
+    /// durable yet.
     pub(super) fn create(
         disk: &dyn Disk,
         path: &str,
         cache_bytes: usize,
     ) -> Result<Arc<Store>, TableError> {
         let fault = Arc::new(Fault::new(format!("{}/{path}", disk.describe())));
-        // The file is not truncated, because another store may still have it open and write to it while closing.
+        // The file is not truncated, because another store may still have it open and write to it
+        // while closing.
         disk.remove_if_present(path).map_err(|error| fault.error(StorageError::Io(error)))?;
         let file = fault.note(disk.open(path, OpenMode::Create));
         let id = mooseng_core::seam::rng::random_u64();
@@ -82,8 +84,8 @@ impl Store {
         self.blocks.written_bytes()
     }
 
-    /// Whether a transaction found the disk full. Readers continue, but before the next transaction the file must be
-    /// opened again as another store.
+    /// Whether a transaction found the disk full. Readers continue, but before the next transaction
+    /// the file must be opened again as another store.
     pub(super) fn is_spoiled(&self) -> bool {
         self.blocks.is_spoiled()
     }
@@ -116,8 +118,8 @@ impl Store {
     /// Begins a transaction. Only one may run at a time.
     pub(super) fn fill(self: &Arc<Store>) -> Result<Fill, TableError> {
         let mut txn = self.db.begin_write().map_err(|error| self.fault.error(error))?;
-        // Two-phase commits that include the state of redb's allocator, so that redb need not scan the file after a
-        // crash.
+        // Two-phase commits that include the state of redb's allocator, so that redb need not scan
+        // the file after a crash.
         txn.set_quick_repair(true);
         Ok(Fill { store: self.clone(), txn })
     }
@@ -162,11 +164,13 @@ impl Fill {
 /// The rows in one read transaction of redb.
 pub(super) struct Base {
     rows: ReadOnlyTable<&'static [u8], &'static [u8]>,
-    /// The same rows, read through the store that writes to the file now, if that is another one ([`Base::protect`]).
+    /// The same rows, read through the store that writes to the file now, if that is another one
+    /// ([`Base::protect`]).
     protector: Mutex<Option<Arc<Base>>>,
     /// Whether a checkpoint waits until these rows are dropped.
     in_the_way: AtomicBool,
-    // Declared after `rows`, so that it is dropped later: redb ends its readers when the database closes.
+    // Declared after `rows`, so that it is dropped later: redb ends its readers when the database
+    // closes.
     store: Arc<Store>,
 }
 
@@ -202,10 +206,11 @@ impl Base {
         self.in_the_way.load(Ordering::Relaxed)
     }
 
-    /// Prevents the store that writes next from overwriting the pages of these rows while they are read. redb never
-    /// overwrites pages that a reader of its own store uses, but does not know the readers of other stores of the
-    /// file. So `again`, the same rows read through the next store, is kept as long as these rows. It replaces an
-    /// earlier protector, whose store found the disk full and writes nothing more.
+    /// Prevents the store that writes next from overwriting the pages of these rows while they are
+    /// read. redb never overwrites pages that a reader of its own store uses, but does not know the
+    /// readers of other stores of the file. So `again`, the same rows read through the next store,
+    /// is kept as long as these rows. It replaces an earlier protector, whose store found the disk
+    /// full and writes nothing more.
     pub(super) fn protect(&self, again: Arc<Base>) {
         let before = self.protector.lock().replace(again);
         // Dropped after the lock is released, because this may close the file.
@@ -217,7 +222,8 @@ impl Base {
         Ok(self.rows.get(key).map_err(|error| self.store.fault.error(error))?.map(Raw::Stored))
     }
 
-    /// Rows from `from` (inclusive) to `to` (exclusive). If the scan cannot begin, the first row is the error.
+    /// Rows from `from` (inclusive) to `to` (exclusive). If the scan cannot begin, the first row is
+    /// the error.
     pub(super) fn range(&self, from: &[u8], to: &[u8]) -> BaseRows {
         let rows = self.rows.range::<&[u8]>(bounds(from, to));
         BaseRows { rows, fault: self.store.fault.clone() }

@@ -1,24 +1,26 @@
-//! The storage that redb uses: one file of blocks with CRCs. The module `layout` says where blocks and slots lie.
+//! The storage that redb uses: one file of blocks with CRCs. The module `layout` says where blocks
+//! and slots lie.
 //!
-//! **Crashes.** Between two successful syncs nothing overwrites bytes that the state of the first sync needs:
+//! **Crashes.** Between two successful syncs nothing overwrites bytes that the state of the first
+//! sync needs:
 //! - redb copies on write: it never writes to a page that its last durable commit uses.
-//! - redb's header and the CRCs of each group have two slots. A sync writes to the slot that the sync before it did
-//!   not use.
+//! - redb's header and the CRCs of each group have two slots. A sync writes to the slot that the
+//!   sync before it did not use.
 //!
-//! So whatever a power loss leaves of unsynced writes, the newest intact slots have the right CRC of every page of the
-//! last durable commit. Blocks that redb wrote and did not commit may fail their CRC, but redb does not read them
-//! before it writes them again.
+//! So whatever a power loss leaves of unsynced writes, the newest intact slots have the right CRC
+//! of every page of the last durable commit. Blocks that redb wrote and did not commit may fail
+//! their CRC, but redb does not read them before it writes them again.
 //!
-//! **Damage.** Each read checks the blocks against their CRCs, which are seeded with file and position. The root
-//! slot says how many blocks the file must have, so that a shortened file is refused. [`Blocks::complete_pairs`]
-//! brings the second slots up to date, so that a damaged slot is replaced by an equal one and not by an older
-//! state. After the first error every call fails.
+//! **Damage.** Each read checks the blocks against their CRCs, which are seeded with file and
+//! position. The root slot says how many blocks the file must have, so that a shortened file is
+//! refused. [`Blocks::complete_pairs`] brings the second slots up to date, so that a damaged slot
+//! is replaced by an equal one and not by an older state. After the first error every call fails.
 //!
-//! **A full disk** must not stop the readers of the file. When a write finds no space, the running transaction is
-//! *spoiled*: it writes nothing more to the file, and cannot be committed. But redb does not learn that, and may read
-//! the blocks that it has just written. So these are set aside in memory. At the end [`Blocks::is_spoiled`] tells that
-//! the commit did not happen. The file is then as after a crash: the next attempt opens it again, while readers
-//! continue with the old store.
+//! **A full disk** must not stop the readers of the file. When a write finds no space, the running
+//! transaction is *spoiled*: it writes nothing more to the file, and cannot be committed. But redb
+//! does not learn that, and may read the blocks that it has just written. So these are set aside in
+//! memory. At the end [`Blocks::is_spoiled`] tells that the commit did not happen. The file is then
+//! as after a crash: the next attempt opens it again, while readers continue with the old store.
 
 use super::fault::Fault;
 use super::layout::*;
@@ -32,8 +34,8 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// The last 8 bytes of a root slot tell the least number of blocks that the file must have. redb's header lies before
-/// them.
+/// The last 8 bytes of a root slot tell the least number of blocks that the file must have. redb's
+/// header lies before them.
 const LEAST_AT: usize = PAYLOAD_BYTES - 8;
 
 /// The blocks of one table file.
@@ -55,7 +57,8 @@ const SLOW_READ: std::time::Duration = std::time::Duration::from_micros(50);
 
 /// The present content of all slots. Never locked during a call of the disk.
 struct State {
-    /// CRC of every block, by number; 0 if it was never written. Entry 0 stands for redb's header and stays 0.
+    /// CRC of every block, by number; 0 if it was never written. Entry 0 stands for redb's header
+    /// and stays 0.
     crcs: Vec<u32>,
     /// Number of CRCs that are not 0.
     written: u64,
@@ -65,13 +68,15 @@ struct State {
     current: BTreeMap<Place, usize>,
     /// Pairs whose content has changed since the last sync.
     dirty: BTreeSet<Place>,
-    /// Pairs whose other slot is older than the current one, with the generation of the current one.
+    /// Pairs whose other slot is older than the current one, with the generation of the current
+    /// one.
     unpaired: BTreeMap<Place, u64>,
     /// Generation of the slots that were written last.
     generation: u64,
     /// Number of blocks at the last sync. The next root slot requires at least as many.
     durable_blocks: u64,
-    /// `None` unless a write found the disk full. From then on, all blocks that redb writes, by number.
+    /// `None` unless a write found the disk full. From then on, all blocks that redb writes, by
+    /// number.
     set_aside: Option<BTreeMap<u64, Box<[u8]>>>,
 }
 
@@ -110,7 +115,8 @@ impl Blocks {
         }
     }
 
-    /// Opens an existing file. First makes the bytes durable that a killed process may have left in the page cache.
+    /// Opens an existing file. First makes the bytes durable that a killed process may have left in
+    /// the page cache.
     pub(super) fn open(file: Arc<dyn DiskFile>, fault: Arc<Fault>) -> io::Result<Blocks> {
         fault.note(file.sync_data())?;
         let mut head = vec![0; BLOCK_BYTES];
@@ -154,7 +160,8 @@ impl Blocks {
         self.state.lock().set_aside.is_some()
     }
 
-    /// Handles the outcome of a write to the file. `false` if the disk is full: the transaction is now spoiled.
+    /// Handles the outcome of a write to the file. `false` if the disk is full: the transaction is
+    /// now spoiled.
     fn note_write(&self, outcome: io::Result<()>) -> io::Result<bool> {
         match outcome {
             Err(error) if self.is_tolerated(&error) => {
@@ -178,8 +185,8 @@ impl Blocks {
             return Ok(());
         }
         let (generation, slots, blocks) = self.state.lock().take_dirty(self.id);
-        // The root slot last. Its space is allocated already, so a full disk stops the sync at an earlier slot, before
-        // the root changes.
+        // The root slot last. Its space is allocated already, so a full disk stops the sync at an
+        // earlier slot, before the root changes.
         for (place, copy, slot) in slots.iter().rev() {
             if !self.note_write(self.file.write_at(place.slot_offset(*copy), slot))? {
                 return Ok(());
@@ -195,7 +202,8 @@ impl Blocks {
         Ok(())
     }
 
-    /// Brings the second slots up to date, durably, so that a damaged slot can be replaced by its twin.
+    /// Brings the second slots up to date, durably, so that a damaged slot can be replaced by its
+    /// twin.
     pub(super) fn complete_pairs(&self) -> io::Result<()> {
         self.fault.check()?;
         let twins = self.state.lock().take_unpaired(self.id);
@@ -205,7 +213,8 @@ impl Blocks {
         for (place, copy, slot) in &twins {
             match self.file.write_at(place.slot_offset(*copy), slot) {
                 Err(error) if self.is_tolerated(&error) => {
-                    // The commit is durable all the same. The next transaction writes the second slot.
+                    // The commit is durable all the same. The next transaction writes the second
+                    // slot.
                     mark!("table slot without a twin on a full disk");
                     self.state.lock().dirty.insert(*place);
                 }
@@ -215,7 +224,8 @@ impl Blocks {
         self.fault.note(self.file.sync_data())
     }
 
-    /// Reads all slots. Pairs whose slots differ become dirty, so that the next sync writes them again.
+    /// Reads all slots. Pairs whose slots differ become dirty, so that the next sync writes them
+    /// again.
     fn load(&self) -> io::Result<()> {
         let last = group_of(self.state.lock().crcs.len() as u64 - 1);
         let places = (0..=last).map(Place::Group).chain([Place::Root]);
@@ -424,8 +434,8 @@ impl State {
         self.set_aside.get_or_insert_default().extend(blocks);
     }
 
-    /// Copies blocks to `out` if they were set aside, and returns whether they were. Either all of them were or none,
-    /// because redb reads blocks in the same units in which it writes them.
+    /// Copies blocks to `out` if they were set aside, and returns whether they were. Either all of
+    /// them were or none, because redb reads blocks in the same units in which it writes them.
     fn read_set_aside(&self, first: u64, out: &mut [u8]) -> bool {
         let Some(aside) = &self.set_aside else { return false };
         for (out, block) in out.chunks_mut(BLOCK_BYTES).zip(first..) {
@@ -449,8 +459,8 @@ impl State {
         self.dirty.extend((group_of(first)..=group_of(last)).map(Place::Group));
     }
 
-    /// Changes the number of blocks, and returns whether the file becomes shorter. Blocks that are cut off count as
-    /// never written if the file grows again.
+    /// Changes the number of blocks, and returns whether the file becomes shorter. Blocks that are
+    /// cut off count as never written if the file grows again.
     fn resize(&mut self, blocks: u64) -> bool {
         let cut = blocks < self.crcs.len() as u64;
         if cut {
@@ -506,11 +516,11 @@ impl State {
         payload
     }
 
-    /// The slots that the next sync must write, with their generation, and the present number of blocks. Of each pair
-    /// this is the slot that does not hold the last durable state.
+    /// The slots that the next sync must write, with their generation, and the present number of
+    /// blocks. Of each pair this is the slot that does not hold the last durable state.
     ///
-    /// The whole file has one sequence of generations. So if a group is cut off and the file grows again, the group's
-    /// new slots are newer than those of its earlier life.
+    /// The whole file has one sequence of generations. So if a group is cut off and the file grows
+    /// again, the group's new slots are newer than those of its earlier life.
     fn take_dirty(&mut self, file_id: u64) -> (u64, Slots, u64) {
         let dirty = std::mem::take(&mut self.dirty);
         self.generation += 1;
@@ -521,8 +531,9 @@ impl State {
         (self.generation, slots.collect(), self.crcs.len() as u64)
     }
 
-    /// The missing twins: for each pair whose other slot is older, that slot with the content of the current one. Pairs
-    /// that have changed again are left out, because the next sync writes them anyway.
+    /// The missing twins: for each pair whose other slot is older, that slot with the content of
+    /// the current one. Pairs that have changed again are left out, because the next sync writes
+    /// them anyway.
     fn take_unpaired(&mut self, file_id: u64) -> Slots {
         let unpaired = std::mem::take(&mut self.unpaired);
         let twins = unpaired.into_iter().filter(|(place, _)| !self.dirty.contains(place));

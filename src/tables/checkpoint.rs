@@ -1,14 +1,15 @@
 //! Writes a frozen overlay to disk while the state machine puts further changes into a new overlay.
 //!
-//! **A full disk.** Unused pages inside the table file count as free space. When most of the file is unused, the next
-//! checkpoint writes all rows to a new file instead, and so returns the space to the disk. If a checkpoint finds the
-//! disk full all the same, it changes nothing: reads and changes continue, and the same checkpoint is tried again. Only
-//! the log cannot be purged meanwhile.
+//! **A full disk.** Unused pages inside the table file count as free space. When most of the file
+//! is unused, the next checkpoint writes all rows to a new file instead, and so returns the space
+//! to the disk. If a checkpoint finds the disk full all the same, it changes nothing: reads and
+//! changes continue, and the same checkpoint is tried again. Only the log cannot be purged
+//! meanwhile.
 //!
-//! After such an attempt the table file must be opened again. redb then no longer protects the pages that only older
-//! views read. While there are such views, for example of a snapshot that is being sent, the checkpoint writes a new
-//! file. If the disk has no room for one, the checkpoint waits until these views are dropped
-//! ([`View::is_in_the_way`]).
+//! After such an attempt the table file must be opened again. redb then no longer protects the
+//! pages that only older views read. While there are such views, for example of a snapshot that is
+//! being sent, the checkpoint writes a new file. If the disk has no room for one, the checkpoint
+//! waits until these views are dropped ([`View::is_in_the_way`]).
 
 use super::TableError;
 use super::base::{Base, Store};
@@ -20,7 +21,8 @@ use mooseng_core::{mark, maybe, pb};
 use std::io;
 use std::sync::{Arc, Weak};
 
-/// A checkpoint writes a new table file if the old one is larger than its rows times this factor, plus a fixed slack.
+/// A checkpoint writes a new table file if the old one is larger than its rows times this factor,
+/// plus a fixed slack.
 const REWRITE_FACTOR: u64 = 4;
 
 /// The table file and its temporary files, and who uses them.
@@ -29,8 +31,8 @@ pub(super) struct Files {
     path: String,
     cache_bytes: usize,
     slack_bytes: u64,
-    /// Counts the installed snapshots. A checkpoint that began before the last one is void. Locked while a checkpoint
-    /// or a snapshot changes the table file.
+    /// Counts the installed snapshots. A checkpoint that began before the last one is void. Locked
+    /// while a checkpoint or a snapshot changes the table file.
     epoch: Mutex<u64>,
     /// Whether a snapshot uses the temporary file.
     installing: Mutex<bool>,
@@ -83,7 +85,8 @@ impl Files {
         self.disk.exists(&self.path).map_err(|error| self.io_error(error))
     }
 
-    /// Opens the file. First makes its name durable, in case an earlier process was killed before it could.
+    /// Opens the file. First makes its name durable, in case an earlier process was killed before
+    /// it could.
     pub(super) fn open(&self) -> Result<Arc<Store>, TableError> {
         self.sync_names()?;
         Store::open(&*self.disk, &self.path, self.cache_bytes)
@@ -121,7 +124,8 @@ impl Files {
         others.filter(|other| !Arc::ptr_eq(other, base) && other.is_same_file(base)).collect()
     }
 
-    /// Replaces the table file by a temporary file, which must be durable. After a crash there is one or the other.
+    /// Replaces the table file by a temporary file, which must be durable. After a crash there is
+    /// one or the other.
     pub(super) fn publish(&self, suffix: &str) -> Result<(), TableError> {
         let renamed = self.disk.rename(&self.temporary(suffix), &self.path);
         let durable = renamed.and_then(|()| self.disk.sync_dir(self.directory()));
@@ -132,8 +136,8 @@ impl Files {
         self.path.rsplit_once('/').map_or("", |(directory, _)| directory)
     }
 
-    /// Whether to write all rows to a new file, because it would be much smaller and the disk has room for it. On a
-    /// nearly full disk it need only be smaller.
+    /// Whether to write all rows to a new file, because it would be much smaller and the disk has
+    /// room for it. On a nearly full disk it need only be smaller.
     fn should_rewrite(&self, store: &Store, row_bytes: u64) -> Result<bool, TableError> {
         let file = store.written_bytes();
         if file <= self.used_bytes_max(row_bytes) {
@@ -149,21 +153,23 @@ impl Files {
         row_bytes * 2 + self.slack_bytes / 4
     }
 
-    /// Most space that the rows can use in a table file, bytes. A page may be only a third full, and redb needs some
-    /// space for itself.
+    /// Most space that the rows can use in a table file, bytes. A page may be only a third full,
+    /// and redb needs some space for itself.
     fn used_bytes_max(&self, row_bytes: u64) -> u64 {
         row_bytes * 3 + self.slack_bytes / 4
     }
 
-    /// Most disk space that a checkpoint takes, bytes, if the table file has `file` bytes. Each changed row may copy
-    /// one page, but no more pages are copied than the rows have. Unused pages of the file are taken first.
+    /// Most disk space that a checkpoint takes, bytes, if the table file has `file` bytes. Each
+    /// changed row may copy one page, but no more pages are copied than the rows have. Unused pages
+    /// of the file are taken first.
     pub(super) fn checkpoint_bytes(&self, changed_rows: usize, row_bytes: u64, file: u64) -> u64 {
         let pages = (changed_rows as u64 * BLOCK_BYTES as u64).min(row_bytes * 2);
         let unused = file.saturating_sub(self.used_bytes_max(row_bytes));
         (pages + pages / 2 + self.slack_bytes / 4).saturating_sub(unused)
     }
 
-    /// By how many bytes the rows must shrink before the file's unused pages are enough for a small checkpoint.
+    /// By how many bytes the rows must shrink before the file's unused pages are enough for a small
+    /// checkpoint.
     pub(super) fn excess_row_bytes(&self, row_bytes: u64, file: u64) -> u64 {
         (self.used_bytes_max(row_bytes) + self.slack_bytes / 4).saturating_sub(file).div_ceil(3)
     }
@@ -182,8 +188,9 @@ impl Files {
     }
 }
 
-/// The right to use the temporary file for a snapshot. Only one snapshot may have it: a second one would replace the
-/// file, and then the first one would publish the wrong rows. Dropping this removes the file, which may take long.
+/// The right to use the temporary file for a snapshot. Only one snapshot may have it: a second one
+/// would replace the file, and then the first one would publish the wrong rows. Dropping this
+/// removes the file, which may take long.
 pub(super) struct InstallLock(Arc<Files>);
 
 impl InstallLock {
@@ -197,7 +204,8 @@ impl InstallLock {
         *self.0.may_have_leftover.lock() = true;
     }
 
-    /// Replaces the table file by the temporary file, which must be durable. Returns the new epoch and the rows.
+    /// Replaces the table file by the temporary file, which must be durable. Returns the new epoch
+    /// and the rows.
     pub(super) fn publish(self, store: &Arc<Store>) -> Result<(u64, Arc<Base>), TableError> {
         let base = self.0.show(store)?;
         let mut epoch = self.0.epoch.lock();
@@ -210,7 +218,8 @@ impl InstallLock {
 impl Drop for InstallLock {
     fn drop(&mut self) {
         let mut installing = self.0.installing.lock();
-        // After `publish` no file has this name. If a removal fails, the next process removes the file.
+        // After `publish` no file has this name. If a removal fails, the next process removes the
+        // file.
         if !*self.0.may_have_leftover.lock() {
             let _ = self.0.disk.remove(&self.0.temporary("install"));
         }
@@ -237,8 +246,8 @@ pub struct Finished {
     pub(super) frozen: Arc<Level>,
 }
 
-/// Rows that the tables no longer need. Dropping them takes long (100 ms for a million rows), so do it outside of the
-/// runtime's threads: `seam::blocking(move || drop(garbage))`.
+/// Rows that the tables no longer need. Dropping them takes long (100 ms for a million rows), so do
+/// it outside of the runtime's threads: `seam::blocking(move || drop(garbage))`.
 #[must_use = "drop it on another thread"]
 #[derive(Default)]
 pub struct Garbage {
@@ -249,7 +258,8 @@ pub struct Garbage {
 
 impl Checkpoint {
     /// Writes the checkpoint; blocks until it is durable. If this fails because the disk is full
-    /// ([`TableError::is_full`]), nothing has changed, readers continue, and the call can be repeated.
+    /// ([`TableError::is_full`]), nothing has changed, readers continue, and the call can be
+    /// repeated.
     pub fn write(&mut self) -> Result<Finished, TableError> {
         let files = self.files.clone();
         let epoch = files.epoch.lock();
@@ -272,8 +282,8 @@ impl Checkpoint {
             _ => self.rewrite().inspect_err(|error| {
                 if error.is_full() {
                     mark!("table file not written anew, the disk is full");
-                    // The unfinished file may have taken the last free blocks of the disk. If it cannot be removed, the
-                    // next start removes it.
+                    // The unfinished file may have taken the last free blocks of the disk. If it
+                    // cannot be removed, the next start removes it.
                     let _ = self.files.disk.remove(&self.files.temporary("new"));
                 }
             })?,
@@ -284,11 +294,12 @@ impl Checkpoint {
         Ok((store, base))
     }
 
-    /// The table file, if a transaction may change it; `None` if all rows must be written to a new file.
+    /// The table file, if a transaction may change it; `None` if all rows must be written to a new
+    /// file.
     ///
-    /// After a transaction that found the disk full, the file must be opened again. The new store does not know the
-    /// readers of the old one. It is told to keep the pages of the newest rows ([`Base::protect`]), but would overwrite
-    /// pages that only older views read.
+    /// After a transaction that found the disk full, the file must be opened again. The new store
+    /// does not know the readers of the old one. It is told to keep the pages of the newest rows
+    /// ([`Base::protect`]), but would overwrite pages that only older views read.
     fn writable(&mut self) -> Result<Option<Arc<Store>>, TableError> {
         let (Some(store), Some(base)) = (&self.store, &self.base) else { return Ok(None) };
         if !store.is_spoiled() {

@@ -1,4 +1,5 @@
-//! The tables for the state machine, which changes them, and the steps of checkpoints and snapshots.
+//! The tables for the state machine, which changes them, and the steps of checkpoints and
+//! snapshots.
 
 use super::base::{Base, Store};
 use super::checkpoint::{Checkpoint, Files, Finished, Garbage};
@@ -13,8 +14,8 @@ use mooseng_core::{mark, pb};
 use std::io;
 use std::sync::Arc;
 
-/// Memory that a row in the overlay takes in addition to its bytes: an entry in a tree node, the header of the
-/// allocation, and unused space in both.
+/// Memory that a row in the overlay takes in addition to its bytes: an entry in a tree node, the
+/// header of the allocation, and unused space in both.
 const SLOT_BYTES: usize = 96;
 
 /// The tables, owned by their one writer. Reads see every write at once.
@@ -43,11 +44,12 @@ impl Db {
         Db::default()
     }
 
-    /// Opens the tables that the last checkpoint left in `path`. Also returns the description of that checkpoint, or
-    /// `None` if there is no file: then the tables are empty, and the first checkpoint creates the file.
+    /// Opens the tables that the last checkpoint left in `path`. Also returns the description of
+    /// that checkpoint, or `None` if there is no file: then the tables are empty, and the first
+    /// checkpoint creates the file.
     ///
-    /// A damaged file gives [`TableError::Corrupt`]. If another master can send a snapshot, call [`Db::discard`] and
-    /// open the tables again.
+    /// A damaged file gives [`TableError::Corrupt`]. If another master can send a snapshot, call
+    /// [`Db::discard`] and open the tables again.
     pub fn open(
         disk: Arc<dyn Disk>,
         path: &str,
@@ -92,8 +94,8 @@ impl Db {
         self.put_raw(false)
     }
 
-    /// Sets the row of a key that has none. [`Db::put`] would search the levels below the overlay for the old row, and
-    /// read pages of the table file for that.
+    /// Sets the row of a key that has none. [`Db::put`] would search the levels below the overlay
+    /// for the old row, and read pages of the table file for that.
     pub fn insert<T: Table>(&mut self, key: &T::Key, row: &T::Row) -> Result<(), TableError> {
         self.set_row::<T>(key, row);
         self.put_raw(true)
@@ -105,8 +107,9 @@ impl Db {
         self.delete_raw()
     }
 
-    /// The first `most` rows of a range as in [`Read::range`], for work that deletes them in steps. Deleted rows stay in the
-    /// overlay until the next checkpoint, and each step would pass those of all earlier ones.
+    /// The first `most` rows of a range as in [`Read::range`], for work that deletes them in steps.
+    /// Deleted rows stay in the overlay until the next checkpoint, and each step would pass those
+    /// of all earlier ones.
     pub fn first_rows<T: Table>(
         &mut self,
         from: &T::Key,
@@ -148,8 +151,8 @@ impl Db {
         files.checkpoint_bytes(changed_rows, self.row_bytes, self.file_bytes())
     }
 
-    /// Most disk space that a checkpoint of a few rows takes, bytes; 0 if the free pages inside the table file are
-    /// enough.
+    /// Most disk space that a checkpoint of a few rows takes, bytes; 0 if the free pages inside the
+    /// table file are enough.
     pub fn least_checkpoint_bytes(&self) -> u64 {
         self.checkpoint_bytes(0)
     }
@@ -160,7 +163,8 @@ impl Db {
         files.excess_row_bytes(self.row_bytes, self.file_bytes())
     }
 
-    /// Most disk space that a checkpoint of all changes since the last durable one takes, bytes; 0 if there are none.
+    /// Most disk space that a checkpoint of all changes since the last durable one takes, bytes; 0
+    /// if there are none.
     pub fn pending_checkpoint_bytes(&self) -> u64 {
         let frozen = self.view.frozen.as_ref().map_or(0, |level| level.len());
         match self.view.overlay.len() + frozen {
@@ -169,16 +173,17 @@ impl Db {
         }
     }
 
-    /// Whether the checkpoint of the pending changes may take more than half of the free space. Then it should begin
-    /// now, and before that no large changes should be added.
+    /// Whether the checkpoint of the pending changes may take more than half of the free space.
+    /// Then it should begin now, and before that no large changes should be added.
     pub fn is_checkpoint_urgent(&self) -> bool {
         let Some(files) = &self.files else { return false };
         !self.view.overlay.is_empty() && !files.has_room(self.pending_checkpoint_bytes() * 2)
     }
 
-    /// Freezes the overlay for a checkpoint of the current state. Sets the state hash and the counts in `meta`. `None`
-    /// while another checkpoint runs, if the tables live in memory only, or if the disk might have no room. `pressed`
-    /// means that the log cannot continue without a checkpoint: then the free space is not checked.
+    /// Freezes the overlay for a checkpoint of the current state. Sets the state hash and the
+    /// counts in `meta`. `None` while another checkpoint runs, if the tables live in memory only,
+    /// or if the disk might have no room. `pressed` means that the log cannot continue without a
+    /// checkpoint: then the free space is not checked.
     pub fn begin_checkpoint(
         &mut self,
         mut meta: pb::CheckpointMeta,
@@ -205,7 +210,8 @@ impl Db {
         Some(Checkpoint { files, epoch, store, base, frozen, meta })
     }
 
-    /// Replaces the frozen overlay and the old base by the written checkpoint. Readers see this as one step.
+    /// Replaces the frozen overlay and the old base by the written checkpoint. Readers see this as
+    /// one step.
     pub fn finish_checkpoint(&mut self, finished: Finished) -> Garbage {
         let mut garbage = Garbage { _levels: vec![finished.frozen], ..Garbage::default() };
         if let Some((store, base)) = finished.shown
@@ -220,13 +226,15 @@ impl Db {
         garbage
     }
 
-    /// Begins to receive a snapshot. The current rows stay readable. Fails with [`TableError::Snapshot`] while another
-    /// snapshot is being received or installed, because both would use the same file.
+    /// Begins to receive a snapshot. The current rows stay readable. Fails with
+    /// [`TableError::Snapshot`] while another snapshot is being received or installed, because both
+    /// would use the same file.
     pub fn begin_install(&self) -> Result<Install, TableError> {
         Install::new(self.files.as_ref())
     }
 
-    /// The work that goes on with the snapshot `id`, if an earlier process has [saved](Install::save) a part of it. It blocks.
+    /// The work that goes on with the snapshot `id`, if an earlier process has
+    /// [saved](Install::save) a part of it. It blocks.
     pub fn resume_install(&self, id: String) -> impl FnOnce() -> Option<Install> + use<> {
         let files = self.files.clone();
         move || Install::resume(&files?, &id)
@@ -293,7 +301,8 @@ impl Db {
         prost::Message::encode(row, &mut self.row).expect("a Vec takes any message");
     }
 
-    /// Sets the row of the key in the buffer to the row in the buffer. `is_new` means that the key has no row.
+    /// Sets the row of the key in the buffer to the row in the buffer. `is_new` means that the key
+    /// has no row.
     fn put_raw(&mut self, is_new: bool) -> Result<(), TableError> {
         let key = &*self.key;
         let row = &*self.row;
@@ -366,8 +375,8 @@ impl Db {
         Ok(())
     }
 
-    /// Subtracts the replaced or deleted row, if there was one, from the counts and the state hash. `old` is its length
-    /// and its hash.
+    /// Subtracts the replaced or deleted row, if there was one, from the counts and the state hash.
+    /// `old` is its length and its hash.
     fn forget(&mut self, old: Option<(usize, u64)>) {
         if let Some((len, hash)) = old {
             self.rows -= 1;

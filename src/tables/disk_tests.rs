@@ -39,7 +39,8 @@ fn meta(index: u64) -> pb::CheckpointMeta {
     pb::CheckpointMeta { last_applied: Some(last), ..Default::default() }
 }
 
-/// A random key with one of `names` names, some of which are too long to be stored inline in the overlay.
+/// A random key with one of `names` names, some of which are too long to be stored inline in the
+/// overlay.
 fn key(rng: &mut Dice, names: usize) -> (InodeId, Bytes) {
     let name = rng.below(names);
     let long = if name.is_multiple_of(7) { "a-long-name-that-does-not-fit-inline-" } else { "n" };
@@ -67,8 +68,8 @@ fn compare_all(view: &View, model: &Model) {
     assert_eq!(view.hash_of_rows().unwrap(), view.hash());
 }
 
-/// A random history from one start to the next: changes, views, checkpoints with other steps between their own, and
-/// installed snapshots.
+/// A random history from one start to the next: changes, views, checkpoints with other steps
+/// between their own, and installed snapshots.
 struct History {
     db: Db,
     model: Model,
@@ -134,7 +135,8 @@ impl History {
         }
     }
 
-    /// Installs an older view of the same tables. A running checkpoint becomes void, even if it is written later.
+    /// Installs an older view of the same tables. A running checkpoint becomes void, even if it is
+    /// written later.
     fn install(&mut self, index: u64) {
         let (view, model) = self.kept.pop().unwrap_or((self.db.view(), self.model.clone()));
         let meta = pb::CheckpointMeta { state_hash: view.hash(), ..meta(index) };
@@ -211,7 +213,8 @@ fn rows_can_be_changed_and_read_while_another_thread_writes_a_checkpoint() {
     }
 }
 
-/// A table file with the rows of three checkpoints, the last at log index 2. Returns its disk and the expected rows.
+/// A table file with the rows of three checkpoints, the last at log index 2. Returns its disk and
+/// the expected rows.
 fn filled(name: &str, rows: u64) -> (Scratch, Arc<RealDisk>, Model) {
     let (scratch, disk) = Scratch::new(name);
     let (mut db, _) = Db::open(disk.clone(), "tables.redb", &Limits::tiny()).unwrap();
@@ -358,8 +361,8 @@ fn a_snapshot_whose_rows_are_missing_or_unsorted_is_refused() {
     assert!(!disk.exists("tables.redb.install").unwrap());
 }
 
-/// Both snapshots would use the same file: the older one would publish the rows of the newer one, or truncate its
-/// file when dropped.
+/// Both snapshots would use the same file: the older one would publish the rows of the newer one,
+/// or truncate its file when dropped.
 #[test]
 fn a_snapshot_cannot_begin_before_the_last_one_is_installed_or_dropped() {
     let (_scratch, disk, model) = filled("two-installs", 4000);

@@ -1,5 +1,5 @@
-//! The first error of a file. Every later call fails with the same error, because nothing in the file can be
-//! trusted.
+//! The first error of a file. Every later call fails with the same error, because nothing in the
+//! file can be trusted.
 
 use super::TableError;
 use mooseng_core::seam::Mutex;
@@ -30,7 +30,8 @@ impl Fault {
         self.first().map_or(Ok(()), |cause| Err(cause.io()))
     }
 
-    /// Returns the result of a call of the disk. An error is remembered, if it is the first of the file.
+    /// Returns the result of a call of the disk. An error is remembered, if it is the first of the
+    /// file.
     pub(super) fn note<T>(&self, result: io::Result<T>) -> io::Result<T> {
         result.inspect_err(|error| {
             let os = error.raw_os_error();
@@ -38,7 +39,8 @@ impl Fault {
         })
     }
 
-    /// Remembers that the file is damaged, if that is its first error, and returns an error for the caller.
+    /// Remembers that the file is damaged, if that is its first error, and returns an error for the
+    /// caller.
     pub(super) fn corrupt(&self, detail: String) -> io::Error {
         self.keep_first(Cause { corrupt: true, os: None, text: detail.clone() });
         io::Error::new(io::ErrorKind::InvalidData, detail)

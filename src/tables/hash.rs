@@ -1,8 +1,8 @@
 //! The hash of a row, and of a set of rows.
 //!
-//! The state hash is the wrapping sum of the hashes of all rows. So it does not depend on the order of the changes, and
-//! a changed row costs only two hashes: the old one is subtracted, the new one added. It detects differences between
-//! masters, but does not resist deliberate collisions.
+//! The state hash is the wrapping sum of the hashes of all rows. So it does not depend on the order
+//! of the changes, and a changed row costs only two hashes: the old one is subtracted, the new one
+//! added. It detects differences between masters, but does not resist deliberate collisions.
 
 const SEEDS: [u64; 4] =
     [0xa076_1d64_78bd_642f, 0xe703_7ed1_a0b4_28db, 0x8ebc_6af0_9c88_c6e3, 0x5899_65cc_7537_4cc3];
@@ -27,8 +27,8 @@ fn absorb(mut state: u64, data: &[u8]) -> u64 {
     fold(le64(&last[..8]) ^ SEEDS[2], le64(&last[8..]) ^ state)
 }
 
-/// The two halves of the 128-bit product, combined with XOR, so that every bit of either factor affects every bit
-/// of the result.
+/// The two halves of the 128-bit product, combined with XOR, so that every bit of either factor
+/// affects every bit of the result.
 fn fold(a: u64, b: u64) -> u64 {
     let product = u128::from(a) * u128::from(b);
     product as u64 ^ (product >> 64) as u64

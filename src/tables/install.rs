@@ -1,7 +1,8 @@
 //! Replaces all rows by those of a snapshot from the leader.
 //!
-//! **A full disk.** All rows are written to a file beside the tables and made durable before anything else changes.
-//! If there is no room for them, the tables stay as they are, and the leader sends a newer snapshot later.
+//! **A full disk.** All rows are written to a file beside the tables and made durable before
+//! anything else changes. If there is no room for them, the tables stay as they are, and the leader
+//! sends a newer snapshot later.
 
 use super::base::{Base, Fill, Store};
 use super::checkpoint::{Files, InstallLock};
@@ -14,8 +15,8 @@ use std::sync::Arc;
 /// Bytes of rows that are passed to redb together.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// A snapshot that is being received. Created by [`super::Db::begin_install`]. Dropping it changes no table but
-/// removes a file, which may take long, so do it outside of the runtime's threads.
+/// A snapshot that is being received. Created by [`super::Db::begin_install`]. Dropping it changes
+/// no table but removes a file, which may take long, so do it outside of the runtime's threads.
 #[derive(Default)]
 pub struct Install {
     fill: Option<Fill>,
@@ -27,7 +28,8 @@ pub struct Install {
     meta: pb::CheckpointMeta,
 }
 
-/// A complete and durable snapshot beside the tables. Like an [`Install`], drop it outside of the runtime's threads.
+/// A complete and durable snapshot beside the tables. Like an [`Install`], drop it outside of the
+/// runtime's threads.
 #[must_use = "publish the received snapshot"]
 pub struct Received {
     file: Option<(Arc<Store>, InstallLock)>,
@@ -36,7 +38,8 @@ pub struct Received {
     meta: pb::CheckpointMeta,
 }
 
-/// A snapshot that has replaced the tables on disk. [`super::Db::finish_install`] shows it to readers.
+/// A snapshot that has replaced the tables on disk. [`super::Db::finish_install`] shows it to
+/// readers.
 #[must_use = "pass the installed snapshot to the tables"]
 pub struct Installed {
     /// Counts the installed snapshots. Checkpoints with a lower number are void.
@@ -101,7 +104,8 @@ impl Install {
 
     /// Adds the next raw row. Keys must ascend. Blocks while the disk writes a batch.
     pub fn push(&mut self, key: &[u8], row: &[u8]) -> Result<(), TableError> {
-        // No key of a row begins with 255. The table file keeps the checkpoint's own record under such a key.
+        // No key of a row begins with 255. The table file keeps the checkpoint's own record under
+        // such a key.
         if key <= &*self.last || key[0] == u8::MAX {
             return Err(TableError::Snapshot("its rows are not in order"));
         }
@@ -120,8 +124,8 @@ impl Install {
         super::rows_of(piece).try_for_each(|row| row.and_then(|(key, row)| self.push(key, row)))
     }
 
-    /// Writes the remaining rows and makes all of them durable, beside the tables. Fails if the state hash of the
-    /// rows differs from that in `meta`. Blocks.
+    /// Writes the remaining rows and makes all of them durable, beside the tables. Fails if the
+    /// state hash of the rows differs from that in `meta`. Blocks.
     pub fn write(mut self, mut meta: pb::CheckpointMeta) -> Result<Received, TableError> {
         if meta.state_hash != self.meta.state_hash {
             return Err(TableError::Snapshot("its rows do not match its state hash"));
@@ -152,8 +156,9 @@ impl Install {
 }
 
 impl Received {
-    /// Replaces the tables by the snapshot, durably: after a crash there is the old state or the new one. Takes no
-    /// disk space. Blocks, and waits first for a checkpoint that is being written.
+    /// Replaces the tables by the snapshot, durably: after a crash there is the old state or the
+    /// new one. Takes no disk space. Blocks, and waits first for a checkpoint that is being
+    /// written.
     pub fn publish(self) -> Result<Installed, TableError> {
         let Received { file, level, meta } = self;
         let publish = |(store, lock): (Arc<Store>, InstallLock)| {

@@ -126,8 +126,8 @@ tuples! {
 
 const INLINE_BYTES: usize = 30;
 
-/// A raw key (table id and encoded key) in the overlay. Takes 32 bytes, and an allocation if the raw key is longer than
-/// 30 bytes.
+/// A raw key (table id and encoded key) in the overlay. Takes 32 bytes, and an allocation if the
+/// raw key is longer than 30 bytes.
 #[derive(Clone)]
 pub(super) enum KeyBytes {
     Inline { len: u8, bytes: [u8; INLINE_BYTES] },

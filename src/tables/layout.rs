@@ -11,11 +11,11 @@
 //! a slot:  | "MNGs" | CRC32C | generation u64 | 4080 bytes: redb's header, or 1020 CRCs |
 //!          0        4        8                16                                   4096
 //! ```
-//! redb sees one run of bytes without the slots. Its block 0 is its header. Its block b > 0 is data block
-//! (b - 1) % 1020 of group (b - 1) / 1020.
+//! redb sees one run of bytes without the slots. Its block 0 is its header. Its block b > 0 is data
+//! block (b - 1) % 1020 of group (b - 1) / 1020.
 //!
-//! A CRC of 0 means that the block was never written. Integers are little-endian. A slot of zeros is intact and has
-//! generation 0.
+//! A CRC of 0 means that the block was never written. Integers are little-endian. A slot of zeros
+//! is intact and has generation 0.
 
 use mooseng_core::checksum::crc32c_parts;
 use mooseng_core::limits::BLOCK_BYTES;
@@ -99,8 +99,8 @@ pub(super) fn file_bytes(blocks: u64) -> u64 {
     if blocks <= 1 { GROUPS } else { block_offset(blocks - 1) + BLOCK }
 }
 
-/// Number of redb's whole blocks in a file of this length, its header counted as one; 0 if the file is too short for
-/// the header.
+/// Number of redb's whole blocks in a file of this length, its header counted as one; 0 if the file
+/// is too short for the header.
 pub(super) fn blocks_in(file_bytes: u64) -> u64 {
     let Some(body) = file_bytes.checked_sub(GROUPS) else {
         return 0;
@@ -115,7 +115,8 @@ pub(super) fn block_crc(file_id: u64, block: u64, data: &[u8]) -> u32 {
     let mut place = [0; 16];
     place[..8].copy_from_slice(&file_id.to_le_bytes());
     place[8..].copy_from_slice(&block.to_le_bytes());
-    // CRCs are linear, so XOR with the CRC of the position is as good as one CRC over position and data.
+    // CRCs are linear, so XOR with the CRC of the position is as good as one CRC over position and
+    // data.
     let crc = mooseng_core::checksum::crc32c(data) ^ mooseng_core::checksum::crc32c(&place);
     if crc == 0 { u32::MAX } else { crc }
 }

@@ -1,16 +1,17 @@
-//! The ordered tables in which the masters' state machine keeps its state. All tables share one ordered space of byte
-//! keys, which begin with the table's id. A row may be in several levels; the topmost one counts:
+//! The ordered tables in which the masters' state machine keeps its state. All tables share one
+//! ordered space of byte keys, which begin with the table's id. A row may be in several levels; the
+//! topmost one counts:
 //!
 //! ```text
 //!   apply --> overlay          rows changed since the last checkpoint began (in memory)
 //!             frozen overlay   rows that a running checkpoint is writing   (in memory)
 //!             base             redb, over a file whose blocks carry CRCs   (on disk)
 //! ```
-//! A scan merges the levels lazily. A [`View`] shows all levels at one moment. After any error of a table the process
-//! ends; the error is never sent as a reply (invariant C2).
+//! A scan merges the levels lazily. A [`View`] shows all levels at one moment. After any error of a
+//! table the process ends; the error is never sent as a reply (invariant C2).
 //!
-//! **A full disk.** A checkpoint or a received snapshot that finds no room changes nothing and can be tried again:
-//! see [`Checkpoint`], [`Install`] and the module `blocks`.
+//! **A full disk.** A checkpoint or a received snapshot that finds no room changes nothing and can
+//! be tried again: see [`Checkpoint`], [`Install`] and the module `blocks`.
 
 // The unit tests run in the real world.
 #![cfg(not(all(test, feature = "sim")))]
@@ -60,7 +61,8 @@ pub trait Table: 'static {
 /// Why a table cannot be read or written. The process ends; the error is never sent as a reply.
 #[derive(Debug, thiserror::Error)]
 pub enum TableError {
-    /// The disk returned other bytes than were written. A snapshot of another master can replace the file.
+    /// The disk returned other bytes than were written. A snapshot of another master can replace
+    /// the file.
     #[error(
         "{file} is corrupt: {detail}; remove this master from the group and start a new one in an \
          empty directory with --join; a single master can go on only with an earlier copy of \
@@ -88,7 +90,8 @@ pub enum TableError {
     /// The received rows are not a valid snapshot. The tables are unchanged.
     #[error("snapshot refused: {0}")]
     Snapshot(&'static str),
-    /// A row is intact, but does not decode as a row of its table: a program with another schema wrote it.
+    /// A row is intact, but does not decode as a row of its table: a program with another schema
+    /// wrote it.
     #[error("table {table}, key {key}: {detail}")]
     Malformed {
         table: &'static str,
@@ -125,7 +128,8 @@ pub trait Read {
         Ok(self.levels().raw(&raw_key::<T>(key))?.is_some())
     }
 
-    /// Rows from `from` (inclusive) to `to` (exclusive; `None` is the end of the table), in order of keys.
+    /// Rows from `from` (inclusive) to `to` (exclusive; `None` is the end of the table), in order
+    /// of keys.
     fn range<T: Table>(&self, from: &T::Key, to: Option<&T::Key>) -> Scan<'_, T> {
         let end = to.map_or_else(|| vec![T::ID + 1], raw_key::<T>);
         Scan(Source::Rows(self.levels().raw_range(&raw_key::<T>(from), &end)))

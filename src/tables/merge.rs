@@ -11,7 +11,8 @@ use std::cmp::Ordering;
 
 type LevelRows<'a> = RangedIter<'a, KeyBytes, Slot, DefaultSharedPtr>;
 
-/// Raw rows of all levels, in order of keys, read lazily. The *head* of a level is its next key, with the row there.
+/// Raw rows of all levels, in order of keys, read lazily. The *head* of a level is its next key,
+/// with the row there.
 pub struct Rows<'a> {
     /// Whether the keys descend.
     back: bool,
@@ -86,8 +87,8 @@ impl<'a> Rows<'a> {
         Ok(())
     }
 
-    /// The level whose head comes next; the topmost one if several heads have the same key. 0 and 1 stand for `memory`,
-    /// 2 for `base`.
+    /// The level whose head comes next; the topmost one if several heads have the same key. 0 and 1
+    /// stand for `memory`, 2 for `base`.
     fn first_level(&self) -> Option<usize> {
         let memory = self.memory.iter().map(|rows| Some(rows.as_ref()?.head?.0.as_slice()));
         let base = std::iter::once(self.base_head.as_ref().map(|(key, _)| key.value()));

@@ -1,12 +1,12 @@
-//! The form in which snapshots and backups carry rows. A *piece* is whole rows in the order of their keys. Each is the
-//! lengths of key and row (two little-endian u32), the key, and the row.
+//! The form in which snapshots and backups carry rows. A *piece* is whole rows in the order of
+//! their keys. Each is the lengths of key and row (two little-endian u32), the key, and the row.
 
 use super::{TableError, View};
 use bytes::{BufMut, Bytes, BytesMut};
 
 impl View {
-    /// The rows after the key `after`, until they have `bytes` bytes. Also returns the piece's last key, after which the
-    /// next piece begins, or `None` if there is no next piece.
+    /// The rows after the key `after`, until they have `bytes` bytes. Also returns the piece's last
+    /// key, after which the next piece begins, or `None` if there is no next piece.
     pub fn piece(
         &self,
         after: &[u8],

@@ -52,15 +52,16 @@ impl Deref for Raw<'_> {
 
 pub(super) type Level = OrdMap<KeyBytes, Slot>;
 
-/// All tables at one moment. Cheap to take and to clone; later changes do not affect it. It keeps its rows in
-/// memory and on disk, so hold it for a request or for sending a snapshot, not longer.
+/// All tables at one moment. Cheap to take and to clone; later changes do not affect it. It keeps
+/// its rows in memory and on disk, so hold it for a request or for sending a snapshot, not longer.
 #[derive(Clone, Default)]
 pub struct View {
     pub(super) overlay: Level,
     pub(super) frozen: Option<Arc<Level>>,
     pub(super) base: Option<Arc<Base>>,
     pub(super) hash: u64,
-    /// By the id of a table, a range of raw keys that has no rows. Scans jump over its deleted rows.
+    /// By the id of a table, a range of raw keys that has no rows. Scans jump over its deleted
+    /// rows.
     pub(super) gaps: OrdMap<u8, (KeyBytes, KeyBytes)>,
 }
 
@@ -79,8 +80,9 @@ impl View {
         self.hash
     }
 
-    /// Whether a checkpoint waits for this view to be dropped. On a nearly full disk a checkpoint may find free space
-    /// only in pages that old views still read. A task that holds a view for long must check this now and then.
+    /// Whether a checkpoint waits for this view to be dropped. On a nearly full disk a checkpoint
+    /// may find free space only in pages that old views still read. A task that holds a view for
+    /// long must check this now and then.
     pub fn is_in_the_way(&self) -> bool {
         self.base.as_ref().is_some_and(|base| base.is_in_the_way())
     }
@@ -90,7 +92,8 @@ impl View {
         self.base.as_ref().map_or(0, |base| base.disk_reads())
     }
 
-    /// Every row with its raw key, in order of keys. This is the content of a snapshot for another master.
+    /// Every row with its raw key, in order of keys. This is the content of a snapshot for another
+    /// master.
     pub fn rows(&self) -> Rows<'_> {
         self.raw_range(&[], &[u8::MAX])
     }

@@ -52,7 +52,8 @@ pub(super) fn is_more_open((one, was): Found, (other, is): Found) -> io::Result<
         || (lets_owner_in && system().user() == 0))
 }
 
-/// Gives the caller these permissions of the owner, if they own the inode and lack any. Returns whether the mode has changed.
+/// Gives the caller these permissions of the owner, if they own the inode and lack any. Returns
+/// whether the mode has changed.
 pub(super) fn open_to_owner((path, found): Found, wanted: u32) -> io::Result<bool> {
     let is_own = found.uid != 0 && found.uid == system().user();
     let opens = is_own && found.mode & wanted != wanted;
@@ -62,7 +63,8 @@ pub(super) fn open_to_owner((path, found): Found, wanted: u32) -> io::Result<boo
     Ok(opens)
 }
 
-/// Gives `target` the owner and the group, or else the group alone. Returns whether it has each of them.
+/// Gives `target` the owner and the group, or else the group alone. Returns whether it has each of
+/// them.
 fn chown(target: &Path, found: &Stat) -> io::Result<(bool, bool)> {
     let is = system().stat(target)?;
     // A user namespace may lack the id.
@@ -78,8 +80,9 @@ fn chown(target: &Path, found: &Stat) -> io::Result<(bool, bool)> {
     Ok((is.uid == found.uid || gives(Some(found.uid), None)?, has_group))
 }
 
-/// Gives `target` the owner, extended attributes, mode and times of the source. A new owner clears setuid and capabilities,
-/// so it comes first. As with `cp -a`, a user who may not give files away owns the copies.
+/// Gives `target` the owner, extended attributes, mode and times of the source. A new owner clears
+/// setuid and capabilities, so it comes first. As with `cp -a`, a user who may not give files away
+/// owns the copies.
 pub(super) fn copy((source, found): Found, target: &Path) -> io::Result<()> {
     let mut wanted = xattrs(source)?;
     let mut mode = found.mode & 0o7777;
@@ -102,7 +105,8 @@ pub(super) fn copy((source, found): Found, target: &Path) -> io::Result<()> {
     system().set_times(target, found)
 }
 
-/// Skips the attributes that the caller may not set, but no ACL: without it the mode would give its mask to the group.
+/// Skips the attributes that the caller may not set, but no ACL: without it the mode would give its
+/// mask to the group.
 fn set_xattrs(target: &Path, wanted: &Xattrs) -> io::Result<()> {
     if wanted.keys().any(|name| name.starts_with(b"user.")) {
         open_to_owner((target, &system().stat(target)?), 0o600)?;

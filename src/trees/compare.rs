@@ -10,16 +10,19 @@ use std::path::Path;
 /// So many bytes of each file are read at a time.
 const PIECE: u64 = 1 << 20;
 
-/// Tells inodes and their states apart, in the present and the past alike. The past keeps only the low bits of an inode's number.
+/// Tells inodes and their states apart, in the present and the past alike. The past keeps only the
+/// low bits of an inode's number.
 pub(super) type Version = (u64, u64, i64, u64);
 
 pub(super) fn version(found: &Stat) -> Version {
     (found.dev, found.ino & InodeId::KEPT_IN_PAST, found.ctime_ns, found.size)
 }
 
-/// Whether these are the attributes of one inode, in snapshots or now, which has not changed between them.
+/// Whether these are the attributes of one inode, in snapshots or now, which has not changed
+/// between them.
 pub(super) fn is_unchanged(one: &Stat, other: &Stat) -> bool {
-    // While the clocks are behind a file's ctime, only a change that stat(2) would not show otherwise raises it.
+    // While the clocks are behind a file's ctime, only a change that stat(2) would not show
+    // otherwise raises it.
     let shown = |it: &Stat| (version(it), it.mtime_ns, it.mode, it.uid, it.gid);
     shown(one) == shown(other)
 }

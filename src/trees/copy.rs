@@ -15,14 +15,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::io::{self, ErrorKind};
 
-/// A file with more bytes that may have changed is cloned again, which is quicker than reading it twice.
+/// A file with more bytes that may have changed is cloned again, which is quicker than reading it
+/// twice.
 const COMPARED_MAX: u64 = 16 << 20;
 
-/// Each clone waits for a commit, and those of several threads share one. So many threads work on so many names of a directory.
+/// Each clone waits for a commit, and those of several threads share one. So many threads work on
+/// so many names of a directory.
 const THREADS: usize = 16;
 const BATCH: usize = 256;
 
-/// With a number: where a name is made before it takes its place. A later undo goes on with what an interrupted one has left there.
+/// With a number: where a name is made before it takes its place. A later undo goes on with what an
+/// interrupted one has left there.
 pub(super) const UNFINISHED: &str = ".mooseng-undo";
 
 /// A source and its target.
@@ -36,7 +39,8 @@ pub(super) enum Existing {
     /// The target must not exist.
     #[default]
     Refused,
-    /// The source is the target's past. Files that have changed since are replaced, and newer names stay.
+    /// The source is the target's past. Files that have changed since are replaced, and newer names
+    /// stay.
     Replaced,
     /// The same, but newer names are removed.
     Deleted,
@@ -94,7 +98,8 @@ pub(super) struct Copier<'a> {
     kept: BTreeSet<u64>,
 }
 
-/// Copies each source to its target. Also returns whether the report's last error has stopped the work.
+/// Copies each source to its target. Also returns whether the report's last error has stopped the
+/// work.
 pub(super) fn run(pairs: Vec<Pair>, job: &Job) -> (Report, bool) {
     let Some((source, target)) = pairs.first().cloned() else { return Default::default() };
     let mut copier = Copier::new(job, source.stat().map_or(0, |found| found.dev));
@@ -144,7 +149,8 @@ impl<'a> Copier<'a> {
         true
     }
 
-    /// Does the work for one target, and reports its error. Only an error that all others would meet too stops them.
+    /// Does the work for one target, and reports its error. Only an error that all others would
+    /// meet too stops them.
     fn attempt(&mut self, target: &Place, work: impl FnOnce(&mut Self) -> io::Result<()>) {
         use ErrorKind::{NotConnected, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
         if !self.has_stopped
@@ -176,7 +182,8 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// Copies one name. Directories and hard links wait until no other thread works: until this one `is_alone`.
+    /// Copies one name. Directories and hard links wait until no other thread works: until this one
+    /// `is_alone`.
     fn one(&mut self, pair: &Pair, is_new: bool, is_alone: bool) -> io::Result<()> {
         let source = pair.0.reach()?;
         let found = system().stat(&source)?;
@@ -235,7 +242,8 @@ impl<'a> Copier<'a> {
             }
             None => {
                 let mut names = paths::names(at)?;
-                // A snapshot may have the half file of an earlier undo, under the name that this one works with.
+                // A snapshot may have the half file of an earlier undo, under the name that this
+                // one works with.
                 let is_past = self.job.existing != Existing::Refused;
                 let is_half =
                     |name: &OsString| name.as_encoded_bytes().starts_with(UNFINISHED.as_bytes());
@@ -287,7 +295,8 @@ impl<'a> Copier<'a> {
         Ok(())
     }
 
-    /// New entries change a directory's mtime, and need a mode that allows them. So its attributes come last.
+    /// New entries change a directory's mtime, and need a mode that allows them. So its attributes
+    /// come last.
     fn finish(&mut self, dir: &Dir) -> io::Result<()> {
         let copy = || attributes::copy((&dir.source.reach()?, &dir.found), &dir.target.reach()?);
         let Some(old) = &dir.old else { return if self.job.is_dry { Ok(()) } else { copy() } };
@@ -340,7 +349,8 @@ impl<'a> Copier<'a> {
         Ok(any_stay)
     }
 
-    /// Whether the target's file can stay: it equals the source, and is a hard link of the same names so far.
+    /// Whether the target's file can stay: it equals the source, and is a hard link of the same
+    /// names so far.
     fn keeps(&mut self, source: Found, target: Found) -> bool {
         let found = source.1;
         let old = target.1;
@@ -371,7 +381,8 @@ impl<'a> Copier<'a> {
         Ok(())
     }
 
-    /// Puts a copy of the source in the target's place. If the caller may write the file but not its directory, only the content changes.
+    /// Puts a copy of the source in the target's place. If the caller may write the file but not
+    /// its directory, only the content changes.
     fn replace(&mut self, source: Found, (target, old): (&Place, &Stat)) -> io::Result<()> {
         let found = source.1;
         let before = (self.report.names, self.report.bytes);

@@ -13,7 +13,8 @@ pub(super) fn open(path: &Path) -> io::Result<Box<dyn OpenFile>> {
     system().open(path, Purpose::Read)
 }
 
-/// Makes a copy of anything but a directory. Returns its bytes without holes. After an error no part of it is left.
+/// Makes a copy of anything but a directory. Returns its bytes without holes. After an error no
+/// part of it is left.
 pub(super) fn make((source, found): Found, target: &Path) -> io::Result<u64> {
     let filled = if found.is_file() {
         content(&*open(source)?, system().open(target, Purpose::Create)?)
@@ -31,7 +32,8 @@ pub(super) fn make((source, found): Found, target: &Path) -> io::Result<u64> {
     })
 }
 
-/// Gives a file the source's content in place, as `cp` does. It gets those attributes that the caller may set.
+/// Gives a file the source's content in place, as `cp` does. It gets those attributes that the
+/// caller may set.
 pub(super) fn overwrite(source: Found, target: &Path) -> io::Result<u64> {
     let bytes = content(&*open(source.0)?, system().open(target, Purpose::Overwrite)?)?;
     match attributes::copy(source, target) {
@@ -46,7 +48,8 @@ fn content(from: &dyn OpenFile, to: Box<dyn OpenFile>) -> io::Result<u64> {
     let size = found.size;
     let mut at = 0;
     let mut bytes = 0;
-    // Each search is a request to the mount. A clone keeps holes anyway, and a copy fills only those below a block.
+    // Each search is a request to the mount. A clone keeps holes anyway, and a copy fills only
+    // those below a block.
     let is_dense = found.blocks * 512 >= size;
     while at < size {
         let Some(start) = (if is_dense { Some(at) } else { from.next_data(at)? }) else { break };

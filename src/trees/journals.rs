@@ -68,7 +68,8 @@ pub(super) fn has_changes(side: &Path) -> bool {
         && stat(side).is_ok_and(|it| it.is_file() && it.size > 0)
 }
 
-/// The failure for a side file that is newer than its database, if SQLite would read changes from it.
+/// The failure for a side file that is newer than its database, if SQLite would read changes from
+/// it.
 pub(super) fn warning(side: &Path) -> Option<io::Error> {
     let database = side.with_file_name(database_of(side.file_name()?)?);
     (has_changes(side) && !stat(&database).is_ok_and(|it| it.is_dir())).then(|| {

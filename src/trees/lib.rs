@@ -83,7 +83,8 @@ pub enum What {
     Opened,
     /// Left out: a program has removed the name in its own work.
     Routine,
-    /// Left out: the side file at `version` may belong to another database than the one that comes back.
+    /// Left out: the side file at `version` may belong to another database than the one that comes
+    /// back.
     Doubtful {
         #[serde(serialize_with = "lossy")]
         version: PathBuf,
@@ -108,7 +109,8 @@ pub enum What {
     Unseen,
     /// Left out: the content of another mount.
     Mount,
-    /// An error has stopped the work. The part that is done lies at `at`, where the same command goes on.
+    /// An error has stopped the work. The part that is done lies at `at`, where the same command
+    /// goes on.
     Unfinished {
         #[serde(serialize_with = "lossy")]
         at: PathBuf,
@@ -147,7 +149,8 @@ impl Report {
         })
     }
 
-    /// Ends an undo of `path`, which the user has typed as `typed`. The notes get the user's spelling, and errors become the failure.
+    /// Ends an undo of `path`, which the user has typed as `typed`. The notes get the user's
+    /// spelling, and errors become the failure.
     fn of_undo(mut self, (path, typed): (&Path, &Path), has_stopped: bool) -> Report {
         for note in &mut self.notes {
             note.path = paths::moved(&note.path, path, typed);

@@ -30,7 +30,8 @@ pub(super) fn look(path: &Path) -> io::Result<Option<Stat>> {
     }
 }
 
-/// The attributes of a name that is to be made, if it exists. The mount's own `.snapshots` gives way to it.
+/// The attributes of a name that is to be made, if it exists. The mount's own `.snapshots` gives
+/// way to it.
 pub fn present(path: &Path) -> io::Result<Option<Stat>> {
     Ok(look(path)?.filter(|found| !is_past(found)))
 }
@@ -82,7 +83,8 @@ pub(super) fn xattr_of(dir: &Path, name: &str) -> io::Result<Vec<u8>> {
     system().xattr(&short(dir)?.join(""), name.as_bytes())
 }
 
-/// The directories of a real path that exist on its mount, the innermost first. There is at least one.
+/// The directories of a real path that exist on its mount, the innermost first. There is at least
+/// one.
 pub(super) fn dirs_on_mount(path: &Path) -> io::Result<Vec<&Path>> {
     let shown = path.display();
     look(path).map_err(|error| io::Error::other(format!("{shown}: {error}")))?;
@@ -113,7 +115,8 @@ pub(super) fn dirs_on_mount(path: &Path) -> io::Result<Vec<&Path>> {
     Ok(dirs)
 }
 
-/// The directory that lists the snapshots and the trash of this one, if it has any. Mounts of 0.3.0 know only its usual name.
+/// The directory that lists the snapshots and the trash of this one, if it has any. Mounts of 0.3.0
+/// know only its usual name.
 pub(super) fn past_of(dir: &Path) -> io::Result<Option<PathBuf>> {
     for path in [HISTORY_DIR, SNAPSHOTS_DIR].map(|name| dir.join(name)) {
         if look(&path)?.is_some_and(|found| is_past(&found)) {

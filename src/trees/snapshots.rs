@@ -22,7 +22,8 @@ pub struct Wanted<'a> {
     pub time_ns: Option<u64>,
 }
 
-/// The snapshot that has this name, or else the last one before this time. Fails if the path lies on no mount.
+/// The snapshot that has this name, or else the last one before this time. Fails if the path lies
+/// on no mount.
 pub fn snapshot_at(path: &Path, Wanted { word, time_ns }: Wanted) -> io::Result<String> {
     let path = system().real(path);
     let dir = dirs_on_mount(&path)?[0];
@@ -65,7 +66,8 @@ fn top_of(dir: &Path, snapshot: &str) -> Option<PathBuf> {
     look(&top).ok()?.map(|_| top)
 }
 
-/// The path `rest` below `top`, if it exists there and passes no symbolic link. Such a link may lead into the present.
+/// The path `rest` below `top`, if it exists there and passes no symbolic link. Such a link may
+/// lead into the present.
 fn find(top: PathBuf, rest: &Path) -> io::Result<Option<Entered>> {
     let mut at = Entered::plain(top).enter();
     for name in rest {
@@ -77,8 +79,8 @@ fn find(top: PathBuf, rest: &Path) -> io::Result<Option<Entered>> {
     Ok(look(&at.path)?.map(|_| at))
 }
 
-/// Where the snapshot has what was at this path. The outermost directory comes first, because those below it may have been
-/// made anew or renamed since.
+/// Where the snapshot has what was at this path. The outermost directory comes first, because those
+/// below it may have been made anew or renamed since.
 fn then(path: &Path, snapshot: &str) -> io::Result<Entered> {
     let dirs = dirs_on_mount(path)?;
     let shown = path.display();
@@ -156,8 +158,9 @@ pub enum Change {
     Changed,
 }
 
-/// Reports each name from `path` on that differs between a snapshot and a later one, or the present. A directory that was added
-/// or removed stands for all below it. Returns a failure for each name that cannot be compared.
+/// Reports each name from `path` on that differs between a snapshot and a later one, or the
+/// present. A directory that was added or removed stands for all below it. Returns a failure for
+/// each name that cannot be compared.
 pub fn diff(
     path: &Path,
     from: Wanted,
@@ -170,7 +173,8 @@ pub fn diff(
     let mut left = vec![(path.to_owned(), tops, [true; 2])];
     let mut failures = Vec::new();
     while let Some((shown, both, listed)) = left.pop() {
-        // A snapshot that is deleted meanwhile seems to lack every name, so only its listings say which ones it lacks.
+        // A snapshot that is deleted meanwhile seems to lack every name, so only its listings say
+        // which ones it lacks.
         let found = |nth: usize| match &both[nth].path {
             at if nth == 1 && to.is_none() => present(at),
             at if guard!(DIFF_OUTLIVES_SNAPSHOT, listed[nth]) => paths::stat(at).map(Some),
@@ -192,7 +196,8 @@ pub fn diff(
     Ok(failures)
 }
 
-/// Reports how one name has changed. Returns the old and the new names in it, if it is a directory at both times.
+/// Reports how one name has changed. Returns the old and the new names in it, if it is a directory
+/// at both times.
 fn compare(
     [old, new]: &[Entered; 2],
     found: &dyn Fn(usize) -> io::Result<Option<Stat>>,

@@ -45,8 +45,9 @@ fn origin(entry: &Path) -> Option<PathBuf> {
     is_trash.then(|| names.iter().rev().fold(dir.to_owned(), |path, name| path.join(name)))
 }
 
-/// Whether the present file has taken the name by the rename that removed this version, and has not changed since. A rename
-/// gives both files one ctime. That of the version rises if a program goes on to use it.
+/// Whether the present file has taken the name by the rename that removed this version, and has not
+/// changed since. A rename gives both files one ctime. That of the version rises if a program goes
+/// on to use it.
 fn is_successor(present: &Stat, (version, removed_ns): (&Stat, u64)) -> bool {
     let is = present.ctime_ns;
     let was = version.ctime_ns;
@@ -104,8 +105,8 @@ fn make_plan(plan: &mut Plan, path: &Path, named: Option<Removed>) -> io::Result
     Ok(())
 }
 
-/// Brings back a path that was removed or replaced, and the names below it that were removed with it. The path may be an entry
-/// of the trash. Also returns the path as the user should see it.
+/// Brings back a path that was removed or replaced, and the names below it that were removed with
+/// it. The path may be an entry of the trash. Also returns the path as the user should see it.
 pub fn undo(typed: &Path, asked: Asked) -> io::Result<(PathBuf, Report)> {
     let given = system().real(typed);
     let origin = origin(&given);
@@ -147,8 +148,8 @@ pub fn undo(typed: &Path, asked: Asked) -> io::Result<(PathBuf, Report)> {
     Ok((typed.to_owned(), report.of_undo((path, typed), has_stopped)))
 }
 
-/// Makes each missing name under another one first, so that a repeated undo can tell what an interrupted one has left unfinished.
-/// Returns whether an error has stopped the work.
+/// Makes each missing name under another one first, so that a repeated undo can tell what an
+/// interrupted one has left unfinished. Returns whether an error has stopped the work.
 fn restore(plan: &mut Plan, top: &Place, is_dry: bool, report: &mut Report) -> bool {
     let unfinished = |(removed, name): &(Removed, PathBuf)| {
         (removed.entry.clone(), name.with_file_name(format!("{UNFINISHED}-{}", removed.time_ns)))

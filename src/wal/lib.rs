@@ -1,19 +1,21 @@
-//! The write-ahead log of a master: log entries, votes, truncations and purges are records with rising sequence
-//! numbers. They are written one after the other to segment files, which are filled with zeros once and then reused.
-//! One fdatasync makes all records written so far durable.
+//! The write-ahead log of a master: log entries, votes, truncations and purges are records with
+//! rising sequence numbers. They are written one after the other to segment files, which are filled
+//! with zeros once and then reused. One fdatasync makes all records written so far durable.
 //!
-//! Invariant C1: each record carries a watermark, the highest sequence number that was known to be durable when the record
-//! was written. A damaged record at or below the highest watermark is corruption, and the log refuses to open. A
-//! damaged record above it counts as never acknowledged: it is a torn tail, and recovery cuts it off. The vote is
-//! also stored in a file of its own and in the first record of every segment.
+//! Invariant C1: each record carries a watermark, the highest sequence number that was known to be
+//! durable when the record was written. A damaged record at or below the highest watermark is
+//! corruption, and the log refuses to open. A damaged record above it counts as never acknowledged:
+//! it is a torn tail, and recovery cuts it off. The vote is also stored in a file of its own and in
+//! the first record of every segment.
 //!
-//! After an error of a write or a sync the content of the disk is unknown. The log is then *fenced*: every later write
-//! fails, and nothing is tried again.
+//! After an error of a write or a sync the content of the disk is unknown. The log is then
+//! *fenced*: every later write fails, and nothing is tried again.
 //!
-//! **A full disk.** The next segment is prepared before it is needed ([`Wal::spare_wanted`]). If the disk has no
-//! room for it, [`Wal::space_is_low`] reports that while the active segment still has space. A purge after a
-//! checkpoint frees old segments for reuse, which takes no room on the disk. If there is neither a free segment nor
-//! room for a new one when the active segment is full, the log is fenced.
+//! **A full disk.** The next segment is prepared before it is needed ([`Wal::spare_wanted`]). If
+//! the disk has no room for it, [`Wal::space_is_low`] reports that while the active segment still
+//! has space. A purge after a checkpoint frees old segments for reuse, which takes no room on the
+//! disk. If there is neither a free segment nor room for a new one when the active segment is full,
+//! the log is fenced.
 
 // The unit tests run in the real world.
 #![cfg(not(all(test, feature = "sim")))]
@@ -43,7 +45,8 @@ use std::io;
 use std::sync::Arc;
 use vote_file::VoteFile;
 
-/// The node that a master voted for in a term, and whether that node was elected. Ordered as Raft orders votes.
+/// The node that a master voted for in a term, and whether that node was elected. Ordered as Raft
+/// orders votes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Vote {
     pub term: Term,
@@ -107,8 +110,8 @@ pub struct WalStats {
     pub bytes: u64,
 }
 
-/// Reads a log directory, for instance the durable image of a simulated disk, without changing it: vote, last
-/// entry, purged and committed position, and where each entry lies.
+/// Reads a log directory, for instance the durable image of a simulated disk, without changing it:
+/// vote, last entry, purged and committed position, and where each entry lies.
 pub fn inspect(disk: &dyn Disk) -> Result<Recovered, WalError> {
     recover::recover(disk)
 }
@@ -130,8 +133,9 @@ impl Recovered {
         self.live.last_key_value().map(|(_, segment)| recover::slot_path(segment.slot))
     }
 
-    /// Adds the records that were appended since the directory was read. `segment` is the present content of
-    /// [`Recovered::newest_segment`], up to the last changed byte. False if the whole directory must be read again.
+    /// Adds the records that were appended since the directory was read. `segment` is the present
+    /// content of [`Recovered::newest_segment`], up to the last changed byte. False if the whole
+    /// directory must be read again.
     pub fn follow(&mut self, segment: &[u8]) -> bool {
         recover::follow(self, segment)
     }
@@ -163,8 +167,8 @@ pub struct Wal {
 }
 
 impl Wal {
-    /// Opens the log in the directory `wal` of this disk, or creates it. Everything found is durable when this
-    /// returns, including bytes that were only in the page cache.
+    /// Opens the log in the directory `wal` of this disk, or creates it. Everything found is
+    /// durable when this returns, including bytes that were only in the page cache.
     pub fn open(disk: Arc<dyn Disk>, limits: &Limits) -> Result<Wal, WalError> {
         let found = recover::recover(&*disk)?;
         let segments = Segments::open(disk.clone(), limits.wal_segment_bytes, &found)?;
@@ -196,10 +200,12 @@ impl Wal {
             if found.torn {
                 mark!("wal: torn tail cut");
             }
-            // The head of the new segment names the last valid record, so later starts ignore the torn ones after it.
+            // The head of the new segment names the last valid record, so later starts ignore the
+            // torn ones after it.
             wal.begin_segment(found.sequence_seen, 0)?;
         }
-        // Its watermark covers all records that were found: damage to them is corruption from now on.
+        // Its watermark covers all records that were found: damage to them is corruption from now
+        // on.
         wal.push(Kind::Mark, 0, &[])?;
         if let Some(vote) = wal.vote {
             wal.save_vote(vote)?;
@@ -213,7 +219,8 @@ impl Wal {
         self.vote
     }
 
-    /// The highest committed position saved. It may lag behind the position that is committed in the group.
+    /// The highest committed position saved. It may lag behind the position that is committed in
+    /// the group.
     pub fn committed(&self) -> Option<LogId> {
         self.committed
     }
@@ -242,7 +249,8 @@ impl Wal {
         self.stats
     }
 
-    /// Appends entries; each must directly follow the last one. They are durable after [`Wal::sync`].
+    /// Appends entries; each must directly follow the last one. They are durable after
+    /// [`Wal::sync`].
     pub fn append(&mut self, entries: &[Entry]) -> Result<(), WalError> {
         for entry in entries {
             let expected = self.last().map_or(1, |id| id.index.0 + 1);
@@ -278,15 +286,17 @@ impl Wal {
         Ok(())
     }
 
-    /// Called when the master stops cleanly. Adds a record whose watermark covers all records before it, so that later
-    /// damage to the last entry is recognised as corruption and not taken for a torn tail.
+    /// Called when the master stops cleanly. Adds a record whose watermark covers all records
+    /// before it, so that later damage to the last entry is recognised as corruption and not taken
+    /// for a torn tail.
     pub fn close(&mut self) -> Result<(), WalError> {
         self.sync()?;
         self.push(Kind::Mark, 0, &[])?;
         self.sync()
     }
 
-    /// Removes the entries from `from` on, because they conflict with the leader's. Durable after [`Wal::sync`].
+    /// Removes the entries from `from` on, because they conflict with the leader's. Durable after
+    /// [`Wal::sync`].
     pub fn truncate(&mut self, from: LogIndex) -> Result<(), WalError> {
         let first = self.purged.map_or(0, |id| id.index.0) + 1;
         invariant!(from.0 >= first, "only entries after the purged position are truncated");
@@ -300,9 +310,9 @@ impl Wal {
         self.segments.generation() + 1 - self.segments.first_generation()
     }
 
-    /// Removes the entries up to and including `upto`, which a durable checkpoint covers. `upto` may lie beyond the
-    /// last entry; the next entry must then follow `upto`. Segments that hold only removed entries are reused after the
-    /// next sync.
+    /// Removes the entries up to and including `upto`, which a durable checkpoint covers. `upto`
+    /// may lie beyond the last entry; the next entry must then follow `upto`. Segments that hold
+    /// only removed entries are reused after the next sync.
     pub fn purge(&mut self, upto: LogId) -> Result<(), WalError> {
         if self.purged.is_some_and(|id| id.index >= upto.index) {
             return Ok(());
@@ -317,7 +327,8 @@ impl Wal {
         Ok(())
     }
 
-    /// Records the committed position. It is written with the next records and causes no sync of its own.
+    /// Records the committed position. It is written with the next records and causes no sync of
+    /// its own.
     pub fn save_committed(&mut self, committed: LogId) -> Result<(), WalError> {
         if self.committed.is_some_and(|id| id.index >= committed.index) {
             return Ok(());
@@ -328,8 +339,9 @@ impl Wal {
         Ok(())
     }
 
-    /// Records durably that a snapshot up to `upto` is about to replace the tables. Without this record the next start
-    /// would find a checkpoint ahead of the log, and take the log for an older copy (invariant B4).
+    /// Records durably that a snapshot up to `upto` is about to replace the tables. Without this
+    /// record the next start would find a checkpoint ahead of the log, and take the log for an
+    /// older copy (invariant B4).
     pub fn announce_install(&mut self, upto: LogId) -> Result<(), WalError> {
         self.push(Kind::Install, upto.index.0, &[&record::encode_id(&upto)])?;
         self.installing = Some(upto);
@@ -356,8 +368,8 @@ impl Wal {
         self.begin_sync()?.map_or(Ok(()), |file| self.end_sync(file.sync_data()))
     }
 
-    /// The first half of [`Wal::sync`]. Returns the file that the caller must sync; `None` if all records are durable.
-    /// The caller must add no record before [`Wal::end_sync`].
+    /// The first half of [`Wal::sync`]. Returns the file that the caller must sync; `None` if all
+    /// records are durable. The caller must add no record before [`Wal::end_sync`].
     pub fn begin_sync(&mut self) -> Result<Option<Arc<dyn DiskFile>>, WalError> {
         self.check_fence()?;
         if self.durable == self.sequence {
@@ -382,8 +394,8 @@ impl Wal {
         }
         self.durable = self.sequence;
         self.segments.release(self.durable);
-        // The first sync in a segment makes its head durable. From now on the vote file names this segment, so that a
-        // start notices if it is lost.
+        // The first sync in a segment makes its head durable. From now on the vote file names this
+        // segment, so that a start notices if it is lost.
         if self.vote_file_segment == self.segments.generation() {
             Ok(())
         } else {
@@ -391,8 +403,8 @@ impl Wal {
         }
     }
 
-    /// The entries in `[from, to)` that the log holds, in order. Stops after `bytes_max` bytes, but returns at
-    /// least one entry. Each entry is verified against its checksum.
+    /// The entries in `[from, to)` that the log holds, in order. Stops after `bytes_max` bytes, but
+    /// returns at least one entry. Each entry is verified against its checksum.
     pub fn read(
         &self,
         from: LogIndex,
@@ -414,8 +426,8 @@ impl Wal {
         Ok(out)
     }
 
-    /// The job of preparing the next segment, if one is due. Run it where blocking is allowed and pass the result
-    /// to [`Wal::add_spare`].
+    /// The job of preparing the next segment, if one is due. Run it where blocking is allowed and
+    /// pass the result to [`Wal::add_spare`].
     pub fn spare_wanted(&mut self) -> Option<SpareJob> {
         self.segments.spare_wanted()
     }
@@ -425,8 +437,8 @@ impl Wal {
         self.segments.add_spare(spare);
     }
 
-    /// Whether the disk had no room for the next segment. The leader should then propose only commands that free
-    /// space.
+    /// Whether the disk had no room for the next segment. The leader should then propose only
+    /// commands that free space.
     pub fn space_is_low(&self) -> bool {
         self.segments.space_is_low()
     }
@@ -461,8 +473,8 @@ impl Wal {
         Ok(Bytes::from(bytes).slice(before..))
     }
 
-    /// Adds one record to the pending ones, in the next segment if the active one is full. Returns the offset of the
-    /// record's body in its segment.
+    /// Adds one record to the pending ones, in the next segment if the active one is full. Returns
+    /// the offset of the record's body in its segment.
     fn push(&mut self, kind: Kind, index: u64, body: &[&[u8]]) -> Result<u64, WalError> {
         self.check_fence()?;
         let body_len = body.iter().map(|part| part.len()).sum();
@@ -491,8 +503,9 @@ impl Wal {
         at + record::HEADER_BYTES as u64
     }
 
-    /// Continues in the next segment, which gets room for a record of `bytes` bytes. Its records get sequence numbers
-    /// above `sequence_seen`. All earlier records are durable already, so only the last segment can have a torn tail.
+    /// Continues in the next segment, which gets room for a record of `bytes` bytes. Its records
+    /// get sequence numbers above `sequence_seen`. All earlier records are durable already, so only
+    /// the last segment can have a torn tail.
     fn begin_segment(&mut self, sequence_seen: u64, bytes: usize) -> Result<(), WalError> {
         let previous_generation = self.segments.generation();
         let previous_sequence = self.sequence;

@@ -5,11 +5,12 @@
 //! 16 generation    24 sequence      32 durable           40 log index
 //! 48 body ... zero padding to 8 bytes
 //! ```
-//! All numbers are little-endian. The CRC covers the record's offset in its segment, then everything from the byte
-//! after the CRC field to the end of the body.
+//! All numbers are little-endian. The CRC covers the record's offset in its segment, then
+//! everything from the byte after the CRC field to the end of the body.
 //! - `generation` is higher at each reuse of the segment file.
 //! - `sequence` numbers the records through all segments.
-//! - `durable` is the watermark: the highest sequence that was known to be durable when this record was written.
+//! - `durable` is the watermark: the highest sequence that was known to be durable when this record
+//!   was written.
 
 use super::{LogId, Vote};
 use mooseng_core::checksum::crc32c_parts;
@@ -19,12 +20,13 @@ use mooseng_core::ids::{LogIndex, NodeId, Term};
 pub const HEADER_BYTES: usize = 48;
 /// Records start on this boundary, bytes.
 pub const ALIGN: usize = 8;
-/// The first record after a sync starts on this boundary, bytes, so that a durable sector is never written again.
+/// The first record after a sync starts on this boundary, bytes, so that a durable sector is never
+/// written again.
 pub const SECTOR_BYTES: usize = 512;
 const MAGIC: [u8; 4] = *b"MWAL";
 const VERSION: u8 = 1;
-/// No log ever counts this far. A record with a larger number counts as damaged, so that recovery can add to the
-/// numbers without an overflow.
+/// No log ever counts this far. A record with a larger number counts as damaged, so that recovery
+/// can add to the numbers without an overflow.
 const NUMBER_MAX: u64 = u64::MAX >> 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,7 +93,8 @@ pub fn record_bytes(body_len: usize) -> usize {
     round_up(HEADER_BYTES + body_len, ALIGN)
 }
 
-/// Appends a record to `out`. It must be written at `offset` of its segment, because its CRC covers the offset.
+/// Appends a record to `out`. It must be written at `offset` of its segment, because its CRC covers
+/// the offset.
 pub fn encode(out: &mut Vec<u8>, offset: u64, header: &Header, body: &[&[u8]]) {
     let start = out.len();
     let body_len: usize = body.iter().map(|part| part.len()).sum();
@@ -114,7 +117,8 @@ pub fn parse(segment: &[u8], offset: usize) -> Option<Parsed> {
     segment.get(offset..).and_then(|bytes| parse_piece(bytes, offset))
 }
 
-/// The record at the start of `bytes`, which were read at `offset` of their segment; `None` if it does not verify.
+/// The record at the start of `bytes`, which were read at `offset` of their segment; `None` if it
+/// does not verify.
 pub fn parse_piece(bytes: &[u8], offset: usize) -> Option<Parsed> {
     let head = bytes.get(..HEADER_BYTES)?;
     if head[..4] != MAGIC || head[9] != VERSION {
@@ -190,16 +194,19 @@ pub fn decode_id(index: u64, body: &[u8]) -> Option<LogId> {
     })
 }
 
-/// Body of a segment's first record. It repeats vote and positions from earlier segments, because these may be reused.
+/// Body of a segment's first record. It repeats vote and positions from earlier segments, because
+/// these may be reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Head {
     /// Generation of the oldest segment that is still needed.
     pub first_generation: u64,
     /// Generation of the segment before this one; 0 in the first segment ever.
     pub previous_generation: u64,
-    /// Sequence of the last valid record in the segment before. Records after that one were a torn tail.
+    /// Sequence of the last valid record in the segment before. Records after that one were a torn
+    /// tail.
     pub previous_sequence: u64,
-    /// Length of the segment's file. It was durable before the head was written, so a shorter file is damaged.
+    /// Length of the segment's file. It was durable before the head was written, so a shorter file
+    /// is damaged.
     pub file_bytes: u64,
     pub vote: Option<Vote>,
     pub purged: Option<LogId>,

@@ -1,7 +1,8 @@
-//! Reads a log directory and decides which segments are live, where the log ends, and whether a damaged record is a
-//! torn tail or corruption (invariant C1).
+//! Reads a log directory and decides which segments are live, where the log ends, and whether a
+//! damaged record is a torn tail or corruption (invariant C1).
 //!
-//! **Invariant:** this module never writes, so [`super::inspect`] can read any disk image at any time.
+//! **Invariant:** this module never writes, so [`super::inspect`] can read any disk image at any
+//! time.
 
 use super::record::{self, Head, Header, Kind, Parsed, SECTOR_BYTES};
 use super::{LogId, Vote, WalError, vote_file};
@@ -12,12 +13,12 @@ use std::ops::RangeInclusive;
 
 /// The directory of the log.
 pub const DIR: &str = "wal";
-/// A power failure may lose the heads of the newest segments and keep records behind them. The generations of these
-/// segments are at most this far above those that are known.
+/// A power failure may lose the heads of the newest segments and keep records behind them. The
+/// generations of these segments are at most this far above those that are known.
 const GENERATIONS_AHEAD: u64 = 1 << 10;
 
-/// Path of the segment file with this number. The number only tells the files apart; the order of the segments follows
-/// from the generations in their records.
+/// Path of the segment file with this number. The number only tells the files apart; the order of
+/// the segments follows from the generations in their records.
 pub fn slot_path(slot: u64) -> String {
     format!("{DIR}/{slot:020}.log")
 }
@@ -57,15 +58,16 @@ pub struct Recovered {
     pub free_slots: Vec<u64>,
     /// Sequence of the last valid record.
     pub last_sequence: u64,
-    /// Highest generation and sequence in any file, including free segments. New records use higher ones.
+    /// Highest generation and sequence in any file, including free segments. New records use higher
+    /// ones.
     pub generation_seen: u64,
     pub sequence_seen: u64,
     /// Whether records that were never durable lie beyond the end of the log.
     pub torn: bool,
     /// Offset in the last segment of the first record that no watermark covers.
     pub unconfirmed_from: u64,
-    /// All valid records from that one on. They may lie only in the page cache, so [`super::Wal::open`] writes them
-    /// again.
+    /// All valid records from that one on. They may lie only in the page cache, so
+    /// [`super::Wal::open`] writes them again.
     pub unconfirmed: Vec<u8>,
     /// Offset in the last segment at which the valid records end.
     pub end: u64,
@@ -95,9 +97,10 @@ impl Seen {
         *durable = header.durable.max(*durable);
     }
 
-    /// Notes the records that [`look_beyond`] has found, if their generations are `known`. It also looks into payloads
-    /// of overwritten and damaged records. These hold bytes of clients, which may look like a record, even for this
-    /// place. But clients do not know the log's generations, because the first one is random.
+    /// Notes the records that [`look_beyond`] has found, if their generations are `known`. It also
+    /// looks into payloads of overwritten and damaged records. These hold bytes of clients, which
+    /// may look like a record, even for this place. But clients do not know the log's generations,
+    /// because the first one is random.
     fn settle(&mut self, known: Option<RangeInclusive<u64>>) {
         for (generation, (sequence, durable)) in std::mem::take(&mut self.beyond) {
             if known.as_ref().is_none_or(|known| known.contains(&generation)) {
@@ -145,7 +148,8 @@ impl Scanned {
     }
 }
 
-/// Reads the whole directory. After [`WalError::Corrupt`] this master must not take part under its id again.
+/// Reads the whole directory. After [`WalError::Corrupt`] this master must not take part under its
+/// id again.
 pub fn recover(disk: &dyn Disk) -> Result<Recovered, WalError> {
     let mut seen = Seen::default();
     let mut by_generation = BTreeMap::new();
@@ -210,8 +214,8 @@ pub fn recover(disk: &dyn Disk) -> Result<Recovered, WalError> {
     Ok(out)
 }
 
-/// The content of a directory in which no segment has an intact head: an empty log, unless there are traces of an
-/// earlier one.
+/// The content of a directory in which no segment has an intact head: an empty log, unless there
+/// are traces of an earlier one.
 fn empty(
     disk: &dyn Disk,
     free_slots: Vec<u64>,
@@ -258,8 +262,8 @@ fn read_all(disk: &dyn Disk, path: &str) -> Result<Vec<u8>, WalError> {
     read().map_err(|e| WalError::io(disk, path, "read", &e))
 }
 
-/// Reads the consecutive records of a segment; `None` if its head is damaged. Notes the numbers of all intact records
-/// in the file.
+/// Reads the consecutive records of a segment; `None` if its head is damaged. Notes the numbers of
+/// all intact records in the file.
 fn scan(slot: u64, bytes: &[u8], seen: &mut Seen) -> Option<Scanned> {
     let parsed = record::parse(bytes, 0);
     let head = parsed
@@ -282,7 +286,8 @@ fn scan(slot: u64, bytes: &[u8], seen: &mut Seen) -> Option<Scanned> {
     Some(Scanned { slot, head, items, file_bytes: bytes.len() as u64 })
 }
 
-/// The record after `last`: directly behind it, or at the next sector boundary if a sync came between.
+/// The record after `last`: directly behind it, or at the next sector boundary if a sync came
+/// between.
 fn next_record(bytes: &[u8], at: usize, last: &Header) -> Option<(usize, Parsed)> {
     let fits = |parsed: &Parsed| {
         parsed.header.generation == last.generation && parsed.header.sequence == last.sequence + 1
@@ -292,8 +297,8 @@ fn next_record(bytes: &[u8], at: usize, last: &Header) -> Option<(usize, Parsed)
         .find_map(|at| record::parse(bytes, at).filter(fits).map(|parsed| (at, parsed)))
 }
 
-/// Notes the numbers of all intact records from `from` on, also after damaged ones. They belong to a torn tail or to an
-/// earlier use of the file.
+/// Notes the numbers of all intact records from `from` on, also after damaged ones. They belong to
+/// a torn tail or to an earlier use of the file.
 fn look_beyond(bytes: &[u8], from: usize, seen: &mut Seen) {
     let mut at = record::round_up(from, record::ALIGN);
     while at + record::HEADER_BYTES <= bytes.len() {
@@ -331,8 +336,8 @@ fn item(bytes: &[u8], at: usize, parsed: &Parsed) -> Item {
     }
 }
 
-/// Takes the live segments out of `segments` and returns them, oldest first. The newest segment is live. Its head names
-/// the segment before it, and so on, back to the oldest that is still needed.
+/// Takes the live segments out of `segments` and returns them, oldest first. The newest segment is
+/// live. Its head names the segment before it, and so on, back to the oldest that is still needed.
 fn chain(
     disk: &dyn Disk,
     segments: &mut BTreeMap<u64, Scanned>,
@@ -364,7 +369,8 @@ fn chain(
     Ok(Some(chain))
 }
 
-/// Body of a purge record: the last purged entry, and the generation of the oldest segment that is still needed.
+/// Body of a purge record: the last purged entry, and the generation of the oldest segment that is
+/// still needed.
 pub fn encode_purge(id: &LogId, first_generation: u64) -> Vec<u8> {
     let mut out = record::encode_id(id).to_vec();
     out.extend_from_slice(&first_generation.to_le_bytes());
@@ -438,9 +444,10 @@ fn replay_item(head: &Head, item: &Item, out: &mut Recovered) -> bool {
     true
 }
 
-/// Adds the records that were appended to the newest segment since `log` was read. `segment` is the content of that
-/// file up to the last changed byte. Updates votes, positions and entries, but not the fields that only a start needs.
-/// False if the whole directory must be read again, because a record of another kind or a damaged record follows.
+/// Adds the records that were appended to the newest segment since `log` was read. `segment` is the
+/// content of that file up to the last changed byte. Updates votes, positions and entries, but not
+/// the fields that only a start needs. False if the whole directory must be read again, because a
+/// record of another kind or a damaged record follows.
 pub fn follow(log: &mut Recovered, segment: &[u8]) -> bool {
     let Some((&generation, _)) = log.live.last_key_value() else { return false };
     let kind = Kind::Mark;

@@ -1,9 +1,9 @@
-//! The segment files of the log. A *live* segment holds records that are still needed. The newest live one is the
-//! *active* segment, to which new records are written. A purge *retires* segments. They become *free* for reuse when
-//! the purge is durable.
+//! The segment files of the log. A *live* segment holds records that are still needed. The newest
+//! live one is the *active* segment, to which new records are written. A purge *retires* segments.
+//! They become *free* for reuse when the purge is durable.
 //!
-//! A segment's *slot* is the number in the file's name. Its *generation* is higher at each reuse of the file, so the
-//! generations give the order of the live segments.
+//! A segment's *slot* is the number in the file's name. Its *generation* is higher at each reuse of
+//! the file, so the generations give the order of the live segments.
 
 use super::WalError;
 use super::recover::{DIR, Recovered, slot_path};
@@ -23,7 +23,8 @@ static ZEROS: [u8; 256 << 10] = [0; 256 << 10];
 pub struct Segment {
     pub slot: u64,
     pub file: Arc<dyn DiskFile>,
-    /// Length of the file. All of it was written before, so writing to it again changes no metadata of the file system.
+    /// Length of the file. All of it was written before, so writing to it again changes no metadata
+    /// of the file system.
     pub len: u64,
     /// Highest log index in the segment; 0 if it holds no entry.
     pub last_index: u64,
@@ -47,7 +48,8 @@ pub struct SpareJob {
 pub struct Spare(Segment);
 
 impl SpareJob {
-    /// Creates the file, fills it with zeros, and makes content and name durable. After an error it removes the file.
+    /// Creates the file, fills it with zeros, and makes content and name durable. After an error it
+    /// removes the file.
     pub fn run(self) -> Result<Spare, WalError> {
         let made = prepare(&*self.disk, self.slot, self.len);
         if made.is_err() {
@@ -92,7 +94,8 @@ impl Segments {
         let mut free = Vec::new();
         for slot in &found.free_slots {
             let segment = open(&*disk, *slot, 0)?;
-            // An earlier process may have been killed while it filled the file: make its length durable.
+            // An earlier process may have been killed while it filled the file: make its length
+            // durable.
             let synced = segment.file.sync_data();
             synced.map_err(|e| WalError::io(&*disk, &segment.path(), "sync", &e))?;
             free.push(segment);
@@ -100,8 +103,9 @@ impl Segments {
         let slots = live.values().chain(&free).map(|segment| segment.slot);
         Ok(Segments {
             next_slot: slots.max().map_or(0, |slot| slot + 1),
-            // The first generation is random. A client that writes the bytes of a log record into a file does not know
-            // it, so recovery does not take these bytes for the next record of the log.
+            // The first generation is random. A client that writes the bytes of a log record into a
+            // file does not know it, so recovery does not take these bytes for the next record of
+            // the log.
             generation_seen: match found.generation_seen {
                 0 => mooseng_core::seam::rng::random_range(1, 1 << 40),
                 seen => seen,
@@ -150,7 +154,8 @@ impl Segments {
         needed.map_or(self.generation(), |(generation, _)| *generation)
     }
 
-    /// Retires the segments below `generation`. They become free when the purge record `sequence` is durable.
+    /// Retires the segments below `generation`. They become free when the purge record `sequence`
+    /// is durable.
     pub fn retire_before(&mut self, generation: u64, sequence: u64) {
         let needed = self.live.split_off(&generation);
         for (_, segment) in std::mem::replace(&mut self.live, needed) {
@@ -195,8 +200,9 @@ impl Segments {
         Ok(())
     }
 
-    /// Writes valid records at the end of the active segment again, as recovery has read them. If a sync of an earlier
-    /// process failed, the page cache may hold bytes that the disk never received and that no later sync would write.
+    /// Writes valid records at the end of the active segment again, as recovery has read them. If a
+    /// sync of an earlier process failed, the page cache may hold bytes that the disk never
+    /// received and that no later sync would write.
     pub fn rewrite(&self, from: u64, bytes: &[u8]) -> Result<(), WalError> {
         let active = self.active();
         let rewrite = || {
@@ -211,7 +217,8 @@ impl Segments {
         self.disk.sync_dir(DIR).map_err(|e| WalError::io(&*self.disk, DIR, "sync", &e))
     }
 
-    /// The job of preparing a spare segment. `None` if a segment is free, about to become free, or being prepared.
+    /// The job of preparing a spare segment. `None` if a segment is free, about to become free, or
+    /// being prepared.
     pub fn spare_wanted(&mut self) -> Option<SpareJob> {
         if !self.free.is_empty() || !self.retired.is_empty() || self.preparing {
             return None;
@@ -229,7 +236,8 @@ impl Segments {
         })
     }
 
-    /// Takes the result of the job. A failure is not an error of the log, which may never need this segment.
+    /// Takes the result of the job. A failure is not an error of the log, which may never need this
+    /// segment.
     pub fn add_spare(&mut self, spare: Result<Spare, WalError>) {
         self.preparing = false;
         match spare {
@@ -238,8 +246,8 @@ impl Segments {
                 self.free.push(spare.0);
             }
             Err(WalError::Io { full: true, .. }) => self.space_is_low = true,
-            // The disk has space but another problem, so the leader need not refuse operations. If the log needs the
-            // segment later and cannot prepare it then either, the log is fenced.
+            // The disk has space but another problem, so the leader need not refuse operations. If
+            // the log needs the segment later and cannot prepare it then either, the log is fenced.
             Err(_) => self.skip = SPARE_SKIPPED,
         }
     }
@@ -260,8 +268,8 @@ fn open(disk: &dyn Disk, slot: u64, last_index: u64) -> Result<Segment, WalError
     open().map_err(|e| WalError::io(disk, &path, "open", &e))
 }
 
-/// Creates a segment file, or prepares an existing one anew. All of it is written once, so that later writes change no
-/// metadata of the file system. That makes fdatasync cheap.
+/// Creates a segment file, or prepares an existing one anew. All of it is written once, so that
+/// later writes change no metadata of the file system. That makes fdatasync cheap.
 fn prepare(disk: &dyn Disk, slot: u64, len: u64) -> Result<Segment, WalError> {
     let path = slot_path(slot);
     let make = || -> io::Result<Segment> {

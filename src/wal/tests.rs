@@ -1,11 +1,13 @@
-//! Runs a script of changes against the log and a model of it, with a crash at every write. Then damages single files.
+//! Runs a script of changes against the log and a model of it, with a crash at every write. Then
+//! damages single files.
 
 use super::*;
 use mooseng_core::seam::OpenMode;
 use mooseng_core::seam::mem_disk::{Keep, MemDisk};
 use mooseng_core::seam::{Mutex, MutexGuard};
 
-/// Held by every test of this module, because one of them plants a bug, which the whole process then has.
+/// Held by every test of this module, because one of them plants a bug, which the whole process
+/// then has.
 static ALONE: Mutex<()> = Mutex::new(());
 
 fn alone() -> MutexGuard<'static, ()> {
@@ -52,8 +54,8 @@ enum Op {
     Truncate(usize),
     /// Purges all entries but this many of the last ones.
     Purge(usize),
-    /// Purges up to an entry that the log does not have, as after a snapshot: its term, and its distance from the last
-    /// entry.
+    /// Purges up to an entry that the log does not have, as after a snapshot: its term, and its
+    /// distance from the last entry.
     PurgeBeyond(u64, u64),
     /// Saves that all entries are committed.
     Committed,
@@ -166,7 +168,8 @@ fn script() -> Vec<Op> {
 
 /// The result of a script.
 struct Ran {
-    /// The contents that may survive a power loss: the last one known to be durable, and all after it.
+    /// The contents that may survive a power loss: the last one known to be durable, and all after
+    /// it.
     possible: Vec<Model>,
     disk_failed: bool,
 }
@@ -201,8 +204,8 @@ fn run_script(wal: &mut Wal, disk: &MemDisk, start: Model, script: &[Op]) -> Ran
     Ran { possible, disk_failed: false }
 }
 
-/// Whether `found` is one of the possible contents. Its vote may be newer than the rest, because the vote file may have
-/// survived when the last records of the log did not.
+/// Whether `found` is one of the possible contents. Its vote may be newer than the rest, because
+/// the vote file may have survived when the last records of the log did not.
 fn is_possible(found: &Model, possible: &[Model]) -> bool {
     let newest_vote = possible.iter().map(|model| model.vote).max().flatten();
     possible.iter().any(|model| {
@@ -218,9 +221,9 @@ fn keeps() -> Vec<Keep> {
     [Keep::Nothing, Keep::Everything].into_iter().chain(torn).collect()
 }
 
-/// Lets the disk fail at every change of the script, and then the power, with each choice of what survives. The
-/// recovered log continues, crashes again and must be correct once more. Returns the number of crashes, or the first
-/// error.
+/// Lets the disk fail at every change of the script, and then the power, with each choice of what
+/// survives. The recovered log continues, crashes again and must be correct once more. Returns the
+/// number of crashes, or the first error.
 fn crash_everywhere() -> Result<u64, String> {
     let mut crashes = 0;
     for changes in 0.. {
@@ -334,8 +337,8 @@ fn after_a_clean_end_damage_to_the_last_entry_is_corruption() {
     assert_eq!(without_last.last(), Some(id(1, 2)));
 }
 
-/// A client has written bytes that are an intact record for exactly this place. The entry with these bytes is damaged,
-/// so recovery looks into it.
+/// A client has written bytes that are an intact record for exactly this place. The entry with
+/// these bytes is damaged, so recovery looks into it.
 #[test]
 fn a_record_in_the_data_of_a_client_does_not_count() {
     let _alone = alone();
@@ -360,8 +363,8 @@ fn a_record_in_the_data_of_a_client_does_not_count() {
     assert_eq!((found.last(), found.sequence_seen < number), (Some(id(1, 1)), true));
 }
 
-/// A shortened file loses its last records, and maybe with them every watermark that covers these. Only the length in
-/// the segment's head shows the loss.
+/// A shortened file loses its last records, and maybe with them every watermark that covers these.
+/// Only the length in the segment's head shows the loss.
 #[test]
 fn a_shortened_segment_is_refused() {
     let _alone = alone();
@@ -419,8 +422,8 @@ fn the_vote_survives_one_damaged_copy() {
     let mut wal = open(&disk).expect("opens");
     wal.save_vote(vote(7, 3)).expect("saved");
     drop(wal);
-    // No watermark covers the last record of the log, which is the vote, so recovery cuts it off as a torn tail. The
-    // vote file still has the vote.
+    // No watermark covers the last record of the log, which is the vote, so recovery cuts it off as
+    // a torn tail. The vote file still has the vote.
     let found = inspect(&disk).expect("readable");
     let slot = found.live.values().next_back().expect("a segment").slot;
     let copy = disk.after_power_loss(Keep::Everything);

@@ -1,8 +1,9 @@
-//! The vote file: a second copy of the vote, beside the one in the log. The file has two records, which are written in
-//! turn. So neither a torn write here nor a damaged record in the log can lose the vote.
+//! The vote file: a second copy of the vote, beside the one in the log. The file has two records,
+//! which are written in turn. So neither a torn write here nor a damaged record in the log can lose
+//! the vote.
 //!
-//! Each record also names the newest durable segment. So if the last segments are missing, a start notices it and does
-//! not take the log for a shorter one.
+//! Each record also names the newest durable segment. So if the last segments are missing, a start
+//! notices it and does not take the log for a shorter one.
 
 use super::record::{self, Header, Kind};
 use super::recover::DIR;
@@ -11,7 +12,8 @@ use mooseng_core::seam::{Disk, DiskFile, OpenMode};
 use std::io;
 use std::sync::Arc;
 
-/// Distance of the two records. Each has a block of its own, so a torn write damages only one of them.
+/// Distance of the two records. Each has a block of its own, so a torn write damages only one of
+/// them.
 const BLOCK_BYTES: u64 = 4096;
 
 fn path() -> String {
@@ -29,7 +31,8 @@ pub struct Content {
     pub segment: u64,
 }
 
-/// Reads the file. If it is missing or damaged, the result is empty, and the vote in the log counts alone.
+/// Reads the file. If it is missing or damaged, the result is empty, and the vote in the log counts
+/// alone.
 pub fn read(disk: &dyn Disk) -> Result<Content, WalError> {
     let read = || -> io::Result<Content> {
         if !disk.exists(&path())? {
@@ -75,7 +78,8 @@ impl VoteFile {
         Ok(VoteFile { file, sequence: content.sequence })
     }
 
-    /// Writes the vote and the newest durable segment over the older record. Durable after [`VoteFile::sync`].
+    /// Writes the vote and the newest durable segment over the older record. Durable after
+    /// [`VoteFile::sync`].
     pub fn write(&mut self, vote: &Vote, segment: u64) -> io::Result<()> {
         self.sequence += 1;
         let header = Header {

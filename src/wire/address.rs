@@ -9,7 +9,8 @@ use std::time::Duration;
 #[cfg(feature = "sim")]
 pub use super::transport::INTERFACE;
 
-/// As the host of a listen address: all addresses if the cluster refuses strangers, otherwise loopback.
+/// As the host of a listen address: all addresses if the cluster refuses strangers, otherwise
+/// loopback.
 pub const DEFAULT_HOST: &str = "*";
 /// Most addresses that one daemon advertises.
 pub const ADDRESSES_MAX: usize = 8;
@@ -21,7 +22,8 @@ const ELSEWHERE: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)),
     IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1)),
 ];
-/// For how long the addresses of the peers' host names are kept while the machine's own addresses stay the same.
+/// For how long the addresses of the peers' host names are kept while the machine's own addresses
+/// stay the same.
 const NAMES_KEPT: Duration = Duration::from_secs(10);
 /// Longest wait for the address of a host name. A chunkserver's next heartbeat waits meanwhile.
 const NAME_DEADLINE: Duration = Duration::from_millis(300);
@@ -44,10 +46,11 @@ pub fn are_bounded(addresses: &[String]) -> bool {
         && addresses.iter().all(|address| address.len() <= ADDRESS_BYTES_MAX)
 }
 
-/// Finds the addresses at which others reach this daemon. They change with those of the machine, unless the
-/// configuration names them.
+/// Finds the addresses at which others reach this daemon. They change with those of the machine,
+/// unless the configuration names them.
 pub struct Own {
-    /// The addresses of `--advertise`, or the one address that is bound. Empty if all addresses are bound.
+    /// The addresses of `--advertise`, or the one address that is bound. Empty if all addresses are
+    /// bound.
     fixed: Vec<String>,
     local: SocketAddr,
     /// The machine's addresses at the last look.
@@ -57,7 +60,8 @@ pub struct Own {
 }
 
 impl Own {
-    /// For a daemon that has bound `local`. `advertise` is empty, or has addresses separated by commas.
+    /// For a daemon that has bound `local`. `advertise` is empty, or has addresses separated by
+    /// commas.
     pub fn new(advertise: &str, local: SocketAddr) -> Own {
         let given = advertise.split(',').filter(|address| !address.is_empty());
         let mut fixed: Vec<String> = given.map(str::to_owned).collect();
@@ -72,8 +76,9 @@ impl Own {
         !self.fixed.is_empty()
     }
 
-    /// The addresses now. The first is `kept` while the machine has that address, and otherwise the one from which the
-    /// machine reaches one of `peers`, or else other networks. The list is empty while the machine has no network.
+    /// The addresses now. The first is `kept` while the machine has that address, and otherwise the
+    /// one from which the machine reaches one of `peers`, or else other networks. The list is empty
+    /// while the machine has no network.
     pub async fn look(&mut self, peers: &[String], kept: Option<IpAddr>) -> Vec<String> {
         if self.is_fixed() {
             return self.fixed.clone();
@@ -119,10 +124,11 @@ struct Found {
 }
 
 impl Found {
-    /// The addresses that others can dial, best first. Loopback is among them only as the first one: for a daemon that
-    /// has had it, or whose peers are all on loopback.
+    /// The addresses that others can dial, best first. Loopback is among them only as the first
+    /// one: for a daemon that has had it, or whose peers are all on loopback.
     fn in_order(&self, kept: Option<IpAddr>, takes_v6: bool) -> Vec<IpAddr> {
-        // A link-local address of IPv6 needs the number of an interface, which differs from machine to machine.
+        // A link-local address of IPv6 needs the number of an interface, which differs from machine
+        // to machine.
         let is_usable = |ip: &IpAddr| match ip {
             IpAddr::V4(_) => true,
             IpAddr::V6(ip) => takes_v6 && !ip.is_unicast_link_local(),
@@ -153,7 +159,8 @@ mod tests {
 
     #[test]
     fn a_daemon_advertises_addresses_that_others_can_dial() {
-        // Sources towards peers, sources of default routes, interfaces, the kept address, and the result.
+        // Sources towards peers, sources of default routes, interfaces, the kept address, and the
+        // result.
         for [to_peers, by_default, interfaces, kept, meant] in [
             ["", "", "127.0.0.1 ::1 fe80::1", "", ""],
             ["", "", "::1 fe80::1 fd00::7", "", "fd00::7"],

@@ -8,8 +8,8 @@ pub trait Call: Send + std::marker::Sync + 'static {
     const METHOD: u16;
     /// Name for logs.
     const NAME: &'static str;
-    /// Whether the call carries much data. Such calls have a second connection, so that short calls do not wait behind
-    /// them.
+    /// Whether the call carries much data. Such calls have a second connection, so that short calls
+    /// do not wait behind them.
     const BULK: bool;
     /// Message type of the request.
     type Request: prost::Message + Default;
@@ -54,7 +54,8 @@ calls! {
     1 OpenSession(OpenSessionRequest) -> OpenSessionReply;
     /// Client to leader: apply operations of a session, in order.
     2 SubmitBatch(Batch) -> BatchReply;
-    /// Client to leader: answer linearizable reads. To a follower: answer them from a state of known age.
+    /// Client to leader: answer linearizable reads. To a follower: answer them from a state of
+    /// known age.
     3 Query(QueryRequest) -> QueryReply;
     /// Client to leader: keep the session alive.
     4 Keepalive(KeepaliveRequest) -> KeepaliveReply;
@@ -145,13 +146,14 @@ pub(super) fn is_bulk(method: u16) -> bool {
     row(method).is_some_and(|row| row.bulk)
 }
 
-/// Whether the call's frames have a CRC of their payload. Those with file data do not, because each block of it has a
-/// CRC of its own.
+/// Whether the call's frames have a CRC of their payload. Those with file data do not, because each
+/// block of it has a CRC of its own.
 pub(super) fn payload_crc(method: u16) -> bool {
     row(method).is_none_or(|row| row.payload_crc)
 }
 
-/// Whether the payloads of the call may be compressed between regions: those of log, snapshots and copies.
+/// Whether the payloads of the call may be compressed between regions: those of log, snapshots and
+/// copies.
 pub(super) fn may_be_packed(method: u16, is_request: bool) -> bool {
     if is_request {
         [RaftAppend::METHOD, RaftSnapshot::METHOD].contains(&method)

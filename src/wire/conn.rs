@@ -1,6 +1,6 @@
-//! A dialled connection. The task that makes a call writes its request itself if the socket has room. The connection's
-//! own task writes what did not fit, reads the replies, completes the calls, and ends the connection if the peer is
-//! silent.
+//! A dialled connection. The task that makes a call writes its request itself if the socket has
+//! room. The connection's own task writes what did not fit, reads the replies, completes the calls,
+//! and ends the connection if the peer is silent.
 
 use super::frame::{self, Decoder, Frame, Head, Kind};
 use super::hook::{self, FrameInfo, Verdict};
@@ -24,13 +24,14 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use tokio::time::Sleep;
 
-/// A calling task writes at most this many batches of frames, which may include frames of other calls. Then the
-/// connection's task takes over.
+/// A calling task writes at most this many batches of frames, which may include frames of other
+/// calls. Then the connection's task takes over.
 const ROUNDS_MAX: usize = 4;
 
 /// If whole replies of so many bytes arrive, others may wait behind them.
 const MOVING_BYTES: usize = 1024;
-/// Added to a call's id, it gives the id of the pings that ask whether the call's reply is under way.
+/// Added to a call's id, it gives the id of the pings that ask whether the call's reply is under
+/// way.
 const ASKS_FOR_REPLY: u64 = 1 << 63;
 /// Id of the pings that measure the round trip.
 const TIMED: u64 = ASKS_FOR_REPLY;
@@ -76,7 +77,8 @@ pub struct Conn {
     permits: Semaphore,
     /// Wakes the connection's own task.
     task: AtomicWaker,
-    /// When bytes last arrived from the peer, or the peer made room in a full socket; nanoseconds of `Mono`.
+    /// When bytes last arrived from the peer, or the peer made room in a full socket; nanoseconds
+    /// of `Mono`.
     alive_at: AtomicU64,
     /// The connection ends as soon as no call is under way.
     retired: AtomicBool,
@@ -221,8 +223,8 @@ impl Conn {
         self.calls.lock().waiting.range_mut(id..).for_each(|(_, call)| call.moved_at = now);
     }
 
-    /// Queues a frame, and writes it at once if no other task is writing and the socket has room. Frames for a dead
-    /// connection are discarded; their calls have failed already.
+    /// Queues a frame, and writes it at once if no other task is writing and the socket has room.
+    /// Frames for a dead connection are discarded; their calls have failed already.
     fn push(self: &Arc<Conn>, frame: OutFrame) {
         let io = {
             let mut out = self.out.lock();
@@ -236,7 +238,8 @@ impl Conn {
             out.io.take()
         };
         let Some(io) = io else { return };
-        // If the socket is full, the connection's task writes the rest. So the calling task needs no waker.
+        // If the socket is full, the connection's task writes the rest. So the calling task needs
+        // no waker.
         let mut cx = Context::from_waker(Waker::noop());
         match self.write_turn(io, &mut cx, ROUNDS_MAX) {
             Poll::Ready(Ok(())) => {}
@@ -245,8 +248,9 @@ impl Conn {
         }
     }
 
-    /// Writes the queued frames, and those that other tasks queue meanwhile, in at most `rounds` batches. Then puts
-    /// `io` back. `Pending` if frames are left, because the socket is full or the rounds are used up.
+    /// Writes the queued frames, and those that other tasks queue meanwhile, in at most `rounds`
+    /// batches. Then puts `io` back. `Pending` if frames are left, because the socket is full or
+    /// the rounds are used up.
     fn write_turn(
         &self,
         mut io: WriteHalf,
@@ -299,8 +303,9 @@ impl Conn {
         }
     }
 
-    /// Ends the connection and fails its calls: with `NotSent` if the request was not written completely, because the
-    /// peer has certainly not executed it, and with `Lost` otherwise, because it may have.
+    /// Ends the connection and fails its calls: with `NotSent` if the request was not written
+    /// completely, because the peer has certainly not executed it, and with `Lost` otherwise,
+    /// because it may have.
     pub fn fail(&self, why: &str) {
         let unwritten = {
             let mut out = self.out.lock();
@@ -336,7 +341,8 @@ impl Conn {
 }
 
 impl Waiting<'_> {
-    /// Waits for the reply, until nothing has moved for this call for the time `patience` (invariant N1).
+    /// Waits for the reply, until nothing has moved for this call for the time `patience`
+    /// (invariant N1).
     pub async fn answer(mut self, patience: Duration) -> Answer {
         let answer = match self.while_request_moves(patience).await {
             // The box keeps the future of every call small.
@@ -377,9 +383,10 @@ impl Waiting<'_> {
         }
     }
 
-    /// The replies that arrive may be this call's, or ahead of it, or those of later calls while this one's disk hangs.
-    /// A ping tells which, because its pong queues behind every reply that is ready. The peer may have read the request
-    /// only just before the ping. So the handler gets as much time again as the pong took, and a second ping decides.
+    /// The replies that arrive may be this call's, or ahead of it, or those of later calls while
+    /// this one's disk hangs. A ping tells which, because its pong queues behind every reply that
+    /// is ready. The peer may have read the request only just before the ping. So the handler gets
+    /// as much time again as the pong took, and a second ping decides.
     async fn while_replies_move(&mut self, patience: Duration) -> Option<Answer> {
         let conn = self.conn;
         let ping = self.id | ASKS_FOR_REPLY;
@@ -401,7 +408,8 @@ impl Waiting<'_> {
                     answer = self.within(left()?) => if answer.is_some() { return answer },
                     _ = &mut pong => break,
                 }
-                // After a lost pong the replies of other calls would keep this one waiting for ever.
+                // After a lost pong the replies of other calls would keep this one waiting for
+                // ever.
                 if seam::now().since(asked) >= patience {
                     mark!("ping for a reply repeated");
                     conn.signal(Kind::Ping, ping);
@@ -498,7 +506,8 @@ impl Task {
         let Some(io) = io else { return Ok(()) };
         let written = self.conn.write_turn(io, cx, usize::MAX);
         if self.conn.out.lock().queue.bytes() < before {
-            // The socket was full and has room again. So the peer has taken bytes, which is a sign of life.
+            // The socket was full and has room again. So the peer has taken bytes, which is a sign
+            // of life.
             self.conn.alive();
         }
         if let Poll::Ready(Err(error)) = written {
@@ -585,8 +594,8 @@ impl Task {
         Ok(())
     }
 
-    /// Pings a silent peer. Ends the connection if a ping stays unanswered, or if the connection is retired and no call
-    /// is under way.
+    /// Pings a silent peer. Ends the connection if a ping stays unanswered, or if the connection is
+    /// retired and no call is under way.
     fn tick(&mut self) -> Result<(), String> {
         let busy = !self.conn.calls.lock().waiting.is_empty();
         if !busy && self.conn.retired.load(Ordering::Acquire) {
@@ -594,7 +603,8 @@ impl Task {
         }
         let receiving_at = self.conn.calls.lock().receiving_at;
         if rest(receiving_at, self.ping_after).is_some() {
-            // The peer's socket has taken the reply long ago, and the peer would close a connection that looks idle.
+            // The peer's socket has taken the reply long ago, and the peer would close a connection
+            // that looks idle.
             self.conn.signal(Kind::Pong, 0);
         }
         let now = seam::now();

@@ -1,5 +1,6 @@
-//! A simulated connection whose bytes arrive late, and in order, if its ends are in different regions or behind slow
-//! ports. If a port drops a large packet, the connection stands still until the port is mended.
+//! A simulated connection whose bytes arrive late, and in order, if its ends are in different
+//! regions or behind slow ports. If a port drops a large packet, the connection stands still until
+//! the port is mended.
 
 use super::hook;
 use super::transport::own_address;
@@ -17,8 +18,8 @@ use tokio::time::Sleep;
 
 /// Bytes that arrive together.
 const PACKET_BYTES: usize = 16 << 10;
-/// A connection sends no more while its packets would wait longer than this at a port, like TCP behind a router with a
-/// deep queue. The packets of all other connections wait as long.
+/// A connection sends no more while its packets would wait longer than this at a port, like TCP
+/// behind a router with a deep queue. The packets of all other connections wait as long.
 const QUEUE_TIME_MAX: Duration = Duration::from_millis(200);
 /// The pause before a dropped packet is sent again.
 const SENT_AGAIN_AFTER: Duration = Duration::from_millis(200);
@@ -73,7 +74,8 @@ impl Distant {
         }
     }
 
-    /// Whether this machine has left the connection's address. No byte passes then, in either direction.
+    /// Whether this machine has left the connection's address. No byte passes then, in either
+    /// direction.
     fn is_stranded(&self) -> bool {
         own_address().is_some_and(|now| Some(now) != self.own)
     }

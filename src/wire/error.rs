@@ -15,7 +15,8 @@ macro_rules! codes {
             /// Every code.
             pub const ALL: &[RefusalCode] = &[$(RefusalCode::$name),*];
 
-            /// From the wire. A number that this version of the program does not know counts as `Internal`.
+            /// From the wire. A number that this version of the program does not know counts as
+            /// `Internal`.
             pub fn from_wire(value: u16) -> RefusalCode {
                 match value {
                     $($value => RefusalCode::$name,)*
@@ -49,8 +50,9 @@ codes! {
     NoSuchReplica = 7 "no such replica";
     /// The append does not begin at the replica's current length.
     WrongOffset = 8 "wrong offset";
-    /// The request was meant for another incarnation. The chunkserver has restarted, so acknowledged bytes may be gone
-    /// (invariant A1); or the master has another data directory (invariant B4).
+    /// The request was meant for another incarnation. The chunkserver has restarted, so
+    /// acknowledged bytes may be gone (invariant A1); or the master has another data directory
+    /// (invariant B4).
     WrongIncarnation = 9 "wrong incarnation";
     /// Bytes do not match their CRC.
     Corrupt = 10 "corrupt";
@@ -68,9 +70,11 @@ codes! {
     WrongVersion = 16 "wrong protocol version";
 /// The caller has no right to this call.
 Denied = 17 "not allowed";
-/// The caller has shown no credential or no valid ticket, or the process that was called does not know its key yet.
+/// The caller has shown no credential or no valid ticket, or the process that was called does not
+/// know its key yet.
 Unproven = 18 "no valid credential or ticket";
-/// The calling master belongs to an epoch that has ended, because another master has gone on alone (invariant R4).
+/// The calling master belongs to an epoch that has ended, because another master has gone on alone
+/// (invariant R4).
 Superseded = 19 "the caller's epoch has ended";
 }
 
@@ -106,7 +110,8 @@ impl fmt::Display for Refusal {
 /// How a call failed. The variants differ in whether the peer may have executed it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// The request was not sent completely. The peer did not execute it, because it acts on complete frames only.
+    /// The request was not sent completely. The peer did not execute it, because it acts on
+    /// complete frames only.
     #[error("not sent: {0}")]
     NotSent(String),
     /// The connection broke after the request was sent. The peer may have executed it.

@@ -1,7 +1,8 @@
 //! Encodes and decodes frames, without I/O.
 //!
-//! A frame is a header of fixed size and two sections: the body (an encoded message) and the payload (raw bytes). All
-//! integers are little-endian. docs/internals/protocol.md shows the layout under "Frames".
+//! A frame is a header of fixed size and two sections: the body (an encoded message) and the
+//! payload (raw bytes). All integers are little-endian. docs/internals/protocol.md shows the layout
+//! under "Frames".
 
 use super::calls;
 use bytes::buf::Limit;
@@ -26,10 +27,11 @@ pub const HELLO_BODY_BYTES_MAX: usize = 4096;
 /// The code of a pong that says that more bytes of the request with its id have arrived.
 pub const ARRIVING: u16 = 1;
 
-/// If more than this is still to come of a section, it is read from the socket straight into its own buffer, bytes.
+/// If more than this is still to come of a section, it is read from the socket straight into its
+/// own buffer, bytes.
 const DIRECT_BYTES: usize = 8 << 10;
-/// Memory reserved for a section at first, bytes. More is reserved only as bytes arrive, because the peer may send
-/// less than the length it claims.
+/// Memory reserved for a section at first, bytes. More is reserved only as bytes arrive, because
+/// the peer may send less than the length it claims.
 const FIRST_RESERVE_BYTES: usize = 1 << 20;
 /// Sections from this length on are aligned in memory, bytes.
 const ALIGNED_BYTES: usize = 64 << 10;
@@ -43,7 +45,8 @@ const FLAG_PACKED: u8 = 2;
 const PACKED_FROM_BYTES: usize = 256;
 /// zstd's fastest regular level. It compresses faster than links between regions carry.
 const PACK_LEVEL: i32 = 1;
-/// The original is at most so many times as long, so that a peer must send bytes to make the receiver take memory.
+/// The original is at most so many times as long, so that a peer must send bytes to make the
+/// receiver take memory.
 const PACK_RATIO_MAX: usize = 12;
 /// Begins a frame that zstd skips (RFC 8878, 3.1.2).
 const ZSTD_PADDING: u32 = 0x184d_2a50;
@@ -67,7 +70,8 @@ pub enum Kind {
     Cancel = 5,
     /// Asks for a sign of life.
     Ping = 6,
-    /// A sign of life. It answers a ping and has its payload, or comes unasked: with id 0, or with [`ARRIVING`].
+    /// A sign of life. It answers a ping and has its payload, or comes unasked: with id 0, or with
+    /// [`ARRIVING`].
     Pong = 7,
 }
 
@@ -80,7 +84,8 @@ impl Kind {
     }
 }
 
-/// Why bytes are not a valid frame. The connection must be closed, as the start of the next frame is unknown.
+/// Why bytes are not a valid frame. The connection must be closed, as the start of the next frame
+/// is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// The bytes belong to another protocol.
@@ -118,8 +123,8 @@ pub struct Frame {
     pub method: u16,
     /// The code of a refusal.
     pub code: u16,
-    /// How long the caller of a request will still wait for the reply, milliseconds. In a reply: how long the
-    /// handler has taken; older programs send 0.
+    /// How long the caller of a request will still wait for the reply, milliseconds. In a reply:
+    /// how long the handler has taken; older programs send 0.
     pub deadline_ms: u32,
     /// A reply has the id of its request.
     pub id: u64,
@@ -225,8 +230,8 @@ pub struct Head {
     pub method: u16,
     /// The code of a refusal.
     pub code: u16,
-    /// How long the caller of a request will still wait for the reply, milliseconds. In a reply: how long the
-    /// handler has taken.
+    /// How long the caller of a request will still wait for the reply, milliseconds. In a reply:
+    /// how long the handler has taken.
     pub deadline_ms: u32,
     /// A reply has the id of its request.
     pub id: u64,
@@ -278,8 +283,8 @@ pub fn finish(mut buffer: BytesMut, head: Head, payload: &[Bytes]) -> Bytes {
     buffer.freeze()
 }
 
-/// Compresses the payload of a finished frame for a peer in another region, if its call allows that and an eighth of
-/// the bytes is saved. Otherwise changes nothing.
+/// Compresses the payload of a finished frame for a peer in another region, if its call allows that
+/// and an eighth of the bytes is saved. Otherwise changes nothing.
 pub fn pack(head: &mut Bytes, payload: &mut Vec<Bytes>) {
     let len: usize = payload.iter().map(Bytes::len).sum();
     let allows = |header: Header| calls::may_be_packed(header.method, header.kind == Kind::Request);
@@ -355,7 +360,8 @@ impl Decoder {
         self.partial.is_some() || !self.buffer.is_empty()
     }
 
-    /// Length of the unfinished frame according to its header; 0 if the header has not arrived completely.
+    /// Length of the unfinished frame according to its header; 0 if the header has not arrived
+    /// completely.
     pub fn unfinished(&self) -> usize {
         self.partial
             .as_ref()
@@ -367,21 +373,23 @@ impl Decoder {
         self.partial.as_ref().map(|partial| partial.header.id)
     }
 
-    /// Deadline of the unfinished request, milliseconds; 0 if its header has not arrived completely.
+    /// Deadline of the unfinished request, milliseconds; 0 if its header has not arrived
+    /// completely.
     pub fn deadline_ms(&self) -> u32 {
         self.partial.as_ref().map_or(0, |partial| partial.header.deadline_ms)
     }
 
-    /// Lets the decoder reserve the whole length of the unfinished frame at once, because the caller has set the
-    /// memory aside. Growing in steps would copy the bytes that have arrived and take twice the memory.
+    /// Lets the decoder reserve the whole length of the unfinished frame at once, because the
+    /// caller has set the memory aside. Growing in steps would copy the bytes that have arrived and
+    /// take twice the memory.
     pub fn grant(&mut self) {
         if let Some(partial) = &mut self.partial {
             partial.granted = true;
         }
     }
 
-    /// The buffer into which the caller reads the next bytes of the stream. In the middle of a long section this is the
-    /// section's own buffer, so that its bytes need not be copied.
+    /// The buffer into which the caller reads the next bytes of the stream. In the middle of a long
+    /// section this is the section's own buffer, so that its bytes need not be copied.
     pub fn target(&mut self) -> Limit<&mut BytesMut> {
         if let Some(partial) = &mut self.partial {
             let Partial { header, body, payload, granted } = partial;
@@ -461,7 +469,8 @@ impl Partial {
     }
 }
 
-/// An empty buffer. A long one is aligned to [`DIRECT_ALIGN`], so that a direct write can take the payload from it.
+/// An empty buffer. A long one is aligned to [`DIRECT_ALIGN`], so that a direct write can take the
+/// payload from it.
 fn aligned(capacity: usize) -> BytesMut {
     if capacity < ALIGNED_BYTES {
         return BytesMut::with_capacity(capacity);
@@ -473,7 +482,8 @@ fn aligned(capacity: usize) -> BytesMut {
     buffer
 }
 
-/// Moves the bytes of a section from the buffer into the section. Returns whether the section is complete.
+/// Moves the bytes of a section from the buffer into the section. Returns whether the section is
+/// complete.
 fn fill(buffer: &mut BytesMut, section: &mut BytesMut, len: usize) -> bool {
     let take = (len - section.len()).min(buffer.len());
     section.extend_from_slice(&buffer[..take]);

@@ -3,8 +3,9 @@
 use std::collections::VecDeque;
 use tokio::sync::oneshot;
 
-/// The handshakes under way, oldest first. A new one displaces the oldest, because an honest peer is done within
-/// milliseconds. If new ones were refused instead, peers that never finish would keep all others out.
+/// The handshakes under way, oldest first. A new one displaces the oldest, because an honest peer
+/// is done within milliseconds. If new ones were refused instead, peers that never finish would
+/// keep all others out.
 pub struct Handshakes {
     under_way: VecDeque<oneshot::Sender<()>>,
     most: usize,
@@ -16,7 +17,8 @@ impl Handshakes {
         Handshakes { under_way: VecDeque::new(), most }
     }
 
-    /// Counts a handshake until the result is dropped. The result becomes ready if the handshake must be given up.
+    /// Counts a handshake until the result is dropped. The result becomes ready if the handshake
+    /// must be given up.
     pub fn begin(&mut self) -> oneshot::Receiver<()> {
         self.under_way.retain(|handshake| !handshake.is_closed());
         if self.under_way.len() >= self.most {

@@ -1,5 +1,6 @@
-//! The handshake. The dialler sends its identity and the node that it expects. The listener answers with its own
-//! identity or with a refusal. Either side sends the reason when it refuses, so that both can log the same line.
+//! The handshake. The dialler sends its identity and the node that it expects. The listener answers
+//! with its own identity or with a refusal. Either side sends the reason when it refuses, so that
+//! both can log the same line.
 
 use super::frame::{self, Decoder, Frame, FrameError, FrameLimits, Head, Kind};
 use super::hook::{self, FrameInfo, Verdict};
@@ -35,8 +36,8 @@ impl Expect {
     }
 }
 
-/// Refuses a peer of another cluster. Both ends log the message, so it says "the caller" and "this address" instead of
-/// "I" and "you".
+/// Refuses a peer of another cluster. Both ends log the message, so it says "the caller" and "this
+/// address" instead of "I" and "you".
 fn same_cluster(caller: &Identity, called: &Identity) -> Result<(), Refusal> {
     match (caller.cluster, called.cluster) {
         (Some(mine), Some(theirs)) if mine != theirs => Err(Refusal::new(
@@ -145,8 +146,8 @@ impl Greeter<'_> {
         Ok(peer)
     }
 
-    /// The listener's side. Returns what the peer says about itself. `admit` may refuse the peer after all other
-    /// checks.
+    /// The listener's side. Returns what the peer says about itself. `admit` may refuse the peer
+    /// after all other checks.
     pub async fn accept(
         mut self,
         admit: impl Fn(&Identity) -> Result<(), Refusal>,
@@ -194,8 +195,8 @@ impl Greeter<'_> {
         }
     }
 
-    /// Refuses a peer without a certificate if the cluster wants one, and a hello that contradicts the certificate. An
-    /// administrator may mount.
+    /// Refuses a peer without a certificate if the cluster wants one, and a hello that contradicts
+    /// the certificate. An administrator may mount.
     fn check_proof(&self, peer: &Peer) -> Result<(), Refusal> {
         let role = peer.identity.role.to_pb();
         let why = match &peer.proof {
@@ -222,7 +223,8 @@ impl Greeter<'_> {
     /// Sends the refusal to the peer, and returns it as an error.
     async fn refuse(&mut self, why: Refusal, peer: Option<Identity>, dialling: bool) -> HelloError {
         let message = why.message.as_bytes();
-        // The connection ends in any case. If the refusal does not arrive, the peer only misses the reason.
+        // The connection ends in any case. If the refusal does not arrive, the peer only misses the
+        // reason.
         let _ = self.send(Kind::Refusal, why.code as u16, message, peer, dialling).await;
         HelloError::ByUs(why)
     }
@@ -319,7 +321,8 @@ pub fn decoder() -> Decoder {
     Decoder::new(FrameLimits::HELLO)
 }
 
-/// Carries out what the simulation decided about a frame of the handshake, except that the caller drops frames.
+/// Carries out what the simulation decided about a frame of the handshake, except that the caller
+/// drops frames.
 async fn apply(verdict: Verdict) -> Result<(), HelloError> {
     match verdict {
         Verdict::Cut => Err(HelloError::Io("cut".into())),

@@ -1,5 +1,5 @@
-//! Hooks for the simulation. They show it every frame when the frame is sent and when it arrives, and the simulation
-//! decides what happens to the frame.
+//! Hooks for the simulation. They show it every frame when the frame is sent and when it arrives,
+//! and the simulation decides what happens to the frame.
 
 use super::frame::Kind;
 use super::{Identity, RefusalCode};
@@ -18,8 +18,8 @@ pub enum Verdict {
     Drop,
     /// A request or reply is delivered twice, any other frame once.
     Duplicate,
-    /// A request or reply is delivered only after this time, and frames that were sent later may overtake it. Other
-    /// frames are delivered at once.
+    /// A request or reply is delivered only after this time, and frames that were sent later may
+    /// overtake it. Other frames are delivered at once.
     Delay(Duration),
     /// The connection breaks.
     Cut,
@@ -34,7 +34,8 @@ pub struct FrameInfo<'a> {
     pub method: u16,
     /// Whether the frame goes from the dialler to the listener.
     pub is_request: bool,
-    /// The call's id, the same in the request and its reply. Two dialling processes hardly ever use the same id.
+    /// The call's id, the same in the request and its reply. Two dialling processes hardly ever use
+    /// the same id.
     pub request_id: u64,
     /// The sender.
     pub from: Identity,
@@ -51,7 +52,8 @@ pub struct FrameInfo<'a> {
 }
 
 impl FrameInfo<'_> {
-    /// A frame without method and content between two ends, the dialler first. Its kind decides the direction.
+    /// A frame without method and content between two ends, the dialler first. Its kind decides the
+    /// direction.
     pub(super) fn bare(kind: Kind, id: u64, ends: [Identity; 2], remote: &str) -> FrameInfo<'_> {
         let is_request = matches!(kind, Kind::Request | Kind::Ping);
         let [from, to] = if is_request { ends } else { [ends[1], ends[0]] };
@@ -76,17 +78,18 @@ pub trait Hook: Send + Sync + 'static {
     fn on_send(&self, frame: &FrameInfo) -> Verdict;
     /// A whole frame has been read from the socket.
     fn on_recv(&self, frame: &FrameInfo) -> Verdict;
-    /// The peer closed or broke the connection. With `Some`, this end notices it only after that time, as if the
-    /// peer's machine had lost power.
+    /// The peer closed or broke the connection. With `Some`, this end notices it only after that
+    /// time, as if the peer's machine had lost power.
     fn on_eof(&self, _local: &Identity, _remote: &Identity) -> Option<Duration> {
         None
     }
-    /// A dial failed. With `Some`, the caller learns of it only after that time, as if the address did not answer
-    /// at all.
+    /// A dial failed. With `Some`, the caller learns of it only after that time, as if the address
+    /// did not answer at all.
     fn on_dial_error(&self, _local: &Identity, _address: &str) -> Option<Duration> {
         None
     }
-    /// How long these bytes from a machine of another region are under way; `None` if the machine is near.
+    /// How long these bytes from a machine of another region are under way; `None` if the machine
+    /// is near.
     fn distance(&self, _from: IpAddr, _bytes: usize) -> Option<Duration> {
         None
     }
@@ -98,7 +101,8 @@ pub trait Hook: Send + Sync + 'static {
     fn through_ports(&self, _from: IpAddr, _to: IpAddr, _bytes: usize) -> Option<Duration> {
         Some(Duration::ZERO)
     }
-    /// How many times the request's handler may be polled before it is dropped; `None` does not limit it.
+    /// How many times the request's handler may be polled before it is dropped; `None` does not
+    /// limit it.
     fn polls_allowed(&self, _request: &FrameInfo) -> Option<u32> {
         None
     }
@@ -109,7 +113,8 @@ thread_local! {
     static HOOK: RefCell<Option<Arc<dyn Hook>>> = const { RefCell::new(None) };
 }
 
-/// Installs the hook of the calling thread, in place of an earlier one. A simulation has only one thread.
+/// Installs the hook of the calling thread, in place of an earlier one. A simulation has only one
+/// thread.
 #[cfg(feature = "sim")]
 pub fn install(hook: Box<dyn Hook>) {
     HOOK.with(|slot| *slot.borrow_mut() = Some(hook.into()));

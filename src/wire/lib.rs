@@ -1,12 +1,13 @@
 //! Calls between processes: frames on persistent, multiplexed TCP streams.
 //!
-//! A [`Pool`] dials peers and calls them; a [`Server`] accepts connections and has a [`Handler`] answer the calls. In
-//! the handshake both sides say who they are. Each refuses the other if its cluster or protocol version differs, or if
-//! another node than the expected one has answered.
+//! A [`Pool`] dials peers and calls them; a [`Server`] accepts connections and has a [`Handler`]
+//! answer the calls. In the handshake both sides say who they are. Each refuses the other if its
+//! cluster or protocol version differs, or if another node than the expected one has answered.
 //!
-//! Every call has a deadline, and its request carries the time that is left. The deadline begins anew whenever bytes of
-//! the call move, or bytes that it waits behind (invariant N1). A call ends in a reply or in a [`CallError`] that tells
-//! whether the peer may have executed it. This layer never sends a call twice.
+//! Every call has a deadline, and its request carries the time that is left. The deadline begins
+//! anew whenever bytes of the call move, or bytes that it waits behind (invariant N1). A call ends
+//! in a reply or in a [`CallError`] that tells whether the peer may have executed it. This layer
+//! never sends a call twice.
 
 #[cfg(feature = "sim")]
 extern crate madsim_tokio as tokio;
@@ -74,7 +75,8 @@ pub enum Role {
 /// How a process introduces itself in the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// Its cluster. A process that does not know its cluster yet has `None`, and accepts peers of any cluster.
+    /// Its cluster. A process that does not know its cluster yet has `None`, and accepts peers of
+    /// any cluster.
     pub cluster: Option<Uuid>,
     /// Its kind.
     pub role: Role,
@@ -89,7 +91,8 @@ pub struct Identity {
 pub struct Peer {
     /// How the peer introduced itself.
     pub identity: Identity,
-    /// The highest apply rules that a master knows (invariant V1); 0 if its hello did not name them, and for other roles.
+    /// The highest apply rules that a master knows (invariant V1); 0 if its hello did not name
+    /// them, and for other roles.
     pub rules: u32,
     /// The dialled address, or the socket address from which the peer connected.
     pub address: String,

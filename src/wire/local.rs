@@ -1,16 +1,19 @@
-//! Moves a connection between two processes of one machine from TLS to a Unix socket, which needs no encryption.
+//! Moves a connection between two processes of one machine from TLS to a Unix socket, which needs
+//! no encryption.
 //!
-//! Both ends derive the socket's abstract name and a password from their TLS session (RFC 8446, 7.5). No other process
-//! can know the name before the listener has bound it, and none has the password. So the Unix socket has the same two
-//! ends as the TLS session, whichever users they run as. If the addresses only look local, as through a tunnel, the
-//! dialler finds no socket and both ends stay with TLS.
+//! Both ends derive the socket's abstract name and a password from their TLS session (RFC 8446,
+//! 7.5). No other process can know the name before the listener has bound it, and none has the
+//! password. So the Unix socket has the same two ends as the TLS session, whichever users they run
+//! as. If the addresses only look local, as through a tunnel, the dialler finds no socket and both
+//! ends stay with TLS.
 
 use super::tls::Stream;
 use std::io;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 
-/// Size of a socket's buffer, so that a whole append fits. The default of 208 KiB costs five wake-ups for each.
+/// Size of a socket's buffer, so that a whole append fits. The default of 208 KiB costs five
+/// wake-ups for each.
 const BUFFER_BYTES: usize = 2 << 20;
 
 /// The socket's name and the password.
@@ -40,7 +43,8 @@ pub async fn connect(stream: &mut Stream) -> io::Result<Option<UnixStream>> {
         socket.write_all(password.as_bytes()).await?;
     }
     say(stream, socket.is_some()).await?;
-    // If the listener had given up before the dialler connected, another process could have taken the name.
+    // If the listener had given up before the dialler connected, another process could have taken
+    // the name.
     let is_confirmed = socket.is_some() && stream.read_u8().await? != 0;
     Ok(socket.filter(|_| is_confirmed).inspect(enlarge))
 }
@@ -55,7 +59,8 @@ pub async fn accept(stream: &mut Stream) -> io::Result<Option<UnixStream>> {
         return Ok(None);
     }
     let (socket, _) = listener.accept().await?;
-    // The dialler has written the password already, so the listener need not wait for a process that came between.
+    // The dialler has written the password already, so the listener need not wait for a process
+    // that came between.
     let mut shown = [0; 32];
     let is_dialler = rustix::io::read(&socket, &mut shown) == Ok(32) && password == shown;
     say(stream, is_dialler).await?;

@@ -7,14 +7,15 @@ use mooseng_core::mark;
 use mooseng_core::trust::Trust;
 use std::time::Duration;
 
-/// If a peer's first address has not answered within this time, its other addresses are dialled too.
+/// If a peer's first address has not answered within this time, its other addresses are dialled
+/// too.
 const OTHERS_AFTER: Duration = Duration::from_millis(200);
 
 /// A peer's addresses after its first one.
 #[derive(Default)]
 pub(super) struct Others {
-    /// Many machines have the same address in a private network, such as that of a container bridge. So only this node
-    /// counts there.
+    /// Many machines have the same address in a private network, such as that of a container
+    /// bridge. So only this node counts there.
     expect: Expect,
     addresses: Vec<String>,
 }
@@ -36,7 +37,8 @@ impl Others {
             .unwrap_or_default()
     }
 
-    /// Dials `first`, and the other addresses if that fails or takes long. Returns the first connection that is made.
+    /// Dials `first`, and the other addresses if that fails or takes long. Returns the first
+    /// connection that is made.
     pub(super) async fn race<'a, T, F: Future<Output = Result<T, String>>>(
         &'a self,
         (first, expect): (&'a str, Expect),

@@ -1,4 +1,5 @@
-//! The queue of frames to write to a socket. It writes many frames with one vectored write and copies no bytes.
+//! The queue of frames to write to a socket. It writes many frames with one vectored write and
+//! copies no bytes.
 
 use bytes::{Buf, Bytes};
 use std::collections::{BTreeSet, VecDeque};
@@ -73,7 +74,8 @@ impl OutQueue {
         *self = earlier;
     }
 
-    /// Takes a frame out of the queue. `false` if a part of it has been written, or if it is not in the queue.
+    /// Takes a frame out of the queue. `false` if a part of it has been written, or if it is not in
+    /// the queue.
     pub fn remove(&mut self, id: u64) -> bool {
         let is_unwritten =
             self.pieces.iter().any(|piece| piece.id == id && piece.is_unwritten_head);

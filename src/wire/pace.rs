@@ -1,8 +1,9 @@
 //! Learns from finished calls how fast the link to a peer is (invariant N2).
 //!
-//! A caller that has much to send or to fetch cuts it into *pieces*, and has one of them under way at a time. The piece
-//! is as long as the link carries in a short time. So the link's queue stays short, and heartbeats, handshakes and
-//! other calls pass. If several streams share a link, each piece takes longer, and all pieces shrink.
+//! A caller that has much to send or to fetch cuts it into *pieces*, and has one of them under way
+//! at a time. The piece is as long as the link carries in a short time. So the link's queue stays
+//! short, and heartbeats, handshakes and other calls pass. If several streams share a link, each
+//! piece takes longer, and all pieces shrink.
 
 use mooseng_core::limits::FRAME_PAYLOAD_BYTES_MAX;
 use mooseng_core::seam::{self, Mono, Mutex};
@@ -13,17 +14,22 @@ use std::time::Duration;
 pub const FIRST_PIECE_BYTES: usize = 128 << 10;
 /// The shortest piece, bytes. Shorter calls say nothing about the speed.
 const PIECE_BYTES_MIN: usize = 8 << 10;
-/// A piece is at most so many times as long as a call that has passed, because a link may let a burst through.
+/// A piece is at most so many times as long as a call that has passed, because a link may let a
+/// burst through.
 const GROWTH_MAX: usize = 4;
-/// One late call divides the piece by at most this, because the cause may be a stall of either process.
+/// One late call divides the piece by at most this, because the cause may be a stall of either
+/// process.
 const SHRINKAGE_MAX: usize = 8;
-/// How long a piece should occupy the link. It is well below the time for which masters wait for a heartbeat.
+/// How long a piece should occupy the link. It is well below the time for which masters wait for a
+/// heartbeat.
 pub const PIECE_TIME: Duration = Duration::from_millis(150);
-/// A piece occupies a far link for so many round trips, because the link rests for one round trip between two pieces.
+/// A piece occupies a far link for so many round trips, because the link rests for one round trip
+/// between two pieces.
 const PIECE_ROUND_TRIPS: u32 = 4;
 /// A link is slow if its piece is shorter than this, bytes: below about 56 Mbit/s.
 pub const SLOW_PIECE_BYTES: usize = 1 << 20;
-/// Streams that share a link only shorten each other's pieces. There is room for more while these have so many bytes.
+/// Streams that share a link only shorten each other's pieces. There is room for more while these
+/// have so many bytes.
 pub const ROOMY_PIECE_BYTES: usize = 64 << 10;
 
 /// A link counts as crowded for so long after a call that has shown it.
@@ -69,7 +75,8 @@ impl Pace {
         self.state.lock().pieces[direction as usize]
     }
 
-    /// The bytes that the link carries in [`PIECE_TIME`]. A long queue makes a link seem far and its pieces long, but not this.
+    /// The bytes that the link carries in [`PIECE_TIME`]. A long queue makes a link seem far and
+    /// its pieces long, but not this.
     pub fn room(&self, direction: Direction) -> usize {
         let state = self.state.lock();
         let wanted = PIECE_TIME.max(state.round_trip.saturating_mul(PIECE_ROUND_TRIPS));
@@ -87,7 +94,8 @@ impl Pace {
         self.state.lock().round_trip > PIECE_TIME / PIECE_ROUND_TRIPS
     }
 
-    /// A call, a ping or a hello has carried `bytes`, and has taken this time without the work of the peer's handler.
+    /// A call, a ping or a hello has carried `bytes`, and has taken this time without the work of
+    /// the peer's handler.
     pub fn passed(&self, direction: Direction, bytes: usize, took: Duration) {
         self.passed_at(seam::now(), direction, bytes, took);
     }
@@ -109,8 +117,8 @@ impl Pace {
             fits.min(bytes * GROWTH_MAX).max(*piece)
         };
         if occupied > wanted / 2 && bytes < PIECE_BYTES_MIN * 2 {
-            // Even the shortest pieces take long. The route may have become longer, and then they must grow again. The time
-            // behind this process's other transfers is no sign of that.
+            // Even the shortest pieces take long. The route may have become longer, and then they
+            // must grow again. The time behind this process's other transfers is no sign of that.
             state.round_trip += occupied.min(now.since(self.clock.0.lock().counted)) / 16;
         }
         if occupied > wanted / 3 {
@@ -122,16 +130,17 @@ impl Pace {
         }
     }
 
-    /// A call got no answer. The link may have become slower, and an older peer does not say that a request moves.
+    /// A call got no answer. The link may have become slower, and an older peer does not say that a
+    /// request moves.
     pub fn failed(&self) {
         let pieces = &mut self.state.lock().pieces;
         *pieces = pieces.map(|piece| piece.min(FIRST_PIECE_BYTES));
     }
 }
 
-/// The clock for deadlines of operations that consist of many calls, or wait behind them. It almost stands still while
-/// the process's bytes cross a slow link. It runs at a sixteenth of its speed then, so that an operation still ends if
-/// it must send its bytes again and again.
+/// The clock for deadlines of operations that consist of many calls, or wait behind them. It almost
+/// stands still while the process's bytes cross a slow link. It runs at a sixteenth of its speed
+/// then, so that an operation still ends if it must send its bytes again and again.
 #[derive(Default)]
 pub struct PatientClock(Mutex<Lag>);
 
@@ -161,7 +170,8 @@ impl PatientClock {
         deadline: Duration,
         work: F,
     ) -> impl Future<Output = Option<F::Output>> {
-        // The box keeps the futures of all callers small. They are copied also where they end without waiting.
+        // The box keeps the futures of all callers small. They are copied also where they end
+        // without waiting.
         self.within(deadline, Box::pin(work))
     }
 

@@ -1,5 +1,5 @@
-//! The dialling side. It has up to two connections to each peer, one for short calls and one for bulk data, and dials
-//! them when a call needs them.
+//! The dialling side. It has up to two connections to each peer, one for short calls and one for
+//! bulk data, and dials them when a call needs them.
 
 use super::conn::Conn;
 use super::frame::{self, Frame, Head, Kind};
@@ -25,16 +25,16 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
-/// A call with a longer payload travels as bulk data, so that heartbeats do not wait behind long log entries. On a
-/// slow link half a piece is long already.
+/// A call with a longer payload travels as bulk data, so that heartbeats do not wait behind long
+/// log entries. On a slow link half a piece is long already.
 const SHORT_PAYLOAD_BYTES_MAX: usize = 64 << 10;
 
 /// Stands for a ping in the place of a call's number.
 const PING: u16 = 0;
 
-/// While a connection attempt has no answer, another one begins beside it at this interval. If the peer was not yet
-/// reachable at the first attempt, the kernel repeats that only after a second, which is longer than a master waits for
-/// its leader's heartbeats.
+/// While a connection attempt has no answer, another one begins beside it at this interval. If the
+/// peer was not yet reachable at the first attempt, the kernel repeats that only after a second,
+/// which is longer than a master waits for its leader's heartbeats.
 const DIAL_AGAIN: Duration = Duration::from_millis(200);
 
 /// The result of a dial: a connection, or why there is none.
@@ -52,7 +52,8 @@ pub struct Pool {
 
 struct State {
     identity: Identity,
-    /// Number of changes of the identity. A dial that began before the last one gives no usable connection.
+    /// Number of changes of the identity. A dial that began before the last one gives no usable
+    /// connection.
     generation: u64,
     /// The [`Trust::epoch`] of all connections.
     epoch: u64,
@@ -98,7 +99,8 @@ enum Begun {
 }
 
 impl Pool {
-    /// A pool that introduces itself as `identity`. It dials when the first call needs a connection.
+    /// A pool that introduces itself as `identity`. It dials when the first call needs a
+    /// connection.
     pub fn new(identity: Identity, limits: Arc<Limits>) -> Arc<Pool> {
         Pool::with_trust(identity, limits, Arc::default())
     }
@@ -133,8 +135,8 @@ impl Pool {
         &self.trust
     }
 
-    /// Sets the region of a master or chunkserver, once. Payloads to and from other regions are then compressed on new
-    /// connections, unless the limits forbid that.
+    /// Sets the region of a master or chunkserver, once. Payloads to and from other regions are
+    /// then compressed on new connections, unless the limits forbid that.
     pub fn set_region(&self, region: &str) {
         if self.limits.compression {
             let _ = self.region.set(region.to_owned());
@@ -151,8 +153,8 @@ impl Pool {
         self.state().identity
     }
 
-    /// Changes how this process introduces itself, for a node that learns its cluster or number while it runs. Calls
-    /// under way end on the old connections.
+    /// Changes how this process introduces itself, for a node that learns its cluster or number
+    /// while it runs. Calls under way end on the old connections.
     pub fn set_identity(&self, identity: Identity) {
         let mut state = self.state();
         state.identity = identity;
@@ -160,8 +162,9 @@ impl Pool {
         state.peers.values_mut().for_each(Entry::retire);
     }
 
-    /// Accepts only a node of this role, and with this number unless it is 0, at `address` from now on. Connections
-    /// that were made under another expectation end when the calls on them have ended.
+    /// Accepts only a node of this role, and with this number unless it is 0, at `address` from now
+    /// on. Connections that were made under another expectation end when the calls on them have
+    /// ended.
     pub fn expect(&self, address: &str, role: Role, node: u64) {
         let expect = Expect { role: Some(role), node };
         let mut state = self.state();
@@ -172,8 +175,8 @@ impl Pool {
         }
     }
 
-    /// Gives up the connections to the peer at `address`, so that the next call introduces both ends anew. Calls under
-    /// way are not disturbed.
+    /// Gives up the connections to the peer at `address`, so that the next call introduces both
+    /// ends anew. Calls under way are not disturbed.
     pub fn renew(&self, address: &str) {
         if let Some(entry) = self.state().peers.get_mut(address) {
             entry.retire();
@@ -195,19 +198,21 @@ impl Pool {
         dialled.unwrap_or_else(|_| Err(no_connection(address))).map(|conn| conn.peer().clone())
     }
 
-    /// Waits until the connection for calls of kind `C` to `address` stands, or its dial has failed.
+    /// Waits until the connection for calls of kind `C` to `address` stands, or its dial has
+    /// failed.
     pub async fn prepare<C: Call>(self: &Arc<Pool>, address: &str) {
         // The call that follows reports the failure.
         let _ = self.connect(address, C::BULK).await;
     }
 
-    /// Most bytes that one call should carry to or from the peer at `address`, by the speed of the link (invariant N2). At
-    /// least 8 KiB.
+    /// Most bytes that one call should carry to or from the peer at `address`, by the speed of the
+    /// link (invariant N2). At least 8 KiB.
     pub fn piece(&self, address: &str, direction: Direction) -> usize {
         self.of_link(address, |pace| pace.piece(direction)).unwrap_or(FIRST_PIECE_BYTES)
     }
 
-    /// The same without the addition for a far link; 0 for an unknown one. It says whether there is room for more streams.
+    /// The same without the addition for a far link; 0 for an unknown one. It says whether there is
+    /// room for more streams.
     pub fn room(&self, address: &str, direction: Direction) -> usize {
         self.of_link(address, |pace| pace.room(direction)).unwrap_or(0)
     }
@@ -226,9 +231,9 @@ impl Pool {
         &self.clock
     }
 
-    /// Sends a ping with `payload`, at most 64 KiB, to the peer at `address`, which sends it back. An older program
-    /// answers without it. A payload travels as bulk data, so that it holds no short call up if it vanishes. Fails like
-    /// [`Pool::call`].
+    /// Sends a ping with `payload`, at most 64 KiB, to the peer at `address`, which sends it back.
+    /// An older program answers without it. A payload travels as bulk data, so that it holds no
+    /// short call up if it vanishes. Fails like [`Pool::call`].
     pub async fn ping(
         self: &Arc<Pool>,
         address: &str,
@@ -238,8 +243,8 @@ impl Pool {
         self.exchange((address, 0), PING, frame::body_buffer(0), payload, deadline).await.map(drop)
     }
 
-    /// Calls the peer at `address` (`host:port`) and returns its reply with the payload. Fails if nothing has moved for
-    /// the call during `deadline`, which the request carries.
+    /// Calls the peer at `address` (`host:port`) and returns its reply with the payload. Fails if
+    /// nothing has moved for the call during `deadline`, which the request carries.
     pub async fn call<C: Call>(
         self: &Arc<Pool>,
         address: &str,
@@ -250,7 +255,8 @@ impl Pool {
         self.call_knowing::<C>(address, 0, request, payload, deadline).await
     }
 
-    /// Like [`Pool::call`], but fails with `NotSent` if the peer does not know the apply rules `rules` (invariant V3).
+    /// Like [`Pool::call`], but fails with `NotSent` if the peer does not know the apply rules
+    /// `rules` (invariant V3).
     pub async fn call_knowing<C: Call>(
         self: &Arc<Pool>,
         address: &str,
@@ -269,7 +275,8 @@ impl Pool {
         }
     }
 
-    /// Asks the process at `address` for its roster. Returns that with the key of the process, which may be any.
+    /// Asks the process at `address` for its roster. Returns that with the key of the process,
+    /// which may be any.
     pub async fn vouch(
         self: &Arc<Pool>,
         address: &str,
@@ -285,7 +292,8 @@ impl Pool {
         ))
     }
 
-    /// Keeps a call from a peer that has not proved to be a master or chunkserver of this cluster (invariant H1).
+    /// Keeps a call from a peer that has not proved to be a master or chunkserver of this cluster
+    /// (invariant H1).
     fn check_callee(&self, peer: &Peer, method: u16) -> Result<(), CallError> {
         let proof = peer.proof.as_ref();
         let address = &peer.address;
@@ -384,8 +392,8 @@ impl Pool {
         }
     }
 
-    /// The connection to a peer. The first call that needs it begins the dial, and further calls wait for the same
-    /// dial. After a failed dial all calls fail at once until the pause is over.
+    /// The connection to a peer. The first call that needs it begins the dial, and further calls
+    /// wait for the same dial. After a failed dial all calls fail at once until the pause is over.
     async fn connect(self: &Arc<Pool>, address: &str, bulk: bool) -> Result<Arc<Conn>, CallError> {
         let mut dialling = match self.begin(address, bulk) {
             Begun::Live(conn) => return Ok(conn),
@@ -412,7 +420,8 @@ impl Pool {
         let slot = entry.slot(bulk);
         let backoff = match slot {
             Slot::Live(conn) if !conn.is_dead() => return Begun::Live(conn.clone()),
-            // An error would mean that the dial has ended without a result, as its sender was dropped.
+            // An error would mean that the dial has ended without a result, as its sender was
+            // dropped.
             Slot::Dialling(dialling) if dialling.has_changed().is_ok() => {
                 return Begun::Dialling(dialling.clone());
             }
@@ -561,7 +570,8 @@ impl Dial {
         sender.send_replace(Some(dialled));
     }
 
-    /// Connects to the peer. Further attempts begin beside the first one; the one that is answered first counts.
+    /// Connects to the peer. Further attempts begin beside the first one; the one that is answered
+    /// first counts.
     async fn stream(&self, address: &str) -> std::io::Result<TcpStream> {
         let mut attempts = FuturesUnordered::new();
         loop {

@@ -1,6 +1,6 @@
-//! The task of an accepted connection. This one task reads the requests, runs their handlers and writes the replies. So
-//! a request that is answered at once costs no hand-off between tasks, and replies that are ready at the same time are
-//! written together.
+//! The task of an accepted connection. This one task reads the requests, runs their handlers and
+//! writes the replies. So a request that is answered at once costs no hand-off between tasks, and
+//! replies that are ready at the same time are written together.
 
 use super::frame::{self, Decoder, Frame, FrameLimits, Head, Kind};
 use super::hook::{self, FrameInfo, Verdict};
@@ -30,9 +30,11 @@ const BULK_WEIGHT: usize = 16;
 const LONG_BYTES: usize = 64 << 10;
 /// Interval at which deadlines and silence are checked.
 const TICK: Duration = Duration::from_secs(1);
-/// While a request takes long to arrive, the peer is told at this interval that it moves (invariant N1).
+/// While a request takes long to arrive, the peer is told at this interval that it moves (invariant
+/// N1).
 const TOLD_EVERY: Duration = Duration::from_millis(100);
-/// A request of at most so many bytes may keep its memory while others wait, if it arrives with [`MODEST_BYTES_PER_SECOND`].
+/// A request of at most so many bytes may keep its memory while others wait, if it arrives with
+/// [`MODEST_BYTES_PER_SECOND`].
 const MODEST_BYTES: usize = 512 << 10;
 const MODEST_BYTES_PER_SECOND: u32 = 16 << 10;
 
@@ -75,7 +77,8 @@ pub(super) struct Serving {
     written_at: Mono,
     /// When the server began to stop.
     stopping_at: Option<Mono>,
-    /// The connection has ended. This side closes it when the sleep is over, which only a simulation makes long.
+    /// The connection has ended. This side closes it when the sleep is over, which only a
+    /// simulation makes long.
     silent_until: Option<Pin<Box<Sleep>>>,
     receiving: Receiving,
 }
@@ -86,7 +89,8 @@ enum Receiving {
     Nothing,
     /// The request stays in the socket until there is memory for it.
     Waiting(Pin<Box<dyn Future<Output = OwnedSemaphorePermit> + Send>>),
-    /// The request has its memory and is being read. After `until` it must give way to requests that wait.
+    /// The request has its memory and is being read. After `until` it must give way to requests
+    /// that wait.
     Granted { share: OwnedSemaphorePermit, until: Mono },
 }
 
@@ -120,8 +124,9 @@ impl Serving {
         }
     }
 
-    /// Serves until the peer closes the connection, breaks the protocol or is silent for too long, or until the server
-    /// stops. Handlers under way are then polled to their end, although their replies cannot be sent any more.
+    /// Serves until the peer closes the connection, breaks the protocol or is silent for too long,
+    /// or until the server stops. Handlers under way are then polled to their end, although their
+    /// replies cannot be sent any more.
     pub async fn run(mut self, stopped: watch::Receiver<bool>, permit: OwnedSemaphorePermit) {
         let mut stop_signal = stopped.clone();
         let why = {
@@ -177,16 +182,17 @@ impl Serving {
         Ok(())
     }
 
-    /// Whether further requests may be read. Otherwise they stay in the socket, which soon makes the peer stop
-    /// sending.
+    /// Whether further requests may be read. Otherwise they stay in the socket, which soon makes
+    /// the peer stop sending.
     fn has_room(&self) -> bool {
         self.stopping_at.is_none()
             && self.in_flight < self.shared.limits.requests_in_flight_max
             && self.out.bytes() < OUT_BYTES_MAX
     }
 
-    /// Whether the request that is arriving may be read. A short one always may. A long one waits for its share of
-    /// [`Limits::receive_bytes_max`], the memory that all connections together may use for long requests.
+    /// Whether the request that is arriving may be read. A short one always may. A long one waits
+    /// for its share of [`Limits::receive_bytes_max`], the memory that all connections together may
+    /// use for long requests.
     ///
     /// [`Limits::receive_bytes_max`]: mooseng_core::limits::Limits::receive_bytes_max
     fn has_memory(&mut self, cx: &mut Context<'_>) -> bool {
@@ -215,8 +221,9 @@ impl Serving {
         true
     }
 
-    /// How long a long request may keep its memory from other requests while it arrives: as long as its caller waits
-    /// for the reply, but at least `silence_max` and at most `write_stall_max`. A modest one may take longer.
+    /// How long a long request may keep its memory from other requests while it arrives: as long as
+    /// its caller waits for the reply, but at least `silence_max` and at most `write_stall_max`. A
+    /// modest one may take longer.
     fn patience(&self) -> Duration {
         let limits = &self.shared.limits;
         let asked = Duration::from_millis(self.decoder.deadline_ms().into());
@@ -234,7 +241,8 @@ impl Serving {
             };
         }
         if !self.has_room() {
-            // This connection cannot read now. It must not take memory that other connections could use.
+            // This connection cannot read now. It must not take memory that other connections could
+            // use.
             if let Receiving::Waiting(_) = self.receiving {
                 mark!("long request gives up its turn");
                 self.receiving = Receiving::Nothing;
@@ -261,8 +269,8 @@ impl Serving {
         self.broken(ended).map(|()| true)
     }
 
-    /// Tells the peer that its request moves. The peer cannot see that, because its socket takes bytes long before they
-    /// leave.
+    /// Tells the peer that its request moves. The peer cannot see that, because its socket takes
+    /// bytes long before they leave.
     fn tell_progress(&mut self) -> Result<(), String> {
         let is_due = self.received_at.since(self.told_at) >= TOLD_EVERY;
         let Some(id) = self.decoder.unfinished_id().filter(|_| is_due) else { return Ok(()) };
@@ -271,7 +279,8 @@ impl Serving {
         self.sign_of_life(Head { code: frame::ARRIVING, ..Head::bare(Kind::Pong, id) }, Vec::new())
     }
 
-    /// Returns the error that ends the connection, because its stream has ended. A simulation may delay this.
+    /// Returns the error that ends the connection, because its stream has ended. A simulation may
+    /// delay this.
     fn broken(&mut self, why: String) -> Result<(), String> {
         let Some(time) = hook::on_eof(&self.me, &self.peer.identity) else { return Err(why) };
         self.out = OutQueue::default();
@@ -306,8 +315,8 @@ impl Serving {
         self.check_peer(now)?;
         let waiting = matches!(self.receiving, Receiving::Waiting(_)) || !self.has_room();
         if waiting && self.stopping_at.is_none() && self.out.is_empty() {
-            // The peer's pings are still in the socket, behind requests that are not read yet. Without a pong the peer
-            // would take this server for dead, so one is sent unasked.
+            // The peer's pings are still in the socket, behind requests that are not read yet.
+            // Without a pong the peer would take this server for dead, so one is sent unasked.
             mark!("sign of life for a peer that is held back");
             self.written_at = now;
             self.sign_of_life(Head::bare(Kind::Pong, 0), Vec::new())?;
@@ -315,7 +324,8 @@ impl Serving {
         Ok(())
     }
 
-    /// Ends the connection if the peer does not take its replies, does not finish a long request, or is silent.
+    /// Ends the connection if the peer does not take its replies, does not finish a long request,
+    /// or is silent.
     fn check_peer(&self, now: Mono) -> Result<(), String> {
         let limits = &self.shared.limits;
         if !self.out.is_empty() && now.since(self.written_at) > limits.write_stall_max {
@@ -326,8 +336,8 @@ impl Serving {
         let is_wanted = self.shared.receiving.available_permits() == 0;
         let overdue = |until: Mono| self.stopping_at.is_none() && now >= until && is_wanted;
         if matches!(self.receiving, Receiving::Granted { until, .. } if overdue(until)) {
-            // This also ends the connection if this server has stopped reading because the peer does not read its
-            // replies: other connections wait for the memory.
+            // This also ends the connection if this server has stopped reading because the peer
+            // does not read its replies: other connections wait for the memory.
             mark!("request that takes too long to arrive cut off");
             return Err("a long request took too long to arrive".into());
         }
@@ -438,8 +448,8 @@ impl Serving {
         let weight = if calls::is_bulk(method) { BULK_WEIGHT } else { 1 };
         let weight = weight.min(self.shared.limits.requests_in_flight_max / 4).max(1);
         self.in_flight += weight;
-        // A request that the simulation duplicated has the same id twice. Both count as in flight until their handlers
-        // have ended.
+        // A request that the simulation duplicated has the same id twice. Both count as in flight
+        // until their handlers have ended.
         self.calls.insert(id, Call { wanted: true });
         let patience = remaining + self.shared.limits.handler_grace;
         self.pending.push(Box::pin(async move {
@@ -554,8 +564,8 @@ impl Serving {
     }
 }
 
-/// The head of a reply whose handler began at `began`. With the handler's time the caller tells a slow disk from a slow
-/// link.
+/// The head of a reply whose handler began at `began`. With the handler's time the caller tells a
+/// slow disk from a slow link.
 fn handled(head: Head, began: Mono) -> Head {
     let millis = seam::now().since(began).as_millis();
     Head { deadline_ms: u32::try_from(millis).unwrap_or(u32::MAX), ..head }
@@ -572,8 +582,8 @@ async fn finish(pending: &mut FuturesUnordered<Pending>) {
     while poll_fn(|cx| Pin::new(&mut *pending).poll_next(cx)).await.is_some() {}
 }
 
-/// Polls a handler, which was polled once before, to its end. Drops it after `patience` or, in the simulation, after
-/// `polls` polls in all.
+/// Polls a handler, which was polled once before, to its end. Drops it after `patience` or, in the
+/// simulation, after `polls` polls in all.
 async fn run_handler(
     mut answer: Answer,
     polls: Option<u32>,

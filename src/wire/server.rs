@@ -1,4 +1,5 @@
-//! The listening side: accepts connections, does the handshake, and runs a task for each connection.
+//! The listening side: accepts connections, does the handshake, and runs a task for each
+//! connection.
 
 use super::hello::{self, Greeter, HelloError};
 use super::serve::Serving;
@@ -25,10 +26,11 @@ pub type Answer = Pin<Box<dyn Future<Output = Result<Outgoing, Refusal>> + Send>
 
 /// Answers the calls that reach a server.
 ///
-/// The future runs inside the connection's task, beside the connection's other calls, so it must not block the thread.
-/// If it is ready when first polled, the call costs neither a task nor a wake-up. It is polled to its end even if the
-/// caller has gone. It is dropped at an await only when `handler_grace` has passed since the deadline, or when the
-/// server has stopped; so it must not leave anything half done then.
+/// The future runs inside the connection's task, beside the connection's other calls, so it must
+/// not block the thread. If it is ready when first polled, the call costs neither a task nor a
+/// wake-up. It is polled to its end even if the caller has gone. It is dropped at an await only
+/// when `handler_grace` has passed since the deadline, or when the server has stopped; so it must
+/// not leave anything half done then.
 pub trait Handler: Send + Sync + 'static {
     /// Begins to answer a request.
     fn handle(self: Arc<Self>, peer: Arc<Peer>, request: Incoming) -> Answer;
@@ -45,10 +47,12 @@ pub trait Handler: Send + Sync + 'static {
         ""
     }
 
-    /// More bytes of a request of this peer have arrived. Called only for requests that take long to arrive.
+    /// More bytes of a request of this peer have arrived. Called only for requests that take long
+    /// to arrive.
     fn arriving(&self, _peer: &Peer) {}
 
-    /// Whether the server accepts a peer. Called in the handshake, after cluster and version were found to agree.
+    /// Whether the server accepts a peer. Called in the handshake, after cluster and version were
+    /// found to agree.
     fn admit(&self, _peer: &Identity) -> Result<(), Refusal> {
         Ok(())
     }
@@ -80,7 +84,8 @@ pub struct Server {
 }
 
 impl Server {
-    /// Listens on `listen` (`host:port`, port 0 takes a free one) and answers until stopped or dropped.
+    /// Listens on `listen` (`host:port`, port 0 takes a free one) and answers until stopped or
+    /// dropped.
     pub async fn start(
         listen: &str,
         identity: Identity,
@@ -105,8 +110,8 @@ impl Server {
         self.local
     }
 
-    /// Changes how this server introduces itself on new connections, for a node that learns its cluster or number
-    /// while it runs.
+    /// Changes how this server introduces itself on new connections, for a node that learns its
+    /// cluster or number while it runs.
     pub fn set_identity(&self, identity: Identity) {
         *self.shared.identity.lock() = identity;
     }
@@ -116,7 +121,8 @@ impl Server {
         self.shared.limits.connections_max - self.room.available_permits()
     }
 
-    /// Stops listening, reads no more requests, lets handlers finish for [`Limits::drain_max`], and closes.
+    /// Stops listening, reads no more requests, lets handlers finish for [`Limits::drain_max`], and
+    /// closes.
     pub async fn stop(mut self) {
         let _ = self.stop.send(true);
         let _ = (&mut self.accepting).await;
@@ -152,7 +158,8 @@ async fn accept(
         let (stream, from) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
-                // Most likely the process has no file descriptors left. Some become free when connections end.
+                // Most likely the process has no file descriptors left. Some become free when
+                // connections end.
                 tracing::warn!(%error, "connection not accepted; tried again");
                 backoff.wait().await;
                 continue;

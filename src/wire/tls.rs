@@ -1,7 +1,7 @@
 //! TLS 1.3 with certificates on both ends, under frames and gRPC.
 //!
-//! The handshake proves that the peer has the secret of the certificate that it shows, and accepts any such peer. The
-//! caller must decide by the [`Proof`] what the peer may do (invariant H1).
+//! The handshake proves that the peer has the secret of the certificate that it shows, and accepts
+//! any such peer. The caller must decide by the [`Proof`] what the peer may do (invariant H1).
 
 use mooseng_core::pb::Credential;
 use mooseng_core::trust::{Proof, keys};

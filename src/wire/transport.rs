@@ -1,5 +1,5 @@
-//! What carries the frames of real processes: TLS, a Unix socket between two processes of one machine, or TCP in clear
-//! while a cluster has no identity.
+//! What carries the frames of real processes: TLS, a Unix socket between two processes of one
+//! machine, or TCP in clear while a cluster has no identity.
 
 use super::{Link, local, tls};
 use bytes::Bytes;
@@ -15,7 +15,8 @@ pub type ReadHalf = Box<dyn AsyncRead + Send + Sync + Unpin>;
 pub type WriteHalf = Box<dyn AsyncWrite + Send + Sync + Unpin>;
 pub type Stream = tokio::io::Join<ReadHalf, WriteHalf>;
 
-/// Names of the application protocol (ALPN): frames over this TLS connection, or over a Unix socket.
+/// Names of the application protocol (ALPN): frames over this TLS connection, or over a Unix
+/// socket.
 const FRAMES: &[u8] = b"mooseng";
 const LOCAL: &[u8] = b"mooseng-local";
 

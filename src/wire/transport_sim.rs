@@ -1,4 +1,5 @@
-//! The transport of simulations: TCP in clear. The hellos carry the certificates that TLS would show.
+//! The transport of simulations: TCP in clear. The hellos carry the certificates that TLS would
+//! show.
 
 use super::Link;
 use bytes::Bytes;

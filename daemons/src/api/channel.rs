@@ -1,5 +1,5 @@
-//! Connects to a master's gRPC service: with TLS if this user has an administrator's credential or can read the
-//! master's own, otherwise in clear.
+//! Connects to a master's gRPC service: with TLS if this user has an administrator's credential or
+//! can read the master's own, otherwise in clear.
 
 use crate::credentials;
 use crate::fail::Fail;
@@ -33,7 +33,8 @@ pub(super) struct Login {
     pub masters: Vec<String>,
     /// `[cluster] survivor`
     pub survivor: String,
-    /// The service of a master on this machine whose credential this user can read, once another master has refused it.
+    /// The service of a master on this machine whose credential this user can read, once another
+    /// master has refused it.
     pub own_master: Option<String>,
     keeper: Option<Keeper>,
     /// The user has named the credential, so the program uses no other and never talks in clear.
@@ -84,8 +85,8 @@ impl Login {
         }
     }
 
-    /// The masters want another credential than the program has shown. Returns whether it has shown one; then it goes
-    /// on without.
+    /// The masters want another credential than the program has shown. Returns whether it has shown
+    /// one; then it goes on without.
     pub fn refused(&mut self) -> Result<bool, Fail> {
         if self
             .keeper
@@ -102,8 +103,8 @@ impl Login {
         Ok(self.keeper.take().is_some())
     }
 
-    /// Takes the service `local` as the [`Login::own_master`] if it belongs to the cluster of the service `refusing`.
-    /// Returns whether there is now a master that was not tried yet.
+    /// Takes the service `local` as the [`Login::own_master`] if it belongs to the cluster of the
+    /// service `refusing`. Returns whether there is now a master that was not tried yet.
     pub async fn try_local(&mut self, local: &str, refusing: &str) -> bool {
         let Ok((_, Some(own))) = clear_with_credential(local).await else { return false };
         let is_ours = identify(local).await.is_some_and(|shown| shown.key == own.key())
@@ -205,7 +206,8 @@ async fn without_credential(address: &str) -> io::Result<Channel> {
     let shake = tls::connect(dial(address).await?, &own, tls::GRPC);
     match tokio::time::timeout(CONNECT, shake).await? {
         Ok((stream, proof)) if proof.key == own.key() => channel(address, Box::new(stream)).await,
-        // The listener has named the directory of another master. The handshake's signature is of no use to it.
+        // The listener has named the directory of another master. The handshake's signature is of
+        // no use to it.
         _ => Ok(clear),
     }
 }

@@ -73,7 +73,8 @@ pub(crate) struct ClassOfPath {
     pub class: Class,
     /// The path has no class of its own, and so that of the cluster.
     pub inherited: bool,
-    /// How the bytes of a file are stored now. A class applies only to later writes, unless they are converted.
+    /// How the bytes of a file are stored now. A class applies only to later writes, unless they
+    /// are converted.
     pub stored: Vec<Stored>,
     /// Bytes of the file that wait for conversion.
     pub waiting_bytes: u64,
@@ -203,15 +204,15 @@ impl Target {
         })
     }
 
-    /// Chooses the class of the file or directory. `class` is the name of one, or a layout. With `existing` also for
-    /// everything below it, and the bytes that the files have are converted.
+    /// Chooses the class of the file or directory. `class` is the name of one, or a layout. With
+    /// `existing` also for everything below it, and the bytes that the files have are converted.
     pub(crate) async fn set_class(&self, class: &str, existing: bool) -> Result<ChosenClass, Fail> {
         let tree = existing.then(|| self.on_mount()).transpose()?;
         let known = self.read_classes().await?;
         let (name, layout) = match known.classes.iter().find(|one| one.name == class) {
             Some(named) => (named.name.clone(), named.layout.unwrap_or_default()),
-            // No class has that name, so the text must be a layout. If no class has the layout, one is created and named
-            // after it.
+            // No class has that name, so the text must be a layout. If no class has the layout, one
+            // is created and named after it.
             None => {
                 let layout = parse_layout(class)?;
                 let has_layout = |one: &&pb::StorageClass| {

@@ -66,7 +66,8 @@ pub(crate) struct Locator {
     pub kept: Option<Kept>,
 }
 
-/// The connection of the last call, and until when further calls use it. Handshakes cost several times as much as a call.
+/// The connection of the last call, and until when further calls use it. Handshakes cost several
+/// times as much as a call.
 pub(crate) type Kept = Arc<Mutex<Option<(Client, Mono)>>>;
 /// After this time a new credential counts, and a master that has gone silent holds no call up.
 const KEPT_FOR: Duration = Duration::from_secs(2);
@@ -76,8 +77,8 @@ impl Locator {
         Config::load(self.config.as_deref())
     }
 
-    /// The masters that the user or the configuration names. Calls about a path of a mount find them with
-    /// [`Locator::resolve`].
+    /// The masters that the user or the configuration names. Calls about a path of a mount find
+    /// them with [`Locator::resolve`].
     pub(crate) fn connect(&self) -> Result<Masters, Fail> {
         Ok(Masters {
             kept: self.kept.clone(),
@@ -147,9 +148,9 @@ struct Failure {
 }
 
 impl Masters {
-    /// Uses the gRPC addresses in `services`. If there are none, uses the services of `masters`, and if there are no
-    /// `masters` either, that of a master at the default address on this machine, then those of the cluster that this
-    /// user has made or changed last.
+    /// Uses the gRPC addresses in `services`. If there are none, uses the services of `masters`,
+    /// and if there are no `masters` either, that of a master at the default address on this
+    /// machine, then those of the cluster that this user has made or changed last.
     pub(crate) fn new(services: &[String], masters: &[String]) -> Result<Masters, Fail> {
         let mut login = Login::default();
         if !services.is_empty() {
@@ -232,7 +233,8 @@ impl Masters {
         })
     }
 
-    /// [`Masters::ask`], and if the masters refuse this user, waits until an administrator admits the program.
+    /// [`Masters::ask`], and if the masters refuse this user, waits until an administrator admits
+    /// the program.
     pub(super) async fn call<R: Clone + Sync, T: Send + 'static, F>(
         &self,
         request: R,
@@ -260,8 +262,8 @@ impl Masters {
         }
     }
 
-    /// Sends a request to one master after the other until one carries it out. If they refuse this user, it also tries
-    /// a master of their cluster on this machine.
+    /// Sends a request to one master after the other until one carries it out. If they refuse this
+    /// user, it also tries a master of their cluster on this machine.
     pub(super) async fn ask<R: Clone + Sync, T: Send + 'static, F>(
         &self,
         request: R,
@@ -303,7 +305,8 @@ impl Masters {
                         self.kept.as_ref().map(|it| it.lock().replace((client, now() + KEPT_FOR)));
                         return Ok(Ok(reply));
                     }
-                    // An error of the connection has a source. An error that the master returned has none.
+                    // An error of the connection has a source. An error that the master returned
+                    // has none.
                     Err(status) if status.source().is_some() => {
                         last = failed(&root_cause(&status), false);
                     }
@@ -346,8 +349,8 @@ impl Masters {
         Fail::new(format!("no master answered; {why}"))
     }
 
-    /// Finds out whether the user named the port of another service of the cluster. That is a frequent mistake, and the
-    /// error of the HTTP/2 client does not help to correct it.
+    /// Finds out whether the user named the port of another service of the cluster. That is a
+    /// frequent mistake, and the error of the HTTP/2 client does not help to correct it.
     async fn wrong_port(&self) -> Option<String> {
         let unknown = Trust::fixed(pb::Credential::draw(pb::NodeRole::Tool));
         let pool = Pool::with_trust(TOOL, Arc::new(Limits::production()), unknown);
@@ -379,8 +382,8 @@ async fn is_grpc(address: &str) -> bool {
     client.health(pb::HealthRequest {}).await.is_ok()
 }
 
-/// The remedy if a node of this role answers at `named`, an address that the user gave with --masters (`as_master`) or
-/// with --grpc.
+/// The remedy if a node of this role answers at `named`, an address that the user gave with
+/// --masters (`as_master`) or with --grpc.
 fn wrong_service(named: &str, as_master: bool, role: Role) -> Option<String> {
     let grpc = address::grpc_of(named).unwrap_or_default();
     match role {

@@ -1,4 +1,5 @@
-//! Asks a mount to convert all files of a tree. No table leads from a directory to everything below it, so this walks it.
+//! Asks a mount to convert all files of a tree. No table leads from a directory to everything below
+//! it, so this walks it.
 
 use crate::fail::Fail;
 use mooseng_core::seam::Mutex;
@@ -58,8 +59,9 @@ impl Visitor for Converter {
     }
 }
 
-/// Gives the files and directories from `top` on the class with this number. Follows no link, and enters no other mount.
-/// Returns the number of files. After an error it goes on with the others, and then fails.
+/// Gives the files and directories from `top` on the class with this number. Follows no link, and
+/// enters no other mount. Returns the number of files. After an error it goes on with the others,
+/// and then fails.
 pub(super) fn tree(top: &Path, class: u32) -> Result<u64, Fail> {
     let found = system().stat(top).map_err(|error| Fail::at(top, error))?;
     let converter =

@@ -1,4 +1,5 @@
-//! Adds, drains, removes and scrubs the disks of chunkservers, and scrubs the replicas below a path.
+//! Adds, drains, removes and scrubs the disks of chunkservers, and scrubs the replicas below a
+//! path.
 
 use super::members::ChangedServer;
 use super::status::Disk;
@@ -59,7 +60,8 @@ impl Masters {
         Ok(ChangedServer { server: self.call(request, method!(change_disk)).await?.id })
     }
 
-    /// Gives a running server a directory of its machine. `kind` is empty for the one that Linux reports.
+    /// Gives a running server a directory of its machine. `kind` is empty for the one that Linux
+    /// reports.
     pub(crate) async fn add_disk(
         &self,
         server: u64,

@@ -100,7 +100,8 @@ pub(crate) struct RemovedExport {
     pub copies: Vec<ExportCopy>,
 }
 
-/// An export that an older `mooseng admit --like` may have copied from the one that a call is about.
+/// An export that an older `mooseng admit --like` may have copied from the one that a call is
+/// about.
 pub(crate) struct ExportCopy {
     pub name: String,
     /// The masters have changed or removed it too.
@@ -226,8 +227,9 @@ impl Target {
         self.masters.access(Kind::AllowAcls(request)).await.map(|_| super::Done {})
     }
 
-    /// Exports this volume, and stores the credential at `place`. Without a place the export is open. Unless `rights`
-    /// says otherwise, mounts at any address can read and write, and root is squashed.
+    /// Exports this volume, and stores the credential at `place`. Without a place the export is
+    /// open. Unless `rights` says otherwise, mounts at any address can read and write, and root is
+    /// squashed.
     pub(crate) async fn create_export(
         &self,
         name: &str,
@@ -265,8 +267,8 @@ impl Target {
     }
 }
 
-/// The possible copies of the export `name`. `all` are the exports before the call, `reached` the copies that the
-/// masters have changed or removed too.
+/// The possible copies of the export `name`. `all` are the exports before the call, `reached` the
+/// copies that the masters have changed or removed too.
 fn copies_of(name: &str, all: &[pb::ExportRow], reached: &[pb::ExportRow]) -> Vec<ExportCopy> {
     let volume = |export: &pb::ExportRow| export.grant.unwrap_or_default().volume;
     let Some(original) = all.iter().find(|export| export.name == name && !export.is_copy()) else {

@@ -145,8 +145,8 @@ impl From<&pb::ChunkInfo> for Chunk {
     }
 }
 
-/// The masters send a limited number of extents. If some are left out, returns how many were sent, and how many bytes
-/// the others have.
+/// The masters send a limited number of extents. If some are left out, returns how many were sent,
+/// and how many bytes the others have.
 fn left_out(info: &pb::FileInfoReply) -> Option<(usize, u64)> {
     let sent: u64 = info.extents.iter().map(|extent| extent.len).sum();
     let all = info.attr.filter(|attr| attr.kind() == pb::FileKind::Regular)?.allocated;

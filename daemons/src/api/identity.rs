@@ -72,7 +72,8 @@ impl Key {
 }
 
 impl Masters {
-    /// Gives a cluster from version 0.1.0 its identity, and leaves the administrator's credential with this user.
+    /// Gives a cluster from version 0.1.0 its identity, and leaves the administrator's credential
+    /// with this user.
     pub(crate) async fn create_identity(&self) -> Result<NewIdentity, Fail> {
         let new = Credential::draw(NodeRole::Tool);
         let reply = self.access(Kind::CreateAuthority(new.public_key())).await?;
@@ -113,7 +114,8 @@ impl Masters {
         Ok(Token { token, command })
     }
 
-    /// Describes the process that has printed `code`. A mount will get the rights of the export `like`.
+    /// Describes the process that has printed `code`. A mount will get the rights of the export
+    /// `like`.
     pub(crate) async fn find_waiting(
         &self,
         code: Uuid,

@@ -1,7 +1,9 @@
-//! The one way into administration. Each call is a method of [`Masters`], or of [`Target`] if it is about a path.
+//! The one way into administration. Each call is a method of [`Masters`], or of [`Target`] if it is
+//! about a path.
 //!
-//! The methods print no results and ask no questions. They return types whose serialised fields are the keys of `--json`,
-//! so renaming such a field breaks the scripts of users. Fields with `serde(skip)` serve only the text for people.
+//! The methods print no results and ask no questions. They return types whose serialised fields are
+//! the keys of `--json`, so renaming such a field breaks the scripts of users. Fields with
+//! `serde(skip)` serve only the text for people.
 
 /// Names a method of the gRPC service for [`Masters::call`].
 macro_rules! method {

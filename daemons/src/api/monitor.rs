@@ -53,7 +53,8 @@ impl Mount {
 
 impl From<pb::MountStatus> for Mount {
     fn from(mount: pb::MountStatus) -> Mount {
-        // A mount that works calls at least every 5 s, so the last rate of a more silent one is not its present one.
+        // A mount that works calls at least every 5 s, so the last rate of a more silent one is not
+        // its present one.
         let report = mount.report.as_ref();
         let is_heard = mount.silent_ms <= 6_000;
         Mount {
@@ -140,8 +141,8 @@ pub(crate) struct Maintained {
 }
 
 impl Status {
-    /// The chunkservers that these words name: by a number such as `s3`, or by a label such as `rack=r1`. A word with
-    /// several labels joined by `+` names the servers that have all of them.
+    /// The chunkservers that these words name: by a number such as `s3`, or by a label such as
+    /// `rack=r1`. A word with several labels joined by `+` names the servers that have all of them.
     pub(crate) fn select(&self, words: &[String]) -> Result<Vec<u64>, Fail> {
         let mut all = BTreeSet::new();
         for word in words.iter().map(|word| word.trim()) {

@@ -108,7 +108,8 @@ impl Masters {
         Ok(reply.into())
     }
 
-    /// Declares the chunkservers of a silent region dead. The classes that were at home there move to `home`.
+    /// Declares the chunkservers of a silent region dead. The classes that were at home there move
+    /// to `home`.
     pub(crate) async fn lose_region(
         &self,
         region: &str,

@@ -12,7 +12,8 @@ pub(crate) struct Snapshot {
     pub time_ns: i64,
     /// The leader has taken it by itself, and will delete it.
     pub scheduled: bool,
-    /// Bytes of files that only this snapshot has. Known only in a list, and not of a very large snapshot.
+    /// Bytes of files that only this snapshot has. Known only in a list, and not of a very large
+    /// snapshot.
     pub frees_bytes: Option<u64>,
 }
 

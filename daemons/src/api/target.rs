@@ -1,5 +1,6 @@
-//! The path that a command is about. On a mount the command goes through the mount's virtual extended attributes, with
-//! the rights that the user has there. Otherwise, and with older mounts, it calls the masters as an administrator.
+//! The path that a command is about. On a mount the command goes through the mount's virtual
+//! extended attributes, with the rights that the user has there. Otherwise, and with older mounts,
+//! it calls the masters as an administrator.
 
 use super::{Locator, Masters};
 use crate::fail::Fail;
@@ -31,16 +32,18 @@ pub(crate) struct Target {
 }
 
 impl Locator {
-    /// Finds the cluster of a path that the user typed, and the path in its filesystem. The typed path leads to a file on a
-    /// mount. With --masters or --grpc it begins at the root of that cluster's filesystem, unless it leads to a mount of that
-    /// cluster and either begins with a dot or leads nowhere from the root.
+    /// Finds the cluster of a path that the user typed, and the path in its filesystem. The typed
+    /// path leads to a file on a mount. With --masters or --grpc it begins at the root of that
+    /// cluster's filesystem, unless it leads to a mount of that cluster and either begins with a
+    /// dot or leads nowhere from the root.
     pub(crate) async fn resolve(&self, path: &Path) -> Result<Target, Fail> {
         let is_here =
             matches!(path.components().next(), Some(Component::CurDir | Component::ParentDir));
         self.resolve_preferring(path, is_here).await
     }
 
-    /// [`Locator::resolve`]. With `mount` a path that leads to a mount of the cluster always stands for that.
+    /// [`Locator::resolve`]. With `mount` a path that leads to a mount of the cluster always stands
+    /// for that.
     pub(crate) async fn resolve_preferring(
         &self,
         path: &Path,
@@ -62,7 +65,8 @@ impl Locator {
         Ok(rooted)
     }
 
-    /// [`Locator::resolve`] for a directory that may not exist yet. A path that leads to no mount begins at the cluster's root.
+    /// [`Locator::resolve`] for a directory that may not exist yet. A path that leads to no mount
+    /// begins at the cluster's root.
     pub(crate) fn resolve_directory(&self, path: &Path) -> Result<Target, Fail> {
         let absolute = std::path::absolute(path).map_err(|error| Fail::at(path, error))?;
         let new =
@@ -74,8 +78,8 @@ impl Locator {
         }
     }
 
-    /// [`Locator::resolve_directory`] for a command on the path's whole volume. A relative path must lead to a mount, or `.`
-    /// would stand for the cluster's root in every other directory.
+    /// [`Locator::resolve_directory`] for a command on the path's whole volume. A relative path
+    /// must lead to a mount, or `.` would stand for the cluster's root in every other directory.
     pub(crate) fn resolve_volume(&self, path: &Path) -> Result<Target, Fail> {
         if path.is_absolute() {
             return self.resolve_directory(path);
@@ -204,7 +208,8 @@ impl Target {
         Ok(found.await?.unwrap_or(false))
     }
 
-    /// What the path's mount answers to a question about the volume. `None` without a mount that can answer.
+    /// What the path's mount answers to a question about the volume. `None` without a mount that
+    /// can answer.
     pub(super) fn ask_about_volume(&self, name: &str) -> Result<Option<Answer>, Fail> {
         let Some(path) = &self.mounted else { return Ok(None) };
         let point = mountinfo::containing(path).ok().flatten();

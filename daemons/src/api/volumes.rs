@@ -59,7 +59,8 @@ impl From<VolumeInfo> for Details {
 }
 
 impl Masters {
-    /// A page of the volumes that the credential manages; with a name only of those that have such a snapshot.
+    /// A page of the volumes that the credential manages; with a name only of those that have such
+    /// a snapshot.
     pub(crate) async fn volume_page(
         &self,
         page: pb::Page,
@@ -102,7 +103,8 @@ impl Target {
             .ok_or_else(|| Fail::at(&self.typed, "the volume was removed meanwhile"))
     }
 
-    /// A new volume with the files of this one, or with those of its snapshot unless that name is empty.
+    /// A new volume with the files of this one, or with those of its snapshot unless that name is
+    /// empty.
     pub(crate) fn as_source(&self, snapshot: &str) -> pb::NewVolume {
         let source =
             pb::Descent { path: self.path.clone(), name: snapshot.to_owned().into(), volume: 0 };

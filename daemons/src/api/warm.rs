@@ -83,7 +83,8 @@ impl Visitor for Warmer<'_> {
     }
 }
 
-/// Reads the file past the kernel's pages, which would hide the reads from the mount. Returns its length.
+/// Reads the file past the kernel's pages, which would hide the reads from the mount. Returns its
+/// length.
 fn read(path: &Path, buffer: &mut [u8]) -> io::Result<u64> {
     let flags = (OFlags::DIRECT | OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
     let mut file = File::options().read(true).custom_flags(flags).open(path)?;
@@ -96,7 +97,8 @@ fn read(path: &Path, buffer: &mut [u8]) -> io::Result<u64> {
     }
 }
 
-/// Reads all files at and below the path. Follows no symbolic link below it, and skips what is removed meanwhile.
+/// Reads all files at and below the path. Follows no symbolic link below it, and skips what is
+/// removed meanwhile.
 pub(crate) fn warm(path: &Path) -> Result<Warmed, Fail> {
     let stat = |name| stats_of_mount(path).map(|all| all["client"][name].as_u64().unwrap_or(0));
     let cache_size = stat("cache_size")?;

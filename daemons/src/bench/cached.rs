@@ -1,4 +1,5 @@
-//! Measures a file that is read and written in turns while all of it is in the page cache, as a database uses it.
+//! Measures a file that is read and written in turns while all of it is in the page cache, as a
+//! database uses it.
 
 use super::report::Results;
 use super::stream::{self, BLOCK};
@@ -27,7 +28,8 @@ pub(super) fn run(place: &Place, sizes: Sizes, results: &mut Results<'_>) -> Res
     fs::remove_file(&path).map_err(failed)
 }
 
-/// Writes the file, and reads it through the descriptor that it returns. A later open could empty the page cache.
+/// Writes the file, and reads it through the descriptor that it returns. A later open could empty
+/// the page cache.
 fn open_cached(path: &Path, bytes: u64) -> io::Result<File> {
     stream::write(path, bytes)?;
     let mut file = File::options().read(true).write(true).open(path)?;

@@ -12,7 +12,8 @@ pub(super) fn describe() -> &'static str {
     }
 }
 
-/// Writes everything back, then empties all caches of this machine that may hold data of `place` and `files`.
+/// Writes everything back, then empties all caches of this machine that may hold data of `place`
+/// and `files`.
 pub(super) fn drop_all(place: &Place, files: &[&Path]) {
     rustix::fs::sync();
     // Other filesystems refuse this attribute. They have no caches but those of the kernel.

@@ -1,4 +1,5 @@
-//! `mooseng bench`: measures how fast a directory is, or compares directories in interleaved rounds.
+//! `mooseng bench`: measures how fast a directory is, or compares directories in interleaved
+//! rounds.
 
 mod cached;
 mod caches;
@@ -19,7 +20,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 use tree::SourceTree;
 
-/// Longer than the second for which a mount may use cached names and attributes that it cannot be sure of.
+/// Longer than the second for which a mount may use cached names and attributes that it cannot be
+/// sure of.
 const PAST_TTL: Duration = Duration::from_millis(1_200);
 
 #[derive(Args)]
@@ -29,12 +31,12 @@ pub(crate) struct BenchArgs {
     /// Another directory to compare with; all are measured in turns. Can be given several times
     #[arg(long, value_name = "DIR2")]
     against: Vec<PathBuf>,
-    /// The same directory through another mount: measures what two mounts get that share files. Give it once for DIR,
-    /// and then once for each --against
+    /// The same directory through another mount: measures what two mounts get that share files.
+    /// Give it once for DIR, and then once for each --against
     #[arg(long, value_name = "DIR2")]
     second: Vec<PathBuf>,
-    /// Workloads to run, separated by commas; those from `exchanges` on need --second. Without this flag all of those
-    /// run if --second is given, and otherwise all before them
+    /// Workloads to run, separated by commas; those from `exchanges` on need --second. Without this
+    /// flag all of those run if --second is given, and otherwise all before them
     #[arg(long, value_delimiter = ',', value_name = "WORKLOAD")]
     only: Vec<Workload>,
     /// Number of rounds; the report shows their medians
@@ -201,8 +203,8 @@ pub(crate) fn run(json: bool, args: &BenchArgs) -> Result<(), Fail> {
     }
 }
 
-/// Runs all rounds. Also returns how often a workload on two mounts has failed. The others go on after that, because a
-/// filesystem may lack what one of them needs, such as locks.
+/// Runs all rounds. Also returns how often a workload on two mounts has failed. The others go on
+/// after that, because a filesystem may lack what one of them needs, such as locks.
 fn measure(args: &BenchArgs, shows_progress: bool) -> Result<(Report, usize), Fail> {
     let sizes = args.sizes();
     let workloads = args.workloads()?;
@@ -268,7 +270,8 @@ pub(crate) fn noise(seed: u64, len: usize) -> Vec<u8> {
     (0..len.div_ceil(8)).flat_map(|_| random.next().to_le_bytes()).take(len).collect()
 }
 
-/// Pseudo-random numbers by xorshift64, from a seed that must not be 0. They are the same in every run.
+/// Pseudo-random numbers by xorshift64, from a seed that must not be 0. They are the same in every
+/// run.
 pub(crate) struct Random(pub(crate) u64);
 
 impl Random {
@@ -280,7 +283,8 @@ impl Random {
     }
 }
 
-/// Runs `work(number)` on threads with the numbers from 0 on. Returns the seconds until the last thread is done.
+/// Runs `work(number)` on threads with the numbers from 0 on. Returns the seconds until the last
+/// thread is done.
 pub(crate) fn timed<F>(threads: usize, work: F) -> Result<f64, Fail>
 where
     F: Fn(usize) -> io::Result<()> + Sync,

@@ -41,14 +41,16 @@ impl Results<'_> {
         self.report.add(self.place, metric, value);
     }
 
-    /// Adds a count of errors. The report shows the sum of all rounds, because a median would hide rare errors.
+    /// Adds a count of errors. The report shows the sum of all rounds, because a median would hide
+    /// rare errors.
     pub(super) fn count(&mut self, metric: Metric, errors: usize, attempts: usize) {
         let line = self.report.add(self.place, metric, errors as f64);
         line.attempts.resize(line.values.len(), 0);
         line.attempts[self.place] += attempts;
     }
 
-    /// The metric or workload cannot be measured in this directory. Of several reasons only the first is reported.
+    /// The metric or workload cannot be measured in this directory. Of several reasons only the
+    /// first is reported.
     pub(super) fn leave_out(&mut self, name: &str, reason: String) {
         let place = self.place;
         let left_out = &mut self.report.left_out;
@@ -165,8 +167,8 @@ impl Report {
 }
 
 impl Line {
-    /// For each directory after the first one: the median of the first one divided by this one's. `None` if one of them
-    /// was not measured, and for counts of errors.
+    /// For each directory after the first one: the median of the first one divided by this one's.
+    /// `None` if one of them was not measured, and for counts of errors.
     fn ratios(&self) -> Vec<Option<f64>> {
         let median = |values: &Vec<f64>| Spread::of(values).map(|spread| spread.median);
         let first = self.values.first().filter(|_| self.attempts.is_empty()).and_then(median);

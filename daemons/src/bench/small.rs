@@ -61,7 +61,8 @@ fn steps(
     measure("create + 4 KiB + close", &|dir, n| {
         File::create(dir.join(format!("f{n}")))?.write_all(&data)
     })?;
-    // The caches stay: the mount knows the files that it created, but may have to ask whether they have changed.
+    // The caches stay: the mount knows the files that it created, but may have to ask whether they
+    // have changed.
     std::thread::sleep(PAST_TTL);
     measure("stat, names known", &stat)?;
     std::thread::sleep(PAST_TTL);

@@ -108,7 +108,7 @@ fn overwrite(path: &Path, bytes: u64, count: usize, sync: bool) -> io::Result<()
             file.sync_data()?;
         }
     }
-    // No fsync at the end. Closing the file makes a MooseNG mount write buffered data back, and that time is measured.
-    // Local filesystems write it back later.
+    // No fsync at the end. Closing the file makes a MooseNG mount write buffered data back, and
+    // that time is measured. Local filesystems write it back later.
     Ok(())
 }

@@ -21,9 +21,11 @@ const SIZES: [usize; 21] = [
     40, 150, 300, 500, 750, 1_000, 1_300, 1_700, 2_200, 2_800, 3_500, 4_400, 5_500, 7_000, 9_000,
     11_500, 15_000, 20_000, 28_000, 45_000, 160_000,
 ];
-/// The files consist of these symbols. grep must read all of a text, but may stop early in a binary file.
+/// The files consist of these symbols. grep must read all of a text, but may stop early in a binary
+/// file.
 const SYMBOLS: &[u8; 64] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789 \n";
-/// What grep searches for. It ends one file in [`MARKED`], and occurs nowhere else because of its colon.
+/// What grep searches for. It ends one file in [`MARKED`], and occurs nowhere else because of its
+/// colon.
 const MARK: &str = "here: it is";
 const MARKED: usize = 100;
 
@@ -33,9 +35,11 @@ pub(super) struct SourceTree {
     dirs: Vec<String>,
     /// In the order of their paths, as in an archive.
     files: Vec<Source>,
-    /// For tar. It is kept in memory, so that reading it costs the same before and after caches are dropped.
+    /// For tar. It is kept in memory, so that reading it costs the same before and after caches are
+    /// dropped.
     archive: File,
-    /// A directory with a copy of the tree for rsync, outside of the measured ones; or the reason why there is none.
+    /// A directory with a copy of the tree for rsync, outside of the measured ones; or the reason
+    /// why there is none.
     origin: Result<Place, String>,
 }
 
@@ -67,7 +71,8 @@ impl SourceTree {
         Ok(SourceTree { dirs, files, archive, origin })
     }
 
-    /// If a program is not installed or refuses to work in this directory, the report says so instead of a speed.
+    /// If a program is not installed or refuses to work in this directory, the report says so
+    /// instead of a speed.
     pub(super) fn run(&self, place: &Place, results: &mut Results<'_>) -> Result<(), Fail> {
         let [tree, copy] = [ROOT, "copy"].map(|name| place.work.join(name));
         let mut record = |name, seconds: Result<f64, String>| {
@@ -114,8 +119,8 @@ impl SourceTree {
         succeed(tar.args(["-x", "-f", "-", "-C"]).arg(into).stdin(archive)).map(|(time, _)| time)
     }
 
-    /// Searches the tree with grep. Returns the seconds, or why grep does not run. Fails if grep does not find exactly
-    /// the marked lines.
+    /// Searches the tree with grep. Returns the seconds, or why grep does not run. Fails if grep
+    /// does not find exactly the marked lines.
     fn search(&self, tree: &Path) -> Result<Result<f64, String>, Fail> {
         let (seconds, output) = match time(Command::new("grep").args(["-r", MARK]).arg(tree)) {
             Ok(done) => done,
@@ -130,14 +135,16 @@ impl SourceTree {
         Ok(Ok(seconds))
     }
 
-    /// Copies the tree with rsync, which must transfer `files` files. Returns the seconds, or why that failed.
+    /// Copies the tree with rsync, which must transfer `files` files. Returns the seconds, or why
+    /// that failed.
     fn copy(&self, to: &Path, files: usize) -> Result<f64, String> {
         let from = self.origin.as_ref().map_err(String::clone)?;
         // Caches may have been dropped. How fast the origin's disk is must not matter.
         for file in &self.files {
             fs::read(from.work.join(&file.path)).map_err(|e| e.to_string())?;
         }
-        // With `-i` rsync prints a line for each difference. The lines of transferred files begin with `>` or `<`.
+        // With `-i` rsync prints a line for each difference. The lines of transferred files begin
+        // with `>` or `<`.
         let mut rsync = Command::new("rsync");
         let (seconds, output) = succeed(rsync.arg("-ai").arg(from.work.join(ROOT)).arg(to))?;
         let lines = output.stdout.split(|byte| *byte == b'\n');
@@ -216,7 +223,8 @@ fn archive(dirs: &[String], files: &[Source]) -> io::Result<File> {
     out.into_inner().map_err(io::IntoInnerError::into_error)
 }
 
-/// The header of an archive's entry in the format `ustar` of POSIX. `kind` is `0` for a file, `5` for a directory.
+/// The header of an archive's entry in the format `ustar` of POSIX. `kind` is `0` for a file, `5`
+/// for a directory.
 fn header(path: &str, kind: char, mode: u32, bytes: usize) -> [u8; 512] {
     let fields = [
         (0, path.to_owned()),
@@ -241,7 +249,8 @@ fn header(path: &str, kind: char, mode: u32, bytes: usize) -> [u8; 512] {
     out
 }
 
-/// Runs a program to its end. Returns the seconds that this took and the program's output, or why it does not run.
+/// Runs a program to its end. Returns the seconds that this took and the program's output, or why
+/// it does not run.
 fn time(command: &mut Command) -> Result<(f64, Output), String> {
     let begin = Instant::now();
     let outcome = command.env("LC_ALL", "C").output();

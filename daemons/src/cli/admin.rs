@@ -27,17 +27,21 @@ pub(super) enum ChunkserverCommand {
     List,
     /// Show each disk with its path, kind, space, errors and scrub
     Disks,
-    /// Give a running chunkserver a disk, which it remembers at later starts; it gets its share of the stored data
+    /// Give a running chunkserver a disk, which it remembers at later starts; it gets its share of
+    /// the stored data
     AddDisk {
         /// Number of the chunkserver, as `chunkserver list` shows it
         server: String,
-        /// Absolute path of an empty directory on the chunkserver's machine, or of a disk that was removed from it
+        /// Absolute path of an empty directory on the chunkserver's machine, or of a disk that was
+        /// removed from it
         dir: String,
-        /// Its kind, such as ssd; this also changes that of a disk in use [default: ssd or hdd, as Linux reports it]
+        /// Its kind, such as ssd; this also changes that of a disk in use [default: ssd or hdd, as
+        /// Linux reports it]
         #[arg(long)]
         kind: Option<String>,
     },
-    /// Take a drained, failed or missing disk away from a running chunkserver, so that it can be unmounted
+    /// Take a drained, failed or missing disk away from a running chunkserver, so that it can be
+    /// unmounted
     RemoveDisk {
         /// Number of the chunkserver, as `chunkserver list` shows it
         server: String,
@@ -78,7 +82,8 @@ pub(super) enum ChunkserverCommand {
         /// End the drain: the chunkserver keeps its replicas and gets new ones again
         #[arg(long)]
         cancel: bool,
-        /// Begin although the replicas do not fit elsewhere; the drain moves what fits, and waits for room
+        /// Begin although the replicas do not fit elsewhere; the drain moves what fits, and waits
+        /// for room
         #[arg(long, conflicts_with = "cancel")]
         force: bool,
     },

@@ -29,7 +29,8 @@ pub(super) struct BackupArgs {
 
 #[derive(Subcommand)]
 enum BackupCommand {
-    /// Keep the bytes of removed and overwritten files for a time, so that a younger backup finds all its bytes
+    /// Keep the bytes of removed and overwritten files for a time, so that a younger backup finds
+    /// all its bytes
     Keep {
         /// Such as 3h; 0 frees them at once
         time: String,
@@ -43,9 +44,11 @@ enum BackupCommand {
 pub(super) enum MoveCommand {
     /// Set how fast bytes move for rebalancing, compaction and conversion in the whole cluster
     Limit {
-        /// Bytes per second, such as 100M; 0 pauses; `default` is 8M for each chunkserver, at least 32M
+        /// Bytes per second, such as 100M; 0 pauses; `default` is 8M for each chunkserver, at least
+        /// 32M
         speed: String,
-        /// Set the limit of repair and drains instead; by `default` they have none, and they cannot be paused
+        /// Set the limit of repair and drains instead; by `default` they have none, and they cannot
+        /// be paused
         #[arg(long)]
         repair: bool,
     },
@@ -141,7 +144,8 @@ async fn back_up(common: &Common, path: &Path, last: Option<u32>) -> Result<(), 
     Ok(())
 }
 
-/// Writes a backup to a file or into a directory. Returns the file, its head, and its length in bytes.
+/// Writes a backup to a file or into a directory. Returns the file, its head, and its length in
+/// bytes.
 pub(super) async fn fetch(
     masters: &Masters,
     path: &Path,

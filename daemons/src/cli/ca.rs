@@ -34,11 +34,13 @@ impl Consent {
 
 #[derive(Subcommand)]
 pub(super) enum CaCommand {
-    /// Give a cluster from version 0.1.0 its identity while it runs, and sign the processes that it has
+    /// Give a cluster from version 0.1.0 its identity while it runs, and sign the processes that it
+    /// has
     Create(Consent),
     /// From now on refuse every process without a credential
     Enforce(Consent),
-    /// Draw a new root and new ticket keys, and end all tokens; every process is signed anew while it runs
+    /// Draw a new root and new ticket keys, and end all tokens; every process is signed anew while
+    /// it runs
     Rotate,
     /// Show the keys that the cluster has admitted
     List,

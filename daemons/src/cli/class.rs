@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 
 #[derive(Subcommand)]
 pub(super) enum ClassCommand {
-    /// Create a storage class, or give one that exists other regions; its chunks then move. Without a flag its regions stay
+    /// Create a storage class, or give one that exists other regions; its chunks then move. Without
+    /// a flag its regions stay
     Create {
         /// Name of the new class
         name: String,
@@ -24,13 +25,16 @@ pub(super) enum ClassCommand {
         /// Regions that get a copy of the data within about a minute; fsync does not wait for it
         #[arg(long, value_name = "REGION", value_delimiter = ',')]
         copy: Vec<String>,
-        /// Convert data of this age to another layout, such as --after 30d 8+3; `--after never` ends that
+        /// Convert data of this age to another layout, such as --after 30d 8+3; `--after never`
+        /// ends that
         #[arg(long, num_args = 1..=2, value_names = ["AGE", "LAYOUT"], action = clap::ArgAction::Set)]
         after: Vec<String>,
-        /// The kind of disk, such as ssd, or `any`; behind --after the one for data of that age. Kinds that are not named stay
+        /// The kind of disk, such as ssd, or `any`; behind --after the one for data of that age.
+        /// Kinds that are not named stay
         #[arg(long, value_name = "KIND")]
         on: Vec<String>,
-        /// Use no other kind of disk when this one is full or absent; writes then fail. `--strict=false` ends that
+        /// Use no other kind of disk when this one is full or absent; writes then fail.
+        /// `--strict=false` ends that
         #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
         strict: Option<bool>,
     },
@@ -43,17 +47,20 @@ pub(super) enum ClassCommand {
     List,
     /// Choose the class of a file, or of a directory for everything created in it from now on
     Set {
-        /// A file or directory on a mount; with --masters or --grpc, also its path from the root of the cluster's filesystem
+        /// A file or directory on a mount; with --masters or --grpc, also its path from the root of
+        /// the cluster's filesystem
         path: PathBuf,
         /// Name of a class, or a layout such as 4+2
         class: String,
-        /// Also give it to everything below the path, and convert the bytes that the files have; needs a mount
+        /// Also give it to everything below the path, and convert the bytes that the files have;
+        /// needs a mount
         #[arg(long)]
         existing: bool,
     },
     /// Show the class of a file or directory, and the bytes of a file that are stored otherwise
     Get {
-        /// A file or directory on a mount; with --masters or --grpc, also its path from the root of the cluster's filesystem
+        /// A file or directory on a mount; with --masters or --grpc, also its path from the root of
+        /// the cluster's filesystem
         path: PathBuf,
     },
 }
@@ -159,7 +166,8 @@ fn ends_aging(after: &[String]) -> bool {
     after.first().is_some_and(|age| age.eq_ignore_ascii_case("never"))
 }
 
-/// The first and the later kind that `--on` names, which depends on whether it stands behind `--after` in the command's `line`.
+/// The first and the later kind that `--on` names, which depends on whether it stands behind
+/// `--after` in the command's `line`.
 fn kinds(
     on: &[String],
     after: &[String],
@@ -191,7 +199,8 @@ fn kinds(
     Ok([first.map(read).transpose()?, later.map(read).transpose()?])
 }
 
-/// What the flags do not name stays as in the `old` class. A later kind that was the first one follows that.
+/// What the flags do not name stays as in the `old` class. A later kind that was the first one
+/// follows that.
 fn tiers(
     [first, later]: [Option<String>; 2],
     strict: Option<bool>,
@@ -226,7 +235,8 @@ fn aging(words: &[String], kept: Option<pb::Layout>) -> Result<Option<pb::Aging>
     }
 }
 
-/// The flags that gave the class its regions, its kinds of disk and its later layout, each after a space.
+/// The flags that gave the class its regions, its kinds of disk and its later layout, each after a
+/// space.
 fn policy_text(class: &Class) -> String {
     let on = |kind: &str| if kind.is_empty() { String::new() } else { format!(" --on {kind}") };
     let after = class.after.as_ref().map(|after| {

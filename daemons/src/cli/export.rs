@@ -17,7 +17,8 @@ const SET_ALL_AS: &str =
 pub(super) enum ExportCommand {
     /// Create an export, and write the credential that `mooseng-mount FILE DIR` takes
     Create(CreateArgs),
-    /// Write one more credential for an export; the earlier ones stay valid, and `mooseng ca revoke` ends this one
+    /// Write one more credential for an export; the earlier ones stay valid, and
+    /// `mooseng ca revoke` ends this one
     Credential {
         /// Name of the export
         name: String,
@@ -27,7 +28,8 @@ pub(super) enum ExportCommand {
     },
     /// Show all exports
     List,
-    /// Change an export; other rights end the sessions of its mounts, which lose what they have not synced
+    /// Change an export; other rights end the sessions of its mounts, which lose what they have not
+    /// synced
     #[command(mut_arg("all_as", |flag| flag.help(SET_ALL_AS)))]
     Set {
         /// Name of the export
@@ -54,7 +56,8 @@ pub(super) struct CreateArgs {
     volume: PathBuf,
     #[command(flatten)]
     rights: Rights,
-    /// The credential may also make volumes, quotas, snapshots and exports inside the volume; implies --root
+    /// The credential may also make volumes, quotas, snapshots and exports inside the volume;
+    /// implies --root
     #[arg(long, conflicts_with_all = ["open", "ro", "no_root", "all_as", "from"])]
     manage: bool,
     /// Mounts need no credential, only an address of --from
@@ -145,7 +148,8 @@ pub(super) async fn export(common: &Common, command: ExportCommand) -> Result<()
     Ok(())
 }
 
-/// Says what has become of the exports that an older `mooseng admit --like` may have copied from the export `name`.
+/// Says what has become of the exports that an older `mooseng admit --like` may have copied from
+/// the export `name`.
 fn note_copies(name: &str, copies: &[ExportCopy], verb: &str) {
     for ExportCopy { name: other, is_reached } in copies {
         if *is_reached {
@@ -186,7 +190,8 @@ async fn create(common: &Common, args: CreateArgs) -> Result<(), Fail> {
     Ok(())
 }
 
-/// The place for a new credential. The key exists only in this file, so that is checked before the export is made.
+/// The place for a new credential. The key exists only in this file, so that is checked before the
+/// export is made.
 fn new_file(path: &Path) -> Result<Place, Fail> {
     let refused =
         |error| Fail::new(format!("{}: {error}; choose another file with --out", path.display()));

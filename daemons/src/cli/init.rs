@@ -18,10 +18,12 @@ pub(super) struct InitArgs {
     /// Id of the new cluster, 32 hexadecimal digits [default: a random one]
     #[arg(long, value_name = "ID")]
     cluster: Option<String>,
-    /// How files without a storage class are stored: 1+1 is two copies, 4+2 is four data and two parity shards
+    /// How files without a storage class are stored: 1+1 is two copies, 4+2 is four data and two
+    /// parity shards
     #[arg(long, value_name = "K+M", default_value = "1+1")]
     layout: String,
-    /// Make a cluster that talks in clear and answers every process, as programs of version 0.1.0 need it
+    /// Make a cluster that talks in clear and answers every process, as programs of version 0.1.0
+    /// need it
     #[arg(long)]
     without_identity: bool,
 }

@@ -1,5 +1,5 @@
-//! `mooseng`: creates a cluster, shows its state and changes it. The commands parse their arguments, call
-//! [`crate::api`] and print its results.
+//! `mooseng`: creates a cluster, shows its state and changes it. The commands parse their
+//! arguments, call [`crate::api`] and print its results.
 
 mod admin;
 mod backup;
@@ -91,9 +91,11 @@ enum Command {
     Dev(dev::DevArgs),
     /// Show each problem with its remedy, the masters, the chunkservers and the state of the data
     Status,
-    /// Show only the problems; the exit code is 0 if there are none, 2 if one is critical or no master answers, otherwise 1
+    /// Show only the problems; the exit code is 0 if there are none, 2 if one is critical or no
+    /// master answers, otherwise 1
     Health,
-    /// Show what has happened: problems that began and ended, new leaders, and the commands of administrators
+    /// Show what has happened: problems that began and ended, new leaders, and the commands of
+    /// administrators
     Events {
         /// Only so many of the latest [default: all 4,096 that the masters keep]
         #[arg(long, short = 'n', value_name = "COUNT")]
@@ -111,7 +113,8 @@ enum Command {
     Top,
     /// Show which programs have locked a file, and which wait
     Locks {
-        /// Path of a file on a mount; with --masters or --grpc, also its path from the root of the cluster's filesystem
+        /// Path of a file on a mount; with --masters or --grpc, also its path from the root of the
+        /// cluster's filesystem
         path: PathBuf,
     },
     /// Show the counters of one mount of this machine
@@ -125,7 +128,8 @@ enum Command {
     /// Show, maintain, drain and remove chunkservers and their disks
     #[command(subcommand)]
     Chunkserver(admin::ChunkserverCommand),
-    /// Show, create and choose storage classes, which say how files are stored: copies or erasure code
+    /// Show, create and choose storage classes, which say how files are stored: copies or erasure
+    /// code
     #[command(subcommand)]
     Class(class::ClassCommand),
     /// Show where files are stored, and which are at risk
@@ -134,7 +138,8 @@ enum Command {
     /// Take, show, delete and schedule snapshots
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
-    /// Bring removed files back from the trash, or give a path the content that it had at a snapshot
+    /// Bring removed files back from the trash, or give a path the content that it had at a
+    /// snapshot
     Undo(trees::UndoArgs),
     /// Show or set what a volume keeps without being asked: the trash, and snapshots of each minute
     History(snapshot::HistoryArgs),
@@ -161,16 +166,19 @@ enum Command {
         /// A later snapshot or time [default: the present]
         to: Option<String>,
     },
-    /// Copy a file or a tree within one mount, with all attributes; the copies share the stored bytes
+    /// Copy a file or a tree within one mount, with all attributes; the copies share the stored
+    /// bytes
     Clone {
         /// A file or directory; a symbolic link is not followed
         source: PathBuf,
         /// The new name, which must not exist
         target: PathBuf,
     },
-    /// Copy a tree of another filesystem in, with the classes, quotas and exports of MooseFS; a repetition follows the changes
+    /// Copy a tree of another filesystem in, with the classes, quotas and exports of MooseFS; a
+    /// repetition follows the changes
     Import(crate::import::Args),
-    /// Write the masters' tables to a file: all names, attributes and keys, but not the bytes on the chunkservers
+    /// Write the masters' tables to a file: all names, attributes and keys, but not the bytes on
+    /// the chunkservers
     Backup(backup::BackupArgs),
     /// Make a master's data directory from a backup, after those of all masters are lost
     Restore(restore::RestoreArgs),
@@ -218,17 +226,21 @@ enum Command {
 enum FileCommand {
     /// Show which chunks and chunkservers hold the bytes of a file
     Info {
-        /// Path of a file on a mount; with --masters or --grpc, also its path from the root of the cluster's filesystem
+        /// Path of a file on a mount; with --masters or --grpc, also its path from the root of the
+        /// cluster's filesystem
         path: PathBuf,
     },
-    /// Read and check all replicas of a file, or of the files below a directory; the exit code is 1 unless all are good
+    /// Read and check all replicas of a file, or of the files below a directory; the exit code is 1
+    /// unless all are good
     Scrub {
-        /// A file or directory on a mount; with --masters or --grpc, also its path from the root of the cluster's filesystem
+        /// A file or directory on a mount; with --masters or --grpc, also its path from the root of
+        /// the cluster's filesystem
         path: PathBuf,
     },
     /// List the files that cannot be read now, and those that have no redundancy left
     AtRisk {
-        /// As if these chunkservers were gone too: numbers such as s3, or labels such as rack=r1 or region=eu
+        /// As if these chunkservers were gone too: numbers such as s3, or labels such as rack=r1 or
+        /// region=eu
         #[arg(long, value_delimiter = ',', value_name = "SERVER|LABEL")]
         without: Vec<String>,
     },

@@ -53,8 +53,8 @@ fn write(text: Arguments<'_>) {
     }
 }
 
-/// Prints pretty JSON with sorted keys, whatever the order of the fields is. Results hold paths as text, in which
-/// U+FFFD stands for bytes that are not UTF-8, because JSON cannot hold those.
+/// Prints pretty JSON with sorted keys, whatever the order of the fields is. Results hold paths as
+/// text, in which U+FFFD stands for bytes that are not UTF-8, because JSON cannot hold those.
 pub(crate) fn json(value: &impl Serialize) {
     let value = serde_json::to_value(value).expect("results hold only text and numbers");
     write(format_args!("{value:#}\n"));

@@ -8,7 +8,8 @@ use clap::Subcommand;
 
 #[derive(Subcommand)]
 pub(super) enum RegionCommand {
-    /// Show the masters and chunkservers of each region, its round trip from the leader, and what it lacks
+    /// Show the masters and chunkservers of each region, its round trip from the leader, and what
+    /// it lacks
     List,
     /// Choose which regions lead if they can, the best first; without any, every master may lead
     Order {
@@ -25,7 +26,8 @@ pub(super) enum RegionCommand {
     },
     /// List the files that have lost bytes
     Unreadable,
-    /// Count the chunkservers of a silent region as dead, and list the files that cannot be read until they return
+    /// Count the chunkservers of a silent region as dead, and list the files that cannot be read
+    /// until they return
     Lost {
         /// The region
         region: String,

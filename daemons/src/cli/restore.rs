@@ -21,7 +21,8 @@ pub(super) struct RestoreArgs {
     /// The new master's data directory: empty, or created if it is missing
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// The epoch to begin, if the cluster was restored or went on alone since the backup [default: the next one]
+    /// The epoch to begin, if the cluster was restored or went on alone since the backup [default:
+    /// the next one]
     #[arg(long, value_name = "NUMBER")]
     epoch: Option<u64>,
     /// Keys that were revoked since the backup, as `mooseng ca list` shows them
@@ -33,7 +34,8 @@ pub(super) struct RestoreArgs {
 
 #[derive(Subcommand)]
 enum RestoreCommand {
-    /// List the damaged files; then delete the bytes that the backup does not know, and allow writes
+    /// List the damaged files; then delete the bytes that the backup does not know, and allow
+    /// writes
     Finish {
         /// Chunkservers that are gone, such as s3
         #[arg(long, value_delimiter = ',', value_name = "SERVER")]

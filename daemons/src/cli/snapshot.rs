@@ -30,7 +30,8 @@ pub(super) enum SnapshotCommand {
         /// Name of the snapshot
         name: String,
     },
-    /// Have snapshots taken regularly, and keep the newest of them; this replaces the volume's schedule
+    /// Have snapshots taken regularly, and keep the newest of them; this replaces the volume's
+    /// schedule
     #[command(group = clap::ArgGroup::new("periods").required(true).multiple(true).args(["hourly", "daily", "weekly", "monthly"]))]
     Schedule {
         /// Any path in the volume

@@ -145,7 +145,8 @@ fn upkeep(upkeep: &crate::api::backups::Upkeep) {
     }
 }
 
-/// Prints the verdict and the problems. Returns the exit code: 0 if all is well, 2 if it is critical, and otherwise 1.
+/// Prints the verdict and the problems. Returns the exit code: 0 if all is well, 2 if it is
+/// critical, and otherwise 1.
 pub(super) async fn health(common: &Common) -> Result<u8, Fail> {
     let (word, problems) = match common.connect() {
         Ok(masters) => match masters.status().await {
@@ -167,7 +168,8 @@ pub(super) async fn health(common: &Common) -> Result<u8, Fail> {
     })
 }
 
-/// The first line has the verdict and the worst problem, because monitoring systems show only that line.
+/// The first line has the verdict and the worst problem, because monitoring systems show only that
+/// line.
 fn verdict(word: &str, problems: &[Problem]) {
     let bad: Vec<_> = problems.iter().filter(|problem| problem.severity != "note").collect();
     let summary = match &bad[..] {

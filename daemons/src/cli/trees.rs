@@ -130,16 +130,19 @@ pub(super) struct UndoArgs {
     /// Paths on a mount, which may have been removed, or versions in .snapshots/trash
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<PathBuf>,
-    /// Take the files from the snapshot with this name, or from the last one up to a time such as `yesterday 14:00`
+    /// Take the files from the snapshot with this name, or from the last one up to a time such as
+    /// `yesterday 14:00`
     #[arg(long, value_name = "NAME|TIME")]
     to: Option<String>,
     /// With --to: remove the files and directories that the snapshot lacks
     #[arg(long, requires = "to")]
     delete: bool,
-    /// Bring back what was removed since this time, such as `2h` [default: since the last pause of ten minutes between removals]
+    /// Bring back what was removed since this time, such as `2h` [default: since the last pause of
+    /// ten minutes between removals]
     #[arg(long, value_name = "TIME", conflicts_with = "to")]
     since: Option<String>,
-    /// Also bring back journals and locks, which can harm a database; with --to, also open directories that were closed since
+    /// Also bring back journals and locks, which can harm a database; with --to, also open
+    /// directories that were closed since
     #[arg(long)]
     all: bool,
     /// Change nothing, and list what would come back, be replaced or be left out
@@ -204,7 +207,8 @@ struct Undone {
     report: Report,
 }
 
-/// Each path once, because a second undo of a file would take the first one back. A directory comes before the paths in it.
+/// Each path once, because a second undo of a file would take the first one back. A directory comes
+/// before the paths in it.
 fn in_order(paths: &[PathBuf]) -> Vec<&PathBuf> {
     let whole = |path: &PathBuf| std::path::absolute(path).unwrap_or(path.clone());
     let mut seen = BTreeSet::new();

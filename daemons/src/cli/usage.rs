@@ -18,7 +18,8 @@ pub(super) struct QuotaArgs {
     /// Most files, directories and other inodes, such as 5M; `none` takes the limit away
     #[arg(long, value_name = "COUNT", requires = "dir", allow_hyphen_values = true)]
     inodes: Option<String>,
-    /// Only for the files of this user in the volume; the limit `default` returns to that of --each-user
+    /// Only for the files of this user in the volume; the limit `default` returns to that of
+    /// --each-user
     #[arg(long, value_name = "NAME|UID", requires = "dir", group = "who")]
     user: Option<String>,
     /// Only for the files of this group in the volume

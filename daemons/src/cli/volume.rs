@@ -26,11 +26,13 @@ pub(super) enum VolumeCommand {
     Remove {
         /// The volume on a mount, or its path from the root of the cluster's filesystem
         dir: PathBuf,
-        /// Remove it with its files and the volumes inside, in the background and through the trash; named snapshots stay
+        /// Remove it with its files and the volumes inside, in the background and through the
+        /// trash; named snapshots stay
         #[arg(long, short)]
         recursive: bool,
     },
-    /// Make a new volume with the files of another one or of its snapshot, without copying their bytes
+    /// Make a new volume with the files of another one or of its snapshot, without copying their
+    /// bytes
     Clone {
         /// A volume on a mount, or its path from the root of the cluster's filesystem
         source: PathBuf,
@@ -45,9 +47,11 @@ pub(super) enum VolumeCommand {
         /// The volume on a mount, or its path from the root of the cluster's filesystem
         dir: PathBuf,
     },
-    /// Allow POSIX ACLs in a volume and those inside it; from the first ACL on, mounts before 0.3.0 are refused there
+    /// Allow POSIX ACLs in a volume and those inside it; from the first ACL on, mounts before 0.3.0
+    /// are refused there
     Acls {
-        /// The volume on a mount, or its path from the root of the cluster's filesystem; / is all of that
+        /// The volume on a mount, or its path from the root of the cluster's filesystem; / is all
+        /// of that
         dir: PathBuf,
     },
     /// Show all volumes

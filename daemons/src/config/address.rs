@@ -1,5 +1,5 @@
-//! Addresses as people type them: `10.0.0.1`, `master1:9420`, `::1`, `[::1]:9420`. An address without a port gets the
-//! default port of the program that it is for.
+//! Addresses as people type them: `10.0.0.1`, `master1:9420`, `::1`, `[::1]:9420`. An address
+//! without a port gets the default port of the program that it is for.
 
 use crate::fail::Fail;
 use mooseng_wire::address::{ADDRESS_BYTES_MAX, ADDRESSES_MAX, are_bounded, ip_of};
@@ -25,7 +25,8 @@ pub const S3_METRICS_PORT: u16 = 9427;
 /// Longest name in the domain name system, bytes.
 const HOST_BYTES_MAX: usize = 253;
 
-/// The addresses of masters in `texts` as `host:port`. Commas or blanks separate several in one text.
+/// The addresses of masters in `texts` as `host:port`. Commas or blanks separate several in one
+/// text.
 pub fn masters<T: AsRef<str>>(texts: &[T]) -> Result<Vec<String>, Fail> {
     list(texts, MASTER_PORT)
 }
@@ -62,7 +63,8 @@ fn server_address(text: &str, port: u16) -> Result<String, Fail> {
     Ok(address)
 }
 
-/// One address as `host:port`, with `port` if the text names none. Port 0 makes a listener take a free port.
+/// One address as `host:port`, with `port` if the text names none. Port 0 makes a listener take a
+/// free port.
 pub fn parse(text: &str, port: u16) -> Result<String, Fail> {
     let text = text.trim();
     let (host, typed) = split(text).map_err(|why| refuse(text, &why))?;
@@ -78,7 +80,8 @@ pub fn port_of(address: &str) -> u16 {
     address.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or(0)
 }
 
-/// The default address of the gRPC service of the master at `text`: the port after the master's own.
+/// The default address of the gRPC service of the master at `text`: the port after the master's
+/// own.
 pub fn grpc_of(text: &str) -> Result<String, Fail> {
     let address = parse(text, MASTER_PORT)?;
     let host = address.rsplit_once(':').map_or("", |(host, _)| host);
@@ -112,9 +115,9 @@ fn split(text: &str) -> Result<(String, Option<&str>), String> {
     }
 }
 
-/// Splits an IPv6 address without brackets, where a port looks like one more group. A text that is an address as a
-/// whole has no port, with two exceptions: `::1:7000` is a port of loopback, and in `fd00::1:9420` the last group is one
-/// of the default ports.
+/// Splits an IPv6 address without brackets, where a port looks like one more group. A text that is
+/// an address as a whole has no port, with two exceptions: `::1:7000` is a port of loopback, and in
+/// `fd00::1:9420` the last group is one of the default ports.
 fn bare_ipv6(text: &str) -> Result<(String, Option<&str>), String> {
     let (host, port) = text.rsplit_once(':').unwrap_or_default();
     let is_port = port.parse().is_ok_and(|port: u16| {
@@ -126,8 +129,8 @@ fn bare_ipv6(text: &str) -> Result<(String, Option<&str>), String> {
     }
 }
 
-/// An IPv6 address in the one spelling that daemons advertise. If it has a zone (`%2`), that must be the number of a
-/// network interface.
+/// An IPv6 address in the one spelling that daemons advertise. If it has a zone (`%2`), that must
+/// be the number of a network interface.
 fn ipv6(text: &str) -> Result<String, String> {
     let (address, zone) = text.split_once('%').map_or((text, None), |(a, zone)| (a, Some(zone)));
     let Ok(address) = address.parse::<Ipv6Addr>() else {

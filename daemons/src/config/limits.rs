@@ -17,8 +17,8 @@ pub(crate) struct Key {
 
 macro_rules! limits {
     (times { $($time:ident => $time_field:ident),* $(,)? } numbers { $($number:ident),* $(,)? }) => {
-        /// Bounds that a configuration changes; those that are `None` keep their production values. Times are in
-        /// milliseconds, sizes in bytes, as the names say.
+        /// Bounds that a configuration changes; those that are `None` keep their production values.
+        /// Times are in milliseconds, sizes in bytes, as the names say.
         #[derive(Clone, Debug, Default, Deserialize)]
         #[serde(default, deny_unknown_fields)]
         #[allow(missing_docs)]
@@ -57,7 +57,8 @@ macro_rules! limits {
                 Ok(())
             }
 
-            /// The settings for which `limits` has another value: name, configured value, value in use.
+            /// The settings for which `limits` has another value: name, configured value, value in
+            /// use.
             fn overruled(&self, limits: &Limits) -> Vec<(&'static str, u64, u64)> {
                 let all = [
                     $((stringify!($time), self.$time, limits.$time_field.as_millis() as u64),)*
@@ -123,8 +124,8 @@ limits! {
 }
 
 impl LimitsConfig {
-    /// Changes `limits` as configured, and warns of each setting that was moved to the nearest value that works. Fails
-    /// if the settings contradict each other.
+    /// Changes `limits` as configured, and warns of each setting that was moved to the nearest
+    /// value that works. Fails if the settings contradict each other.
     pub fn apply(&self, limits: &mut Limits) -> Result<(), Fail> {
         self.copy_into(limits)?;
         limits.fit();

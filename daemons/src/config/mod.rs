@@ -1,9 +1,12 @@
-//! Configuration: a flag wins over the environment, the environment over the file, the file over the defaults.
+//! Configuration: a flag wins over the environment, the environment over the file, the file over
+//! the defaults.
 //!
-//! The file is TOML with the sections below. The environment variable `MOOSENG_SECTION__KEY` sets a key; commas
-//! separate the items of a list. Variables without `__`, such as the simulator's `MOOSENG_SEED`, are no configuration.
+//! The file is TOML with the sections below. The environment variable `MOOSENG_SECTION__KEY` sets a
+//! key; commas separate the items of a list. Variables without `__`, such as the simulator's
+//! `MOOSENG_SEED`, are no configuration.
 //!
-//! The docstrings of the sections and their keys are also the text of `docs/reference/configuration.md`.
+//! The docstrings of the sections and their keys are also the text of
+//! `docs/reference/configuration.md`.
 
 pub mod address;
 pub mod limits;
@@ -41,12 +44,13 @@ pub struct Cluster {
     pub id: Option<String>,
     /// Addresses of the masters, each as `HOST` or `HOST:PORT`.
     pub masters: Vec<String>,
-    /// The token with which a new master or chunkserver joins. Unlike `--join`, it does not show in the list of
-    /// processes.
+    /// The token with which a new master or chunkserver joins. Unlike `--join`, it does not show in
+    /// the list of processes.
     pub token: Option<String>,
     /// The credential file of a mount or an administrator.
     pub credential: Option<PathBuf>,
-    /// The key of a master that has gone on alone or was restored, as `mooseng-master --alone` or `mooseng restore` prints it.
+    /// The key of a master that has gone on alone or was restored, as `mooseng-master --alone` or
+    /// `mooseng restore` prints it.
     pub survivor: String,
     /// `true` accepts credentials, also those in data directories, that other users can read.
     pub readable_credentials: bool,
@@ -56,24 +60,29 @@ pub struct Cluster {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Node {
-    /// Address to listen at. The default is port 9420 for a master and 9422 for a chunkserver: of all addresses if the
-    /// cluster refuses strangers, otherwise of 127.0.0.1.
+    /// Address to listen at. The default is port 9420 for a master and 9422 for a chunkserver: of
+    /// all addresses if the cluster refuses strangers, otherwise of 127.0.0.1.
     pub listen: Option<String>,
-    /// Addresses by which others reach this node, separated by commas; those at which it listens if absent.
+    /// Addresses by which others reach this node, separated by commas; those at which it listens if
+    /// absent.
     pub advertise: Option<String>,
     /// Address of a master's gRPC service; at the port after `listen` if absent.
     pub grpc: Option<String>,
-    /// Address at which a master or chunkserver serves its metrics, at port 9423 unless it names another; none if absent.
+    /// Address at which a master or chunkserver serves its metrics, at port 9423 unless it names
+    /// another; none if absent.
     pub metrics: Option<String>,
-    /// Takes the place of `metrics` for a chunkserver that shares this file with a master. Its port is 9424 by default.
+    /// Takes the place of `metrics` for a chunkserver that shares this file with a master. Its port
+    /// is 9424 by default.
     pub chunkserver_metrics: Option<String>,
     /// A master's data directory.
     pub data_dir: Option<PathBuf>,
     /// A chunkserver's data directories, one for each disk.
     pub data_dirs: Vec<PathBuf>,
-    /// The kind of all its disks, such as `ssd`, or as `DIR=KIND` of one. The default is `ssd` or `hdd`, as Linux reports it.
+    /// The kind of all its disks, such as `ssd`, or as `DIR=KIND` of one. The default is `ssd` or
+    /// `hdd`, as Linux reports it.
     pub disk_kinds: Vec<String>,
-    /// Where a master or chunkserver stands, such as `region=eu` and `rack=r1`. A master uses only its region.
+    /// Where a master or chunkserver stands, such as `region=eu` and `rack=r1`. A master uses only
+    /// its region.
     pub labels: Vec<String>,
 }
 
@@ -83,9 +92,11 @@ pub struct Node {
 pub struct Log {
     /// `text` (the default), or `json` for one JSON object in each line.
     pub format: LogFormat,
-    /// A level, or a list of levels and targets such as `info,openraft=debug`. The default is `info`.
+    /// A level, or a list of levels and targets such as `info,openraft=debug`. The default is
+    /// `info`.
     pub level: Option<String>,
-    /// File for log lines. The default is standard error, and for a mount in the background syslog or the journal.
+    /// File for log lines. The default is standard error, and for a mount in the background syslog
+    /// or the journal.
     pub file: Option<PathBuf>,
 }
 
@@ -101,7 +112,8 @@ pub enum LogFormat {
 }
 
 impl Config {
-    /// Reads the configuration file and the process's environment. Only the default file may be absent.
+    /// Reads the configuration file and the process's environment. Only the default file may be
+    /// absent.
     pub fn load(file: Option<&Path>) -> Result<Config, Fail> {
         let vars = std::env::vars_os().filter_map(|(name, value)| {
             let name = name.into_string().ok()?;
@@ -124,7 +136,8 @@ impl Config {
         Ok(config)
     }
 
-    /// Merges the file and the variables. Each is also decoded alone, so that an error names the one with the mistake.
+    /// Merges the file and the variables. Each is also decoded alone, so that an error names the
+    /// one with the mistake.
     fn read(
         file: Option<(&Path, String)>,
         vars: impl Iterator<Item = (String, Result<String, OsString>)>,
@@ -152,7 +165,8 @@ impl Config {
         decode("configuration", merged)
     }
 
-    /// The masters, each as `host:port`: those of the flag, or the configured ones if the flag names none.
+    /// The masters, each as `host:port`: those of the flag, or the configured ones if the flag
+    /// names none.
     pub fn masters_or(&self, flag: &[String]) -> Result<Vec<String>, Fail> {
         if flag.is_empty() { Ok(self.cluster.masters.clone()) } else { address::masters(flag) }
     }
@@ -198,7 +212,8 @@ fn decode_section<'de, T: Deserialize<'de>>(
     })
 }
 
-/// Section and key that an environment variable sets: `MOOSENG_NODE__DATA_DIR` stands for `data_dir` in `[node]`.
+/// Section and key that an environment variable sets: `MOOSENG_NODE__DATA_DIR` stands for
+/// `data_dir` in `[node]`.
 fn split_variable(name: &str) -> Option<(String, String)> {
     let (section, key) = name.strip_prefix("MOOSENG_")?.split_once("__")?;
     Some((section.to_lowercase(), key.to_lowercase()))

@@ -1,7 +1,7 @@
 //! Reads a configuration file into a table with the names that [`crate::config`] knows.
 //!
-//! In the file, names may be in any case and have `-` for `_`, and a string may stand for a list. If the encoding is
-//! wrong or quotes are missing, the error names the remedy.
+//! In the file, names may be in any case and have `-` for `_`, and a string may stand for a list.
+//! If the encoding is wrong or quotes are missing, the error names the remedy.
 
 use crate::fail::Fail;
 use crate::units;
@@ -28,7 +28,8 @@ fn decode(bytes: &[u8], path: &Path) -> Result<String, String> {
         return Err(format!("this is UTF-16, not UTF-8: {}", convert("UTF-16")));
     }
     if let Some(at) = bytes.iter().position(|byte| *byte == 0) {
-        // Without a byte order mark, the byte order shows in which of an ASCII character's two bytes is zero.
+        // Without a byte order mark, the byte order shows in which of an ASCII character's two
+        // bytes is zero.
         let order = if at % 2 == 0 { "UTF-16BE" } else { "UTF-16LE" };
         return Err(format!(
             "the file contains zero bytes and is most likely UTF-16, not UTF-8: {}",
@@ -49,7 +50,8 @@ fn decode(bytes: &[u8], path: &Path) -> Result<String, String> {
     }
 }
 
-/// Parses a file's text. In the returned table, names of sections and keys are in lower case with `_`.
+/// Parses a file's text. In the returned table, names of sections and keys are in lower case with
+/// `_`.
 pub(crate) fn parse(source: &str, text: &str) -> Result<Table, Fail> {
     let table = text.parse::<Table>().map_err(|error| {
         let start = error.span().map(|span| span.start.min(text.len()));
@@ -69,7 +71,8 @@ pub(crate) fn parse(source: &str, text: &str) -> Result<Table, Fail> {
     Ok(known)
 }
 
-/// The remedy for a line whose value has no quotes or typographic quotes; `None` if the line has another mistake.
+/// The remedy for a line whose value has no quotes or typographic quotes; `None` if the line has
+/// another mistake.
 fn unquoted(line: &str) -> Option<String> {
     let (key, value) = line.split_once('=')?;
     let key = key.trim();
@@ -81,7 +84,8 @@ fn unquoted(line: &str) -> Option<String> {
     Some(format!("; write text between straight quotes: {key} = \"{value}\""))
 }
 
-/// The keys of a section, from a file or the environment, with names and values as [`crate::config`] expects them.
+/// The keys of a section, from a file or the environment, with names and values as
+/// [`crate::config`] expects them.
 pub(crate) fn normalize_section(source: &str, section: &str, keys: Table) -> Result<Table, Fail> {
     let keys = normalize_names(&format!("{source}: [{section}]"), keys)?;
     let normalize = |(key, value): (String, Value)| {
@@ -131,7 +135,8 @@ fn normalize_value(section: &str, key: &str, value: Value) -> Value {
     }
 }
 
-/// The table with its names in lower case and `_` for `-`. Two names that become the same are an error.
+/// The table with its names in lower case and `_` for `-`. Two names that become the same are an
+/// error.
 fn normalize_names(source: &str, table: Table) -> Result<Table, Fail> {
     let mut known = Table::new();
     for (name, value) in table {

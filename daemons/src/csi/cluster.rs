@@ -1,7 +1,7 @@
 //! What the names and ids of Kubernetes mean in the cluster.
 //!
-//! The id of a volume is its path: from the credential's volume on, or for a static one also from the root. That of a snapshot is
-//! `VOLUME/.snapshots/NAME`.
+//! The id of a volume is its path: from the credential's volume on, or for a static one also from
+//! the root. That of a snapshot is `VOLUME/.snapshots/NAME`.
 
 use super::{Result, given, if_found};
 use crate::api::{Locator, Masters, Target};

@@ -1,5 +1,6 @@
-//! Keeps the kernel's connection of each mount open, so that another process can serve the pods after a crash (invariant J3). This runs
-//! in `csi node`, because the kernel may kill all processes of the mounts' container together.
+//! Keeps the kernel's connection of each mount open, so that another process can serve the pods
+//! after a crash (invariant J3). This runs in `csi node`, because the kernel may kill all processes
+//! of the mounts' container together.
 
 use super::staged::Shelf;
 use crate::mount::socket::{self, Greeted};

@@ -1,9 +1,11 @@
-//! `mooseng csi`: the driver for Kubernetes. A claim is a volume inside that of the driver's credential.
+//! `mooseng csi`: the driver for Kubernetes. A claim is a volume inside that of the driver's
+//! credential.
 //!
-//! **Invariant:** no call relies on an earlier one of the same process. The masters, the mount table and the files of [`staged`] have
-//! all state.
+//! **Invariant:** no call relies on an earlier one of the same process. The masters, the mount
+//! table and the files of [`staged`] have all state.
 
-/// Implements a service by the methods of the same names, which take the message and return the reply.
+/// Implements a service by the methods of the same names, which take the message and return the
+/// reply.
 macro_rules! service {
     ($service:ty, $server:ty: $($method:ident($request:ty) -> $reply:ty;)*) => {
         #[tonic::async_trait]
@@ -62,7 +64,8 @@ pub(crate) struct Args {
 
 #[derive(clap::Subcommand)]
 enum Part {
-    /// Make, expand, clone and remove volumes and snapshots; needs the --credential of an export with --manage
+    /// Make, expand, clone and remove volumes and snapshots; needs the --credential of an export
+    /// with --manage
     Controller {
         /// The socket for Kubernetes' sidecars
         #[arg(long, value_name = "PATH")]

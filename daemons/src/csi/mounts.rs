@@ -1,5 +1,5 @@
-//! `csi mounts`: the parent of a node's mount processes. The newest one has the socket, and takes the mounts of the others over. An
-//! older one ends with its last child.
+//! `csi mounts`: the parent of a node's mount processes. The newest one has the socket, and takes
+//! the mounts of the others over. An older one ends with its last child.
 
 use super::staged::{Shelf, outcome};
 use crate::fail::Fail;
@@ -78,7 +78,8 @@ impl Parent {
         }
     }
 
-    /// Takes over the running mounts of other parents, one after the other. Returns whether none is left.
+    /// Takes over the running mounts of other parents, one after the other. Returns whether none is
+    /// left.
     fn adopt(&self) -> bool {
         let (Ok(table), mut is_done) = (mountinfo::read(), true) else { return false };
         for record in self.shelf.all() {

@@ -1,6 +1,8 @@
-//! The kubelet's calls. A staged volume is a mount with an export of its own, and each pod gets a bind mount of that.
+//! The kubelet's calls. A staged volume is a mount with an export of its own, and each pod gets a
+//! bind mount of that.
 //!
-//! **Invariant:** only the mount table says what is mounted, and no call removes more than an empty directory.
+//! **Invariant:** only the mount table says what is mounted, and no call removes more than an empty
+//! directory.
 
 use super::cluster::{Cluster, SNAPSHOTS, digest, exports_of, viewed};
 use super::keeper::Keeper;
@@ -75,7 +77,8 @@ fn detach(dir: &Path) -> Result<()> {
 }
 
 impl Node {
-    /// Runs work that blocks, after earlier work with this key. So a mount that hangs takes one thread.
+    /// Runs work that blocks, after earlier work with this key. So a mount that hangs takes one
+    /// thread.
     async fn alone<T: Send + 'static>(
         &self,
         key: String,
@@ -248,7 +251,8 @@ impl Node {
         self.keeper.keep(&export, &found.device).map_err(failed(&dir)).map(|()| found)
     }
 
-    /// Replaces the export, which ends the session of a mount from before a reboot. Returns the mount option for a snapshot.
+    /// Replaces the export, which ends the session of a mount from before a reboot. Returns the
+    /// mount option for a snapshot.
     async fn make_export(&self, id: &str, export: &str) -> Result<Option<String>> {
         let claims = self.cluster.claims().await?;
         let snapshot = match id.rsplit_once(SNAPSHOTS) {
@@ -320,7 +324,8 @@ fn publish(staged: &MountEntry, request: &NodePublishVolumeRequest) -> Result<()
         old => {
             old.map_or_else(|| fs::create_dir_all(&dir).map_err(failed(&dir)), |_| detach(&dir))?;
             rustix::mount::mount_bind(&staged.point, &dir).map_err(failed(&dir))?;
-            // The staged mount may just have ended, and the pod must not get the directory below it.
+            // The staged mount may just have ended, and the pod must not get the directory below
+            // it.
             mount_at(&point(&request.target_path), &request.volume_id)
                 .inspect_err(|_| drop(detach(&dir)))?;
         }
@@ -332,7 +337,8 @@ fn publish(staged: &MountEntry, request: &NodePublishVolumeRequest) -> Result<()
     ];
     let flags =
         MountFlags::from_iter(kept.into_iter().filter(|it| has(staged, it.0)).map(|it| it.1));
-    // A remount does not propagate from this container to the node, but a new mount takes its flags along.
+    // A remount does not propagate from this container to the node, but a new mount takes its flags
+    // along.
     let protect = || {
         rustix::mount::mount_remount(&dir, flags | MountFlags::BIND | MountFlags::RDONLY, "")?;
         let copy = rustix::mount::open_tree(

@@ -80,7 +80,8 @@ impl Controller {
         Ok(DeleteSnapshotResponse {})
     }
 
-    /// The snapshots in the order in which they were taken, without those of schedules. A token is the number of the next one.
+    /// The snapshots in the order in which they were taken, without those of schedules. A token is
+    /// the number of the next one.
     pub(super) async fn list_snapshots(
         &self,
         request: ListSnapshotsRequest,

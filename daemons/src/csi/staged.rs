@@ -1,6 +1,8 @@
-//! The files by which `csi node` and `csi mounts` know the mounts of their node. They lie in `/run`, and so end with the mounts.
+//! The files by which `csi node` and `csi mounts` know the mounts of their node. They lie in
+//! `/run`, and so end with the mounts.
 //!
-//! Each mount has a record and a credential, both named after its export. The record is locked while a process runs for it.
+//! Each mount has a record and a credential, both named after its export. The record is locked
+//! while a process runs for it.
 
 use crate::fail::Fail;
 use crate::mount::socket::{self, Greeted};
@@ -88,7 +90,8 @@ impl Shelf {
         File::open(self.file(export)).is_ok_and(|file| file.try_lock().is_err())
     }
 
-    /// Has `csi mounts` start a process, and waits until that serves: a new mount, or the one whose process has `crashed`.
+    /// Has `csi mounts` start a process, and waits until that serves: a new mount, or the one whose
+    /// process has `crashed`.
     pub fn start(&self, export: &str, crashed: Option<&Greeted>) -> io::Result<()> {
         let absent = |e| {
             io::Error::other(format!("the pod with the mounts of this node does not answer: {e}"))

@@ -1,4 +1,5 @@
-//! `mooseng dev --s3`: a gateway for the whole filesystem. Its export and its key are made once, and kept with the data.
+//! `mooseng dev --s3`: a gateway for the whole filesystem. Its export and its key are made once,
+//! and kept with the data.
 
 use super::{Node, Plan, Variable};
 use crate::api::Locator;

@@ -1,4 +1,5 @@
-//! Copies and compares all of an inode but its bytes. Unlike `clone`, an import fails where it cannot keep an attribute.
+//! Copies and compares all of an inode but its bytes. Unlike `clone`, an import fails where it
+//! cannot keep an attribute.
 
 use super::tally::changed;
 use mooseng_core::posix::{CAPABILITY, acl};
@@ -31,10 +32,11 @@ pub fn is_kept(name: &[u8]) -> bool {
             .any(|it| name.starts_with(it.as_bytes()))
 }
 
-/// Whether an open file is known to have neither an extended attribute nor an ACL. That is usual, and quicker to learn than by a path,
-/// for which a mount asks its server about the name again.
+/// Whether an open file is known to have neither an extended attribute nor an ACL. That is usual,
+/// and quicker to learn than by a path, for which a mount asks its server about the name again.
 pub fn has_no_xattrs(file: &File) -> bool {
-    // No name fits into one byte, so any gives ERANGE. For an empty buffer rustix would always report 0 bytes.
+    // No name fits into one byte, so any gives ERANGE. For an empty buffer rustix would always
+    // report 0 bytes.
     flistxattr(file, &mut [0]) == Ok(0)
         && matches!(fgetxattr(file, acl::ACCESS, &mut [0]), Err(Errno::NODATA | Errno::OPNOTSUPP))
 }
@@ -94,7 +96,8 @@ pub fn set(
     (found, wanted): (&Stat, &Xattrs),
 ) -> io::Result<()> {
     let is_given = (is.uid, is.gid) != (found.uid, found.gid);
-    // A new owner clears capabilities, and ACLs are meant for that owner. Other attributes come first, because its quota may be full.
+    // A new owner clears capabilities, and ACLs are meant for that owner. Other attributes come
+    // first, because its quota may be full.
     let comes_first = |name: &[u8]| !acl::is_acl(name) && name != CAPABILITY;
     let names =
         || present.keys().filter(|name| !wanted.contains_key(*name)).chain(wanted.keys().rev());

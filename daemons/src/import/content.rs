@@ -1,4 +1,5 @@
-//! Copies and compares the bytes of files. Zeros become holes, and chunks that MooseFS shares become clones.
+//! Copies and compares the bytes of files. Zeros become holes, and chunks that MooseFS shares
+//! become clones.
 
 use super::entry::Entry;
 use super::ledger::{Key, Record};
@@ -127,7 +128,8 @@ impl Pass<'_> {
         let is = donor.stat().ok().filter(|it| {
             it.ino == known.copy && it.size >= known.offset + chunk.end - chunk.start
         })?;
-        // MooseFS writes a chunk in place while only one file has it, so its number alone proves nothing.
+        // MooseFS writes a chunk in place while only one file has it, so its number alone proves
+        // nothing.
         let first = reach(self.source, path).and_then(|at| system().stat(&at));
         let is_same = first.is_ok_and(|it| {
             (it.ino, it.ctime_ns) == (known.source, known.ctime_ns) && self.is_recorded(&it, &is)
@@ -156,7 +158,8 @@ impl Pass<'_> {
         }
     }
 
-    /// Whether the other file has this range of the source from an offset on. Holes that both have are not read.
+    /// Whether the other file has this range of the source from an offset on. Holes that both have
+    /// are not read.
     fn has_bytes(
         &self,
         source: (&File, &Entry),
@@ -180,7 +183,8 @@ impl Pass<'_> {
         Ok(true)
     }
 
-    /// For two inodes of one kind and size: whether they have the same bytes or lead to the same path.
+    /// For two inodes of one kind and size: whether they have the same bytes or lead to the same
+    /// path.
     pub fn has_content(&self, (source, entry): (&Path, &Entry), target: &Path) -> io::Result<bool> {
         if !entry.found.is_file() {
             return Ok(!entry.found.is_symlink()

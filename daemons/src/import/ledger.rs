@@ -1,6 +1,7 @@
 //! What earlier passes have done, in a file of this machine.
 //!
-//! **Invariant:** the ledger only saves work. Without a record a pass compares the bytes, and replaces nothing in a moved tree.
+//! **Invariant:** the ledger only saves work. Without a record a pass compares the bytes, and
+//! replaces nothing in a moved tree.
 
 use mooseng_core::seam::Mutex;
 use redb::{Database, ReadOnlyTable, ReadableDatabase, TableDefinition};
@@ -19,9 +20,11 @@ type Stored = Arc<ReadOnlyTable<Row, &'static [u8]>>;
 pub enum Key {
     /// `data` has the plan.
     Plan,
-    /// An inode of the target: which state of which source it has. `data` has the class of a directory.
+    /// An inode of the target: which state of which source it has. `data` has the class of a
+    /// directory.
     Copy(u64),
-    /// An inode of the source with several names: its first, second or later copy, one for each volume. `data` has the path.
+    /// An inode of the source with several names: its first, second or later copy, one for each
+    /// volume. `data` has the path.
     Linked(u64, u64),
     /// A chunk of MooseFS: a copy that has its bytes. `data` has the path.
     Chunk(u64),

@@ -1,6 +1,8 @@
-//! `mooseng import`: copies a tree of any mounted filesystem into a mount, in passes that can be killed and repeated.
+//! `mooseng import`: copies a tree of any mounted filesystem into a mount, in passes that can be
+//! killed and repeated.
 //!
-//! **Invariant:** a name of the target has a whole copy of one state of its source, and a source goes only after its copy is durable.
+//! **Invariant:** a name of the target has a whole copy of one state of its source, and a source
+//! goes only after its copy is durable.
 
 mod attributes;
 mod content;

@@ -1,4 +1,5 @@
-//! Brings one name up to date that is no directory. A copy gets its name by a rename, which the masters apply only after its bytes.
+//! Brings one name up to date that is no directory. A copy gets its name by a rename, which the
+//! masters apply only after its bytes.
 
 use super::attributes::{self, differs, looks_alike, shape, vet_unchanged};
 use super::content;
@@ -31,7 +32,8 @@ impl Pass<'_> {
         );
     }
 
-    /// Whether an inode of the target has the source's content. If so, it gets the source's attributes.
+    /// Whether an inode of the target has the source's content. If so, it gets the source's
+    /// attributes.
     fn adopt(&self, dir: &Place, entry: &Entry, (target, is): (&Path, &Stat)) -> io::Result<bool> {
         let source = dir.source.path.join(&entry.name);
         let found = &entry.found;
@@ -176,7 +178,8 @@ impl Pass<'_> {
         let found = &entry.found;
         let from = found.is_file().then(|| content::open(&source)).transpose()?;
         let is = if let Some(from) = &from {
-            // No other user can enter a new directory before it is finished, so the final mode shows no bytes too early.
+            // No other user can enter a new directory before it is finished, so the final mode
+            // shows no bytes too early.
             let mode = 0o600
                 | if dir.own.is_new && !dir.own.passes_acl_on { found.mode & 0o777 } else { 0 };
             let to = fs::File::options().write(true).create_new(true).mode(mode).open(new)?;
@@ -207,7 +210,8 @@ impl Pass<'_> {
         Ok(is.ino)
     }
 
-    /// Fails unless the target equals the source in all but the atime. Returns the target's attributes.
+    /// Fails unless the target equals the source in all but the atime. Returns the target's
+    /// attributes.
     pub fn compare(&self, (source, entry): (&Path, &Entry), target: &Path) -> io::Result<Stat> {
         let found = &entry.found;
         let is = present(target)?.ok_or_else(|| differs("the target lacks it"))?;
@@ -233,7 +237,8 @@ impl Pass<'_> {
         }))
     }
 
-    /// Removes these entries from the source, each only when its copy is durable, and after that has compared equal.
+    /// Removes these entries from the source, each only when its copy is durable, and after that
+    /// has compared equal.
     pub fn move_out(&self, dir: &Place, entries: &[Entry]) -> io::Result<()> {
         let mut before = Vec::new();
         for entry in entries {

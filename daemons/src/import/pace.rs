@@ -1,4 +1,5 @@
-//! What the threads of a pass wait for: the source's clock, the limit of the rate, room on the target, and each other.
+//! What the threads of a pass wait for: the source's clock, the limit of the rate, room on the
+//! target, and each other.
 
 use super::ledger::Key;
 use mooseng_core::seam::{Mutex, wall_ns};
@@ -14,8 +15,9 @@ const SECOND_NS: i64 = 1_000_000_000;
 /// The source's clock is taken to be less than a day behind this machine's.
 const BEHIND_MAX_NS: i64 = 86_400 * SECOND_NS;
 
-/// The least that the source's clock shows. A change within the tick of the last one leaves a file's times as they are, so the file is
-/// read only after that tick. Each ctime proves that the clock has come so far.
+/// The least that the source's clock shows. A change within the tick of the last one leaves a
+/// file's times as they are, so the file is read only after that tick. Each ctime proves that the
+/// clock has come so far.
 pub struct Clock {
     began: Instant,
     then_ns: AtomicI64,
@@ -58,13 +60,14 @@ const ROOM_AWAITED: Duration = Duration::from_secs(30 * 60);
 /// The target's free space shows a write about this late.
 const ROOM_SHOWN_AFTER: Duration = Duration::from_secs(1);
 
-/// Keeps `--move` from filling disks faster than the source frees them: the bytes that it may still write, and when it has last looked.
+/// Keeps `--move` from filling disks faster than the source frees them: the bytes that it may still
+/// write, and when it has last looked.
 #[derive(Default)]
 pub struct Room(Mutex<(u64, Option<Instant>)>, OnceLock<()>);
 
 impl Room {
-    /// Waits until the target has room for these bytes, and calls `waits` when it first has none. After [`ROOM_AWAITED`] all writes take their
-    /// chance.
+    /// Waits until the target has room for these bytes, and calls `waits` when it first has none.
+    /// After [`ROOM_AWAITED`] all writes take their chance.
     pub fn wait_for(&self, bytes: u64, target: &Path, waits: impl Fn()) -> io::Result<()> {
         let mut all = self.0.lock();
         let began = Instant::now();
@@ -72,7 +75,8 @@ impl Room {
         while *left < bytes {
             looked.inspect(|at| sleep(ROOM_SHOWN_AFTER.saturating_sub(at.elapsed())));
             let room = rustix::fs::statvfs(target)?;
-            // The rest is for writes that do not show yet, and for classes with more copies than the default one.
+            // The rest is for writes that do not show yet, and for classes with more copies than
+            // the default one.
             *left = room.f_bavail * room.f_frsize / 8;
             *looked = Some(Instant::now());
             if began.elapsed() > ROOM_AWAITED {
@@ -86,7 +90,8 @@ impl Room {
     }
 }
 
-/// The inodes and chunks that threads work on. A second name or file waits for them, and then finds their copy.
+/// The inodes and chunks that threads work on. A second name or file waits for them, and then finds
+/// their copy.
 #[derive(Default)]
 pub struct Turns(std::sync::Mutex<BTreeSet<Key>>, Condvar);
 

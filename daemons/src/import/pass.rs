@@ -1,4 +1,5 @@
-//! One pass over the source: decides which names need work, and makes, cleans and finishes the directories.
+//! One pass over the source: decides which names need work, and makes, cleans and finishes the
+//! directories.
 
 use super::Args;
 use super::attributes::{self, differs, is_moved, vet_unchanged};
@@ -112,7 +113,8 @@ impl Pass<'_> {
         Ok(Copy { target, found, class, is_new, is_moved, passes_acl_on })
     }
 
-    /// What the target has under the entry's name. `--delete` removes it if only one of the two is a directory.
+    /// What the target has under the entry's name. `--delete` removes it if only one of the two is
+    /// a directory.
     pub fn of_same_kind(&self, dir: &Place, entry: &Entry) -> io::Result<Option<Stat>> {
         let target = dir.own.target.path.join(&entry.name);
         match present(&target)? {
@@ -145,7 +147,8 @@ impl Pass<'_> {
         system().remove(target, is.is_dir()).map(|()| self.tally.counts.lock().deleted += 1)
     }
 
-    /// Removes the half copies of earlier passes, and removes or reports the names that the source lacks.
+    /// Removes the half copies of earlier passes, and removes or reports the names that the source
+    /// lacks.
     pub fn clean(&self, (path, source): (&Path, &Path), copy: &Copy) -> io::Result<()> {
         let minds = (self.args.delete || self.args.verify)
             && !copy.is_moved
@@ -237,7 +240,8 @@ impl Pass<'_> {
         if done.is_empty() { Ok(()) } else { self.move_out(dir, &done) }
     }
 
-    /// The removal of one name changes the ctime of the others, so these are looked at anew, one after the other.
+    /// The removal of one name changes the ctime of the others, so these are looked at anew, one
+    /// after the other.
     fn move_linked(&self, dir: &Place, old: Entry) -> io::Result<()> {
         self.moving.with(&[Key::Linked(old.found.ino, 0)], || {
             let source = dir.source.path.join(&old.name);
@@ -316,7 +320,8 @@ impl Pass<'_> {
         if is_new { Ok(()) } else { self.clean((&path, &source), &copy) }.map(|()| Some(copy))
     }
 
-    /// New entries change a directory's mtime, and would inherit its default ACL. So its attributes come last.
+    /// New entries change a directory's mtime, and would inherit its default ACL. So its attributes
+    /// come last.
     fn finish_dir(&self, dir: &Place) -> io::Result<()> {
         let source = &dir.source.path;
         let target = &dir.own.target.path;

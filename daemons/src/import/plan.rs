@@ -77,7 +77,8 @@ impl Plan {
         self.classes.keys().next().filter(|_| self.classes.len() == 1).cloned()
     }
 
-    /// The class for an inode that has this one in MooseFS. Here age counts from the write, so an old file gets a class of its own.
+    /// The class for an inode that has this one in MooseFS. Here age counts from the write, so an
+    /// old file gets a class of its own.
     pub fn class_of(&self, theirs: &str, found: &Stat) -> Option<String> {
         let class = self.classes.get(theirs)?;
         let is_old = |it: &Archive| {
@@ -149,7 +150,8 @@ impl Plan {
         self.warnings.iter().for_each(|line| say!("warning   {}", plain(line)));
     }
 
-    /// Makes the classes and the volumes, which files need beforehand. A class that exists stays as it is.
+    /// Makes the classes and the volumes, which files need beforehand. A class that exists stays as
+    /// it is.
     pub async fn prepare(&self, locator: &Locator, target: &Path) -> Result<(), Fail> {
         let masters = locator.resolve_directory(target)?.masters;
         let layout = |(data, parity)| pb::Layout { data, parity };
@@ -186,7 +188,8 @@ impl Plan {
         Ok(())
     }
 
-    /// Sets the quotas, which the source may exceed, and makes the exports, which are not for half a tree.
+    /// Sets the quotas, which the source may exceed, and makes the exports, which are not for half
+    /// a tree.
     pub async fn conclude(&self, locator: &Locator, target: &Path) -> Result<(), Fail> {
         for (path, it) in &self.volumes {
             locator.resolve_directory(&target.join(path))?.quota(it.bytes, it.inodes).await?;

@@ -1,4 +1,5 @@
-//! Serves the metrics of a daemon as Prometheus text over HTTP. The answer is the same for every path.
+//! Serves the metrics of a daemon as Prometheus text over HTTP. The answer is the same for every
+//! path.
 
 pub(crate) mod chunkserver;
 pub(crate) mod master;
@@ -17,7 +18,8 @@ use std::fmt;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 
-/// A family of series that a daemon serves. `T` is a sample of the daemon, taken once for each request.
+/// A family of series that a daemon serves. `T` is a sample of the daemon, taken once for each
+/// request.
 pub(crate) struct Metric<T> {
     /// Its name without the prefix `mooseng_`, and without the `_total` of a counter.
     pub name: &'static str,
@@ -56,7 +58,8 @@ fn by(label: impl ToString, number: u64) -> Series {
     (vec![label.to_string()], Value::Number(number))
 }
 
-/// A list of metrics. Each line has the kind, the name, the labels, the meaning, and a function from the sample to the series.
+/// A list of metrics. Each line has the kind, the name, the labels, the meaning, and a function
+/// from the sample to the series.
 macro_rules! metrics {
     ($($kind:ident $name:ident [$($label:ident),*] $meaning:literal $series:expr;)*) => {
         &[$($crate::metrics::Metric {
@@ -152,7 +155,8 @@ fn render<T>(metrics: &[Metric<T>], now: &T) -> String {
                 series,
             }));
             text::encode_registry(&mut lines, &registry).expect("a string takes every line");
-            // The library writes OpenMetrics, in which a counter and its old twin would be one family.
+            // The library writes OpenMetrics, in which a counter and its old twin would be one
+            // family.
             out += &match kind {
                 MetricType::Counter => {
                     lines.replacen(&format!(" {name} "), &format!(" {name}_total "), 2)
@@ -167,7 +171,8 @@ fn render<T>(metrics: &[Metric<T>], now: &T) -> String {
     out
 }
 
-/// Opens the port for metrics, if there is an address. `setting` says where the user can name another.
+/// Opens the port for metrics, if there is an address. `setting` says where the user can name
+/// another.
 pub(crate) async fn listen(
     address: Option<&str>,
     setting: &str,

@@ -1,5 +1,5 @@
-//! `mooseng-mount` as a helper of mount(8) for the types `mooseng` and `fuse.mooseng`. mount(8) starts it under another
-//! name, and expects its own flags and exit codes.
+//! `mooseng-mount` as a helper of mount(8) for the types `mooseng` and `fuse.mooseng`. mount(8)
+//! starts it under another name, and expects its own flags and exit codes.
 
 use crate::fail::Fail;
 use clap::Parser;
@@ -13,8 +13,8 @@ const EX_USAGE: u8 = 1;
 /// The mount or unmount has failed.
 const EX_FAIL: u8 = 32;
 
-/// Options that mount(8) leaves out of the list that it passes, because they are its defaults. All others are in that
-/// list, even if a remount changes only one of them.
+/// Options that mount(8) leaves out of the list that it passes, because they are its defaults. All
+/// others are in that list, even if a remount changes only one of them.
 const DEFAULTS: &str = "rw,suid,dev,exec,async,nodirsync,atime,diratime,nolazytime,symfollow";
 
 #[derive(Parser)]
@@ -94,8 +94,8 @@ fn run(cli: Cli) -> Result<u8, Fail> {
     }
 }
 
-/// Moves this thread into the mount namespace, if one is named. The program has no other threads yet, and later ones
-/// inherit it.
+/// Moves this thread into the mount namespace, if one is named. The program has no other threads
+/// yet, and later ones inherit it.
 pub(super) fn enter(namespace: Option<&str>) -> Result<(), Fail> {
     let Some(namespace) = namespace else { return Ok(()) };
     let file = match namespace.parse::<u32>() {

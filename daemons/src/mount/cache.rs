@@ -7,7 +7,8 @@ use mooseng_core::seam::real::RealDisk;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
-/// The sizes that a cache may have, and the default; bytes. Its index takes about 50 MB of memory for each TiB.
+/// The sizes that a cache may have, and the default; bytes. Its index takes about 50 MB of memory
+/// for each TiB.
 const SIZES: std::ops::RangeInclusive<u64> = (16 << 20)..=(64 << 40);
 const SIZE: u64 = 10 << 30;
 

@@ -1,5 +1,6 @@
-//! Each running mount of this machine keeps a lock file that names its session. If the process dies, the kernel drops
-//! the lock, and the next mount to start ends the session. Other mounts would otherwise wait until the session expires.
+//! Each running mount of this machine keeps a lock file that names its session. If the process
+//! dies, the kernel drops the lock, and the next mount to start ends the session. Other mounts
+//! would otherwise wait until the session expires.
 
 use mooseng_client::Client;
 use std::fs::{DirBuilder, File};
@@ -20,7 +21,8 @@ impl Entry {
     /// Makes the file for the session with this nonce.
     fn new(dir: &Path, cluster: &str, nonce: u64) -> io::Result<Entry> {
         let path = dir.join(format!("{nonce:016x}"));
-        // Lock the file under a hidden name first, so that other mounts never find it unlocked and end its session.
+        // Lock the file under a hidden name first, so that other mounts never find it unlocked and
+        // end its session.
         let hidden = dir.join(format!(".{nonce:016x}"));
         let mut file = File::create_new(&hidden)?;
         file.lock()?;
@@ -36,7 +38,8 @@ impl Drop for Entry {
     }
 }
 
-/// The directory of the lock files: in `/run` for root, otherwise in `XDG_RUNTIME_DIR`. `None` if it is unavailable.
+/// The directory of the lock files: in `/run` for root, otherwise in `XDG_RUNTIME_DIR`. `None` if
+/// it is unavailable.
 pub(crate) fn directory() -> Option<PathBuf> {
     let parent = if rustix::process::geteuid().is_root() {
         PathBuf::from("/run")

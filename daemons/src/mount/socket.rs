@@ -1,5 +1,6 @@
-//! The socket by which other processes of its user reach a mount. It is named after the mount's device, which is the same in all
-//! containers. `proto/takeover.proto` has its messages, each of which follows its length.
+//! The socket by which other processes of its user reach a mount. It is named after the mount's
+//! device, which is the same in all containers. `proto/takeover.proto` has its messages, each of
+//! which follows its length.
 
 use super::predecessors;
 use mooseng_core::backoff::Backoff;
@@ -79,7 +80,8 @@ impl Greeted {
         Ok((Greeted::receive(&stream)?, stream))
     }
 
-    /// The receiver gets a descriptor of its own, so that the requests which a process has read end with that process.
+    /// The receiver gets a descriptor of its own, so that the requests which a process has read end
+    /// with that process.
     pub(crate) fn send(&self, stream: &UnixStream) -> io::Result<()> {
         let device = mooseng_core::seam::real::clone_fuse_device(self.device.as_fd())?;
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];

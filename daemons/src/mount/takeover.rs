@@ -82,7 +82,8 @@ impl Predecessor {
         self.stream.is_some()
     }
 
-    /// Serves the mount. Returns when the predecessor has ended, and so has left its port and its cache.
+    /// Serves the mount. Returns when the predecessor has ended, and so has left its port and its
+    /// cache.
     pub(super) async fn replace(
         self,
         client: Arc<Client>,
@@ -121,7 +122,8 @@ impl Predecessor {
 pub(super) struct Door {
     listener: Option<(tokio::net::UnixListener, PathBuf)>,
     crashes: u32,
-    /// The directory in which this process has started; `None` if its parent would take its end for that of the mount.
+    /// The directory in which this process has started; `None` if its parent would take its end for
+    /// that of the mount.
     started_in: Option<PathBuf>,
 }
 
@@ -159,7 +161,8 @@ impl Door {
         }
     }
 
-    /// Starts a successor with the arguments, the environment and the control group of this process.
+    /// Starts a successor with the arguments, the environment and the control group of this
+    /// process.
     fn start(&self, program: &OsStr, output: UnixStream) {
         let started = || {
             let in_front = || {

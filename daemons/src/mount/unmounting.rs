@@ -14,7 +14,8 @@ pub(crate) struct Manner {
     /// Detach the mount now even if files are open; these stay usable until they are closed
     #[arg(long, short)]
     lazy: bool,
-    /// Do not wait until all is durable, and make the calls of programs fail; written data may be lost
+    /// Do not wait until all is durable, and make the calls of programs fail; written data may be
+    /// lost
     #[arg(long, short)]
     force: bool,
 }

@@ -14,8 +14,8 @@ const SILENCE: Duration = Duration::from_secs(5);
 /// Longest wait for the connection to one master.
 const PROBE: Duration = Duration::from_secs(2);
 
-/// The admission, and a future that prints why the mount waits, unless it has printed that it waits for an
-/// administrator. The future never ends.
+/// The admission, and a future that prints why the mount waits, unless it has printed that it waits
+/// for an administrator. The future never ends.
 pub(super) fn watched(
     admission: Admission,
     masters: &[String],

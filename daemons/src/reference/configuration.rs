@@ -1,4 +1,5 @@
-//! The page of settings. Their meanings are the docstrings of their fields, which only the source files have.
+//! The page of settings. Their meanings are the docstrings of their fields, which only the source
+//! files have.
 
 use super::{Page, in_repository};
 use crate::config::DEFAULT_FILE;
@@ -88,7 +89,8 @@ fn amount(key: &Key, value: u64) -> String {
     }
 }
 
-/// The range into which [`Limits::fit`] moves a key while the others have their defaults, if there is one.
+/// The range into which [`Limits::fit`] moves a key while the others have their defaults, if there
+/// is one.
 fn range(key: &Key) -> Option<String> {
     let fitted = |value| {
         let mut limits = Limits::production();
@@ -100,7 +102,8 @@ fn range(key: &Key) -> Option<String> {
     if most == TOO_MUCH {
         return None;
     }
-    // Some keys refuse 0 instead of moving it, and some have their least value among the conditions.
+    // Some keys refuse 0 instead of moving it, and some have their least value among the
+    // conditions.
     let least = if fitted(0).check().is_ok() { Some(zero) } else { (one > 1).then_some(one) };
     Some(match least {
         Some(least) => format!("from {} to {}", amount(key, least), amount(key, most)),

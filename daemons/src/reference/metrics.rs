@@ -71,7 +71,8 @@ fn each_check_that_finds_a_problem_has_an_alert() {
         let words = check.name.split('_').map(|word| word[..1].to_uppercase() + &word[1..]);
         let name = words.collect::<String>();
         let severity = severity_name(check.severity);
-        // Repair ends these problems by itself, and a new leader needs a while to count a large cluster.
+        // Repair ends these problems by itself, and a new leader needs a while to count a large
+        // cluster.
         let waits =
             ["chunks_under_replicated", "chunks_below_policy", "not_counted"].contains(&check.name);
         rules += &format!(

@@ -1,4 +1,5 @@
-//! Generates the reference pages of the manual from the code, and tests that the committed pages say the same.
+//! Generates the reference pages of the manual from the code, and tests that the committed pages
+//! say the same.
 
 mod commands;
 mod configuration;
@@ -39,7 +40,8 @@ impl Page {
         }
     }
 
-    /// Fails unless the committed page `name` has this text. With `MOOSENG_WRITE_DOCS=1`, writes that page first.
+    /// Fails unless the committed page `name` has this text. With `MOOSENG_WRITE_DOCS=1`, writes
+    /// that page first.
     fn compare(self, name: &str) {
         let path = in_repository(name);
         let text = self.0.trim_end().to_owned() + "\n";

@@ -138,7 +138,8 @@ pub fn polish(response: &mut HttpResponse, operation: &str, path: &str) {
     );
 }
 
-/// s3s leaves control characters in keys as they are, and a parser would turn a carriage return into a line feed.
+/// s3s leaves control characters in keys as they are, and a parser would turn a carriage return
+/// into a line feed.
 fn escaped(xml: String) -> String {
     if xml.bytes().min() >= Some(b' ') {
         return xml;

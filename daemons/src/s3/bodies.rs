@@ -31,7 +31,8 @@ const SMALL_BYTES_MAX: u64 = 128 << 10;
 pub const XML_BYTES_MAX: u64 = 4 << 20;
 /// The bytes of such bodies that may be in memory.
 static XML_ROOM: Semaphore = Semaphore::const_new(32 << 20);
-/// For so long the rest of a refused request is read, because a client that cannot send it does not read the refusal.
+/// For so long the rest of a refused request is read, because a client that cannot send it does not
+/// read the refusal.
 const DRAINED_FOR: Duration = Duration::from_secs(5);
 const SHA256: &str = "x-amz-content-sha256";
 
@@ -97,7 +98,8 @@ impl Exchange {
         }
     }
 
-    /// Receives and checks a body that is no object, and leaves it for s3s. With `is_summed` a checksum in the headers is the body's.
+    /// Receives and checks a body that is no object, and leaves it for s3s. With `is_summed` a
+    /// checksum in the headers is the body's.
     pub async fn buffer(&self, headers: &HeaderMap, is_summed: bool) -> S3Result {
         let len = self
             .size_hint()
@@ -192,7 +194,8 @@ impl Receiver {
         Ok(Receiver { body, len: (0, len), md5, sha256, checksum, trailers: None })
     }
 
-    /// For the bytes of an object or a part. `decoded` is the body as s3s gives it. A part needs the checksum that its upload `wants`.
+    /// For the bytes of an object or a part. `decoded` is the body as s3s gives it. A part needs
+    /// the checksum that its upload `wants`.
     pub fn of<T>(
         request: &S3Request<T>,
         decoded: Option<StreamingBlob>,
@@ -287,7 +290,8 @@ impl Receiver {
         self.len.1.is_some_and(|len| len <= SMALL_BYTES_MAX)
     }
 
-    /// Receives a body of a known length. Returns it with its ETag and its checksum if it is as its request says.
+    /// Receives a body of a known length. Returns it with its ETag and its checksum if it is as its
+    /// request says.
     pub async fn collect(mut self) -> S3Result<(Bytes, String, Option<Checksum>)> {
         let len = self.len.1.unwrap_or(0);
         let mut all = Vec::with_capacity(len as usize);

@@ -1,4 +1,5 @@
-//! The operations on whole buckets. The only ACL is that a bucket is public or private, with all its objects.
+//! The operations on whole buckets. The only ACL is that a bucket is public or private, with all
+//! its objects.
 
 use super::answers::{Answer, custom, owner, time};
 use super::gate::Caller;

@@ -23,22 +23,27 @@ const PRESIGNED_SECONDS_MAX: i64 = 7 * 86_400;
 const SKEW_SECONDS_MAX: i64 = 900;
 /// What a public bucket allows without a signature.
 const PUBLIC: &str = "GetObject HeadObject HeadBucket GetBucketLocation ListObjects ListObjectsV2";
-/// What a URL with a signature of version 2 may do, which boto3 still makes. That does not cover every part of a query.
+/// What a URL with a signature of version 2 may do, which boto3 still makes. That does not cover
+/// every part of a query.
 const BY_OLD_URLS: &str = "GetObject HeadObject PutObject UploadPart DeleteObject";
-/// The names in a query that the gateway knows, besides those with `x-`. s3s would take `DELETE /bucket?other` for the deletion of
-/// the bucket, and `PUT /bucket/key?renameObject` for an empty object.
+/// The names in a query that the gateway knows, besides those with `x-`. s3s would take
+/// `DELETE /bucket?other` for the deletion of the bucket, and `PUT /bucket/key?renameObject` for an
+/// empty object.
 const IN_QUERIES: &str = "acl attributes delete location tagging uploads versioning versions partNumber uploadId \
     continuation-token delimiter encoding-type key-marker marker part-number-marker prefix start-after upload-id-marker \
     version-id-marker";
 /// The names that any query may have.
 const IN_ALL_QUERIES: &str = "versionId AWSAccessKeyId Expires Signature content-md5 content-type";
-/// What s3s makes of a change whose query fits no other operation, such as `DELETE /bucket/key?acl`.
+/// What s3s makes of a change whose query fits no other operation, such as
+/// `DELETE /bucket/key?acl`.
 const FALLBACKS: &str = "PutObject CopyObject DeleteObject CreateBucket DeleteBucket";
 /// Headers that only reads obey.
 const OF_READS: &str = "content-range if-modified-since if-unmodified-since";
-/// A request waits so long for the masters to admit it. SDKs give up after 60 s, and their request must not take effect later.
+/// A request waits so long for the masters to admit it. SDKs give up after 60 s, and their request
+/// must not take effect later.
 const ADMITTED_WITHIN: std::time::Duration = std::time::Duration::from_secs(30);
-/// How the headers of features begin that the gateway lacks, after `x-amz-`; and a value that asks for nothing.
+/// How the headers of features begin that the gateway lacks, after `x-amz-`; and a value that asks
+/// for nothing.
 const LACKING: [(&str, &str); 12] = [
     ("bucket-object-lock", "false"),
     ("copy-source-server-side-encryption", ""),
@@ -210,7 +215,8 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// The caller of a request that the gate has let pass. SDKs move some headers into a presigned URL, and these return.
+    /// The caller of a request that the gate has let pass. SDKs move some headers into a presigned
+    /// URL, and these return.
     pub fn of<T>(request: &mut S3Request<T>) -> S3Result<Caller> {
         if in_query(&request.uri, "X-Amz-Signature").is_some() {
             let is_header = |name: &str| {

@@ -135,7 +135,8 @@ pub fn tag_set(about: About) -> Vec<Tag> {
     about.tags.into_iter().map(tag).collect()
 }
 
-/// If-Match and If-None-Match, whose names have this prefix. A weak ETag counts only for the second.
+/// If-Match and If-None-Match, whose names have this prefix. A weak ETag counts only for the
+/// second.
 pub fn condition(headers: &HeaderMap, prefix: &str) -> Condition {
     let list = |name, weak| {
         let all = String::from_utf8_lossy(headers.get([prefix, name].concat())?.as_bytes());
@@ -150,7 +151,8 @@ pub fn date(headers: &HeaderMap, name: &str) -> Option<Timestamp> {
     Timestamp::parse(TimestampFormat::HttpDate, text(headers, name)?).ok()
 }
 
-/// Applies the conditions of a read in the order of RFC 9110. Returns whether the client has the object already.
+/// Applies the conditions of a read in the order of RFC 9110. Returns whether the client has the
+/// object already.
 pub fn is_unmodified(headers: &HeaderMap, prefix: &str, object: &Object) -> S3Result<bool> {
     let Condition { if_match, if_none_match } = condition(headers, prefix);
     let is_same = |list: Option<String>, since| match list {

@@ -1,5 +1,6 @@
-//! `mooseng s3 serve`: the gateway of S3. The crate s3s parses requests and checks their signatures, and
-//! [`mooseng_objects`] gives them their meaning. The files here translate between the two.
+//! `mooseng s3 serve`: the gateway of S3. The crate s3s parses requests and checks their
+//! signatures, and [`mooseng_objects`] gives them their meaning. The files here translate between
+//! the two.
 
 mod answers;
 mod bodies;
@@ -45,7 +46,8 @@ pub(crate) struct ServeArgs {
     /// The private key of the certificate, in PEM
     #[arg(long, value_name = "FILE", requires = "cert")]
     pub key: Option<PathBuf>,
-    /// Names of this gateway, so that the host BUCKET.NAME stands for a bucket; localhost always is one
+    /// Names of this gateway, so that the host BUCKET.NAME stands for a bucket; localhost always is
+    /// one
     #[arg(long, value_delimiter = ',', value_name = "NAME")]
     pub domain: Vec<String>,
     /// Remove an unfinished upload that has got no part for this time [default: 7d]
@@ -171,7 +173,8 @@ impl Gateway {
             never = sweep(&self.stores, self.upload_expiry) => match never {},
         }
         for store in &self.stores {
-            // All that was acknowledged is durable, so only the bytes of unfinished requests can fail here.
+            // All that was acknowledged is durable, so only the bytes of unfinished requests can
+            // fail here.
             let _ = tokio::time::timeout(Duration::from_secs(10), store.client().shutdown()).await;
         }
     }

@@ -25,7 +25,8 @@ use tokio_rustls::TlsAcceptor;
 
 /// Most connections at once. Further ones are refused.
 pub const CONNECTIONS_MAX: usize = 1024;
-/// A connection ends when its client has neither sent nor taken a byte for so long, or needs longer for a request's head.
+/// A connection ends when its client has neither sent nor taken a byte for so long, or needs longer
+/// for a request's head.
 pub const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// The buffer of a connection, bytes.
 const BUFFER_BYTES: usize = 256 << 10;
@@ -140,7 +141,8 @@ impl Connection {
         };
         let mut http = http1::Builder::new();
         let mut stops = self.stops.clone();
-        // With half_close a request goes on when its client leaves, so that no change stops between two steps.
+        // With half_close a request goes on when its client leaves, so that no change stops between
+        // two steps.
         http.timer(TokioTimer::new())
             .header_read_timeout(SILENCE_MAX)
             .max_buf_size(BUFFER_BYTES)
@@ -175,7 +177,8 @@ impl Connection {
         let operation = exchange.operation();
         answers::polish(&mut response, &operation, uri.path());
         if waits && !exchange.has_begun() {
-            // The client has not been told to send its body, so the next bytes could be that or a request.
+            // The client has not been told to send its body, so the next bytes could be that or a
+            // request.
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         } else {
             exchange.drain();

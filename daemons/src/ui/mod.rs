@@ -1,5 +1,5 @@
-//! `mooseng ui`: pages about the cluster, on loopback. They only read. Every path begins with a secret, so that other users
-//! of the machine get nothing.
+//! `mooseng ui`: pages about the cluster, on loopback. They only read. Every path begins with a
+//! secret, so that other users of the machine get nothing.
 
 use crate::api::{Locator, Masters};
 use crate::fail::Fail;
@@ -19,7 +19,8 @@ use tokio::net::TcpListener;
 /// Most events, volumes and files of each kind that the page gets.
 const LISTED_MAX: usize = 500;
 
-/// The pages' own headers. With them a browser runs only the packed script, and sends the secret to no other site.
+/// The pages' own headers. With them a browser runs only the packed script, and sends the secret to
+/// no other site.
 const HEADERS: [(header::HeaderName, &str); 4] = [
     (
         header::CONTENT_SECURITY_POLICY,
@@ -82,7 +83,8 @@ impl Pages {
     }
 }
 
-/// Refuses other names of the host, by which a foreign page could reach this server, and paths without the secret.
+/// Refuses other names of the host, by which a foreign page could reach this server, and paths
+/// without the secret.
 async fn guard(State(site): State<Arc<Site>>, request: Request, next: Next) -> Response {
     let host =
         request.headers().get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();

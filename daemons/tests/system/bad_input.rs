@@ -1,4 +1,5 @@
-//! Wrong directories, ports, disks and mount points: the program prints one line that names the error and the remedy.
+//! Wrong directories, ports, disks and mount points: the program prints one line that names the
+//! error and the remedy.
 
 use crate::common;
 use crate::common::cluster::{Cluster, Options, count, mounted};
@@ -80,7 +81,8 @@ fn unreadable_directories_and_plain_files_are_refused() {
     std::fs::set_permissions(&dir, std::fs::Permissions::from_mode(0o755)).unwrap();
 }
 
-/// A program that is killed while it writes the first superblock leaves half of it under a temporary name.
+/// A program that is killed while it writes the first superblock leaves half of it under a
+/// temporary name.
 #[test]
 fn an_interrupted_first_start_can_be_repeated() {
     let _turn = turn();
@@ -375,7 +377,8 @@ fn a_chunkserver_that_reaches_no_master_says_so() {
     server.stop();
 }
 
-/// A master that refuses its damaged superblock names this remedy. It is for masters that were always the only one.
+/// A master that refuses its damaged superblock names this remedy. It is for masters that were
+/// always the only one.
 #[test]
 fn a_single_masters_superblock_can_be_made_again() {
     let _turn = turn();
@@ -411,7 +414,8 @@ fn a_mount_without_rights_names_the_remedy() {
     assert!(said, "{line}");
 }
 
-/// Tests that need a mount are never skipped silently. Where they cannot run, they fail with one line that says why.
+/// Tests that need a mount are never skipped silently. Where they cannot run, they fail with one
+/// line that says why.
 #[test]
 fn without_rights_the_mount_tests_fail() {
     let temp = TempDir::new("tests");

@@ -1,5 +1,5 @@
-//! Wrong input to the programs: they print one line that names the error, and return the right exit code. These tests
-//! need no cluster.
+//! Wrong input to the programs: they print one line that names the error, and return the right exit
+//! code. These tests need no cluster.
 
 use crate::common;
 use crate::common::{TempDir, one_line};

@@ -1,5 +1,5 @@
-//! The random programs of `mooseng_proptests::conformance` on the real Linux kernel. Each call must have the same
-//! result as on the simulator's model of the kernel.
+//! The random programs of `mooseng_proptests::conformance` on the real Linux kernel. Each call must
+//! have the same result as on the simulator's model of the kernel.
 
 use crate::common::cluster::{Cluster, Options};
 use crate::common::{knob, need_fuse, turn};
@@ -111,7 +111,8 @@ fn run(number: u64, tops: &[PathBuf; 2]) -> Program {
     program
 }
 
-/// Makes this thread a process with a working directory of its own. The mount knows processes by their thread ids.
+/// Makes this thread a process with a working directory of its own. The mount knows processes by
+/// their thread ids.
 fn begin_process(top: &Path) {
     // SAFETY: no other code on this thread depends on the working directory of the other threads.
     assert_eq!(unsafe { libc::unshare(libc::CLONE_FS) }, 0);

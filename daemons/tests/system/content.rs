@@ -1,4 +1,5 @@
-//! Reads while another program writes, cuts or replaces the file; times, privileges and extended attributes of files.
+//! Reads while another program writes, cuts or replaces the file; times, privileges and extended
+//! attributes of files.
 
 use super::common::Turn;
 use crate::common::cluster::{Cluster, Mount, Options};
@@ -18,7 +19,8 @@ use std::time::{Duration, Instant, SystemTime};
 const NOBODY: u32 = 65_534;
 const CAPABILITY: &str = "security.capability";
 
-/// A cluster with a mount that commits written data after 300 ms, while the test still looks at the file.
+/// A cluster with a mount that commits written data after 300 ms, while the test still looks at the
+/// file.
 struct Setup {
     mount: Mount,
     _cluster: Cluster,
@@ -36,7 +38,8 @@ impl Setup {
     }
 }
 
-/// A program truncates a file while another one reads it. The masters know the new size before the kernel does.
+/// A program truncates a file while another one reads it. The masters know the new size before the
+/// kernel does.
 #[test]
 fn no_zeros_while_a_file_is_cut() {
     const ROUNDS: usize = 400;
@@ -76,7 +79,8 @@ fn no_zeros_while_a_file_is_cut() {
     a_mapping_has_zeros_after_the_end(&path);
 }
 
-/// A program that cuts a file and maps it finds zeros between the end of the file and the end of the page.
+/// A program that cuts a file and maps it finds zeros between the end of the file and the end of
+/// the page.
 fn a_mapping_has_zeros_after_the_end(path: &Path) {
     for size in 1..50 {
         fs::write(path, [b'r'; 64]).unwrap();
@@ -95,8 +99,8 @@ fn times(path: &Path) -> [i64; 4] {
     [now.mtime(), now.mtime_nsec(), now.ctime(), now.ctime_nsec()]
 }
 
-/// If a file's times changed by themselves, tar would warn that the file changed while it was read, and git would
-/// read every file again.
+/// If a file's times changed by themselves, tar would warn that the file changed while it was read,
+/// and git would read every file again.
 #[test]
 fn times_stay_until_a_file_is_written() {
     let setup = Setup::new("times");
@@ -128,8 +132,8 @@ fn times_stay_until_a_file_is_written() {
     pause(1_100);
     assert_eq!(fs::metadata(&path).unwrap().modified().unwrap(), set);
 
-    // A write replaces an mtime in the future. The reader gets the new content, although the kernel has cached the old
-    // one.
+    // A write replaces an mtime in the future. The reader gets the new content, although the kernel
+    // has cached the old one.
     let mut reader = File::open(&path).unwrap();
     let far = SystemTime::now() + Duration::from_secs(1_000_000);
     reader.read_to_end(&mut Vec::new()).unwrap();
@@ -142,8 +146,8 @@ fn times_stay_until_a_file_is_written() {
     assert_eq!(&now, b"Copied");
 }
 
-/// `rsync -t` writes to a file and then sets its old time again, so that size and time are as before. The kernel of
-/// another mount must drop its pages all the same.
+/// `rsync -t` writes to a file and then sets its old time again, so that size and time are as
+/// before. The kernel of another mount must drop its pages all the same.
 #[test]
 fn new_content_shows_although_its_time_was_set_back() {
     let _turn = turn();
@@ -204,7 +208,8 @@ fn privileges_go_with_a_write() {
     new_program(0o4755);
     OpenOptions::new().append(true).open(&path).unwrap().write_all(b"x").unwrap();
     assert_eq!(mode(&path), 0o4755, "a write by root keeps them");
-    // If data was written before a chmod and is committed after it, the commit does not remove the new bits.
+    // If data was written before a chmod and is committed after it, the commit does not remove the
+    // new bits.
     fs::remove_file(&path).unwrap();
     as_nobody("exec 3>\"$1\" && printf x >&3 && chmod 4755 \"$1\"", &path);
     assert_eq!(mode(&path), 0o4755);
@@ -260,8 +265,8 @@ fn only_namespaces_of_linux_have_attributes() {
     assert_eq!(seen, "['user.a']");
 }
 
-/// The kernel asks for capabilities before each write, and `ls -l` for security labels. The mount caches that there
-/// are none.
+/// The kernel asks for capabilities before each write, and `ls -l` for security labels. The mount
+/// caches that there are none.
 #[test]
 fn absent_attributes_are_asked_for_once() {
     const WRITES: u64 = 300;
@@ -291,8 +296,8 @@ fn absent_attributes_are_asked_for_once() {
     assert!(asked <= bound, "{asked} queries for {WRITES} writes");
 }
 
-/// Databases and download programs call fallocate. If a filesystem does not support it, the C library writes a byte
-/// into every 4 KiB instead.
+/// Databases and download programs call fallocate. If a filesystem does not support it, the C
+/// library writes a byte into every 4 KiB instead.
 #[test]
 fn space_is_allocated_at_once() {
     let setup = Setup::new("allocated");

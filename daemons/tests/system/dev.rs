@@ -1,5 +1,5 @@
-//! `mooseng dev`: restarts, commands that it runs, the FUSE options that the kernel grants its mount, and the number of
-//! requests that the kernel sends for common calls.
+//! `mooseng dev`: restarts, commands that it runs, the FUSE options that the kernel grants its
+//! mount, and the number of requests that the kernel sends for common calls.
 
 use crate::common;
 use crate::common::{
@@ -112,7 +112,8 @@ fn dev_runs_a_command_and_returns_its_exit_code() {
     assert!(run("grep -q told $MOOSENG_MOUNT/told").status.success());
 }
 
-/// `dev` raises its own limit of open files. The command must not inherit that, because it may use select(2).
+/// `dev` raises its own limit of open files. The command must not inherit that, because it may use
+/// select(2).
 #[test]
 fn a_command_has_the_limit_of_open_files_that_dev_was_started_with() {
     let _turn = turn();
@@ -140,7 +141,8 @@ fn a_command_has_the_limit_of_open_files_that_dev_was_started_with() {
 
 #[test]
 fn the_kernel_grants_all_options_and_sends_few_requests() {
-    // A program that another test starts inherits open files for a moment, and the kernel flushes them once more.
+    // A program that another test starts inherits open files for a moment, and the kernel flushes
+    // them once more.
     let _turn = alone();
     let temp = TempDir::new("counts");
     let dev = Dev::start(&temp, free_ports(5), &[]);
@@ -194,8 +196,8 @@ fn difference(before: &Value, after: &Value, name: &str) -> u64 {
     get(after) - get(before)
 }
 
-/// create + 4 KiB + close: the kernel sends one lookup, create, write, flush and release for each file, and no other
-/// request for which the mount must wait.
+/// create + 4 KiB + close: the kernel sends one lookup, create, write, flush and release for each
+/// file, and no other request for which the mount must wait.
 fn creates_need_few_requests(dev: &Dev) {
     const FILES: u64 = 50;
     let dir = dev.path("counted");
@@ -216,7 +218,8 @@ fn creates_need_few_requests(dev: &Dev) {
     for name in ["open", "setattr", "fsync", "other", "read"] {
         assert_eq!(difference(&before, &after, name), 0, "{name}: {:#}", after["requests"]);
     }
-    // After every change the kernel drops the directory's attributes and asks again. The mount answers from its cache.
+    // After every change the kernel drops the directory's attributes and asks again. The mount
+    // answers from its cache.
     let asked = difference(&before, &after, "getattr");
     assert!(asked <= FILES + FILES / 5, "{asked} getattrs for {FILES} creates");
     let inline = difference(&before, &after, "answered_inline");
@@ -242,7 +245,8 @@ fn writes_need_no_other_requests(dev: &Dev) {
     assert!(asked <= 2, "{asked} getxattrs for {WRITES} writes");
     let asked = difference(&before, &after, "getattr");
     assert!(asked <= 5, "{asked} getattrs for {WRITES} writes");
-    // A request carries 256 pages, so 1 MiB in one call is one request, or two if the buffer does not begin on a page.
+    // A request carries 256 pages, so 1 MiB in one call is one request, or two if the buffer does
+    // not begin on a page.
     let before = dev.stats();
     file.write_all_at(&vec![3; 1 << 20], 0).unwrap();
     assert!(difference(&before, &dev.stats(), "write") <= 2);

@@ -1,5 +1,5 @@
-//! What the kernel does by itself: it writes mapped pages back, cuts large writes into pieces, and caches pages, and
-//! also the names and attributes of listings.
+//! What the kernel does by itself: it writes mapped pages back, cuts large writes into pieces, and
+//! caches pages, and also the names and attributes of listings.
 
 use crate::common::cluster::{Cluster, Mount, Options};
 use crate::common::forked::is_apart;
@@ -24,8 +24,9 @@ fn what_the_kernel_does_by_itself_is_done_right() {
     removed_files_have_no_links_while_they_are_open(&mount.dir);
 }
 
-/// When a session expires, its uncommitted data is lost, but is still in the kernel's page cache. The kernel keeps the
-/// pages, because the file's version has not changed, so the mount must make the kernel drop them.
+/// When a session expires, its uncommitted data is lost, but is still in the kernel's page cache.
+/// The kernel keeps the pages, because the file's version has not changed, so the mount must make
+/// the kernel drop them.
 #[test]
 fn what_was_lost_is_not_read_from_memory() {
     if !is_apart("kernel::what_was_lost_is_not_read_from_memory") {
@@ -52,8 +53,8 @@ fn is_as_before(found: &[u8]) {
     assert!(is_whole, "{} bytes are there, the first is {:?}", found.len(), found.first());
 }
 
-/// A child process inherits the descriptors and closes them when it starts its program. The kernel ignores the errors of
-/// those closes, so they must not count as the report of a loss.
+/// A child process inherits the descriptors and closes them when it starts its program. The kernel
+/// ignores the errors of those closes, so they must not count as the report of a loss.
 #[test]
 fn a_child_process_hides_no_loss_from_its_parent() {
     if !is_apart("kernel::a_child_process_hides_no_loss_from_its_parent") {
@@ -80,8 +81,9 @@ fn cluster_with_short_sessions(name: &str) -> Cluster {
     Cluster::start(name, options.limit("dirty_age_ms_max", 60_000))
 }
 
-/// Makes a file of synced `a`s and overwrites them. Then the mount is stopped until its session has expired, so the new
-/// bytes are lost. The caller must run apart: the close in a child process of another test would commit the bytes.
+/// Makes a file of synced `a`s and overwrites them. Then the mount is stopped until its session has
+/// expired, so the new bytes are lost. The caller must run apart: the close in a child process of
+/// another test would commit the bytes.
 fn lose_a_write(mount: &Mount, name: &str) -> File {
     fs::write(mount.path(name), [b'a'; 8192]).unwrap();
     let mut file = OpenOptions::new().read(true).write(true).open(mount.path(name)).unwrap();
@@ -96,8 +98,8 @@ fn lose_a_write(mount: &Mount, name: &str) -> File {
     file
 }
 
-/// A removed pipe or directory shows 0 links while it is in use. The mount cannot tell whether it is: the kernel opens
-/// pipes by itself, and a directory may be a working directory.
+/// A removed pipe or directory shows 0 links while it is in use. The mount cannot tell whether it
+/// is: the kernel opens pipes by itself, and a directory may be a working directory.
 fn removed_files_have_no_links_while_they_are_open(dir: &Path) {
     let pipe = dir.join("pipe");
     let held = dir.join("held");
@@ -113,8 +115,8 @@ fn removed_files_have_no_links_while_they_are_open(dir: &Path) {
     assert_eq!(held_file.metadata().unwrap().nlink(), 0);
 }
 
-/// The kernel writes the pages of a shared mapping back through a descriptor with O_APPEND. The mount must not append
-/// them.
+/// The kernel writes the pages of a shared mapping back through a descriptor with O_APPEND. The
+/// mount must not append them.
 fn pages_of_an_appending_descriptor_stay_where_they_are(dir: &Path) {
     let path = dir.join("mapped");
     fs::write(&path, vec![b'a'; 10_000]).unwrap();
@@ -129,7 +131,8 @@ fn pages_of_an_appending_descriptor_stay_where_they_are(dir: &Path) {
     assert_eq!((found.len(), found[0], found[1], found[9_999]), (10_000, b'b', b'a', b'c'));
 }
 
-/// The kernel cuts a large append into pieces. The mount must store them in order, although several threads serve it.
+/// The kernel cuts a large append into pieces. The mount must store them in order, although several
+/// threads serve it.
 fn a_large_asynchronous_append_is_in_order(dir: &Path) {
     const PIECE: usize = 1 << 20;
     let path = dir.join("appended");
@@ -145,8 +148,8 @@ fn a_large_asynchronous_append_is_in_order(dir: &Path) {
     }
 }
 
-/// A program reads a directory slowly while files in it are removed and written. The names and attributes that the
-/// kernel takes from the listing must not replace newer ones.
+/// A program reads a directory slowly while files in it are removed and written. The names and
+/// attributes that the kernel takes from the listing must not replace newer ones.
 fn a_listing_brings_no_old_attributes_back(dir: &Path) {
     let dir = dir.join("listed");
     fs::create_dir(&dir).unwrap();

@@ -1,5 +1,5 @@
-//! Leases. A mount changes the inodes that it holds without waiting for the masters, loses only its latest changes when
-//! it dies, and keeps other mounts waiting only for a bounded time.
+//! Leases. A mount changes the inodes that it holds without waiting for the masters, loses only its
+//! latest changes when it dies, and keeps other mounts waiting only for a bounded time.
 
 use crate::common::cluster::{Cluster, Mount, Options};
 use crate::common::forked::is_apart;
@@ -12,7 +12,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-/// Longest time for which the master is stopped. Without an answer of the masters, a mount trusts its leases for 2 s.
+/// Longest time for which the master is stopped. Without an answer of the masters, a mount trusts
+/// its leases for 2 s.
 const STOPPED_MAX: Duration = Duration::from_millis(1_500);
 
 /// Everything that tar and rm do: names, modes and small files.
@@ -73,7 +74,8 @@ fn a_mount_that_is_alone_does_not_wait_for_the_masters() {
     assert_eq!(fs::read(seen.join("link")).unwrap(), b"content of 1");
 }
 
-/// `mooseng` queries the masters, while the mount may not yet have sent them the operations that it answered early.
+/// `mooseng` queries the masters, while the mount may not yet have sent them the operations that it
+/// answered early.
 #[test]
 fn administrators_see_what_programs_have_just_done() {
     let _turn = turn();
@@ -151,8 +153,8 @@ fn a_killed_mount_loses_only_its_latest_changes() {
     }
 }
 
-/// Checks that the remaining files are the earliest ones made, that each has a prefix of its content, and that synced
-/// files are complete.
+/// Checks that the remaining files are the earliest ones made, that each has a prefix of its
+/// content, and that synced files are complete.
 fn check_what_is_left(dir: &Path, made: usize, synced: usize) {
     let mut names: Vec<String> =
         fs::read_dir(dir).unwrap().map(|e| e.unwrap().file_name().into_string().unwrap()).collect();
@@ -171,11 +173,13 @@ fn check_what_is_left(dir: &Path, made: usize, synced: usize) {
     }
 }
 
-/// A mount that holds a directory and a lock is stopped, as if it were partitioned. At the same moment the leader dies.
-/// The mount stays stopped until the other mount has got both, and for at least `MOOSENG_SILENT_SECONDS`.
+/// A mount that holds a directory and a lock is stopped, as if it were partitioned. At the same
+/// moment the leader dies. The mount stays stopped until the other mount has got both, and for at
+/// least `MOOSENG_SILENT_SECONDS`.
 #[test]
 fn others_wait_for_a_silent_mount_for_seconds_and_it_works_again() {
-    // The child processes of other tests would wait for the stopped mount when they close its descriptor.
+    // The child processes of other tests would wait for the stopped mount when they close its
+    // descriptor.
     if !is_apart("leases::others_wait_for_a_silent_mount_for_seconds_and_it_works_again") {
         return;
     }

@@ -1,5 +1,5 @@
-//! Listings of directories that change, and names that a mount has cached. The number of the mount's queries to the
-//! masters shows whether it uses its cache.
+//! Listings of directories that change, and names that a mount has cached. The number of the
+//! mount's queries to the masters shows whether it uses its cache.
 
 use crate::common::cluster::{Cluster, Mount, Options};
 use crate::common::{need_fuse, pause, turn, until};
@@ -38,7 +38,8 @@ fn known_names_are_not_asked_for_one_by_one() {
     make(&dir, 4_000);
     pause(TTL_MS);
     let stat_all = || (0..4_000).for_each(|n| _ = fs::symlink_metadata(dir.join(name(n))).unwrap());
-    // The mount fetches the names in four pages, with a few lookups before each. It repeats that when the names expire.
+    // The mount fetches the names in four pages, with a few lookups before each. It repeats that
+    // when the names expire.
     asks_at_most(&mount, "attributes of known names", 100, stat_all);
     pause(TTL_MS);
     asks_at_most(&mount, "one more file", 6, || drop(File::create(dir.join("one more")).unwrap()));
@@ -141,7 +142,8 @@ fn names_renamed_while_they_are_read_come_once(dir: &Path, files: usize) {
     assert!(left.into_iter().eq(expected));
 }
 
-/// After rewinddir the listing has the names that exist then, also those that the other mount has created.
+/// After rewinddir the listing has the names that exist then, also those that the other mount has
+/// created.
 fn a_rewound_listing_has_the_new_names(mount: &Mount, other: &Mount) {
     make(&mount.path("rewound"), 3);
     let open = File::open(other.path("rewound")).unwrap();
@@ -154,8 +156,8 @@ fn a_rewound_listing_has_the_new_names(mount: &Mount, other: &Mount) {
     assert_eq!(fs::read_dir(other.path("rewound")).unwrap().count(), 5);
 }
 
-/// After a seek to a position, the listing continues with the entries that came after it, even if names before and
-/// after it were removed.
+/// After a seek to a position, the listing continues with the entries that came after it, even if
+/// names before and after it were removed.
 fn positions_are_those_of_a_local_directory(dir: &Path) {
     make(dir, 600);
     let open = File::open(dir).unwrap();

@@ -97,7 +97,8 @@ fn open(dir: &Path, name: &str) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).create(true).truncate(false).open(dir.join(name))
 }
 
-/// Mounts the cluster, repeatedly until the masters support locks. A new group enables them only after a moment.
+/// Mounts the cluster, repeatedly until the masters support locks. A new group enables them only
+/// after a moment.
 fn mount(cluster: &Cluster, name: &str) -> Mount {
     until("the masters keep locks", 20, || {
         let mount = cluster.mount(name);
@@ -203,7 +204,8 @@ fn two_programs_make_their_flock_exclusive(a: &Path, b: &Path) {
     assert_eq!(programs.map(|program| program.end(20)), [0, 0]);
 }
 
-/// The kernel gives SIGCHLD to the thread that has started the child. Both threads wait for a lock then.
+/// The kernel gives SIGCHLD to the thread that has started the child. Both threads wait for a lock
+/// then.
 fn a_signal_for_the_process_leaves_other_threads_waiting(a: &Path, b: &Path) {
     extern "C" fn ignore(_: i32) {}
     let held = open(b, "threads").unwrap();
@@ -423,7 +425,8 @@ fn a_closed_flock_is_free_on_another_mount() {
 /// Programs on each mount.
 const PROGRAMS: u64 = 4;
 
-/// Programs on two mounts increase a number in one file. `MOOSENG_LOCKED_INCREMENTS` says how often in all.
+/// Programs on two mounts increase a number in one file. `MOOSENG_LOCKED_INCREMENTS` says how often
+/// in all.
 #[test]
 fn no_change_under_a_lock_is_lost() {
     if !is_apart("locks::no_change_under_a_lock_is_lost") {

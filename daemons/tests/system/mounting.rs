@@ -1,5 +1,5 @@
-//! Mounts that administrators create, change and end by hand, by mount(8) and by fstab, also one after the other on the
-//! same directory.
+//! Mounts that administrators create, change and end by hand, by mount(8) and by fstab, also one
+//! after the other on the same directory.
 
 use crate::common::cluster::{Cluster, Mount, Options, mounted};
 use crate::common::{self, Daemon, TempDir, need_fuse, one_line, program, text, turn, until};
@@ -149,8 +149,8 @@ fn an_aborted_mount_is_cleared_away(cluster: &Cluster) {
     assert!(!mounted(&mount.dir), "a dead mount is left");
 }
 
-/// With `noallow_other` the kernel lets no other user into the mount. But a process of another user can use an open
-/// file that it got from a process of the mount's user.
+/// With `noallow_other` the kernel lets no other user into the mount. But a process of another user
+/// can use an open file that it got from a process of the mount's user.
 fn an_open_file_can_be_handed_to_another_user(cluster: &Cluster) {
     let mount = mount_with(cluster, "private", &["-o", "noallow_other"]);
     fs::write(mount.path("read"), b"abcdef").unwrap();
@@ -177,8 +177,8 @@ fn an_open_file_can_be_handed_to_another_user(cluster: &Cluster) {
     mount.unmount();
 }
 
-/// When a program that waits for the mount gets a signal, the kernel interrupts the request. The mount must not log
-/// that as an error.
+/// When a program that waits for the mount gets a signal, the kernel interrupts the request. The
+/// mount must not log that as an error.
 fn signals_log_no_errors(cluster: &Cluster) {
     let mount = cluster.mount("signals");
     let writer = |number: usize| {
@@ -188,7 +188,8 @@ fn signals_log_no_errors(cluster: &Cluster) {
         command.stderr(Stdio::null()).spawn().unwrap()
     };
     let mut writers: Vec<_> = (0..16).map(writer).collect();
-    // After this pause dd handles SIGUSR1, by printing its progress. Before, the signal would kill it.
+    // After this pause dd handles SIGUSR1, by printing its progress. Before, the signal would kill
+    // it.
     common::pause(100);
     let end = Instant::now() + Duration::from_secs(1);
     while Instant::now() < end {
@@ -203,7 +204,8 @@ fn signals_log_no_errors(cluster: &Cluster) {
     mount.unmount();
 }
 
-/// An NFS server opens files by such handles. The test remounts to make the kernel forget the files.
+/// An NFS server opens files by such handles. The test remounts to make the kernel forget the
+/// files.
 fn file_handles_work_after_the_kernel_forgot_the_files(cluster: &Cluster) {
     let mount = cluster.mount("handles");
     fs::create_dir_all(mount.path("a/b")).unwrap();
@@ -328,7 +330,8 @@ fn a_mount_says_what_it_waits_for() {
     until("the process ends", 10, || (!daemon.running()).then_some(()));
 }
 
-/// Mounts in a new PID namespace, as in a container. The kernel gives all callers of this mount the thread id 0.
+/// Mounts in a new PID namespace, as in a container. The kernel gives all callers of this mount the
+/// thread id 0.
 pub fn mount_in_container(cluster: &Cluster, name: &str) -> Mount {
     let dir = cluster.temp.dir(name);
     let mut command = Command::new("unshare");
@@ -407,7 +410,8 @@ impl Handle {
         let name = std::ffi::CString::new(path.as_os_str().as_bytes()).unwrap();
         let mut handle = Handle { bytes: 128, kind: 0, data: [0; 128] };
         let mut mount = 0;
-        // SAFETY: `bytes` is the size of `data`, and the name, the handle and `mount` outlive the call.
+        // SAFETY: `bytes` is the size of `data`, and the name, the handle and `mount` outlive the
+        // call.
         let outcome = unsafe {
             let into = (&raw mut handle).cast();
             libc::name_to_handle_at(libc::AT_FDCWD, name.as_ptr(), into, &raw mut mount, 0)
@@ -418,7 +422,8 @@ impl Handle {
 
     fn open(&self, mount: &File) -> std::io::Result<File> {
         let into = (&raw const *self).cast_mut().cast();
-        // SAFETY: the kernel only reads the structure, and the returned descriptor has no other owner.
+        // SAFETY: the kernel only reads the structure, and the returned descriptor has no other
+        // owner.
         unsafe {
             match libc::open_by_handle_at(mount.as_raw_fd(), into, libc::O_RDONLY) {
                 ..0 => Err(std::io::Error::last_os_error()),

@@ -1,7 +1,8 @@
-//! Before fsync returns, first every server of the chunk syncs it, and then a majority of masters sync their logs.
+//! Before fsync returns, first every server of the chunk syncs it, and then a majority of masters
+//! sync their logs.
 //!
-//! One test reads the counters of the daemons. Another one checks the order of their system calls. It needs
-//! strace(1) and the right to trace.
+//! One test reads the counters of the daemons. Another one checks the order of their system calls.
+//! It needs strace(1) and the right to trace.
 
 use crate::common;
 use crate::common::cluster::{Cluster, Mount, Options};
@@ -55,7 +56,8 @@ fn quiet(cluster: &Cluster) -> Synced {
 
 #[test]
 fn chunkservers_and_masters_sync_before_fsync_returns() {
-    // A program that another test starts inherits the open file and closes it, which begins a write-back.
+    // A program that another test starts inherits the open file and closes it, which begins a
+    // write-back.
     let _turn = common::alone();
     need_fuse();
     let cluster = Cluster::start("order", Options::new(MASTERS, 3).limit("check_period_ms", 0));
@@ -63,7 +65,8 @@ fn chunkservers_and_masters_sync_before_fsync_returns() {
     let majority = MASTERS / 2 + 1;
     for round in 0..3u8 {
         let path = mount.path(&format!("file{round}"));
-        // The masters may log something of their own at any time, such as a pin, but hardly at the same moment twice.
+        // The masters may log something of their own at any time, such as a pin, but hardly at the
+        // same moment twice.
         let written = (0..2).find_map(|_| {
             let mut file = File::create(&path).unwrap();
             let before = quiet(&cluster);
@@ -178,8 +181,9 @@ impl Trace {
     }
 }
 
-/// Reads a line such as `PID TIME fdatasync(7</path>) = 0 <0.000123>`. If another thread makes a call meanwhile, strace
-/// writes two lines, for the begin and the end. `begun` keeps path and time between them.
+/// Reads a line such as `PID TIME fdatasync(7</path>) = 0 <0.000123>`. If another thread makes a
+/// call meanwhile, strace writes two lines, for the begin and the end. `begun` keeps path and time
+/// between them.
 fn parse(line: &str, begun: &mut BTreeMap<String, (String, f64)>, syncs: &mut Vec<Sync>) {
     let mut words = line.split_whitespace();
     let (Some(thread), Some(time)) = (words.next(), words.next()) else { return };

@@ -1,5 +1,5 @@
-//! Mappings and descriptors of one file agree, whichever way the descriptors take through the kernel. Kernels differ in
-//! that: `.ci/old-kernel pages::` runs these tests on an old one.
+//! Mappings and descriptors of one file agree, whichever way the descriptors take through the
+//! kernel. Kernels differ in that: `.ci/old-kernel pages::` runs these tests on an old one.
 
 use crate::common::cluster::{Cluster, Mount, Options};
 use crate::common::{need_fuse, pause, turn, until};
@@ -110,7 +110,8 @@ fn own_writes_keep_the_pages(here: &Mount) {
     }
 }
 
-/// Each write makes the kernel ignore the sizes in the answers that are under way. The file never has a zero.
+/// Each write makes the kernel ignore the sizes in the answers that are under way. The file never
+/// has a zero.
 fn sizes_of_another_mount_show_beside_reads_and_writes(here: &Mount, there: &Mount) {
     let file = OpenOptions::new().read(true).write(true).open(make(here, "resized")).unwrap();
     let other = writer(&there.path("resized"));

@@ -1,4 +1,5 @@
-//! Programs replace, remove and create names while other programs use them, on one mount and on two.
+//! Programs replace, remove and create names while other programs use them, on one mount and on
+//! two.
 
 use crate::common::cluster::{Cluster, Options};
 use crate::common::{TempDir, knob, need_fuse, pause, turn, until};
@@ -15,8 +16,8 @@ use std::time::{Duration, Instant};
 
 /// So few names that calls collide. Each may be a file or a link.
 const NAMES: [&str; 10] = ["a", "b", "c", "d", "a/x", "a/y", "b/x", "b/y", "c/x", "d/y"];
-/// So many of the first names may also be directories. They are never moved to another directory: if another mount has
-/// moved a directory that is in use here, the kernel itself may return ESTALE.
+/// So many of the first names may also be directories. They are never moved to another directory:
+/// if another mount has moved a directory that is in use here, the kernel itself may return ESTALE.
 const DIRECTORIES: usize = 4;
 /// Programs that use each mount at once.
 const PROGRAMS: u64 = 4;
@@ -25,8 +26,8 @@ const RECORD: [u8; 64] = [b'r'; 64];
 /// A call on a path. Some calls need a second path.
 type Call = fn(&Path, &Path) -> io::Result<()>;
 
-/// Calls, and the errors that they gave in such a mix on ext4 (Linux 6.18, 650,000 calls by eight processes, which
-/// also moved directories).
+/// Calls, and the errors that they gave in such a mix on ext4 (Linux 6.18, 650,000 calls by eight
+/// processes, which also moved directories).
 const CALLS: [(&str, Call, &[Errno]); 18] = [
     ("append", append, &[Errno::ISDIR, Errno::LOOP, Errno::NOENT, Errno::NOTDIR]),
     ("write", write, &[Errno::ISDIR, Errno::LOOP, Errno::NOENT, Errno::NOTDIR]),
@@ -154,8 +155,8 @@ fn program(top: &Path, seed: u64, time: Duration) -> Outcomes {
     outcomes
 }
 
-/// Runs programs that use one directory, which has all these paths. Returns the errors that ext4 would not have
-/// returned.
+/// Runs programs that use one directory, which has all these paths. Returns the errors that ext4
+/// would not have returned.
 fn strange_errors(tops: &[PathBuf], time: Duration) -> BTreeSet<String> {
     let mut all = Outcomes::new();
     // A busy machine makes too few calls in one round for each kind to succeed.
@@ -279,8 +280,8 @@ fn calls_reach_the_new_files(calls: &[(&str, Call, &str, Check)]) {
     for &(name, call, used, done) in calls {
         make_all(&a.dir);
         until("the other mount sees all names", 5, || b.path("s").symlink_metadata().ok());
-        // The cached names of mount b have expired. The next calls fetch them again, so that they count as valid
-        // although mount a replaces all files.
+        // The cached names of mount b have expired. The next calls fetch them again, so that they
+        // count as valid although mount a replaces all files.
         pause(1_100);
         let _ = (list(&b.dir, &b.dir), list(&b.path("d"), &b.dir), fs::metadata(b.path("f")));
         let _ =
@@ -297,7 +298,8 @@ fn calls_reach_the_new_files(calls: &[(&str, Call, &str, Check)]) {
     assert!(failed.is_empty(), "{failed:#?}");
 }
 
-/// Whether the check succeeds within three seconds, after which the mount's cached attributes have expired.
+/// Whether the check succeeds within three seconds, after which the mount's cached attributes have
+/// expired.
 fn is_seen(top: &Path, done: fn(&Path) -> bool) -> bool {
     let end = Instant::now() + Duration::from_secs(3);
     while !done(top) {
@@ -312,7 +314,8 @@ fn is_seen(top: &Path, done: fn(&Path) -> bool) -> bool {
 /// Whether the effect of a call is seen in a directory.
 type Check = fn(&Path) -> bool;
 
-/// Calls on files that another mount has just replaced: name, call, path, and whether the other mount sees the effect.
+/// Calls on files that another mount has just replaced: name, call, path, and whether the other
+/// mount sees the effect.
 const CALLS_ON_REPLACED: [(&str, Call, &str, Check); 16] = [
     ("create in a directory", create, "d/new", |top| top.join("d/new").exists()),
     ("mkdir in a directory", |at, _| fs::create_dir(at), "d/new", |top| top.join("d/new").exists()),
@@ -373,8 +376,8 @@ fn remove_all(top: &Path) {
     }
 }
 
-/// A mount tells the masters of an open file only a moment after open(2). If another mount replaces the file before
-/// that, it must stay readable too.
+/// A mount tells the masters of an open file only a moment after open(2). If another mount replaces
+/// the file before that, it must stay readable too.
 fn open_files_are_read_though_they_are_replaced(a: &Path, b: &Path) {
     const BYTES: usize = 6 << 20;
     const WAITS: [u64; 4] = [0, 50, 150, 400];

@@ -71,7 +71,8 @@ fn classes_name_regions_and_a_lost_one_names_its_files() {
     }
 }
 
-/// Master 0 and two chunkservers stand in eu; the other masters and the last chunkserver stand in us.
+/// Master 0 and two chunkservers stand in eu; the other masters and the last chunkserver stand in
+/// us.
 fn two_regions(name: &str, masters: usize) -> Cluster {
     let options = Options { env: label("us"), ..Options::new(masters, 3) };
     let mut cluster = Cluster::start(name, options);

@@ -1,5 +1,6 @@
-//! The commands in the README and the OPERATIONS of version 0.1.0 run unchanged against a new cluster. They run in
-//! namespaces of their own, which have the addresses and directories that those pages name.
+//! The commands in the README and the OPERATIONS of version 0.1.0 run unchanged against a new
+//! cluster. They run in namespaces of their own, which have the addresses and directories that
+//! those pages name.
 
 use crate::common::{alone, need_fuse, program, text};
 use std::os::fd::AsRawFd;
@@ -33,7 +34,8 @@ fn the_commands_of_version_0_1_0_run_unchanged() {
     assert!(output.status.success(), "{}\n{}", text(&output.stdout), text(&output.stderr));
 }
 
-/// Moves this thread into a new network whose loopback interface has the addresses 10.0.0.1 to 10.0.0.10.
+/// Moves this thread into a new network whose loopback interface has the addresses 10.0.0.1 to
+/// 10.0.0.10.
 pub fn own_network() {
     // SAFETY: the call takes no pointer, and the thread keeps its descriptors.
     assert_eq!(unsafe { libc::unshare(libc::CLONE_NEWNET) }, 0, "this test needs root");

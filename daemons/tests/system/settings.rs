@@ -1,4 +1,5 @@
-//! Settings of `[limits]` at the ends of their ranges, and settings that differ between the processes of one cluster.
+//! Settings of `[limits]` at the ends of their ranges, and settings that differ between the
+//! processes of one cluster.
 
 use crate::common::cluster::{Cluster, Options};
 use crate::common::{noise, ok, turn};
@@ -7,7 +8,8 @@ use std::io::Write;
 /// The largest number of TOML.
 const HUGE: u64 = i64::MAX as u64;
 
-/// Writes and syncs a file in one piece, as copies and as 2+1, and reads both through another mount.
+/// Writes and syncs a file in one piece, as copies and as 2+1, and reads both through another
+/// mount.
 fn stores(cluster: &Cluster, bytes: usize) {
     let writer = cluster.mount("writer");
     let reader = cluster.mount("reader");

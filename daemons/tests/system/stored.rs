@@ -1,12 +1,13 @@
 //! This version opens the data of released versions, and nothing is missing.
 //!
-//! `data/VERSION.tar.*` has data directories of that version, with small log segments. [`has_all_files`] checks the
-//! files in them. Version 0.1.0 has a master (`m`) and a chunkserver (`c`). Version 0.2.0 (commit 7cbee66, rules 3) has
-//! three masters, of which the last was killed, two chunkservers, the export `home`, a mount that was admitted like it,
-//! and their credentials. Version 0.3.0 (commit 5362a23d, rules 14) has such a group too, and a volume with a quota, a snapshot,
-//! a trash, an ACL and a clone. Version 0.4.0 (commit c4317619, rules 15) has such a group with
-//! table files, a user's quota, a cloned volume with its export, and an object of S3 with its key.
-//! These keys belong to no other cluster.
+//! `data/VERSION.tar.*` has data directories of that version, with small log segments.
+//! [`has_all_files`] checks the files in them. Version 0.1.0 has a master (`m`) and a chunkserver
+//! (`c`). Version 0.2.0 (commit 7cbee66, rules 3) has three masters, of which the last was killed,
+//! two chunkservers, the export `home`, a mount that was admitted like it, and their credentials.
+//! Version 0.3.0 (commit 5362a23d, rules 14) has such a group too, and a volume with a quota, a
+//! snapshot, a trash, an ACL and a clone. Version 0.4.0 (commit c4317619, rules 15) has such a
+//! group with table files, a user's quota, a cloned volume with its export, and an object of S3
+//! with its key. These keys belong to no other cluster.
 
 use crate::common::cluster::{Mount, count, mounted};
 use crate::common::{
@@ -188,7 +189,8 @@ assert got['Metadata'] == {'colour': 'blue'}, got";
     assert!(output.status.success(), "{}", text(&output.stderr));
 }
 
-/// Runs a test on an unpacked archive, in a network of its own, because a stored group has fixed addresses.
+/// Runs a test on an unpacked archive, in a network of its own, because a stored group has fixed
+/// addresses.
 fn with_stored_group(archive: &'static str, test: fn(TempDir)) {
     let _turn = turn();
     need_fuse();

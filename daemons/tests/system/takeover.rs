@@ -1,4 +1,5 @@
-//! New processes take a real mount over while programs use it. `benches/takeovers.sh` measures the pauses.
+//! New processes take a real mount over while programs use it. `benches/takeovers.sh` measures the
+//! pauses.
 
 use crate::common::cluster::{Cluster, Mount, Options};
 use crate::common::{Stop, knob, need_fuse, noise, ok, one_line, pause, turn, until};

@@ -37,7 +37,8 @@ fn an_unmount_returns_when_all_is_durable() {
     let _turn = turn();
     need_fuse();
     let cluster = Cluster::start("unmounting", Options::new(1, 2));
-    // With -c, as systemd calls it, umount(8) asks the mount nothing by itself. Only this script sees the link.
+    // With -c, as systemd calls it, umount(8) asks the mount nothing by itself. Only this script
+    // sees the link.
     let helper = r#"mkdir "$DIR.sbin"; ln -s "$BIN-mount" "$DIR.sbin/umount.fuse.mooseng"
         unshare -m sh -ec 's=$(realpath /sbin); mount -t overlay -o "lowerdir=$DIR.sbin:$s" none "$s"; umount -c "$DIR"'"#;
     for (name, script) in [
@@ -92,7 +93,8 @@ fn an_unmount_fails_if_data_was_lost() {
     }
 }
 
-/// Ends the session of a running mount: a copy of its lock file, which no process has locked, makes the next mount do so.
+/// Ends the session of a running mount: a copy of its lock file, which no process has locked, makes
+/// the next mount do so.
 fn end_session(cluster: &Cluster, mount: &Mount) {
     let pid = mount.daemon.as_ref().unwrap().pid();
     let file = until("the mount has its lock file", 10, || {
@@ -129,7 +131,8 @@ fn killed_programs_end_while_the_masters_are_absent() {
         start(r#"exec 3<>"$DIR/written""#, "exec cat >&3"),
         start(r#"exec 3<>"$DIR/locked""#, "exec flock 3"),
     ];
-    // This program has a directory of its own: the others would wait for the kernel's lock of it, and not for the mount.
+    // This program has a directory of its own: the others would wait for the kernel's lock of it,
+    // and not for the mount.
     let mut handles = start(r#"trap : USR1; cd "$DIR/own""#, "exec 3>new");
     signal_all(&cluster.masters, Signal::STOP);
     for child in killed.iter_mut().chain([&mut handles]) {

@@ -30,14 +30,17 @@ pub const RENAME_EXCHANGE: u32 = 2;
 
 /// One system call.
 ///
-/// - The program numbers its descriptors itself (`file`, `copy`), before the call that opens them. If the call fails,
-///   the number stays unused.
-/// - Paths begin at the process' working directory. The path `/` is the program's directory, where all processes begin.
-/// - `Dup` gives the process `to`, which may be the caller, another descriptor for the same open file.
+/// - The program numbers its descriptors itself (`file`, `copy`), before the call that opens them.
+///   If the call fails, the number stays unused.
+/// - Paths begin at the process' working directory. The path `/` is the program's directory, where
+///   all processes begin.
+/// - `Dup` gives the process `to`, which may be the caller, another descriptor for the same open
+///   file.
 /// - `Write` and `Pwrite` write the same byte `len` times.
-/// - `Readdir` reads the next `count` entries, or all that are left. One getdents(2) may return fewer, so it may take
-///   several. No name is longer than four bytes.
-/// - `Seekdir` goes to the position after the descriptor's `part`-th `Readdir`. Part 0 is the directory's beginning.
+/// - `Readdir` reads the next `count` entries, or all that are left. One getdents(2) may return
+///   fewer, so it may take several. No name is longer than four bytes.
+/// - `Seekdir` goes to the position after the descriptor's `part`-th `Readdir`. Part 0 is the
+///   directory's beginning.
 /// - `Utimens` sets both times.
 /// - `Wait` is no system call: the process waits for [`super::WAIT`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -138,8 +141,8 @@ impl fmt::Debug for Mode {
     }
 }
 
-/// A position in a directory, as telldir(3) returns it. Traces do not show it, because only the filesystem knows what
-/// it means.
+/// A position in a directory, as telldir(3) returns it. Traces do not show it, because only the
+/// filesystem knows what it means.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Position(pub u64);
 

@@ -7,7 +7,8 @@ use crate::draw::Draw;
 /// Names for directories, and for everything else.
 const DIRECTORY_NAMES: [&str; 2] = ["a", "b"];
 const FILE_NAMES: [&str; 3] = ["x", "y", "l"];
-/// File names for programs that mainly read and write. `x` occurs twice, so that most of their calls use one file.
+/// File names for programs that mainly read and write. `x` occurs twice, so that most of their
+/// calls use one file.
 const CONTENT_FILE_NAMES: [&str; 3] = ["x", "x", "y"];
 
 /// Draws a call of this kind for a process. `None` if the process has no descriptor for it.
@@ -62,7 +63,8 @@ const CONTENT_CHOICES: [(u64, Choice); 16] = [
     (2, Program::rename),
     (2, Program::unlink),
 ];
-/// Kinds and weights of the first calls of a program that is mainly about names. These calls create the names.
+/// Kinds and weights of the first calls of a program that is mainly about names. These calls create
+/// the names.
 const FIRST_CHOICES: [(u64, Choice); 3] =
     [(2, Program::mkdir), (2, Program::open), (1, Program::symlink)];
 /// Number of calls that are drawn from [`FIRST_CHOICES`].
@@ -95,7 +97,8 @@ impl Program {
 
     // ---- arguments of calls ----
 
-    /// Draws a path that the program has made below the process' working directory; of a directory if `is_directory`.
+    /// Draws a path that the program has made below the process' working directory; of a directory
+    /// if `is_directory`.
     fn made(&mut self, process: usize, is_directory: bool) -> Option<String> {
         let names = self.names.below(process, is_directory);
         self.draw.pick(&names).cloned()

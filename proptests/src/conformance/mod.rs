@@ -2,16 +2,16 @@
 //! (`sim/src/scenarios/coherence/conformance.rs`), and on the real kernel above real daemons
 //! (`daemons/tests/system/conformance.rs`). Every call must have the same result on both.
 //!
-//! A program has three processes, which make their calls one after another. Each call is drawn from the program's
-//! number and from the results of the earlier calls, so most calls use names and descriptors that exist. The calls with
-//! their results are the program's trace. [`expected_hash`] has a hash of the trace of each program, as the model
-//! makes it.
+//! A program has three processes, which make their calls one after another. Each call is drawn from
+//! the program's number and from the results of the earlier calls, so most calls use names and
+//! descriptors that exist. The calls with their results are the program's trace. [`expected_hash`]
+//! has a hash of the trace of each program, as the model makes it.
 //!
-//! A few programs use two mounts in turns. Before the other mount has its turn, the program syncs its files, and waits
-//! until cached names and attributes have expired.
+//! A few programs use two mounts in turns. Before the other mount has its turn, the program syncs
+//! its files, and waits until cached names and attributes have expired.
 //!
-//! Not drawn: calls at the same time, memory mappings, locks, extended attributes, `..` in paths, and O_CREAT with
-//! O_DIRECTORY, whose result depends on the version of Linux.
+//! Not drawn: calls at the same time, memory mappings, locks, extended attributes, `..` in paths,
+//! and O_CREAT with O_DIRECTORY, whose result depends on the version of Linux.
 
 mod call;
 mod choice;
@@ -34,8 +34,8 @@ use trace::Trace;
 pub const PROGRAMS: u64 = 1000;
 /// Number of processes of a program.
 pub const PROCESSES: usize = 3;
-/// Mode of the program's directory, and of all files and directories that it creates. The usual umasks change nothing
-/// in it.
+/// Mode of the program's directory, and of all files and directories that it creates. The usual
+/// umasks change nothing in it.
 pub const CREATION_MODE: u32 = 0o700;
 /// How long [`Call::Wait`] takes: longer than a mount caches names and attributes.
 pub const WAIT: Duration = Duration::from_millis(1300);
@@ -44,11 +44,12 @@ pub const WAIT: Duration = Duration::from_millis(1300);
 const CALLS: u32 = 60;
 /// One in this many programs uses two mounts.
 const TWO_MOUNTS_ONE_IN: u64 = 25;
-/// A hash of the trace of each program: 16 hexadecimal digits in a line. `mooseng-sim conformance --write` writes the
-/// file.
+/// A hash of the trace of each program: 16 hexadecimal digits in a line.
+/// `mooseng-sim conformance --write` writes the file.
 const HASHES: &str = include_str!("hashes.txt");
 
-/// The hash of a program's trace, as the model of the kernel makes it. `None` if the file lacks the program.
+/// The hash of a program's trace, as the model of the kernel makes it. `None` if the file lacks the
+/// program.
 pub fn expected_hash(number: u64) -> Option<u64> {
     let line = usize::try_from(number.checked_sub(1)?).ok()?;
     u64::from_str_radix(HASHES.lines().nth(line)?, 16).ok()
@@ -66,8 +67,8 @@ struct Open {
     positions: Vec<u64>,
 }
 
-/// A program while it runs. The caller carries out the call that [`Program::next_call`] returns, and passes its result
-/// to [`Program::ended`], until there are no more calls.
+/// A program while it runs. The caller carries out the call that [`Program::next_call`] returns,
+/// and passes its result to [`Program::ended`], until there are no more calls.
 pub struct Program {
     draw: SplitMix,
     /// Whether most calls read and write one file. Otherwise most calls are about names.
@@ -181,8 +182,8 @@ impl Program {
 
     /// Queues the calls that pass the turn to the other mount and let that mount see all changes.
     ///
-    /// The processes of the next mount leave and close their directories. The previous mount may have removed them, and
-    /// the results of calls on a removed directory depend on timing.
+    /// The processes of the next mount leave and close their directories. The previous mount may
+    /// have removed them, and the results of calls on a removed directory depend on timing.
     fn change_mount(&mut self) {
         for (file, open) in self.on_this_mount() {
             // The result of fstat tells whether this is a directory.

@@ -4,13 +4,14 @@ use super::PROCESSES;
 use super::call::{Call, O_CREAT, RENAME_EXCHANGE};
 use std::collections::BTreeMap;
 
-/// The names that a program has made, as far as the results of its calls tell. Names that were reached through a
-/// symbolic link, or from a directory that was moved, may be wrong.
+/// The names that a program has made, as far as the results of its calls tell. Names that were
+/// reached through a symbolic link, or from a directory that was moved, may be wrong.
 #[derive(Default)]
 pub struct Names {
     /// Maps each path, relative to the program's directory, to whether it names a directory.
     made: BTreeMap<String, bool>,
-    /// The working directory of each process, in the same form. An empty path is the program's directory.
+    /// The working directory of each process, in the same form. An empty path is the program's
+    /// directory.
     at: [String; PROCESSES],
 }
 
@@ -27,7 +28,8 @@ impl Names {
         !self.at[process].is_empty()
     }
 
-    /// Paths from the process' working directory to all directories below it, or to everything else.
+    /// Paths from the process' working directory to all directories below it, or to everything
+    /// else.
     pub fn below(&self, process: usize, directories: bool) -> Vec<String> {
         let top = self.full(process, "");
         let fitting = self.made.iter().filter(|(_, is_directory)| **is_directory == directories);

@@ -1,12 +1,13 @@
-//! The trace of a program: its calls with their results, in a form that is equal on the model and on the real kernel.
+//! The trace of a program: its calls with their results, in a form that is equal on the model and
+//! on the real kernel.
 
 use super::call::{Answer, Call, Entry};
 use crate::ops::{Ino, Kind, Stat};
 use mooseng_core::errno::Errno;
 use std::fmt::Write;
 
-/// A time after this, in nanoseconds since 1970, was not set by a program but comes from a clock. Traces show it as
-/// `now`, because clocks differ.
+/// A time after this, in nanoseconds since 1970, was not set by a program but comes from a clock.
+/// Traces show it as `now`, because clocks differ.
 const SET_BY_PROGRAMS_MAX_NS: i64 = 1_000_000_000_000;
 
 /// The calls of a program so far, with their results.
@@ -15,8 +16,8 @@ pub struct Trace {
     text: String,
     /// Number of lines.
     line: usize,
-    /// Inodes in the order in which they first appeared in results. The trace shows an inode's position in this list
-    /// instead of its number.
+    /// Inodes in the order in which they first appeared in results. The trace shows an inode's
+    /// position in this list instead of its number.
     inodes: Vec<Ino>,
 }
 

@@ -1,6 +1,7 @@
 //! Opens a backup of arbitrary bytes, makes tables of it, and checks them as `mooseng check` does.
 //!
-//! An input whose checksums are corrected is only the rows. They get a head and records that match them.
+//! An input whose checksums are corrected is only the rows. They get a head and records that match
+//! them.
 
 use super::{machine, split, with_first};
 use mooseng_core::pb;

@@ -16,7 +16,8 @@ impl<'a> Reader<'a> {
         head
     }
 
-    /// Reads a little-endian number of this size in bytes. Bytes after the end of the input count as 0.
+    /// Reads a little-endian number of this size in bytes. Bytes after the end of the input count
+    /// as 0.
     pub fn number(&mut self, bytes: usize) -> usize {
         self.take(bytes).iter().rev().fold(0, |number, byte| number << 8 | usize::from(*byte))
     }

@@ -1,4 +1,5 @@
-//! Decodes credential files and tokens. What is decoded must stay the same when it is written and read again.
+//! Decodes credential files and tokens. What is decoded must stay the same when it is written and
+//! read again.
 
 use mooseng_core::pb::{Credential, JoinToken, Roster};
 

@@ -1,8 +1,8 @@
-//! Opens a master's log and a chunkserver's store on files with arbitrary bytes. If the log or store opens, all of it
-//! must be readable, and it must open again with the same content.
+//! Opens a master's log and a chunkserver's store on files with arbitrary bytes. If the log or
+//! store opens, all of it must be readable, and it must open again with the same content.
 //!
-//! An input is a list of pieces of files. Each piece has the number of the file, an offset, a length, and the bytes.
-//! The files are zero between the pieces.
+//! An input is a list of pieces of files. Each piece has the number of the file, an offset, a
+//! length, and the bytes. The files are zero between the pieces.
 
 use super::bytes::{put_number, set_u32, u32_at};
 use super::messages::{correct_record, disk_superblock};
@@ -72,7 +72,8 @@ fn pack(disk: &MemDisk, names: &[String]) -> Vec<u8> {
     seed
 }
 
-/// A disk with the files of an input. `correct` corrects the checksums in a file, if the input says so.
+/// A disk with the files of an input. `correct` corrects the checksums in a file, if the input says
+/// so.
 fn disk(input: &[u8], names: &[String], correct: impl Fn(&str, &mut [u8])) -> MemDisk {
     let (corrects, _, rest) = split(input);
     let disk = MemDisk::default();
@@ -125,8 +126,8 @@ pub(super) fn run_log(input: &[u8]) {
     drop(log);
     match Wal::open(Arc::new(disk), &Limits::tiny()) {
         Ok(again) => assert_eq!(content_of(&again), before, "the log differs when opened again"),
-        // With corrected checksums, a long record may contain other valid records. The first start does not see these,
-        // but the second one may: then it refuses the log.
+        // With corrected checksums, a long record may contain other valid records. The first start
+        // does not see these, but the second one may: then it refuses the log.
         Err(error) => assert!(corrected, "the log does not open again: {error}"),
     }
 }

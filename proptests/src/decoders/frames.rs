@@ -1,4 +1,5 @@
-//! Decodes a stream of frames and the message in each frame, with the limits that hold before or after a handshake.
+//! Decodes a stream of frames and the message in each frame, with the limits that hold before or
+//! after a handshake.
 
 use super::bytes::{set_u32, u32_at};
 use super::{messages, split, with_first};

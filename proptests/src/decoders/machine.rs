@@ -1,5 +1,6 @@
-//! Applies arbitrary commands to the state machine, and asks it arbitrary queries. Neither may panic: a client's
-//! operations enter the replicated log, so a panic at one of them would stop every master.
+//! Applies arbitrary commands to the state machine, and asks it arbitrary queries. Neither may
+//! panic: a client's operations enter the replicated log, so a panic at one of them would stop
+//! every master.
 
 use super::Reader;
 use super::bytes::put_number;

@@ -1,5 +1,5 @@
-//! Decodes all types of messages: of calls, of the log, and of records on disks. A decoded message must stay the same
-//! when it is encoded and decoded again.
+//! Decodes all types of messages: of calls, of the log, and of records on disks. A decoded message
+//! must stay the same when it is encoded and decoded again.
 
 use super::bytes::{set_u32, u32_at};
 use super::{split, with_first};
@@ -72,7 +72,8 @@ of_calls!(
     ChangeDisk,
 );
 
-/// Messages that belong to no call: the first one of a connection, entries of the log, and records on disks.
+/// Messages that belong to no call: the first one of a connection, entries of the log, and records
+/// on disks.
 const OTHERS: &[Check] = &[
     check::<pb::Hello>,
     check::<pb::Command>,
@@ -212,7 +213,8 @@ const RECORDS: &[(u16, Check)] = &[
     (kind::HIGHEST_TERM, check::<pb::HighestTerm>),
 ];
 
-/// The input is a list of records of one kind. Its first byte chooses the kind, and whether checksums are corrected.
+/// The input is a list of records of one kind. Its first byte chooses the kind, and whether
+/// checksums are corrected.
 pub(super) fn run_records(input: &[u8]) {
     let (corrects, number, rest) = split(input);
     let (kind, check) = RECORDS[usize::from(number) % RECORDS.len()];

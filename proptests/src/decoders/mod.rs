@@ -1,8 +1,8 @@
-//! All decoders of bytes from the network and from disks, for the property tests and the fuzzer. Each takes any
-//! bytes, must not panic, and checks the decoded values.
+//! All decoders of bytes from the network and from disks, for the property tests and the fuzzer.
+//! Each takes any bytes, must not panic, and checks the decoded values.
 //!
-//! Nearly every input would fail at a checksum. If the first byte of an input is odd, the checksums in the rest are
-//! corrected first, so that the code behind them runs too.
+//! Nearly every input would fail at a checksum. If the first byte of an input is odd, the checksums
+//! in the rest are corrected first, so that the code behind them runs too.
 
 mod acls;
 mod backups;
@@ -36,7 +36,8 @@ pub struct Decoder {
 
 /// Memory for errors and small values.
 const LITTLE: usize = 4 << 10;
-/// Memory that the decoder of frames reserves when a header claims a long frame, and its read buffer.
+/// Memory that the decoder of frames reserves when a header claims a long frame, and its read
+/// buffer.
 const FRAME: usize = (1 << 20) + (80 << 10);
 /// Caches of the log and the store, and the files of the disk.
 const DISK: usize = 2 << 20;
@@ -129,8 +130,8 @@ pub fn find(name: &str) -> &'static Decoder {
     ALL.iter().find(|decoder| decoder.name == name).expect("a decoder of this name")
 }
 
-/// Splits the first byte off an input. Its lowest bit says whether to correct the checksums in the rest; the other
-/// seven bits are a number that some decoders use to choose what to decode.
+/// Splits the first byte off an input. Its lowest bit says whether to correct the checksums in the
+/// rest; the other seven bits are a number that some decoders use to choose what to decode.
 fn split(input: &[u8]) -> (bool, u8, &[u8]) {
     let (first, rest) = input.split_first().map_or((0, input), |(first, rest)| (*first, rest));
     (first & 1 == 1, first >> 1, rest)

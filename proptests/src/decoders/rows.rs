@@ -1,5 +1,5 @@
-//! Decodes keys and rows of the tables. A decoded key must be encoded to the same bytes again, because the tables find
-//! and sort their rows by these bytes.
+//! Decodes keys and rows of the tables. A decoded key must be encoded to the same bytes again,
+//! because the tables find and sort their rows by these bytes.
 
 use mooseng_namespace::tables;
 use mooseng_tables::{Key, Table};
@@ -93,7 +93,8 @@ tables!(
     Uncounted,
 );
 
-/// The input has a byte that chooses the table, a byte with the length of the key, the key, and the row.
+/// The input has a byte that chooses the table, a byte with the length of the key, the key, and the
+/// row.
 pub(super) fn run(input: &[u8]) {
     let [which, key_len, rest @ ..] = input else { return };
     let (_, _, check) = TABLES[usize::from(*which) % TABLES.len()];

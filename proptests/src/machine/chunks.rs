@@ -1,4 +1,5 @@
-//! Opens chunks as the leader does: chooses their servers, then proposes the command. Makes commits.
+//! Opens chunks as the leader does: chooses their servers, then proposes the command. Makes
+//! commits.
 
 use super::{Answer, Machine, Proposal, SERVERS};
 use mooseng_core::errno::Errno;
@@ -6,7 +7,8 @@ use mooseng_core::pb;
 use mooseng_core::posix::Feature;
 
 impl Machine {
-    /// The commit of one extent. If it lies at the end of the file, in half of the cases the masters must find its place.
+    /// The commit of one extent. If it lies at the end of the file, in half of the cases the
+    /// masters must find its place.
     pub(super) fn commit_of(&self, inode: u64, mut extent: pb::Extent) -> pb::CommitOp {
         let append = Feature::Appends.is_in(self.rules)
             && extent.len.is_multiple_of(2)
@@ -41,7 +43,8 @@ impl Machine {
         }
     }
 
-    /// One of the servers dies after the leader has chosen it for a new chunk. The command must be refused.
+    /// One of the servers dies after the leader has chosen it for a new chunk. The command must be
+    /// refused.
     fn open_on_dead_server(&mut self, cmd: &pb::OpenChunkCmd) {
         let becomes = |state: pb::ServerState| {
             let server = cmd.servers[0];

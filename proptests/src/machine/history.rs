@@ -1,5 +1,5 @@
-//! Random operations with snapshots between them. The model is copied at each snapshot, and the snapshot must equal that copy
-//! for as long as it exists.
+//! Random operations with snapshots between them. The model is copied at each snapshot, and the
+//! snapshot must equal that copy for as long as it exists.
 
 use super::{Answer, Machine, Proposal, leases, step};
 use crate::{Draw, ModelFs, OpGen, SplitMix};
@@ -25,7 +25,8 @@ impl Machine {
         id
     }
 
-    /// Discards any name of the trash. Exactly that one must go, unless it is a directory that has names there.
+    /// Discards any name of the trash. Exactly that one must go, unless it is a directory that has
+    /// names there.
     fn discard(&mut self, draw: &mut impl Draw) {
         let mut names = self.keys::<tables::Trash, _>(|key| *key);
         let Some(key) = draw.pick(&names).copied() else { return };
@@ -49,8 +50,9 @@ impl Machine {
     }
 }
 
-/// Runs random operations while names are counted, sums are made, and the trash fills, is purged and expires. The checks after each step count
-/// all that anew. Returns how many names the trash has had at most.
+/// Runs random operations while names are counted, sums are made, and the trash fills, is purged
+/// and expires. The checks after each step count all that anew. Returns how many names the trash
+/// has had at most.
 pub fn run_with_trash(seed: u64, steps: u32, limits: Limits) -> usize {
     use pb::usage_cmd::Kind as Usage;
     let mut draw = SplitMix(seed);
@@ -92,8 +94,8 @@ pub fn run_with_trash(seed: u64, steps: u32, limits: Limits) -> usize {
     most
 }
 
-/// Runs `steps` random operations, and takes and deletes snapshots. No past row may be left when all are deleted. Returns how
-/// many rows the snapshots have kept at most.
+/// Runs `steps` random operations, and takes and deletes snapshots. No past row may be left when
+/// all are deleted. Returns how many rows the snapshots have kept at most.
 pub fn run_seed(seed: u64, steps: u32, limits: Limits) -> usize {
     let mut draw = SplitMix(seed);
     let mut generator = OpGen::default();

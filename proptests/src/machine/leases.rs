@@ -1,5 +1,5 @@
-//! Leases of the clients. Programs must not notice them: if a client needs an inode that another one holds, the lease
-//! is recalled and the client repeats its operation.
+//! Leases of the clients. Programs must not notice them: if a client needs an inode that another
+//! one holds, the lease is recalled and the client repeats its operation.
 
 use super::{CLIENTS, Machine, Op, Proposal, batch_reply};
 use crate::{Draw, ModelFs};
@@ -9,8 +9,8 @@ use mooseng_core::limits::RULES;
 use mooseng_core::pb;
 use mooseng_namespace::tables;
 
-/// From now on commands name the newest rules. The clients open new sessions, because the masters assume that sessions
-/// opened under the old rules do not support leases.
+/// From now on commands name the newest rules. The clients open new sessions, because the masters
+/// assume that sessions opened under the old rules do not support leases.
 pub(super) fn raise_rules(machine: &mut Machine, model: &mut ModelFs) {
     machine.rules = RULES;
     model.now = machine.now();
@@ -37,8 +37,8 @@ impl Machine {
         let inodes = self.keys::<tables::Inodes, _>(|id| id.get());
         let Some(&inode) = draw.pick(&inodes) else { return };
         let held = self.submit(client, Op::Hold(pb::HoldOp { inode }));
-        // ESTALE: the inode has no name left. EOPNOTSUPP: the rules in use have no leases yet. EBUSY: another
-        // client has the file open.
+        // ESTALE: the inode has no name left. EOPNOTSUPP: the rules in use have no leases yet.
+        // EBUSY: another client has the file open.
         let session = self.clients[client].session;
         let pins = self.keys::<tables::Pins, _>(|(id, by)| (id.get(), by.get()));
         let is_open = pins.iter().any(|(id, by)| *id == inode && *by != session);
@@ -52,8 +52,8 @@ impl Machine {
         }
     }
 
-    /// Another client gives back the inode that `holder` holds, as it does if an old recall reaches it late. The lease
-    /// must stay.
+    /// Another client gives back the inode that `holder` holds, as it does if an old recall reaches
+    /// it late. The lease must stay.
     fn release_late(&mut self, holder: usize, inode: u64) {
         let release = Op::Release(pb::ReleaseOp { inodes: vec![inode] });
         self.submit((holder + 1) % CLIENTS, release).expect("an inode can always be given back");
@@ -61,7 +61,8 @@ impl Machine {
         assert_eq!(found.map(|session| session.get()), Some(self.clients[holder].session));
     }
 
-    /// Another client asks twice for a lock that `owner` has. The request must wait only once (invariant F5).
+    /// Another client asks twice for a lock that `owner` has. The request must wait only once
+    /// (invariant F5).
     fn repeat_lock_request(&mut self, owner: usize, inode: u64) {
         let kind = pb::LockKind::Exclusive.into();
         let lock = Some(pb::Lock { inode, owner: 1, kind, ..Default::default() });
@@ -80,9 +81,9 @@ impl Machine {
         self.submit(owner, unlock(0)).expect("a lock can always be ended");
     }
 
-    /// Sends a batch of operations that were answered early. The rmdir in it fails, so the session must end and nothing
-    /// after the rmdir may be applied. The chmod before it fails because its file is gone, which must not end the
-    /// session.
+    /// Sends a batch of operations that were answered early. The rmdir in it fails, so the session
+    /// must end and nothing after the rmdir may be applied. The chmod before it fails because its
+    /// file is gone, which must not end the session.
     pub(super) fn break_promise(&mut self, client: usize) {
         let state = &mut self.clients[client];
         let session = state.session;

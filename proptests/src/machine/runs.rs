@@ -7,8 +7,9 @@ use mooseng_namespace::Namespace;
 use mooseng_tables::Db;
 use std::sync::Arc;
 
-/// Draws one operation, runs it on the state machine and on the model, and compares the results. Before it a session
-/// may end, and after it the masters or a client may do something that applications must not notice.
+/// Draws one operation, runs it on the state machine and on the model, and compares the results.
+/// Before it a session may end, and after it the masters or a client may do something that
+/// applications must not notice.
 pub fn step(
     machine: &mut Machine,
     model: &mut ModelFs,
@@ -38,11 +39,11 @@ pub fn step(
     }
 }
 
-/// Runs `steps` random operations, with some kinds of operations switched off. The seed decides everything, also
-/// whether the newest rules hold from the beginning, from the middle on, or never.
+/// Runs `steps` random operations, with some kinds of operations switched off. The seed decides
+/// everything, also whether the newest rules hold from the beginning, from the middle on, or never.
 ///
-/// At the end everything is purged that can be. The state machine must still agree with the model, and another one that
-/// applies the same log must come to the same state.
+/// At the end everything is purged that can be. The state machine must still agree with the model,
+/// and another one that applies the same log must come to the same state.
 pub fn run_seed(seed: u64, steps: u32, limits: Limits) -> Machine {
     let mut draw = SplitMix(seed);
     let weights = Weights::swarm(&mut draw);

@@ -7,8 +7,8 @@ use crate::{Draw, ModelFs};
 const AHEAD_NS_MAX: i64 = 5_000_000_000;
 
 impl Machine {
-    /// Draws the timestamp of the next operations: none, the previous one, or one close to the command's time; rarely
-    /// one far in the future.
+    /// Draws the timestamp of the next operations: none, the previous one, or one close to the
+    /// command's time; rarely one far in the future.
     pub(super) fn draw_time(&mut self, draw: &mut impl Draw) {
         let near = self.time.cast_signed() - 10 + draw.below(20).cast_signed();
         self.at_ns = match draw.below(2_000) {
@@ -26,8 +26,8 @@ impl Machine {
         if names_none { time } else { self.at_ns.min(time + AHEAD_NS_MAX) }
     }
 
-    /// Some writes need several commits, and each of them raises the file's mtime. In the model every write is one
-    /// change, so this touches the model's file once for each further commit.
+    /// Some writes need several commits, and each of them raises the file's mtime. In the model
+    /// every write is one change, so this touches the model's file once for each further commit.
     pub(super) fn repeat_commits(&mut self, model: &mut ModelFs) {
         for inode in std::mem::take(&mut self.committed).into_iter().skip(1) {
             let ino = self.inos.iter().find(|(_, real)| **real == inode);

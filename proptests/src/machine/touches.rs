@@ -8,7 +8,8 @@ use mooseng_namespace::tables;
 use mooseng_tables::Read;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The rows of all inodes before an operation, and how the operation may touch each inode that it names.
+/// The rows of all inodes before an operation, and how the operation may touch each inode that it
+/// names.
 pub(super) struct Before {
     rows: BTreeMap<u64, InodeRow>,
     touched: BTreeMap<u64, Touch>,
@@ -65,7 +66,8 @@ impl Machine {
     }
 }
 
-/// Whether an operation that does no more to an inode than `touch` may change its attributes like this.
+/// Whether an operation that does no more to an inode than `touch` may change its attributes like
+/// this.
 fn allows(touch: Touch, old: Option<Attr>, new: Option<Attr>) -> bool {
     let (Some(old), Some(new)) = (old, new) else {
         // An inode without names is freed when the last pin goes.

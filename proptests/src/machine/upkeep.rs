@@ -1,4 +1,5 @@
-//! Commands of the masters' background work: purges, deletions, repair and holes. Applications must not notice them.
+//! Commands of the masters' background work: purges, deletions, repair and holes. Applications must
+//! not notice them.
 
 use super::{Answer, Machine, Proposal, SERVERS};
 use crate::Draw;
@@ -7,8 +8,8 @@ use mooseng_core::pb::{self, ChunkState};
 use mooseng_namespace::{dead_ranges, tables};
 use mooseng_tables::Read;
 
-/// The bytes of holes are replaced by this value. No file may have them, so the comparison with the model would fail if
-/// one did.
+/// The bytes of holes are replaced by this value. No file may have them, so the comparison with the
+/// model would fail if one did.
 const PUNCHED: u8 = 0xee;
 
 impl Machine {
@@ -22,7 +23,8 @@ impl Machine {
         rows.map(|row| read(&row.expect("tables").0)).collect()
     }
 
-    /// Sends one purge for each inode that has something to purge. A command frees at most `max_extents` extents.
+    /// Sends one purge for each inode that has something to purge. A command frees at most
+    /// `max_extents` extents.
     pub fn purge(&mut self, max_extents: u32) {
         for inode in self.keys::<tables::Orphans, _>(|key| key.get()) {
             let row = self.ns.db().get::<tables::Inodes>(&InodeId(inode)).expect("tables");
@@ -41,7 +43,8 @@ impl Machine {
         }
     }
 
-    /// Deletes an unreferenced chunk, and reports that a chunkserver has deleted a replica of a deleted chunk.
+    /// Deletes an unreferenced chunk, and reports that a chunkserver has deleted a replica of a
+    /// deleted chunk.
     pub(super) fn collect_garbage(&mut self, draw: &mut impl Draw) {
         if let Some(&chunk) = draw.pick(&self.keys::<tables::Deletable, _>(|key| key.get())) {
             self.delete(chunk);
@@ -55,8 +58,8 @@ impl Machine {
         }
     }
 
-    /// Replaces or adds a replica of a chunk, as a repair does. Sometimes the repair has a wrong epoch, or the replica
-    /// is dropped before or afterwards.
+    /// Replaces or adds a replica of a chunk, as a repair does. Sometimes the repair has a wrong
+    /// epoch, or the replica is dropped before or afterwards.
     pub(super) fn repair(&mut self, draw: &mut impl Draw) {
         let chunks = self.keys::<tables::Chunks, _>(|key| *key);
         let Some(id) = draw.pick(&chunks) else { return };
@@ -68,7 +71,8 @@ impl Machine {
             return;
         };
         let old = chunk.replicas.iter().find(|r| r.shard == shard).copied();
-        // A wrong epoch stands for a repair that began before another change of the chunk's replicas.
+        // A wrong epoch stands for a repair that began before another change of the chunk's
+        // replicas.
         let epoch = chunk.epoch + u64::from(draw.chance(1, 8));
         let replace = Proposal::ReplaceReplica(pb::ReplaceReplicaCmd {
             chunk: id.get(),
@@ -94,8 +98,9 @@ impl Machine {
         }
     }
 
-    /// Turns the unreferenced ranges of a chunk into holes, and overwrites their bytes. Sometimes the command has a
-    /// wrong version of the map of holes, or a hole beyond the committed bytes. Then it must be refused.
+    /// Turns the unreferenced ranges of a chunk into holes, and overwrites their bytes. Sometimes
+    /// the command has a wrong version of the map of holes, or a hole beyond the committed bytes.
+    /// Then it must be refused.
     pub(super) fn punch(&mut self, draw: &mut impl Draw) {
         let chunks = self.keys::<tables::Chunks, _>(|key| *key);
         let Some(id) = draw.pick(&chunks) else { return };

@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 const TIMES_MIN: usize = 10;
 const TIME_MIN: Duration = Duration::from_secs(3);
 
-/// Prints how long the work takes: the median, the range of the middle half, and the rate at which it processes its
-/// `amount` of `unit`. Without the argument `--bench`, which `cargo bench` gives, the work runs only once.
+/// Prints how long the work takes: the median, the range of the middle half, and the rate at which
+/// it processes its `amount` of `unit`. Without the argument `--bench`, which `cargo bench` gives,
+/// the work runs only once.
 pub fn measure(name: &str, (amount, unit): (u64, &str), mut work: impl FnMut()) {
     // A warm-up run fills the caches.
     work();

@@ -11,7 +11,8 @@ pub struct ConformanceArgs {
     /// Run only the program with this number, and print its trace.
     #[arg(long)]
     program: Option<u64>,
-    /// Write the hash of each trace to this file, for instance proptests/src/conformance/hashes.txt.
+    /// Write the hash of each trace to this file, for instance
+    /// proptests/src/conformance/hashes.txt.
     #[arg(long, conflicts_with = "program")]
     write: Option<PathBuf>,
 }

@@ -19,7 +19,8 @@ pub struct SweepArgs {
     /// The seeds as a range without its end: 1..1000 runs the seeds 1 to 999.
     #[arg(long, value_parser = super::seeds, required_unless_present = "all")]
     seeds: Option<Range<u64>>,
-    /// The directory for the results so far; a later call continues the sweep. With --all it gets the failed runs.
+    /// The directory for the results so far; a later call continues the sweep. With --all it gets
+    /// the failed runs.
     #[arg(long, required_unless_present = "all")]
     state: Option<PathBuf>,
     /// Run the other seeds too after one has failed, as --all always does.
@@ -103,7 +104,8 @@ pub struct BankArgs {
     /// Repeat each hunt with the library's own assertions off.
     #[arg(long)]
     no_asserts: bool,
-    /// Carry out all hunts with the library's own assertions off, so that only oracles can catch a bug.
+    /// Carry out all hunts with the library's own assertions off, so that only oracles can catch a
+    /// bug.
     #[arg(long, conflicts_with = "no_asserts")]
     oracles_alone: bool,
     /// Seeds after which a hunt gives up.

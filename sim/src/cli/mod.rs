@@ -1,6 +1,6 @@
-//! The subcommands. If a run fails, the exit code is that of the kind of failure: 10 for a crash, 11 for missing
-//! progress, 12 for wrong behaviour. It is 1 for a sweep or bank that proves too little, and 2 for a mistake in the
-//! command.
+//! The subcommands. If a run fails, the exit code is that of the kind of failure: 10 for a crash,
+//! 11 for missing progress, 12 for wrong behaviour. It is 1 for a sweep or bank that proves too
+//! little, and 2 for a mistake in the command.
 
 mod conformance;
 mod many;
@@ -57,9 +57,11 @@ enum Command {
         #[arg(long)]
         quiet: bool,
     },
-    /// Runs many seeds of one scenario, or with --all fresh seeds of every scenario for a given time.
+    /// Runs many seeds of one scenario, or with --all fresh seeds of every scenario for a given
+    /// time.
     Sweep(many::SweepArgs),
-    /// Counts for each pair of features, and each feature with each class of faults, in how many seeds both took effect.
+    /// Counts for each pair of features, and each feature with each class of faults, in how many
+    /// seeds both took effect.
     Pairs {
         /// The seeds of the scenario `everything`, as a range without its end.
         #[arg(long, value_parser = seeds, default_value = "1..1001")]
@@ -71,8 +73,8 @@ enum Command {
     Changes(many::ChangesArgs),
     /// Measures which classes of faults are needed to catch the planted bugs.
     Classes(many::ClassesArgs),
-    /// Runs random programs of system calls on the model of the Linux kernel. Their results must be those of the real
-    /// kernel.
+    /// Runs random programs of system calls on the model of the Linux kernel. Their results must be
+    /// those of the real kernel.
     Conformance(conformance::ConformanceArgs),
     /// Looks for the smallest fault plan and workload with which a seed still fails.
     Minimise {

@@ -6,7 +6,8 @@ use mooseng_sim::log_lines;
 use mooseng_sim::{plan, scenarios, trace};
 use std::path::Path;
 
-/// Runs the job in this process. If its planted bug is a patch, the program that has the patches takes over first.
+/// Runs the job in this process. If its planted bug is a patch, the program that has the patches
+/// takes over first.
 fn run_job(job: &Job, keep: trace::Keep) -> Result<Report, String> {
     let scenario = vet(job)?;
     log_lines::install()?;
@@ -55,8 +56,8 @@ fn replay_often(recipe: &Recipe, times: u64) -> Result<i32, String> {
     Ok(last.exit_code())
 }
 
-/// Fails if the run did not end as the file says, or did something else on the way. Another build may do so: then the
-/// file is out of date.
+/// Fails if the run did not end as the file says, or did something else on the way. Another build
+/// may do so: then the file is out of date.
 fn compare(recipe: &Recipe, report: &Report) -> Result<(), String> {
     if report.failure != recipe.failure {
         let [found, saved] = [&report.failure, &recipe.failure].map(|failure| {

@@ -23,8 +23,8 @@ pub struct Administrator {
 }
 
 impl Administrator {
-    /// Makes the processes of the run ask for credentials, and admits each one that prints a code. Call this before the
-    /// cluster is added to the world.
+    /// Makes the processes of the run ask for credentials, and admits each one that prints a code.
+    /// Call this before the cluster is added to the world.
     pub fn of(world: &Arc<World>, cluster: &Cluster, identified: Identified) -> Administrator {
         world.newcomers.identified.set(identified).expect("a run has one administrator");
         let new = Administrator {

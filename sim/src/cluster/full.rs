@@ -55,14 +55,16 @@ pub struct Cluster {
     majorities: Arc<Mutex<BTreeMap<u64, usize>>>,
     /// The chunkserver that is being drained.
     drained: Arc<Mutex<Option<ServerId>>>,
-    /// The chunkserver whose drain was left unfinished, because its machine had registered with another disk.
+    /// The chunkserver whose drain was left unfinished, because its machine had registered with
+    /// another disk.
     replaced: Arc<Mutex<Option<ServerId>>>,
     /// The test waits for a leader that can begin to drain a chunkserver.
     drain_asked: Arc<AtomicBool>,
-    /// Machines on which another version of the master is installed, with the highest rules that this version knows.
+    /// Machines on which another version of the master is installed, with the highest rules that
+    /// this version knows.
     versions: Arc<Mutex<BTreeMap<String, u32>>>,
-    /// The cluster has formed. Only before that does the first master format an empty disk: later an empty disk means
-    /// that its contents were lost.
+    /// The cluster has formed. Only before that does the first master format an empty disk: later
+    /// an empty disk means that its contents were lost.
     founded: Arc<AtomicBool>,
     /// Whether masters run their movers. Most scenarios follow single chunks, which must not move.
     has_movers: Arc<AtomicBool>,
@@ -74,7 +76,8 @@ pub struct Cluster {
     pub survivors: Survivors,
     /// How daemons find their addresses.
     pub roaming: Roaming,
-    /// The size of each disk of these chunkservers, if they are added later. Others have [`DISK_BYTES`].
+    /// The size of each disk of these chunkservers, if they are added later. Others have
+    /// [`DISK_BYTES`].
     pub server_bytes: Arc<Mutex<BTreeMap<u32, u64>>>,
     /// If this is set, chunkservers also open their disks by their mount points.
     pub server_settings: Arc<std::sync::OnceLock<super::servers::Settings>>,
@@ -113,7 +116,8 @@ impl Cluster {
         }
     }
 
-    /// Adds a server's machine. In a measured run its process gets a rated disk of at least so many bytes.
+    /// Adds a server's machine. In a measured run its process gets a rated disk of at least so many
+    /// bytes.
     pub(super) fn add_machine(
         &self,
         world: &Arc<World>,
@@ -163,7 +167,8 @@ impl Cluster {
         let cluster = self.clone();
         let options = world.options.clone();
         let start = move |context: NodeContext| {
-            // The machine counts as up before `main` runs, and the Raft node of its previous process may seem to lead.
+            // The machine counts as up before `main` runs, and the Raft node of its previous
+            // process may seem to lead.
             cluster.masters.lock().remove(&context.name);
             let cluster = cluster.clone();
             let options = options.clone();
@@ -264,9 +269,10 @@ impl Cluster {
         self.masters.lock().get(name).cloned()
     }
 
-    /// How many masters must hold the entry at `index`, as the machine `name` sees it: the smallest majority since the
-    /// entry was committed, as far as the test has seen. A majority that has grown since does not count, because the
-    /// members that joined later did not have to hold the entry.
+    /// How many masters must hold the entry at `index`, as the machine `name` sees it: the smallest
+    /// majority since the entry was committed, as far as the test has seen. A majority that has
+    /// grown since does not count, because the members that joined later did not have to hold the
+    /// entry.
     pub fn majority_at(&self, name: &str, index: u64) -> usize {
         let known = |node: Arc<RaftNode>| (node.members_since().get(), node.quorum());
         let (since, majority) = self.get(name).map_or((0, 1), known);
@@ -340,7 +346,8 @@ impl Cluster {
         stuck("O7", format!("the cluster has not formed after 90 s: {found}"));
     }
 
-    /// Whether every machine's master is a member, and votes unless it is an observer. One that has gone on alone votes.
+    /// Whether every machine's master is a member, and votes unless it is an observer. One that has
+    /// gone on alone votes.
     fn is_complete(&self, world: &World, leader: &RaftNode) -> bool {
         let names = world.names(Role::Master);
         let votes = |node: Arc<RaftNode>| {
@@ -358,16 +365,17 @@ impl Cluster {
     /// Begins to drain a chunkserver.
     pub async fn drain(&self, world: &World, number: u32) {
         let address = format!("{}:{CHUNK_PORT}", chunkserver_ip(number));
-        // A drained chunkserver takes no new data, so clients may get ENOSPC (`oracles::errors`). This absence need not
-        // end: once everything is fully redundant again, that oracle accepts no absence as a cause.
+        // A drained chunkserver takes no new data, so clients may get ENOSPC (`oracles::errors`).
+        // This absence need not end: once everything is fully redundant again, that oracle accepts
+        // no absence as a cause.
         world.absences.begin(&format!("s{number}"), Why::Drained);
         self.drain_asked.store(true, Ordering::Relaxed);
         self.begin_to_drain(world, number, &address).await;
         self.drain_asked.store(false, Ordering::Relaxed);
     }
 
-    /// Waits for a leader and sets the chunkserver's state to draining. Returns when the leader has applied that, or if
-    /// the chunkserver is dead.
+    /// Waits for a leader and sets the chunkserver's state to draining. Returns when the leader has
+    /// applied that, or if the chunkserver is dead.
     async fn begin_to_drain(&self, world: &World, number: u32, address: &str) {
         loop {
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -388,8 +396,9 @@ impl Cluster {
         }
     }
 
-    /// O7: after healing, the chunkserver that is being drained becomes empty. Then this function puts it back into use
-    /// and returns the time. Returns `None` if no chunkserver is being drained.
+    /// O7: after healing, the chunkserver that is being drained becomes empty. Then this function
+    /// puts it back into use and returns the time. Returns `None` if no chunkserver is being
+    /// drained.
     pub async fn empties(&self, world: &World) -> Option<u64> {
         // The test may have asked for the drain while no master led.
         let begun = || {
@@ -413,7 +422,8 @@ impl Cluster {
             }
             let from = (server, ChunkId(0));
             let to = (ServerId(server.0 + 1), ChunkId(0));
-            // Replicas of deleted chunks do not count: a chunkserver cannot delete them while its disk fails.
+            // Replicas of deleted chunks do not count: a chunkserver cannot delete them while its
+            // disk fails.
             left = view
                 .range::<ServerChunks>(&from, Some(&to))
                 .map(|row| row.expect("tables").0.1)
@@ -428,8 +438,9 @@ impl Cluster {
         stuck("O7", format!("{server} is being drained and after 60 s still holds {left:?}"));
     }
 
-    /// A machine may have its first disk back although the leader has not missed the second one yet. That chunkserver
-    /// then registers as draining, and must be put back into use (`members_chaos`, seed 1213).
+    /// A machine may have its first disk back although the leader has not missed the second one
+    /// yet. That chunkserver then registers as draining, and must be put back into use
+    /// (`members_chaos`, seed 1213).
     async fn end_drain_of_returned(&self, world: &World) {
         let replaced = *self.replaced.lock();
         let Some((server, leader)) = replaced.zip(self.leader(world)) else { return };
@@ -439,7 +450,8 @@ impl Cluster {
         }
     }
 
-    /// Removes a chunkserver as an administrator does. If the masters refuse, the error is their reason.
+    /// Removes a chunkserver as an administrator does. If the masters refuse, the error is their
+    /// reason.
     pub async fn remove(&self, world: &World, server: ServerId) -> Result<(), String> {
         let call = Call::RemoveServer(pb::RemoveServerRequest { server: server.get() });
         self.administer(world, call).await
@@ -469,7 +481,8 @@ impl Cluster {
         self.administer(world, Call::CreateClass(request)).await
     }
 
-    /// Whether `mooseng master add` has returned for the last master, so that the chunkservers know all voters.
+    /// Whether `mooseng master add` has returned for the last master, so that the chunkservers know
+    /// all voters.
     async fn is_announced(&self, world: &World, leader: &RaftNode) -> bool {
         let last = leader.members().into_iter().rfind(|member| member.voter);
         let address = last.map(|member| member.address).unwrap_or_default();
@@ -525,19 +538,22 @@ impl Cluster {
         }
     }
 
-    /// Number of active chunkservers that have not yet given the leader a full report of their replicas.
+    /// Number of active chunkservers that have not yet given the leader a full report of their
+    /// replicas.
     fn unreported(&self, world: &World) -> usize {
         let leader = self.leader_name(world).and_then(|name| self.running(&name));
         leader.map_or(0, |running| running.admin.unreported().len())
     }
 
-    /// O7: after healing, all masters have applied the same entries, every chunk is fully redundant, and the
-    /// leader has a full report of every chunkserver. O10: the invariants of the namespace hold on every master.
+    /// O7: after healing, all masters have applied the same entries, every chunk is fully
+    /// redundant, and the leader has a full report of every chunkserver. O10: the invariants of the
+    /// namespace hold on every master.
     pub async fn converge(&self, world: &World) {
         self.converge_since(world, trace::now_ns()).await;
     }
 
-    /// Like [`Cluster::converge`], with the time limit counted from `healed`, when the last fault ended.
+    /// Like [`Cluster::converge`], with the time limit counted from `healed`, when the last fault
+    /// ended.
     pub async fn converge_since(&self, world: &World, healed: u64) {
         let mut why = "the time was over before the first check".to_owned();
         while Duration::from_nanos(trace::now_ns() - healed) < CONVERGED {
@@ -576,7 +592,8 @@ impl Cluster {
         let applied: Vec<_> = nodes.iter().map(|node| node.applied()).collect();
         let view = leader.view();
         let degraded = view.range::<Degraded>(&Default::default(), None).count();
-        // A server whose disk was lost stays in the table as dead. Its machine registers as another server.
+        // A server whose disk was lost stays in the table as dead. Its machine registers as another
+        // server.
         let rows = view.range::<Servers>(&ServerId(0), None);
         let active =
             rows.filter(|row| row.as_ref().is_ok_and(|(_, r)| r.state() == ServerState::Active));
@@ -608,8 +625,8 @@ pub async fn set_state(leader: &RaftNode, server: ServerId, state: ServerState) 
     }
 }
 
-/// Whether a server is dead for good, because its machine has registered as another server with another disk. If a
-/// server only went down, its drain continues when it comes back.
+/// Whether a server is dead for good, because its machine has registered as another server with
+/// another disk. If a server only went down, its drain continues when it comes back.
 fn is_replaced(view: &impl Read, row: &pb::ServerRow) -> bool {
     let rows = view.range::<Servers>(&ServerId(0), None);
     let others = rows.map(|row| row.expect("tables").1).filter(|other| other.id != row.id);
@@ -617,8 +634,8 @@ fn is_replaced(view: &impl Read, row: &pb::ServerRow) -> bool {
     row.state() == ServerState::Dead && active.any(|other| other.address == row.address)
 }
 
-/// Whether the leader's membership is committed and not about to change. Until then a majority of the
-/// previous, smaller group may be needed as well, for instance two of two masters.
+/// Whether the leader's membership is committed and not about to change. Until then a majority of
+/// the previous, smaller group may be needed as well, for instance two of two masters.
 fn is_settled(leader: &RaftNode) -> bool {
     !leader.is_between_memberships() && leader.applied() >= leader.members_since()
 }
@@ -627,7 +644,8 @@ fn voters(node: &RaftNode) -> usize {
     node.members().iter().filter(|member| member.voter).count()
 }
 
-/// Adds a client's machine. Its process runs `main`, which is given the configuration with which to mount the cluster.
+/// Adds a client's machine. Its process runs `main`, which is given the configuration with which to
+/// mount the cluster.
 pub fn mount(
     world: &Arc<World>,
     number: u32,
@@ -654,8 +672,8 @@ pub fn mount(
 /// A task of a client's machine. The machine keeps running when the task has ended.
 pub struct Errand(mpsc::Receiver<()>);
 
-/// Adds a client's machine that carries out the task `main` once. The machine keeps the value that `main` returns, so a
-/// mount in this value stays mounted.
+/// Adds a client's machine that carries out the task `main` once. The machine keeps the value that
+/// `main` returns, so a mount in this value stays mounted.
 pub fn errand<F: Future + 'static>(
     world: &Arc<World>,
     number: u32,
@@ -683,8 +701,8 @@ impl Errand {
     }
 }
 
-/// Mounts the cluster, and tries again until that succeeds. Then ends the sessions of mounts that have died on this
-/// machine.
+/// Mounts the cluster, and tries again until that succeeds. Then ends the sessions of mounts that
+/// have died on this machine.
 pub async fn connect(context: &NodeContext, config: &ClientConfig) -> Arc<Client> {
     connect_to(context, config, "").await
 }
@@ -706,7 +724,8 @@ pub async fn connect_to(context: &NodeContext, config: &ClientConfig, export: &s
     }
 }
 
-/// Starts a new process for the mount of this kernel, which `prepare` gives its settings. Returns whether it has taken over.
+/// Starts a new process for the mount of this kernel, which `prepare` gives its settings. Returns
+/// whether it has taken over.
 pub async fn upgrade(
     (context, config, export): (&NodeContext, &ClientConfig, &str),
     kernel: &crate::kernel::Kernel,
@@ -726,7 +745,8 @@ pub async fn upgrade(
     outcome.map(|()| seam::spawn(remember(context.clone(), Arc::downgrade(&client)))).is_ok()
 }
 
-/// Goes on after a long cut, or other mounts would wait for the dead one's leases (`region_names`, seeds 3838 and 5540).
+/// Goes on after a long cut, or other mounts would wait for the dead one's leases (`region_names`,
+/// seeds 3838 and 5540).
 async fn end_predecessors(context: NodeContext, client: Arc<Client>) {
     let Some(world) = context.world.upgrade() else { return };
     for (mount, nonce) in world.mounts.dead(&context.name, context.incarnation) {

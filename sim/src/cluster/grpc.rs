@@ -19,7 +19,8 @@ pub const ANSWERED: &str = "gRPC calls answered";
 /// How long the administrator waits for a connection and an answer.
 const DEADLINE: Duration = Duration::from_secs(8);
 
-/// The machine. No fault strikes it, but the masters die, freeze and lose their leader under its calls.
+/// The machine. No fault strikes it, but the masters die, freeze and lose their leader under its
+/// calls.
 pub struct Console {
     world: Arc<World>,
     machine: NodeHandle,
@@ -34,7 +35,8 @@ impl Console {
         Console { world: world.clone(), machine, rng: Mutex::new(world.rng("console")) }
     }
 
-    /// Makes a call at any master that is up; a follower passes it on. After an error the call may have taken effect.
+    /// Makes a call at any master that is up; a follower passes it on. After an error the call may
+    /// have taken effect.
     pub async fn ask(&self, call: Call) -> Result<Answer, String> {
         let mut masters = self.world.names(Role::Master);
         masters.retain(|name| self.world.power(name) == Power::Up);

@@ -9,7 +9,8 @@ use mooseng_namespace::tables::{Chunks, Servers};
 use mooseng_tables::Read;
 use std::sync::Arc;
 
-/// The operator that `world::damage` asks to change the cluster. It tells the oracles which masters lost data.
+/// The operator that `world::damage` asks to change the cluster. It tells the oracles which masters
+/// lost data.
 pub struct Hands {
     /// The cluster.
     pub cluster: Cluster,

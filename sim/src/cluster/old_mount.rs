@@ -1,5 +1,6 @@
-//! A mount of version 0.1.0, as far as the masters see it. It knows none of the calls and fields that came later, so it
-//! keeps its session alive with Keepalive, and neither holds inodes nor understands that another session holds one.
+//! A mount of version 0.1.0, as far as the masters see it. It knows none of the calls and fields
+//! that came later, so it keeps its session alive with Keepalive, and neither holds inodes nor
+//! understands that another session holds one.
 
 use super::{CLUSTER, master_addresses};
 use mooseng_core::errno::Errno;
@@ -30,8 +31,9 @@ struct Masters {
 }
 
 impl Masters {
-    /// Asks one master after the other until one answers. Like the real mount it begins with the last leader, because
-    /// each frame that is lost on the way to a follower costs [`ANSWER`] (`leases`, seed 2754).
+    /// Asks one master after the other until one answers. Like the real mount it begins with the
+    /// last leader, because each frame that is lost on the way to a follower costs [`ANSWER`]
+    /// (`leases`, seed 2754).
     async fn call<C: Call>(&self, request: &C::Request) -> C::Reply {
         loop {
             let first = self.leader.load(Ordering::Relaxed);

@@ -1,5 +1,5 @@
-//! Masters that consist of a Raft node and a server only. They replicate the namespace and answer the calls
-//! OpenSession and SubmitBatch, so that Raft can be tested under faults by itself.
+//! Masters that consist of a Raft node and a server only. They replicate the namespace and answer
+//! the calls OpenSession and SubmitBatch, so that Raft can be tested under faults by itself.
 
 use super::{CLUSTER, MASTER_PORT, master_addresses, master_ip};
 use crate::disk::SimDisk;
@@ -148,7 +148,8 @@ impl Masters {
     }
 }
 
-/// Proposes the first commands of a cluster, which create the root directory and register the first master.
+/// Proposes the first commands of a cluster, which create the root directory and register the first
+/// master.
 async fn found_cluster(raft: &RaftNode, incarnation: Uuid, address: &str) -> Result<(), String> {
     while !raft.is_leader_ready() {
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -169,8 +170,8 @@ async fn found_cluster(raft: &RaftNode, incarnation: Uuid, address: &str) -> Res
         let proposal = pb::Proposal { kind: Some(kind) };
         let proposed = loop {
             match raft.propose(proposal.clone()).await {
-                // `Busy` means that the proposal was certainly not carried out. A real master repeats it in its next
-                // round.
+                // `Busy` means that the proposal was certainly not carried out. A real master
+                // repeats it in its next round.
                 Err(ProposeError::Busy) => tokio::time::sleep(Duration::from_millis(5)).await,
                 other => break other,
             }

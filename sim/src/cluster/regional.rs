@@ -1,4 +1,5 @@
-//! The commands `mooseng region …` in a simulated cluster. Each error is the leader's reason for its refusal.
+//! The commands `mooseng region …` in a simulated cluster. Each error is the leader's reason for
+//! its refusal.
 
 use super::full::Cluster;
 use crate::world::World;

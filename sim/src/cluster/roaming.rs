@@ -1,5 +1,5 @@
-//! Daemons that are configured as on most real machines: they listen on all addresses and find their own. Their machines
-//! can move, and can be cloned.
+//! Daemons that are configured as on most real machines: they listen on all addresses and find
+//! their own. Their machines can move, and can be cloned.
 
 use super::full::Cluster;
 use super::{MASTER_PORT, master_addresses};
@@ -30,7 +30,8 @@ impl Roaming {
         self.0.lock().is_on
     }
 
-    /// The configuration of the daemons names only this machine as a master, by its present address. Returns that.
+    /// The configuration of the daemons names only this machine as a master, by its present
+    /// address. Returns that.
     pub fn name_master(&self, world: &World, name: &str) -> Vec<String> {
         let named = vec![format!("{}:{MASTER_PORT}", world.address(name))];
         self.0.lock().masters.insert(named).clone()
@@ -58,8 +59,8 @@ impl Roaming {
 }
 
 impl Cluster {
-    /// Adds the machine `number` with copies of the disks of the master or chunkserver `original`, and returns its name.
-    /// Its process does not run yet.
+    /// Adds the machine `number` with copies of the disks of the master or chunkserver `original`,
+    /// and returns its name. Its process does not run yet.
     pub fn add_clone(&self, world: &Arc<World>, original: &str, number: u32) -> String {
         let name = format!("{}{number}", &original[..1]);
         if original.starts_with('m') {

@@ -18,7 +18,8 @@ impl Cluster {
         Ok(self.leader(world).ok_or("no master leads")?.view())
     }
 
-    /// The tables of the master that leads, at a time without faults: if no master leads, the run fails.
+    /// The tables of the master that leads, at a time without faults: if no master leads, the run
+    /// fails.
     pub fn calm_view(&self, world: &World) -> impl Read + use<> {
         self.leader_view(world).unwrap_or_else(|why| violation("O7", why))
     }
@@ -29,7 +30,8 @@ impl Cluster {
             let view = self.leader_view(world)?;
             let row = view.get::<Servers>(&server).expect("tables").unwrap_or_default();
             let mut chunks = view.range::<Chunks>(&ChunkId(0), None).flatten();
-            // A deleted chunk needs no repair. Its row names the replica until the server is back (invariant A2).
+            // A deleted chunk needs no repair. Its row names the replica until the server is back
+            // (invariant A2).
             let has_replicas = chunks.any(|(_, chunk)| {
                 chunk.state() != mooseng_core::pb::ChunkState::Deleting
                     && homes(&chunk).any(|home| home == server)

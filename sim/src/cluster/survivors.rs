@@ -1,5 +1,5 @@
-//! Starts masters with `--alone`, or from a backup. The masters of the new epoch have another history than the old ones, so they have
-//! oracles of their own.
+//! Starts masters with `--alone`, or from a backup. The masters of the new epoch have another
+//! history than the old ones, so they have oracles of their own.
 
 use crate::oracles::Appliers;
 use crate::world::World;
@@ -57,7 +57,8 @@ impl Survivors {
         vetted.await.expect("no fault strikes the machine")
     }
 
-    /// Restores a backup on the empty disk of a master that is off, and starts the master. `appliers` watch the new epoch.
+    /// Restores a backup on the empty disk of a master that is off, and starts the master.
+    /// `appliers` watch the new epoch.
     pub async fn restore(
         &self,
         world: &World,

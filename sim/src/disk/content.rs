@@ -1,8 +1,8 @@
 //! The bytes of one file: the written image, and what a power loss can leave of it.
 //!
-//! For each sector that changed since the last sync, the durable bytes are kept, and some of the versions in
-//! between, because the kernel may have written the page back at any moment. Sectors that did not change are
-//! the same in both images.
+//! For each sector that changed since the last sync, the durable bytes are kept, and some of the
+//! versions in between, because the kernel may have written the page back at any moment. Sectors
+//! that did not change are the same in both images.
 
 use crate::plan::{self, FaultClass};
 use crate::rng::Rng;
@@ -24,8 +24,8 @@ type Sector = Box<[u8; SECTOR]>;
 struct Dirty {
     /// The durable bytes, then later versions, oldest first, without the current one.
     versions: Vec<Sector>,
-    /// The kernel failed to write the sector to the disk. Its page counts as clean, so no later sync writes it, and
-    /// only the durable bytes survive a power loss.
+    /// The kernel failed to write the sector to the disk. Its page counts as clean, so no later
+    /// sync writes it, and only the durable bytes survive a power loss.
     lost: bool,
 }
 
@@ -38,15 +38,16 @@ pub enum Outcome {
     KeepAll,
     /// Random for each sector: its durable version, its newest, one in between, or a torn one.
     Mixed,
-    /// What was overwritten in place survives, but no name and no growth of a file: file systems keep these in their
-    /// journal, and may write it later than the data.
+    /// What was overwritten in place survives, but no name and no growth of a file: file systems
+    /// keep these in their journal, and may write it later than the data.
     InPlace,
     /// Only the chosen units survive.
     Only(Chosen),
 }
 
-/// Which of the disk's unsynced units survive a power loss. A unit is a change of names or a dirty sector. Units are
-/// counted from 0: first the changes of names in their order, then the dirty sectors, file by file.
+/// Which of the disk's unsynced units survive a power loss. A unit is a change of names or a dirty
+/// sector. Units are counted from 0: first the changes of names in their order, then the dirty
+/// sectors, file by file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Chosen {
     /// Units that survive.
@@ -155,7 +156,8 @@ impl Content {
         }
     }
 
-    /// Flips the bits of `mask` in every version of a byte. Returns false if the file has no such byte.
+    /// Flips the bits of `mask` in every version of a byte. Returns false if the file has no such
+    /// byte.
     pub fn rot(&mut self, offset: u64, mask: u8) -> bool {
         let Some(byte) = self.written.get_mut(offset as usize) else { return false };
         *byte ^= mask;
@@ -177,8 +179,8 @@ impl Content {
         self.dirty.is_empty() && self.durable_len == self.len()
     }
 
-    /// fdatasync. Returns the range of durable bytes that changed. If the length changed, returns the range of all
-    /// bytes.
+    /// fdatasync. Returns the range of durable bytes that changed. If the length changed, returns
+    /// the range of all bytes.
     pub fn sync(&mut self) -> Range<u64> {
         let len = self.len();
         let resized = std::mem::replace(&mut self.durable_len, len) != len;
@@ -194,8 +196,8 @@ impl Content {
         if resized { 0..u64::MAX } else { changed }
     }
 
-    /// An fdatasync that fails: some dirty sectors reach the disk, the others are lost. Afterwards all of them count as
-    /// clean.
+    /// An fdatasync that fails: some dirty sectors reach the disk, the others are lost. Afterwards
+    /// all of them count as clean.
     pub fn fail_sync(&mut self, rng: &mut Rng) {
         self.dirty.retain(|_, dirty| {
             let reached = !dirty.lost && rng.chance(1, 3);
@@ -257,8 +259,8 @@ impl Content {
         len
     }
 
-    /// Turns both images into what a power loss leaves of the file. `unit` counts the disk's unsynced units (see
-    /// [`Chosen`]). Returns how many sectors were torn or lost.
+    /// Turns both images into what a power loss leaves of the file. `unit` counts the disk's
+    /// unsynced units (see [`Chosen`]). Returns how many sectors were torn or lost.
     pub fn power_loss(&mut self, outcome: Outcome, rng: &mut Rng, unit: &mut usize) -> u64 {
         let len = match outcome {
             Outcome::DropAll | Outcome::InPlace => self.durable_len,
@@ -304,7 +306,8 @@ impl Content {
         match rng.below(3) {
             0 => durable,
             1 => written,
-            // The length grew in steps. Each step may have been the last one that reached the journal.
+            // The length grew in steps. Each step may have been the last one that reached the
+            // journal.
             _ if written > durable => {
                 let steps = (written - durable) / SECTOR as u64;
                 durable + rng.below(steps + 1) * SECTOR as u64
@@ -314,7 +317,8 @@ impl Content {
     }
 }
 
-/// The bytes that a power loss leaves in a dirty sector. `unit` is the sector's number among the unsynced units.
+/// The bytes that a power loss leaves in a dirty sector. `unit` is the sector's number among the
+/// unsynced units.
 fn survivor(
     dirty: &Dirty,
     current: &Sector,

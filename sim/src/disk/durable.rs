@@ -1,5 +1,5 @@
-//! The durable image of a simulated disk as a read-only [`Disk`]: code that reads a disk can read what a
-//! power loss would leave.
+//! The durable image of a simulated disk as a read-only [`Disk`]: code that reads a disk can read
+//! what a power loss would leave.
 
 use super::SimDisk;
 use super::names::Node;

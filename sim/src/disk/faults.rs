@@ -7,16 +7,16 @@ use crate::trace;
 use std::io;
 use std::time::Duration;
 
-/// Faults of a disk. A ratio is the probability that the fault strikes a call. A field `next_*` is the number of coming
-/// calls that the fault certainly strikes.
+/// Faults of a disk. A ratio is the probability that the fault strikes a call. A field `next_*` is
+/// the number of coming calls that the fault certainly strikes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Faults {
     /// A read fails with EIO.
     pub read_eio: Ratio,
     /// A write fails with EIO after a part of its bytes was written.
     pub write_eio: Ratio,
-    /// A sync fails with EIO. Afterwards the dirty pages count as clean, whether they reached the disk or
-    /// not.
+    /// A sync fails with EIO. Afterwards the dirty pages count as clean, whether they reached the
+    /// disk or not.
     pub sync_eio: Ratio,
     /// A write goes to another place of its file and reports success.
     pub misdirect: Ratio,
@@ -24,11 +24,12 @@ pub struct Faults {
     pub slow: Ratio,
     /// Longest time of a slow call, milliseconds.
     pub slow_ms_max: u64,
-    /// Every call that changes the disk or reads uncached data takes this long, milliseconds, and then succeeds.
+    /// Every call that changes the disk or reads uncached data takes this long, milliseconds, and
+    /// then succeeds.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub hangs_ms: u64,
-    /// Opening an existing file takes this long, milliseconds, and no two files are opened at the same time. If
-    /// `only` is set, this applies only to the files that `only` selects.
+    /// Opening an existing file takes this long, milliseconds, and no two files are opened at the
+    /// same time. If `only` is set, this applies only to the files that `only` selects.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub opens_ms: u64,
     /// Every call that needs new space fails with ENOSPC.
@@ -39,9 +40,9 @@ pub struct Faults {
     /// No file and no directory can be made (ENOSPC), although bytes are free.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_inodes: bool,
-    /// Number of coming calls that need new space and fail with ENOSPC although the disk reports free space:
-    /// another program takes the space first. Renames and punches are among them, because the file system may
-    /// need space for its own metadata.
+    /// Number of coming calls that need new space and fail with ENOSPC although the disk reports
+    /// free space: another program takes the space first. Renames and punches are among them,
+    /// because the file system may need space for its own metadata.
     pub next_enospc: u32,
     /// Number of coming opens of files and directories that fail with EMFILE.
     #[serde(default)]
@@ -59,13 +60,14 @@ pub struct Faults {
     /// Number of reads before these that return the right data.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub reads_before_misread: u64,
-    /// Files whose path contains this text are unusable: either the open fails with EIO, or the call for their length
-    /// does. A directory whose path, followed by `/`, contains this text cannot be listed.
+    /// Files whose path contains this text are unusable: either the open fails with EIO, or the
+    /// call for their length does. A directory whose path, followed by `/`, contains this text
+    /// cannot be listed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub barred: Option<String>,
-    /// If set, the `next_*` faults strike only calls on paths that contain this text; `next_emfile` strikes all opens
-    /// anyway. If the text ends in `/`, they strike syncs of directories instead of calls on files: of those
-    /// directories whose path, followed by `/`, begins with the text.
+    /// If set, the `next_*` faults strike only calls on paths that contain this text; `next_emfile`
+    /// strikes all opens anyway. If the text ends in `/`, they strike syncs of directories instead
+    /// of calls on files: of those directories whose path, followed by `/`, begins with the text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub only: Option<String>,
 }
@@ -128,13 +130,15 @@ pub struct Counters {
 }
 
 impl Counters {
-    /// The number of failed calls, wrong successes and rotten bytes. Any of them may cause a server to end by itself.
+    /// The number of failed calls, wrong successes and rotten bytes. Any of them may cause a server
+    /// to end by itself.
     pub fn failures(&self) -> u64 {
         let errors = self.read_eio + self.write_eio + self.sync_eio + self.enospc + self.emfile;
         errors + self.misread + self.silent_changes()
     }
 
-    /// Failures that a chunkserver must survive once it has started: failed reads, a full disk, no free descriptor.
+    /// Failures that a chunkserver must survive once it has started: failed reads, a full disk, no
+    /// free descriptor.
     pub fn survivable(&self) -> u64 {
         self.read_eio + self.enospc + self.emfile
     }
@@ -217,8 +221,8 @@ impl State {
         }
     }
 
-    /// Makes a call take `hangs_ms`. If a task makes several calls before it waits, they take that time only once
-    /// together, for the reason that [`State::spend`] gives.
+    /// Makes a call take `hangs_ms`. If a task makes several calls before it waits, they take that
+    /// time only once together, for the reason that [`State::spend`] gives.
     pub(super) fn hang(&mut self) {
         if self.faults.hangs_ms > 0 {
             let hangs = Duration::from_millis(self.faults.hangs_ms);
@@ -228,10 +232,11 @@ impl State {
 
     /// Makes a call take between `low` and `high` microseconds, or longer if the disk is slow.
     ///
-    /// All calls that a task makes before it waits happen at one moment of simulated time, whereas a real disk
-    /// carries them out one after another. Therefore the slow ones among them take at most as long together as one
-    /// slow call may. Otherwise a server that makes twenty calls at its start, while the disk is slow for a moment,
-    /// would start for a minute, although a real disk would be quick again after the first calls.
+    /// All calls that a task makes before it waits happen at one moment of simulated time, whereas
+    /// a real disk carries them out one after another. Therefore the slow ones among them take at
+    /// most as long together as one slow call may. Otherwise a server that makes twenty calls at
+    /// its start, while the disk is slow for a moment, would start for a minute, although a real
+    /// disk would be quick again after the first calls.
     pub(super) fn spend(&mut self, low: u64, high: u64) {
         let mut micros = self.rng.range(low, high);
         let is_slow = self.rng.hit(self.faults.slow);
@@ -310,7 +315,8 @@ impl State {
                 (&mut faults.next_misdirect, faults.misdirect, &mut self.counters.misdirected)
             }
         };
-        // The code that set `next_*` has asked the plan whether this class may strike. So only a drawn fault asks here.
+        // The code that set `next_*` has asked the plan whether this class may strike. So only a
+        // drawn fault asks here.
         let certain = aimed && *next > 0;
         let hit = certain || (self.rng.hit(ratio) && plan::strikes(fault.class()));
         *next -= u32::from(certain);
@@ -318,7 +324,8 @@ impl State {
         hit
     }
 
-    /// The offset from which a read of `len` bytes at `from` takes its data, in a file of `length` bytes.
+    /// The offset from which a read of `len` bytes at `from` takes its data, in a file of `length`
+    /// bytes.
     pub(super) fn read_from(
         &mut self,
         of: Of<'_>,
@@ -346,8 +353,8 @@ impl State {
     }
 }
 
-/// A wrong offset for `len` bytes that belong at `at` in a file of `length` bytes. It is the beginning of a sector that
-/// `draw` chooses. Returns `at` if there is no other offset.
+/// A wrong offset for `len` bytes that belong at `at` in a file of `length` bytes. It is the
+/// beginning of a sector that `draw` chooses. Returns `at` if there is no other offset.
 pub(super) fn elsewhere(at: usize, len: usize, length: usize, draw: usize) -> usize {
     let sectors = length.saturating_sub(len) / SECTOR + 1;
     let sector = draw % sectors;

@@ -281,7 +281,8 @@ struct OpenFile {
 }
 
 impl OpenFile {
-    /// Locks the disk. Fails if this incarnation has ended, the disk is dead, or a power loss has removed the file.
+    /// Locks the disk. Fails if this incarnation has ended, the disk is dead, or a power loss has
+    /// removed the file.
     fn admitted(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.disk.state();
         state.admit(self.incarnation)?;
@@ -354,7 +355,8 @@ impl OpenFile {
         Ok(())
     }
 
-    /// Reads a range. If the data is in the page cache (`resident`), the read does not reach the disk and cannot fail.
+    /// Reads a range. If the data is in the page cache (`resident`), the read does not reach the
+    /// disk and cannot fail.
     fn read(&self, offset: u64, len: usize, resident: bool) -> io::Result<Bytes> {
         let mut state = self.admitted()?;
         let of = Of::File(self.number);

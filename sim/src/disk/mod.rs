@@ -1,11 +1,12 @@
-//! A simulated disk. It outlives the process that uses it and keeps two images: the written image, which a
-//! killed process leaves behind, and the durable image, which is all that certainly survives a power loss.
+//! A simulated disk. It outlives the process that uses it and keeps two images: the written image,
+//! which a killed process leaves behind, and the durable image, which is all that certainly
+//! survives a power loss.
 //!
-//! A handle belongs to one incarnation, that is, one start of a process. After [`SimDisk::fence`] the handles
-//! of older incarnations fail, so that destructors of a killed process change nothing.
+//! A handle belongs to one incarnation, that is, one start of a process. After [`SimDisk::fence`]
+//! the handles of older incarnations fail, so that destructors of a killed process change nothing.
 //!
-//! Calls return at once and only tell `mooseng_core::seam::owe` how much simulated time they take. So the disk also works
-//! where no simulation runs.
+//! Calls return at once and only tell `mooseng_core::seam::owe` how much simulated time they take.
+//! So the disk also works where no simulation runs.
 
 mod content;
 mod durable;
@@ -43,7 +44,8 @@ type Observer = Box<dyn FnMut(&Event<'_>) + Send>;
 /// Size of disks in scenarios that do not depend on it, bytes.
 pub const DISK_BYTES: u64 = 256 << 20;
 
-/// If there are more unsynced changes of names than this, the simulated file system writes its journal.
+/// If there are more unsynced changes of names than this, the simulated file system writes its
+/// journal.
 const JOURNAL_NAMES_MAX: usize = 256;
 
 struct State {
@@ -83,8 +85,9 @@ fn gone() -> io::Error {
     io::Error::from_raw_os_error(19) // ENODEV
 }
 
-/// Lets `power_loss` strike names or content; returns how much was lost. If `keeps` is set, everything survives. The
-/// same random numbers are drawn even then, so that the rest of the run stays the same.
+/// Lets `power_loss` strike names or content; returns how much was lost. If `keeps` is set,
+/// everything survives. The same random numbers are drawn even then, so that the rest of the run
+/// stays the same.
 fn lose<T: Clone>(
     what: &mut T,
     keeps: bool,
@@ -129,8 +132,8 @@ impl SimDisk {
         Arc::new(SimDisk { name: name.to_owned(), state: Mutex::new(state) })
     }
 
-    /// A copy of both images with a seed of its own and without faults. With copies a test can try several crashes on
-    /// the same contents.
+    /// A copy of both images with a seed of its own and without faults. With copies a test can try
+    /// several crashes on the same contents.
     pub fn duplicate(&self, seed: u64) -> Arc<SimDisk> {
         let copy = SimDisk::new(&self.name, self.state().capacity, seed);
         {
@@ -205,8 +208,8 @@ impl SimDisk {
         state.slow_until_ns = 0;
     }
 
-    /// The process was killed (kill -9). The whole page cache survives; only open files without a name are
-    /// freed. Call [`SimDisk::fence`] for the next incarnation as well.
+    /// The process was killed (kill -9). The whole page cache survives; only open files without a
+    /// name are freed. Call [`SimDisk::fence`] for the next incarnation as well.
     pub fn crash(&self) {
         let mut state = self.state();
         state.files.values_mut().for_each(|file| file.open = 0);
@@ -214,7 +217,8 @@ impl SimDisk {
         state.collect();
     }
 
-    /// The machine lost power: unsynced sectors and names are kept, dropped or torn, as the seed decides.
+    /// The machine lost power: unsynced sectors and names are kept, dropped or torn, as the seed
+    /// decides.
     pub fn power_loss(&self) {
         self.power_loss_as(Outcome::Mixed);
     }
@@ -258,9 +262,9 @@ impl SimDisk {
         self.state().faults.clone()
     }
 
-    /// After `more` further calls that change the disk (writes, syncs, changes of names) every call fails until
-    /// [`SimDisk::revive`]. So a test can crash code between any two disk calls, also if the code does not await
-    /// between them.
+    /// After `more` further calls that change the disk (writes, syncs, changes of names) every call
+    /// fails until [`SimDisk::revive`]. So a test can crash code between any two disk calls, also
+    /// if the code does not await between them.
     pub fn die_after(&self, more: u64) {
         let mut state = self.state();
         state.dies_at = Some(state.counters.changes + more);
@@ -278,14 +282,15 @@ impl SimDisk {
     }
 
     /// After `more` further calls that change the disk another program takes all free space, until
-    /// [`SimDisk::relieve`]. So a test can fill the disk in the middle of an operation of several calls.
+    /// [`SimDisk::relieve`]. So a test can fill the disk in the middle of an operation of several
+    /// calls.
     pub fn fill_after(&self, more: u64) {
         let mut state = self.state();
         state.fills_at = Some(state.counters.changes + more);
     }
 
-    /// Another program takes all space except this many bytes, until [`SimDisk::relieve`]. The space that
-    /// `file` holds counts as part of these bytes.
+    /// Another program takes all space except this many bytes, until [`SimDisk::relieve`]. The
+    /// space that `file` holds counts as part of these bytes.
     pub fn leave_free(&self, bytes: u64, file: &str) {
         let mut state = self.state();
         let number = state.file_at(file).ok();
@@ -306,8 +311,8 @@ impl SimDisk {
         self.state().dies_at = None;
     }
 
-    /// Flips the bits of `mask` in one byte of a file. The byte stays wrong until it is overwritten. Returns false if
-    /// the file has no such byte.
+    /// Flips the bits of `mask` in one byte of a file. The byte stays wrong until it is
+    /// overwritten. Returns false if the file has no such byte.
     pub fn rot(&self, path: &str, offset: u64, mask: u8) -> bool {
         let mut state = self.state();
         let rotten = match state.file_at(path) {
@@ -323,8 +328,8 @@ impl SimDisk {
         self.state().counters.clone()
     }
 
-    /// Whether written data may be lost although no call failed: bytes have rotted, or writes went to another place of
-    /// their file.
+    /// Whether written data may be lost although no call failed: bytes have rotted, or writes went
+    /// to another place of their file.
     pub fn has_silent_damage(&self) -> bool {
         self.state().counters.silent_changes() > 0
     }
@@ -339,7 +344,8 @@ impl SimDisk {
         self.state().observer = Some(Box::new(observer));
     }
 
-    /// The bytes of a file that certainly survive a power loss right now; `None` if its name is not durable.
+    /// The bytes of a file that certainly survive a power loss right now; `None` if its name is not
+    /// durable.
     pub fn durable_read(&self, path: &str) -> Option<Vec<u8>> {
         let state = self.state();
         let Node::File(number) = state.names.get_durable(path)? else { return None };
@@ -347,8 +353,9 @@ impl SimDisk {
         Some(content.durable().into_owned())
     }
 
-    /// The range of durable bytes of this file that has changed since this version of the durable image. `None` if the
-    /// disk does not remember that range, or if another file in the same directory has changed too.
+    /// The range of durable bytes of this file that has changed since this version of the durable
+    /// image. `None` if the disk does not remember that range, or if another file in the same
+    /// directory has changed too.
     pub fn changed_since(&self, version: u64, path: &str) -> Option<Range<u64>> {
         let state = self.state();
         let (dir, _) = path.rsplit_once('/').expect("the path of a file in a directory");
@@ -364,7 +371,8 @@ impl SimDisk {
         state.recent.since(version, now, number(path)?, &others)
     }
 
-    /// Calls `look` with the durable bytes of a file. Copies them only if they differ from the written ones.
+    /// Calls `look` with the durable bytes of a file. Copies them only if they differ from the
+    /// written ones.
     pub fn with_durable<T>(&self, path: &str, look: impl FnOnce(&[u8]) -> T) -> Option<T> {
         let state = self.state();
         let Node::File(number) = state.names.get_durable(path)? else { return None };
@@ -376,8 +384,8 @@ impl SimDisk {
         self.state().names.list_durable(dir)
     }
 
-    /// The durable image as a read-only disk. Later changes of the image are visible there. Calls take no simulated
-    /// time.
+    /// The durable image as a read-only disk. Later changes of the image are visible there. Calls
+    /// take no simulated time.
     pub fn durable(self: &Arc<SimDisk>) -> Arc<dyn Disk> {
         Arc::new(durable::DurableImage(self.clone()))
     }
@@ -410,7 +418,8 @@ impl SimDisk {
 }
 
 impl State {
-    /// Carries out one create, remove or rename. Changes become durable even without a sync when the journal is full.
+    /// Carries out one create, remove or rename. Changes become durable even without a sync when
+    /// the journal is full.
     fn change_names(&mut self, names: Vec<(String, Option<Node>)>) {
         self.names.change(names);
         if self.names.pending() > JOURNAL_NAMES_MAX {

@@ -113,8 +113,8 @@ impl Names {
         self.pending.len()
     }
 
-    /// Turns both trees into what a power loss leaves of the names. `unit` counts the disk's unsynced units. Returns
-    /// how many changes were lost.
+    /// Turns both trees into what a power loss leaves of the names. `unit` counts the disk's
+    /// unsynced units. Returns how many changes were lost.
     pub fn power_loss(&mut self, outcome: Outcome, rng: &mut Rng, unit: &mut usize) -> u64 {
         let pending = std::mem::take(&mut self.pending);
         let prefix = rng.index(pending.len() + 1);

@@ -1,5 +1,6 @@
-//! The disk of a measured run. It has a rate and a sync time, and no faults. It keeps no pages of zeros, and makes the files of
-//! its *stock* only when they are opened, so that hundreds of full disks fit into memory.
+//! The disk of a measured run. It has a rate and a sync time, and no faults. It keeps no pages of
+//! zeros, and makes the files of its *stock* only when they are opened, so that hundreds of full
+//! disks fit into memory.
 
 use crate::{stats, trace};
 use bytes::Bytes;
@@ -12,7 +13,8 @@ use std::time::Duration;
 
 const PAGE: usize = 4096;
 static ZEROS: [u8; PAGE] = [0; PAGE];
-/// Counters of the reads of a [cold](RatedDisk::turn_cold) disk: all, and those on the thread that polls its machine's tasks.
+/// Counters of the reads of a [cold](RatedDisk::turn_cold) disk: all, and those on the thread that
+/// polls its machine's tasks.
 pub const COLD_READS: &str = "reads of a cold disk";
 pub const COLD_READS_INLINE: &str = "reads of a cold disk that held up all tasks";
 /// The time of each, microseconds.

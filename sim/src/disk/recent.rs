@@ -1,5 +1,5 @@
-//! The last syncs of a disk. An oracle that has read an earlier version of the durable image needs to read only the
-//! bytes that these syncs changed.
+//! The last syncs of a disk. An oracle that has read an earlier version of the durable image needs
+//! to read only the bytes that these syncs changed.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -27,9 +27,9 @@ impl Recent {
         self.0.push_back(Synced { version, file, changed });
     }
 
-    /// The range of `file` that has changed between two versions of the durable image. `None` if one of
-    /// `others` has changed too, if something other than a sync changed the image, or if `version` is too
-    /// old.
+    /// The range of `file` that has changed between two versions of the durable image. `None` if
+    /// one of `others` has changed too, if something other than a sync changed the image, or if
+    /// `version` is too old.
     pub fn since(&self, version: u64, now: u64, file: u64, others: &[u64]) -> Option<Range<u64>> {
         let syncs = usize::try_from(now.checked_sub(version)?).ok()?;
         let first = self.0.len().checked_sub(syncs)?;

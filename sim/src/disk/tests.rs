@@ -350,8 +350,8 @@ fn the_durable_image_changes_with_its_version_only() {
     );
 }
 
-/// A removed file is kept while a power loss could undo its removal. Unsynced removals do not pile up for ever, because
-/// the disk writes its journal of names when that is full.
+/// A removed file is kept while a power loss could undo its removal. Unsynced removals do not pile
+/// up for ever, because the disk writes its journal of names when that is full.
 #[test]
 fn a_journal_that_is_full_is_written() {
     let (sim, disk) = disk(1);

@@ -1,6 +1,7 @@
 //! The bug bank: hunts each planted bug, and counts the seeds that the simulator needs to catch it.
 //!
-//! A hunt runs one scenario with one bug, seed after seed, until a run fails. Each bug is hunted several times.
+//! A hunt runs one scenario with one bug, seed after seed, until a run fails. Each bug is hunted
+//! several times.
 
 use super::hunts::{Hunt, HuntId, carry_out};
 use super::{Job, Mutant};
@@ -95,8 +96,8 @@ pub struct Row {
     pub oracles: BTreeMap<String, u64>,
     /// The seeds that each successful hunt needed, sorted.
     pub seeds: Vec<u64>,
-    /// With the library's own assertions off: hunts in which an oracle caught the bug, and all hunts; `None` if
-    /// not tried.
+    /// With the library's own assertions off: hunts in which an oracle caught the bug, and all
+    /// hunts; `None` if not tried.
     pub without_asserts: Option<(u64, u64)>,
     /// Seeds of those hunts that panicked, died or did not end. No oracle sees that.
     pub otherwise: u64,
@@ -187,7 +188,8 @@ fn empty_row(mutant: &Mutant) -> Row {
 }
 
 impl Row {
-    /// Adds the result of one hunt. `repeated`: the same hunt was carried out with the library's own assertions on.
+    /// Adds the result of one hunt. `repeated`: the same hunt was carried out with the library's
+    /// own assertions on.
     fn take(&mut self, repeated: bool, hunt: Hunt) {
         let caught = u64::from(hunt.oracle.is_some());
         self.false_alarms += hunt.alarms;
@@ -269,9 +271,10 @@ fn is_caught(row: &Row) -> bool {
     row.good() && (soon(row) || row.seeds.len() < MEDIAN_OF)
 }
 
-/// The promises of the bank that these rows break, one line each. With [`Asserts::Off`] the oracles must catch each bug
-/// in one of its scenarios, in every hunt and soon. Otherwise the bank promises that every hunt catches its bug, half
-/// of them within 20 seeds, that no seed fails without the bug, and that oracles alone catch nine bugs of ten.
+/// The promises of the bank that these rows break, one line each. With [`Asserts::Off`] the oracles
+/// must catch each bug in one of its scenarios, in every hunt and soon. Otherwise the bank promises
+/// that every hunt catches its bug, half of them within 20 seeds, that no seed fails without the
+/// bug, and that oracles alone catch nine bugs of ten.
 pub fn breaches(rows: &[Row], asserts: Asserts) -> Vec<String> {
     let mut breaches = Vec::new();
     if asserts == Asserts::Off {

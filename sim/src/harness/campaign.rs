@@ -1,6 +1,6 @@
-//! Sweeps that run for days. The state of a sweep is kept in a directory, and the next start continues from
-//! there. A new build starts from the beginning, but first runs the seeds of the old build's corpus: those that were
-//! the first to reach a mark, or to reach it 2, 4, 8, ... times.
+//! Sweeps that run for days. The state of a sweep is kept in a directory, and the next start
+//! continues from there. A new build starts from the beginning, but first runs the seeds of the old
+//! build's corpus: those that were the first to reach a mark, or to reach it 2, 4, 8, ... times.
 
 use super::child::Outcome;
 use super::recipe::Recipe;
@@ -91,7 +91,8 @@ impl State {
         })
     }
 
-    /// Adds a run to the state, and also to the corpus if it showed a new feature. Returns whether it did.
+    /// Adds a run to the state, and also to the corpus if it showed a new feature. Returns whether
+    /// it did.
     fn take(&mut self, seen: &mut BTreeSet<String>, outcome: &Outcome) -> bool {
         let report = &outcome.report;
         self.mark_done(report.seed);
@@ -148,7 +149,8 @@ fn path(dir: &Path, scenario: &str) -> PathBuf {
     dir.join(scenario).join("state.json")
 }
 
-/// The path and the text of a scenario's state file. The last sweep may have run under a former name of the scenario.
+/// The path and the text of a scenario's state file. The last sweep may have run under a former
+/// name of the scenario.
 fn last_state(dir: &Path, scenario: &str) -> Result<Option<(PathBuf, String)>, String> {
     for name in std::iter::once(scenario).chain(former_names::of(scenario)) {
         let path = path(dir, name);
@@ -159,8 +161,8 @@ fn last_state(dir: &Path, scenario: &str) -> Result<Option<(PathBuf, String)>, S
     Ok(None)
 }
 
-/// The state that this build has reached, and the seeds that must run first. If another build wrote the file, those are the
-/// seeds of its corpus.
+/// The state that this build has reached, and the seeds that must run first. If another build wrote
+/// the file, those are the seeds of its corpus.
 fn load(dir: &Path, scenario: &str) -> Result<(State, Vec<u64>), String> {
     let build = files::build()?;
     let fresh = State { scenario: scenario.to_owned(), build, ..State::default() };
@@ -278,8 +280,8 @@ impl Running {
         }
     }
 
-    /// Adds an outcome and saves the state now and then; true if the sweep must stop because a file could not
-    /// be written.
+    /// Adds an outcome and saves the state now and then; true if the sweep must stop because a file
+    /// could not be written.
     fn take(&mut self, dir: &Path, job: &Job, outcome: &Outcome) -> bool {
         self.state.take(&mut self.seen, outcome);
         self.unsaved += outcome.took;

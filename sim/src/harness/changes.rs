@@ -1,8 +1,10 @@
-//! Finds out what the simulator misses: which mechanical changes of the sources no scenario notices.
+//! Finds out what the simulator misses: which mechanical changes of the sources no scenario
+//! notices.
 //!
-//! The changes are patches in `sim/changes`, for example a bound off by one or a call left out. The functions that they
-//! change were drawn at random, while the planted bugs were chosen with their scenarios in mind. If a change makes no
-//! difference that matters, its patch file says why, in a line that begins with `# no fault: `.
+//! The changes are patches in `sim/changes`, for example a bound off by one or a call left out. The
+//! functions that they change were drawn at random, while the planted bugs were chosen with their
+//! scenarios in mind. If a change makes no difference that matters, its patch file says why, in a
+//! line that begins with `# no fault: `.
 
 use super::hunts::{Hunt, HuntId, carry_out};
 use super::patched::{self, Change};
@@ -72,8 +74,8 @@ impl Row {
     }
 }
 
-/// The first `count` runs of the general scenarios in turn: the first seed of each, then the second seed of each, and
-/// so on. Then the other scenarios, with seeds that the test suite runs as well.
+/// The first `count` runs of the general scenarios in turn: the first seed of each, then the second
+/// seed of each, and so on. Then the other scenarios, with seeds that the test suite runs as well.
 fn runs(count: usize, scenarios: &[Scenario]) -> Vec<Job> {
     let seeds = (1..).flat_map(|seed| SCENARIOS.map(|scenario| Job::new(scenario, seed)));
     let others = scenarios.iter().filter(|scenario| !SCENARIOS.contains(&scenario.name));
@@ -84,8 +86,8 @@ fn runs(count: usize, scenarios: &[Scenario]) -> Vec<Job> {
     seeds.take(count).chain(others).collect()
 }
 
-/// Looks for each change until a seed fails that passes without the change, or until the seeds are used up.
-/// `scenarios` are all that there are.
+/// Looks for each change until a seed fails that passes without the change, or until the seeds are
+/// used up. `scenarios` are all that there are.
 pub fn run(scenarios: &[Scenario], settings: &Settings) -> Result<Vec<Row>, String> {
     let mut changes = patched::changes()?;
     changes.retain(|change| settings.only.as_ref().is_none_or(|only| *only == change.label));

@@ -1,4 +1,5 @@
-//! Runs each seed in a process of its own. The parent starts this child, sends it a job and reads its report.
+//! Runs each seed in a process of its own. The parent starts this child, sends it a job and reads
+//! its report.
 #![expect(
     clippy::disallowed_types,
     clippy::disallowed_methods,
@@ -20,8 +21,8 @@ pub const CHILD_ARG: &str = "--child";
 const REPORT: &str = "REPORT ";
 /// Real time after which the parent kills the child and reports that it hung.
 const CHILD_TIME_MAX: Duration = Duration::from_secs(300);
-/// Settings of a child's allocator. A run is short and allocates the same sizes again and again, so the allocator keeps
-/// what is freed.
+/// Settings of a child's allocator. A run is short and allocates the same sizes again and again, so
+/// the allocator keeps what is freed.
 const MALLOC: &str = "glibc.malloc.tcache_count=2000:glibc.malloc.mmap_threshold=33554432:\
                       glibc.malloc.trim_threshold=1000000000:glibc.malloc.top_pad=8000000";
 
@@ -44,7 +45,8 @@ pub fn child_main(scenarios: &[Scenario]) {
 
 /// The result of a child process.
 pub struct Outcome {
-    /// The child's report. If the child hung or died before it printed one, the parent's report of that.
+    /// The child's report. If the child hung or died before it printed one, the parent's report of
+    /// that.
     pub report: Report,
     /// The last lines of the child's timeline and of its stderr.
     pub tail: Vec<String>,
@@ -118,7 +120,8 @@ fn lost_report(job: &Job, hung: bool, end: &str) -> Report {
         (Kind::Crash, PROCESS, format!("the process died without a report ({end})"))
     };
     let failure = Some(Failure { kind, oracle: oracle.to_owned(), message });
-    // A lost child does not say whether it reached the bug. It counts as reached, so that such an end can catch a bug.
+    // A lost child does not say whether it reached the bug. It counts as reached, so that such an
+    // end can catch a bug.
     let bug_reached = u64::from(job.bug.is_some());
     Report { failure, bug_reached, ..Report::empty(job) }
 }

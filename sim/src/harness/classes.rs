@@ -1,14 +1,16 @@
-//! Measures which classes of faults are needed to catch the planted bugs. A class is proven if some bug is caught
-//! with every class switched on, and is not caught when only this class is switched off.
+//! Measures which classes of faults are needed to catch the planted bugs. A class is proven if some
+//! bug is caught with every class switched on, and is not caught when only this class is switched
+//! off.
 //!
 //! Each bug is hunted in each of its scenarios:
 //! 1. with every class, until `CATCHES_NEEDED` seeds have caught it;
 //! 2. with no class, over the same seeds;
-//! 3. if step 2 does not catch it, over the same seeds without one class, and then with this class alone. Only classes
-//!    that struck in every catching run of step 1 are tried. A class that did not strike in one of these runs is not
-//!    needed, because that run would be the same without it.
+//! 3. if step 2 does not catch it, over the same seeds without one class, and then with this class
+//!    alone. Only classes that struck in every catching run of step 1 are tried. A class that did
+//!    not strike in one of these runs is not needed, because that run would be the same without it.
 //!
-//! A bug that fewer seeds catch says nothing about classes, because any change of a run may hide it.
+//! A bug that fewer seeds catch says nothing about classes, because any change of a run may hide
+//! it.
 
 use super::kept::Kept;
 use super::{Job, Mutant, Report, pool};
@@ -19,8 +21,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::path::PathBuf;
 
-/// How many seeds must catch a bug with every class before the bug is hunted with fewer. If 3 of n seeds catch a bug,
-/// the chance that n other seeds all miss it is about 1 in 20. So if all miss it without a class, the class is needed.
+/// How many seeds must catch a bug with every class before the bug is hunted with fewer. If 3 of n
+/// seeds catch a bug, the chance that n other seeds all miss it is about 1 in 20. So if all miss it
+/// without a class, the class is needed.
 const CATCHES_NEEDED: usize = 3;
 
 /// Settings of a measurement.
@@ -28,8 +31,8 @@ const CATCHES_NEEDED: usize = 3;
 pub struct Settings {
     /// Each hunt runs the seeds from 1 to this one, until one catches the bug.
     pub seeds: u64,
-    /// If too few of these seeds catch a bug with every class, all hunts for this bug run more seeds, at most up to
-    /// this one.
+    /// If too few of these seeds catch a bug with every class, all hunts for this bug run more
+    /// seeds, at most up to this one.
     pub seeds_max: u64,
     /// Only this bug.
     pub bug: Option<String>,
@@ -76,7 +79,8 @@ pub struct Row {
     pub classes: BTreeMap<FaultClass, Pair>,
     /// Classes that struck at least once in the runs with every class.
     pub struck: BTreeSet<FaultClass>,
-    /// Runs that do not count, because they fail without the bug as well: the seed, and the classes switched off.
+    /// Runs that do not count, because they fail without the bug as well: the seed, and the classes
+    /// switched off.
     pub noise: Vec<(u64, BTreeSet<FaultClass>)>,
 }
 
@@ -158,8 +162,9 @@ impl<'a> Measurement<'a> {
         Measurement { mutant, seeds, seeds_max, run, row, catching: Vec::new() }
     }
 
-    /// Runs a seed with the bug and without the classes `off`. Returns the oracle that caught the bug, and the report.
-    /// A failure does not count if the site of the bug was not reached, or if the seed fails without the bug as well.
+    /// Runs a seed with the bug and without the classes `off`. Returns the oracle that caught the
+    /// bug, and the report. A failure does not count if the site of the bug was not reached, or if
+    /// the seed fails without the bug as well.
     fn try_seed(&mut self, seed: u64, off: &BTreeSet<FaultClass>) -> (Option<String>, Report) {
         let clean = Job { off: off.clone(), ..Job::new(self.mutant.scenario, seed) };
         let report = (self.run)(&clean.clone().with_bug(Some(self.mutant.bug)));
@@ -172,8 +177,8 @@ impl<'a> Measurement<'a> {
         (Some(failure.oracle), report)
     }
 
-    /// Hunts the bug without the classes `off`. The seeds that caught it with every class run first, because they are
-    /// the likeliest to catch it again.
+    /// Hunts the bug without the classes `off`. The seeds that caught it with every class run
+    /// first, because they are the likeliest to catch it again.
     fn hunt(&mut self, off: &BTreeSet<FaultClass>) -> Hunt {
         let others = (1..=self.seeds).filter(|seed| !self.catching.contains(seed));
         let seeds: Vec<u64> = self.catching.iter().copied().chain(others).collect();
@@ -221,7 +226,8 @@ impl<'a> Measurement<'a> {
     }
 }
 
-/// Measures the bugs that the settings choose. Bugs that the state file already holds are not measured again.
+/// Measures the bugs that the settings choose. Bugs that the state file already holds are not
+/// measured again.
 pub fn run(mutants: &[Mutant], settings: &Settings) -> Result<Vec<Row>, String> {
     let allows = |wanted: &Option<String>, name: &str| wanted.as_deref().is_none_or(|w| w == name);
     let chosen: Vec<&Mutant> = mutants
@@ -398,8 +404,9 @@ mod tests {
     const BUG: Mutant =
         Mutant { bug: "M00", about: "something", scenario: "toy_journal", seeds: 1 };
 
-    /// Measures a bug in a world where the classes `strike` strike in every run. The function `catches` decides from
-    /// the seed and the classes that are switched on whether a run catches the bug.
+    /// Measures a bug in a world where the classes `strike` strike in every run. The function
+    /// `catches` decides from the seed and the classes that are switched on whether a run catches
+    /// the bug.
     fn measured(
         strike: &[FaultClass],
         catches: impl Fn(u64, &dyn Fn(FaultClass) -> bool) -> bool,

@@ -1,6 +1,7 @@
-//! Chooses the planted bugs that one run of the test suite hunts, and the scenarios that it runs with all their seeds:
-//! those whose code has changed, and a tenth of the others. Which tenth depends on the committed sources, so it rotates
-//! with each change of them, and a run can be repeated.
+//! Chooses the planted bugs that one run of the test suite hunts, and the scenarios that it runs
+//! with all their seeds: those whose code has changed, and a tenth of the others. Which tenth
+//! depends on the committed sources, so it rotates with each change of them, and a run can be
+//! repeated.
 #![expect(clippy::disallowed_methods, reason = "the harness reads the sources")]
 
 use super::Mutant;
@@ -27,9 +28,10 @@ pub struct Due {
 }
 
 impl Due {
-    /// Asks git what has changed in the sources at `root`: since the revision `since` if there is one, else since the
-    /// commit that the branch shares with its upstream, else since the last commit but one. Outside of a repository
-    /// nothing counts as changed. Fails if git does not know `since`.
+    /// Asks git what has changed in the sources at `root`: since the revision `since` if there is
+    /// one, else since the commit that the branch shares with its upstream, else since the last
+    /// commit but one. Outside of a repository nothing counts as changed. Fails if git does not
+    /// know `since`.
     pub fn find(root: &Path, since: Option<&str>) -> Result<Due, String> {
         let git = |args: &[&str]| {
             let out = Command::new("git").current_dir(root).args(args).output().ok()?;
@@ -69,8 +71,8 @@ impl Due {
             || number_of(mutant.bug) == self.turn
     }
 
-    /// Which of the seeds from 1 to `seeds` this run gives a scenario: all if it is due, else a tenth and at least one.
-    /// The same holds for the programs of a module's small world.
+    /// Which of the seeds from 1 to `seeds` this run gives a scenario: all if it is due, else a
+    /// tenth and at least one. The same holds for the programs of a module's small world.
     pub fn seeds(&self, scenario: &str, seeds: u64) -> Range<u64> {
         if self.scenarios.contains(scenario) || number_of(scenario) == self.turn {
             return 1..seeds + 1;
@@ -92,7 +94,8 @@ fn words_of(diff: &str) -> BTreeSet<String> {
     lines.flat_map(|line| line.split(is_apart)).map(str::to_owned).collect()
 }
 
-/// The scenarios that a file declares. A file that declares none belongs to those of its parent module.
+/// The scenarios that a file declares. A file that declares none belongs to those of its parent
+/// module.
 fn scenarios_of(file: &Path) -> Vec<String> {
     let declared = |path: &Path| -> Vec<String> {
         let text = std::fs::read_to_string(path).unwrap_or_default();

@@ -47,7 +47,8 @@ pub fn list(dir: &Path) -> Result<Vec<PathBuf>, String> {
     Ok(paths)
 }
 
-/// All files below the directory `dir` of `root`, by path relative to `root`. Leaves out cargo's `target` directories.
+/// All files below the directory `dir` of `root`, by path relative to `root`. Leaves out cargo's
+/// `target` directories.
 pub fn below(root: &Path, dir: &Path) -> Result<Vec<PathBuf>, String> {
     let mut found = Vec::new();
     let mut dirs = vec![dir.to_owned()];
@@ -69,8 +70,8 @@ pub fn bytes(path: &Path) -> Result<Vec<u8>, String> {
     fs::read(path).map_err(|error| format!("{}: {error}", path.display()))
 }
 
-/// Writes a file unless it holds these bytes already. Cargo would build everything again that depends on a file with a
-/// new modification time.
+/// Writes a file unless it holds these bytes already. Cargo would build everything again that
+/// depends on a file with a new modification time.
 pub fn write_if_changed(path: &Path, bytes: &[u8]) -> Result<(), String> {
     if fs::read(path).is_ok_and(|old| old == bytes) {
         return Ok(());

@@ -1,5 +1,6 @@
-//! The former names of scenarios and planted bugs. Reports of failures, saved runs and the directories of sweeps
-//! contain them, so they keep working. A run depends on its seed and not on the name by which it was started.
+//! The former names of scenarios and planted bugs. Reports of failures, saved runs and the
+//! directories of sweeps contain them, so they keep working. A run depends on its seed and not on
+//! the name by which it was started.
 
 /// Each former name with the current one. A former name is never given to another scenario.
 pub const ALL: &[(&str, &str)] = &[
@@ -73,7 +74,8 @@ pub fn of(scenario: &str) -> impl Iterator<Item = &str> {
     ALL.iter().filter(move |(_, current)| *current == scenario).map(|(former, _)| *former)
 }
 
-/// The current name of a test in the command that repeats a failure: that of a scenario, or of its test of determinism.
+/// The current name of a test in the command that repeats a failure: that of a scenario, or of its
+/// test of determinism.
 pub fn current_test(name: &str) -> String {
     match name.strip_prefix("determinism_") {
         Some(scenario) => format!("determinism_{}", current(scenario)),

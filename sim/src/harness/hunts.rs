@@ -1,8 +1,8 @@
 //! Hunts: a hunt runs one seed after another with a planted bug until a run fails.
 //!
-//! Each seed first runs without a bug, and all hunts share that run. The run records which sites of planted bugs it
-//! reaches. A bug whose site is not reached changes nothing, so its hunt skips the seed. A seed that fails even without
-//! a bug does not count as catching one.
+//! Each seed first runs without a bug, and all hunts share that run. The run records which sites of
+//! planted bugs it reaches. A bug whose site is not reached changes nothing, so its hunt skips the
+//! seed. A seed that fails even without a bug does not count as catching one.
 
 use super::child::Outcome;
 use super::kept::Kept;
@@ -75,7 +75,8 @@ impl Without {
         Without { failed: report.failure.is_some(), sites: report.sites }
     }
 
-    /// Whether the bug may change this run. True if the run failed without reporting the sites that it reached.
+    /// Whether the bug may change this run. True if the run failed without reporting the sites that
+    /// it reached.
     fn reaches(&self, bug: &str) -> bool {
         self.sites.contains(bug) || (self.failed && self.sites.is_empty())
     }
@@ -101,8 +102,8 @@ impl<'a> Known<'a> {
         Known { run, runs: Mutex::new(runs), kept: Mutex::new(kept) }
     }
 
-    /// The run of this job without a bug. The library's own assertions are always on: a run that passes with them
-    /// behaves identically without them.
+    /// The run of this job without a bug. The library's own assertions are always on: a run that
+    /// passes with them behaves identically without them.
     fn without_bug(&self, job: &Job) -> Result<Without, String> {
         let seed = (job.scenario.clone(), job.seed);
         let place = self.runs.lock().entry(seed.clone()).or_default().clone();
@@ -116,8 +117,9 @@ impl<'a> Known<'a> {
     }
 }
 
-/// Plants the bug in one run after another until a run catches it. With the library's own assertions off only oracles
-/// count: after a panic, a process that died or a run without end the hunt goes on.
+/// Plants the bug in one run after another until a run catches it. With the library's own
+/// assertions off only oracles count: after a panic, a process that died or a run without end the
+/// hunt goes on.
 fn hunt(bug: &str, runs: &[Job], known: &Known<'_>) -> Result<Hunt, String> {
     let mut hunt = Hunt::default();
     for job in runs {
@@ -145,8 +147,9 @@ fn hunt(bug: &str, runs: &[Job], known: &Known<'_>) -> Result<Hunt, String> {
     Ok(hunt)
 }
 
-/// Carries out the hunts that the state file does not have yet, and returns the results of all, in order. `runs_of`
-/// lists the runs of a hunt, without the bug. `settings` describes what else the results depend on.
+/// Carries out the hunts that the state file does not have yet, and returns the results of all, in
+/// order. `runs_of` lists the runs of a hunt, without the bug. `settings` describes what else the
+/// results depend on.
 pub(super) fn carry_out(
     wanted: &[HuntId],
     runs_of: impl Fn(&HuntId) -> Vec<Job> + Sync,
@@ -181,8 +184,8 @@ pub(super) fn carry_out(
     Ok(wanted.iter().map(|id| found[id].clone()).collect())
 }
 
-/// Returns a function that runs all jobs, with and without a bug, in one executable. If one of the bugs is a patch,
-/// that is the patched executable.
+/// Returns a function that runs all jobs, with and without a bug, in one executable. If one of the
+/// bugs is a patch, that is the patched executable.
 fn runner(hunts: &[&HuntId]) -> Result<impl Fn(&Job) -> Outcome + Sync + use<>, String> {
     let mut patch = None;
     for id in hunts {

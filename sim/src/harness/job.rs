@@ -24,7 +24,8 @@ pub struct Job {
 }
 
 impl Job {
-    /// This seed, without a planted bug or a plan. A scenario's former name becomes its current one.
+    /// This seed, without a planted bug or a plan. A scenario's former name becomes its current
+    /// one.
     pub fn new(scenario: &str, seed: u64) -> Job {
         let scenario = former_names::current(scenario).to_owned();
         Job { scenario, seed, bug: None, no_asserts: false, plan: None, off: BTreeSet::new() }

@@ -5,8 +5,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
-/// The finished pieces. They hold only for one build and for the same settings; otherwise the task begins
-/// again.
+/// The finished pieces. They hold only for one build and for the same settings; otherwise the task
+/// begins again.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Kept<T> {
     build: String,
@@ -24,8 +24,8 @@ struct Header {
 }
 
 impl<T: Serialize + DeserializeOwned> Kept<T> {
-    /// Loads the file; without one, nothing is finished. `settings` describes the settings that the pieces
-    /// depend on.
+    /// Loads the file; without one, nothing is finished. `settings` describes the settings that the
+    /// pieces depend on.
     pub fn load(path: Option<&Path>, settings: &str) -> Result<Kept<T>, String> {
         let build = files::build()?;
         let settings = settings.to_owned();

@@ -1,6 +1,6 @@
-//! Looks for the smallest plan that still fails in the same way, by delta debugging: begins with the plan that a
-//! failing run recorded, and leaves out parts of it as long as the run still fails. Each candidate runs in a process
-//! of its own.
+//! Looks for the smallest plan that still fails in the same way, by delta debugging: begins with
+//! the plan that a failing run recorded, and leaves out parts of it as long as the run still fails.
+//! Each candidate runs in a process of its own.
 
 use super::recipe::Recipe;
 use super::{Job, Report, pool};
@@ -20,8 +20,8 @@ pub struct Minimised {
     pub runs: u64,
 }
 
-/// Looks for the smallest plan of this failing job, in about `runs_max` runs at most. `output` has the
-/// smallest one so far, so an interrupted search is not lost.
+/// Looks for the smallest plan of this failing job, in about `runs_max` runs at most. `output` has
+/// the smallest one so far, so an interrupted search is not lost.
 pub fn minimise(
     job: &Job,
     runs_max: u64,
@@ -112,8 +112,9 @@ impl Search<'_> {
         }
     }
 
-    /// Leaves out as many of the plan's `count` parts as possible: first large groups of parts, then smaller ones, at
-    /// last single parts. `keeping` builds the plan with only those parts that are marked true.
+    /// Leaves out as many of the plan's `count` parts as possible: first large groups of parts,
+    /// then smaller ones, at last single parts. `keeping` builds the plan with only those parts
+    /// that are marked true.
     fn leave_out(
         &self,
         plan: Plan,
@@ -139,7 +140,8 @@ impl Search<'_> {
                 let mut plans: Vec<Plan> =
                     candidates.iter().map(|kept| keeping(&whole, kept)).collect();
                 let Some(at) = self.first_failing(&plans) else { break };
-                // Without one of the groups before this one the run does not fail, so these groups stay.
+                // Without one of the groups before this one the run does not fail, so these groups
+                // stay.
                 from = kept.iter().zip(&candidates[at]).position(|(a, b)| a != b).unwrap_or(0);
                 kept.clone_from(&candidates[at]);
                 best = plans.swap_remove(at);
@@ -164,8 +166,8 @@ const PASSES: [(&str, Pass); 8] = [
     ("plainer strikes", plainer_strikes),
 ];
 
-/// Whether two failures count as the same: they have the same kind and oracle, name the same errno or none, and if they are
-/// panics, have the same message up to its first number.
+/// Whether two failures count as the same: they have the same kind and oracle, name the same errno
+/// or none, and if they are panics, have the same message up to its first number.
 fn is_same(a: &Failure, b: &Failure) -> bool {
     let head = |failure: &Failure| {
         let text = if failure.by_panic() { failure.message.as_str() } else { "" };
@@ -240,8 +242,8 @@ fn fewer_operations(search: &Search<'_>, mut plan: Plan) -> Plan {
             plan = none;
             continue;
         }
-        // A range may pass although a shorter one fails. So the search tries each step at both ends, and does not
-        // bisect.
+        // A range may pass although a shorter one fails. So the search tries each step at both
+        // ends, and does not bisect.
         let mut step = (range.end - range.start) / 2;
         while step > 0 {
             let now = plan.programs[&client].clone();
@@ -276,7 +278,8 @@ fn single_operations(search: &Search<'_>, mut plan: Plan) -> Plan {
     plan
 }
 
-/// Makes the world plainer, one change at a time: clocks without drift or offset, quick messages, fewer machines.
+/// Makes the world plainer, one change at a time: clocks without drift or offset, quick messages,
+/// fewer machines.
 fn plainer_world(search: &Search<'_>, mut plan: Plan) -> Plan {
     let changes: [fn(&mut crate::world::Options); 8] = [
         |options| options.clock.drift_ppm_max = 0,
@@ -304,8 +307,8 @@ fn plainer_world(search: &Search<'_>, mut plan: Plan) -> Plan {
     plan
 }
 
-/// Makes the strikes plainer: one pause instead of several, and machines that go down at once instead of
-/// inside a disk call.
+/// Makes the strikes plainer: one pause instead of several, and machines that go down at once
+/// instead of inside a disk call.
 fn plainer_strikes(search: &Search<'_>, mut plan: Plan) -> Plan {
     let merged = Plan { strikes: merge_waits(&plan.strikes), ..plan.clone() };
     if merged != plan && search.fails(&merged) {

@@ -1,4 +1,5 @@
-//! Runs scenarios, with one process per seed and many of them at once, and adds up the reports of these processes.
+//! Runs scenarios, with one process per seed and many of them at once, and adds up the reports of
+//! these processes.
 
 pub mod bank;
 pub mod campaign;
@@ -36,8 +37,8 @@ use std::future::Future;
 use std::pin::Pin;
 use std::time::Duration;
 
-/// The body of a scenario. It takes the seed, runs on the simulation's first task, and fails through
-/// [`crate::failure`].
+/// The body of a scenario. It takes the seed, runs on the simulation's first task, and fails
+/// through [`crate::failure`].
 pub type Body = fn(u64) -> Pin<Box<dyn Future<Output = ()>>>;
 
 /// A simulation that can run with any seed.
@@ -47,8 +48,8 @@ pub struct Scenario {
     pub name: &'static str,
     /// What it does, one line.
     pub about: &'static str,
-    /// Number of seeds in the test suite, unless `MOOSENG_SEEDS` sets another. 0 for a scenario that takes too long:
-    /// `mooseng-sim` runs it only by its name.
+    /// Number of seeds in the test suite, unless `MOOSENG_SEEDS` sets another. 0 for a scenario
+    /// that takes too long: `mooseng-sim` runs it only by its name.
     pub seeds: u64,
     /// Simulated time after which a run counts as stuck.
     pub limit: Duration,
@@ -65,8 +66,9 @@ pub struct Planted {
     pub bug: &'static str,
     /// What the wrong version does.
     pub about: &'static str,
-    /// The scenarios that must catch it. The number with each is how many seeds a hunt may need for that. With 0 or
-    /// more than 20 the hunt takes too long for the test suite, and only `mooseng-sim bank` runs it.
+    /// The scenarios that must catch it. The number with each is how many seeds a hunt may need for
+    /// that. With 0 or more than 20 the hunt takes too long for the test suite, and only
+    /// `mooseng-sim bank` runs it.
     pub hunted_in: &'static [(&'static str, u64)],
 }
 

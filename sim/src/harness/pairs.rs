@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Range;
 
-/// The beginning of a feature's counter. A run has the counter of each feature, and it is 0 if the feature had no effect.
+/// The beginning of a feature's counter. A run has the counter of each feature, and it is 0 if the
+/// feature had no effect.
 pub const FEATURE: &str = "feature: ";
 
 /// The table: a column for each feature, and a row for each feature and each class of faults.

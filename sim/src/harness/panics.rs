@@ -1,5 +1,5 @@
-//! Finds out where a panic came from: an `invariant!` of the library, another of its assertions or unwraps, a
-//! crate that it uses, or the simulator.
+//! Finds out where a panic came from: an `invariant!` of the library, another of its assertions or
+//! unwraps, a crate that it uses, or the simulator.
 
 use crate::failure::{OWN_ASSERTION, PANIC};
 use mooseng_core::seam::Mutex;
@@ -41,7 +41,8 @@ fn named(message: &str, file: Option<&str>) -> String {
     }
 }
 
-/// The source file. For a file of another crate, the name of the crate, because the path depends on the machine.
+/// The source file. For a file of another crate, the name of the crate, because the path depends on
+/// the machine.
 fn place(file: &str) -> &str {
     match file.split_once("/registry/src/") {
         Some((_, rest)) => rest.split('/').nth(1).unwrap_or(rest),

@@ -1,6 +1,7 @@
-//! Planted bugs that need code of their own are patches in `sim/planted`. Mechanical changes ([`super::changes`]) are
-//! patches in `sim/changes`. All of them are applied to one copy of the sources, and each is off until its label is
-//! planted. The program built from that copy runs seeds with such bugs and changes.
+//! Planted bugs that need code of their own are patches in `sim/planted`. Mechanical changes
+//! ([`super::changes`]) are patches in `sim/changes`. All of them are applied to one copy of the
+//! sources, and each is off until its label is planted. The program built from that copy runs seeds
+//! with such bugs and changes.
 
 use super::files;
 use std::collections::BTreeMap;
@@ -50,8 +51,8 @@ fn patches_in(dir: &str) -> Result<Vec<PatchFile>, String> {
     Ok(found)
 }
 
-/// All patch files, in the order in which they are applied. They are read once, because each run with a bug asks for
-/// them.
+/// All patch files, in the order in which they are applied. They are read once, because each run
+/// with a bug asks for them.
 fn patches() -> Result<&'static [PatchFile], String> {
     static ALL: OnceLock<Result<Vec<PatchFile>, String>> = OnceLock::new();
     let read = || Ok(patches_in(PLANTED)?.into_iter().chain(patches_in(CHANGES)?).collect());
@@ -73,8 +74,8 @@ pub struct Change {
     pub file: String,
     /// What the changed code does wrong, from the first line of the patch file.
     pub about: String,
-    /// Why the change is no fault, from a line of the patch file that begins with `# no fault: `. `None` for a real
-    /// fault.
+    /// Why the change is no fault, from a line of the patch file that begins with `# no fault: `.
+    /// `None` for a real fault.
     pub harmless: Option<String>,
 }
 
@@ -130,8 +131,8 @@ fn one_file(part: &str) -> Option<String> {
     Some(part[from..].trim_end_matches("diff --git ").to_owned())
 }
 
-/// The program that runs seeds with this bug planted. For a patch it is built from the patched copy, otherwise it is
-/// this program.
+/// The program that runs seeds with this bug planted. For a patch it is built from the patched
+/// copy, otherwise it is this program.
 pub fn program(bug: Option<&str>) -> Result<PathBuf, String> {
     static BUILT: OnceLock<Result<PathBuf, String>> = OnceLock::new();
     match bug {
@@ -140,8 +141,8 @@ pub fn program(bug: Option<&str>) -> Result<PathBuf, String> {
     }
 }
 
-/// If the bug is a patch, replaces this process with the patched program, run with the same arguments. Otherwise
-/// returns, because this program can plant the bug itself.
+/// If the bug is a patch, replaces this process with the patched program, run with the same
+/// arguments. Otherwise returns, because this program can plant the bug itself.
 pub fn go_on(bug: Option<&str>) -> Result<(), String> {
     let Some(bug) = bug else { return Ok(()) };
     if !is_patch(bug)? {

@@ -39,8 +39,8 @@ fn on_a_core(spawn: impl FnOnce() -> Outcome) -> Outcome {
     outcome
 }
 
-/// Runs the jobs that `next` returns on all cores, and passes each outcome to `done`. Ends when `next` returns `None`
-/// or `done` returns true.
+/// Runs the jobs that `next` returns on all cores, and passes each outcome to `done`. Ends when
+/// `next` returns `None` or `done` returns true.
 pub fn each(next: impl Fn() -> Option<Job> + Sync, done: impl Fn(Job, Outcome) -> bool + Sync) {
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -58,8 +58,8 @@ pub fn each(next: impl Fn() -> Option<Job> + Sync, done: impl Fn(Job, Outcome) -
     });
 }
 
-/// Does `work` for every item on as many threads as there are cores; returns the results in the order of the
-/// items.
+/// Does `work` for every item on as many threads as there are cores; returns the results in the
+/// order of the items.
 pub fn map<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
     map_at_once(cores(), items, work)
 }

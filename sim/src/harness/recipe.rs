@@ -19,8 +19,8 @@ pub struct Recipe {
 }
 
 impl Recipe {
-    /// The recipe of a run of `job` that ended with `report`. The plan that the run recorded becomes the
-    /// job's plan.
+    /// The recipe of a run of `job` that ended with `report`. The plan that the run recorded
+    /// becomes the job's plan.
     pub fn of(job: &Job, report: &Report) -> Recipe {
         let plan = report.plan.clone().or(job.plan.clone());
         Recipe {

@@ -1,5 +1,5 @@
-//! Runs fresh seeds of every scenario for a given time. The next seed always goes to the scenario that has had the
-//! least time, so a cheap scenario gets many seeds and an expensive one few.
+//! Runs fresh seeds of every scenario for a given time. The next seed always goes to the scenario
+//! that has had the least time, so a cheap scenario gets many seeds and an expensive one few.
 
 use super::child::Outcome;
 use super::recipe::Recipe;
@@ -9,7 +9,8 @@ use mooseng_core::seam::Mutex;
 use std::path::Path;
 use std::time::Duration;
 
-/// Most failures of one scenario whose commands the summary repeats. Each was printed when it happened.
+/// Most failures of one scenario whose commands the summary repeats. Each was printed when it
+/// happened.
 const LISTED_MAX: usize = 10;
 
 /// What one scenario has had.
@@ -66,7 +67,8 @@ impl Rotation {
         turns.failures.extend(outcome.report.failure.clone().map(|failure| (job.seed, failure)));
     }
 
-    /// That of the first scenario's first failure. Without one, 1 if a scenario has run no seed, else 0.
+    /// That of the first scenario's first failure. Without one, 1 if a scenario has run no seed,
+    /// else 0.
     pub fn exit_code(&self) -> i32 {
         match self.all.iter().flat_map(|turns| &turns.failures).next() {
             Some((_, failure)) => failure.kind.exit_code(),
@@ -105,8 +107,9 @@ fn repeating(scenario: &str, seed: u64) -> String {
     format!("mooseng-sim run {scenario} --seed {seed}")
 }
 
-/// Begins seeds for `time`, and waits for those that still run then. A failure is printed, kept in `dir` for `replay`
-/// if there is one, and ends nothing. Without `first` the clock chooses the seeds.
+/// Begins seeds for `time`, and waits for those that still run then. A failure is printed, kept in
+/// `dir` for `replay` if there is one, and ends nothing. Without `first` the clock chooses the
+/// seeds.
 #[expect(
     clippy::disallowed_types,
     clippy::disallowed_methods,

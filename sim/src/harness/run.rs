@@ -67,8 +67,8 @@ impl Report {
     }
 }
 
-/// Runs the scenario. Call only once in a process, because the trace, the counters and the plan are global to the
-/// process.
+/// Runs the scenario. Call only once in a process, because the trace, the counters and the plan are
+/// global to the process.
 pub fn run_here(scenario: &Scenario, job: &Job) -> Report {
     panics::watch();
     mooseng_core::marks::plant(job.bug.as_deref());

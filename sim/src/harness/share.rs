@@ -15,8 +15,8 @@ pub struct Share {
     pub percent: u64,
 }
 
-/// With fewer events the percentage is printed but not judged, because a single bad event would be more than one per
-/// cent.
+/// With fewer events the percentage is printed but not judged, because a single bad event would be
+/// more than one per cent.
 const JUDGED_FROM: u64 = 100;
 
 impl Share {

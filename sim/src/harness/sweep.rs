@@ -7,8 +7,8 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The seeds to run. `MOOSENG_SEED` sets a single one; `MOOSENG_SEEDS` sets their number, or a range such as
-/// `500..1000`.
+/// The seeds to run. `MOOSENG_SEED` sets a single one; `MOOSENG_SEEDS` sets their number, or a
+/// range such as `500..1000`.
 pub fn seeds_from_env(default: Range<u64>) -> Result<Range<u64>, String> {
     let number =
         |text: &str| text.trim().parse::<u64>().map_err(|_| format!("not a seed: {text:?}"));
@@ -25,8 +25,8 @@ pub fn seeds_from_env(default: Range<u64>) -> Result<Range<u64>, String> {
     }
 }
 
-/// Runs the seeds and stops at the first outcome that `enough` accepts. Returns the outcomes in the order of
-/// their seeds.
+/// Runs the seeds and stops at the first outcome that `enough` accepts. Returns the outcomes in the
+/// order of their seeds.
 fn run_all(
     scenario: &str,
     bug: Option<&str>,
@@ -55,9 +55,9 @@ fn run_all(
     outcomes
 }
 
-/// Runs the scenario over the seeds that are `due`, or those that the environment names, and prints the sums of the
-/// counters. Fails with the first failing seed. A run of all seeds also fails if a required counter is zero, or if a
-/// share is too small.
+/// Runs the scenario over the seeds that are `due`, or those that the environment names, and prints
+/// the sums of the counters. Fails with the first failing seed. A run of all seeds also fails if a
+/// required counter is zero, or if a share is too small.
 pub fn sweep(scenario: &Scenario, due: Range<u64>, shares: &[Share]) -> Result<(), String> {
     let seeds = seeds_from_env(due.clone())?;
     let is_part =
@@ -84,7 +84,8 @@ pub fn sweep(scenario: &Scenario, due: Range<u64>, shares: &[Share]) -> Result<(
     Err(format!("no seed counted {}, which this scenario must reach", missing.join(", ")))
 }
 
-/// How a regression shows that it reaches the branch that was wrong. Any change of the code may make a seed harmless.
+/// How a regression shows that it reaches the branch that was wrong. Any change of the code may
+/// make a seed harmless.
 #[derive(Clone, Copy, Debug)]
 pub enum Branch {
     /// The run reaches this `mark!`.
@@ -93,7 +94,8 @@ pub enum Branch {
     Bug(&'static str),
 }
 
-/// Runs one seed that has failed before. The error describes its failure, or says that the run no longer reaches its branch.
+/// Runs one seed that has failed before. The error describes its failure, or says that the run no
+/// longer reaches its branch.
 pub fn regression(scenario: &str, seed: u64, branch: Branch) -> Result<(), String> {
     let run = |bug| run_all(scenario, bug, seed..seed + 1, |_| false).remove(0);
     let outcome = run(None);

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
-/// The table of a sweep: for each counter and class of faults, the sum over all seeds and the number of seeds
-/// in which it was not zero.
+/// The table of a sweep: for each counter and class of faults, the sum over all seeds and the
+/// number of seeds in which it was not zero.
 pub fn of(scenario: &Scenario, outcomes: &[Outcome]) -> String {
     let mut counts: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
     for name in scenario.must_count {

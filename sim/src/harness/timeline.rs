@@ -1,5 +1,5 @@
-//! A run as a page for a browser, with a lane for each machine, zoom and a filter. The page loads nothing
-//! from outside.
+//! A run as a page for a browser, with a lane for each machine, zoom and a filter. The page loads
+//! nothing from outside.
 
 use super::{Job, Report};
 use crate::trace::Entry;

@@ -1,4 +1,5 @@
-//! Calls that read or change attributes, also extended ones, and truncation. The kernel caches no extended attributes.
+//! Calls that read or change attributes, also extended ones, and truncation. The kernel caches no
+//! extended attributes.
 
 use super::Kernel;
 use super::inode::{Group, Inode};
@@ -89,8 +90,8 @@ impl Kernel {
         self.set_locked((inode, handle), set, thread).await
     }
 
-    /// The same with the inode's lock. The kernel applies a new size when the thread runs again after the client's answer,
-    /// and ignores all other sizes until then.
+    /// The same with the inode's lock. The kernel applies a new size when the thread runs again
+    /// after the client's answer, and ignores all other sizes until then.
     pub(super) async fn set_locked(
         &self,
         (inode, handle): (&Inode, Option<Handle>),
@@ -140,7 +141,8 @@ impl Kernel {
         self.ask_xattr(attempt.thread, inode.ino, name.as_bytes()).await
     }
 
-    /// Must be called before a file's content changes, because the change removes the file's capabilities.
+    /// Must be called before a file's content changes, because the change removes the file's
+    /// capabilities.
     pub(super) async fn check_capabilities(&self, inode: &Inode, thread: u32) {
         if !inode.state().no_capabilities {
             // The kernel only needs to know whether there are any.

@@ -1,7 +1,8 @@
 //! The names and inodes that the kernel has cached of one mount, and what makes it drop them.
 //!
-//! Only names that exist are cached: the client gives absent ones no time to live. The kernel keeps an inode while a
-//! cached name leads to it or a call uses it, and returns its count of lookups when it drops one (FORGET).
+//! Only names that exist are cached: the client gives absent ones no time to live. The kernel keeps
+//! an inode while a cached name leads to it or a call uses it, and returns its count of lookups
+//! when it drops one (FORGET).
 
 use super::Kernel;
 use super::inode::{Group, Inode, PAGE};
@@ -35,13 +36,15 @@ pub struct Cache {
     root: InodeId,
     entries: Arc<Mutex<Entries>>,
     inodes: Mutex<BTreeMap<InodeId, Arc<Inode>>>,
-    /// Rises whenever attributes of any inode change. It tells which answers are older than the cached attributes.
+    /// Rises whenever attributes of any inode change. It tells which answers are older than the
+    /// cached attributes.
     version: AtomicU64,
     /// The version when an inode was last dropped.
     dropped: AtomicU64,
     /// Whether the kernel compares an answer with `dropped`, as Linux does from 6.13 on.
     minds_dropped: bool,
-    /// FUSE_AUTO_INVAL_DATA: each read checks the attributes, and another modification time drops the pages.
+    /// FUSE_AUTO_INVAL_DATA: each read checks the attributes, and another modification time drops
+    /// the pages.
     pub checks_reads: OnceLock<bool>,
     pub signals: Signals,
     pub kernel: OnceLock<Weak<Kernel>>,
@@ -110,14 +113,16 @@ impl Cache {
     /// The inode of an answer, which is added to the cache if it is not there.
     pub async fn inode(&self, found: &Cacheable, asked: u64) -> Arc<Inode> {
         let ino = InodeId(found.attr.inode);
-        // Linux drops a removed directory as soon as no call uses it. It comes back if the mount loses the removal.
+        // Linux drops a removed directory as soon as no call uses it. It comes back if the mount
+        // loses the removal.
         let is_kept = |inode: &Arc<Inode>| !inode.state().removed || Arc::strong_count(inode) > 2;
         if let Some(inode) = self.get(ino).filter(is_kept) {
             inode.state().lookups += 1;
             self.learn(&inode, found, asked).await;
             return inode;
         }
-        // If an inode was dropped since the request was sent, it may have been this one, with newer attributes.
+        // If an inode was dropped since the request was sent, it may have been this one, with newer
+        // attributes.
         let is_newest = !self.minds_dropped || asked >= self.dropped.load(Ordering::Relaxed);
         let valid_until = if is_newest { now() + found.ttl } else { now() };
         let inode = Arc::new(Inode::new(found.attr, valid_until, self.next_version()));
@@ -176,7 +181,8 @@ impl Cache {
         }
     }
 
-    /// Whether the directory `dir` is `top` or lies below it, as far as the names between them are cached.
+    /// Whether the directory `dir` is `top` or lies below it, as far as the names between them are
+    /// cached.
     pub fn is_inside(&self, mut dir: InodeId, top: InodeId) -> bool {
         let entries = self.entries.lock();
         // Names that are out of date may form a circle.
@@ -209,7 +215,8 @@ impl Cache {
         }
     }
 
-    /// Drops expired names, and the inodes that nothing refers to any more. Returns these inodes, each with its lookups.
+    /// Drops expired names, and the inodes that nothing refers to any more. Returns these inodes,
+    /// each with its lookups.
     pub fn shrink(&self) -> Vec<(InodeId, u64)> {
         let mut entries = self.entries.lock();
         entries.retain(|_, entry| now() < entry.valid_until);

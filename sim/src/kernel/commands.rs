@@ -1,7 +1,8 @@
-//! Runs the product's commands that work through a mount, such as `undo`, on the model of the kernel.
+//! Runs the product's commands that work through a mount, such as `undo`, on the model of the
+//! kernel.
 //!
-//! Their system calls block. So a command has a thread of its own, which takes turns with the simulation: only one of the two
-//! runs at a time, and the seed still decides everything.
+//! Their system calls block. So a command has a thread of its own, which takes turns with the
+//! simulation: only one of the two runs at a time, and the seed still decides everything.
 
 use super::inode::Inode;
 use super::{
@@ -236,7 +237,8 @@ impl Listed for Named {
     }
 }
 
-/// The system calls of root. Paths begin at the root of the mount, and have no links or `..` in them.
+/// The system calls of root. Paths begin at the root of the mount, and have no links or `..` in
+/// them.
 struct Model;
 
 impl Model {

@@ -1,4 +1,5 @@
-//! The kernel's connection to the process that serves the mount, and its takeover by another process (rules J).
+//! The kernel's connection to the process that serves the mount, and its takeover by another
+//! process (rules J).
 
 use super::Kernel;
 use super::cache::Cache;

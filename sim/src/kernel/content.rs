@@ -1,7 +1,8 @@
 //! Reads and writes.
 //!
-//! The client decides at the open whether a descriptor bypasses the pages (FOPEN_DIRECT_IO). For the others the kernel
-//! reads whole pages, fills a short answer with zeros, and gives the program their bytes up to the size that it knows.
+//! The client decides at the open whether a descriptor bypasses the pages (FOPEN_DIRECT_IO). For
+//! the others the kernel reads whole pages, fills a short answer with zeros, and gives the program
+//! their bytes up to the size that it knows.
 
 use super::inode::{Found, Group, Inode, PAGE};
 use super::opening::{OpenFile, Target};
@@ -75,8 +76,8 @@ impl Kernel {
         }
     }
 
-    /// The content of a page. If the kernel must read it, it reads the next ones up to `last` too, and starts to read
-    /// ahead. After EINTR it asks once more for this page alone.
+    /// The content of a page. If the kernel must read it, it reads the next ones up to `last` too,
+    /// and starts to read ahead. After EINTR it asks once more for this page alone.
     pub(super) async fn page(
         self: &Arc<Kernel>,
         file: &Arc<OpenFile>,
@@ -134,7 +135,8 @@ impl Kernel {
         }
     }
 
-    /// Reads the missing pages from `first` on in the background. The file stays open until that is done.
+    /// Reads the missing pages from `first` on in the background. The file stays open until that is
+    /// done.
     fn read_ahead(
         self: &Arc<Kernel>,
         file: &Arc<OpenFile>,
@@ -156,8 +158,8 @@ impl Kernel {
         });
     }
 
-    /// Writes at `off`, or at the end of the file if it is open with O_APPEND. Returns the position after the last
-    /// byte.
+    /// Writes at `off`, or at the end of the file if it is open with O_APPEND. Returns the position
+    /// after the last byte.
     pub(super) async fn write(
         &self,
         file: &OpenFile,

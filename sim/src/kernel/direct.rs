@@ -1,5 +1,6 @@
-//! Reads and writes that bypass the pages: those of a descriptor for which the client has asked for that, and those with
-//! O_DIRECT. Asynchronous ones, and the latter, rely on the size that the kernel has.
+//! Reads and writes that bypass the pages: those of a descriptor for which the client has asked for
+//! that, and those with O_DIRECT. Asynchronous ones, and the latter, rely on the size that the
+//! kernel has.
 
 use super::inode::PAGE;
 use super::opening::{OpenFile, Target};
@@ -39,8 +40,9 @@ impl Kernel {
         self.ask_bytes((thread, Reading::Directly), (inode.ino, opened.handle), off, len).await
     }
 
-    /// Returns the position after the last byte. With a `fault` the write takes the way of asynchronous ones: if it fails
-    /// and would have extended the file, the kernel truncates the file to the size that it has.
+    /// Returns the position after the last byte. With a `fault` the write takes the way of
+    /// asynchronous ones: if it fails and would have extended the file, the kernel truncates the
+    /// file to the size that it has.
     pub(super) async fn write_directly(
         &self,
         file: &OpenFile,
@@ -79,7 +81,8 @@ impl Kernel {
         end
     }
 
-    /// An asynchronous append, whose parts the kernel sends all at once (FUSE_ASYNC_DIO). Old kernels send them in turn.
+    /// An asynchronous append, whose parts the kernel sends all at once (FUSE_ASYNC_DIO). Old
+    /// kernels send them in turn.
     pub(super) async fn append_parts(
         &self,
         file: &OpenFile,
@@ -105,7 +108,8 @@ impl Kernel {
 }
 
 impl Process {
-    /// Whether an asynchronous call bypasses the pages. Otherwise the kernel does it as a synchronous one.
+    /// Whether an asynchronous call bypasses the pages. Otherwise the kernel does it as a
+    /// synchronous one.
     pub fn is_asynchronous(&self, fd: Fd) -> bool {
         self.file(fd).is_ok_and(|file| {
             let bypasses = matches!(file.target, Target::File(opened) if opened.direct);
@@ -122,7 +126,8 @@ impl Process {
         self.kernel.read_directly(file, self.thread, (off, len), true).await
     }
 
-    /// Writes as libaio and io_uring do through a descriptor that [`Process::is_asynchronous`], and waits for the end.
+    /// Writes as libaio and io_uring do through a descriptor that [`Process::is_asynchronous`], and
+    /// waits for the end.
     pub async fn write_async(
         &self,
         fd: Fd,

@@ -1,7 +1,8 @@
 //! An inode in the kernel's cache: its attributes, and the pages of its content.
 //!
-//! A page is locked while it is read or written. Pages are dropped when an answer of the client shows another size, or
-//! with FUSE_AUTO_INVAL_DATA another modification time. A drop waits for locked pages, and writes dirty ones back.
+//! A page is locked while it is read or written. Pages are dropped when an answer of the client
+//! shows another size, or with FUSE_AUTO_INVAL_DATA another modification time. A drop waits for
+//! locked pages, and writes dirty ones back.
 
 use super::listing::CachedListing;
 use super::mappings::Mapper;
@@ -18,8 +19,8 @@ use tokio::sync::{Notify, RwLock};
 /// Bytes of a page.
 pub const PAGE: u64 = 4096;
 
-/// Groups of attributes, in the order in which the kernel's own calls make them out of date: an outdated group makes
-/// those before it outdated too.
+/// Groups of attributes, in the order in which the kernel's own calls make them out of date: an
+/// outdated group makes those before it outdated too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Group {
     /// atime and ctime.
@@ -40,8 +41,8 @@ enum Page {
 pub enum Found {
     /// The content of the page.
     Ready(Bytes),
-    /// The page is missing. It was locked, together with missing pages after it. This is their number. The caller must
-    /// read them, and then call [`Inode::unlock_pages`].
+    /// The page is missing. It was locked, together with missing pages after it. This is their
+    /// number. The caller must read them, and then call [`Inode::unlock_pages`].
     Missing(u64),
 }
 
@@ -52,11 +53,14 @@ pub struct State {
     valid_until: Mono,
     /// The last group of attributes that is out of date although the time is not over.
     outdated: Option<Group>,
-    /// [`super::cache::Cache::version`] when the attributes last changed. Answers to older requests are ignored.
+    /// [`super::cache::Cache::version`] when the attributes last changed. Answers to older requests
+    /// are ignored.
     version: u64,
-    /// A write or truncation changes the size now. Meanwhile the attributes of other answers are ignored.
+    /// A write or truncation changes the size now. Meanwhile the attributes of other answers are
+    /// ignored.
     resizing: bool,
-    /// Until when programs may have read zeros, because the end that a read had found came during such a change.
+    /// Until when programs may have read zeros, because the end that a read had found came during
+    /// such a change.
     pub missed_end_until_ns: u64,
     /// Answers that have named the inode. The kernel returns them when it drops the inode.
     pub lookups: u64,
@@ -64,14 +68,15 @@ pub struct State {
     pub removed: bool,
     /// The file has no capabilities (security.capability), as far as the kernel knows.
     pub no_capabilities: bool,
-    /// A name in the directory was used since its last part was listed. Then the next part is requested with attributes
-    /// (FUSE_READDIRPLUS_AUTO).
+    /// A name in the directory was used since its last part was listed. Then the next part is
+    /// requested with attributes (FUSE_READDIRPLUS_AUTO).
     pub names_used: bool,
     /// The target of a symbolic link (FUSE_CACHE_SYMLINKS).
     pub target: Option<Bytes>,
     pub listing: CachedListing,
     pages: BTreeMap<u64, Page>,
-    /// The pages that programs have changed through a mapping, and the open file through which they are written back.
+    /// The pages that programs have changed through a mapping, and the open file through which they
+    /// are written back.
     dirty: BTreeSet<u64>,
     mapper: Option<Mapper>,
     /// A truncation holds back all write-backs.
@@ -81,7 +86,8 @@ pub struct State {
 /// An inode in the kernel's cache.
 pub struct Inode {
     pub ino: InodeId,
-    /// Linux' `i_rwsem`: held alone while names of a directory, or content or attributes of a file are changed.
+    /// Linux' `i_rwsem`: held alone while names of a directory, or content or attributes of a file
+    /// are changed.
     pub lock: Arc<RwLock<()>>,
     state: Mutex<State>,
     /// Notified when pages were unlocked.
@@ -145,7 +151,8 @@ impl Inode {
         self.state().outdate(group);
     }
 
-    /// Waits until `ready` returns a value. Calls `ready` at once, and again whenever pages were unlocked.
+    /// Waits until `ready` returns a value. Calls `ready` at once, and again whenever pages were
+    /// unlocked.
     async fn wait_until<T>(&self, mut ready: impl FnMut(&mut State) -> Option<T>) -> T {
         loop {
             let unlocked = self.unlocked.notified();
@@ -158,8 +165,8 @@ impl Inode {
         }
     }
 
-    /// A page. If it is missing, locks it and the missing pages that follow, up to the page `last` and the end of the
-    /// file.
+    /// A page. If it is missing, locks it and the missing pages that follow, up to the page `last`
+    /// and the end of the file.
     pub async fn page(&self, page: u64, last: u64) -> Found {
         self.wait_until(|state| match state.pages.get(&page) {
             Some(Page::Locked) => None,
@@ -169,13 +176,15 @@ impl Inode {
         .await
     }
 
-    /// Locks the missing pages from `first` on, up to the page `last` and the end of the file. Returns their number.
+    /// Locks the missing pages from `first` on, up to the page `last` and the end of the file.
+    /// Returns their number.
     pub fn lock_ahead(&self, first: u64, last: u64) -> u64 {
         let mut state = self.state();
         if first * PAGE < state.attr.size { state.lock_pages(first, last) } else { 0 }
     }
 
-    /// Unlocks `count` pages from `first` on. They get this content, or are dropped if it is `None`.
+    /// Unlocks `count` pages from `first` on. They get this content, or are dropped if it is
+    /// `None`.
     pub fn unlock_pages(&self, first: u64, count: u64, content: Option<Bytes>) {
         let mut state = self.state();
         for number in 0..count {
@@ -256,10 +265,11 @@ impl Inode {
         self.wait_until(|state| is_free(state).then_some(())).await;
     }
 
-    /// Copies the beginning of a write at `off` to the pages, as far as one request carries it. Returns its length.
+    /// Copies the beginning of a write at `off` to the pages, as far as one request carries it.
+    /// Returns its length.
     ///
-    /// If a page was not cached and the write covers only a part of it, the request ends there. This page stays locked
-    /// during the request, and is returned too.
+    /// If a page was not cached and the write covers only a part of it, the request ends there.
+    /// This page stays locked during the request, and is returned too.
     pub async fn copy_to_pages(&self, off: u64, data: &[u8]) -> (usize, Option<u64>) {
         let mut copied = 0;
         while copied < data.len() {
@@ -309,8 +319,8 @@ impl State {
         self.outdate(group);
     }
 
-    /// The client gave fewer bytes than asked for, so the file ends at `size`. That counts only if nothing has changed
-    /// the inode's attributes since the request was sent.
+    /// The client gave fewer bytes than asked for, so the file ends at `size`. That counts only if
+    /// nothing has changed the inode's attributes since the request was sent.
     pub fn ends_at(&mut self, size: u64, asked: u64, next_version: impl FnOnce() -> u64) {
         if self.resizing && size < self.attr.size {
             self.missed_end_until_ns = u64::MAX;
@@ -329,8 +339,8 @@ impl State {
         count
     }
 
-    /// Copies a part of a write to a page, and returns whether the page is cached as a whole now. Otherwise it gets
-    /// locked. Returns `None` if it is locked already: then the caller must wait.
+    /// Copies a part of a write to a page, and returns whether the page is cached as a whole now.
+    /// Otherwise it gets locked. Returns `None` if it is locked already: then the caller must wait.
     fn copy_to_page(&mut self, page: u64, from: usize, piece: &[u8]) -> Option<bool> {
         let old = match self.pages.get(&page) {
             Some(Page::Locked) => return None,

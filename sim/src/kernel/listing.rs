@@ -1,5 +1,6 @@
-//! Listings of directories. The kernel caches the names and attributes that come with one (FUSE_DO_READDIRPLUS,
-//! FUSE_READDIRPLUS_AUTO), and the listing itself if the client allows that at the open (FOPEN_CACHE_DIR).
+//! Listings of directories. The kernel caches the names and attributes that come with one
+//! (FUSE_DO_READDIRPLUS, FUSE_READDIRPLUS_AUTO), and the listing itself if the client allows that
+//! at the open (FOPEN_CACHE_DIR).
 
 use super::Kernel;
 use super::inode::{Group, Inode};
@@ -42,8 +43,8 @@ impl CachedListing {
         self.entries.last().map_or(0, |(_, after)| *after)
     }
 
-    /// The entries from this position on; `None` if the client must be asked. The kernel checks only at the start of a
-    /// listing whether the directory has changed.
+    /// The entries from this position on; `None` if the client must be asked. The kernel checks
+    /// only at the start of a listing whether the directory has changed.
     fn read(&mut self, position: u64, mtime_ns: i64) -> Option<Vec<(DirEntry, u64)>> {
         let now = (self.changes, mtime_ns);
         if self.is_complete && (!self.has_page || (position == 0 && self.began_at != now)) {
@@ -57,7 +58,8 @@ impl CachedListing {
         self.is_complete.then(|| self.entries[first..].to_vec())
     }
 
-    /// Adds the client's entries for this position, where they continue the cache. An empty answer completes it.
+    /// Adds the client's entries for this position, where they continue the cache. An empty answer
+    /// completes it.
     fn add(&mut self, mut position: u64, entries: &[(DirEntry, u64)]) {
         self.is_complete |= entries.is_empty() && position == self.end();
         for entry in entries {

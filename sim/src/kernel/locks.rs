@@ -1,12 +1,14 @@
-//! Locks on files: flock(2), and fcntl(2) for processes and for open file descriptions. The kernel keeps no such lock
-//! itself. It passes the calls on to the client, with a number for the lock's owner, and it names that owner again when
-//! the process closes a descriptor of the file (FUSE_FLUSH).
+//! Locks on files: flock(2), and fcntl(2) for processes and for open file descriptions. The kernel
+//! keeps no such lock itself. It passes the calls on to the client, with a number for the lock's
+//! owner, and it names that owner again when the process closes a descriptor of the file
+//! (FUSE_FLUSH).
 //!
-//! Locks of [`LockCall::Flock`] get no family, as on older mounts. So they exclude those of fcntl(2), and programs can
-//! protect the same bytes with either.
+//! Locks of [`LockCall::Flock`] get no family, as on older mounts. So they exclude those of
+//! fcntl(2), and programs can protect the same bytes with either.
 //!
-//! Not modelled: locks on directories, which Linux handles locally on every FUSE mount; the file handle that Linux
-//! passes with ftruncate(2), which makes that call fail after the file's lock was lost.
+//! Not modelled: locks on directories, which Linux handles locally on every FUSE mount; the file
+//! handle that Linux passes with ftruncate(2), which makes that call fail after the file's lock was
+//! lost.
 
 use super::opening::{OpenFile, Target};
 use super::process::{Fd, Process};
@@ -20,17 +22,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// The system call with which a program locks. It determines the lock's owner, and so which close releases the lock.
+/// The system call with which a program locks. It determines the lock's owner, and so which close
+/// releases the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockCall {
     /// flock(2). The open file description owns the lock until its last descriptor is closed.
     Flock,
     /// flock(2) with its family, so that it excludes no lock of fcntl(2).
     FlockApart,
-    /// fcntl(2) with F_OFD_SETLK, F_OFD_SETLKW or F_OFD_GETLK. The open file description owns the lock.
+    /// fcntl(2) with F_OFD_SETLK, F_OFD_SETLKW or F_OFD_GETLK. The open file description owns the
+    /// lock.
     Description,
-    /// fcntl(2) with F_SETLK, F_SETLKW or F_GETLK. The process owns the lock until it closes any descriptor of the
-    /// file.
+    /// fcntl(2) with F_SETLK, F_SETLKW or F_GETLK. The process owns the lock until it closes any
+    /// descriptor of the file.
     Process,
 }
 
@@ -42,7 +46,8 @@ pub struct FileLock {
     pub kind: Option<LockKind>,
     /// The first byte.
     pub start: u64,
-    /// The last byte; `u64::MAX` means to the end of the file, however it grows. flock(2) always locks the whole file.
+    /// The last byte; `u64::MAX` means to the end of the file, however it grows. flock(2) always
+    /// locks the whole file.
     pub last: u64,
 }
 
@@ -66,8 +71,8 @@ impl Process {
         owner(self.file(fd)?, self.thread, call)
     }
 
-    /// Locks or unlocks. If another owner has a conflicting lock, the call blocks if `waits`, or else fails with
-    /// EAGAIN.
+    /// Locks or unlocks. If another owner has a conflicting lock, the call blocks if `waits`, or
+    /// else fails with EAGAIN.
     pub async fn lock(&self, fd: Fd, lock: FileLock, waits: bool) -> Result<(), Errno> {
         self.kernel.lock(self.file(fd)?, self.thread, lock, waits).await
     }
@@ -79,8 +84,8 @@ impl Process {
 }
 
 impl Kernel {
-    /// Sends a signal to a process (kill(2)). The process has a handler for it, so the signal only ends a call that
-    /// waits for a lock.
+    /// Sends a signal to a process (kill(2)). The process has a handler for it, so the signal only
+    /// ends a call that waits for a lock.
     pub fn signal(&self, pid: u32) {
         if let Some(signal) = self.cache.signals.0.lock().get(&pid) {
             signal.notify_one();
@@ -173,7 +178,8 @@ fn description_owner(handle: Handle) -> u64 {
     scrambled(2 * handle.0 + 1)
 }
 
-/// Linux derives an owner's number from an address, so the client must expect any value. This mapping is one-to-one.
+/// Linux derives an owner's number from an address, so the client must expect any value. This
+/// mapping is one-to-one.
 fn scrambled(number: u64) -> u64 {
     number.wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }

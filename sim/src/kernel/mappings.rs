@@ -1,5 +1,5 @@
-//! Shared mappings. Every readable descriptor has one, which uses the pages without a look at the attributes. fsync and
-//! close write its dirty pages back.
+//! Shared mappings. Every readable descriptor has one, which uses the pages without a look at the
+//! attributes. fsync and close write its dirty pages back.
 
 use super::inode::PAGE;
 use super::{Fd, Kernel, O_RDONLY, O_WRONLY, Process};
@@ -34,7 +34,8 @@ impl Process {
         Ok(self.kernel.page(file, handle, self.thread, (page, page)).await?[(off % PAGE) as usize])
     }
 
-    /// Writes one byte through a mapping of the file. EFAULT stands for the signal behind the size that the kernel has.
+    /// Writes one byte through a mapping of the file. EFAULT stands for the signal behind the size
+    /// that the kernel has.
     pub async fn store(&self, fd: Fd, off: u64, byte: u8) -> Result<(), Errno> {
         let file = self.file(fd)?;
         let mapper = Mapper(Arc::downgrade(&self.kernel), file.opened(O_RDONLY)?.handle);

@@ -1,7 +1,7 @@
-//! A model of the Linux kernel between programs and the client. A program makes system calls through its [`Process`].
-//! The model resolves their paths, and caches names, attributes and pages. It calls the client as the crate `fuse` does
-//! for the requests of Linux with the features that a mount negotiates (`fuse/src/init.rs`). The seed chooses between
-//! Linux 6.18 and 5.14.
+//! A model of the Linux kernel between programs and the client. A program makes system calls
+//! through its [`Process`]. The model resolves their paths, and caches names, attributes and pages.
+//! It calls the client as the crate `fuse` does for the requests of Linux with the features that a
+//! mount negotiates (`fuse/src/init.rs`). The seed chooses between Linux 6.18 and 5.14.
 //!
 //! | file | what it models |
 //! |---|---|
@@ -17,8 +17,8 @@
 //!
 //! The scenario `conformance` compares the model with the real kernel.
 //!
-//! Not modelled: private mappings, locks on directories, permissions of users other than root, `..` and trailing slashes
-//! in paths, and the lock that rmdir(2) takes of the removed directory.
+//! Not modelled: private mappings, locks on directories, permissions of users other than root, `..`
+//! and trailing slashes in paths, and the lock that rmdir(2) takes of the removed directory.
 
 mod attributes;
 mod cache;
@@ -80,11 +80,12 @@ pub const RENAME_EXCHANGE: u32 = 2;
 pub struct Kernel {
     connection: Connection,
     cache: Arc<Cache>,
-    /// Linux 5.14 keeps cached pages when a write bypasses them, sends FLUSH for every descriptor, cannot expire a name, and
-    /// takes the attributes of a late answer for an inode that it has just dropped.
+    /// Linux 5.14 keeps cached pages when a write bypasses them, sends FLUSH for every descriptor,
+    /// cannot expire a name, and takes the attributes of a late answer for an inode that it has
+    /// just dropped.
     is_old: bool,
-    /// A rename from one directory to another holds this lock while it takes the locks of both. So two renames never
-    /// wait for each other.
+    /// A rename from one directory to another holds this lock while it takes the locks of both. So
+    /// two renames never wait for each other.
     between_directories: tokio::sync::Mutex<()>,
     rng: Mutex<Rng>,
     /// Number of the thread that was started last. Each process has one thread.
@@ -125,8 +126,8 @@ impl Kernel {
         kernel
     }
 
-    /// From now on `watch` is shown the attributes in each answer about one inode, when the client gives it. Only the
-    /// first call has an effect.
+    /// From now on `watch` is shown the attributes in each answer about one inode, when the client
+    /// gives it. Only the first call has an effect.
     pub fn watch_attributes(&self, watch: impl Fn(&Attr) + Send + Sync + 'static) {
         let _ = self.watch.set(Box::new(watch));
     }
@@ -148,8 +149,8 @@ impl Kernel {
         Process::new(self.clone(), self.next_thread(true))
     }
 
-    /// Starts a process of another user than root. It may do all that root may, but a file loses setuid and setgid when
-    /// this process changes the content.
+    /// Starts a process of another user than root. It may do all that root may, but a file loses
+    /// setuid and setgid when this process changes the content.
     pub fn process_of_user(self: &Arc<Kernel>) -> Process {
         Process::new(self.clone(), self.next_thread(false))
     }
@@ -176,8 +177,9 @@ impl Kernel {
         self.calls.load(Ordering::Relaxed)
     }
 
-    /// Number of queries that the client has sent to the masters, without those for targets of symbolic links: the
-    /// client does not cache a target, so the kernel asks for it again when it has dropped the link.
+    /// Number of queries that the client has sent to the masters, without those for targets of
+    /// symbolic links: the client does not cache a target, so the kernel asks for it again when it
+    /// has dropped the link.
     pub fn queries(&self) -> u64 {
         let requests = self.frontend().counters.snapshot();
         let targets = requests.into_iter().find(|(name, _)| *name == "readlink");

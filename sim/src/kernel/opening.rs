@@ -28,8 +28,8 @@ pub struct OpenFile {
     /// Flags of open(2), without those that matter only for the open itself.
     flags: AtomicI32,
     pub target: Target,
-    /// Position of the next read or write; for a directory, that after the last entry. A call that uses it holds the
-    /// lock.
+    /// Position of the next read or write; for a directory, that after the last entry. A call that
+    /// uses it holds the lock.
     pub position: tokio::sync::Mutex<u64>,
     /// Descriptors, and reads ahead that are under way.
     users: AtomicUsize,
@@ -53,7 +53,8 @@ impl OpenFile {
         self.flags.store(self.flags() & !changed | flags & changed, Ordering::Relaxed);
     }
 
-    /// What the client has opened, if this is a file that was not opened with the access mode `refused`.
+    /// What the client has opened, if this is a file that was not opened with the access mode
+    /// `refused`.
     pub fn opened(&self, refused: i32) -> Result<OpenedFile, Errno> {
         match self.target {
             Target::File(opened) if self.flags() & O_ACCMODE != refused => Ok(opened),
@@ -189,7 +190,8 @@ impl Kernel {
         outcome
     }
 
-    /// Must be called when a user of an open file is done. After the last one, the client is told in the background.
+    /// Must be called when a user of an open file is done. After the last one, the client is told
+    /// in the background.
     pub(super) fn put(self: &Arc<Kernel>, file: &OpenFile) {
         if file.users.fetch_sub(1, Ordering::Relaxed) > 1 {
             return;

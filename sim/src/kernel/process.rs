@@ -128,8 +128,9 @@ impl Process {
         }
     }
 
-    /// Whether, since this time, the kernel has ignored the end of the open file because a call of its own was changing the
-    /// size. The mount cannot prevent that, because it may not have got that call yet.
+    /// Whether, since this time, the kernel has ignored the end of the open file because a call of
+    /// its own was changing the size. The mount cannot prevent that, because it may not have got
+    /// that call yet.
     pub fn has_missed_end(&self, fd: Fd, since_ns: u64) -> bool {
         self.open.get(&fd).is_some_and(|file| file.inode.state().missed_end_until_ns >= since_ns)
     }
@@ -237,7 +238,8 @@ impl Process {
         self.renameat2(from, to, 0).await
     }
 
-    /// Renames with [`RENAME_NOREPLACE`](super::RENAME_NOREPLACE), [`RENAME_EXCHANGE`](super::RENAME_EXCHANGE) or 0.
+    /// Renames with [`RENAME_NOREPLACE`](super::RENAME_NOREPLACE),
+    /// [`RENAME_EXCHANGE`](super::RENAME_EXCHANGE) or 0.
     pub async fn renameat2(&self, from: &str, to: &str, flags: u32) -> Result<(), Errno> {
         let kernel = &self.kernel;
         let names = (from, to);

@@ -1,5 +1,5 @@
-//! Calls on ranges of files: sendfile(2) and splice(2), copy_file_range(2), fallocate(2), and seeks for data and holes.
-//! None of them asks for the attributes, except for splices before Linux 6.5.
+//! Calls on ranges of files: sendfile(2) and splice(2), copy_file_range(2), fallocate(2), and seeks
+//! for data and holes. None of them asks for the attributes, except for splices before Linux 6.5.
 
 use super::inode::PAGE;
 use super::{Fd, O_APPEND, O_RDONLY, O_WRONLY, Process};

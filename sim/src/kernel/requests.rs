@@ -1,8 +1,9 @@
-//! The requests that the kernel sends. Each is passed on as the crate `fuse` does it: first to the method that answers
-//! without waiting, if there is one, and then to the one that may wait.
+//! The requests that the kernel sends. Each is passed on as the crate `fuse` does it: first to the
+//! method that answers without waiting, if there is one, and then to the one that may wait.
 //!
-//! A thread that has waited may run only a while after its answer has come. Until then the kernel has not applied the
-//! answer. A request about a file's content or size may also arrive only a while after the kernel has sent it.
+//! A thread that has waited may run only a while after its answer has come. Until then the kernel
+//! has not applied the answer. A request about a file's content or size may also arrive only a
+//! while after the kernel has sent it.
 
 use super::connection::Sent;
 use super::locks::process_owner;
@@ -20,7 +21,8 @@ use std::time::Duration;
 
 /// How often a thread runs late: once in this many answers.
 const LATE_ONE_IN: u32 = 12;
-/// How late it runs at most, milliseconds. The client assumes that the kernel applies an answer within 200 ms.
+/// How late it runs at most, milliseconds. The client assumes that the kernel applies an answer
+/// within 200 ms.
 const LATE_MS: u64 = 50;
 /// Bytes that an entry of a listing takes beside its name, without and with attributes.
 const ENTRY_BYTES: [usize; 2] = [24, 152];
@@ -36,7 +38,8 @@ pub(super) enum Reading {
     Directly,
     /// The thread waits for the first page. The kernel applies the answer at once.
     First,
-    /// The same for pages that the thread does not wait for. It has sent the request before it goes on.
+    /// The same for pages that the thread does not wait for. It has sent the request before it goes
+    /// on.
     Ahead,
 }
 
@@ -54,7 +57,8 @@ impl Sent<'_> {
         answer
     }
 
-    /// Waits for the result of one of the client's own methods, which the frontend must see before the kernel does.
+    /// Waits for the result of one of the client's own methods, which the frontend must see before
+    /// the kernel does.
     async fn settled<T>(
         &self,
         call: Call,

@@ -1,7 +1,7 @@
 //! How a path leads to an inode.
 //!
-//! The kernel uses cached names while their time to live lasts. If a call ends in ESTALE, the kernel repeats it once.
-//! For that it looks up each name of the path anew (LOOKUP_REVAL).
+//! The kernel uses cached names while their time to live lasts. If a call ends in ESTALE, the
+//! kernel repeats it once. For that it looks up each name of the path anew (LOOKUP_REVAL).
 
 use super::Kernel;
 use super::inode::{Group, Inode};
@@ -50,7 +50,8 @@ impl Walk {
 }
 
 impl Kernel {
-    /// Carries out a system call with a path. If the first attempt ends in ESTALE, there is a second one.
+    /// Carries out a system call with a path. If the first attempt ends in ESTALE, there is a
+    /// second one.
     pub(super) async fn call<T>(
         &self,
         first: Try,
@@ -66,7 +67,8 @@ impl Kernel {
         outcome
     }
 
-    /// Sometimes the kernel drops what nothing refers to, and tells the client about each dropped inode.
+    /// Sometimes the kernel drops what nothing refers to, and tells the client about each dropped
+    /// inode.
     fn forget_unused(&self) {
         if self.rng.lock().chance(1, 4) {
             for (ino, lookups) in self.cache.shrink() {
@@ -75,7 +77,8 @@ impl Kernel {
         }
     }
 
-    /// A path that begins at the root of the mount, or without a slash at the process' working directory.
+    /// A path that begins at the root of the mount, or without a slash at the process' working
+    /// directory.
     pub(super) fn walk(&self, path: &str, attempt: Try) -> Walk {
         let from = if path.starts_with('/') { self.client().root() } else { attempt.from };
         let dir = self.cache.get(from).expect("the kernel never drops a working directory");
@@ -147,8 +150,8 @@ impl Kernel {
         self.look_up(dir, name, attempt.thread).await
     }
 
-    /// The inode that a cached name leads to. Asks the client whether that is still right, if the name has expired or
-    /// `always` is set.
+    /// The inode that a cached name leads to. Asks the client whether that is still right, if the
+    /// name has expired or `always` is set.
     pub(super) async fn cached(
         &self,
         dir: &Inode,
@@ -170,7 +173,8 @@ impl Kernel {
                 Some(inode)
             }
             other => {
-                // The kernel does not use this answer, although it may have the inode under another name, or open.
+                // The kernel does not use this answer, although it may have the inode under another
+                // name, or open.
                 if let Ok(found) = other {
                     self.tell(move |to| to.forget(InodeId(found.attr.inode), 1));
                 }
@@ -212,8 +216,8 @@ impl Kernel {
         }
     }
 
-    /// Checks permissions. Processes run as root, so they always have them, but the kernel needs the inode's mode and
-    /// owner for that.
+    /// Checks permissions. Processes run as root, so they always have them, but the kernel needs
+    /// the inode's mode and owner for that.
     pub(super) async fn check_rights(&self, inode: &Inode, thread: u32) -> Result<(), Errno> {
         self.refresh(inode, Group::Rights, thread).await
     }

@@ -1,4 +1,5 @@
-//! The chunk store under random programs: appends, syncs, seals, punches, rebuilds, deletes, and faults in between.
+//! The chunk store under random programs: appends, syncs, seals, punches, rebuilds, deletes, and
+//! faults in between.
 //!
 //! | checked | by |
 //! |---|---|
@@ -20,7 +21,8 @@
 //! | the free space that the store reports leaves the reserve untouched | the disk's free space |
 //! | the disk belongs to a cluster when the store says so, also after a power loss | EIO, the superblock |
 //!
-//! Not checked: rot, and misdirected writes except in a rebuild (readers find both by the CRCs); several threads.
+//! Not checked: rot, and misdirected writes except in a rebuild (readers find both by the CRCs);
+//! several threads.
 
 mod starts;
 
@@ -139,7 +141,8 @@ struct ModelledStore {
     next_chunk: u64,
 }
 
-/// Runs one program. The names of the forks below decide what each seed does, so they must not change.
+/// Runs one program. The names of the forks below decide what each seed does, so they must not
+/// change.
 pub fn run_program(seed: u64, steps: usize) -> Result<Report, String> {
     let disk = SimDisk::new("store", 64 << 20, seed);
     let store = open(&disk, 1)?;
@@ -244,8 +247,8 @@ impl ModelledStore {
         }
     }
 
-    /// The masters place replicas by the free space that the store reports. What it keeps for deletes and seals is not
-    /// free, also if other files fill the disk.
+    /// The masters place replicas by the free space that the store reports. What it keeps for
+    /// deletes and seals is not free, also if other files fill the disk.
     fn check_load(&self) -> Result<(), String> {
         let space = self.disk.handle(self.incarnation).space().map_err(|e| e.to_string())?;
         let kept = Limits::tiny().disk_reserve_bytes.min(space.total / 20);
@@ -255,7 +258,8 @@ impl ModelledStore {
         if free == 0 { Ok(()) } else { Err(format!("{free} bytes of the reserve count as free")) }
     }
 
-    /// Draws a replica that takes appends. Once in five times, or if no replica does, it is a new one.
+    /// Draws a replica that takes appends. Once in five times, or if no replica does, it is a new
+    /// one.
     fn growing(&mut self) -> ReplicaId {
         let open = |known: &Known| !known.sealed && known.length < 24 * BLOCK;
         let ids: Vec<ReplicaId> =
@@ -367,7 +371,8 @@ impl ModelledStore {
         self.check_bytes(id, blocks * BLOCK)
     }
 
-    /// Rebuilds a replica on a disk that may misdirect writes. The replica is whole, or the rebuild is refused.
+    /// Rebuilds a replica on a disk that may misdirect writes. The replica is whole, or the rebuild
+    /// is refused.
     fn rebuild(&mut self) -> Result<(), String> {
         let id = id_of(self.next_chunk);
         self.next_chunk += 1;
@@ -485,7 +490,8 @@ impl ModelledStore {
         self.rebuild_on_full_disk()
     }
 
-    /// A punch fails because the file system has no space for the metadata of the hole. It works when there is space.
+    /// A punch fails because the file system has no space for the metadata of the hole. It works
+    /// when there is space.
     fn punch_on_full_disk(&mut self) -> Result<(), String> {
         let Some((id, blocks, range)) = draw_hole(&self.known, &mut self.full_punches) else {
             return Ok(());
@@ -501,7 +507,8 @@ impl ModelledStore {
         self.check_bytes(id, blocks * BLOCK)
     }
 
-    /// A rebuild fails because the file system has no space for the replica's name. It works when there is space.
+    /// A rebuild fails because the file system has no space for the replica's name. It works when
+    /// there is space.
     fn rebuild_on_full_disk(&mut self) -> Result<(), String> {
         let id = id_of(self.next_chunk);
         self.next_chunk += 1;
@@ -518,7 +525,8 @@ impl ModelledStore {
         self.succeeded(id, Job::Build, length)
     }
 
-    /// Checks that a call on a full disk was refused for that reason, and that the disk stays in use.
+    /// Checks that a call on a full disk was refused for that reason, and that the disk stays in
+    /// use.
     fn check_refused_for_space(
         &mut self,
         what: &str,
@@ -534,7 +542,8 @@ impl ModelledStore {
         }
     }
 
-    /// The process has no free descriptor for the next open. A call that needs one is refused as busy, and works later.
+    /// The process has no free descriptor for the next open. A call that needs one is refused as
+    /// busy, and works later.
     fn without_descriptor(&mut self) -> Result<(), String> {
         let (id, job) = self.draw_job()?;
         self.disk.set_faults(|faults| faults.next_emfile = 1);
@@ -657,7 +666,8 @@ impl ModelledStore {
         }
     }
 
-    /// After a failed sync the store stops using the disk. The next start finds everything that was durable before.
+    /// After a failed sync the store stops using the disk. The next start finds everything that was
+    /// durable before.
     fn failing_sync(&mut self) -> Result<(), String> {
         let Some((id, known)) = self.any() else { return Ok(()) };
         let nothing_to_sync = known.sealed || known.durable == known.length;

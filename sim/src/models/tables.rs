@@ -27,7 +27,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 const PATH: &str = "tables.redb";
-/// The blocks 1 to 4 of the file are slots: two for redb's header, two for the CRCs of the first blocks.
+/// The blocks 1 to 4 of the file are slots: two for redb's header, two for the CRCs of the first
+/// blocks.
 const SLOTS: u64 = 4;
 
 struct TestTable;
@@ -71,7 +72,8 @@ pub enum Step {
     Reopen,
 }
 
-/// Draws a program. There are few keys, so that rows are overwritten; rows are up to several pages long.
+/// Draws a program. There are few keys, so that rows are overwritten; rows are up to several pages
+/// long.
 fn program(rng: &mut Rng, steps: usize) -> Vec<Step> {
     let step = |rng: &mut Rng| match rng.below(40) {
         0..22 => Step::Put(rng.below(3), rng.index(90), rng.index(300)),
@@ -202,7 +204,8 @@ fn compare(view: &View, model: &Model) -> Result<(), String> {
     Ok(())
 }
 
-/// Compares the row of each key that a program may use. Single rows are read in another way than many.
+/// Compares the row of each key that a program may use. Single rows are read in another way than
+/// many.
 fn compare_each(view: &View, model: &Model) -> Result<(), String> {
     let keys = (0..3).flat_map(|group| (0..90).map(move |name| key(group, name)));
     for key in keys {
@@ -226,8 +229,8 @@ fn fresh(seed: u64) -> Arc<SimDisk> {
 
 const EMPTY: Checkpoint = (0, Model::new());
 
-/// Runs a program of `steps` steps once without a crash, then once for each call that changes the disk,
-/// crashed there. After each crash several fates of the unsynced data are tried.
+/// Runs a program of `steps` steps once without a crash, then once for each call that changes the
+/// disk, crashed there. After each crash several fates of the unsynced data are tried.
 pub fn crash_everywhere(seed: u64, steps: usize) -> Result<Report, String> {
     let mut rng = Rng::new(seed);
     let program = program(&mut rng, steps);
@@ -252,8 +255,8 @@ pub fn small_programs() -> Vec<Vec<Step>> {
     ones.chain(twos).collect()
 }
 
-/// Runs each program before a checkpoint, on tables with one checkpoint, crashed at
-/// every call that changes the disk, with every fate of the unsynced data: nothing survives, everything does, only
+/// Runs each program before a checkpoint, on tables with one checkpoint, crashed at every call that
+/// changes the disk, with every fate of the unsynced data: nothing survives, everything does, only
 /// one unit does, only half a unit does, or, if `pairs` is set, only two units do.
 pub fn small_world(programs: &[Vec<Step>], pairs: bool) -> Result<Report, String> {
     let begun = [Step::Put(0, 1, 30), Step::Put(2, 5, 200), Step::Checkpoint];
@@ -280,8 +283,8 @@ pub fn small_world(programs: &[Vec<Step>], pairs: bool) -> Result<Report, String
     Ok(report)
 }
 
-/// Tries every fate of the unsynced data on copies of a crashed disk. The tables must open with one of the `expected`
-/// checkpoints.
+/// Tries every fate of the unsynced data on copies of a crashed disk. The tables must open with one
+/// of the `expected` checkpoints.
 fn try_fates(
     disk: &Arc<SimDisk>,
     expected: &[&Checkpoint],
@@ -335,8 +338,9 @@ fn crash_at(seed: u64, program: &[Step], at: u64, report: &mut Report) -> Result
     Ok(())
 }
 
-/// After a crash with this fate the tables must open. They must also survive a power loss right after that, and another
-/// one after more steps. Returns the index of the checkpoint that they held after the crash.
+/// After a crash with this fate the tables must open. They must also survive a power loss right
+/// after that, and another one after more steps. Returns the index of the checkpoint that they held
+/// after the crash.
 fn survive(
     disk: &Arc<SimDisk>,
     fate: Option<Outcome>,
@@ -364,8 +368,8 @@ fn survive(
     Ok(found.0)
 }
 
-/// On a copy of the disk one slot of the table file rots: of redb's header, or of the first blocks' CRCs. Each has a
-/// twin, so nothing is lost.
+/// On a copy of the disk one slot of the table file rots: of redb's header, or of the first blocks'
+/// CRCs. Each has a twin, so nothing is lost.
 fn lose_a_slot(disk: &Arc<SimDisk>, seed: u64, expected: &Checkpoint) -> Result<(), String> {
     let copy = disk.duplicate(seed);
     let slot = 1 + seed / 2 % SLOTS;
@@ -376,8 +380,9 @@ fn lose_a_slot(disk: &Arc<SimDisk>, seed: u64, expected: &Checkpoint) -> Result<
     opened.map(drop).map_err(|error| format!("slot {slot} is rotten: {error}"))
 }
 
-/// Runs a program once for each call that changes the disk. At that call another program fills the disk, and it frees
-/// the space only after a step was refused. Returns how often steps were refused.
+/// Runs a program once for each call that changes the disk. At that call another program fills the
+/// disk, and it frees the space only after a step was refused. Returns how often steps were
+/// refused.
 pub fn full_everywhere(seed: u64, steps: usize) -> Result<u64, String> {
     let mut rng = Rng::new(seed);
     let program = program(&mut rng, steps);
@@ -405,8 +410,8 @@ pub fn full_everywhere(seed: u64, steps: usize) -> Result<u64, String> {
 }
 
 impl ModelledTables {
-    /// Carries out a step on a disk that may be full. A refused step must change nothing, and must succeed when there
-    /// is space again. Returns how often the step was refused.
+    /// Carries out a step on a disk that may be full. A refused step must change nothing, and must
+    /// succeed when there is space again. Returns how often the step was refused.
     fn step_on_full(&mut self, disk: &SimDisk, step: &Step, index: u64) -> Result<u64, String> {
         let Step::Checkpoint = step else {
             return match self.step(step, index) {
@@ -461,8 +466,8 @@ fn many_changes(seed: u64) -> Vec<Step> {
     changes
 }
 
-/// Tries one checkpoint many times on a disk that stays full. The attempts must leave no handles open, and the
-/// checkpoint must succeed when there is space again.
+/// Tries one checkpoint many times on a disk that stays full. The attempts must leave no handles
+/// open, and the checkpoint must succeed when there is space again.
 pub fn full_for_long(seed: u64) -> Result<(), String> {
     let say = |error: TableError| format!("seed {seed}, full for long: {error}");
     let disk = fresh(seed);
@@ -491,11 +496,12 @@ pub fn full_for_long(seed: u64) -> Result<(), String> {
     compare(&tables.db.view(), &tables.model)
 }
 
-/// Reads old rows for a long time, as for a snapshot that is being sent, while checkpoints are written and one of them
-/// meets a full disk. The read must return the old rows to its end.
+/// Reads old rows for a long time, as for a snapshot that is being sent, while checkpoints are
+/// written and one of them meets a full disk. The read must return the old rows to its end.
 ///
-/// In each of many runs the disk becomes full at another call of those that change it. Every third call is tried, from
-/// call `seed % 3` on. Returns in how many runs the read kept a checkpoint from being written into the table file.
+/// In each of many runs the disk becomes full at another call of those that change it. Every third
+/// call is tried, from call `seed % 3` on. Returns in how many runs the read kept a checkpoint from
+/// being written into the table file.
 pub fn read_for_long(seed: u64) -> Result<u64, String> {
     let mut in_the_way = 0;
     for at in (seed % 3..).step_by(3) {
@@ -503,7 +509,8 @@ pub fn read_for_long(seed: u64) -> Result<u64, String> {
             format!("seed {seed}, long read, disk full from change {at} on: {error}")
         };
         let disk = fresh(seed);
-        // With the limits of an odd seed the file is seldom written anew. A read is never in the way of a new file.
+        // With the limits of an odd seed the file is seldom written anew. A read is never in the
+        // way of a new file.
         let mut tables =
             ModelledTables::open(disk.handle(1), limits(1), &[&EMPTY]).map_err(place)?;
         let begun = [many_changes(seed), vec![Step::Checkpoint]].concat();
@@ -538,8 +545,8 @@ fn crash(disk: &Arc<SimDisk>, fate: Option<Outcome>) {
     }
 }
 
-/// Runs a program on a disk that now and then fails, misdirects a write or rots. Each step must fail or leave the right
-/// rows.
+/// Runs a program on a disk that now and then fails, misdirects a write or rots. Each step must
+/// fail or leave the right rows.
 pub fn bad_disk(seed: u64, steps: usize) -> Result<Report, String> {
     let mut rng = Rng::new(seed);
     let mut report = Report::default();
@@ -588,7 +595,8 @@ fn draw_faults(rng: &mut Rng) -> Faults {
     }
 }
 
-/// Compares all rows with the model. Returns false if a read failed; the rows before that must be right.
+/// Compares all rows with the model. Returns false if a read failed; the rows before that must be
+/// right.
 fn right_or_refused(view: &View, model: &Model) -> Result<bool, String> {
     let mut expected = model.iter();
     for row in view.range::<TestTable>(&(0, Vec::new()), None) {
@@ -605,8 +613,8 @@ fn right_or_refused(view: &View, model: &Model) -> Result<bool, String> {
     }
 }
 
-/// Opens the tables on a damaged disk; `None` if they refuse to open. A disk that lost synced bytes may hold an older
-/// checkpoint, but it must be one of the `known` ones.
+/// Opens the tables on a damaged disk; `None` if they refuse to open. A disk that lost synced bytes
+/// may hold an older checkpoint, but it must be one of the `known` ones.
 fn reopen(
     disk: &Arc<SimDisk>,
     seed: u64,

@@ -76,7 +76,8 @@ struct Model {
     entries: Vec<Entry>,
 }
 
-/// Shows each entry by its id and the CRC of its payload. The payloads themselves would fill many screens.
+/// Shows each entry by its id and the CRC of its payload. The payloads themselves would fill many
+/// screens.
 impl std::fmt::Debug for Model {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Model { vote, term, purged, committed, installing, .. } = self;
@@ -201,8 +202,9 @@ impl ModelledLog {
 
     fn step(&mut self, step: &Step) -> Result<(), String> {
         if matches!(step, Step::Reopen) {
-            // Only the process ends, so everything that it wrote survives in the page cache. Records that it had not
-            // written yet are lost. The fence keeps the old handle from writing them now.
+            // Only the process ends, so everything that it wrote survives in the page cache.
+            // Records that it had not written yet are lost. The fence keeps the old handle from
+            // writing them now.
             self.disk.crash();
             self.incarnation += 1;
             self.disk.fence(self.incarnation);
@@ -266,8 +268,8 @@ impl ModelledLog {
     }
 }
 
-/// Whether a crash may have left `found` of these states. The vote has a file of its own, so it may be newer than the
-/// entries.
+/// Whether a crash may have left `found` of these states. The vote has a file of its own, so it may
+/// be newer than the entries.
 fn may_survive(found: &Model, possible: &[Model]) -> bool {
     let newest = possible.iter().map(|model| model.vote).max().flatten();
     possible.iter().any(|model| {
@@ -282,8 +284,8 @@ fn new_disk(seed: u64) -> Arc<SimDisk> {
     SimDisk::new("m", 16 << 20, seed)
 }
 
-/// Runs a program of `steps` steps without a crash. Then runs it once for each call that changes the disk, and crashes
-/// it there. After each crash several fates of the un-synced data are tried.
+/// Runs a program of `steps` steps without a crash. Then runs it once for each call that changes
+/// the disk, and crashes it there. After each crash several fates of the un-synced data are tried.
 pub fn crash_everywhere(seed: u64, steps: usize) -> Result<Report, String> {
     let program = program(&mut Rng::new(seed), steps);
     let disk = new_disk(seed);
@@ -311,9 +313,9 @@ const SMALL: [Step; 9] = [
     Step::Sync,
 ];
 
-/// Runs every program of one or two small steps on a log with two entries, and crashes it at every call that changes
-/// the disk. After each crash every fate of the un-synced sectors and names is tried: none survives, all survive, one
-/// or two of them survive, half of one survives.
+/// Runs every program of one or two small steps on a log with two entries, and crashes it at every
+/// call that changes the disk. After each crash every fate of the un-synced sectors and names is
+/// tried: none survives, all survive, one or two of them survive, half of one survives.
 pub fn small_world() -> Result<Report, String> {
     let setup = [Step::Append(2, 60), Step::Vote, Step::Sync];
     let mut report = Report::default();
@@ -389,7 +391,8 @@ fn crash_at(seed: u64, program: &[Step], at: u64, report: &mut Report) -> Result
     Ok(())
 }
 
-/// Checks that the log recovers from a crash, and then from two power losses: one at once, and one after more steps.
+/// Checks that the log recovers from a crash, and then from two power losses: one at once, and one
+/// after more steps.
 fn survive(
     disk: &Arc<SimDisk>,
     fate: Option<Outcome>,
@@ -412,8 +415,8 @@ fn survive(
     Ok(())
 }
 
-/// Ends the process that uses the disk: by a power loss with this fate of the un-synced data, or by a kill if there is
-/// none. From then on only processes from this incarnation on can use the disk.
+/// Ends the process that uses the disk: by a power loss with this fate of the un-synced data, or by
+/// a kill if there is none. From then on only processes from this incarnation on can use the disk.
 fn lose(disk: &Arc<SimDisk>, fate: Option<Outcome>, incarnation: u64) {
     disk.fence(incarnation);
     match fate {
@@ -423,7 +426,8 @@ fn lose(disk: &Arc<SimDisk>, fate: Option<Outcome>, incarnation: u64) {
     disk.revive();
 }
 
-/// Runs a program on a disk whose writes and syncs sometimes fail. After each error the process ends.
+/// Runs a program on a disk whose writes and syncs sometimes fail. After each error the process
+/// ends.
 pub fn failing_disk(seed: u64, steps: usize) -> Result<Report, String> {
     let mut rng = Rng::new(seed);
     let mut report = Report::default();
@@ -462,8 +466,8 @@ pub fn failing_disk(seed: u64, steps: usize) -> Result<Report, String> {
     Ok(report)
 }
 
-/// Opens the log while some reads fail, as one process that ends at once. The master would leave the group for good if
-/// the log counted as damaged.
+/// Opens the log while some reads fail, as one process that ends at once. The master would leave
+/// the group for good if the log counted as damaged.
 fn open_unreadable(disk: &Arc<SimDisk>, incarnation: u64) -> Result<(), String> {
     if !plan::strikes(FaultClass::EioOnRead) {
         return Ok(());
@@ -477,8 +481,8 @@ fn open_unreadable(disk: &Arc<SimDisk>, incarnation: u64) -> Result<(), String> 
     }
 }
 
-/// Flips a bit in a log that no process uses, in every `stride`-th byte in turn. The log is refused, or it has the last
-/// vote and the entries of its last state or of an earlier one.
+/// Flips a bit in a log that no process uses, in every `stride`-th byte in turn. The log is
+/// refused, or it has the last vote and the entries of its last state or of an earlier one.
 pub fn rot_everywhere(seed: u64, steps: usize, stride: usize) -> Result<Report, String> {
     let mut report = Report::default();
     let disk = new_disk(seed);

@@ -1,5 +1,6 @@
-//! O1, the part about ages: an answer to a query is no older than it says, and no older than the query accepts (invariant
-//! L3). Sources: the frames at the clients' machines, and the true time at which a master first applied each entry.
+//! O1, the part about ages: an answer to a query is no older than it says, and no older than the
+//! query accepts (invariant L3). Sources: the frames at the clients' machines, and the true time at
+//! which a master first applied each entry.
 //!
 //! Not checked: that the answer fits its index (`namespace`).
 
@@ -27,7 +28,8 @@ const AGE_MAX_MS: u32 = 1_000;
 
 #[derive(Default)]
 struct State {
-    /// The time of each request without an answer, by the client's machine and the id of the request.
+    /// The time of each request without an answer, by the client's machine and the id of the
+    /// request.
     asked: BTreeMap<(String, u64), (u64, pb::QueryRequest)>,
     /// When each index was first applied, nanoseconds. Both rise.
     applied: Vec<(u64, u64)>,

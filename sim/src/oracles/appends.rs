@@ -1,8 +1,9 @@
-//! O19: each synced record that a program has appended is in the file once, whole, and in its mount's order. Bytes that
-//! a program has read never move. Source: the programs' calls, and the file's content at the end.
+//! O19: each synced record that a program has appended is in the file once, whole, and in its
+//! mount's order. Bytes that a program has read never move. Source: the programs' calls, and the
+//! file's content at the end.
 //!
-//! A record that was not synced may be missing. If it is there, it is there once, whole and in order too. A record that
-//! was synced comes before all that begin later, on whichever mount.
+//! A record that was not synced may be missing. If it is there, it is there once, whole and in
+//! order too. A record that was synced comes before all that begin later, on whichever mount.
 //!
 //! Not checked: files that are also overwritten or truncated; whether an error has a cause (O7).
 

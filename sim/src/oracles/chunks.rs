@@ -1,23 +1,25 @@
-//! O6: once everything has converged, the replicas of every chunk are as the masters' tables say. Source: the leader's
-//! tables and the chunkservers' disks, read as docs/internals/disk-format.md describes them.
+//! O6: once everything has converged, the replicas of every chunk are as the masters' tables say.
+//! Source: the leader's tables and the chunkservers' disks, read as docs/internals/disk-format.md
+//! describes them.
 //!
-//! - Every shard of the layout is on one disk of an active server. It reaches at least to the committed length, and
-//!   every block before that length matches its CRC.
+//! - Every shard of the layout is on one disk of an active server. It reaches at least to the
+//!   committed length, and every block before that length matches its CRC.
 //! - Shards of sealed chunks end at the committed length and are marked as sealed.
-//! - Copies are equal up to the committed length; parity shards are the encoding of the data shards.
+//! - Copies are equal up to the committed length; parity shards are the encoding of the data
+//!   shards.
 //! - Each copy in another region is equal to its twin.
 //! - The shards lie evenly in the racks (`domains`).
 //! - Extents refer only to committed ranges.
 //! - No repair has left an unfinished replica behind.
-//! - Servers have holes only where the masters have committed them. According to the masters' tables every server has
-//!   punched all of these holes, and no sealed chunk has much garbage.
+//! - Servers have holes only where the masters have committed them. According to the masters'
+//!   tables every server has punched all of these holes, and no sealed chunk has much garbage.
 //! - Deleted files and replicas are gone (`garbage`).
 //!
-//! A scrub finds rot only when it comes past, so the repair of bad shards may take a minute. But if a chunk has fewer
-//! good shards than a read needs, that is a violation at once.
+//! A scrub finds rot only when it comes past, so the repair of bad shards may take a minute. But if
+//! a chunk has fewer good shards than a read needs, that is a violation at once.
 //!
-//! Not checked: whether the bytes are those that were written (O2); the erasure code itself, whose encoder
-//! this oracle uses too.
+//! Not checked: whether the bytes are those that were written (O2); the erasure code itself, whose
+//! encoder this oracle uses too.
 
 use crate::cluster::full::Cluster;
 use crate::cluster::is_chunkserver;
@@ -62,7 +64,8 @@ enum Broken {
     Degraded(String),
 }
 
-/// Waits until nothing is wrong with the chunks. Fails if that takes too long, or as soon as a chunk is lost.
+/// Waits until nothing is wrong with the chunks. Fails if that takes too long, or as soon as a
+/// chunk is lost.
 pub async fn check(world: &World, cluster: &Cluster) {
     let mut why = String::new();
     for _ in 0..ROUNDS {
@@ -130,7 +133,8 @@ fn look(world: &World, leader: &RaftNode) -> Result<(), Broken> {
     Ok(())
 }
 
-/// Fails if servers have not punched all committed holes, or if a sealed chunk has garbage that should be a hole.
+/// Fails if servers have not punched all committed holes, or if a sealed chunk has garbage that
+/// should be a hole.
 fn check_holes(view: &impl Read) -> Result<(), Broken> {
     if let Some(row) = view.range::<Punching>(&ChunkId(0), None).next() {
         let (id, _) = row.expect("tables");
@@ -174,7 +178,8 @@ fn shard_len(k: usize, bytes: usize) -> usize {
     }
 }
 
-/// The range that a hole of the chunk takes in each shard. With k+m a hole consists of whole stripes.
+/// The range that a hole of the chunk takes in each shard. With k+m a hole consists of whole
+/// stripes.
 fn in_shard(k: usize, hole: &Hole) -> Range<usize> {
     let stripe = if k == 1 { 1 } else { k * CELL };
     let cell = if k == 1 { 1 } else { CELL };
@@ -192,8 +197,8 @@ fn check_chunk(chunk: &pb::Chunk, holes: &[Hole], disks: &Disks) -> Result<(), B
     for replica in &chunk.replicas {
         let at = replica.shard as usize;
         let found = disks.get(&replica.server).ok_or("its server is not active".to_owned());
-        // If the disk misdirected a write, it may have been the one that marks the replica as sealed. Then the mark is
-        // not required.
+        // If the disk misdirected a write, it may have been the one that marks the replica as
+        // sealed. Then the mark is not required.
         let misdirects = |disk: &Arc<SimDisk>| disk.counters().misdirected > 0;
         let misdirected = found.as_ref().is_ok_and(|disks| disks.iter().any(misdirects));
         match found.and_then(|disks| shard(disks, chunk, replica, (len, &holes))) {
@@ -251,7 +256,8 @@ struct Found {
     sealed: bool,
 }
 
-/// Whether a replica is marked as sealed. Its file has two copies of the header, and one of them suffices.
+/// Whether a replica is marked as sealed. Its file has two copies of the header, and one of them
+/// suffices.
 fn is_sealed(file: &[u8]) -> bool {
     let copies = [0, HEADER / 2].map(|at| file.get(at..).unwrap_or_default());
     copies.iter().any(|copy| {
@@ -306,7 +312,8 @@ fn agree(chunk: &pb::Chunk, shards: &[Option<Vec<u8>>], k: usize, m: usize) -> R
     }
     let Some(data) = shards[..k].iter().map(Option::as_deref).collect::<Option<Vec<&[u8]>>>()
     else {
-        // Without all data shards the parity cannot be computed. The caller reports the missing ones.
+        // Without all data shards the parity cannot be computed. The caller reports the missing
+        // ones.
         return Ok(());
     };
     let layout = Layout::new(k as u32, m as u32).expect("a layout of the cluster");

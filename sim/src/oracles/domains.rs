@@ -1,8 +1,10 @@
-//! O6: once everything has converged, the shards of every chunk lie evenly in the racks of each region. Source: the
-//! leader's tables. No rack holds two shards more than another rack that has an active server without a shard.
-//! If the class names kinds of disk, that server must have those of the shards' servers, because the kind counts for more.
+//! O6: once everything has converged, the shards of every chunk lie evenly in the racks of each
+//! region. Source: the leader's tables. No rack holds two shards more than another rack that has an
+//! active server without a shard. If the class names kinds of disk, that server must have those of
+//! the shards' servers, because the kind counts for more.
 //!
-//! Not checked: labels other than `rack=`, and servers without one (`placement_model`); full servers.
+//! Not checked: labels other than `rack=`, and servers without one (`placement_model`); full
+//! servers.
 
 use crate::cluster::rows::machine;
 use crate::stats;

@@ -1,19 +1,21 @@
-//! O14: a mount's early answer matches the result that the masters compute when they apply the operation. Sources: the
-//! attributes that the kernel models get from their mounts, and the commands that the masters apply, with their
-//! results.
+//! O14: a mount's early answer matches the result that the masters compute when they apply the
+//! operation. Sources: the attributes that the kernel models get from their mounts, and the
+//! commands that the masters apply, with their results.
 //!
-//! - Each change of an inode has a number, its change counter. For each number, a mount and the masters must report
-//!   equal attributes, whichever of them reports first.
-//! - An operation that was answered early (`Op.early`) succeeds, with three exceptions: the file has lost its last name
-//!   meanwhile (ESTALE); the leader has refused the operation; or the operation depends on a commit that has failed
-//!   (ECANCELED), in which case the client sends the operation again.
+//! - Each change of an inode has a number, its change counter. For each number, a mount and the
+//!   masters must report equal attributes, whichever of them reports first.
+//! - An operation that was answered early (`Op.early`) succeeds, with three exceptions: the file
+//!   has lost its last name meanwhile (ESTALE); the leader has refused the operation; or the
+//!   operation depends on a commit that has failed (ECANCELED), in which case the client sends the
+//!   operation again.
 //!
-//! If the session ends before the masters have applied such an operation, the answer is void, and the oracle forgets
-//! it.
+//! If the session ends before the masters have applied such an operation, the answer is void, and
+//! the oracle forgets it.
 //!
-//! Not checked: the size, mode and times of files, because uncommitted writes change them without a new number (the
-//! scenario `leases` compares them); that nothing of a session is applied after an early operation has failed
-//! (`namespace`); what is left of a session that was lost (scenario `leases`).
+//! Not checked: the size, mode and times of files, because uncommitted writes change them without a
+//! new number (the scenario `leases` compares them); that nothing of a session is applied after an
+//! early operation has failed (`namespace`); what is left of a session that was lost (scenario
+//! `leases`).
 
 use super::Applies;
 use crate::cluster::full::Cluster;
@@ -48,7 +50,8 @@ struct State {
     sessions: BTreeMap<u64, Session>,
     /// Attributes in results of the masters.
     applied: BTreeMap<Version, Shown>,
-    /// Attributes that a mount has shown and the masters have not yet confirmed, each with the mount's session.
+    /// Attributes that a mount has shown and the masters have not yet confirmed, each with the
+    /// mount's session.
     ahead: BTreeMap<Version, Vec<(u64, Shown)>>,
 }
 
@@ -190,7 +193,8 @@ impl State {
         Ok(())
     }
 
-    /// Records attributes from a result of the masters, and checks the early answers for that version against them.
+    /// Records attributes from a result of the masters, and checks the early answers for that
+    /// version against them.
     fn learn(&mut self, attr: &Attr) -> Result<(), String> {
         let version = (attr.inode, attr.change);
         let Some(right) = Shown::of(attr) else { return Ok(()) };
@@ -208,8 +212,9 @@ impl State {
 #[derive(Clone, Copy, Debug)]
 struct Shown {
     stat: Stat,
-    /// Whether size, mode and times can be compared. Uncommitted writes change them without advancing the change
-    /// counter, so for a regular file this is true only while the file is new and empty.
+    /// Whether size, mode and times can be compared. Uncommitted writes change them without
+    /// advancing the change counter, so for a regular file this is true only while the file is new
+    /// and empty.
     is_certain: bool,
 }
 
@@ -221,7 +226,8 @@ impl Shown {
         (attr.nlink > 0).then(|| Shown { stat: Stat::of(attr.inode, attr), is_certain })
     }
 
-    /// Whether the attributes are equal. Size, mode and times are ignored unless both sides have `is_certain`.
+    /// Whether the attributes are equal. Size, mode and times are ignored unless both sides have
+    /// `is_certain`.
     fn agrees(&self, other: &Shown) -> bool {
         let lasting = |stat: Stat| Stat { size: 0, mode: 0, mtime: 0, ctime: 0, ..stat };
         let are_certain = self.is_certain && other.is_certain;
@@ -286,7 +292,8 @@ mod tests {
         assert!(state.learn(&attr(6, 61)).is_err());
     }
 
-    /// The size that the mount shows includes uncommitted bytes, which the masters' result of the create lacks.
+    /// The size that the mount shows includes uncommitted bytes, which the masters' result of the
+    /// create lacks.
     #[test]
     fn a_new_file_may_have_been_written_already() {
         let mut state = state();

@@ -1,5 +1,5 @@
-//! O7: every error that an application gets has one of the causes that docs/reference/semantics.md allows.
-//! Source: the clients' calls, `world::absence`, and the mounts' counters of lost sessions.
+//! O7: every error that an application gets has one of the causes that docs/reference/semantics.md
+//! allows. Source: the clients' calls, `world::absence`, and the mounts' counters of lost sessions.
 //!
 //! | errno | permitted cause |
 //! |---|---|
@@ -7,8 +7,9 @@
 //! | EIO | the mount's session ended during the call (not for reads), or the call reached the deadline of operations |
 //! | ENOSPC, for writes | too few chunkservers took new data during the call, or the call reached that deadline |
 //!
-//! A later call reports a failed write-back. For writes, "during the call" therefore means: since the first write that
-//! no fsync has confirmed. Once everything is fully redundant again, a removal is the only permitted cause.
+//! A later call reports a failed write-back. For writes, "during the call" therefore means: since
+//! the first write that no fsync has confirmed. Once everything is fully redundant again, a removal
+//! is the only permitted cause.
 //!
 //! Not checked:
 //! - that an error comes where one must (O11, `reporting`);
@@ -60,15 +61,16 @@ pub struct Failed {
     pub about: About,
     /// The file.
     pub name: String,
-    /// Only later causes count: those since the call began, or for writes since the first unsynced write.
+    /// Only later causes count: those since the call began, or for writes since the first unsynced
+    /// write.
     pub since: Since,
     /// A client has asked for the file's removal, or its creation was lost.
     pub removed: bool,
 }
 
 impl Failed {
-    /// The cause that permits this error, if there is one. `whole_ns` is the time since which everything is
-    /// fully redundant again.
+    /// The cause that permits this error, if there is one. `whole_ns` is the time since which
+    /// everything is fully redundant again.
     fn cause(&self, client: &Client, world: &World, whole_ns: Option<u64>) -> Option<&'static str> {
         if self.removed && matches!(self.errno, Errno::ESTALE | Errno::ENOENT) {
             return Some("error: the file was removed");
@@ -111,9 +113,9 @@ impl Failed {
     }
 }
 
-/// Whether at some time since `since_ns` fewer chunkservers may have been available than new data needs. A chunkserver
-/// that was away counts as missing for some time longer, because the masters use it again only when it has reported to
-/// them.
+/// Whether at some time since `since_ns` fewer chunkservers may have been available than new data
+/// needs. A chunkserver that was away counts as missing for some time longer, because the masters
+/// use it again only when it has reported to them.
 fn lacks_servers(world: &World, since_ns: u64) -> bool {
     let options = &world.options;
     let needed = match (options.data, options.parity) {

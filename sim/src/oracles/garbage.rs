@@ -1,15 +1,17 @@
-//! O6, the part about garbage: once everything has converged, nothing is left of deleted files and replicas.
-//! Source: the leader's tables and the chunkservers' disks.
+//! O6, the part about garbage: once everything has converged, nothing is left of deleted files and
+//! replicas. Source: the leader's tables and the chunkservers' disks.
 //!
-//! - Inodes without name and pin are purged, and so are truncated ranges. Ended sessions hold no pins. Chunks
-//!   without references are deleted, and so are replicas that were taken out of their chunk's set.
+//! - Inodes without name and pin are purged, and so are truncated ranges. Ended sessions hold no
+//!   pins. Chunks without references are deleted, and so are replicas that were taken out of their
+//!   chunk's set.
 //! - The disks of active servers hold only replicas that the masters know.
 //!
 //! Not checked:
 //!
 //! - That the replicas which the masters know exist (`chunks` checks that).
 //! - Disks of dead servers. The masters delete the replicas there when the server returns.
-//! - Disks on which a write or fsync has failed. Their server deletes nothing there before its next start.
+//! - Disks on which a write or fsync has failed. Their server deletes nothing there before its next
+//!   start.
 
 use crate::disk::SimDisk;
 use crate::stats;

@@ -1,8 +1,10 @@
-//! O17: no result and no byte outside of a grant. Source: the commands of the administrator, with the times at which
-//! each began and ended. The masters' tables play no part. Whatever a key achieves needs rights that it may have had
-//! at some moment of the call. A key that was admitted like an export has that export's rights, through all changes.
+//! O17: no result and no byte outside of a grant. Source: the commands of the administrator, with
+//! the times at which each began and ended. The masters' tables play no part. Whatever a key
+//! achieves needs rights that it may have had at some moment of the call. A key that was admitted
+//! like an export has that export's rights, through all changes.
 //!
-//! Not checked: that a key gets all that its rights allow (O7 in `identity_chaos`, and tests with real mounts).
+//! Not checked: that a key gets all that its rights allow (O7 in `identity_chaos`, and tests with
+//! real mounts).
 
 use crate::failure::violation;
 use crate::{stats, trace};
@@ -17,7 +19,8 @@ pub struct Rights {
     /// The path of a volume, with a slash at its end.
     pub volume: &'static str,
     pub write: bool,
-    /// Root is not squashed. What the mode of root's inodes denies to others needs this, whichever user a call names.
+    /// Root is not squashed. What the mode of root's inodes denies to others needs this, whichever
+    /// user a call names.
     pub root: bool,
 }
 
@@ -40,7 +43,8 @@ struct Period {
 pub struct Grants(Arc<Mutex<BTreeMap<Bytes, Vec<Period>>>>);
 
 impl Grants {
-    /// Runs a command after which the keys have these rights, or none. Meanwhile the old and the new ones count.
+    /// Runs a command after which the keys have these rights, or none. Meanwhile the old and the
+    /// new ones count.
     pub async fn change<T>(
         &self,
         keys: &[Bytes],
@@ -65,7 +69,8 @@ impl Grants {
         done
     }
 
-    /// The key has achieved `what`, for which it must have had the rights `needed` at or after `since_ns`.
+    /// The key has achieved `what`, for which it must have had the rights `needed` at or after
+    /// `since_ns`.
     pub fn check(&self, key: &Bytes, since_ns: u64, needed: Rights, what: &dyn std::fmt::Debug) {
         let all = self.0.lock();
         let periods =

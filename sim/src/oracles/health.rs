@@ -1,8 +1,9 @@
-//! O21: what the masters tell an administrator agrees with the simulated world. A lasting fault is named within a bound,
-//! by the status, by the regular check that feeds the metrics, and by an event. Nothing is named that the fault cannot
-//! cause, and a healthy cluster has no complaint.
+//! O21: what the masters tell an administrator agrees with the simulated world. A lasting fault is
+//! named within a bound, by the status, by the regular check that feeds the metrics, and by an
+//! event. Nothing is named that the fault cannot cause, and a healthy cluster has no complaint.
 //!
-//! The scenario knows the truth, because it causes the faults. Not checked: the texts, and two faults at once.
+//! The scenario knows the truth, because it causes the faults. Not checked: the texts, and two
+//! faults at once.
 
 use crate::cluster::full::Cluster;
 use crate::failure::{stuck, violation};
@@ -43,7 +44,8 @@ fn complaints(status: &StatusReply) -> impl Iterator<Item = &Problem> {
 }
 
 impl Administrator<'_> {
-    /// The status from the leader or else from any running master, and that of the same master's last regular check.
+    /// The status from the leader or else from any running master, and that of the same master's
+    /// last regular check.
     pub async fn asks(&self) -> Option<(StatusReply, Option<StatusReply>)> {
         let (name, admin) = self.cluster.any_admin(self.world)?;
         let checked = admin.checked().as_deref().cloned();

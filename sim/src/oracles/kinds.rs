@@ -1,6 +1,6 @@
-//! O6: once everything has converged, each replica lies on the kind of disk that its class names. Source: the leader's tables,
-//! and the files on the simulated disks. A replica may lie elsewhere only if neither its server nor a free one of its region has a
-//! disk of that kind with room.
+//! O6: once everything has converged, each replica lies on the kind of disk that its class names.
+//! Source: the leader's tables, and the files on the simulated disks. A replica may lie elsewhere
+//! only if neither its server nor a free one of its region has a disk of that kind with room.
 //!
 //! Not checked: strict classes (`tiers`), and how soon a replica moves.
 
@@ -31,7 +31,8 @@ pub async fn check(world: &World, cluster: &Cluster) {
     stats::count("O6 kinds checked");
 }
 
-/// The first replica on another kind than its class wants at this time. With `has_excuse` only one that could move.
+/// The first replica on another kind than its class wants at this time. With `has_excuse` only one
+/// that could move.
 pub fn misplaced(world: &World, view: &impl Read, now_ms: u64, has_excuse: bool) -> Option<String> {
     let servers =
         Vec::from_iter(view.range::<Servers>(&ServerId(0), None).map(|row| row.expect("tables").1));

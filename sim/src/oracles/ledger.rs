@@ -1,37 +1,40 @@
-//! O2 and O3: reads return written bytes, and synced data is never lost. Sources: the calls of the simulated
-//! clients and their answers; the log, which shows when a session has ended.
+//! O2 and O3: reads return written bytes, and synced data is never lost. Sources: the calls of the
+//! simulated clients and their answers; the log, which shows when a session has ended.
 //!
-//! Every block that a client writes begins with the numbers of its file, its write and its place in the file.
-//! The rest of the block follows from these numbers.
+//! Every block that a client writes begins with the numbers of its file, its write and its place in
+//! the file. The rest of the block follows from these numbers.
 //!
-//! O2: a read returns only holes and whole blocks that were written at exactly that place, and no file ends
-//! behind the last block that was written to it.
+//! O2: a read returns only holes and whole blocks that were written at exactly that place, and no
+//! file ends behind the last block that was written to it.
 //!
 //! O3, for data:
 //!
-//! - When an fsync succeeds, the latest write of each block becomes the block's **floor**. Every open that begins
-//!   afterwards, on any machine and after any disaster, reads the floor or a newer write, and the file does not
-//!   end before a block with a floor.
+//! - When an fsync succeeds, the latest write of each block becomes the block's **floor**. Every
+//!   open that begins afterwards, on any machine and after any disaster, reads the floor or a newer
+//!   write, and the file does not end before a block with a floor.
 //! - A write that another mount has read is committed, so it becomes a floor too.
-//! - When a close succeeds, the same holds for the latest writes as long as the writer's session lives, and for good if
-//!   the mount waits for data at each close.
-//! - A writer sees its own latest writes. Reads through one descriptor never go back to an older write.
+//! - When a close succeeds, the same holds for the latest writes as long as the writer's session
+//!   lives, and for good if the mount waits for data at each close.
+//! - A writer sees its own latest writes. Reads through one descriptor never go back to an older
+//!   write.
 //! - Un-synced writes may be lost, and may appear late, even after their writer died.
 //!
 //! O3, for names:
 //!
-//! - A name whose creation succeeded exists until a client asks for its removal; a name whose removal succeeded
-//!   is gone. Both may be undone when the session ends in which the mount did it, unless a later fsync on this
-//!   mount has succeeded, or another mount has seen it.
+//! - A name whose creation succeeded exists until a client asks for its removal; a name whose
+//!   removal succeeded is gone. Both may be undone when the session ends in which the mount did it,
+//!   unless a later fsync on this mount has succeeded, or another mount has seen it.
 //! - A name that another mount has found exists, even if its creator got no answer.
-//! - Caches may hide for their time to live that a name was created or removed, or that a file grew. A lookup
-//!   that begins later must show it.
+//! - Caches may hide for their time to live that a name was created or removed, or that a file
+//!   grew. A lookup that begins later must show it.
 //!
 //! Not checked:
 //!
 //! - The order of un-synced writes to different blocks.
-//! - Whether a writer's own un-synced writes survive after it has read them: they may be lost with the writer.
-//! - Whether a descriptor sees data that was synced after it was opened (close-to-open does not promise that).
+//! - Whether a writer's own un-synced writes survive after it has read them: they may be lost with
+//!   the writer.
+//! - Whether a descriptor sees data that was synced after it was opened (close-to-open does not
+//!   promise that).
 //! - Attributes other than the size, and names written by two clients at once.
 
 use super::Applies;
@@ -46,7 +49,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Bytes of one block. Less than the limit of inline pieces, so that small files stay in the metadata.
+/// Bytes of one block. Less than the limit of inline pieces, so that small files stay in the
+/// metadata.
 pub const BLOCK: usize = 256;
 const MAGIC: u64 = 0x6d6f_6f73_652d_6f32;
 
@@ -168,7 +172,8 @@ impl Block {
         self.floor.max(self.closed)
     }
 
-    /// From now on readers must see this write or a newer one, as long as the writer's session lives.
+    /// From now on readers must see this write or a newer one, as long as the writer's session
+    /// lives.
     fn close(&mut self, write: u64) {
         if self.closed == 0 && write > 0 {
             self.closed_ns = trace::now_ns();
@@ -255,7 +260,8 @@ impl Ledger {
         self.answered(name, Exists::Yes);
     }
 
-    /// The mount has created or removed the name. If its session has ended by now, that may be lost.
+    /// The mount has created or removed the name. If its session has ended by now, that may be
+    /// lost.
     fn answered(&self, name: &str, exists: Exists) {
         let (session, lives) = self.session_of(name);
         self.with(name, |file| {
@@ -272,7 +278,8 @@ impl Ledger {
         });
     }
 
-    /// Another mount has found the name: it exists for good, unless a client has asked for its removal.
+    /// Another mount has found the name: it exists for good, unless a client has asked for its
+    /// removal.
     pub fn found(&self, name: &str) {
         self.with(name, |file| {
             if !file.removing {
@@ -314,8 +321,8 @@ impl Ledger {
         self.with(name, |file| Position { write: file.seq, ns, session })
     }
 
-    /// An fsync that began at `position` has succeeded, or a close of a mount that does the same then. All names that
-    /// the mount had created or removed before are durable too.
+    /// An fsync that began at `position` has succeeded, or a close of a mount that does the same
+    /// then. All names that the mount had created or removed before are durable too.
     pub fn synced(&self, name: &str, position: Position) {
         self.with(name, |file| {
             for block in &mut file.blocks {
@@ -350,7 +357,8 @@ impl Ledger {
         self.with(name, |file| file.uncertain = file.seq);
     }
 
-    /// A client died or lost its session: the un-synced writes of all files with this prefix may be lost.
+    /// A client died or lost its session: the un-synced writes of all files with this prefix may be
+    /// lost.
     pub fn lost_unsynced(&self, prefix: &str) {
         for (_, file) in self.files().iter_mut().filter(|(name, _)| name.starts_with(prefix)) {
             file.lose_unsynced();
@@ -384,8 +392,8 @@ impl Ledger {
         Floors(self.with(name, |file| file.blocks.iter().map(Block::oldest).collect()))
     }
 
-    /// Checks the result of a read. If the reader is not the file's writer, the writes that the read shows
-    /// become floors.
+    /// Checks the result of a read. If the reader is not the file's writer, the writes that the
+    /// read shows become floors.
     pub fn check(&self, who: &str, name: &str, look: &Look<'_>) -> Seen {
         let checked = self.with(name, |file| {
             let writes = file.check(look)?;
@@ -408,8 +416,8 @@ impl Ledger {
         self.with(name, |file| file.exists)
     }
 
-    /// Checks the result of a lookup that used no cache. `before` is what [`Ledger::existence`] returned before
-    /// the lookup; if that has changed since, either result is right.
+    /// Checks the result of a lookup that used no cache. `before` is what [`Ledger::existence`]
+    /// returned before the lookup; if that has changed since, either result is right.
     pub fn check_name(&self, who: &str, name: &str, before: Exists, found: bool) {
         let exists = self.existence(name);
         if exists != before {
@@ -424,8 +432,8 @@ impl Ledger {
         }
     }
 
-    /// Checks the result of a lookup that began at `began_ns`: the file's size in bytes, or `None` if the
-    /// name was not found. Caches may be as old as `ttl`.
+    /// Checks the result of a lookup that began at `began_ns`: the file's size in bytes, or `None`
+    /// if the name was not found. Caches may be as old as `ttl`.
     pub fn check_lookup(
         &self,
         who: &str,
@@ -487,7 +495,8 @@ fn is_over(reply: &pb::BatchReply) -> bool {
     reply.errno == Errno::ESTALE.get()
 }
 
-/// The mount that makes this name. The names of a mount consist of its own one, a dash and a number.
+/// The mount that makes this name. The names of a mount consist of its own one, a dash and a
+/// number.
 fn mount_of(name: &str) -> &str {
     name.rsplit_once('-').map_or("", |(mount, _)| mount)
 }
@@ -506,8 +515,8 @@ impl File {
         }
     }
 
-    /// What is wrong with the result of a lookup. It must show every name and size that has been true since
-    /// `by_ns` or longer.
+    /// What is wrong with the result of a lookup. It must show every name and size that has been
+    /// true since `by_ns` or longer.
     fn check_lookup(&self, by_ns: u64, found: Option<u64>) -> Option<String> {
         let contradiction = self.exists.contradicts(found.is_some());
         if self.since_ns <= by_ns && contradiction.is_some() {

@@ -1,16 +1,18 @@
-//! Checks that calls on one sequential object are linearizable. This needs no search, because the order is known: the
-//! log has the changes in the order in which they took effect, and each answer names the log index at which its call
-//! took effect. These rules must hold:
-//! - Replaying the log gives each change the result that its caller got. Each read shows the object as it was at the
-//!   read's index.
-//! - Take the highest index that any answer had named when a call began. A read has at least this index, a change has a
-//!   higher one.
-//! - A change is in the log at most once. It is not there if its caller was told that it did not happen.
+//! Checks that calls on one sequential object are linearizable. This needs no search, because the
+//! order is known: the log has the changes in the order in which they took effect, and each answer
+//! names the log index at which its call took effect. These rules must hold:
+//! - Replaying the log gives each change the result that its caller got. Each read shows the object
+//!   as it was at the read's index.
+//! - Take the highest index that any answer had named when a call began. A read has at least this
+//!   index, a change has a higher one.
+//! - A change is in the log at most once. It is not there if its caller was told that it did not
+//!   happen.
 //!
 //! The check takes O(n log n).
 //!
 //! Not checked: whether the object itself is the right one, which depends on the model; liveness.
-//! `sim/tests/linear.rs` compares this checker with exhaustive search on small histories, good and corrupted.
+//! `sim/tests/linear.rs` compares this checker with exhaustive search on small histories, good and
+//! corrupted.
 
 use mooseng_core::errno::Errno;
 use mooseng_proptests::{FsOp, FsOut, ModelFs};
@@ -104,8 +106,8 @@ pub struct Checked {
     pub reads: u64,
 }
 
-/// For the moment of each answer, the highest index that any answer has named until then. For a call that begins later,
-/// this index is the floor: the call may not take effect at a lower one.
+/// For the moment of each answer, the highest index that any answer has named until then. For a
+/// call that begins later, this index is the floor: the call may not take effect at a lower one.
 struct Floors(Vec<(u64, u64)>);
 
 impl Floors {
@@ -170,8 +172,8 @@ where
     }
 }
 
-/// The answered reads in order of their indexes. Fails if an index is below the read's floor or beyond the end of the
-/// log.
+/// The answered reads in order of their indexes. Fails if an index is below the read's floor or
+/// beyond the end of the log.
 #[expect(clippy::type_complexity, reason = "a list of pairs")]
 fn in_order<'a, K, Op: std::fmt::Debug, Out>(
     history: &'a History<K, Op, Out>,
@@ -198,8 +200,8 @@ fn in_order<'a, K, Op: std::fmt::Debug, Out>(
     Ok(reads)
 }
 
-/// Checks that a change of the log belongs to this call and may take effect at its index. Returns the answer that the
-/// caller got.
+/// Checks that a change of the log belongs to this call and may take effect at its index. Returns
+/// the answer that the caller got.
 fn check_change<'a, K, Op, Out>(
     effect: &Effect<K, Op, Out>,
     call: Option<&'a Call<Op, Out>>,

@@ -1,8 +1,8 @@
-//! O7, the part about time: how soon after healing a leader serves, every client is served, and everything is
-//! fully redundant. Source: the simulated clients, the masters and their tables.
+//! O7, the part about time: how soon after healing a leader serves, every client is served, and
+//! everything is fully redundant. Source: the simulated clients, the masters and their tables.
 //!
-//! Healing does not cut short the slow disk calls that are under way, and a master that waits for its disk
-//! cannot lead. So the bounds grow by the time that these calls still take.
+//! Healing does not cut short the slow disk calls that are under way, and a master that waits for
+//! its disk cannot lead. So the bounds grow by the time that these calls still take.
 //!
 //! Not checked: how fast anything is while faults strike; machines that are not healed.
 
@@ -55,8 +55,8 @@ impl Liveness {
         *latest = since_ns.max(*latest);
     }
 
-    /// The same for an operation of a mount. If the mount holds what the operation changes, the masters may have
-    /// answered it up to [`RELIED_ON`] earlier.
+    /// The same for an operation of a mount. If the mount holds what the operation changes, the
+    /// masters may have answered it up to [`RELIED_ON`] earlier.
     pub fn served_by_mount(&self, client: &str, since_ns: u64) {
         self.served(client, since_ns.saturating_sub(RELIED_ON.as_nanos() as u64));
     }
@@ -68,7 +68,8 @@ impl Liveness {
         clients.iter().filter(waits).cloned().collect()
     }
 
-    /// Waits until every client has been served since the healing, at most for [`CLIENTS`] and `more`.
+    /// Waits until every client has been served since the healing, at most for [`CLIENTS`] and
+    /// `more`.
     pub async fn all_served_again(&self, clients: &[String], healed: Healed, more: Duration) {
         self.served_within(CLIENTS + healed.slow + more, clients, healed.at_ns).await;
     }
@@ -91,8 +92,8 @@ impl Liveness {
     }
 }
 
-/// Waits until `done` returns `Ok`; its error says what is missing. Fails the run if that takes longer than
-/// `bound` from `since_ns`. Adds the time it took to the counter `name`.
+/// Waits until `done` returns `Ok`; its error says what is missing. Fails the run if that takes
+/// longer than `bound` from `since_ns`. Adds the time it took to the counter `name`.
 pub async fn within(
     name: &str,
     bound: Duration,

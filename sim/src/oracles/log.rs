@@ -1,5 +1,5 @@
-//! Sets up the oracles of the masters' log, O5 and O13, for all masters of a cluster. Tells them when a master
-//! loses its disk, and when a machine becomes another member of the group.
+//! Sets up the oracles of the masters' log, O5 and O13, for all masters of a cluster. Tells them
+//! when a master loses its disk, and when a machine becomes another member of the group.
 //!
 //! Not checked: see `raft` and `persist`.
 
@@ -33,8 +33,8 @@ impl Log {
         let accepted = persist.accepted();
         let lost = persist.lost();
         let log = Log { raft: Raft::new(world), accepted, lost };
-        // Watchers see a frame in the order in which they were added. `Renumbered` comes first, because the two
-        // oracles must know of a master's new number before they check the frame.
+        // Watchers see a frame in the order in which they were added. `Renumbered` comes first,
+        // because the two oracles must know of a master's new number before they check the frame.
         world.frames.watch(Renumbered {
             log: log.clone(),
             cluster: cluster.clone(),
@@ -52,7 +52,8 @@ impl Log {
         self.accepted.forget(node);
     }
 
-    /// The operator of the cluster. Tells these oracles which masters lose their disk or get an empty one.
+    /// The operator of the cluster. Tells these oracles which masters lose their disk or get an
+    /// empty one.
     pub fn operator(&self, world: &Arc<World>, cluster: &Cluster) -> Hands {
         let lost = self.lost.clone();
         let of = world.clone();
@@ -66,8 +67,8 @@ impl Log {
     }
 }
 
-/// Notices from a master's frames that it has entered the group anew under another number, and makes the oracles
-/// forget the promises that it gave under the former one.
+/// Notices from a master's frames that it has entered the group anew under another number, and
+/// makes the oracles forget the promises that it gave under the former one.
 struct Renumbered {
     log: Log,
     cluster: Cluster,
@@ -76,7 +77,8 @@ struct Renumbered {
 
 impl Watcher for Renumbered {
     fn sent(&self, node: &str, frame: &FrameInfo<'_>) {
-        // The running master knows its number; the identity that a connection announced may be older.
+        // The running master knows its number; the identity that a connection announced may be
+        // older.
         let running = self.cluster.get(node).filter(|_| frame.from.role == Role::Master);
         let Some(number) = running.map(|raft| raft.node()) else { return };
         let mut numbers = self.numbers.lock();

@@ -1,5 +1,5 @@
-//! The oracles: properties that must always hold, one per file. Each file says what it checks, from which
-//! source, and what it does not check.
+//! The oracles: properties that must always hold, one per file. Each file says what it checks, from
+//! which source, and what it does not check.
 //!
 //! | oracle | property | file |
 //! |---|---|---|
@@ -29,8 +29,8 @@
 //!
 //! `log` combines the oracles of the masters' log (O5, O13).
 //!
-//! Code that undoes, repeats or puts back something runs rarely. For each such path there is a scenario in which an
-//! oracle sees what it does wrong:
+//! Code that undoes, repeats or puts back something runs rarely. For each such path there is a
+//! scenario in which an oracle sees what it does wrong:
 //!
 //! | part | path | scenario |
 //! |---|---|---|

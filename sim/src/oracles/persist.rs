@@ -1,6 +1,6 @@
-//! O13, persist before send: when a frame with a promise leaves a machine, the promised data is in the
-//! durable image of that machine's disk, where it certainly survives a power loss at that moment. Source: the
-//! frames between the machines, and the masters' disks.
+//! O13, persist before send: when a frame with a promise leaves a machine, the promised data is in
+//! the durable image of that machine's disk, where it certainly survives a power loss at that
+//! moment. Source: the frames between the machines, and the masters' disks.
 //!
 //! | frame | must be durable |
 //! |---|---|
@@ -11,11 +11,12 @@
 //! | any of these replies of a master | a checkpoint that covers the purged part of its log |
 //! | reply to Append with sync, to Sync | the replica up to the length named (`persist_chunks`) |
 //!
-//! A machine that has lost its disk still counts as holding the entries that were on it, because it belonged to
-//! the majorities that promised them. Later entries must be on its new disk.
+//! A machine that has lost its disk still counts as holding the entries that were on it, because it
+//! belonged to the majorities that promised them. Later entries must be on its new disk.
 //!
-//! Rot and misdirected writes are no process's fault. So a machine whose disk has them is not checked any more,
-//! and its disk counts as holding every entry. There are too few such disks to make up a majority.
+//! Rot and misdirected writes are no process's fault. So a machine whose disk has them is not
+//! checked any more, and its disk counts as holding every entry. There are too few such disks to
+//! make up a majority.
 //!
 //! Not checked: whether the durable data is also right; promises that do not leave as frames.
 
@@ -53,8 +54,9 @@ impl Accepted {
         self.all().remove(node);
     }
 
-    /// The machine got a request with the entries that follow index `before`. A leader other than the one that
-    /// the accepted entry came from may replace everything after `before`, and the accepted entry with it.
+    /// The machine got a request with the entries that follow index `before`. A leader other than
+    /// the one that the accepted entry came from may replace everything after `before`, and the
+    /// accepted entry with it.
     fn asked(&self, node: &str, leader: (u64, u64), before: u64) {
         let mut all = self.all();
         let replaceable = all
@@ -92,8 +94,9 @@ struct Read {
 }
 
 impl Read {
-    /// Updates the log to this version of the disk by reading only the records that were appended since. `false`
-    /// if anything else has changed on the disk: then the whole log must be read again.
+    /// Updates the log to this version of the disk by reading only the records that were appended
+    /// since. `false` if anything else has changed on the disk: then the whole log must be read
+    /// again.
     fn follow(&mut self, disk: &SimDisk, version: u64) -> bool {
         let mut read_appended = || {
             let path = self.log.newest_segment()?;
@@ -109,25 +112,28 @@ impl Read {
     }
 }
 
-/// Returns how many masters must hold an entry, from the leader's machine and the entry's log index.
+/// Returns how many masters must hold an entry, from the leader's machine and the entry's log
+/// index.
 type Majority = Box<dyn Fn(&str, u64) -> usize + Send + Sync>;
 
 /// The oracle. Watches all frames of a world.
 pub struct Persist {
     world: Weak<World>,
-    /// By receiving machine and request id: the log position that the machine promises if it accepts the
-    /// request.
+    /// By receiving machine and request id: the log position that the machine promises if it
+    /// accepts the request.
     appends: Mutex<BTreeMap<(String, u64), LogId>>,
     accepted: Accepted,
     lost: Lost,
-    /// By machine: up to which index its log was purged when the oracle last checked its checkpoint.
+    /// By machine: up to which index its log was purged when the oracle last checked its
+    /// checkpoint.
     covered: Mutex<BTreeMap<String, u64>>,
     read: Mutex<BTreeMap<String, Read>>,
     majority: Majority,
 }
 
 impl Persist {
-    /// `majority` takes the leader's machine and a log index, and returns how many voters are a majority there.
+    /// `majority` takes the leader's machine and a log index, and returns how many voters are a
+    /// majority there.
     pub fn new(
         world: &Arc<World>,
         majority: impl Fn(&str, u64) -> usize + Send + Sync + 'static,
@@ -155,8 +161,8 @@ impl Persist {
         self.world.upgrade()?.disks(node).first().cloned()
     }
 
-    /// The machine's durable log; `None` if its disk has rotten bytes or misdirected writes. Reads the log
-    /// again when the disk's durable image has changed.
+    /// The machine's durable log; `None` if its disk has rotten bytes or misdirected writes. Reads
+    /// the log again when the disk's durable image has changed.
     fn log(&self, node: &str) -> Option<Arc<Recovered>> {
         let disk = self.disk(node).filter(|disk| !disk.has_silent_damage())?;
         let version = disk.durable_version();
@@ -206,7 +212,8 @@ impl Persist {
     fn keeps(&self, node: &str, log: &Recovered) {
         let Some(accepted) = self.accepted.all().get(node).copied() else { return };
         let installing = log.installing.is_some_and(|id| id.index >= accepted.index);
-        // A newer leader may have replaced the entry before the reply that accepted it left the machine.
+        // A newer leader may have replaced the entry before the reply that accepted it left the
+        // machine.
         let id = |id: LogId| (id.term.get(), id.node.get());
         let replaced = log.last().is_some_and(|last| id(last) > id(accepted));
         if !holds(log, accepted) && !installing && !replaced {
@@ -308,8 +315,8 @@ fn log_of(node: &str, disk: &Arc<SimDisk>) -> Recovered {
     }
 }
 
-/// The log index of the durable checkpoint; 0 if there is none. Opens a copy of the table file, because opening
-/// tables writes to their file.
+/// The log index of the durable checkpoint; 0 if there is none. Opens a copy of the table file,
+/// because opening tables writes to their file.
 fn checkpoint_of(node: &str, disk: &SimDisk) -> u64 {
     let copy = MemDisk::default();
     if let Some(bytes) = disk.durable_read(TABLES) {

@@ -1,9 +1,10 @@
-//! O13 for chunkservers: when a chunkserver sends its reply to Append with sync, or to Sync, the replica is durable
-//! up to the requested length, so that a power loss at that moment would not shorten it. Source: the chunkservers'
-//! frames and disks.
+//! O13 for chunkservers: when a chunkserver sends its reply to Append with sync, or to Sync, the
+//! replica is durable up to the requested length, so that a power loss at that moment would not
+//! shorten it. Source: the chunkservers' frames and disks.
 //!
-//! Not checked are replicas that a master has asked to seal or delete: bytes behind the sealed length may be cut off,
-//! and no commit will ever name them. Nor are disks with rotten bytes or misdirected writes.
+//! Not checked are replicas that a master has asked to seal or delete: bytes behind the sealed
+//! length may be cut off, and no commit will ever name them. Nor are disks with rotten bytes or
+//! misdirected writes.
 //!
 //! Not checked: whether the bytes are the right ones (block CRCs and O2 do that).
 

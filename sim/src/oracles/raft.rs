@@ -1,19 +1,19 @@
-//! O5: the invariants of Raft. Source: the frames between masters, the entries that they apply, and their
-//! disks.
+//! O5: the invariants of Raft. Source: the frames between masters, the entries that they apply, and
+//! their disks.
 //!
 //! - Election safety: only one node sends as a given leader (term and node).
 //! - Log matching: an entry with a given id has one content and one predecessor, in all logs.
 //! - Committed entries stay: all machines apply the same entry at an index, also after restarts.
-//! - Leader completeness: a leader elected after an entry was applied anywhere sends no other entry at its
-//!   index, and does not name another one there as a predecessor.
-//! - Votes only rise: when a machine answers a request for its vote, the vote on its disk is not lower than any vote
-//!   that was there before.
+//! - Leader completeness: a leader elected after an entry was applied anywhere sends no other entry
+//!   at its index, and does not name another one there as a predecessor.
+//! - Votes only rise: when a machine answers a request for its vote, the vote on its disk is not
+//!   lower than any vote that was there before.
 //!
-//! The id of a leader consists of term and node, because in openraft a node with a higher number can win an election in
-//! a term that already has a leader.
+//! The id of a leader consists of term and node, because in openraft a node with a higher number
+//! can win an election in a term that already has a leader.
 //!
-//! Not checked: state that stays inside a machine; snapshots beyond their state hash (O4); that commits wait
-//! for the disks of a majority (O13).
+//! Not checked: state that stays inside a machine; snapshots beyond their state hash (O4); that
+//! commits wait for the disks of a majority (O13).
 
 use super::Applies;
 use crate::failure::violation;
@@ -90,7 +90,8 @@ impl Raft {
         self.1.lock()
     }
 
-    /// The machine has become another member of the group. Votes of the former member do not bind it.
+    /// The machine has become another member of the group. Votes of the former member do not bind
+    /// it.
     pub fn forget(&self, node: &str) {
         self.state().votes.remove(node);
     }

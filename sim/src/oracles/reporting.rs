@@ -1,13 +1,14 @@
-//! O11: a failed write-back is reported to each open file description, by its next fsync or close. No later call
-//! repeats the report, except that the next fsync repeats that of a close, which may have been a child process's.
-//! Source: the client's count of failed write-backs, and the answers of fsync and close.
+//! O11: a failed write-back is reported to each open file description, by its next fsync or close.
+//! No later call repeats the report, except that the next fsync repeats that of a close, which may
+//! have been a child process's. Source: the client's count of failed write-backs, and the answers
+//! of fsync and close.
 //!
-//! A description that was open when a write-back failed must report one error; one that is opened later reports none.
-//! Several failures between two calls are reported as one.
+//! A description that was open when a write-back failed must report one error; one that is opened
+//! later reports none. Several failures between two calls are reported as one.
 //!
-//! Not checked: whether the client's count is right. The scenario knows which write-backs must fail, because
-//! it takes away the session or the servers, and compares the data that an fsync confirmed with what another
-//! mount reads.
+//! Not checked: whether the client's count is right. The scenario knows which write-backs must
+//! fail, because it takes away the session or the servers, and compares the data that an fsync
+//! confirmed with what another mount reads.
 
 use crate::failure::violation;
 use crate::stats;
@@ -16,7 +17,8 @@ use mooseng_core::errno::Errno;
 /// One open file description.
 pub struct Description {
     name: String,
-    /// Number of failed write-backs that the description has reported, or that happened before it was opened.
+    /// Number of failed write-backs that the description has reported, or that happened before it
+    /// was opened.
     reported: u64,
     /// The same without those that only a close has reported.
     synced: u64,

@@ -1,9 +1,9 @@
-//! O4: all masters that have applied the log up to an index have the same state and the same members there. This also
-//! holds after restarts, and for masters that installed a snapshot instead of applying the entries. Source: what the
-//! masters report when they apply.
+//! O4: all masters that have applied the log up to an index have the same state and the same
+//! members there. This also holds after restarts, and for masters that installed a snapshot instead
+//! of applying the entries. Source: what the masters report when they apply.
 //!
-//! Not checked: whether this state is the right one (O1); whether the tables on the disk have this hash, because
-//! masters read their checkpoints only when they start.
+//! Not checked: whether this state is the right one (O1); whether the tables on the disk have this
+//! hash, because masters read their checkpoints only when they start.
 
 use super::Applies;
 use crate::failure::violation;

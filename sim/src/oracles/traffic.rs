@@ -1,8 +1,8 @@
-//! O18: the bytes that a machine sends or receives stay in proportion to the bytes that programs write or read, and
-//! they keep a slow link busy.
+//! O18: the bytes that a machine sends or receives stay in proportion to the bytes that programs
+//! write or read, and they keep a slow link busy.
 //!
-//! Source: the counters of the machine's port, which include headers, heartbeats and all that is sent again. Not
-//! checked: runs with faults that make a process send bytes again.
+//! Source: the counters of the machine's port, which include headers, heartbeats and all that is
+//! sent again. Not checked: runs with faults that make a process send bytes again.
 
 use crate::failure::violation;
 use crate::world::World;
@@ -31,7 +31,8 @@ impl Transfer {
         Transfer { machine: machine.to_owned(), direction, began_ns: trace::now_ns(), carried }
     }
 
-    /// The transfer has ended. It needed so many bytes, copies and parity included, on a link of `mbits` Mbit/s.
+    /// The transfer has ended. It needed so many bytes, copies and parity included, on a link of
+    /// `mbits` Mbit/s.
     pub fn check(self, world: &World, necessary: u64, mbits: u64) {
         let Transfer { machine, direction, .. } = &self;
         let bytes = (world.carried(machine)[*direction as usize] - self.carried) * 100 / necessary;

@@ -1,5 +1,6 @@
-//! O7, the part about leases: no system call waits longer for another mount than docs/reference/sharing.md says.
-//! Source: the programs' calls, and the faults that the scenario causes.
+//! O7, the part about leases: no system call waits longer for another mount than
+//! docs/reference/sharing.md says. Source: the programs' calls, and the faults that the scenario
+//! causes.
 //!
 //! | unavailable during the call | the call may take longer by |
 //! |---|---|
@@ -16,12 +17,13 @@ use mooseng_core::limits::Limits;
 use mooseng_core::seam::{Mutex, MutexGuard};
 use std::time::Duration;
 
-/// A call that meets no fault ends within this time, even if a living mount must first give back what it holds.
+/// A call that meets no fault ends within this time, even if a living mount must first give back
+/// what it holds.
 const PROMPT: Duration = Duration::from_secs(3);
 /// The time of an election, and of finding the new leader.
 const ELECTION: Duration = Duration::from_secs(4);
-/// Extra time for the masters to notice a silent session (they check a few times per second), and for the retry of the
-/// call that waits for that session.
+/// Extra time for the masters to notice a silent session (they check a few times per second), and
+/// for the retry of the call that waits for that session.
 const NOTICED: Duration = Duration::from_secs(2);
 /// If single frames are lost, a call may have to repeat some of its requests.
 const REPETITIONS: Duration = Duration::from_secs(25);
@@ -48,7 +50,8 @@ struct Outage {
 /// The oracle.
 pub struct Waits {
     outages: Mutex<Vec<Outage>>,
-    /// The masters end the session of a mount after this silence, if another mount waits for what it holds.
+    /// The masters end the session of a mount after this silence, if another mount waits for what
+    /// it holds.
     silence: Duration,
     /// Single frames are lost or late.
     loses_frames: bool,
@@ -104,8 +107,8 @@ impl Waits {
         self.lacked_space_since(trace::now_ns())
     }
 
-    /// Whether the masters' disks have been full since `began_ns`, or a moment before. A call that began then may end
-    /// in ENOSPC much later, if the answers of the masters are lost.
+    /// Whether the masters' disks have been full since `began_ns`, or a moment before. A call that
+    /// began then may end in ENOSPC much later, if the answers of the masters are lost.
     pub fn lacked_space_since(&self, began_ns: u64) -> bool {
         let moment = Duration::from_secs(1).as_nanos() as u64;
         let is_new = |to_ns: Option<u64>| to_ns.is_none_or(|to| began_ns < to + moment);
@@ -130,7 +133,8 @@ impl Waits {
             };
             match what {
                 Away::Mount(name) => {
-                    // A mount that was killed and started again may wait for the end of its own former session.
+                    // A mount that was killed and started again may wait for the end of its own
+                    // former session.
                     waits_for_mount |= !during(later(*to_ns, self.silence)).is_zero();
                     if name == host {
                         most += during(later(*to_ns, Duration::ZERO));

@@ -1,6 +1,6 @@
-//! Classes of faults. A run may leave some of them out: it draws the same random numbers, but drops each fault of
-//! such a class at the moment when it would strike. If a planted bug is caught with a class and never without it, the
-//! class is worth having.
+//! Classes of faults. A run may leave some of them out: it draws the same random numbers, but drops
+//! each fault of such a class at the moment when it would strike. If a planted bug is caught with a
+//! class and never without it, the class is worth having.
 
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
@@ -18,11 +18,13 @@ pub enum FaultClass {
     PowerLoss,
     /// All machines lose power at once.
     Blackout,
-    /// Kills and power losses in the middle of a disk call; without this class the machine goes down at once.
+    /// Kills and power losses in the middle of a disk call; without this class the machine goes
+    /// down at once.
     InsideCall,
     /// Unsynced sectors that a power loss drops; without this class all are kept.
     LostSectors,
-    /// Unsynced sectors that a power loss tears; without this class a torn sector keeps its old bytes.
+    /// Unsynced sectors that a power loss tears; without this class a torn sector keeps its old
+    /// bytes.
     TornSectors,
     /// Unsynced changes of names that a power loss drops; without this class all are kept.
     LostNames,
@@ -125,8 +127,9 @@ impl FaultClass {
         matches!(self, InsideCall | LostSectors | TornSectors | LostNames)
     }
 
-    /// The classes to leave out so that this class strikes alone. Its carriers stay on. If it is itself a carrier, the
-    /// classes that modify it stay on too, because a power loss that loses nothing does no more than a kill.
+    /// The classes to leave out so that this class strikes alone. Its carriers stay on. If it is
+    /// itself a carrier, the classes that modify it stay on too, because a power loss that loses
+    /// nothing does no more than a kill.
     pub fn alone(self) -> BTreeSet<FaultClass> {
         let on = |class: &FaultClass| {
             let modifies_it = class.is_modifier() && class.carriers().contains(&self);

@@ -1,5 +1,5 @@
-//! Faults of single frames. A frame is identified by machine, peer, call and number, so that a plan still strikes the
-//! same frame when another part of the run has changed.
+//! Faults of single frames. A frame is identified by machine, peer, call and number, so that a plan
+//! still strikes the same frame when another part of the run has changed.
 
 use super::FaultClass;
 use serde::{Deserialize, Serialize};
@@ -8,8 +8,8 @@ use std::fmt;
 /// Frames with the same key are numbered together.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct FrameKey {
-    /// The machine at which the fault strikes: the sender of the frame, or the machine whose handler is
-    /// dropped.
+    /// The machine at which the fault strikes: the sender of the frame, or the machine whose
+    /// handler is dropped.
     pub node: String,
     /// The address of the other machine.
     pub peer: String,

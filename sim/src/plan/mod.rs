@@ -1,6 +1,6 @@
-//! The plan of a run: its faults and its workload. A run that is given no plan draws both from its seed and records
-//! them here. A run that is given a plan carries it out instead of drawing. The whole plan of a run repeats that run
-//! event for event; a part of the plan gives a smaller run.
+//! The plan of a run: its faults and its workload. A run that is given no plan draws both from its
+//! seed and records them here. A run that is given a plan carries it out instead of drawing. The
+//! whole plan of a run repeats that run event for event; a part of the plan gives a smaller run.
 //!
 //! One process runs one seed, so this state is global to the process.
 
@@ -28,8 +28,8 @@ pub struct Plan {
     pub options: Option<Options>,
     /// The steps of the injector, in order.
     pub strikes: Vec<Planned>,
-    /// Further damage (`world::damage`), by the number of the step that did it. What the step does, and to
-    /// which machine, follows from its number and the state of the world.
+    /// Further damage (`world::damage`), by the number of the step that did it. What the step does,
+    /// and to which machine, follows from its number and the state of the world.
     #[serde(default)]
     pub damage: BTreeMap<u64, String>,
     /// Faults of single frames and of the handlers of single requests.
@@ -37,7 +37,8 @@ pub struct Plan {
     /// The active fault points and how often each fires.
     #[serde(default)]
     pub points: BTreeMap<String, Ratio>,
-    /// By client: the range of its operations that it performs until the world heals; it skips the others.
+    /// By client: the range of its operations that it performs until the world heals; it skips the
+    /// others.
     pub programs: BTreeMap<String, Range<u64>>,
     /// By client: single operations within that range that it skips too.
     #[serde(default)]
@@ -117,7 +118,8 @@ pub fn leave_out(classes: BTreeSet<FaultClass>) {
     lock().state().off = classes;
 }
 
-/// Whether a fault of this class, which is about to strike, may do so. If so, the strike is counted.
+/// Whether a fault of this class, which is about to strike, may do so. If so, the strike is
+/// counted.
 pub fn strikes(class: FaultClass) -> bool {
     lock().state().strikes(class)
 }
@@ -163,7 +165,8 @@ pub fn record_strike(planned: Planned) {
     lock().state().recorded.strikes.push(planned);
 }
 
-/// Whether step `number` of further damage, which is about to do `what`, may do so. If so, it is recorded.
+/// Whether step `number` of further damage, which is about to do `what`, may do so. If so, it is
+/// recorded.
 pub fn damages(number: u64, what: &str) -> bool {
     let mut guard = lock();
     let state = guard.state();

@@ -1,9 +1,11 @@
-//! Fault points: places in the library (`fault!`) where a rare and legal event may happen. In a run that switches fault
-//! points on, each point is active with a chance of one in four. An active point fires, that is, its event happens, on
-//! average once in N times that the library passes it. Only the seed and the point's name decide whether a point is
-//! active and what its N is, so that a new point in the library does not change the others.
+//! Fault points: places in the library (`fault!`) where a rare and legal event may happen. In a run
+//! that switches fault points on, each point is active with a chance of one in four. An active
+//! point fires, that is, its event happens, on average once in N times that the library passes it.
+//! Only the seed and the point's name decide whether a point is active and what its N is, so that a
+//! new point in the library does not change the others.
 //!
-//! A size (`shrunk!`) is a point too. It is small for the whole run or not at all, and only if the scenario asks for that.
+//! A size (`shrunk!`) is a point too. It is small for the whole run or not at all, and only if the
+//! scenario asks for that.
 
 use super::{FaultClass, State, lock};
 use crate::rng::{Ratio, Rng};
@@ -15,8 +17,8 @@ use std::collections::BTreeMap;
 const SIZE: &str = "size: ";
 /// The values of N.
 const ONE_IN: [u32; 7] = [2, 3, 5, 10, 20, 50, 100];
-/// These points are active only in scenarios that choose them, because the oracles of the others allow no such error or
-/// delay without a fault that explains it.
+/// These points are active only in scenarios that choose them, because the oracles of the others
+/// allow no such error or delay without a fault that explains it.
 const ONLY_CHOSEN: [&str; 5] = [
     "master: query overtaken",
     "master: answer overtaken",
@@ -53,13 +55,15 @@ impl Point {
     }
 }
 
-/// Switches fault points on or off for a new world. They are off in any case when the world has healed.
+/// Switches fault points on or off for a new world. They are off in any case when the world has
+/// healed.
 pub fn begin_points(seed: u64, on: bool) {
     lock().state().points = Points { on, seed, ..Points::default() };
     mooseng_core::marks::watch_faults(fires);
 }
 
-/// Sets how often this point fires from now on, for a scenario that tests it. Call after the world has begun.
+/// Sets how often this point fires from now on, for a scenario that tests it. Call after the world
+/// has begun.
 pub fn choose_point(name: &'static str, fires: Ratio) {
     let mut plan = lock();
     let points = &mut plan.state().points;
@@ -67,7 +71,8 @@ pub fn choose_point(name: &'static str, fires: Ratio) {
     points.met.entry(name).and_modify(|point| point.fires = fires);
 }
 
-/// Makes a third of the library's sizes small. Call after the world has begun, and before its machines start.
+/// Makes a third of the library's sizes small. Call after the world has begun, and before its
+/// machines start.
 pub fn shrink_sizes() {
     lock().state().points.sizes = Some(BTreeMap::new());
 }
@@ -108,8 +113,8 @@ impl State {
         })
     }
 
-    /// The library passes the point of this name. Returns the point's rate if it is active and this is the first time,
-    /// and whether it fires now.
+    /// The library passes the point of this name. Returns the point's rate if it is active and this
+    /// is the first time, and whether it fires now.
     fn passes(&mut self, name: &'static str) -> (Option<Ratio>, bool) {
         let chosen = self.points.chosen.get(name).copied();
         if !(self.points.on || chosen.is_some()) || self.healed {

@@ -14,8 +14,8 @@ pub enum Strike {
         node: String,
         /// Whether the machine loses power; otherwise its process is killed.
         power: bool,
-        /// `None` if the machine goes down at once. Otherwise the disk with this index stops answering after this many
-        /// more changes, and the machine goes down then.
+        /// `None` if the machine goes down at once. Otherwise the disk with this index stops
+        /// answering after this many more changes, and the machine goes down then.
         inside: Option<(usize, u64)>,
         /// Time until it starts again, milliseconds.
         back_ms: u64,

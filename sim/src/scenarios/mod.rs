@@ -1,12 +1,14 @@
-//! The scenarios, in folders by subject. Each scenario simulates one situation. The `mod.rs` of a folder lists its
-//! scenarios, and `support` has the parts that they share.
+//! The scenarios, in folders by subject. Each scenario simulates one situation. The `mod.rs` of a
+//! folder lists its scenarios, and `support` has the parts that they share.
 //!
-//! The `mutants.rs` of a folder lists planted bugs: what each wrong version does, and which scenarios must catch it
-//! within how many seeds. A bug is in the sources as `guard!(LABEL, condition)`, or as a patch in `sim/planted` if it
-//! needs code of its own. The test suite looks for each guard in the first scenario that is listed for it.
-//! `mooseng-sim bank` looks for all bugs.
+//! The `mutants.rs` of a folder lists planted bugs: what each wrong version does, and which
+//! scenarios must catch it within how many seeds. A bug is in the sources as
+//! `guard!(LABEL, condition)`, or as a patch in `sim/planted` if it needs code of its own. The test
+//! suite looks for each guard in the first scenario that is listed for it. `mooseng-sim bank` looks
+//! for all bugs.
 
-/// Makes a list of planted bugs from rows of the form `LABEL in [scenario seeds, ...]: "what the wrong version does";`.
+/// Makes a list of planted bugs from rows of the form `LABEL in [scenario seeds, ...]: "what the
+/// wrong version does";`.
 macro_rules! planted {
     ($($bug:ident in [$($scenario:ident $seeds:literal),*]: $about:literal;)*) => {
         &[$(Planted {
@@ -42,8 +44,8 @@ pub use everything::SCENARIO as EVERYTHING;
 use crate::harness::{Mutant, Planted, Scenario, Share, former_names};
 use std::sync::LazyLock;
 
-/// The contents of one folder. Each is a static: a constant would be compiled again wherever it is used, with the code
-/// of its scenarios.
+/// The contents of one folder. Each is a static: a constant would be compiled again wherever it is
+/// used, with the code of its scenarios.
 struct Subject {
     scenarios: &'static [Scenario],
     planted: &'static [Planted],

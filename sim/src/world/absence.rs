@@ -1,5 +1,5 @@
-//! When each chunkserver was unavailable to the masters. From this `oracles::errors` decides whether there were too few
-//! chunkservers for new data.
+//! When each chunkserver was unavailable to the masters. From this `oracles::errors` decides
+//! whether there were too few chunkservers for new data.
 //!
 //! Not recorded: single frames that are lost; slow links.
 
@@ -71,8 +71,8 @@ impl Absences {
         over.for_each(|a| a.to_ns = Some(now));
     }
 
-    /// The highest number of chunkservers that were away at the same time between `from_ns` and `to_ns`. Each absence
-    /// counts as if it had lasted longer by `after`.
+    /// The highest number of chunkservers that were away at the same time between `from_ns` and
+    /// `to_ns`. Each absence counts as if it had lasted longer by `after`.
     pub fn most(&self, from_ns: u64, to_ns: u64, after: Duration) -> usize {
         let list = self.list();
         let after = after.as_nanos() as u64;

@@ -27,7 +27,8 @@ impl World {
         self.node(name).ip()
     }
 
-    /// The machine gets an address that no other one has. Its open connections stop without a notice to either end.
+    /// The machine gets an address that no other one has. Its open connections stop without a
+    /// notice to either end.
     pub fn set_address(&self, name: &str, ip: Ipv4Addr) {
         trace::say(Kind::Mended, name, &format!("has the address {ip}"));
         let node = self.node(name);
@@ -46,8 +47,8 @@ impl World {
         SHOWN.lock().remove(&machine);
     }
 
-    /// The reason for which the machine's process has ended by itself; `None` if it has not since the last call. For
-    /// runs without [`World::supervise`].
+    /// The reason for which the machine's process has ended by itself; `None` if it has not since
+    /// the last call. For runs without [`World::supervise`].
     pub fn take_exit(&self, name: &str) -> Option<String> {
         self.node(name).take_exit()
     }

@@ -1,4 +1,5 @@
-//! The clocks of each node: a wall clock with offset, drift and steps, and a monotonic clock with the same drift.
+//! The clocks of each node: a wall clock with offset, drift and steps, and a monotonic clock with
+//! the same drift.
 
 use crate::trace;
 use madsim::task::NodeId;
@@ -65,7 +66,8 @@ pub fn install() {
     clock::install(Box::new(Clocks));
 }
 
-/// From now on the node's clocks run faster by this many parts per million, or slower if `ppm` is negative.
+/// From now on the node's clocks run faster by this many parts per million, or slower if `ppm` is
+/// negative.
 pub fn drift(node: NodeId, ppm: i64) {
     let now = trace::now_ns();
     with(node, |clock| {

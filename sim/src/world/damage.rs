@@ -1,11 +1,12 @@
-//! Damage beyond crashes: disks that fail, fill up, rot or are lost with all their contents, frames that
-//! vanish without an error, clients that freeze for longer than their session lives, machines that come and
-//! go.
+//! Damage beyond crashes: disks that fail, fill up, rot or are lost with all their contents, frames
+//! that vanish without an error, clients that freeze for longer than their session lives, machines
+//! that come and go.
 //!
-//! The budget, which limits how many machines may lose data, is fixed before the run. Faults that lose data for good
-//! (rot, misdirected writes, lost disks) strike only a fixed set of chunkservers, at most as many as a stripe has
-//! parity shards. At most one master loses its disk, and only if there are three or more. So there are always enough
-//! good replicas of acknowledged data on the other machines.
+//! The budget, which limits how many machines may lose data, is fixed before the run. Faults that
+//! lose data for good (rot, misdirected writes, lost disks) strike only a fixed set of
+//! chunkservers, at most as many as a stripe has parity shards. At most one master loses its disk,
+//! and only if there are three or more. So there are always enough good replicas of acknowledged
+//! data on the other machines.
 
 use super::World;
 use super::absence::Why;
@@ -58,8 +59,8 @@ pub enum DamageKind {
     AddServer,
     /// A chunkserver's next reads return data from elsewhere in their file.
     Misread,
-    /// A master comes back with nothing but its superblock, and has to enter the group anew under another
-    /// number.
+    /// A master comes back with nothing but its superblock, and has to enter the group anew under
+    /// another number.
     BareMaster,
     /// A chunkserver is drained: its replicas move to others.
     Drain,
@@ -154,9 +155,9 @@ pub struct DamageOptions {
 }
 
 impl DamageOptions {
-    /// Draws the damage of a run; each kind is off in half of the runs. If chunks are stored as copies, at most one
-    /// chunkserver may lose data: a chunk that was opened while few servers were available may have only two copies,
-    /// whatever its layout says.
+    /// Draws the damage of a run; each kind is off in half of the runs. If chunks are stored as
+    /// copies, at most one chunkserver may lose data: a chunk that was opened while few servers
+    /// were available may have only two copies, whatever its layout says.
     pub fn draw(seed: u64, (data, parity): (u32, u32)) -> DamageOptions {
         let parity = if data == 1 { parity.min(1) } else { parity };
         let mut rng = Rng::new(seed).fork("damage options");
@@ -179,12 +180,13 @@ pub trait Operator: Send + Sync + 'static {
     fn master_replaced(&self, name: &str);
     /// Drains this chunkserver.
     fn drain(&self, name: &str);
-    /// Whether only these chunkservers store a chunk that has fewer copies than its layout; `None` if no master leads.
+    /// Whether only these chunkservers store a chunk that has fewer copies than its layout; `None`
+    /// if no master leads.
     fn store_alone(&self, names: &[String]) -> Option<bool>;
 }
 
-/// The chunkservers that may lose data for good. Chunkservers that were added later are never among them, so that every
-/// call returns the same ones.
+/// The chunkservers that may lose data for good. Chunkservers that were added later are never among
+/// them, so that every call returns the same ones.
 pub fn victims(world: &World) -> Vec<String> {
     let mut servers: Vec<String> =
         (1..=world.options.chunkservers).map(|number| format!("s{number}")).collect();
@@ -209,8 +211,8 @@ pub async fn damage(world: Arc<World>, operator: Arc<dyn Operator>, time: Durati
     let mut injector =
         DamageInjector { world, operator, rng, victims: victims.clone(), old: None, once, end };
     for number in 1.. {
-        // Each step has a random generator of its own, so that it does the same when another step is left
-        // out.
+        // Each step has a random generator of its own, so that it does the same when another step
+        // is left out.
         injector.rng = injector.world.rng(&format!("damage {number}"));
         let pause = injector.rng.range(1, 2 * options.pause_ms.max(1));
         tokio::time::sleep(Duration::from_millis(pause)).await;
@@ -302,8 +304,8 @@ impl DamageInjector {
         self.world.disks(name)[0].clone()
     }
 
-    /// Frames from some machines to all others vanish for a while. If `both` is set, so do those in the other
-    /// direction.
+    /// Frames from some machines to all others vanish for a while. If `both` is set, so do those in
+    /// the other direction.
     fn hole(&mut self, both: bool) -> bool {
         let mut from = self.world.all_names();
         self.rng.shuffle(&mut from);
@@ -319,7 +321,8 @@ impl DamageInjector {
         true
     }
 
-    /// A chunkserver's disk fails once or twice; later the machine is restarted, as an operator would do.
+    /// A chunkserver's disk fails once or twice; later the machine is restarted, as an operator
+    /// would do.
     fn broken_server(&mut self, kind: DamageKind) -> bool {
         let servers = self.world.names(Role::Chunkserver);
         let Some(name) = self.one_up(&servers) else { return false };
@@ -332,7 +335,8 @@ impl DamageInjector {
         });
         // The chunkserver stops using the disk at the first failure.
         self.world.absences.begin(&name, Why::Disk);
-        // Restart the chunkserver no later than `self.end`, because only a restart brings a disk back into use.
+        // Restart the chunkserver no later than `self.end`, because only a restart brings a disk
+        // back into use.
         let left = self.end.saturating_sub(trace::now_ns()) / 1_000_000;
         let world = self.world.clone();
         let ms = self.rng.range(300, 3_000).min(left);
@@ -426,7 +430,8 @@ impl DamageInjector {
         true
     }
 
-    /// Replaces a chunkserver's disks by empty ones, or by the disks that were taken out of the same machine before.
+    /// Replaces a chunkserver's disks by empty ones, or by the disks that were taken out of the
+    /// same machine before.
     fn other_disk(&mut self, kind: DamageKind) -> bool {
         let victims = self.victims.clone();
         let Some(name) = self.one_up(&victims) else { return false };
@@ -452,8 +457,8 @@ impl DamageInjector {
         let old =
             new.into_iter().enumerate().map(|(nth, new)| self.world.replace_disk(&name, nth, new));
         self.old = Some((name.clone(), old.collect()));
-        // With its new disk the machine is a different chunkserver. The masters refuse it until they have declared the
-        // previous chunkserver dead.
+        // With its new disk the machine is a different chunkserver. The masters refuse it until
+        // they have declared the previous chunkserver dead.
         let refused = self.world.limits().server_dead + REFUSED_PAUSE;
         self.world.absences.lasts(&name, Why::Replaced, refused);
         self.back_later(name, 2_000);
@@ -475,15 +480,16 @@ impl DamageInjector {
         true
     }
 
-    /// Marks a kind that may strike only once in a run as used. Returns false if it was used already.
+    /// Marks a kind that may strike only once in a run as used. Returns false if it was used
+    /// already.
     fn first_time(&mut self, kind: DamageKind) -> bool {
         let before = self.once.len();
         self.once.retain(|left| *left != kind);
         self.once.len() < before
     }
 
-    /// Gives one master an empty disk, or if `bare` is set a disk with nothing but its superblock. The budget allows
-    /// only one of the two in a run.
+    /// Gives one master an empty disk, or if `bare` is set a disk with nothing but its superblock.
+    /// The budget allows only one of the two in a run.
     fn lose_master(&mut self, bare: bool) -> bool {
         let masters = self.world.names(Role::Master);
         let all_up = masters.iter().all(|name| self.world.power(name) == Power::Up);
@@ -529,8 +535,8 @@ impl DamageInjector {
         true
     }
 
-    /// After `ms` milliseconds, shortly before other replicas are rebuilt, all replicas of one chunkserver rot. No
-    /// scrub finds that in time, so repair may read rotten replicas.
+    /// After `ms` milliseconds, shortly before other replicas are rebuilt, all replicas of one
+    /// chunkserver rot. No scrub finds that in time, so repair may read rotten replicas.
     fn rot_before_repair(&mut self, ms: u64) {
         if !self.world.options.damage.kinds.contains(&DamageKind::Rot) {
             return;

@@ -1,7 +1,7 @@
-//! Observes and disturbs the frames that processes send and receive. Each frame is added to the trace and shown to the
-//! oracles; then it may be lost, doubled or delayed, or it may break its connection. The handler of a request may be
-//! dropped at one of its awaits. A dial to a machine that has no power or is cut off gets no answer at all, not even a
-//! refusal.
+//! Observes and disturbs the frames that processes send and receive. Each frame is added to the
+//! trace and shown to the oracles; then it may be lost, doubled or delayed, or it may break its
+//! connection. The handler of a request may be dropped at one of its awaits. A dial to a machine
+//! that has no power or is cut off gets no answer at all, not even a refusal.
 
 use super::node;
 use super::options::NetOptions;
@@ -41,8 +41,8 @@ pub struct Frames {
     holes: Mutex<BTreeSet<(String, String)>>,
     /// Links on which every frame is late, and by how much.
     late: Mutex<BTreeMap<(String, String), Duration>>,
-    /// Links (dialling machine, address) of which at least one direction is cut: no handshake on them can
-    /// complete.
+    /// Links (dialling machine, address) of which at least one direction is cut: no handshake on
+    /// them can complete.
     cut: Mutex<BTreeSet<(String, String)>>,
     /// Addresses of machines without power.
     dark: Mutex<BTreeSet<String>>,
@@ -50,11 +50,13 @@ pub struct Frames {
     dial_timeout: Duration,
     /// Runs of lost requests, by sending machine.
     runs: Mutex<BTreeMap<String, Run>>,
-    /// Frames lost since the last reply that arrived, by the incarnation of the caller and the kind of call.
+    /// Frames lost since the last reply that arrived, by the incarnation of the caller and the kind
+    /// of call.
     losses: Mutex<BTreeMap<(u64, u16), u32>>,
 }
 
-/// How far a machine is in a run of requests that are lost one after another (`NetOptions::lost_in_a_row`).
+/// How far a machine is in a run of requests that are lost one after another
+/// (`NetOptions::lost_in_a_row`).
 #[derive(Default)]
 struct Run {
     /// Further requests to lose.
@@ -66,8 +68,8 @@ struct Run {
 /// Counter of dials to machines that are off or cut off.
 pub const UNANSWERED: &str = "dial without an answer";
 
-/// Requests that arrive after a run of lost ones: enough for a sender to be redirected to another master and
-/// to ask that one.
+/// Requests that arrive after a run of lost ones: enough for a sender to be redirected to another
+/// master and to ask that one.
 const SPARED: u32 = 3;
 
 struct FrameHook(Arc<Frames>);
@@ -127,8 +129,8 @@ impl Frames {
         _ = if is_dark { dark.insert(address) } else { dark.remove(&address) };
     }
 
-    /// Whether a dial gets no answer, not even a refusal: the machine has no power, or one direction of the
-    /// link is cut.
+    /// Whether a dial gets no answer, not even a refusal: the machine has no power, or one
+    /// direction of the link is cut.
     fn is_silent(&self, node: &str, remote: &str) -> bool {
         let link = link(node, remote);
         let dark = self.dark.lock();
@@ -217,7 +219,8 @@ impl Frames {
         None
     }
 
-    /// The drawn fate of a frame, unless that is one loss more than [`NetOptions::losses_max`] allows.
+    /// The drawn fate of a frame, unless that is one loss more than [`NetOptions::losses_max`]
+    /// allows.
     fn within_budget(&self, frame: &FrameInfo<'_>, drawn: Option<Fate>) -> Option<Fate> {
         let caller = if frame.is_request { Some(frame.from) } else { frame.to };
         let Some(caller) = caller.filter(|_| self.options.losses_max > 0) else { return drawn };

@@ -1,5 +1,6 @@
-//! The injector. It strikes at random moments with the kinds of fault that are on in this run. Its budget
-//! keeps a majority of masters and enough chunkservers up; only a blackout takes all machines down at once.
+//! The injector. It strikes at random moments with the kinds of fault that are on in this run. Its
+//! budget keeps a majority of masters and enough chunkservers up; only a blackout takes all
+//! machines down at once.
 
 use super::node::{Power, Role};
 use super::{FaultKind, World};
@@ -11,14 +12,14 @@ use mooseng_core::seam;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long the injector waits for a disk to reach the call at which its machine goes down, milliseconds.
-/// After that the machine goes down anyway.
+/// How long the injector waits for a disk to reach the call at which its machine goes down,
+/// milliseconds. After that the machine goes down anyway.
 const MID_CALL_MS: u64 = 300;
 
 /// In runs of at least this many milliseconds some pauses last up to a minute.
 const LONG_RUN_MS: u64 = 60_000;
-/// Ranges from which the length of a long pause is drawn, milliseconds. The first range is short, so that most of its
-/// pauses end before the next blackout begins.
+/// Ranges from which the length of a long pause is drawn, milliseconds. The first range is short,
+/// so that most of its pauses end before the next blackout begins.
 const LONG_PAUSE_MS: [std::ops::Range<u64>; 2] = [4_000..15_000, 4_000..60_001];
 
 /// How many machines of each role may be away at the same time.
@@ -33,8 +34,9 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// A minority of the masters and as many chunkservers as the layout tolerates. At least one of each may be away,
-    /// even if the cluster cannot work without it, because every machine comes back.
+    /// A minority of the masters and as many chunkservers as the layout tolerates. At least one of
+    /// each may be away, even if the cluster cannot work without it, because every machine comes
+    /// back.
     pub fn of(world: &World) -> Budget {
         let options = &world.options;
         Budget {
@@ -61,7 +63,8 @@ pub async fn chaos(world: Arc<World>, budget: Budget, time: Duration) {
         Some(steps) => carry_out(&world, steps, end).await,
         None => draw_all(&world, &budget, end).await,
     }
-    // The last strike may be a machine that goes down inside a disk call. That must happen before the world heals.
+    // The last strike may be a machine that goes down inside a disk call. That must happen before
+    // the world heals.
     let last = Duration::from_millis(MID_CALL_MS + 1).as_nanos() as u64;
     let left = (end + last).saturating_sub(trace::now_ns());
     tokio::time::sleep(Duration::from_nanos(left)).await;
@@ -104,8 +107,8 @@ async fn carry_out(world: &Arc<World>, steps: Vec<Planned>, end: u64) {
     }
 }
 
-/// Whether the machines and disks that the strike names exist. They may not: `minimise` carries out plans with fewer
-/// machines than the plan was drawn for.
+/// Whether the machines and disks that the strike names exist. They may not: `minimise` carries out
+/// plans with fewer machines than the plan was drawn for.
 fn possible(world: &World, strike: &Strike) -> bool {
     let names = world.all_names();
     let known = |name: &String| names.contains(name);
@@ -161,8 +164,8 @@ fn draw(world: &World, budget: &Budget, kinds: &[FaultKind], rng: &mut Rng) -> O
     Some(without_excluded_modifier(strike))
 }
 
-/// In a long run, makes one in three pauses of masters and chunkservers a long one. For a chunkserver most of
-/// these are longer than the time after which it is declared dead.
+/// In a long run, makes one in three pauses of masters and chunkservers a long one. For a
+/// chunkserver most of these are longer than the time after which it is declared dead.
 fn lengthen(world: &World, strike: Strike, rng: &mut Rng) -> Strike {
     match strike {
         Strike::Pause { node, .. }
@@ -178,7 +181,8 @@ fn lengthen(world: &World, strike: Strike, rng: &mut Rng) -> Strike {
     }
 }
 
-/// If the run leaves out crashes inside disk calls, changes the strike so that its machine goes down at once.
+/// If the run leaves out crashes inside disk calls, changes the strike so that its machine goes
+/// down at once.
 fn without_excluded_modifier(strike: Strike) -> Strike {
     match strike {
         Strike::Down { node, power, inside: Some(at), back_ms } => {
@@ -198,7 +202,8 @@ fn victim(world: &World, budget: &Budget, rng: &mut Rng) -> Option<String> {
     (!up.is_empty() && away.len() < budget.most(role)).then(|| rng.pick(&up).clone())
 }
 
-/// Draws a machine that goes down, at once or inside a disk call, and comes back within `ms_max` milliseconds.
+/// Draws a machine that goes down, at once or inside a disk call, and comes back within `ms_max`
+/// milliseconds.
 fn one_down(
     world: &World,
     budget: &Budget,
@@ -330,8 +335,8 @@ fn down_inside(
     });
 }
 
-/// Lets a stopped process continue after this many milliseconds. Counts chunkservers that were stopped for
-/// longer than the time after which they are declared dead.
+/// Lets a stopped process continue after this many milliseconds. Counts chunkservers that were
+/// stopped for longer than the time after which they are declared dead.
 async fn resume_later(world: Arc<World>, node: String, ms: u64) {
     let server = world.names(Role::Chunkserver).contains(&node);
     let incarnation = world.incarnation(&node);
@@ -356,7 +361,8 @@ where
     });
 }
 
-/// Starts a machine again, unless healing has done that. The scenario may have switched it off since.
+/// Starts a machine again, unless healing has done that. The scenario may have switched it off
+/// since.
 pub(super) fn restart_later(world: &Arc<World>, name: String, ms: u64) {
     let (world, struck) = (world.clone(), world.incarnation(&name));
     later(ms, async move {

@@ -1,5 +1,5 @@
-//! The simulated world of one run: machines with disks and clocks, the network between them, and the faults
-//! that strike them. Everything is drawn from the seed; one process runs one world.
+//! The simulated world of one run: machines with disks and clocks, the network between them, and
+//! the faults that strike them. Everything is drawn from the seed; one process runs one world.
 
 pub mod absence;
 mod addresses;
@@ -153,7 +153,8 @@ impl World {
         self.node(name).disks()
     }
 
-    /// Whether a write or an fsync of one of the machine's disks has failed since its process began.
+    /// Whether a write or an fsync of one of the machine's disks has failed since its process
+    /// began.
     pub fn has_failing_disk(&self, name: &str) -> bool {
         self.node(name).has_failing_disk()
     }
@@ -171,7 +172,8 @@ impl World {
         self.swap_disk(name, index, new)
     }
 
-    /// Mounts another disk in the place of one, and returns the old disk. A running process keeps its open files.
+    /// Mounts another disk in the place of one, and returns the old disk. A running process keeps
+    /// its open files.
     pub fn swap_disk(
         &self,
         name: &str,
@@ -182,15 +184,15 @@ impl World {
         self.node(name).replace_disk(index, new)
     }
 
-    /// Puts an empty disk in place of the first one of a machine whose process does not run, and returns the
-    /// old disk.
+    /// Puts an empty disk in place of the first one of a machine whose process does not run, and
+    /// returns the old disk.
     pub fn empty_disk(&self, name: &str, seed: u64) -> Arc<crate::disk::SimDisk> {
         let new = crate::disk::SimDisk::new(&format!("{name} new"), crate::disk::DISK_BYTES, seed);
         self.replace_disk(name, 0, new)
     }
 
-    /// Runs `work` as a task of this machine, with the machine's clocks; `None` if the machine went down
-    /// before the end.
+    /// Runs `work` as a task of this machine, with the machine's clocks; `None` if the machine went
+    /// down before the end.
     pub async fn run_on<F>(&self, name: &str, work: F) -> Option<F::Output>
     where
         F: Future<Output: Send> + Send + 'static,
@@ -212,12 +214,12 @@ impl World {
         self.node(name).has_started()
     }
 
-    /// Kills the process (kill -9). Its page cache survives and its sockets close. Its destructors run, but
-    /// can no longer change the disks.
+    /// Kills the process (kill -9). Its page cache survives and its sockets close. Its destructors
+    /// run, but can no longer change the disks.
     pub fn kill(&self, name: &str) {
         let node = self.node(name);
-        // The caller decides when the process starts again. So the supervisor must not restart it, even if it has just
-        // ended by itself.
+        // The caller decides when the process starts again. So the supervisor must not restart it,
+        // even if it has just ended by itself.
         node.forget_exit();
         if matches!(node.power(), Power::Down | Power::Off) {
             return;
@@ -245,8 +247,8 @@ impl World {
         }
     }
 
-    /// The machine loses power: unsynced bytes and names are kept, dropped or torn. Its peers get no notice,
-    /// as its connections stay open.
+    /// The machine loses power: unsynced bytes and names are kept, dropped or torn. Its peers get
+    /// no notice, as its connections stay open.
     pub fn power_loss(&self, name: &str) {
         self.power_loss_as(name, Outcome::Mixed);
     }
@@ -340,8 +342,8 @@ impl World {
         clocks::wall_ms(self.node(name).id())
     }
 
-    /// Ends every fault: no faults strike frames, links are whole, every process runs and no disk fails or is slow. The
-    /// injectors must have ended before.
+    /// Ends every fault: no faults strike frames, links are whole, every process runs and no disk
+    /// fails or is slow. The injectors must have ended before.
     pub async fn heal(&self) -> Healed {
         trace::say(Kind::Phase, "world", "heals");
         plan::healed();
@@ -366,8 +368,8 @@ impl World {
         Healed { at_ns, slow: slow(self.all_names()), slow_masters }
     }
 
-    /// Restarts processes that ended by themselves, as a service manager does, until the world ends. Fails
-    /// the run if a server ended without a cause in its disk.
+    /// Restarts processes that ended by themselves, as a service manager does, until the world
+    /// ends. Fails the run if a server ended without a cause in its disk.
     pub async fn supervise(self: Arc<World>) {
         let mut rng = self.rng("supervisor");
         loop {
@@ -388,8 +390,8 @@ impl World {
         }
     }
 
-    /// O7: a server ends by itself only because of its disk. Clients may end, because their main function is part of
-    /// the test.
+    /// O7: a server ends by itself only because of its disk. Clients may end, because their main
+    /// function is part of the test.
     fn check_exit(&self, name: &str, why: &str) {
         let node = self.node(name);
         stats::count("processes that ended by themselves");
@@ -401,7 +403,8 @@ impl World {
         }
     }
 
-    /// The machine's disk lost its contents. Until its process has started successfully again, it may end by itself.
+    /// The machine's disk lost its contents. Until its process has started successfully again, it
+    /// may end by itself.
     pub fn disk_was_lost(&self, name: &str) {
         self.node(name).disk_was_lost();
     }

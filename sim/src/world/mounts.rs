@@ -1,5 +1,5 @@
-//! Records the session of each mount, as `daemons/src/mount/predecessors.rs` does in files. A new mount uses the
-//! records to end the sessions of mounts on its machine whose process has died.
+//! Records the session of each mount, as `daemons/src/mount/predecessors.rs` does in files. A new
+//! mount uses the records to end the sessions of mounts on its machine whose process has died.
 
 use mooseng_core::seam::Mutex;
 use std::collections::BTreeMap;
@@ -25,8 +25,9 @@ impl Mounts {
         dead.map(|(mount, nonce)| (mount.clone(), *nonce)).collect()
     }
 
-    /// Drops the record of a mount whose session has ended. The record must stay until then, because a process that
-    /// tries to end the session may die too, and the next process must try again.
+    /// Drops the record of a mount whose session has ended. The record must stay until then,
+    /// because a process that tries to end the session may die too, and the next process must try
+    /// again.
     pub fn forget(&self, mount: &Mount) {
         self.0.lock().remove(mount);
     }

@@ -1,4 +1,5 @@
-//! The network between machines: links that are cut, lose every frame or are slow, and the latency of messages.
+//! The network between machines: links that are cut, lose every frame or are slow, and the latency
+//! of messages.
 
 use super::absence::Why;
 use super::{Role, World};
@@ -7,7 +8,8 @@ use madsim::net::NetSim;
 use std::time::Duration;
 
 impl World {
-    /// Cuts every link from a machine of `from` to one of `to`. Frames on it wait until the link is mended.
+    /// Cuts every link from a machine of `from` to one of `to`. Frames on it wait until the link is
+    /// mended.
     pub fn cut_one_way(&self, from: &[String], to: &[String]) {
         trace::say(Kind::Cut, "net", &format!("cut {} -> {}", from.join(","), to.join(",")));
         self.set_links(from, to, true);
@@ -30,8 +32,8 @@ impl World {
         self.record_absences(a, b, Why::Cut, false);
     }
 
-    /// Records that the chunkservers of one group are away from the masters of the other for the reason `why`, or that
-    /// this reason has ended.
+    /// Records that the chunkservers of one group are away from the masters of the other for the
+    /// reason `why`, or that this reason has ended.
     pub(super) fn record_absences(
         &self,
         a: &[String],
@@ -63,8 +65,8 @@ impl World {
         self.frames.set_holes(|holes| holes.extend(pairs));
     }
 
-    /// From now on frames between two machines are this many milliseconds late, in both directions; 0 makes the link
-    /// quick again.
+    /// From now on frames between two machines are this many milliseconds late, in both directions;
+    /// 0 makes the link quick again.
     pub fn slow_link(&self, a: &str, b: &str, late_ms: u64) {
         for (from, to) in [(a, b), (b, a)] {
             let link = (from.to_owned(), self.node(to).ip().to_string());
@@ -97,8 +99,8 @@ impl World {
                 } else {
                     net.unclog_link(one.id(), other.id());
                 }
-                // A handshake needs both directions, so it fails if either is cut. It works again as soon as one is
-                // mended here, because callers always mend both.
+                // A handshake needs both directions, so it fails if either is cut. It works again
+                // as soon as one is mended here, because callers always mend both.
                 self.frames.set_cut((a.clone(), other.ip().to_string()), is_cut);
                 self.frames.set_cut((b.clone(), one.ip().to_string()), is_cut);
             }

@@ -1,4 +1,5 @@
-//! Whether the processes of a run ask for credentials, and the codes of those that wait for an administrator.
+//! Whether the processes of a run ask for credentials, and the codes of those that wait for an
+//! administrator.
 
 use crate::disk::SimDisk;
 use mooseng_admission::{Admission, Shelf};

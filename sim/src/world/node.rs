@@ -1,4 +1,5 @@
-//! One machine: its name and address, disks that outlive its process, and how the process starts and ends.
+//! One machine: its name and address, disks that outlive its process, and how the process starts
+//! and ends.
 
 use super::World;
 use crate::disk::{Counters, Event, SimDisk};
@@ -78,7 +79,8 @@ impl NodeContext {
         self.world.upgrade()?.newcomers.admission(&self.name)
     }
 
-    /// Writes a line into the timeline. If the process then ends by itself, its last line counts as the reason.
+    /// Writes a line into the timeline. If the process then ends by itself, its last line counts as
+    /// the reason.
     pub fn say(&self, text: &str) {
         trace::line(&self.name, text);
         if let Some(world) = self.world.upgrade() {
@@ -86,7 +88,8 @@ impl NodeContext {
         }
     }
 
-    /// Whether the run's plan leaves out the next operation. A client asks before each operation of its program.
+    /// Whether the run's plan leaves out the next operation. A client asks before each operation of
+    /// its program.
     pub fn skips(&self) -> bool {
         plan::skips(&self.name)
     }
@@ -100,7 +103,8 @@ impl NodeContext {
         }
     }
 
-    /// The process reports an operation that began at `since_ns` (of [`trace::now_ns`]) and has ended.
+    /// The process reports an operation that began at `since_ns` (of [`trace::now_ns`]) and has
+    /// ended.
     pub fn did(&self, since_ns: u64, what: &str, outcome: &str) {
         trace::operation(&self.name, since_ns, &format!("{what}: {outcome}"));
     }
@@ -142,8 +146,8 @@ struct State {
     why: String,
     /// The last line that the process wrote.
     said: String,
-    /// The process may end by itself until it has started successfully: its disk lost its contents, or an earlier
-    /// process met disk faults from which this one has to recover.
+    /// The process may end by itself until it has started successfully: its disk lost its contents,
+    /// or an earlier process met disk faults from which this one has to recover.
     may_fail_to_start: bool,
     /// The disks' counters when the process began.
     before: Vec<Counters>,
@@ -202,8 +206,8 @@ impl Shared {
         NodeContext { name: name.clone(), ip, incarnation, disks, world }
     }
 
-    /// Starts to count disk faults for the new process. If the previous one met any, the new one may have to
-    /// recover from them.
+    /// Starts to count disk faults for the new process. If the previous one met any, the new one
+    /// may have to recover from them.
     fn begin_counting(&self, state: &mut State) {
         let now = self.counters();
         state.may_fail_to_start |= state.met(&now, Counters::failures) > 0;
@@ -218,7 +222,8 @@ impl Shared {
         state.why = why;
     }
 
-    /// The main function returned. As with a real process, its other tasks and its sockets end with it.
+    /// The main function returned. As with a real process, its other tasks and its sockets end with
+    /// it.
     fn end(&self, incarnation: u64) {
         trace::say(Kind::Ends, &self.spec.name, "process ends");
         if let Some(world) = self.world.upgrade()
@@ -350,7 +355,8 @@ impl Node {
         self.disks().iter().for_each(|disk| disk.fence(next));
     }
 
-    /// The reason for which the process ended by itself; `None` if it has not done so since the last call.
+    /// The reason for which the process ended by itself; `None` if it has not done so since the
+    /// last call.
     pub(super) fn take_exit(&self) -> Option<String> {
         let mut state = self.shared.state();
         let fresh = state.exit == Exit::Fresh;
@@ -363,9 +369,11 @@ impl Node {
     /// Whether the disks gave the process a cause to end by itself. These are causes:
     /// - since the process began, a disk failed, was full or returned wrong data;
     /// - bytes on a disk are not those that were written;
-    /// - the process has to recover from the loss of a disk's contents, or from faults that an earlier process met.
+    /// - the process has to recover from the loss of a disk's contents, or from faults that an
+    ///   earlier process met.
     ///
-    /// But a chunkserver that has started must survive failed reads, full disks and a lack of descriptors.
+    /// But a chunkserver that has started must survive failed reads, full disks and a lack of
+    /// descriptors.
     pub(super) fn may_end(&self) -> bool {
         let disks = self.disks();
         let now = self.shared.counters();
@@ -380,8 +388,8 @@ impl Node {
         state.may_fail_to_start || damaged || dead || state.met(&now, failures) > 0
     }
 
-    /// Whether a write or an fsync of a disk has failed since the process began. A chunkserver stops using
-    /// such a disk until its next start.
+    /// Whether a write or an fsync of a disk has failed since the process began. A chunkserver
+    /// stops using such a disk until its next start.
     pub(super) fn has_failing_disk(&self) -> bool {
         let now = self.shared.counters();
         self.shared.state().met(&now, |counters| counters.write_eio + counters.sync_eio) > 0
@@ -392,7 +400,8 @@ impl Node {
         self.shared.state().may_fail_to_start = true;
     }
 
-    /// The start of the process has succeeded: it has recovered from everything that was wrong with its disk.
+    /// The start of the process has succeeded: it has recovered from everything that was wrong with
+    /// its disk.
     pub(super) fn runs(&self) {
         let mut state = self.shared.state();
         state.runs = true;
@@ -404,8 +413,8 @@ impl Node {
         self.shared.state().runs
     }
 
-    /// Whether the process ended by itself, and was neither started nor killed since [`Node::take_exit`]
-    /// reported it.
+    /// Whether the process ended by itself, and was neither started nor killed since
+    /// [`Node::take_exit`] reported it.
     pub(super) fn has_ended(&self) -> bool {
         self.shared.state().exit == Exit::Noticed
     }

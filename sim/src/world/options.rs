@@ -38,14 +38,16 @@ pub struct Options {
     /// Whether the masters run with `leader_lease = 0`. Only the `tiny` limits use this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_leader_lease: bool,
-    /// Whether the cluster runs with `share_blocks_max = 0`, so that caches have a time to live as under older masters.
+    /// Whether the cluster runs with `share_blocks_max = 0`, so that caches have a time to live as
+    /// under older masters.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_shares: bool,
-    /// How long the trash keeps a name, seconds. With 0 the cluster has no trash, and removed bytes are freed.
+    /// How long the trash keeps a name, seconds. With 0 the cluster has no trash, and removed bytes
+    /// are freed.
     #[serde(default)]
     pub trash_s: u64,
-    /// The masters check the cluster regularly, and commit events and samples. Unless the run is measured, the chunkservers probe
-    /// their disks.
+    /// The masters check the cluster regularly, and commit events and samples. Unless the run is
+    /// measured, the chunkservers probe their disks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub monitored: bool,
     /// The disks of the chunkservers are of the kinds ssd and hdd in turn.
@@ -54,7 +56,8 @@ pub struct Options {
     /// New processes take the mounts over, in scenarios that provide for it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub takeovers: bool,
-    /// The leader thins out no snapshots for half a minute after its clock has jumped. Otherwise scenarios can let time pass so.
+    /// The leader thins out no snapshots for half a minute after its clock has jumped. Otherwise
+    /// scenarios can let time pass so.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub doubts_clocks: bool,
     /// Set if machines have processors, and disks have a speed instead of faults.
@@ -98,12 +101,12 @@ pub struct NetOptions {
     pub latency_us_max: u64,
     /// Share of requests and replies that are lost.
     pub lose: Ratio,
-    /// If not 0, each loss of a request begins a run: the requests that the machine sends next are lost too, this
-    /// many in all. The few requests after a run arrive, and all replies do.
+    /// If not 0, each loss of a request begins a run: the requests that the machine sends next are
+    /// lost too, this many in all. The few requests after a run arrive, and all replies do.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub lost_in_a_row: u32,
-    /// If not 0, a process loses at most this many frames of one kind of call until a reply to such a call arrives.
-    /// Without this budget no bound on the duration of a call holds for all seeds.
+    /// If not 0, a process loses at most this many frames of one kind of call until a reply to such
+    /// a call arrives. Without this budget no bound on the duration of a call holds for all seeds.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub losses_max: u32,
     /// Share of requests and replies that arrive twice.
@@ -227,8 +230,8 @@ impl FaultKind {
 const LAYOUTS: [(u32, u32); 4] = [(2, 1), (3, 2), (4, 2), (6, 3)];
 
 impl Options {
-    /// Draws the options of a run. Each kind of fault is off in a third of the runs, so that the other kinds
-    /// drive the system into deeper states ("swarm testing").
+    /// Draws the options of a run. Each kind of fault is off in a third of the runs, so that the
+    /// other kinds drive the system into deeper states ("swarm testing").
     pub fn draw(seed: u64) -> Options {
         let mut rng = Rng::new(seed).fork("options");
         let latency_us_min = rng.range(50, 1500);
@@ -284,16 +287,16 @@ impl Options {
         Options { points, ..self }
     }
 
-    /// In half of the runs, shortens the deadline of operations so much that some operations reach it. Only
-    /// the `tiny` limits use this deadline.
+    /// In half of the runs, shortens the deadline of operations so much that some operations reach
+    /// it. Only the `tiny` limits use this deadline.
     pub fn with_deadline(self) -> Options {
         let mut rng = Rng::new(self.seed).fork("operation deadline");
         let usual = usual_deadline_s();
         Options { deadline_s: *rng.pick(&[usual, usual, 12, 4]), ..self }
     }
 
-    /// An erasure-coded layout, data and parity shards, that fits on the run's chunkservers; copies if none
-    /// fits.
+    /// An erasure-coded layout, data and parity shards, that fits on the run's chunkservers; copies
+    /// if none fits.
     pub fn draw_layout(&self) -> (u32, u32) {
         let mut rng = Rng::new(self.seed).fork("layout");
         let mut fit = LAYOUTS.to_vec();
@@ -301,8 +304,8 @@ impl Options {
         if fit.is_empty() { (1, self.parity) } else { *rng.pick(&fit) }
     }
 
-    /// The limits to run with. Log segments are always small, because oracles read the log again and again. In a third
-    /// of the runs mounts hold no inodes, and in others only a few.
+    /// The limits to run with. Log segments are always small, because oracles read the log again
+    /// and again. In a third of the runs mounts hold no inodes, and in others only a few.
     pub fn limits(&self) -> Arc<Limits> {
         let held = [Some(0), Some(0), Some(8), None, None, None];
         let held = *Rng::new(self.seed).fork("inodes held").pick(&held);
@@ -338,8 +341,8 @@ impl Options {
         Arc::new(limits)
     }
 
-    /// Removes the faults of the network, the injector's faults and the fault points, for scenarios that
-    /// cause their own faults.
+    /// Removes the faults of the network, the injector's faults and the fault points, for scenarios
+    /// that cause their own faults.
     pub fn calm(mut self) -> Options {
         self.net = NetOptions { latency_us_min: 100, latency_us_max: 1000, ..NetOptions::calm() };
         self.faults.kinds.clear();

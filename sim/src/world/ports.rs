@@ -1,5 +1,6 @@
-//! The network port of each machine. It carries a limited number of bytes per second in each direction, which all
-//! connections of the machine share. With a wrong MTU it drops large packets and passes small ones.
+//! The network port of each machine. It carries a limited number of bytes per second in each
+//! direction, which all connections of the machine share. With a wrong MTU it drops large packets
+//! and passes small ones.
 
 use super::absence::Why;
 use super::{Options, Role, World};
@@ -20,7 +21,8 @@ pub const SLOW_MBITS: [u64; 3] = [50, 10, 2];
 /// Counters of the faults.
 pub const NARROWED: &str = "fault: slow port";
 pub const DROPS_LARGE: &str = "fault: port drops large packets";
-/// Bytes that fit into a packet of the usual MTU, and bytes that the headers of Ethernet, IP and TCP add to each.
+/// Bytes that fit into a packet of the usual MTU, and bytes that the headers of Ethernet, IP and
+/// TCP add to each.
 const PACKET_BYTES: usize = 1448;
 const HEADER_BYTES: usize = 66;
 
@@ -53,7 +55,8 @@ struct Port {
 pub(super) struct Ports(Mutex<BTreeMap<IpAddr, Port>>);
 
 impl Ports {
-    /// How long bytes that are sent now take through the ports of both machines; `None` if one drops them.
+    /// How long bytes that are sent now take through the ports of both machines; `None` if one
+    /// drops them.
     pub fn pass(&self, usual: &PortOptions, ends: [IpAddr; 2], bytes: usize) -> Option<Duration> {
         let now = trace::now_ns();
         let mut ports = self.0.lock();
@@ -73,7 +76,8 @@ impl Ports {
             port.carried[way] += bytes;
             waits = waits.max(port.busy[way] - now);
         }
-        // madsim rounds each sleep up to a millisecond, which would make every call on a fast link slow.
+        // madsim rounds each sleep up to a millisecond, which would make every call on a fast link
+        // slow.
         Some(Duration::from_nanos(if waits < 500_000 { 0 } else { waits }))
     }
 

@@ -1,6 +1,6 @@
-//! The processors of a measured run. A machine is charged for rows, frames and their bytes, and its tasks stand still until
-//! it has paid. Work on other threads delays only the task that waits for it. docs/internals/simulator.md says where the
-//! costs come from.
+//! The processors of a measured run. A machine is charged for rows, frames and their bytes, and its
+//! tasks stand still until it has paid. Work on other threads delays only the task that waits for
+//! it. docs/internals/simulator.md says where the costs come from.
 
 use super::{Power, Role, World};
 use crate::trace;

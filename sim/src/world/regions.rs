@@ -1,5 +1,6 @@
-//! Three regions, with a round trip and a bandwidth between each two. Distance is no fault: it stays when faults end.
-//! Machines 1, 4, 7, … of each role stand in the first region, 2, 5, 8, … in the second, and the others in the third.
+//! Three regions, with a round trip and a bandwidth between each two. Distance is no fault: it
+//! stays when faults end. Machines 1, 4, 7, … of each role stand in the first region, 2, 5, 8, … in
+//! the second, and the others in the third.
 
 use super::World;
 use crate::cluster::client_ip;
@@ -56,8 +57,8 @@ impl Links {
         self.moved.lock().get(machine).copied().unwrap_or_else(|| region_of(machine))
     }
 
-    /// How long bytes that are sent now take to the machine `to`; `None` within a region. Connections share a link, so
-    /// a short packet passes the long ones of others.
+    /// How long bytes that are sent now take to the machine `to`; `None` within a region.
+    /// Connections share a link, so a short packet passes the long ones of others.
     pub fn carry(
         &self,
         distances: &Distances,
@@ -100,7 +101,8 @@ impl super::Options {
         machine == "m3" && self.net.regions.is_some_and(|regions| regions.observer)
     }
 
-    /// The same run in three regions at drawn distances. In half of the runs the third has an observer only.
+    /// The same run in three regions at drawn distances. In half of the runs the third has an
+    /// observer only.
     pub fn in_regions(mut self, rng: &mut Rng) -> super::Options {
         let distances = Distances::of([(); 3].map(|()| *rng.pick(&[10, 30, 30, 80])));
         let observer = rng.chance(1, 2);

@@ -1,6 +1,6 @@
-//! Masters behave as processes of one thread: while a disk call of a master is slow, its whole process stands
-//! still. It sends no heartbeats and answers nothing. When the call ends, the process receives everything at once that
-//! has arrived meanwhile.
+//! Masters behave as processes of one thread: while a disk call of a master is slow, its whole
+//! process stands still. It sends no heartbeats and answers nothing. When the call ends, the
+//! process receives everything at once that has arrived meanwhile.
 //!
 //! A wait that is shorter than [`STALL_MIN`] delays only the task that made the call.
 
@@ -16,7 +16,8 @@ use tokio::sync::mpsc;
 /// Shortest wait for a disk that stops the whole process.
 const STALL_MIN: Duration = Duration::from_millis(20);
 
-/// Stops masters during their waits for disks, as long as the world lives. Call on the simulation's first task.
+/// Stops masters during their waits for disks, as long as the world lives. Call on the simulation's
+/// first task.
 pub(super) fn begin(world: &Arc<World>) {
     let (sender, mut stalls) = mpsc::unbounded_channel();
     seam::on_stall(Box::new(move |node, time| {
@@ -32,7 +33,8 @@ pub(super) fn begin(world: &Arc<World>) {
     });
 }
 
-/// Stops the process of a master for this time. Its machine still counts as [`Power::Up`], because no fault stopped it.
+/// Stops the process of a master for this time. Its machine still counts as [`Power::Up`], because
+/// no fault stopped it.
 fn stall(world: &Weak<World>, id: NodeId, time: Duration) {
     let Some(world) = world.upgrade() else { return };
     let found = world.nodes().values().find(|node| node.id() == id).cloned();

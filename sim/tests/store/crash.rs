@@ -1,6 +1,6 @@
-//! O8 for the store: a program of appends, syncs, seals, builds and deletes crashes at every I/O, and once more during
-//! the recovery. All, none or a random part of the unsynced bytes and names survive. Everything that the store
-//! acknowledged as durable must be there, right and complete.
+//! O8 for the store: a program of appends, syncs, seals, builds and deletes crashes at every I/O,
+//! and once more during the recovery. All, none or a random part of the unsynced bytes and names
+//! survive. Everything that the store acknowledged as durable must be there, right and complete.
 //!
 //! Does not check: that unsynced bytes survive (they need not), and rot (see `disks`).
 
@@ -109,8 +109,8 @@ impl Run {
     }
 }
 
-/// Checks that the replica has the bytes of [`fill`]. One append to replica 1 and the one to replica 0x101 end in a
-/// short block; its padding is not compared.
+/// Checks that the replica has the bytes of [`fill`]. One append to replica 1 and the one to
+/// replica 0x101 end in a short block; its padding is not compared.
 fn check_gapped(store: &Store, id: ReplicaId, length: u64) {
     let blocks = store.read(id, 0, length).expect("readable");
     for (index, block) in blocks.data.chunks(BLOCK_BYTES).enumerate() {

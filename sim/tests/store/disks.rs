@@ -165,7 +165,8 @@ fn a_replica_that_lost_synced_bytes_is_reported() {
 #[test]
 fn an_end_that_cannot_be_read_at_the_start_is_not_cut_off() {
     let _turn = alone();
-    // Number of seeds in which the store could not read the end of the replica at startup, and in which it could.
+    // Number of seeds in which the store could not read the end of the replica at startup, and in
+    // which it could.
     let mut unread = 0;
     let mut read = 0;
     for seed in 0..500 {
@@ -196,8 +197,8 @@ fn an_end_that_cannot_be_read_at_the_start_is_not_cut_off() {
     assert!(unread > 5 && read > 5, "{unread} not read, {read} read");
 }
 
-/// At startup the store reads the header, the CRC table and the blocks. In each run one of these reads returns wrong
-/// data.
+/// At startup the store reads the header, the CRC table and the blocks. In each run one of these
+/// reads returns wrong data.
 #[test]
 fn one_wrong_read_at_the_start_costs_no_synced_bytes() {
     let _turn = alone();
@@ -311,7 +312,8 @@ fn raw_exists(disk: &Arc<SimDisk>, name: &str) -> bool {
     disk.paths().iter().any(|path| path == name)
 }
 
-/// Claims these disks for one chunkserver, as a chunkserver does at startup. Returns the error as text.
+/// Claims these disks for one chunkserver, as a chunkserver does at startup. Returns the error as
+/// text.
 fn claim(disks: &[&Arc<SimDisk>], cluster: Option<Uuid>) -> Result<Assembled, String> {
     claim_without(disks, cluster, &[])
 }
@@ -331,7 +333,8 @@ fn claim_without(
     assemble(handles, cluster, forget).map_err(line)
 }
 
-/// Checks that the disks were refused, with an error that names the disk or file `path` and says `what`.
+/// Checks that the disks were refused, with an error that names the disk or file `path` and says
+/// `what`.
 fn refused(result: Result<Assembled, String>, path: &str, what: &str) {
     let error = result.err().expect("must be refused");
     assert!(error.contains(path) && error.contains(what), "{error}");

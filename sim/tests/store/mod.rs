@@ -1,4 +1,5 @@
-//! Tests of the chunk store on a simulated disk: its rules, full and failing disks, and a crash at every I/O (O8).
+//! Tests of the chunk store on a simulated disk: its rules, full and failing disks, and a crash at
+//! every I/O (O8).
 
 mod crash;
 mod disks;
@@ -20,8 +21,8 @@ pub const BLOCK: u64 = BLOCK_BYTES as u64;
 /// Where the data of a copy begins in its file.
 pub const DATA_START: u64 = 68 << 10;
 
-/// Makes the tests of the store and of the log run one at a time, because a planted bug is switched on for the whole
-/// process.
+/// Makes the tests of the store and of the log run one at a time, because a planted bug is switched
+/// on for the whole process.
 pub fn alone() -> MutexGuard<'static, ()> {
     static TURN: Mutex<()> = Mutex::new(());
     TURN.lock()

@@ -11,8 +11,8 @@ use std::io;
 const SOURCES: [&str; 2] =
     [include_str!("../../../src/core/checksum.rs"), include_str!("../../../src/store/write.rs")];
 
-/// Runs `check`, which must succeed. If the sources have the bug, runs `check` again with the bug on: then it must
-/// reach the bug and fail.
+/// Runs `check`, which must succeed. If the sources have the bug, runs `check` again with the bug
+/// on: then it must reach the bug and fail.
 fn caught(bug: &str, check: impl Fn() -> Result<(), String>) {
     let _turn = alone();
     check().unwrap_or_else(|error| panic!("without {bug}: {error}"));
@@ -103,7 +103,8 @@ fn half_an_append_left_by_a_full_disk_is_caught() {
     });
 }
 
-/// A disk that reports free space while it is full, as if another program filled it at the same time.
+/// A disk that reports free space while it is full, as if another program filled it at the same
+/// time.
 struct FalselyFree(Arc<dyn Disk>);
 
 impl Disk for FalselyFree {

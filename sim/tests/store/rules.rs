@@ -202,7 +202,8 @@ fn a_replica_deleted_while_it_is_built_does_not_appear() {
     assert_eq!(build.finish(), Err(StoreError::NoSuchReplica(id)));
     assert!(store.status(id).is_none());
     assert!(!disk.paths().iter().any(|path| path.contains("chunks/05/")), "nothing is left");
-    // A Rebuild command that arrives after the delete is refused; the next replica has another generation.
+    // A Rebuild command that arrives after the delete is refused; the next replica has another
+    // generation.
     assert_eq!(store.build(id, 16 * BLOCK).map(drop), Err(StoreError::NoSuchReplica(id)));
     let next = ReplicaId { generation: Generation(id.generation.0 + 1), ..id };
     let mut build = store.build(next, 16 * BLOCK).expect("begun");

@@ -1,6 +1,6 @@
-//! The small world of the store, complete: every program of one and of two operations on a store with one synced
-//! replica crashes at every I/O, with every outcome for the unsynced writes: all are lost, all survive, any one or two
-//! of them survive, or one survives in part.
+//! The small world of the store, complete: every program of one and of two operations on a store
+//! with one synced replica crashes at every I/O, with every outcome for the unsynced writes: all
+//! are lost, all survive, any one or two of them survive, or one survives in part.
 //!
 //! Does not check: longer programs (`crash`), rot (`disks`).
 
@@ -10,7 +10,8 @@ use mooseng_sim::disk::{Chosen, Outcome};
 use mooseng_sim::harness;
 use std::sync::LazyLock;
 
-/// An operation. Most of them concern the first replica, which the store has before the program begins.
+/// An operation. Most of them concern the first replica, which the store has before the program
+/// begins.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Step {
     Append,
@@ -61,8 +62,8 @@ struct Expected {
 /// The chunk of the replica that is built.
 const BUILT: u64 = 3;
 
-/// The first two blocks of the replicas 1 to 3. They are compared so often that making them anew each time would take a
-/// quarter of the test's time.
+/// The first two blocks of the replicas 1 to 3. They are compared so often that making them anew
+/// each time would take a quarter of the test's time.
 static FILLED: LazyLock<[Bytes; BUILT as usize]> =
     LazyLock::new(|| std::array::from_fn(|at| fill(copy_id(at as u64 + 1), 0, 2 * BLOCK_BYTES)));
 
@@ -150,8 +151,8 @@ fn check(disk: &Arc<SimDisk>, expected: &Expected, when: &str) {
     }
 }
 
-/// Crashes the program at each of its I/Os, and tries every fate of the unsynced writes. Returns the numbers of crashes
-/// and of fates.
+/// Crashes the program at each of its I/Os, and tries every fate of the unsynced writes. Returns
+/// the numbers of crashes and of fates.
 fn crash_everywhere(program: &[Step]) -> (u64, u64) {
     let mut fates = 0;
     for at in 0.. {

@@ -1,4 +1,5 @@
-//! Reads chunks of k+m shards. The data shards are read directly, and a lost one is computed from any k others.
+//! Reads chunks of k+m shards. The data shards are read directly, and a lost one is computed from
+//! any k others.
 
 use super::{Bad, Info, Replicas, Site, worse};
 use bytes::Bytes;
@@ -12,7 +13,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::sync::OnceCell;
 
-/// One read of a k+m chunk. The bytes of its data shards also serve to compute lost ones, so it fetches them once.
+/// One read of a k+m chunk. The bytes of its data shards also serve to compute lost ones, so it
+/// fetches them once.
 #[derive(Default)]
 struct Stripes {
     /// The range that the reader needs of each data shard.
@@ -78,7 +80,8 @@ impl Replicas {
             let Err(first) = copies else { return copies };
             let computed = self.degraded(info, stripes, shard, range).await;
             let Err(second) = computed else { return computed };
-            // Fewer than k other shards could be read, so the servers are asked that were passed over as slow or dead.
+            // Fewer than k other shards could be read, so the servers are asked that were passed
+            // over as slow or dead.
             let last = self.any_of(info, &doubtful, range).await;
             last.map_err(|third| worse(worse(first, second), third))
         };

@@ -100,7 +100,8 @@ impl DiskFile for HangingFile {
     }
 }
 
-/// Starts a chunkserver with two disks and stores a replica of one block on each. The gate makes the first disk hang.
+/// Starts a chunkserver with two disks and stores a replica of one block on each. The gate makes
+/// the first disk hang.
 async fn two_disks(pool: &Arc<Pool>) -> (Node, Arc<Gate>, [ReplicaId; 2]) {
     let dir = TempDir::new();
     let gate = Arc::new(Gate::default());
@@ -132,7 +133,8 @@ async fn two_disks(pool: &Arc<Pool>) -> (Node, Arc<Gate>, [ReplicaId; 2]) {
     (Node { dir, disks: 2, server, address }, gate, [first, second])
 }
 
-/// Appends for a hanging disk take no more memory than its queue may hold, so appends for another disk still succeed.
+/// Appends for a hanging disk take no more memory than its queue may hold, so appends for another
+/// disk still succeed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disk_that_hangs_leaves_memory_to_the_others() {
     let pool = pool();
@@ -160,7 +162,8 @@ async fn a_disk_that_hangs_leaves_memory_to_the_others() {
     node.server.stop().await;
 }
 
-/// Only a few of the server's threads for blocking work may wait for one disk, because the other disks need the rest.
+/// Only a few of the server's threads for blocking work may wait for one disk, because the other
+/// disks need the rest.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disk_that_hangs_blocks_few_threads() {
     let pool = pool();

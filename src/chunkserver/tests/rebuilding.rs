@@ -97,7 +97,8 @@ async fn any_shard_of_4_and_2_is_rebuilt_from_degraded_sources() {
         assert_eq!((reply.length, reply.corrupt), (layout.shard_len(len), vec![]), "{lost}");
         check(&pool, &spare.address, target, expected).await;
     }
-    // Two shards rot in the middle: the rebuild finds them, uses others, and names them. Three are one too many.
+    // Two shards rot in the middle: the rebuild finds them, uses others, and names them. Three are
+    // one too many.
     let sources: Vec<_> =
         (0..6).map(|shard| (id_of(shard), nodes[shard].address.as_str())).collect();
     let len = logical.len() as u64;

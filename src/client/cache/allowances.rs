@@ -12,7 +12,8 @@ const WANTED_MIN: Amount = Amount::new(1 << 20, 64);
 /// It asks for so many times what programs have asked for since its last request.
 const AHEAD: u64 = 4;
 
-/// The inodes that share an allowance: those of a volume, or where users have quotas those of one user and group in it.
+/// The inodes that share an allowance: those of a volume, or where users have quotas those of one
+/// user and group in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Payer {
     pub volume: u64,
@@ -46,9 +47,11 @@ pub struct Allowances {
     are_needed: AtomicBool,
     are_by_owner: AtomicBool,
     payers: Mutex<BTreeMap<Payer, Allowance>>,
-    /// The bytes that the quotas of each payer had left, less those written since, and until when that counts (invariant Q5).
+    /// The bytes that the quotas of each payer had left, less those written since, and until when
+    /// that counts (invariant Q5).
     rooms: Mutex<BTreeMap<Payer, (u64, Mono)>>,
-    /// Held from the making of a request until its answer is recorded, because a request names all that the client has.
+    /// Held from the making of a request until its answer is recorded, because a request names all
+    /// that the client has.
     pub requesting: tokio::sync::Mutex<()>,
 }
 
@@ -62,7 +65,8 @@ impl Drop for Creating<'_> {
 }
 
 impl Allowances {
-    /// Must be called before a create takes its inode. The result must live until the create is in the stream.
+    /// Must be called before a create takes its inode. The result must live until the create is in
+    /// the stream.
     pub fn begin_create(&self) -> Creating<'_> {
         self.creating.fetch_add(1, Ordering::SeqCst);
         Creating(self)
@@ -85,7 +89,8 @@ impl Allowances {
     pub fn set_needed(&self, needed: bool, by_owner: bool) {
         self.are_by_owner.fetch_or(by_owner, Ordering::Release);
         if self.are_needed.swap(needed, Ordering::AcqRel) != needed {
-            // Without a quota the client counts nothing, but the masters may go on drawing on its allowances.
+            // Without a quota the client counts nothing, but the masters may go on drawing on its
+            // allowances.
             self.payers.lock().values_mut().for_each(|it| it.left = Amount::ZERO);
         }
     }
@@ -95,8 +100,8 @@ impl Allowances {
         self.are_needed.load(Ordering::Acquire)
     }
 
-    /// Takes so much if it is left. For a payer without an allowance, `begin` must start the task that requests it, and gets what
-    /// tells that task when little is left.
+    /// Takes so much if it is left. For a payer without an allowance, `begin` must start the task
+    /// that requests it, and gets what tells that task when little is left.
     pub fn take(&self, payer: Payer, need: Amount, begin: impl FnOnce(Arc<Notify>)) -> bool {
         let mut payers = self.payers.lock();
         let Allowance { left, asked, runs_low } = payers.entry(payer).or_insert_with(|| {
@@ -129,7 +134,8 @@ impl Allowances {
         room.map(|(left, _)| *left -= bytes).is_some()
     }
 
-    /// Gives up what programs will hardly need, or with `all` everything. Returns what is left, and how much more is wanted.
+    /// Gives up what programs will hardly need, or with `all` everything. Returns what is left, and
+    /// how much more is wanted.
     pub fn trim(&self, payer: Payer, all: bool) -> (Amount, Amount) {
         let mut payers = self.payers.lock();
         let Some(Allowance { left, asked, .. }) = payers.get_mut(&payer) else {
@@ -154,7 +160,8 @@ impl Allowances {
         }
     }
 
-    /// Forgets the payer, unless programs have asked for more since the last request. Returns whether it has.
+    /// Forgets the payer, unless programs have asked for more since the last request. Returns
+    /// whether it has.
     pub fn end(&self, payer: Payer) -> bool {
         let mut payers = self.payers.lock();
         payers.retain(|of, it| *of != payer || it.asked != Amount::ZERO);

@@ -1,5 +1,6 @@
-//! Bounds the memory of extents. Those of closed files are kept for the next reader, and take several times as much as the
-//! attributes of a cached inode. Those of open files have a bound of their own.
+//! Bounds the memory of extents. Those of closed files are kept for the next reader, and take
+//! several times as much as the attributes of a cached inode. Those of open files have a bound of
+//! their own.
 
 use super::file::{FileData, Pin};
 use super::inode::Inode;
@@ -8,7 +9,8 @@ use mooseng_core::seam::Mutex;
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 
-/// Memory that a file takes beside its extents: its state, and the first node of its map of extents.
+/// Memory that a file takes beside its extents: its state, and the first node of its map of
+/// extents.
 const ENTRY_BYTES: u64 = size_of::<FileData>() as u64 + NODE_EXTENTS as u64 * EXTENT_BYTES;
 /// Extents that fit into that node.
 const NODE_EXTENTS: usize = 10;
@@ -18,7 +20,8 @@ const EXTENT_BYTES: u64 = 64;
 /// The closed files in the order in which they got an entry. Entries are numbered from 0.
 #[derive(Debug, Default)]
 struct Queue {
-    /// The oldest entry is first. Each has the memory that the file's extents took when it was last closed.
+    /// The oldest entry is first. Each has the memory that the file's extents took when it was last
+    /// closed.
     inodes: VecDeque<(Weak<Inode>, u64)>,
     /// The number of the oldest entry. All entries with lower numbers were removed.
     oldest: u64,
@@ -61,8 +64,8 @@ impl ClosedExtents {
         ClosedExtents { queue: Mutex::default(), bytes_max: bytes_max as u64 }
     }
 
-    /// Counts the extents of an inode that was just closed, or written back since. If they take too much in all, the
-    /// files with the oldest entries lose theirs.
+    /// Counts the extents of an inode that was just closed, or written back since. If they take too
+    /// much in all, the files with the oldest entries lose theirs.
     pub fn closed(&self, inode: &Arc<Inode>) {
         let mut surplus = Vec::new();
         {
@@ -82,7 +85,8 @@ impl ClosedExtents {
     }
 }
 
-/// If the extents of these open files take more than `bytes_max` in all, the files with most of them lose some.
+/// If the extents of these open files take more than `bytes_max` in all, the files with most of
+/// them lose some.
 pub fn bound_open(inodes: &[Arc<Inode>], bytes_max: usize) {
     let entries = |inode: &Inode| inode.lock().file.as_ref().map_or(0, |it| it.extents.entries());
     let mut all: Vec<_> = inodes.iter().map(|inode| (entries(inode), inode)).collect();
@@ -101,10 +105,12 @@ pub fn bound_open(inodes: &[Arc<Inode>], bytes_max: usize) {
     }
 }
 
-/// Forgets a file's extents. If the file is open or dirty again, it keeps them, and gets a new entry when it is closed.
+/// Forgets a file's extents. If the file is open or dirty again, it keeps them, and gets a new
+/// entry when it is closed.
 fn forget(inode: &Arc<Inode>) {
     let mut state = inode.lock();
-    // The table, the list of leases and the caller refer to the inode. Any other task may count on the file's state.
+    // The table, the list of leases and the caller refer to the inode. Any other task may count on
+    // the file's state.
     let is_unused = Arc::strong_count(inode) <= 2 + usize::from(state.has_hold());
     let Some(file) = state.file.as_mut().filter(|file| !file.opens.any() && !file.is_dirty())
     else {
@@ -183,7 +189,8 @@ mod tests {
         assert_eq!((left, counted()), ([0, 0], 0), "one file alone exceeds the bound");
     }
 
-    /// Millions of lock files of one byte each would take more memory for their entries than for their content.
+    /// Millions of lock files of one byte each would take more memory for their entries than for
+    /// their content.
     #[test]
     fn many_tiny_files_are_bounded_too() {
         let kept = kept(10, 1);

@@ -1,8 +1,8 @@
 //! The order in which listings return a directory's names, as far as this client knows it.
 //!
-//! A name's position is its cookie. The masters give each new name a higher cookie than all earlier ones, and the name
-//! keeps it until it is removed. So a range of cookies that was read once never gains a name, and new names come after
-//! all older ones.
+//! A name's position is its cookie. The masters give each new name a higher cookie than all earlier
+//! ones, and the name keeps it until it is removed. So a range of cookies that was read once never
+//! gains a name, and new names come after all older ones.
 
 use bytes::Bytes;
 use mooseng_core::pb::ReaddirResult;
@@ -15,8 +15,8 @@ pub enum Next<T> {
     Names(Vec<T>),
     /// No further names.
     End,
-    /// Not known: the masters must be asked for the names after this cookie. There are none between the cookie that
-    /// the search began with and this one.
+    /// Not known: the masters must be asked for the names after this cookie. There are none between
+    /// the cookie that the search began with and this one.
     Ask(u64),
 }
 
@@ -24,18 +24,19 @@ pub enum Next<T> {
 #[derive(Debug, Default)]
 pub struct Order {
     names: BTreeMap<u64, Bytes>,
-    /// Ranges of cookies in which all names are known: after the key, up to and including the value. They do not
-    /// touch.
+    /// Ranges of cookies in which all names are known: after the key, up to and including the
+    /// value. They do not touch.
     known: BTreeMap<u64, u64>,
     /// No name has a later cookie than this; `None` if that is not known.
     last: Option<u64>,
 }
 
-/// The last cookie that a name can have had when the masters returned this page, which begins after the cookie
-/// `after`.
+/// The last cookie that a name can have had when the masters returned this page, which begins after
+/// the cookie `after`.
 pub fn last_cookie(after: u64, page: &ReaddirResult) -> Option<u64> {
     match page.next_cookie {
-        // Older masters do not send `next_cookie`. Then the last cookie is known only from the last page.
+        // Older masters do not send `next_cookie`. Then the last cookie is known only from the last
+        // page.
         0 => page.end.then(|| page.entries.last().map_or(after, |entry| entry.cookie)),
         next => Some(next - 1),
     }
@@ -68,7 +69,8 @@ impl Order {
         self.join(after, upto);
     }
 
-    /// Notes the last cookie of the directory from such a page, and returns the last one that the page covers.
+    /// Notes the last cookie of the directory from such a page, and returns the last one that the
+    /// page covers.
     pub fn end_of(&mut self, after: u64, page: &ReaddirResult) -> u64 {
         let last = last_cookie(after, page);
         self.last = last.or(self.last);

@@ -1,9 +1,10 @@
 //! The cached names of one directory.
 //!
-//! Every change of a directory raises its change counter. Entries that were recorded at one value of the counter are
-//! valid for as long as the counter has that value, so a single answer with the directory's attributes renews all of
-//! them. If an operation of this mount has raised the counter by exactly one, its changes are made in the entries too.
-//! After any other change all entries are dropped.
+//! Every change of a directory raises its change counter. Entries that were recorded at one value
+//! of the counter are valid for as long as the counter has that value, so a single answer with the
+//! directory's attributes renews all of them. If an operation of this mount has raised the counter
+//! by exactly one, its changes are made in the entries too. After any other change all entries are
+//! dropped.
 
 mod packed;
 
@@ -19,7 +20,8 @@ use mooseng_core::{guard, mark, shrunk};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// With more cached names than this, looking up absent names does not make the client read more of the directory.
+/// With more cached names than this, looking up absent names does not make the client read more of
+/// the directory.
 const COMPLETE_NAMES_MAX: usize = 8192;
 
 /// What the cache says about a name.
@@ -69,15 +71,18 @@ struct Entry {
 /// The cached names of a directory.
 #[derive(Debug, Default)]
 pub struct Dir {
-    /// The value of the directory's change counter for which the entries are valid; 0 before anything is cached.
+    /// The value of the directory's change counter for which the entries are valid; 0 before
+    /// anything is cached.
     change: u64,
     /// The highest value of the change counter in any answer.
     heard: u64,
     /// For how long the entries may be used without asking the masters.
     valid: Valid,
-    /// Until when their time to live rests on the leader's word. Answers of followers do not prolong this.
+    /// Until when their time to live rests on the leader's word. Answers of followers do not
+    /// prolong this.
     pub confirmed_until: Mono,
-    /// Until then, a higher change counter may come from an operation of this mount whose answer is on its way.
+    /// Until then, a higher change counter may come from an operation of this mount whose answer is
+    /// on its way.
     own_until: Mono,
     /// `None` marks a name that is known to be absent.
     entries: BTreeMap<Bytes, Option<Entry>>,
@@ -163,10 +168,11 @@ impl Dir {
         self.complete = false;
     }
 
-    /// Records the directory's change counter from an answer that has attributes but no names. It renews the entries if
-    /// the directory has not changed, and drops them otherwise. While this mount itself changes the directory, such an
-    /// answer may overtake the one to an operation of this mount. Then the entries stay until that answer shows whether
-    /// another mount has made a change too, and at most until they expire.
+    /// Records the directory's change counter from an answer that has attributes but no names. It
+    /// renews the entries if the directory has not changed, and drops them otherwise. While this
+    /// mount itself changes the directory, such an answer may overtake the one to an operation of
+    /// this mount. Then the entries stay until that answer shows whether another mount has made a
+    /// change too, and at most until they expire.
     pub fn learn_change(&mut self, change: u64, valid: impl Into<Valid>, now: Mono) {
         self.heard = self.heard.max(change);
         let may_be_own = guard!(OWN_CHANGE_VOIDS_NAMES, now < self.own_until);
@@ -180,8 +186,8 @@ impl Dir {
         self.heard <= self.change
     }
 
-    /// Must be called before names from an answer of the masters are recorded. In that answer the directory's change
-    /// counter was `change`. Returns `false` if the answer is older than the
+    /// Must be called before names from an answer of the masters are recorded. In that answer the
+    /// directory's change counter was `change`. Returns `false` if the answer is older than the
     /// cache; then its names must not be recorded.
     pub fn observe(&mut self, change: u64, valid: impl Into<Valid>) -> bool {
         if change < self.change {
@@ -222,8 +228,8 @@ impl Dir {
         }
     }
 
-    /// Records an operation of this mount. It has made these names lead to these inodes (`None`: removed the name), and
-    /// raised the change counter to `change`.
+    /// Records an operation of this mount. It has made these names lead to these inodes (`None`:
+    /// removed the name), and raised the change counter to `change`.
     pub fn own_change(
         &mut self,
         names: &[(&[u8], Option<Target>)],
@@ -265,7 +271,8 @@ impl Dir {
         self.parent = Some(parent);
     }
 
-    /// Records a page of the listing that begins after `cookie`, whose answer [`Dir::observe`] accepted.
+    /// Records a page of the listing that begins after `cookie`, whose answer [`Dir::observe`]
+    /// accepted.
     pub fn page(&mut self, cookie: u64, page: &ReaddirResult) {
         self.parent = Some(InodeId(page.parent)).filter(|parent| parent.get() != 0);
         let is_bare = cookie > 0 && page.entries.first().is_some_and(|entry| entry.attr.is_none());
@@ -304,8 +311,8 @@ impl Dir {
         self.complete |= self.order.is_whole();
     }
 
-    /// The parent directory and the last cookie that a name can have, if both are known for the newest state of the
-    /// directory that the client has heard of.
+    /// The parent directory and the last cookie that a name can have, if both are known for the
+    /// newest state of the directory that the client has heard of.
     pub fn end(&self) -> Option<(InodeId, u64)> {
         Some((self.parent.filter(|_| self.is_newest())?, self.order.last()?))
     }
@@ -316,8 +323,8 @@ impl Dir {
     }
 
     /// At most `count` names after `cookie`, for a listing that ends with the cookie `last`. After
-    /// [`Dir::valid`] ends, the names may be out of date, but [`Next::End`] is still right, because a range of cookies
-    /// never gains a name.
+    /// [`Dir::valid`] ends, the names may be out of date, but [`Next::End`] is still right, because
+    /// a range of cookies never gains a name.
     pub fn after(&self, cookie: u64, last: u64, count: usize) -> Next<Listed> {
         let listed = |(cookie, name): (u64, &Bytes)| {
             let target = self.entries.get(name).copied().flatten()?.target;
@@ -334,17 +341,19 @@ impl Dir {
         }
     }
 
-    /// Must be called after a lookup of `name` has missed the cache and its result was recorded. If a page of `names`
-    /// names would now save enough further lookups, returns the cookie after which that page should begin.
+    /// Must be called after a lookup of `name` has missed the cache and its result was recorded. If
+    /// a page of `names` names would now save enough further lookups, returns the cookie after
+    /// which that page should begin.
     pub fn missed(&mut self, name: &[u8], now: Mono, ttl: Duration, names: usize) -> Option<u64> {
         let from = match self.entries.get(name) {
-            // The name was cached, but the attributes of its inode were not. The page that has the name brings them
-            // together with those of its neighbours.
+            // The name was cached, but the attributes of its inode were not. The page that has the
+            // name brings them together with those of its neighbours.
             Some(Some(entry)) if entry.cookie > 0 => {
                 (entry.cookie - 1) / names as u64 * names as u64
             }
             Some(Some(_)) => self.order.read_to(),
-            // If all names are cached, a page adds nothing, because any answer about the directory renews all entries.
+            // If all names are cached, a page adds nothing, because any answer about the directory
+            // renews all entries.
             _ if self.complete || self.entries.len() >= shrunk!(COMPLETE_NAMES_MAX) => {
                 return None;
             }

@@ -1,5 +1,5 @@
-//! Written bytes that are not committed yet: their number in all files, and what the client records when they are
-//! lost.
+//! Written bytes that are not committed yet: their number in all files, and what the client records
+//! when they are lost.
 
 use super::Cache;
 use super::inode::{Inode, InodeState};
@@ -19,13 +19,16 @@ pub struct Dirty {
     inodes: Mutex<BTreeMap<InodeId, Arc<Inode>>>,
     /// Notified when bytes were committed or given up, and when a write-back failed.
     pub room: Notify,
-    /// Writes get room in the order in which they lock this. Otherwise one stream would take all, and the lanes of the others rest.
+    /// Writes get room in the order in which they lock this. Otherwise one stream would take all,
+    /// and the lanes of the others rest.
     pub line: tokio::sync::Mutex<()>,
     /// Number of failed write-backs.
     pub failed: AtomicU64,
-    /// Bytes that were lost while the file was not open here, so that no call could report the loss.
+    /// Bytes that were lost while the file was not open here, so that no call could report the
+    /// loss.
     pub lost: AtomicU64,
-    /// How often written bytes were lost, whether the file was open or not, or changes that were answered early.
+    /// How often written bytes were lost, whether the file was open or not, or changes that were
+    /// answered early.
     losses: AtomicU64,
     /// Losses that the next sync of the whole mount reports.
     pub untold: Mutex<Untold>,
@@ -87,9 +90,10 @@ impl Dirty {
 }
 
 impl Cache {
-    /// The session has ended. No other session may commit the bytes that were written in it (invariant B1), so these are
-    /// lost, and every open file description reports that. A file that was clean at the end and was written since
-    /// keeps its bytes, because they belong to the next session.
+    /// The session has ended. No other session may commit the bytes that were written in it
+    /// (invariant B1), so these are lost, and every open file description reports that. A file that
+    /// was clean at the end and was written since keeps its bytes, because they belong to the next
+    /// session.
     pub fn session_lost(&self, session: NthSession) {
         for inode in self.table.all() {
             let mut state = inode.lock();
@@ -111,8 +115,9 @@ impl Cache {
         self.drop_dirty(state);
     }
 
-    /// Drops the file's dirty bytes. The caller has recorded the error before. The next rename or link of the file
-    /// reports the loss too. If the file is not open here, the loss is also counted and logged.
+    /// Drops the file's dirty bytes. The caller has recorded the error before. The next rename or
+    /// link of the file reports the loss too. If the file is not open here, the loss is also
+    /// counted and logged.
     pub fn drop_dirty(&self, state: &mut InodeState) {
         let Some(file) = &mut state.file else { return };
         let bytes = file.uncommitted.dirty_bytes();
@@ -125,8 +130,8 @@ impl Cache {
         file.uncommitted.give_up();
         if bytes > 0 {
             file.failures.lose_by_last();
-            // The loss is counted before the dirty bytes are subtracted, because a rename does not look for a loss in
-            // its file if it finds both numbers at 0.
+            // The loss is counted before the dirty bytes are subtracted, because a rename does not
+            // look for a loss in its file if it finds both numbers at 0.
             self.dirty.lose();
         }
         let closed = !file.opens.any();

@@ -1,4 +1,5 @@
-//! The dirty map of a file: pieces that never overlap, because a newer write replaces the older bytes.
+//! The dirty map of a file: pieces that never overlap, because a newer write replaces the older
+//! bytes.
 
 use bytes::{Bytes, BytesMut};
 use mooseng_core::shrunk;
@@ -7,8 +8,8 @@ use std::ops::Bound::{Excluded, Unbounded};
 
 /// Longest buffer in which small sequential writes are gathered, bytes.
 const TAIL_BYTES_MAX: usize = 256 << 10;
-/// Owned bytes shorter than this are copied into a buffer that sequential writes share; longer ones become a piece of
-/// their own.
+/// Owned bytes shorter than this are copied into a buffer that sequential writes share; longer ones
+/// become a piece of their own.
 const COPY_BELOW: usize = 32 << 10;
 
 /// A range of a file without gaps, with its bytes.
@@ -106,7 +107,8 @@ impl PieceMap {
         self.pieces.insert(off, data);
     }
 
-    /// Puts an older piece back where the map has nothing newer. Returns the number of bytes inserted.
+    /// Puts an older piece back where the map has nothing newer. Returns the number of bytes
+    /// inserted.
     pub fn insert_under(&mut self, off: u64, data: &Bytes) -> usize {
         self.close_tail();
         let mut at = off;
@@ -147,7 +149,8 @@ impl PieceMap {
         spans
     }
 
-    /// The bytes that the map has within `[off, off + len)`, without copying them, in the order of their offsets.
+    /// The bytes that the map has within `[off, off + len)`, without copying them, in the order of
+    /// their offsets.
     pub fn get(&mut self, off: u64, len: u64) -> Vec<(u64, Bytes)> {
         let end = off + len;
         if self.tail.as_ref().is_some_and(|tail| tail.start < end && tail.end() > off) {
@@ -203,7 +206,8 @@ impl PieceMap {
         before.is_some_and(|(at, data)| at + data.len() as u64 > off)
     }
 
-    /// Makes the bytes in the tail's buffer a piece. Later writes still use the free rest of the buffer.
+    /// Makes the bytes in the tail's buffer a piece. Later writes still use the free rest of the
+    /// buffer.
     fn share_tail(&mut self) {
         if let Some(tail) = &mut self.tail
             && !tail.buf.is_empty()

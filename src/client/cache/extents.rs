@@ -31,7 +31,8 @@ impl Source {
         }
     }
 
-    /// Whether `next` continues a range of `len` bytes from this source, so that both can be one entry.
+    /// Whether `next` continues a range of `len` bytes from this source, so that both can be one
+    /// entry.
     fn continues(&self, len: u64, next: &Source) -> bool {
         match (self, next) {
             (Source::Hole, Source::Hole) => true,
@@ -51,7 +52,8 @@ pub struct ExtentMap {
     pub change: u64,
     /// All changes since this value of the counter were made by this mount, and are in the map.
     base: u64,
-    /// The counter when entries were last forgotten. An older answer could bring what this mount has overwritten there.
+    /// The counter when entries were last forgotten. An older answer could bring what this mount
+    /// has overwritten there.
     forgotten_at: u64,
     /// Where the next eviction begins; `None` before the first one.
     hand: Option<u64>,
@@ -135,11 +137,12 @@ impl ExtentMap {
         (len, source)
     }
 
-    /// Records the masters' answer for `[from, to)` at the version `change`; ranges without an extent are holes.
+    /// Records the masters' answer for `[from, to)` at the version `change`; ranges without an
+    /// extent are holes.
     ///
     /// - An answer that is newer than the map replaces all of it.
-    /// - An answer from before another mount's last change, or from before entries were forgotten, is not used, and the result
-    ///   is `false`.
+    /// - An answer from before another mount's last change, or from before entries were forgotten,
+    ///   is not used, and the result is `false`.
     /// - Otherwise the answer fills only the gaps of the map, whose entries are the same or newer.
     pub fn load(&mut self, change: u64, from: u64, to: u64, extents: &[pb::Extent]) -> bool {
         if change < self.base.max(self.forgotten_at) {

@@ -20,13 +20,15 @@ pub struct FileData {
     pub opens: Opens,
     /// Whether commits clear setuid and setgid.
     pub privileges: Privileges,
-    /// Number of the file's entry among the closed files with extents (`ClosedExtents`), if the file ever had one.
+    /// Number of the file's entry among the closed files with extents (`ClosedExtents`), if the
+    /// file ever had one.
     pub closed_entry: Option<u64>,
     /// The masters have refused to keep more bytes of the file inline.
     pub inline_full: bool,
     /// Number of changes of size by this mount that are under way.
     pub resizing: u32,
-    /// Bytes that the last truncation cut off, for page reads of a kernel that does not know the new size yet.
+    /// Bytes that the last truncation cut off, for page reads of a kernel that does not know the
+    /// new size yet.
     pub cut: Option<Box<TruncatedTail>>,
 }
 
@@ -41,9 +43,10 @@ impl FileData {
         (self.privileges.to_clear && self.is_dirty()) || self.privileges.is_clearing()
     }
 
-    /// Adds the file's new mtime to the commit of the oldest flight, unless the commit has one, and makes the commit
-    /// clear setuid and setgid if a write has asked for that. Returns whether it clears them. If so, the caller must
-    /// report the outcome of the commit to [`Privileges::commit_answered`].
+    /// Adds the file's new mtime to the commit of the oldest flight, unless the commit has one, and
+    /// makes the commit clear setuid and setgid if a write has asked for that. Returns whether it
+    /// clears them. If so, the caller must report the outcome of the commit to
+    /// [`Privileges::commit_answered`].
     #[must_use]
     pub fn complete_commit(&mut self, commit: &mut CommitOp) -> bool {
         let (written_at, keep_mtime) = match self.uncommitted.flights().front() {
@@ -65,8 +68,8 @@ pub struct Failures {
     count: u64,
     /// Error of the latest failed write-back.
     last: Option<Errno>,
-    /// Why written bytes were lost. The next rename or link of the file fails with this error, once, unless the file is
-    /// synced or emptied before.
+    /// Why written bytes were lost. The next rename or link of the file fails with this error,
+    /// once, unless the file is synced or emptied before.
     lost: Option<Errno>,
     /// A failed write-back is not repeated before this time, unless a caller waits for it.
     retry_at: Mono,
@@ -166,13 +169,15 @@ impl Failures {
         self.untold = true;
     }
 
-    /// Must be called for a new open file description. Returns how many failures it need not report.
+    /// Must be called for a new open file description. Returns how many failures it need not
+    /// report.
     pub fn opened(&mut self) -> u64 {
         self.count.saturating_sub(std::mem::take(&mut self.untold).into())
     }
 }
 
-/// State of this mount's pin on a file. The masters keep a pinned file when its last name is removed.
+/// State of this mount's pin on a file. The masters keep a pinned file when its last name is
+/// removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Pin {
     /// The masters hold no pin.
@@ -182,15 +187,16 @@ pub enum Pin {
     Requested,
     /// The masters hold the pin.
     Held,
-    /// The client has told the masters to drop the pin, because the file is not open here any more. This also cancels
-    /// a pin that was requested before.
+    /// The client has told the masters to drop the pin, because the file is not open here any more.
+    /// This also cancels a pin that was requested before.
     Released,
 }
 
 /// The open file descriptions of an inode on this mount, and its pin.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Opens {
-    /// Open file descriptions on this mount. Of a directory only those count that have been open for a while.
+    /// Open file descriptions on this mount. Of a directory only those count that have been open
+    /// for a while.
     count: u32,
     /// Those of them that read through the kernel's page cache on every kernel.
     page_readers: u32,
@@ -204,7 +210,8 @@ pub struct Opens {
     since: Mono,
     /// This mount's pin on the file.
     pin: Pin,
-    /// Whether a notice has told of another mount's change since the file was opened or locked here.
+    /// Whether a notice has told of another mount's change since the file was opened or locked
+    /// here.
     changed_elsewhere: bool,
 }
 
@@ -257,7 +264,8 @@ impl Opens {
         self.pin
     }
 
-    /// Whether a notice has told of another mount's change since the file was opened or locked here.
+    /// Whether a notice has told of another mount's change since the file was opened or locked
+    /// here.
     pub fn is_changed_elsewhere(&self) -> bool {
         self.changed_elsewhere
     }
@@ -289,8 +297,8 @@ impl Opens {
         self.mappers -= u32::from(flags & libc::O_ACCMODE == libc::O_RDWR);
     }
 
-    /// Whether the client must ask the masters for a pin now, because the file is open. Returns true once for each
-    /// pin.
+    /// Whether the client must ask the masters for a pin now, because the file is open. Returns
+    /// true once for each pin.
     pub fn request_pin(&mut self) -> bool {
         let request = self.count > 0 && self.pin == Pin::None;
         if request {
@@ -299,16 +307,16 @@ impl Opens {
         request
     }
 
-    /// The masters have executed an operation that pins the file. If the client has released the pin since, the
-    /// masters will still drop it.
+    /// The masters have executed an operation that pins the file. If the client has released the
+    /// pin since, the masters will still drop it.
     pub fn pinned(&mut self) {
         if self.pin != Pin::Released {
             self.pin = Pin::Held;
         }
     }
 
-    /// Whether the client must tell the masters to drop the pin, because the file is not open any more. Returns true
-    /// once for each pin.
+    /// Whether the client must tell the masters to drop the pin, because the file is not open any
+    /// more. Returns true once for each pin.
     pub fn release_pin(&mut self) -> bool {
         let release = self.count == 0 && matches!(self.pin, Pin::Requested | Pin::Held);
         if release {
@@ -367,7 +375,8 @@ impl Privileges {
         std::mem::take(&mut self.to_clear)
     }
 
-    /// A commit that clears setuid and setgid was answered. If it failed, the next commit clears them.
+    /// A commit that clears setuid and setgid was answered. If it failed, the next commit clears
+    /// them.
     pub fn commit_answered(&mut self, done: bool) {
         self.clearing -= 1;
         self.to_clear |= !done;

@@ -1,7 +1,9 @@
-//! The locks on files that this mount has: those that the masters have given, and local ones (invariant F6).
+//! The locks on files that this mount has: those that the masters have given, and local ones
+//! (invariant F6).
 //!
-//! This list lets the client close files without locks with no call to the masters, and tells through which open file
-//! descriptions a program has locks. It may contain a lock that has just ended, but never omits a lock that is held.
+//! This list lets the client close files without locks with no call to the masters, and tells
+//! through which open file descriptions a program has locks. It may contain a lock that has just
+//! ended, but never omits a lock that is held.
 
 use crate::types::Handle;
 use mooseng_core::guard;
@@ -14,15 +16,18 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// On a busy machine the thread that gets the kernel's RELEASE may run this long after the FLUSH of the same close.
+/// On a busy machine the thread that gets the kernel's RELEASE may run this long after the FLUSH of
+/// the same close.
 const RELEASED_WITHIN: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug)]
 struct Held {
     lock: Lock,
-    /// The open file description through which the lock was taken is being closed, which releases the lock.
+    /// The open file description through which the lock was taken is being closed, which releases
+    /// the lock.
     closing: bool,
-    /// A descriptor of that description was closed. If it was the last one, the kernel says so before this time.
+    /// A descriptor of that description was closed. If it was the last one, the kernel says so
+    /// before this time.
     released_by: Mono,
     /// The masters may have less than this lock; see [`HeldLocks::granted`].
     doubtful: bool,
@@ -114,8 +119,9 @@ impl HeldLocks {
         self.change(InodeId(lock.inode), |file| add(&mut file.locks, lock, doubtful));
     }
 
-    /// Records the masters' answer to an operation. Must be called in the order of the operations: if a lock and an
-    /// unlock of one owner were recorded in the wrong order, the lock would never end.
+    /// Records the masters' answer to an operation. Must be called in the order of the operations:
+    /// if a lock and an unlock of one owner were recorded in the wrong order, the lock would never
+    /// end.
     pub fn applied(&self, op: &op::Op, result: &OpResult) {
         match op {
             _ if result.errno != 0 => {}
@@ -127,8 +133,8 @@ impl HeldLocks {
         }
     }
 
-    /// Records a lock that was granted after a wait. Its owner may have changed the lock since, so nothing is replaced,
-    /// and the list may show more in this range than the owner has.
+    /// Records a lock that was granted after a wait. Its owner may have changed the lock since, so
+    /// nothing is replaced, and the list may show more in this range than the owner has.
     pub fn granted(&self, lock: Lock) {
         let own = UnlockOp { handle: 0, ..unlock_of(&lock) };
         self.change(InodeId(lock.inode), |file| {
@@ -166,7 +172,8 @@ impl HeldLocks {
         }
         self.count.store(files.len(), Ordering::Release);
         drop(files);
-        // Wake the waiting requests even if a lock was added: it may have replaced the lock that they wait for.
+        // Wake the waiting requests even if a lock was added: it may have replaced the lock that
+        // they wait for.
         self.changed.notify_waiters();
         outcome
     }
@@ -209,7 +216,8 @@ impl HeldLocks {
         self.any(op.inode, |held| is_named(op, &held.lock))
     }
 
-    /// Finds the locks that `op` would end, and returns the open file descriptions through which they were taken.
+    /// Finds the locks that `op` would end, and returns the open file descriptions through which
+    /// they were taken.
     pub fn handles(&self, op: &UnlockOp) -> BTreeSet<Handle> {
         let handles = |file: &FileLocks| {
             file.all().filter(|lock| is_named(op, lock)).map(|lock| Handle(lock.handle)).collect()
@@ -223,7 +231,8 @@ impl HeldLocks {
         self.any(lock.inode, |held| is_exclusive(&held.lock) && is_named(&op, &held.lock))
     }
 
-    /// Calls `then` if no lock was taken through this open file description. No lock is added before `then` returns.
+    /// Calls `then` if no lock was taken through this open file description. No lock is added
+    /// before `then` returns.
     pub fn if_none(&self, inode: InodeId, handle: Handle, then: impl FnOnce()) {
         let files = self.files.lock();
         if !files.get(&inode).is_some_and(|file| file.all().any(|lock| lock.handle == handle.0)) {
@@ -245,7 +254,8 @@ impl HeldLocks {
         }
     }
 
-    /// If a close may be about to end a lock that conflicts with `lock`, returns the wait for that (invariant F7).
+    /// If a close may be about to end a lock that conflicts with `lock`, returns the wait for that
+    /// (invariant F7).
     pub fn closed_soon(&self, lock: Lock) -> Option<impl Future<Output = ()> + use<'_>> {
         let inode = InodeId(lock.inode);
         let until = self.ask(inode, |file| file.released_by(&lock))?;
@@ -257,8 +267,8 @@ impl HeldLocks {
         })
     }
 
-    /// An open file description is being closed. If a lock was taken through it, the caller must call
-    /// [`HeldLocks::end`] when the lock has ended.
+    /// An open file description is being closed. If a lock was taken through it, the caller must
+    /// call [`HeldLocks::end`] when the lock has ended.
     pub fn closing(&self, inode: InodeId, handle: Handle) {
         if self.count.load(Ordering::Acquire) > 0
             && let Some(file) = self.files.lock().get_mut(&inode)
@@ -302,7 +312,8 @@ fn is_named(op: &UnlockOp, lock: &Lock) -> bool {
     overlaps && named(op.owner, lock.owner) && named(op.handle, lock.handle)
 }
 
-/// Adds a lock, and merges it with adjacent or overlapping locks that differ from it only in their ranges.
+/// Adds a lock, and merges it with adjacent or overlapping locks that differ from it only in their
+/// ranges.
 fn add(locks: &mut Vec<Held>, mut new: Lock, mut doubtful: bool) {
     locks.retain(|Held { lock: old, doubtful: was_doubtful, .. }| {
         let touches =
@@ -401,7 +412,8 @@ mod tests {
         assert!(locks.has(&unlock_of(&mine)), "this operation ends only a request");
     }
 
-    /// The grant has replaced the shared lock at the masters, so the close has ended all that the owner had.
+    /// The grant has replaced the shared lock at the masters, so the close has ended all that the
+    /// owner had.
     #[test]
     fn the_list_is_not_certain_after_a_wait() {
         let locks = HeldLocks::default();
@@ -429,8 +441,8 @@ mod tests {
         assert!(!locks.is_closing(&next));
     }
 
-    /// The kernel reuses the lock owner id of a closed open file description for the next one. So a lock of the new
-    /// description may replace the old lock before the close has ended that lock.
+    /// The kernel reuses the lock owner id of a closed open file description for the next one. So a
+    /// lock of the new description may replace the old lock before the close has ended that lock.
     #[test]
     fn a_request_no_longer_waits_for_a_closed_lock_that_was_replaced() {
         let locks = HeldLocks::default();

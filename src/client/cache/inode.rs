@@ -41,7 +41,8 @@ pub struct InodeState {
 #[derive(Debug, Default)]
 pub struct Unlisted {
     sorted: BTreeSet<u32>,
-    /// Sorting many at once takes a fraction of the time, because the set is then in the processor's cache.
+    /// Sorting many at once takes a fraction of the time, because the set is then in the
+    /// processor's cache.
     added: Vec<u32>,
 }
 
@@ -72,8 +73,9 @@ impl InodeState {
         {
             let end = file.uncommitted.floating_size();
             attr.size = attr.size.max(end.unwrap_or_else(|| file.uncommitted.dirty_end()));
-            // Programs take a file with too few blocks for a sparse one, and do not read it. Too many do no harm, so
-            // bytes that replace committed ones count twice until their commit, up to the size.
+            // Programs take a file with too few blocks for a sparse one, and do not read it. Too
+            // many do no harm, so bytes that replace committed ones count twice until their commit,
+            // up to the size.
             let most = attr.allocated.saturating_add(file.uncommitted.dirty_bytes() as u64);
             attr.allocated = attr.allocated.max(most.min(attr.size));
             attr.mtime_ns = if file.uncommitted.keeps_mtime() {
@@ -92,10 +94,10 @@ impl InodeState {
         Some(attr)
     }
 
-    /// Records the time of a write that happens at `now_ns` by the leader's clock, for the file's mtime. The recorded
-    /// time is later than every earlier change of the file. It also differs from the mtime that stat has shown so far,
-    /// even if a program has set that mtime, because programs such as make and rsync notice a change only when mtime
-    /// changes.
+    /// Records the time of a write that happens at `now_ns` by the leader's clock, for the file's
+    /// mtime. The recorded time is later than every earlier change of the file. It also differs
+    /// from the mtime that stat has shown so far, even if a program has set that mtime, because
+    /// programs such as make and rsync notice a change only when mtime changes.
     pub fn modified(&mut self, now_ns: i64) {
         let Some(shown) = self.view() else {
             self.file().uncommitted.set_written_at(now_ns);
@@ -108,8 +110,8 @@ impl InodeState {
         self.file().uncommitted.set_written_at(at);
     }
 
-    /// Whether this mount has made the change that raised the file's counter to `change`, so that the extents stay
-    /// valid if that change is made in them too.
+    /// Whether this mount has made the change that raised the file's counter to `change`, so that
+    /// the extents stay valid if that change is made in them too.
     pub fn is_own_change(&self, change: u64) -> bool {
         let known = self.file.as_ref().map_or(0, |file| file.extents.change);
         known + 1 == change || (known < change && self.has_hold())
@@ -157,8 +159,9 @@ impl InodeState {
 
     /// Whether the inode must stay in the cache.
     fn is_busy(&self) -> bool {
-        // The next rename or link of the file must report a loss of written bytes. That is impossible if the file has
-        // no name left, or if the bytes were lost because the masters had deleted the inode (ESTALE).
+        // The next rename or link of the file must report a loss of written bytes. That is
+        // impossible if the file has no name left, or if the bytes were lost because the masters
+        // had deleted the inode (ESTALE).
         let named = self.attr.is_some_and(|attr| attr.nlink > 0);
         self.file.as_ref().is_some_and(|f| {
             let unreported = named && f.failures.lost().is_some_and(|why| why != Errno::ESTALE);
@@ -189,7 +192,8 @@ impl Inode {
         self.state.lock()
     }
 
-    /// Waits until `ready` returns a value. Calls `ready` at once, and again after each notification of `changed`.
+    /// Waits until `ready` returns a value. Calls `ready` at once, and again after each
+    /// notification of `changed`.
     pub async fn wait_until<T>(&self, mut ready: impl FnMut(&mut InodeState) -> Option<T>) -> T {
         loop {
             let changed = self.changed.notified();
@@ -260,8 +264,8 @@ impl Table {
 }
 
 impl Inodes {
-    /// Evicts inodes that are not in use and were not used since the search last passed them (the "second chance"
-    /// algorithm), until there are a few less than `keep`.
+    /// Evicts inodes that are not in use and were not used since the search last passed them (the
+    /// "second chance" algorithm), until there are a few less than `keep`.
     fn evict(&mut self, keep: usize) {
         let surplus = self.map.len().saturating_sub(keep) + keep / 32;
         let mut tries = surplus * 4 + 8;
@@ -305,8 +309,9 @@ mod tests {
         assert!(table.get(held.id).is_some());
     }
 
-    /// A file is closed while the client's request for a pin is under way. When the masters then answer that request,
-    /// the client has already released the pin, and must request a new one after the next open.
+    /// A file is closed while the client's request for a pin is under way. When the masters then
+    /// answer that request, the client has already released the pin, and must request a new one
+    /// after the next open.
     #[test]
     fn a_released_pin_is_requested_again() {
         let mut file = FileData::default();
@@ -365,8 +370,8 @@ mod tests {
         assert!(state.view().unwrap().allocated < 40, "a hole takes no space");
     }
 
-    /// The clock goes back between the writes, but mtime must still rise: programs such as rsync notice a change
-    /// only when mtime changes.
+    /// The clock goes back between the writes, but mtime must still rise: programs such as rsync
+    /// notice a change only when mtime changes.
     #[test]
     fn every_write_raises_mtime() {
         let mut state = InodeState::default();
@@ -383,8 +388,8 @@ mod tests {
         assert_eq!(shown, 2_000_000 + WRITES_APART_NS);
     }
 
-    /// Before each write, which comes at 2 ms, a program sets another mtime: first one in the future, then exactly the
-    /// time of the write.
+    /// Before each write, which comes at 2 ms, a program sets another mtime: first one in the
+    /// future, then exactly the time of the write.
     #[test]
     fn a_write_after_utimens_gets_another_mtime() {
         let mut state = InodeState::default();

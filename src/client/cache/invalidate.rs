@@ -70,11 +70,13 @@ impl Cache {
         }
     }
 
-    /// Records that the masters have deleted the inode. Cached names that lead to it are looked up again.
+    /// Records that the masters have deleted the inode. Cached names that lead to it are looked up
+    /// again.
     ///
-    /// If a file is open here, its attributes stay in the cache, with a link count of 0. Those of other kinds of inodes
-    /// always stay, because this mount cannot tell whether they are in use: the kernel opens pipes, sockets and devices
-    /// itself, and a directory may be a working directory.
+    /// If a file is open here, its attributes stay in the cache, with a link count of 0. Those of
+    /// other kinds of inodes always stay, because this mount cannot tell whether they are in use:
+    /// the kernel opens pipes, sockets and devices itself, and a directory may be a working
+    /// directory.
     pub fn deleted(&self, inode: &Inode) {
         let mut state = inode.lock();
         state.end_hold();
@@ -88,8 +90,9 @@ impl Cache {
         }
     }
 
-    /// The cluster has begun a new epoch, whose change counters may be lower than the cached ones, or equal for other
-    /// content (invariant R4). That counts as a loss, so that the kernel drops its pages.
+    /// The cluster has begun a new epoch, whose change counters may be lower than the cached ones,
+    /// or equal for other content (invariant R4). That counts as a loss, so that the kernel drops
+    /// its pages.
     pub fn forget_history(&self) {
         for inode in self.table.all() {
             inode.lock().attr.iter_mut().for_each(|attr| attr.change = 0);

@@ -1,8 +1,9 @@
 //! Names that stay valid while other mounts change their directory.
 //!
-//! Any change of a directory ends the validity of its cached names, because these also prove which names are absent. But
-//! the leader sends a notice for each name that a shared inode loses. So such a name is valid until that notice, or until
-//! another mount holds the directory. Otherwise `ls -l` would ask for each file of a directory that a program is filling.
+//! Any change of a directory ends the validity of its cached names, because these also prove which
+//! names are absent. But the leader sends a notice for each name that a shared inode loses. So such
+//! a name is valid until that notice, or until another mount holds the directory. Otherwise `ls -l`
+//! would ask for each file of a directory that a program is filling.
 
 use super::Cache;
 use super::shares::ANY_HOLD;
@@ -46,8 +47,9 @@ impl LastingNames {
 }
 
 impl Cache {
-    /// Records names that an answer has brought together with the attributes of their inodes. Only a directory that
-    /// another mount has changed needs that. The cached names of a held one are valid anyway, and may be newer.
+    /// Records names that an answer has brought together with the attributes of their inodes. Only
+    /// a directory that another mount has changed needs that. The cached names of a held one are
+    /// valid anyway, and may be newer.
     pub(super) fn add_lasting<'a>(
         &self,
         id: InodeId,

@@ -1,11 +1,13 @@
-//! Exclusive leases: the inodes that this mount holds. Until it gives an inode back, no other mount can use or change
-//! it, so what the client has cached of the inode is valid without a time to live.
+//! Exclusive leases: the inodes that this mount holds. Until it gives an inode back, no other mount
+//! can use or change it, so what the client has cached of the inode is valid without a time to
+//! live.
 //!
-//! The masters end the session of a silent client after 10 s at the earliest, and with it the client's leases. So the
-//! client relies on its leases only for [`RELIED_ON`] after it has sent a call that the leader has answered.
+//! The masters end the session of a silent client after 10 s at the earliest, and with it the
+//! client's leases. So the client relies on its leases only for [`RELIED_ON`] after it has sent a
+//! call that the leader has answered.
 //!
-//! A mount holds the inodes that it creates. It also requests the lease of a directory whose entries it changes twice
-//! within a second. `ops::return_leases` ends recalled and idle leases.
+//! A mount holds the inodes that it creates. It also requests the lease of a directory whose
+//! entries it changes twice within a second. `ops::return_leases` ends recalled and idle leases.
 
 use super::inode::Inode;
 use super::truncated_tail::APPLIED_AFTER;
@@ -19,20 +21,23 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// The client relies on its leases for this long after it has sent a call that the leader has answered.
+/// The client relies on its leases for this long after it has sent a call that the leader has
+/// answered.
 const RELIED_ON: Duration = Duration::from_secs(2);
-/// If this mount changes the entries of a directory twice within this time, the client requests its lease.
+/// If this mount changes the entries of a directory twice within this time, the client requests its
+/// lease.
 const CHANGES_WITHIN: Duration = Duration::from_secs(1);
-/// Backoff: after another mount has wanted a directory, the client does not request its lease for this long. The time
-/// doubles with each further conflict, up to [`YIELDED_MAX`].
+/// Backoff: after another mount has wanted a directory, the client does not request its lease for
+/// this long. The time doubles with each further conflict, up to [`YIELDED_MAX`].
 const YIELDED_MIN: Duration = Duration::from_secs(2);
 const YIELDED_MAX: Duration = Duration::from_secs(60);
-/// Under shares the client sees from the notices whether other mounts change an inode. After a recall by a mere reader
-/// it requests the lease again after this time. The time doubles while leases are recalled sooner than that, up to
-/// [`YIELDED_MIN`], and halves otherwise.
+/// Under shares the client sees from the notices whether other mounts change an inode. After a
+/// recall by a mere reader it requests the lease again after this time. The time doubles while
+/// leases are recalled sooner than that, up to [`YIELDED_MIN`], and halves otherwise.
 const LENT_MIN: Duration = Duration::from_millis(10);
-/// If two changes of a directory within this time have had to tell other mounts, one of these is reading it. The client
-/// then requests no lease for as long: the reader would recall it at once, and lose all its cached names.
+/// If two changes of a directory within this time have had to tell other mounts, one of these is
+/// reading it. The client then requests no lease for as long: the reader would recall it at once,
+/// and lose all its cached names.
 const WATCHED_FOR: Duration = APPLIED_AFTER;
 /// The client prunes old entries of [`LeaseBackoff`] only if there are more than this many.
 const BACKOFF_PRUNED_ABOVE: usize = 1024;
@@ -86,19 +91,21 @@ impl Lease {
         self.full.store(!has_space, Ordering::Relaxed);
     }
 
-    /// Whether the uncommitted bytes of a file must be stored although it has lost its last name (invariant X6).
+    /// Whether the uncommitted bytes of a file must be stored although it has lost its last name
+    /// (invariant X6).
     pub fn stores_removed(&self, file: &super::file::FileData) -> bool {
         guard!(TRASH_LACKS_CLOSED_BYTES, self.has_trash.load(Ordering::Relaxed))
             && file.uncommitted.was_closed_early()
     }
 
-    /// Whether the masters have reported a lack of space. Taking or giving back a lease then gains nothing, and uses up
-    /// the remaining space because it changes a row.
+    /// Whether the masters have reported a lack of space. Taking or giving back a lease then gains
+    /// nothing, and uses up the remaining space because it changes a row.
     pub fn is_full(&self) -> bool {
         self.full.load(Ordering::Relaxed)
     }
 
-    /// The leader has answered a call of this session that was sent at `asked`, so the session was alive then.
+    /// The leader has answered a call of this session that was sent at `asked`, so the session was
+    /// alive then.
     pub fn renewed(&self, asked: Mono) {
         self.relied.renew(asked + RELIED_ON);
     }
@@ -183,7 +190,8 @@ impl Leases {
         self.current.lock().clone()
     }
 
-    /// Begins the leases of a new session. `asked` is when the client sent the request that opened it.
+    /// Begins the leases of a new session. `asked` is when the client sent the request that opened
+    /// it.
     pub fn begin_session(&self, session: NthSession, asked: Mono) {
         let lease = Lease::new(session);
         lease.renewed(asked);
@@ -228,8 +236,8 @@ impl Leases {
         self.began.notified().await;
     }
 
-    /// Calls `stays` for each held inode, and forgets those for which it returns false. The caller must not have locked
-    /// an inode.
+    /// Calls `stays` for each held inode, and forgets those for which it returns false. The caller
+    /// must not have locked an inode.
     pub fn sweep(&self, mut stays: impl FnMut(&Arc<Inode>) -> bool) {
         let _alone = self.sweeping.lock();
         let mut all = std::mem::take(&mut *self.held.lock());
@@ -248,8 +256,9 @@ impl Leases {
         noticed.is_some_and(|at| now.since(at) < YIELDED_MIN)
     }
 
-    /// Records that this mount changes a name in a directory that it does not hold. Returns whether to request the
-    /// lease. A program that has just listed the directory (`listed`) will most likely change more, as `rm -r` does.
+    /// Records that this mount changes a name in a directory that it does not hold. Returns whether
+    /// to request the lease. A program that has just listed the directory (`listed`) will most
+    /// likely change more, as `rm -r` does.
     pub fn wants(&self, dir: InodeId, listed: bool, now: Mono) -> bool {
         let mut backoff = self.backoff.lock();
         let history = backoff.of(dir, now);
@@ -310,7 +319,8 @@ impl Leases {
 
     // ---- recalls ----
 
-    /// Records a recall of these inodes. The leader repeats the recall until the client has given them back.
+    /// Records a recall of these inodes. The leader repeats the recall until the client has given
+    /// them back.
     pub fn recall(&self, inodes: &[u64]) {
         if inodes.is_empty() {
             return;
@@ -336,7 +346,8 @@ impl Leases {
         !self.recalled.lock().all.is_empty()
     }
 
-    /// Waits until other mounts want inodes. Returns each inode once until [`Leases::returned`] is called.
+    /// Waits until other mounts want inodes. Returns each inode once until [`Leases::returned`] is
+    /// called.
     pub async fn next_recalled(&self) -> Vec<InodeId> {
         loop {
             let new = std::mem::take(&mut self.recalled.lock().new);
@@ -347,8 +358,8 @@ impl Leases {
         }
     }
 
-    /// The masters have taken these inodes back, or the client could not give them back. If the leader repeats the
-    /// recall, the client tries again.
+    /// The masters have taken these inodes back, or the client could not give them back. If the
+    /// leader repeats the recall, the client tries again.
     pub fn returned(&self, inodes: &[u64]) {
         let mut recalled = self.recalled.lock();
         for inode in inodes {

@@ -1,5 +1,5 @@
-//! The metadata cache of a mount: attributes, names, extents. Every answer of the masters fills it, this mount's own
-//! operations update it, and [`validity`] says for how long an entry may be used.
+//! The metadata cache of a mount: attributes, names, extents. Every answer of the masters fills it,
+//! this mount's own operations update it, and [`validity`] says for how long an entry may be used.
 
 pub mod allowances;
 pub mod closed_extents;
@@ -53,8 +53,8 @@ const PAGE_ENTRIES: usize = 1024;
 #[derive(Debug)]
 pub struct Cache {
     pub table: Table,
-    /// How many names are cached of all directories. It may be too high, because names that were dropped since the last
-    /// count are still included.
+    /// How many names are cached of all directories. It may be too high, because names that were
+    /// dropped since the last count are still included.
     names: AtomicUsize,
     /// Uncommitted bytes of all files.
     pub dirty: Dirty,
@@ -91,7 +91,8 @@ impl Cache {
         }
     }
 
-    /// Most entries on one page of a directory. The cache must have room for the inodes of a whole page.
+    /// Most entries on one page of a directory. The cache must have room for the inodes of a whole
+    /// page.
     pub fn page_entries(&self) -> usize {
         shrunk!(PAGE_ENTRIES).min(self.limits.inodes_cached_max / 2).max(1)
     }
@@ -110,12 +111,14 @@ impl Cache {
         inode
     }
 
-    /// What the cache says about a name, with the attributes of its inode; `None` if the masters must be asked.
+    /// What the cache says about a name, with the attributes of its inode; `None` if the masters
+    /// must be asked.
     pub fn find(&self, parent: InodeId, name: &[u8]) -> Option<Result<Attr, Errno>> {
         if guard!(LONG_NAME_COUNTS_AS_ABSENT, name.len() > NAME_BYTES_MAX) && !parent.is_past() {
             return Some(Err(Errno::ENAMETOOLONG));
         }
-        // `.` and `..` are never among the cached names, so they would look absent when all names are cached.
+        // `.` and `..` are never among the cached names, so they would look absent when all names
+        // are cached.
         if matches!(name, b"." | b"..") {
             return None;
         }
@@ -149,7 +152,8 @@ impl Cache {
         }
     }
 
-    /// Calls `ask` on the cached names of a directory, however old they are; `None` if there are none.
+    /// Calls `ask` on the cached names of a directory, however old they are; `None` if there are
+    /// none.
     pub fn names_of<T>(&self, id: InodeId, ask: impl FnOnce(&Dir) -> T) -> Option<T> {
         let inode = self.table.get(id)?;
         let state = inode.lock();
@@ -162,7 +166,8 @@ impl Cache {
         self.table.get(inode)
     }
 
-    /// Records the answer to a lookup: the directory's attributes, and those of the inode if the name exists.
+    /// Records the answer to a lookup: the directory's attributes, and those of the inode if the
+    /// name exists.
     pub fn looked_up(
         &self,
         parent: InodeId,
@@ -238,10 +243,11 @@ impl Cache {
         );
     }
 
-    /// Must be called after names were added to a directory, while no inode is locked. If too many names are cached in
-    /// all, drops those of whole directories until at most three quarters of the allowed number are left. Directories
-    /// with more than half of the allowed number come first, because one of them would evict all others again and
-    /// again. Then come those whose names expire first; the directory that got the new names comes last.
+    /// Must be called after names were added to a directory, while no inode is locked. If too many
+    /// names are cached in all, drops those of whole directories until at most three quarters of
+    /// the allowed number are left. Directories with more than half of the allowed number come
+    /// first, because one of them would evict all others again and again. Then come those whose
+    /// names expire first; the directory that got the new names comes last.
     pub fn bound_names(&self, added_to: InodeId, added: usize) {
         let most = self.limits.inodes_cached_max * 2;
         if self.names.fetch_add(added, Ordering::Relaxed) + added <= most {
@@ -276,8 +282,8 @@ impl Cache {
 
     // ---- this mount's operations ----
 
-    /// Updates the caches after the masters have executed or refused an operation of this mount. The session calls this
-    /// in the order of its operations, before the caller gets the result.
+    /// Updates the caches after the masters have executed or refused an operation of this mount.
+    /// The session calls this in the order of its operations, before the caller gets the result.
     pub fn applied(&self, op: &op::Op, result: &OpResult, basis: Basis) {
         let ok = result.errno == 0;
         if ok {
@@ -310,7 +316,8 @@ impl Cache {
     fn created(&self, create: &pb::CreateOp, attr: &Attr, basis: Basis) {
         let inode = self.table.get_or_new(InodeId(attr.inode));
         let mut state = inode.lock();
-        // If the create was sent again, another client may have changed the new inode before this answer came.
+        // If the create was sent again, another client may have changed the new inode before this
+        // answer came.
         let is_new = state.attr.is_none_or(|known| known.change <= attr.change);
         match attr.kind() {
             FileKind::Directory if is_new => {
@@ -342,8 +349,8 @@ impl Cache {
         }
     }
 
-    /// Whether the client must drop a pin now that was made by an operation whose caller has given up. If the file is
-    /// open, its last close drops the pin.
+    /// Whether the client must drop a pin now that was made by an operation whose caller has given
+    /// up. If the file is open, its last close drops the pin.
     pub fn let_go(&self, id: InodeId) -> bool {
         self.table.get(id).is_some_and(|inode| inode.lock().file().opens.release_pin())
     }
@@ -408,8 +415,8 @@ impl Cache {
         }
     }
 
-    /// Records that an operation of this mount made these names of a directory lead to these inodes (`None`: removed
-    /// the name).
+    /// Records that an operation of this mount made these names of a directory lead to these inodes
+    /// (`None`: removed the name).
     fn own_change(&self, dir: Option<&Attr>, names: &[(&[u8], Option<Target>)], basis: Basis) {
         let Some(attr) = dir else { return };
         let inode = self.table.get_or_new(InodeId(attr.inode));
@@ -423,8 +430,9 @@ impl Cache {
         self.bound_names(inode.id, added);
     }
 
-    /// Keeps the cached names of a directory valid after an operation of this mount that changed the directory, but
-    /// none of its names. With `parent` the operation has moved the directory there. Does nothing for other inodes.
+    /// Keeps the cached names of a directory valid after an operation of this mount that changed
+    /// the directory, but none of its names. With `parent` the operation has moved the directory
+    /// there. Does nothing for other inodes.
     fn keep_names(&self, attr: Option<&Attr>, parent: Option<InodeId>, basis: Basis) {
         let Some(attr) = attr.filter(|attr| attr.kind() == FileKind::Directory) else { return };
         let Some(inode) = self.table.get(InodeId(attr.inode)) else { return };
@@ -434,8 +442,8 @@ impl Cache {
         }
     }
 
-    /// Keeps the extent map valid after a commit, truncation or change of attributes by this mount, unless another
-    /// client changed the file in between.
+    /// Keeps the extent map valid after a commit, truncation or change of attributes by this mount,
+    /// unless another client changed the file in between.
     fn data_changed(&self, op: &op::Op, result: &OpResult) {
         use op::Op::*;
         if let Rewrite(op) = op
@@ -456,13 +464,15 @@ impl Cache {
         let known = file.extents.change;
         let version = attr.change;
         tracing::trace!(inode = attr.inode, known, version, "this mount's operation answered");
-        // The answer to a clone has no extents, and the lease of a file would keep the old ones valid.
+        // The answer to a clone has no extents, and the lease of a file would keep the old ones
+        // valid.
         let is_cloned = matches!(op, Clone(op) if op.source != 0 && known < version);
         if guard!(CLONE_KEEPS_CACHED_EXTENTS, is_cloned) {
             return file.extents.reset(version);
         }
-        // The map stays valid only if this operation was the single change between the two versions. An operation that
-        // never raises the change counter, such as an unpin, cannot have been that change.
+        // The map stays valid only if this operation was the single change between the two
+        // versions. An operation that never raises the change counter, such as an unpin, cannot
+        // have been that change.
         if !is_own {
             return;
         }
@@ -561,8 +571,8 @@ mod tests {
         }
     }
 
-    /// Another client writes the new file before a repeated create is answered. The late answer must not make the
-    /// file look empty.
+    /// Another client writes the new file before a repeated create is answered. The late answer
+    /// must not make the file look empty.
     #[test]
     fn a_late_answer_to_a_create_does_not_empty_the_file() {
         let cache = Cache::new(Arc::new(Limits::tiny()));
@@ -579,8 +589,8 @@ mod tests {
         assert_eq!(known(&cache), Some(Source::Hole), "nothing newer is known");
     }
 
-    /// An unpin never raises the change counter. If its answer has a higher counter, another client has changed the
-    /// file, and the cached extents are void.
+    /// An unpin never raises the change counter. If its answer has a higher counter, another client
+    /// has changed the file, and the cached extents are void.
     #[test]
     fn a_commit_of_another_client_is_not_taken_for_an_unpin() {
         let cache = Cache::new(Arc::new(Limits::tiny()));

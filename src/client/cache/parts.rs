@@ -30,8 +30,9 @@ impl Part {
     }
 }
 
-/// Where the bytes `[off, off + len)` of the file come from, up to its end. The newest bytes count: those of the dirty
-/// map, then those of flights from the newest to the oldest, then those that the extents refer to.
+/// Where the bytes `[off, off + len)` of the file come from, up to its end. The newest bytes count:
+/// those of the dirty map, then those of flights from the newest to the oldest, then those that the
+/// extents refer to.
 pub fn plan(state: &mut InodeState, off: u64, len: u64) -> Vec<Part> {
     plan_at(state, off, len).into_iter().map(|(_, part)| part).collect()
 }

@@ -1,9 +1,10 @@
-//! Tracks this mount's pending operations: those that change an inode and that the masters have not answered yet.
+//! Tracks this mount's pending operations: those that change an inode and that the masters have not
+//! answered yet.
 //!
-//! The client has answered some of them early. The cached attributes already show their effect, so attributes from the
-//! masters are stale until the masters have applied the last of these operations. The client does not know the results
-//! of the other pending operations. While one of those is under way, it cannot predict the result of a further
-//! operation on the same inodes.
+//! The client has answered some of them early. The cached attributes already show their effect, so
+//! attributes from the masters are stale until the masters have applied the last of these
+//! operations. The client does not know the results of the other pending operations. While one of
+//! those is under way, it cannot predict the result of a further operation on the same inodes.
 
 use super::dirs::CachedName;
 use super::file::Pin;
@@ -33,7 +34,8 @@ pub struct Ahead {
     pub unknown: u32,
     /// Position in the session's stream of the latest operation that was answered early.
     pub place: u64,
-    /// Position of the operation that created the inode; 0 if that operation was not answered early.
+    /// Position of the operation that created the inode; 0 if that operation was not answered
+    /// early.
     pub made: u64,
 }
 
@@ -41,11 +43,11 @@ pub struct Ahead {
 #[derive(Debug, Default)]
 pub struct Changes {
     inodes: [Option<Arc<Inode>>; INODES_MAX],
-    /// A file that was renamed before its data was committed. The client cannot tell how many commits come before the
-    /// rename, so the cached attributes do not show the rename yet.
+    /// A file that was renamed before its data was committed. The client cannot tell how many
+    /// commits come before the rename, so the cached attributes do not show the rename yet.
     pub unwritten: Option<Arc<Inode>>,
-    /// The operation may also change a held inode that the client cannot identify, because it does not know where a
-    /// name will lead.
+    /// The operation may also change a held inode that the client cannot identify, because it does
+    /// not know where a name will lead.
     pub blind: bool,
     /// The operation requests a lease.
     asks_lease: bool,
@@ -63,8 +65,8 @@ impl Changes {
     }
 }
 
-/// This mount's requests for leases of existing directories. Until the masters grant one, other mounts can move that
-/// directory to any name.
+/// This mount's requests for leases of existing directories. Until the masters grant one, other
+/// mounts can move that directory to any name.
 #[derive(Debug, Default)]
 pub struct LeaseRequests {
     under_way: u32,
@@ -73,8 +75,9 @@ pub struct LeaseRequests {
 }
 
 impl InodeState {
-    /// Records an operation that was answered early and has this position in the stream. `predicted` tells whether the
-    /// cached attributes show its effect. If not, the client fetches the attributes before it uses them again.
+    /// Records an operation that was answered early and has this position in the stream.
+    /// `predicted` tells whether the cached attributes show its effect. If not, the client fetches
+    /// the attributes before it uses them again.
     pub fn answered_early(&mut self, place: u64, predicted: bool, now: Mono) {
         self.ahead.early += 1;
         self.ahead.place = place;
@@ -84,14 +87,16 @@ impl InodeState {
         }
     }
 
-    /// Compares the predicted attributes with `real`, which the masters returned for the last operation that was
-    /// answered early. If they differ, the client invalidates its cache of the inode.
+    /// Compares the predicted attributes with `real`, which the masters returned for the last
+    /// operation that was answered early. If they differ, the client invalidates its cache of the
+    /// inode.
     fn compare(&mut self, real: &Attr) {
         let Some(expected) = self.attr.filter(|_| self.is_predicted()) else { return };
         // A master whose clock is behind may have set earlier times.
         let comparable = |attr: &Attr| (attr.change, attr.mode, attr.nlink, attr.uid, attr.gid);
         let same = comparable(&expected) == comparable(real);
-        // The masters may have switched to newer rules. A mount must survive that, so only tests and simulations panic.
+        // The masters may have switched to newer rules. A mount must survive that, so only tests
+        // and simulations panic.
         invariant!(same || cfg!(not(debug_assertions)), "{expected:?}, then {real:?}");
         if !same {
             tracing::error!(?expected, ?real, "an operation was answered early, but differently");
@@ -99,7 +104,8 @@ impl InodeState {
         }
     }
 
-    /// Invalidates the cache of the inode. The client accepts the next attributes even with a lower change counter.
+    /// Invalidates the cache of the inode. The client accepts the next attributes even with a lower
+    /// change counter.
     fn forget_all(&mut self) {
         self.attr.iter_mut().for_each(|attr| attr.change = 0);
         self.forget();
@@ -111,8 +117,8 @@ impl InodeState {
 }
 
 impl Cache {
-    /// Must be called before an operation is queued whose result is not known. Until [`Cache::ended`] is called, no
-    /// operation on the same inodes is answered early.
+    /// Must be called before an operation is queued whose result is not known. Until
+    /// [`Cache::ended`] is called, no operation on the same inodes is answered early.
     pub fn begun(&self, op: &op::Op) -> Changes {
         let mut changes =
             Changes { asks_lease: matches!(op, op::Op::Hold(_)), ..Changes::default() };
@@ -123,7 +129,8 @@ impl Cache {
             if matches!(touch, Touch::Uses | Touch::Creates) {
                 continue;
             }
-            // `touched` yields the directories first. Once they are marked, no early answer changes their entries.
+            // `touched` yields the directories first. Once they are marked, no early answer changes
+            // their entries.
             let found = match target {
                 Target::Inode(inode) => Some(inode),
                 Target::Entry(dir, name) => {
@@ -134,7 +141,8 @@ impl Cache {
                     if let CachedName::Is(inode) = cached { Some(inode) } else { None }
                 }
             };
-            // An inode that is not cached yet may be held before this operation ends, by a request that is under way.
+            // An inode that is not cached yet may be held before this operation ends, by a request
+            // that is under way.
             if let Some(inode) = found.map(|id| self.table.get_or_new(id)) {
                 let mut state = inode.lock();
                 state.ahead.unknown += 1;
@@ -148,9 +156,10 @@ impl Cache {
         changes
     }
 
-    /// The position in the stream of the only operation that `op` must not overtake; `None` if it must not overtake
-    /// any. Queued operations may wait for data (invariant B5). The seal of a chunk need not wait behind them, nor need the
-    /// pin of a file, which other mounts could remove meanwhile.
+    /// The position in the stream of the only operation that `op` must not overtake; `None` if it
+    /// must not overtake any. Queued operations may wait for data (invariant B5). The seal of a
+    /// chunk need not wait behind them, nor need the pin of a file, which other mounts could remove
+    /// meanwhile.
     pub fn follows_only(&self, op: &op::Op) -> Option<u64> {
         match op {
             op::Op::SealOwn(_) => Some(0),
@@ -166,8 +175,9 @@ impl Cache {
         }
     }
 
-    /// Whether the cached names of `dir` show every held inode that the directory will have when the operation with
-    /// these changes is applied. The names may be out of date in other respects, so their time to live does not matter.
+    /// Whether the cached names of `dir` show every held inode that the directory will have when
+    /// the operation with these changes is applied. The names may be out of date in other respects,
+    /// so their time to live does not matter.
     fn shows_held_inodes(&self, dir: InodeId, own: &Changes) -> bool {
         let Some(inode) = self.table.get(dir) else { return false };
         let state = inode.lock();
@@ -178,7 +188,8 @@ impl Cache {
         if state.is_held(seam::now()) {
             return true;
         }
-        // Only this mount can move a held directory, so names that are newer than all leases show where each one is.
+        // Only this mount can move a held directory, so names that are newer than all leases show
+        // where each one is.
         let until = state.dir.as_ref().map_or(Mono(0), |names| names.valid().horizon);
         let requests = self.lease_requests.lock();
         requests.under_way == 0 && until >= self.until(requests.ended)
@@ -193,8 +204,8 @@ impl Cache {
         }
     }
 
-    /// The masters have applied an operation that was answered early. The client caches the returned attributes of each
-    /// inode that has no further such operation pending.
+    /// The masters have applied an operation that was answered early. The client caches the
+    /// returned attributes of each inode that has no further such operation pending.
     pub fn confirmed(&self, changes: &Changes, op: &op::Op, result: &OpResult, basis: Basis) {
         let attrs = [result.attr, result.parent, result.new_parent, result.victim];
         for inode in changes.iter() {
@@ -220,15 +231,16 @@ impl Cache {
             && !result.holds
             && let Some(inode) = self.table.get(InodeId(op.inode))
         {
-            // While a mount without lease support is connected, the masters grant leases only on inodes that a session
-            // creates in directories that it holds (invariant G5).
+            // While a mount without lease support is connected, the masters grant leases only on
+            // inodes that a session creates in directories that it holds (invariant G5).
             inode.lock().lose_hold();
         }
         self.pins_changed(op, result);
     }
 
-    /// An operation that was answered early is lost: its session has ended, or the client has given it up. The next
-    /// fsync of each of its inodes reports that, and so does the next rename of a file that has lost its content.
+    /// An operation that was answered early is lost: its session has ended, or the client has given
+    /// it up. The next fsync of each of its inodes reports that, and so does the next rename of a
+    /// file that has lost its content.
     pub fn broken(&self, changes: &Changes, op: &op::Op) {
         for inode in changes.iter() {
             let mut state = inode.lock();
@@ -278,7 +290,8 @@ impl Losses {
         }
     }
 
-    /// Returns whether the inode has an unreported loss, and clears it. The caller must report the loss to a program.
+    /// Returns whether the inode has an unreported loss, and clears it. The caller must report the
+    /// loss to a program.
     pub fn take(&self, inode: InodeId) -> bool {
         self.0.lock().remove(&inode)
     }
@@ -320,8 +333,8 @@ mod tests {
         changes.blind
     }
 
-    /// Seed 3923 of the scenario `region_names`: a new mount got the root's lease while its create was under way, and
-    /// answered a chmod early with attributes that lacked the create.
+    /// Seed 3923 of the scenario `region_names`: a new mount got the root's lease while its create
+    /// was under way, and answered a chmod early with attributes that lacked the create.
     #[test]
     fn an_operation_under_way_marks_a_directory_that_is_not_cached_yet() {
         let cache = cache();
@@ -332,8 +345,9 @@ mod tests {
         assert_eq!(unknown(), 0);
     }
 
-    /// Seed 9104 of `region_names`: a rename was queued behind the mkdir of its source, which the cache showed as
-    /// absent. The mount got the lease of the new directory, and answered early with attributes that lacked the rename.
+    /// Seed 9104 of `region_names`: a rename was queued behind the mkdir of its source, which the
+    /// cache showed as absent. The mount got the lease of the new directory, and answered early
+    /// with attributes that lacked the rename.
     #[test]
     fn a_name_is_not_known_behind_another_operation_on_its_directory() {
         let cache = cache();
@@ -343,7 +357,8 @@ mod tests {
         assert!(removal_is_blind(&cache));
     }
 
-    /// Another mount may have moved the directory to that name just before the masters granted its lease.
+    /// Another mount may have moved the directory to that name just before the masters granted its
+    /// lease.
     #[test]
     fn a_name_is_not_known_if_it_is_older_than_a_lease() {
         let cache = cache();

@@ -1,9 +1,10 @@
 //! Decides when reading a page of a directory costs less than looking its names up one by one.
 //!
-//! For the masters a page costs as much as some tens of lookups. The client reads the first page after a few lookups
-//! that missed the cache. If the cache then answers many lookups from that page, the client reads another page after
-//! the next miss. If not, it waits for twice as many misses as before. Until a page was useful, the masters read less from
-//! their disk for it than they did for the misses.
+//! For the masters a page costs as much as some tens of lookups. The client reads the first page
+//! after a few lookups that missed the cache. If the cache then answers many lookups from that
+//! page, the client reads another page after the next miss. If not, it waits for twice as many
+//! misses as before. Until a page was useful, the masters read less from their disk for it than
+//! they did for the misses.
 
 use mooseng_core::seam::Mono;
 use std::cell::Cell;
@@ -15,7 +16,8 @@ const NEEDED_FIRST: u32 = 3;
 const NEEDED_MAX: u32 = 1024;
 /// A page was useful if it answered more than one lookup for every so many of its names.
 const NAMES_FOR_ONE_HIT: usize = 16;
-/// Most reads of the masters' disk for a page. That is enough for a whole page of files that were made together.
+/// Most reads of the masters' disk for a page. That is enough for a whole page of files that were
+/// made together.
 const READS_MAX: u32 = 128;
 
 /// Statistics of the lookups in one directory.
@@ -49,8 +51,8 @@ impl Misses {
         self.hits.set(self.hits.get().saturating_add(1));
     }
 
-    /// Counts a lookup for which the masters had to be asked. Returns whether the caller must read a page of `names`
-    /// names now, and then call [`Misses::read_done`].
+    /// Counts a lookup for which the masters had to be asked. Returns whether the caller must read
+    /// a page of `names` names now, and then call [`Misses::read_done`].
     pub fn missed(&mut self, now: Mono, ttl: Duration, names: usize) -> bool {
         if now.since(self.last) > ttl * 2 {
             self.count = 0;

@@ -1,8 +1,9 @@
-//! Shares: the leader's promise to tell this mount before another mount's change of an inode returns (rules S). Under a
-//! share, what the client has cached is valid without a time to live.
+//! Shares: the leader's promise to tell this mount before another mount's change of an inode
+//! returns (rules S). Under a share, what the client has cached is valid without a time to live.
 //!
-//! The leader may forget shares, so they belong to a generation, and all end with it. The client relies on them only for
-//! [`SHARES_RELIED_ON`] after it has sent a Watch that the leader has answered.
+//! The leader may forget shares, so they belong to a generation, and all end with it. The client
+//! relies on them only for [`SHARES_RELIED_ON`] after it has sent a Watch that the leader has
+//! answered.
 
 use super::Cache;
 use super::validity::{Reliance, Valid};
@@ -17,7 +18,8 @@ use mooseng_core::{guard, maybe};
 use std::sync::{Arc, Weak};
 use tokio::sync::Notify;
 
-/// Stands among the recent changes for any inode that another mount has begun to hold. No inode has this number.
+/// Stands among the recent changes for any inode that another mount has begun to hold. No inode has
+/// this number.
 pub(super) const ANY_HOLD: InodeId = InodeId(0);
 
 /// What all shares of one generation have in common.
@@ -38,8 +40,8 @@ pub enum Revoked<'a> {
 
 /// A cache above the client that holds facts for as long as their shares last: that of the kernel.
 pub trait Revoke: Send + Sync {
-    /// Begins to drop facts that the client's own cache has dropped. Returns `None` if that is done; otherwise the rest,
-    /// which takes a bounded time.
+    /// Begins to drop facts that the client's own cache has dropped. Returns `None` if that is
+    /// done; otherwise the rest, which takes a bounded time.
     fn revoke(self: Arc<Self>, what: Revoked<'_>) -> Option<BoxFuture<'static, ()>>;
 }
 
@@ -60,7 +62,8 @@ pub struct Shares {
     above: Mutex<Vec<Weak<dyn Revoke>>>,
     /// Notified when the leader has renewed or ended the shares.
     changed: Notify,
-    /// Locked while notices have reached the client's caches, but not yet those above. **Lock order:** first.
+    /// Locked while notices have reached the client's caches, but not yet those above. **Lock
+    /// order:** first.
     pub passing_on: Mutex<()>,
 }
 
@@ -76,7 +79,8 @@ impl Shares {
         state.generation.is_some() || state.is_offered
     }
 
-    /// Whether the leader offers shares, and may have no record of this mount. It then grants none until a Watch.
+    /// Whether the leader offers shares, and may have no record of this mount. It then grants none
+    /// until a Watch.
     pub fn have_lapsed(&self) -> bool {
         let state = self.state.lock();
         state.generation.as_ref().map_or(state.is_offered, |all| all.relied.until() <= seam::now())
@@ -116,13 +120,15 @@ impl Shares {
         self.changed.notify_one();
     }
 
-    /// Records that this mount has changed inodes, so that an older answer which comes later is not cached.
+    /// Records that this mount has changed inodes, so that an older answer which comes later is not
+    /// cached.
     pub fn changed(&self, index: LogIndex, inodes: impl IntoIterator<Item = InodeId>) {
         let recent = &mut self.state.lock().recent;
         inodes.into_iter().for_each(|inode| recent.add(index, inode));
     }
 
-    /// Empties the caches above the client whenever the shares cannot be relied on any more (invariant S9). Never ends.
+    /// Empties the caches above the client whenever the shares cannot be relied on any more
+    /// (invariant S9). Never ends.
     pub async fn guard(&self) {
         loop {
             let until =
@@ -149,8 +155,8 @@ impl Cache {
         basis.shares != 0 && self.wants_shares()
     }
 
-    /// For how long an answer makes a fact about the inode valid. The caller must have locked the inode, so that a
-    /// notice either shows here or ends the validity afterwards.
+    /// For how long an answer makes a fact about the inode valid. The caller must have locked the
+    /// inode, so that a notice either shows here or ends the validity afterwards.
     pub fn valid(&self, basis: Basis, inode: InodeId) -> Valid {
         let horizon = self.until(basis.asked);
         if inode.is_past() {
@@ -176,8 +182,8 @@ impl Cache {
         Valid { share, ..Valid::default() }
     }
 
-    /// For how long a fact about a held inode stays valid if its lease ends. A share of the inode outlasts the lease by
-    /// itself, because this mount's own changes keep it.
+    /// For how long a fact about a held inode stays valid if its lease ends. A share of the inode
+    /// outlasts the lease by itself, because this mount's own changes keep it.
     pub fn valid_after_lease(&self, now: Mono) -> Valid {
         let horizon = self.until(now);
         if self.shares.are_granted() {
@@ -187,8 +193,8 @@ impl Cache {
         }
     }
 
-    /// [`Cache::valid_after_lease`] for an inode whose create is answered early. The leader grants its share when it
-    /// applies the create, in this generation or in one that ends this one.
+    /// [`Cache::valid_after_lease`] for an inode whose create is answered early. The leader grants
+    /// its share when it applies the create, in this generation or in one that ends this one.
     pub fn valid_when_created(&self, now: Mono) -> Valid {
         let share = self.shares.state.lock().generation.clone();
         Valid { share, ..self.valid_after_lease(now) }

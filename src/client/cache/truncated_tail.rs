@@ -1,11 +1,13 @@
-//! A truncation (here called a cut) removes bytes from a file. The client keeps the old bytes of its own cuts for a moment,
-//! for a kernel that does not know the new size yet. For the cuts of other mounts see `kernel::file`.
+//! A truncation (here called a cut) removes bytes from a file. The client keeps the old bytes of
+//! its own cuts for a moment, for a kernel that does not know the new size yet. For the cuts of
+//! other mounts see `kernel::file`.
 //!
-//! To fill its page cache the kernel sends page reads, which ask for whole pages. It fills a short answer with zeros,
-//! and returns as many bytes to the application as the size that it knows. If it still knew the size from before a cut,
-//! the application would read zeros that were never in the file. So from the beginning of a cut until the kernel has
-//! applied the new size, page reads get the old bytes. Stored bytes are immutable, so the old ones are still in their
-//! chunks. Reads that bypass the page cache, and those of all other callers of this library, never get old bytes.
+//! To fill its page cache the kernel sends page reads, which ask for whole pages. It fills a short
+//! answer with zeros, and returns as many bytes to the application as the size that it knows. If it
+//! still knew the size from before a cut, the application would read zeros that were never in the
+//! file. So from the beginning of a cut until the kernel has applied the new size, page reads get
+//! the old bytes. Stored bytes are immutable, so the old ones are still in their chunks. Reads that
+//! bypass the page cache, and those of all other callers of this library, never get old bytes.
 
 use super::inode::InodeState;
 use super::parts::{Part, plan, plan_at};
@@ -17,8 +19,8 @@ use mooseng_core::pb::Attr;
 use mooseng_core::seam::{self, Mono};
 use std::time::Duration;
 
-/// The kernel has applied an answer at the latest this long after it got it. It does so when the thread that waits for the
-/// answer runs.
+/// The kernel has applied an answer at the latest this long after it got it. It does so when the
+/// thread that waits for the answer runs.
 pub const APPLIED_AFTER: Duration = Duration::from_millis(200);
 /// Value of [`TruncatedTail::until`] while the cut is under way.
 const UNDER_WAY: Mono = Mono(u64::MAX);
@@ -30,7 +32,8 @@ pub struct TruncatedTail {
     parts: Vec<(u64, Part)>,
     /// Offset in the file of the first byte after them.
     end: u64,
-    /// From this time on the kernel must have the new size; [`UNDER_WAY`] until the masters have answered.
+    /// From this time on the kernel must have the new size; [`UNDER_WAY`] until the masters have
+    /// answered.
     until: Mono,
     /// The thread that cut the file; 0 if that is not known. See [`TruncatedTail::is_applied_for`].
     thread: u32,
@@ -44,8 +47,9 @@ impl TruncatedTail {
         now < self.until
     }
 
-    /// Whether this read proves that the kernel has applied the new size: the thread that cut the file reads again. The
-    /// kernel reads ahead on behalf of that thread too, so a read proves nothing if it began before the cut ended.
+    /// Whether this read proves that the kernel has applied the new size: the thread that cut the
+    /// file reads again. The kernel reads ahead on behalf of that thread too, so a read proves
+    /// nothing if it began before the cut ended.
     fn is_applied_for(&self, read: PageRead) -> bool {
         let is_later = self.until <= read.began + APPLIED_AFTER;
         self.thread != 0 && self.thread == read.thread && is_later
@@ -81,12 +85,13 @@ impl PageRead {
 }
 
 impl InodeState {
-    /// Must be called before the cached size falls to `size`. If this mount is cutting the file, keeps the bytes
-    /// behind that offset for page reads, until [`InodeState::forget_cut`].
+    /// Must be called before the cached size falls to `size`. If this mount is cutting the file,
+    /// keeps the bytes behind that offset for page reads, until [`InodeState::forget_cut`].
     pub fn keep_cut(&mut self, size: u64) {
         let old = self.placed_size();
         let Some(file) = &self.file else { return };
-        // Several answers may tell of the same cut. The first one has already kept all of the old bytes.
+        // Several answers may tell of the same cut. The first one has already kept all of the old
+        // bytes.
         let kept_before = file.cut.as_ref().is_some_and(|cut| cut.until == UNDER_WAY);
         // After a notice the cached bytes may be older than the cut.
         if old <= size || kept_before || file.resizing == 0 || self.is_noticed() {
@@ -97,8 +102,9 @@ impl InodeState {
         self.file().cut = Some(Box::new(cut));
     }
 
-    /// Records that the masters have changed the file's size for this mount, and answered with `attr`. Also drops the
-    /// dirty bytes behind the new end, so that no reader sees them with the new size. Returns their number.
+    /// Records that the masters have changed the file's size for this mount, and answered with
+    /// `attr`. Also drops the dirty bytes behind the new end, so that no reader sees them with the
+    /// new size. Returns their number.
     #[must_use]
     pub fn resized(&mut self, attr: &Attr, size: u64) -> usize {
         if self.file.is_none() {
@@ -109,7 +115,8 @@ impl InodeState {
         }
         let file = self.file();
         if size == 0 {
-            // The application replaces the whole content, so an earlier loss of written bytes does not matter any more.
+            // The application replaces the whole content, so an earlier loss of written bytes does
+            // not matter any more.
             file.failures.take_lost();
         }
         let dropped = if file.resizing > 0 { file.uncommitted.truncate(size) } else { 0 };
@@ -126,9 +133,9 @@ impl InodeState {
         dropped
     }
 
-    /// A change of size for `thread` has ended, and the kernel gets the answer next. Returns whether old bytes are kept
-    /// until the kernel has applied the new size. If so, the caller must call [`InodeState::forget_cut`] after
-    /// [`APPLIED_AFTER`].
+    /// A change of size for `thread` has ended, and the kernel gets the answer next. Returns
+    /// whether old bytes are kept until the kernel has applied the new size. If so, the caller must
+    /// call [`InodeState::forget_cut`] after [`APPLIED_AFTER`].
     pub fn resize_ended(&mut self, thread: u32) -> bool {
         let file = self.file();
         file.resizing -= 1;
@@ -147,8 +154,9 @@ impl InodeState {
         }
     }
 
-    /// Must be called when the kernel has sent another change of the file. The kernel sends one change at a time, so it
-    /// has applied all earlier cuts by this mount, and the old bytes are forgotten.
+    /// Must be called when the kernel has sent another change of the file. The kernel sends one
+    /// change at a time, so it has applied all earlier cuts by this mount, and the old bytes are
+    /// forgotten.
     pub fn end_own_cut(&mut self) {
         if let Some(file) = &mut self.file
             && file.resizing == 0
@@ -168,8 +176,8 @@ impl InodeState {
             return None;
         }
         let start = cut.parts.first()?.0;
-        // While the cut is under way, this mount changes nothing else in the file. Afterwards the file may have grown
-        // again, and its newer bytes are returned instead of old ones.
+        // While the cut is under way, this mount changes nothing else in the file. Afterwards the
+        // file may have grown again, and its newer bytes are returned instead of old ones.
         let from = if cut.until == UNDER_WAY { start } else { start.max(size) };
         let old = cut.parts(from.max(read.from), read.to);
         if old.is_empty() || size < start {
@@ -180,9 +188,10 @@ impl InodeState {
         Some(parts)
     }
 
-    /// Must be called when old bytes are about to go to the kernel. If the kernel may have the new size already, this
-    /// returns the pages that it must drop later, once for each cut. If the kernel kept these pages, a memory mapping
-    /// would show old bytes behind the end of the file, where it must show zeros.
+    /// Must be called when old bytes are about to go to the kernel. If the kernel may have the new
+    /// size already, this returns the pages that it must drop later, once for each cut. If the
+    /// kernel kept these pages, a memory mapping would show old bytes behind the end of the file,
+    /// where it must show zeros.
     pub fn old_pages(&mut self) -> Option<OldPages> {
         let inode = InodeId(self.attr?.inode);
         let size = self.size();

@@ -1,4 +1,5 @@
-//! The written bytes of one file that are not committed yet: its dirty map, its flights, and the numbers of its writes.
+//! The written bytes of one file that are not committed yet: its dirty map, its flights, and the
+//! numbers of its writes.
 
 mod floating;
 
@@ -15,11 +16,13 @@ use mooseng_core::seam::Mono;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// The times of two writes to a file are at least this far apart, nanoseconds. If several commits store one write, each
-/// needs a time of its own, because mtime must rise with each. The times between the writes are for these commits.
+/// The times of two writes to a file are at least this far apart, nanoseconds. If several commits
+/// store one write, each needs a time of its own, because mtime must rise with each. The times
+/// between the writes are for these commits.
 pub const WRITES_APART_NS: i64 = 1_000;
 
-/// One write-back of a file: bytes taken out of the dirty map that are being stored and then committed.
+/// One write-back of a file: bytes taken out of the dirty map that are being stored and then
+/// committed.
 #[derive(Clone, Debug)]
 pub struct Flight {
     /// Numbers the flights of an inode in their order.
@@ -28,12 +31,13 @@ pub struct Flight {
     pub pieces: Arc<BTreeMap<u64, Bytes>>,
     /// Length of all pieces together.
     pub bytes: usize,
-    /// Number of a write. Once this flight and all earlier ones are committed, so are all writes up to this one.
+    /// Number of a write. Once this flight and all earlier ones are committed, so are all writes up
+    /// to this one.
     pub upto: u64,
     /// Only this session may commit the flight.
     pub session: NthSession,
-    /// Time of the last write before the flight began, nanoseconds since 1970. The commit sets the file's mtime to it,
-    /// so that stat shows the same time before and after the commit.
+    /// Time of the last write before the flight began, nanoseconds since 1970. The commit sets the
+    /// file's mtime to it, so that stat shows the same time before and after the commit.
     pub mtime_ns: i64,
     /// A program has set mtime since the flight's bytes were written.
     pub keep_mtime: bool,
@@ -62,7 +66,8 @@ impl Flight {
     }
 }
 
-/// A rename that was answered before the data was committed which the program had written before (invariant B5).
+/// A rename that was answered before the data was committed which the program had written before
+/// (invariant B5).
 #[derive(Clone, Copy, Debug)]
 struct Renamed {
     /// Its place in the session's stream.
@@ -89,7 +94,8 @@ pub struct Uncommitted {
     dirty: PieceMap,
     /// Flights under way, oldest first. They commit in this order.
     flights: VecDeque<Flight>,
-    /// Session in which the oldest uncommitted byte was written. Only this session may commit the uncommitted bytes.
+    /// Session in which the oldest uncommitted byte was written. Only this session may commit the
+    /// uncommitted bytes.
     session: NthSession,
     /// So many of the oldest bytes were promised to fit the quota (invariant Q2).
     promised: u64,
@@ -103,10 +109,11 @@ pub struct Uncommitted {
     committed: u64,
     /// Writes up to this number must be committed now, because a caller waits for that.
     wanted: u64,
-    /// Writes up to this number were there at a close(2) or rename that did not wait, and are committed soon.
+    /// Writes up to this number were there at a close(2) or rename that did not wait, and are
+    /// committed soon.
     closed: u64,
-    /// Number of the newest flight that was under way when a flight last failed. The success of this flight or an
-    /// older one does not prove that earlier writes are committed.
+    /// Number of the newest flight that was under way when a flight last failed. The success of
+    /// this flight or an older one does not prove that earlier writes are committed.
     tainted: u64,
     /// While above 0 no flight begins, because a change of size is being ordered with the data.
     frozen: u32,
@@ -114,7 +121,8 @@ pub struct Uncommitted {
     renamed: Option<Renamed>,
     /// When the oldest dirty byte was written.
     dirty_since: Option<Mono>,
-    /// Time of the last write, nanoseconds since 1970. stat shows it until the commit has set the time.
+    /// Time of the last write, nanoseconds since 1970. stat shows it until the commit has set the
+    /// time.
     written_at: i64,
     /// A program has set mtime since the last write, and the commit must not change that.
     keep_mtime: bool,
@@ -130,7 +138,8 @@ impl Uncommitted {
         !self.dirty.is_empty() || !self.flights.is_empty()
     }
 
-    /// Number of a write: all writes up to this one are committed once the flights under way have succeeded.
+    /// Number of a write: all writes up to this one are committed once the flights under way have
+    /// succeeded.
     pub fn covered(&self) -> u64 {
         let sound = self.flights.iter().filter(|flight| flight.number > self.tainted);
         sound.map(|flight| flight.upto).max().unwrap_or(0).max(self.committed)
@@ -156,20 +165,22 @@ impl Uncommitted {
         self.renamed.is_some_and(|renamed| renamed.lost || self.committed < renamed.upto)
     }
 
-    /// The rename that waits for this flight, if there is one. `is_all` tells whether the commit covers all remaining
-    /// bytes of the flight.
+    /// The rename that waits for this flight, if there is one. `is_all` tells whether the commit
+    /// covers all remaining bytes of the flight.
     pub fn waiting_rename(&self, flight: &Flight, is_all: bool) -> Option<WaitingRename> {
         let Renamed { place, upto, .. } = self.renamed.filter(|_| self.is_awaited())?;
         let is_last = is_all && flight.number > self.tainted && flight.upto >= upto;
         Some(WaitingRename { place, is_last })
     }
 
-    /// What has become of the data that the rename at this place waits for; `None` while it is not known.
+    /// What has become of the data that the rename at this place waits for; `None` while it is not
+    /// known.
     pub fn fate_of_data(&self, place: u64) -> Option<Fate> {
         match self.renamed.filter(|renamed| renamed.place == place) {
             Some(renamed) if renamed.lost => Some(Fate::Lost),
             Some(renamed) if self.committed < renamed.upto => None,
-            // This includes a file that was renamed again, which happens only after the data is committed.
+            // This includes a file that was renamed again, which happens only after the data is
+            // committed.
             _ => Some(Fate::Committed),
         }
     }
@@ -241,7 +252,8 @@ impl Uncommitted {
 
     // ---- what programs do ----
 
-    /// Binds the next writes to the session that may commit them. The file must have no uncommitted bytes.
+    /// Binds the next writes to the session that may commit them. The file must have no uncommitted
+    /// bytes.
     pub fn begin_in(&mut self, session: NthSession) {
         self.session = session;
         self.promised = 0;
@@ -292,7 +304,8 @@ impl Uncommitted {
         self.flights.iter_mut().for_each(|flight| flight.keep_mtime = true);
     }
 
-    /// A caller waits for all writes so far. Returns the number of the last one; `None` if all are committed.
+    /// A caller waits for all writes so far. Returns the number of the last one; `None` if all are
+    /// committed.
     pub fn want_all(&mut self) -> Option<u64> {
         if self.committed >= self.written {
             return None;
@@ -317,8 +330,8 @@ impl Uncommitted {
         self.renamed = None;
     }
 
-    /// Drops the dirty bytes from offset `size` on. Returns their number. Floating bytes all lie behind a truncation,
-    /// because the client has committed them otherwise.
+    /// Drops the dirty bytes from offset `size` on. Returns their number. Floating bytes all lie
+    /// behind a truncation, because the client has committed them otherwise.
     pub fn truncate(&mut self, size: u64) -> usize {
         self.dirty.truncate(if self.floats() { 0 } else { size })
     }
@@ -335,8 +348,8 @@ impl Uncommitted {
         self.frozen -= 1;
     }
 
-    /// Takes the dirty bytes into a new flight; `None` if there are none. With `stripes_of` it takes only whole stripes
-    /// of that layout, unless the layout stores copies.
+    /// Takes the dirty bytes into a new flight; `None` if there are none. With `stripes_of` it
+    /// takes only whole stripes of that layout, unless the layout stores copies.
     pub fn begin_flight(&mut self, stripes_of: Option<Layout>) -> Option<Flight> {
         let floats = self.floats();
         let pieces = match stripes_of {
@@ -357,7 +370,8 @@ impl Uncommitted {
         let bytes = pieces.values().map(Bytes::len).sum();
         let number = self.last_flight;
         let session = self.session;
-        // The flight that leaves nothing dirty gets the time of the last write, and one before it gets an earlier time.
+        // The flight that leaves nothing dirty gets the time of the last write, and one before it
+        // gets an earlier time.
         let before = if self.dirty.is_empty() { 0 } else { WRITES_APART_NS / 2 };
         let mtime_ns = self.written_at.saturating_sub(before);
         let pieces = Arc::new(pieces);
@@ -367,7 +381,8 @@ impl Uncommitted {
         Some(flight)
     }
 
-    /// Takes all dirty bytes into a flight, and freezes the file once more. Returns the flight's number.
+    /// Takes all dirty bytes into a flight, and freezes the file once more. Returns the flight's
+    /// number.
     pub fn hold_flight(&mut self) -> Option<u64> {
         let flight = self.begin_flight(None)?;
         self.frozen += 1;
@@ -387,8 +402,8 @@ impl Uncommitted {
         self.flights.remove(at);
     }
 
-    /// A flight was committed. This proves that all writes up to `flight.upto` are committed, unless another flight
-    /// failed while this one was under way.
+    /// A flight was committed. This proves that all writes up to `flight.upto` are committed,
+    /// unless another flight failed while this one was under way.
     pub fn flight_committed(&mut self, flight: &Flight) {
         let in_order = self.flights.iter().all(|other| other.number > flight.number);
         debug_assert!(in_order, "flights commit in order");
@@ -396,14 +411,15 @@ impl Uncommitted {
         if flight.number > self.tainted {
             self.committed_upto(flight.upto);
         }
-        // If nothing is dirty, no write is missing, even after a failure: the bytes of the failed flight went back into
-        // the dirty map, except where newer ones had replaced them.
+        // If nothing is dirty, no write is missing, even after a failure: the bytes of the failed
+        // flight went back into the dirty map, except where newer ones had replaced them.
         if !self.is_dirty() {
             self.committed = self.written;
         }
     }
 
-    /// A flight has failed. Those under way prove nothing about earlier writes, and waiting callers get the error.
+    /// A flight has failed. Those under way prove nothing about earlier writes, and waiting callers
+    /// get the error.
     pub fn flight_failed(&mut self) {
         self.tainted = self.last_flight;
         self.wanted = 0;
@@ -421,7 +437,8 @@ impl Uncommitted {
         }
     }
 
-    /// Puts a piece of a failed flight back into the dirty map, except where the map or newer flights have newer bytes.
+    /// Puts a piece of a failed flight back into the dirty map, except where the map or newer
+    /// flights have newer bytes.
     fn put_back(&mut self, off: u64, data: &Bytes, newer: &[Arc<BTreeMap<u64, Bytes>>], now: Mono) {
         let end = off + data.len() as u64;
         let mut at = off;
@@ -466,14 +483,16 @@ impl Uncommitted {
         }
     }
 
-    /// Empties the dirty map, whose bytes need no commit any more, and counts all writes as committed.
+    /// Empties the dirty map, whose bytes need no commit any more, and counts all writes as
+    /// committed.
     pub fn clear(&mut self) {
         self.dirty.take();
         self.dirty_since = None;
         self.all_committed();
     }
 
-    /// Drops the dirty bytes of a removed file. Returns their number. Flights go on, and their outcome does not matter.
+    /// Drops the dirty bytes of a removed file. Returns their number. Flights go on, and their
+    /// outcome does not matter.
     pub fn discard_dirty(&mut self) -> usize {
         let bytes = self.dirty.bytes();
         self.dirty.take();

@@ -1,5 +1,6 @@
-//! The cache of extended attributes, which is valid until another client changes the inode. Absent names are cached
-//! too, because the kernel asks for file capabilities before each write, and `ls -l` for the label of each file.
+//! The cache of extended attributes, which is valid until another client changes the inode. Absent
+//! names are cached too, because the kernel asks for file capabilities before each write, and
+//! `ls -l` for the label of each file.
 
 use super::inode::InodeState;
 use bytes::Bytes;
@@ -23,15 +24,15 @@ pub struct Xattrs {
 }
 
 impl InodeState {
-    /// Records that the inode has no extended attributes. The masters' answer belongs to the change counter that is
-    /// cached now.
+    /// Records that the inode has no extended attributes. The masters' answer belongs to the change
+    /// counter that is cached now.
     pub fn no_xattrs(&mut self) {
         let change = self.attr.map_or(0, |attr| attr.change);
         self.xattrs = Some(Box::new(Xattrs { change, none: true, known: Vec::new() }));
     }
 
-    /// The cached extended attributes, if they are still valid. They stay valid when this mount changes the inode,
-    /// because `Client::run_on_xattrs` drops them when it sets or removes one.
+    /// The cached extended attributes, if they are still valid. They stay valid when this mount
+    /// changes the inode, because `Client::run_on_xattrs` drops them when it sets or removes one.
     fn xattrs(&mut self) -> Option<&mut Xattrs> {
         let change = self.fresh(seam::now())?.change;
         let at = self.xattrs.as_ref()?.change;
@@ -43,7 +44,8 @@ impl InodeState {
         self.xattrs.as_deref_mut()
     }
 
-    /// The value of an extended attribute: `Some(None)` if it is absent, `None` if the cache does not know.
+    /// The value of an extended attribute: `Some(None)` if it is absent, `None` if the cache does
+    /// not know.
     pub fn xattr(&mut self, name: &[u8]) -> Option<Option<Bytes>> {
         if name == CAPABILITY && guard!(CAPABILITIES_KEPT_AFTER_WRITE, self.loses_capabilities()) {
             return Some(None);
@@ -59,12 +61,13 @@ impl InodeState {
         self.is_dirty()
     }
 
-    /// Caches the masters' answer about one extended attribute. `change` is the inode's change counter when the query
-    /// was sent. If it has risen since, the answer is not cached.
+    /// Caches the masters' answer about one extended attribute. `change` is the inode's change
+    /// counter when the query was sent. If it has risen since, the answer is not cached.
     pub fn learn_xattr(&mut self, change: Option<u64>, name: Bytes, value: Option<Bytes>) {
         let now = self.attr.map(|attr| attr.change);
         let long = value.as_ref().is_some_and(|value| value.len() > VALUE_BYTES_MAX);
-        // Capabilities are not cached, because writes remove them without an operation on extended attributes.
+        // Capabilities are not cached, because writes remove them without an operation on extended
+        // attributes.
         let capability = name == CAPABILITY && value.is_some();
         let caches = guard!(ABSENT_XATTR_NOT_CACHED, now == change && !long && !capability);
         let Some(change) = change.filter(|_| caches) else { return };

@@ -1,5 +1,6 @@
-//! Cache of chunk bytes whose CRCs were checked. A chunk's bytes never change, so nothing in the cache expires. The
-//! cache does not know files; a file's extent map says which chunk bytes belong to the file.
+//! Cache of chunk bytes whose CRCs were checked. A chunk's bytes never change, so nothing in the
+//! cache expires. The cache does not know files; a file's extent map says which chunk bytes belong
+//! to the file.
 
 use bytes::Bytes;
 use mooseng_core::ids::ChunkId;
@@ -8,7 +9,8 @@ use std::ops::Range;
 
 type Key = (ChunkId, u64);
 
-/// Stretches of bytes by chunk and logical offset, without overlaps. The least recently used one is evicted first.
+/// Stretches of bytes by chunk and logical offset, without overlaps. The least recently used one is
+/// evicted first.
 #[derive(Debug, Default)]
 pub struct BlockCache {
     /// The bytes of each stretch, and the number of its last use.
@@ -68,8 +70,9 @@ impl BlockCache {
         Some(found)
     }
 
-    /// The cached bytes at the start of `[from, to)`, the range from the first to the last missing byte, and the cached
-    /// bytes after it. Read-ahead and a program's reads overlap in part, and no byte should cross the link twice.
+    /// The cached bytes at the start of `[from, to)`, the range from the first to the last missing
+    /// byte, and the cached bytes after it. Read-ahead and a program's reads overlap in part, and
+    /// no byte should cross the link twice.
     pub fn around_gap(
         &mut self,
         chunk: ChunkId,

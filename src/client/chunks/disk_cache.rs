@@ -1,7 +1,9 @@
-//! Keeps chunk bytes on a local disk, also from one mount to the next. A chunk's bytes never change, so nothing expires.
+//! Keeps chunk bytes on a local disk, also from one mount to the next. A chunk's bytes never
+//! change, so nothing expires.
 //!
-//! The file `blocks` has slots, each for one segment of a chunk, and the file `keys` says which. Each block has an entry with
-//! its key and its CRC. So nothing is ever synced: bytes that are missing, torn or damaged are a miss.
+//! The file `blocks` has slots, each for one segment of a chunk, and the file `keys` says which.
+//! Each block has an entry with its key and its CRC. So nothing is ever synced: bytes that are
+//! missing, torn or damaged are a miss.
 
 use bytes::Bytes;
 use mooseng_core::checksum::block_crc;
@@ -33,8 +35,8 @@ const PAUSE: Duration = Duration::from_secs(30);
 /// Names a segment among those of all clusters.
 pub type Key = [u8; KEY_BYTES];
 
-/// The key of the segment that has this offset. Two restores of one backup may give the same number to two chunks, so the time
-/// of the opening counts too.
+/// The key of the segment that has this offset. Two restores of one backup may give the same number
+/// to two chunks, so the time of the opening counts too.
 pub fn key(cluster: Uuid, (chunk, opened_ns): (ChunkId, u64), off: u64) -> Key {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&cluster.0);
@@ -164,8 +166,9 @@ impl DiskCache {
         }
     }
 
-    /// The slot of a segment, and whether it is a new one. A full cache gives up a random segment: with the oldest one, a data
-    /// set that is read again and again would never be found if it is a little too large.
+    /// The slot of a segment, and whether it is a new one. A full cache gives up a random segment:
+    /// with the oldest one, a data set that is read again and again would never be found if it is a
+    /// little too large.
     fn slot_for(&self, key: Key) -> (usize, bool) {
         let Slots { keys, by_key, .. } = &mut *self.slots.lock();
         if let Some(slot) = by_key.get(&key) {

@@ -1,7 +1,7 @@
 //! Reads chunk bytes from the cache, or from any replica whose bytes are intact.
 //!
-//! However many programs read, the ranges that are being fetched take at most half as much memory as the cache; the
-//! sources of lost shards are not counted. Further readers wait.
+//! However many programs read, the ranges that are being fetched take at most half as much memory
+//! as the cache; the sources of lost shards are not counted. Further readers wait.
 
 use super::block_cache::BlockCache;
 use super::disk_cache::{self, DiskCache, SEGMENT_BYTES};
@@ -31,7 +31,8 @@ const READ_BYTES: u64 = SEGMENT_BYTES;
 /// Most bytes that are read ahead behind a small file.
 const NEIGHBOURS_BYTES: u64 = 256 << 10;
 const BLOCK: u64 = BLOCK_BYTES as u64;
-/// After a burst of at least this many read bytes the allocator is asked to return the memory that it keeps.
+/// After a burst of at least this many read bytes the allocator is asked to return the memory that
+/// it keeps.
 const BURST_BYTES: u64 = 64 << 20;
 /// A burst is over when no byte has arrived for this long.
 const QUIET: Duration = Duration::from_secs(2);
@@ -65,7 +66,8 @@ pub struct Fetcher {
     chunks: Mutex<BTreeMap<ChunkId, Arc<Info>>>,
     /// By chunk and first offset.
     under_way: Mutex<BTreeMap<(ChunkId, u64), UnderWay>>,
-    /// Where the last small file was that the cache lacked, and the last chunk in which reading ahead has failed.
+    /// Where the last small file was that the cache lacked, and the last chunk in which reading
+    /// ahead has failed.
     missed: Mutex<((ChunkId, u64), ChunkId)>,
     pub disk: OnceLock<Arc<DiskCache>>,
     pub replicas: Replicas,
@@ -155,7 +157,8 @@ impl Fetcher {
         Ok(found)
     }
 
-    /// Reads a range of at most [`READ_BYTES`]. If another reader is fetching part of it, this one waits first.
+    /// Reads a range of at most [`READ_BYTES`]. If another reader is fetching part of it, this one
+    /// waits first.
     async fn part(&self, chunk: ChunkId, from: u64, to: u64) -> Result<Vec<Bytes>, ReadError> {
         let until = self.now() + self.limits.operation_deadline;
         let (mut found, gap, (low, high), tail) = loop {
@@ -212,8 +215,9 @@ impl Fetcher {
         Ok(pieces)
     }
 
-    /// Must be called when the cache lacks a small file that ends here. If it lacked one shortly before it, the client reads
-    /// the bytes behind it too: files that were written together are mostly read together.
+    /// Must be called when the cache lacks a small file that ends here. If it lacked one shortly
+    /// before it, the client reads the bytes behind it too: files that were written together are
+    /// mostly read together.
     pub fn read_neighbours(self: &Arc<Self>, chunk: ChunkId, end: u64) {
         let window = NEIGHBOURS_BYTES.min(self.limits.readahead_bytes as u64);
         let (last, failed) = {
@@ -228,7 +232,8 @@ impl Fetcher {
             mark!("neighbours read ahead");
             let me = self.clone();
             seam::spawn(async move {
-                // The range may have a hole. A reader that needs some of its bytes gets its own result.
+                // The range may have a hole. A reader that needs some of its bytes gets its own
+                // result.
                 if me.get(chunk, from, to - from).await.is_err() {
                     me.missed.lock().1 = chunk;
                 }
@@ -248,7 +253,8 @@ impl Fetcher {
         room.await.and_then(Result::ok).ok_or(ReadError::Failed)
     }
 
-    /// Claims a range for this reader. If another reader has claimed part of it, returns what to wait for instead.
+    /// Claims a range for this reader. If another reader has claimed part of it, returns what to
+    /// wait for instead.
     fn claim(
         &self,
         chunk: ChunkId,
@@ -270,7 +276,8 @@ impl Fetcher {
 
     // ---- from servers ----
 
-    /// Reads and verifies the whole blocks `[low, high)`. After a failure that may pass it tries again, until `until`.
+    /// Reads and verifies the whole blocks `[low, high)`. After a failure that may pass it tries
+    /// again, until `until`.
     async fn fetch(
         &self,
         chunk: ChunkId,
@@ -301,8 +308,8 @@ impl Fetcher {
             let patience = self.limits.server_suspect;
             let lasts = unreadable_since.is_some_and(|since| seam::now() >= since + patience);
             let lost = bad == Bad::Corrupt || lasts;
-            // Replicas may have been repaired or moved since the client learned where they are. So an error is final
-            // only after the masters were asked again.
+            // Replicas may have been repaired or moved since the client learned where they are. So
+            // an error is final only after the masters were asked again.
             if fresh && lost {
                 mark!("damage beyond redundancy");
                 return Err(ReadError::Failed);
@@ -320,7 +327,8 @@ impl Fetcher {
         }
     }
 
-    /// Where the chunk's replicas are. With `fresh` the masters are asked even if the client remembers it.
+    /// Where the chunk's replicas are. With `fresh` the masters are asked even if the client
+    /// remembers it.
     async fn info(&self, chunk: ChunkId, fresh: bool, until: Mono) -> Result<Arc<Info>, ReadError> {
         let known = self.chunks.lock().get(&chunk).cloned();
         if let Some(info) = known
@@ -349,8 +357,8 @@ impl Fetcher {
     }
 }
 
-/// Returns memory to the system after a burst of reads. Freed bytes of the burst lie between others that stay in use,
-/// so the allocator keeps their memory until it is asked to return it.
+/// Returns memory to the system after a burst of reads. Freed bytes of the burst lie between others
+/// that stay in use, so the allocator keeps their memory until it is asked to return it.
 async fn give_back(fetcher: Weak<Fetcher>) {
     let mut last = 0;
     let mut given = 0;
@@ -369,8 +377,8 @@ async fn give_back(fetcher: Weak<Fetcher>) {
     }
 }
 
-/// A reader's claim on a range. When the reader is done or dropped, the claim ends and those that wait for it are
-/// notified.
+/// A reader's claim on a range. When the reader is done or dropped, the claim ends and those that
+/// wait for it are notified.
 struct Claim<'a> {
     fetcher: &'a Fetcher,
     key: (ChunkId, u64),

@@ -1,4 +1,5 @@
-//! The bytes that a caller wants in chunks: as they wait, as an append has taken them, and as servers have acknowledged them.
+//! The bytes that a caller wants in chunks: as they wait, as an append has taken them, and as
+//! servers have acknowledged them.
 
 use mooseng_chunks::encode::Rope;
 use mooseng_chunks::open_chunk::OpenChunk;
@@ -43,8 +44,8 @@ pub(super) struct JobState {
     pub left: u64,
     /// The bytes that are acknowledged.
     pub placed: Vec<Placed>,
-    /// When the masters first answered that no server has room for a chunk. `None` again once bytes of the job are
-    /// acknowledged.
+    /// When the masters first answered that no server has room for a chunk. `None` again once bytes
+    /// of the job are acknowledged.
     pub no_room_since: Option<Mono>,
     /// Takes the outcome to the caller; `None` once the job has ended.
     pub done: Option<oneshot::Sender<Result<Vec<Placed>, Errno>>>,
@@ -98,7 +99,8 @@ impl Segment {
     }
 }
 
-/// A part of a segment that was taken out of the queue for an append. It goes to offset `at` of the chunk.
+/// A part of a segment that was taken out of the queue for an append. It goes to offset `at` of the
+/// chunk.
 pub(super) struct Taken {
     pub job: Arc<Job>,
     pub off: u64,

@@ -1,8 +1,9 @@
 //! Decides which lane writes which waiting bytes (invariant N4).
 //!
-//! Each stream keeps a lane, so that its extents are long. Short runs share the first lane. A lane without work of its own
-//! helps if its servers would be idle otherwise. A lane takes bytes in the order of their arrival, so no job starves. Only
-//! one small file goes ahead in each append, because a program mostly waits for it.
+//! Each stream keeps a lane, so that its extents are long. Short runs share the first lane. A lane
+//! without work of its own helps if its servers would be idle otherwise. A lane takes bytes in the
+//! order of their arrival, so no job starves. Only one small file goes ahead in each append,
+//! because a program mostly waits for it.
 
 use super::jobs::{Segment, Taken};
 use mooseng_chunks::open_chunk::OpenChunk;
@@ -21,7 +22,8 @@ use std::time::Duration;
 const LANES_MIN: usize = 2;
 /// Each lane may have a second chunk open, which is full and waits for its commit.
 pub const LANES_MAX: usize = OPEN_CHUNKS_MAX * 3 / 8;
-/// Most bytes that a lane keeps when another one helps. With longer runs a reader would find too few servers ahead.
+/// Most bytes that a lane keeps when another one helps. With longer runs a reader would find too
+/// few servers ahead.
 const RUN_BYTES: u64 = 8 << 20;
 /// An idle lane waits so long for its stream, unless no other lane is free.
 const STREAM_PAUSE: Duration = Duration::from_secs(1);
@@ -31,7 +33,8 @@ const STREAM_PAUSE: Duration = Duration::from_secs(1);
 pub(super) struct Lane {
     pub busy: bool,
     pub chunk: Option<Arc<OpenChunk>>,
-    /// The number of a request for a chunk whose outcome is not known: the masters may still open one for it.
+    /// The number of a request for a chunk whose outcome is not known: the masters may still open
+    /// one for it.
     pub request: Option<u64>,
     /// The file and the offset at which the lane's stream goes on.
     next: Option<(InodeId, u64)>,
@@ -75,7 +78,8 @@ impl Group {
         self.lanes.iter().filter(is_used).filter_map(Lane::servers).flatten()
     }
 
-    /// A long append has left its links with pieces of so many bytes. `others` lanes work in the mount's other groups.
+    /// A long append has left its links with pieces of so many bytes. `others` lanes work in the
+    /// mount's other groups.
     pub fn adapt(&mut self, piece: usize, others: usize) {
         if guard!(MOUNT_KEEPS_TWO_LANES, piece >= ROOMY_PIECE_BYTES) {
             self.further += 2;
@@ -96,7 +100,8 @@ impl Group {
         self.further = 0;
     }
 
-    /// Gives waiting bytes to lanes. Marks the idle lanes that have work now as busy, and returns their numbers.
+    /// Gives waiting bytes to lanes. Marks the idle lanes that have work now as busy, and returns
+    /// their numbers.
     pub fn claim_lanes(&mut self, layout: Layout, limits: &Limits) -> Vec<usize> {
         let was_busy = self.lanes.each_ref().map(|lane| lane.busy);
         self.waiting.iter().filter_map(|it| it.lane).for_each(|lane| self.lanes[lane].busy = true);
@@ -134,7 +139,8 @@ impl Group {
         (0..LANES_MAX).filter(|lane| self.lanes[*lane].busy && !was_busy[*lane]).collect()
     }
 
-    /// The lane of a waiting segment: the one whose stream it continues, or a free one if it is long.
+    /// The lane of a waiting segment: the one whose stream it continues, or a free one if it is
+    /// long.
     fn assign(&mut self, at: usize, limits: &Limits) -> Option<usize> {
         let segment = &mut self.waiting[at];
         let lanes = &mut self.lanes[..LANES_MIN + self.further];
@@ -172,7 +178,8 @@ impl Group {
         guard!(STREAM_LEAVES_SERVERS_IDLE, gains)
     }
 
-    /// The lane `to` gets the stream of the lane `from`, except for the first `kept` bytes that wait.
+    /// The lane `to` gets the stream of the lane `from`, except for the first `kept` bytes that
+    /// wait.
     fn split(&mut self, from: usize, mut kept: u64, to: usize) {
         mark!("lane helps another");
         let mut head = None;
@@ -193,8 +200,8 @@ impl Group {
         self.lanes[to].reserved_until = std::mem::take(&mut self.lanes[from].reserved_until);
     }
 
-    /// Takes the bytes of the lane's next append. `pack` says at which offset of the chunk a segment begins and how many of its
-    /// bytes fit, or `None` when the append is full.
+    /// Takes the bytes of the lane's next append. `pack` says at which offset of the chunk a
+    /// segment begins and how many of its bytes fit, or `None` when the append is full.
     pub fn take(
         &mut self,
         lane: usize,

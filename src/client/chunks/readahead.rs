@@ -1,5 +1,5 @@
-//! Read-ahead: when the client reads bytes before a program asks for them, and how many. All readers of a mount share
-//! the memory for these bytes.
+//! Read-ahead: when the client reads bytes before a program asks for them, and how many. All
+//! readers of a mount share the memory for these bytes.
 
 use mooseng_core::fault;
 use mooseng_core::seam::{self, Mono, Mutex};
@@ -11,8 +11,9 @@ const PERIOD: Duration = Duration::from_secs(1);
 /// Beyond one window, the client reads ahead at most so many times what the program has read.
 const GROWTH: u64 = 8;
 
-/// Counts the open files that are read sequentially, and divides the memory for read-ahead among them. If they read
-/// ahead more bytes than the cache holds, bytes would be evicted before their reader gets to them.
+/// Counts the open files that are read sequentially, and divides the memory for read-ahead among
+/// them. If they read ahead more bytes than the cache holds, bytes would be evicted before their
+/// reader gets to them.
 #[derive(Debug)]
 pub struct Readers {
     bytes_max: u64,
@@ -35,8 +36,8 @@ impl Readers {
         Readers { bytes_max, lately: Mutex::default() }
     }
 
-    /// How many bytes the client may read ahead for one reader. `counted` is the period in which this reader was last
-    /// counted.
+    /// How many bytes the client may read ahead for one reader. `counted` is the period in which
+    /// this reader was last counted.
     fn share(&self, counted: &mut Option<Mono>) -> u64 {
         let now = seam::now();
         let mut lately = self.lately.lock();
@@ -67,9 +68,9 @@ pub struct ReadAhead {
 }
 
 impl ReadAhead {
-    /// Records that a program reads `[off, off + len)`. Returns the range to read ahead now, at most `windows` times
-    /// `window` bytes.
-    /// Reads of several kernel threads arrive slightly out of order, so a read near the last one counts as sequential.
+    /// Records that a program reads `[off, off + len)`. Returns the range to read ahead now, at
+    /// most `windows` times `window` bytes. Reads of several kernel threads arrive slightly out of
+    /// order, so a read near the last one counts as sequential.
     pub fn read(
         &mut self,
         off: u64,
@@ -88,12 +89,13 @@ impl ReadAhead {
         self.next = self.next.max(end);
         self.streak = self.streak.saturating_add(1);
         let share = readers.share(&mut self.counted);
-        // A program that reads only the head of a file wastes at most one window, or a multiple of what it has read.
+        // A program that reads only the head of a file wastes at most one window, or a multiple of
+        // what it has read.
         let most = (len * u64::from(self.streak) * GROWTH).clamp(window, window * windows);
         let ahead = (len << self.streak.min(16)).min(most).min(share);
         self.until = self.until.max(end);
-        // While the program has used less than half a window of what was read ahead, no more are read. So there are
-        // few large reads instead of many small ones.
+        // While the program has used less than half a window of what was read ahead, no more are
+        // read. So there are few large reads instead of many small ones.
         if ahead < len || self.until >= end + ahead - ahead.min(window).div_ceil(2) {
             return None;
         }

@@ -1,14 +1,17 @@
-//! Packing: the bytes of many files go one after another into the open chunks of their storage class.
+//! Packing: the bytes of many files go one after another into the open chunks of their storage
+//! class.
 //!
-//! Each volume, class and layout has a queue and lanes. A lane has one open chunk and one append under way, so the appends
-//! of a chunk stay in order while all lanes work at the same time. When a server of a chunk fails, the client gives
-//! the chunk up. Bytes that were not acknowledged go back into the queue, and from there into another chunk. Bytes that
-//! were acknowledged and not committed are placed again by their flight, which keeps them until the commit (invariant A3).
+//! Each volume, class and layout has a queue and lanes. A lane has one open chunk and one append
+//! under way, so the appends of a chunk stay in order while all lanes work at the same time. When a
+//! server of a chunk fails, the client gives the chunk up. Bytes that were not acknowledged go back
+//! into the queue, and from there into another chunk. Bytes that were acknowledged and not
+//! committed are placed again by their flight, which keeps them until the commit (invariant A3).
 //!
-//! When the disk of a server is full, the client does not give the chunk up. The chunk takes no more bytes, but those
-//! that were acknowledged stay in it and are committed, and only the others go into another chunk. If all bytes were
-//! placed again, giving up one chunk would free the space for the next one, and a flight would go on for ever. Instead
-//! it fails as soon as the masters answer that no server has room.
+//! When the disk of a server is full, the client does not give the chunk up. The chunk takes no
+//! more bytes, but those that were acknowledged stay in it and are committed, and only the others
+//! go into another chunk. If all bytes were placed again, giving up one chunk would free the space
+//! for the next one, and a flight would go on for ever. Instead it fails as soon as the masters
+//! answer that no server has room.
 
 pub use super::jobs::Placed;
 use super::jobs::{Job, JobState, Segment, Taken};
@@ -31,12 +34,14 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// A mount keeps at most so many pieces dirty for each lane but one, which its links carry in about five seconds (invariant N2). It must commit
-/// them within a minute when another mount wants their file.
+/// A mount keeps at most so many pieces dirty for each lane but one, which its links carry in about
+/// five seconds (invariant N2). It must commit them within a minute when another mount wants their
+/// file.
 const PIECES_DIRTY_MAX: usize = 32;
 /// So many bytes may be dirty on any link: two flights.
 const DIRTY_BYTES_MIN: usize = 2 << 20;
-/// An append lets at most so many times its length more become dirty, because a link may let a burst through.
+/// An append lets at most so many times its length more become dirty, because a link may let a
+/// burst through.
 const DIRTY_GROWTH: usize = 8;
 
 /// Jobs with the same key share a queue and lanes.
@@ -140,9 +145,10 @@ impl Writers {
         self.dirty_allowed.store(carried.min(grown), Ordering::Relaxed);
     }
 
-    /// Appends runs (offset and bytes) to chunks of this layout. If it is k+m with k > 1, the runs must be whole
-    /// stripes. Returns when all servers have acknowledged the bytes. With `sync` the last append also syncs its chunk.
-    /// The caller must pass each placement to [`Writers::release`] in the end.
+    /// Appends runs (offset and bytes) to chunks of this layout. If it is k+m with k > 1, the runs
+    /// must be whole stripes. Returns when all servers have acknowledged the bytes. With `sync` the
+    /// last append also syncs its chunk. The caller must pass each placement to
+    /// [`Writers::release`] in the end.
     pub async fn place(
         self: &Arc<Writers>,
         file: InodeId,
@@ -199,8 +205,8 @@ impl Writers {
                         Appended::Failed => OpenError::Errno(Errno::EIO),
                         Appended::Full => OpenError::NoRoom(self.limits.server_suspect * 2),
                     };
-                    // After the first failure the lane tries another chunk at once. Later it pauses before each further
-                    // one, because every chunk costs the masters two commands.
+                    // After the first failure the lane tries another chunk at once. Later it pauses
+                    // before each further one, because every chunk costs the masters two commands.
                     failures += 1;
                     if failures == 1 {
                         continue;
@@ -216,7 +222,8 @@ impl Writers {
         }
     }
 
-    /// Marks the lane as idle if it has no work, and returns whether that is so. Starts other lanes that have some now.
+    /// Marks the lane as idle if it has no work, and returns whether that is so. Starts other lanes
+    /// that have some now.
     fn stop_if_idle(self: &Arc<Writers>, key: Key, lane: usize) -> bool {
         let claimed = {
             let mut groups = self.groups.lock();
@@ -244,8 +251,8 @@ impl Writers {
             return Appended::All;
         }
         let deadline = self.limits.chunk_write_deadline;
-        // The append counts as a placement until its parts do. Otherwise another placement of the chunk might end
-        // meanwhile, and the chunk be sealed without these bytes.
+        // The append counts as a placement until its parts do. Otherwise another placement of the
+        // chunk might end meanwhile, and the chunk be sealed without these bytes.
         chunk.begin_placement();
         let appended = chunk
             .append((&self.masters.pool, &self.counts.waits), deadline, &shards, len, sync)
@@ -276,8 +283,8 @@ impl Writers {
         outcome
     }
 
-    /// Takes as many of the waiting bytes as one append holds. Returns them, the payload of each shard, the append's
-    /// length and whether it must also sync the chunk.
+    /// Takes as many of the waiting bytes as one append holds. Returns them, the payload of each
+    /// shard, the append's length and whether it must also sync the chunk.
     fn take(
         &self,
         key: Key,
@@ -331,20 +338,22 @@ impl Writers {
         }
     }
 
-    /// A lane got no chunk, or the chunk failed, with this error. Fails the jobs that have waited long enough.
+    /// A lane got no chunk, or the chunk failed, with this error. Fails the jobs that have waited
+    /// long enough.
     ///
-    /// If no server has room, a job waits for the time that the masters' answer gives, counted from the first such
-    /// answer that concerned the job. It does not fail at once, because a new leader may give this answer only because
-    /// it has not heard from all servers yet.
+    /// If no server has room, a job waits for the time that the masters' answer gives, counted from
+    /// the first such answer that concerned the job. It does not fail at once, because a new leader
+    /// may give this answer only because it has not heard from all servers yet.
     fn give_up_waiting(&self, key: Key, error: &OpenError) {
         let now = self.masters.pool.clock().now();
         let deadline = self.limits.operation_deadline;
-        // All other errors are between this client and the servers. The application gets EIO for them.
+        // All other errors are between this client and the servers. The application gets EIO for
+        // them.
         let full = matches!(error, OpenError::NoRoom(_));
         let errno = if full { Errno::ENOSPC } else { Errno::EIO };
         let patience = |job: &Job| match error {
-            // Bytes that were written in a session are lost when it ends. Jobs of the next session go on waiting; they
-            // may have begun before this answer of the masters came.
+            // Bytes that were written in a session are lost when it ends. Jobs of the next session
+            // go on waiting; they may have begun before this answer of the masters came.
             OpenError::Expired(over) if job.session <= *over => Duration::ZERO,
             OpenError::Closed => Duration::ZERO,
             OpenError::NoRoom(patience) => (*patience).min(deadline),
@@ -370,8 +379,9 @@ impl Writers {
         given_up.iter().for_each(|placed| self.release(placed));
     }
 
-    /// Whether a job has failed since the time `since` because no server had room, and no append has succeeded after
-    /// that. Then the dirty bytes cannot be written back, and a write that waits for them must fail with ENOSPC.
+    /// Whether a job has failed since the time `since` because no server had room, and no append
+    /// has succeeded after that. Then the dirty bytes cannot be written back, and a write that
+    /// waits for them must fail with ENOSPC.
     pub fn refused_since(&self, since: Mono) -> bool {
         let refused = self.refused_at.load(Ordering::Relaxed);
         refused >= since.0 && refused > self.placed_at.load(Ordering::Relaxed)
@@ -397,8 +407,8 @@ impl Writers {
         Ok(chunk)
     }
 
-    /// Seals the oldest chunks of idle lanes while half of the open chunks that a session may have are in use. A mount
-    /// that writes into many volumes would otherwise get no more.
+    /// Seals the oldest chunks of idle lanes while half of the open chunks that a session may have
+    /// are in use. A mount that writes into many volumes would otherwise get no more.
     fn retire_idle(&self) {
         let mut groups = self.groups.lock();
         let mut lanes: Vec<&mut Lane> = groups
@@ -415,7 +425,8 @@ impl Writers {
         retired.iter().for_each(|chunk| self.retire(chunk));
     }
 
-    /// Seals the chunks whose time is over, so that the masters can copy them to other regions (invariant R3).
+    /// Seals the chunks whose time is over, so that the masters can copy them to other regions
+    /// (invariant R3).
     pub fn retire_due(&self) {
         let now = seam::now();
         self.retire_if(|chunk| chunk.seal_at.is_some_and(|at| at <= now));
@@ -437,8 +448,9 @@ impl Writers {
         self.end_placement(chunk);
     }
 
-    /// The number of the lane's request for a chunk. A request whose outcome is unknown is repeated with its number,
-    /// so that the masters open one chunk for all attempts: a session may have only a limited number of open chunks.
+    /// The number of the lane's request for a chunk. A request whose outcome is unknown is repeated
+    /// with its number, so that the masters open one chunk for all attempts: a session may have
+    /// only a limited number of open chunks.
     fn request_number(&self, key: Key, lane: usize) -> u64 {
         let mut groups = self.groups.lock();
         let lane = &mut groups.entry(key).or_default().lanes[lane];
@@ -496,8 +508,8 @@ impl Writers {
         if reply.errno == Errno::ENOSPC.get() {
             return Err(OpenError::NoRoom(self.patience(key.layout, &reply)));
         }
-        // The masters have carried the request out. Its chunk may be deleted since (ENOENT), or the request forgotten
-        // (EPROTO); the next attempt needs a new number.
+        // The masters have carried the request out. Its chunk may be deleted since (ENOENT), or the
+        // request forgotten (EPROTO); the next attempt needs a new number.
         if [0, Errno::ENOENT.get(), Errno::EPROTO.get()].contains(&reply.errno) {
             self.groups.lock().entry(key).or_default().lanes[lane].request = None;
         }
@@ -512,18 +524,20 @@ impl Writers {
         Ok(Arc::new(opened))
     }
 
-    /// How long the client should ask again for a chunk of this layout after the masters refused one with ENOSPC.
+    /// How long the client should ask again for a chunk of this layout after the masters refused
+    /// one with ENOSPC.
     fn patience(&self, layout: Layout, reply: &pb::OpenChunkReply) -> Duration {
         match u64::from(reply.patience_ms) {
-            // Older masters send no time. They answer ENOSPC both for full disks and for missing servers. A k+m chunk
-            // needs all of its servers, so the client waits longer for them.
+            // Older masters send no time. They answer ENOSPC both for full disks and for missing
+            // servers. A k+m chunk needs all of its servers, so the client waits longer for them.
             0 if layout.is_copies() => self.limits.server_suspect * 2,
             0 => self.limits.operation_deadline,
             known => Duration::from_millis(known),
         }
     }
 
-    /// For this time, requests for new chunks ask the masters to use other servers than these, if there are others.
+    /// For this time, requests for new chunks ask the masters to use other servers than these, if
+    /// there are others.
     fn avoid<'a>(&self, servers: impl IntoIterator<Item = &'a ServerId>, time: Duration) {
         let until = seam::now() + time;
         let mut avoid = self.avoid.lock();
@@ -546,9 +560,9 @@ impl Writers {
         self.lost(chunk, &failed.bad);
     }
 
-    /// Gives a chunk up, because the servers `bad` have failed or because the masters have sealed it. Reports that to
-    /// the masters, which seal the chunk if it is still open, so that repair can begin. The servers that have failed
-    /// get no new chunks of this client for a while.
+    /// Gives a chunk up, because the servers `bad` have failed or because the masters have sealed
+    /// it. Reports that to the masters, which seal the chunk if it is still open, so that repair
+    /// can begin. The servers that have failed get no new chunks of this client for a while.
     pub fn lost(self: &Arc<Writers>, chunk: &Arc<OpenChunk>, bad: &[(ServerId, String)]) {
         let first = chunk.fail();
         for (server, why) in bad {
@@ -570,8 +584,8 @@ impl Writers {
         seam::spawn(self.clone().report(request, chunk.session));
     }
 
-    /// Reports a failed chunk, again and again until the masters answer or the session that opened it is over. Until
-    /// then the chunk stays open, and cannot be repaired.
+    /// Reports a failed chunk, again and again until the masters answer or the session that opened
+    /// it is over. Until then the chunk stays open, and cannot be repaired.
     async fn report(self: Arc<Writers>, request: pb::ReportChunkRequest, session: NthSession) {
         while !self.session.is_over(session) {
             let until = seam::now() + self.limits.operation_deadline;
@@ -585,8 +599,8 @@ impl Writers {
         }
     }
 
-    /// Makes a chunk durable up to `up_to` on every server. Returns `false` if the chunk is lost. Its uncommitted bytes
-    /// must then be placed in another one.
+    /// Makes a chunk durable up to `up_to` on every server. Returns `false` if the chunk is lost.
+    /// Its uncommitted bytes must then be placed in another one.
     pub async fn sync(self: &Arc<Writers>, chunk: &Arc<OpenChunk>, up_to: u64) -> bool {
         let deadline = self.limits.chunk_write_deadline;
         match chunk.sync((&self.masters.pool, &self.counts.waits), deadline, up_to).await {
@@ -606,8 +620,8 @@ impl Writers {
         self.end_placement(&placed.chunk);
     }
 
-    /// Ends a placement of the chunk. Then seals the chunk if it is full and no further commit will refer to it. Its
-    /// servers free the space of bytes that were not committed.
+    /// Ends a placement of the chunk. Then seals the chunk if it is full and no further commit will
+    /// refer to it. Its servers free the space of bytes that were not committed.
     fn end_placement(&self, chunk: &OpenChunk) {
         chunk.end_placement();
         if chunk.begin_seal() {
@@ -617,7 +631,8 @@ impl Writers {
         }
     }
 
-    /// All servers of the chunk have acknowledged a part of a job. Ends the job if it was the last one.
+    /// All servers of the chunk have acknowledged a part of a job. Ends the job if it was the last
+    /// one.
     fn acknowledged(&self, part: Taken, chunk: &Arc<OpenChunk>) {
         let len = part.rope.len();
         let mut state = part.job.state.lock();
@@ -653,7 +668,8 @@ impl Writers {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum OpenError {
     Errno(Errno),
-    /// No server has room for a chunk. The client should ask again for this time before it fails a job.
+    /// No server has room for a chunk. The client should ask again for this time before it fails a
+    /// job.
     NoRoom(Duration),
     /// The session with this [`Current::nth`] is over.
     Expired(NthSession),
@@ -666,8 +682,8 @@ mod tests {
     use crate::tests::cluster::Cluster;
     use bytes::Bytes;
 
-    /// The job of an append has failed meanwhile, because another lane got no chunk for the rest of its bytes. So no
-    /// caller will release what the append has placed.
+    /// The job of an append has failed meanwhile, because another lane got no chunk for the rest of
+    /// its bytes. So no caller will release what the append has placed.
     #[test]
     fn a_chunk_that_is_filled_for_a_failed_job_is_sealed() {
         const LEN: usize = 64 << 10;

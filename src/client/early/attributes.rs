@@ -13,7 +13,8 @@ use std::sync::Arc;
 const SETID: u32 = libc::S_ISUID | libc::S_ISGID;
 
 impl InodeState {
-    /// Whether the client can predict the attributes after this change, and no later commit undoes the change.
+    /// Whether the client can predict the attributes after this change, and no later commit undoes
+    /// the change.
     fn may_set(&self, set: &SetAttr) -> bool {
         let kills = self
             .file

@@ -1,6 +1,6 @@
-//! Committing the content of small new files. The masters store such content inline, so no chunkserver is involved and
-//! the commit is certain to succeed. Neither close(2), nor a change of times, nor a rename needs to wait for the
-//! commit.
+//! Committing the content of small new files. The masters store such content inline, so no
+//! chunkserver is involved and the commit is certain to succeed. Neither close(2), nor a change of
+//! times, nor a rename needs to wait for the commit.
 
 use super::{Early, changes};
 use crate::cache::inode::{Inode, InodeState};
@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl Early {
-    /// Commits the dirty bytes of a small new file that this mount holds. Returns false if the caller must write them
-    /// back in the usual way.
+    /// Commits the dirty bytes of a small new file that this mount holds. Returns false if the
+    /// caller must write them back in the usual way.
     pub fn commit(&self, inode: &Arc<Inode>) -> bool {
         let committed = self.submit_content(inode, &mut inode.lock());
         let Some(bytes) = committed else { return false };

@@ -1,23 +1,25 @@
-//! Operations that the client answers before the masters have applied them (invariant G4). Such an operation takes its place
-//! in the session's stream at once, and its effect is in the caches when the program gets the answer.
+//! Operations that the client answers before the masters have applied them (invariant G4). Such an
+//! operation takes its place in the session's stream at once, and its effect is in the caches when
+//! the program gets the answer.
 //!
 //! An operation is answered early only if its result is certain:
-//! - This mount holds every inode that the operation changes, and has cached what the operation depends on. A file may
-//!   gain, lose or change a name without being held.
+//! - This mount holds every inode that the operation changes, and has cached what the operation
+//!   depends on. A file may gain, lose or change a name without being held.
 //! - No operation with an unknown result is under way on these inodes.
-//! - No other mount can still have cached the name of a file that is removed or replaced (invariant G6).
+//! - No other mount can still have cached the name of a file that is removed or replaced (invariant
+//!   G6).
 //! - The masters have room for all that may be under way, and the stream is not full.
 //!
-//! Written data is committed in the usual way, and only the commit of a small new file is certain to succeed. A change
-//! of mtime does not wait for the data either: the commit that follows leaves that time as it is. A rename waits for
-//! the data in the stream, but the program does not.
+//! Written data is committed in the usual way, and only the commit of a small new file is certain
+//! to succeed. A change of mtime does not wait for the data either: the commit that follows leaves
+//! that time as it is. A rename waits for the data in the stream, but the program does not.
 //!
-//! In all other cases the operation waits for the masters, which is always safe. So do operations that fail, changes of
-//! a file's size, new links, exchanges of names, and moves of directories into other directories (two such moves could
-//! form a cycle).
+//! In all other cases the operation waits for the masters, which is always safe. So do operations
+//! that fail, changes of a file's size, new links, exchanges of names, and moves of directories
+//! into other directories (two such moves could form a cycle).
 //!
-//! **Lock order:** [`Early::naming`], then directories, then the inodes in them, then the state of the session. All
-//! other code locks one inode at a time, or a directory and then a file in it.
+//! **Lock order:** [`Early::naming`], then directories, then the inodes in them, then the state of
+//! the session. All other code locks one inode at a time, or a directory and then a file in it.
 
 mod attributes;
 mod content;
@@ -39,7 +41,8 @@ use mooseng_core::posix::effects::Moment;
 use mooseng_core::seam::{self, Mono, Mutex};
 use std::sync::Arc;
 
-/// Answers operations before the masters have applied them. Each of its methods changes nothing if it cannot do that.
+/// Answers operations before the masters have applied them. Each of its methods changes nothing if
+/// it cannot do that.
 pub struct Early {
     /// Held while an operation on names is answered early, which locks several inodes.
     naming: Mutex<()>,
@@ -76,7 +79,8 @@ impl Early {
         Early { naming: Mutex::default(), masters, cache, session, classes, removals, writeback }
     }
 
-    /// Records that `bytes` dirty bytes of the file no longer need a write-back. Must be called without locks.
+    /// Records that `bytes` dirty bytes of the file no longer need a write-back. Must be called
+    /// without locks.
     fn not_dirty(&self, inode: Option<&Arc<Inode>>, bytes: usize) {
         if let Some(inode) = inode.filter(|_| bytes > 0) {
             self.cache.dirty.changed(bytes, 0);
@@ -85,10 +89,12 @@ impl Early {
         }
     }
 
-    /// Whether another mount may have cached a name in this directory that leads to `file`. That mount would go on
-    /// using the file until the masters apply the removal, so the client must not answer the removal early.
+    /// Whether another mount may have cached a name in this directory that leads to `file`. That
+    /// mount would go on using the file until the masters apply the removal, so the client must not
+    /// answer the removal early.
     fn is_known_elsewhere(&self, dir: &InodeState, file: Option<&InodeState>, now: Mono) -> bool {
-        // No other mount has looked up a file that this mount has held since making it: that would have recalled it.
+        // No other mount has looked up a file that this mount has held since making it: that would
+        // have recalled it.
         let is_unseen = file.is_some_and(|file| file.is_held_since_made(now));
         !is_unseen && dir.may_be_cached_elsewhere(now)
     }

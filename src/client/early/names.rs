@@ -29,16 +29,16 @@ pub(super) struct Victim {
 }
 
 impl InodeState {
-    /// The lease under which a name in this directory may be changed early, and the directory's attributes. `Some` also
-    /// means that the directory's cached names are current.
+    /// The lease under which a name in this directory may be changed early, and the directory's
+    /// attributes. `Some` also means that the directory's cached names are current.
     pub(super) fn may_change_names(&self, now: Mono) -> Option<(Arc<Lease>, Attr)> {
         let attr = self.attr.filter(|attr| attr.nlink > 0)?;
         let current = self.dir.as_ref().is_some_and(|names| names.is_of(attr.change));
         Some((self.may_answer(now).filter(|_| current)?, attr))
     }
 
-    /// Records that these names of the directory lead to these inodes now (`None`: that they were removed), and that
-    /// the number of subdirectories has changed by `subdirs`.
+    /// Records that these names of the directory lead to these inodes now (`None`: that they were
+    /// removed), and that the number of subdirectories has changed by `subdirs`.
     pub(super) fn change_names(
         &mut self,
         names: &[(&[u8], Option<Target>)],
@@ -53,8 +53,8 @@ impl InodeState {
         self.answered_early(place, true, when.now);
     }
 
-    /// What the client knows of a file that loses its name in the directory `held_dir`. `None` if a program may use the
-    /// file afterwards and the client cannot predict the file's state.
+    /// What the client knows of a file that loses its name in the directory `held_dir`. `None` if a
+    /// program may use the file afterwards and the client cannot predict the file's state.
     pub(super) fn vet_victim(&self, held_dir: InodeId, now: Mono) -> Option<Victim> {
         if self.file.as_ref().is_some_and(|file| file.uncommitted.is_awaited()) {
             // An earlier rename needs the data that would be dropped.
@@ -67,7 +67,8 @@ impl InodeState {
         known.then_some(Victim { last, predicted, open })
     }
 
-    /// Records that the file has lost a name. Returns the number of its uncommitted bytes that are not needed any more.
+    /// Records that the file has lost a name. Returns the number of its uncommitted bytes that are
+    /// not needed any more.
     pub(super) fn lose_name(
         &mut self,
         victim: Victim,

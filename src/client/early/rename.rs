@@ -1,7 +1,8 @@
 //! Renaming files and directories.
 //!
-//! If a file's data is not committed yet, the program gets its answer at once. The rename and the operations after it
-//! wait in the session's stream until the client can send them after the commit of the data (invariant B5).
+//! If a file's data is not committed yet, the program gets its answer at once. The rename and the
+//! operations after it wait in the session's stream until the client can send them after the commit
+//! of the data (invariant B5).
 
 use super::names::is_name;
 use super::{Early, When, changes};
@@ -30,19 +31,21 @@ struct Moved {
 }
 
 impl InodeState {
-    /// What the client knows of this inode, whose old name is in the directory `held_dir`. `None` if the client cannot
-    /// answer the rename early and must wait for the masters.
+    /// What the client knows of this inode, whose old name is in the directory `held_dir`. `None`
+    /// if the client cannot answer the rename early and must wait for the masters.
     fn vet_moved(&self, held_dir: InodeId, is_dir: bool, now: Mono) -> Option<Moved> {
         if is_dir {
             // Another mount may hold the directory.
             let moved = Moved { in_held_dir: false, predicted: true, unwritten: false };
             return self.may_answer(now).map(|_| moved);
         }
-        // If bytes written to the file were lost, the client must report that, so it gives no early answer.
+        // If bytes written to the file were lost, the client must report that, so it gives no early
+        // answer.
         let lost = self.file.as_ref().is_some_and(|file| file.failures.lost().is_some());
         let in_held_dir = self.is_only_in(held_dir, now);
         let unwritten = self.is_dirty();
-        // A commit that is under way may not be in the stream yet, and must not come after the rename.
+        // A commit that is under way may not be in the stream yet, and must not come after the
+        // rename.
         let predicted = in_held_dir && self.ahead.unknown == 0;
         let can = !lost && (!unwritten || (predicted && self.can_be_awaited()));
         can.then_some(Moved { in_held_dir, predicted, unwritten })
@@ -65,8 +68,9 @@ impl InodeState {
         self.set_held_dir(moved.in_held_dir.then_some(held_dir));
     }
 
-    /// Whether a rename of this dirty file can wait for its data in the session's stream. An earlier rename that waits
-    /// counts as an operation with an unknown result, which the caller has ruled out.
+    /// Whether a rename of this dirty file can wait for its data in the session's stream. An
+    /// earlier rename that waits counts as an operation with an unknown result, which the caller
+    /// has ruled out.
     fn can_be_awaited(&self) -> bool {
         let session = self.holding_session();
         let can = |file: &FileData| {
@@ -89,8 +93,9 @@ fn lock(inode: Option<&Arc<Inode>>) -> Locked<'_> {
     inode.map(|inode| inode.lock())
 }
 
-/// The inodes that the old name and the new one lead to. `None` if they are not known, if the rename would fail or
-/// change nothing, if it replaces a directory, or if it moves a directory to another parent.
+/// The inodes that the old name and the new one lead to. `None` if they are not known, if the
+/// rename would fail or change nothing, if it replaces a directory, or if it moves a directory to
+/// another parent.
 fn find(
     (names, name): (&Dir, &[u8]),
     (new_names, new_name): (&Dir, &[u8]),
@@ -113,8 +118,8 @@ fn find(
 }
 
 impl Early {
-    /// Renames a file within the directories that this mount holds, or a directory within its parent. `replaces` tells
-    /// whether the new name may exist.
+    /// Renames a file within the directories that this mount holds, or a directory within its
+    /// parent. `replaces` tells whether the new name may exist.
     pub fn rename(&self, old: Entry<'_>, new: Entry<'_>, replaces: bool) -> Option<()> {
         let (file, place) = self.move_early(old, new, replaces)?;
         if let Some(file) = file {
@@ -123,8 +128,8 @@ impl Early {
         Some(())
     }
 
-    /// Returns the renamed file if its dirty bytes must be committed before the rename, and the position of the rename
-    /// in the stream.
+    /// Returns the renamed file if its dirty bytes must be committed before the rename, and the
+    /// position of the rename in the stream.
     fn move_early(
         &self,
         old: Entry<'_>,

@@ -1,8 +1,9 @@
 //! The names under which directories were found lately.
 //!
-//! The kernel looks names up in directories that it has cached. If such a directory was removed and another one has
-//! got its name since, the path of the program leads to the new directory. The kernel does not repeat every call after
-//! a failed lookup, so the client itself looks the name up in the new directory.
+//! The kernel looks names up in directories that it has cached. If such a directory was removed and
+//! another one has got its name since, the path of the program leads to the new directory. The
+//! kernel does not repeat every call after a failed lookup, so the client itself looks the name up
+//! in the new directory.
 
 use bytes::Bytes;
 use mooseng_core::ids::InodeId;
@@ -27,7 +28,8 @@ pub struct FoundDir {
     until: Mono,
 }
 
-/// The names under which directories were found. Each is kept for as long as the kernel may use it without asking.
+/// The names under which directories were found. Each is kept for as long as the kernel may use it
+/// without asking.
 #[derive(Debug, Default)]
 pub struct FoundDirs(Mutex<State>);
 

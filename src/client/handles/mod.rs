@@ -32,14 +32,15 @@ pub struct OpenFile {
     pub direct: AtomicBool,
     /// The failures that it has reported. **Lock order:** after the inode.
     pub reports: Mutex<Reports>,
-    /// The earliest session in which the program has taken a lock through this description and not released it.
+    /// The earliest session in which the program has taken a lock through this description and not
+    /// released it.
     locked_in: AtomicU64,
     /// The state of its read-ahead.
     pub ahead: Mutex<ReadAhead>,
 }
 
-/// Whether reads through a descriptor with these flags may bypass the kernel's page cache. Before such a read the kernel
-/// does not ask for the attributes.
+/// Whether reads through a descriptor with these flags may bypass the kernel's page cache. Before
+/// such a read the kernel does not ask for the attributes.
 pub fn bypasses_pages(flags: i32) -> bool {
     flags & (libc::O_APPEND | libc::O_DIRECT) != 0
 }
@@ -75,7 +76,8 @@ impl OpenFile {
         Manner { appends: self.appends(), synchronous: self.synchronous() }
     }
 
-    /// Fails with the error of the last failed write-back, if this description has yet to report it to such a call.
+    /// Fails with the error of the last failed write-back, if this description has yet to report it
+    /// to such a call.
     pub fn failure(&self, state: &InodeState, by: Reporter) -> Result<(), Errno> {
         state.file.as_ref().map_or(Ok(()), |file| self.reports.lock().write_back(file, by))
     }
@@ -85,8 +87,8 @@ impl OpenFile {
         self.locked_in.fetch_min(session.get(), Ordering::AcqRel);
     }
 
-    /// The program has no locks through this description any more. Must be called in the session in which it released
-    /// them: a lock that ended with an earlier session stays recorded.
+    /// The program has no locks through this description any more. Must be called in the session in
+    /// which it released them: a lock that ended with an earlier session stays recorded.
     pub fn unlocked(&self, session: NthSession) {
         let old = session.get();
         let new = NO_LOCK;
@@ -98,8 +100,9 @@ impl OpenFile {
         self.locked(NthSession(0));
     }
 
-    /// Fails with EIO if a lock that was taken through this description has ended before the given session. Another
-    /// program may have the lock now, and this one does not know that, so it must change nothing more.
+    /// Fails with EIO if a lock that was taken through this description has ended before the given
+    /// session. Another program may have the lock now, and this one does not know that, so it must
+    /// change nothing more.
     pub fn check_lock(&self, session: impl FnOnce() -> NthSession) -> Result<(), Errno> {
         let locked_in = self.locked_in.load(Ordering::Acquire);
         let lost =
@@ -120,8 +123,8 @@ pub struct Handles {
 }
 
 impl Handles {
-    /// Opens an inode. The new description does not report earlier failures, unless a file was closed before its data
-    /// was lost.
+    /// Opens an inode. The new description does not report earlier failures, unless a file was
+    /// closed before its data was lost.
     pub fn open(&self, inode: Arc<Inode>, flags: i32, now: Mono) -> Handle {
         let reported = {
             let mut state = inode.lock();
@@ -188,7 +191,8 @@ impl Handles {
         }
     }
 
-    /// Closes a handle. Returns its open file, and whether that was the inode's last one on this mount.
+    /// Closes a handle. Returns its open file, and whether that was the inode's last one on this
+    /// mount.
     pub fn close(&self, handle: Handle) -> Option<(Arc<OpenFile>, bool)> {
         let file = self.open.lock().remove(&handle.0)?;
         let last = {

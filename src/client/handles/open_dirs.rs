@@ -1,8 +1,9 @@
 //! The directories that are open on this mount.
 //!
-//! Programs can change the attributes of an open directory after its name was removed. So the client counts a directory
-//! that stays open for a while as an open inode, and pins it like a file. A directory that was just opened needs no
-//! pin, because a removed directory lingers for a few seconds.
+//! Programs can change the attributes of an open directory after its name was removed. So the
+//! client counts a directory that stays open for a while as an open inode, and pins it like a file.
+//! A directory that was just opened needs no pin, because a removed directory lingers for a few
+//! seconds.
 
 use crate::cache::inode::Inode;
 use mooseng_core::seam::{Mono, Mutex};
@@ -19,8 +20,8 @@ struct DirUse {
 }
 
 impl DirUse {
-    /// Counts the directory as an open inode if it was opened no later than `before`, and stops counting it once it is
-    /// closed. Returns whether it is open.
+    /// Counts the directory as an open inode if it was opened no later than `before`, and stops
+    /// counting it once it is closed. Returns whether it is open.
     fn recount(&mut self, before: Mono) -> bool {
         let is_open = self.open.strong_count() > 0;
         if is_open && !self.counted && self.since <= before {
@@ -46,8 +47,9 @@ impl OpenDirs {
         open
     }
 
-    /// Must be called periodically. Counts the directories that have been open since `before` as open inodes. Returns
-    /// all counted directories, including those that were closed since the last call.
+    /// Must be called periodically. Counts the directories that have been open since `before` as
+    /// open inodes. Returns all counted directories, including those that were closed since the
+    /// last call.
     pub fn recount(&self, before: Mono) -> Vec<Arc<Inode>> {
         let mut found = Vec::new();
         self.0.lock().retain_mut(|dir| {

@@ -1,9 +1,10 @@
 //! Removals of names and openings of files that happen at the same time on one mount.
 //!
-//! When the client removes a name whose inode is open here, it asks the masters to pin the inode. While a file is being
-//! opened it does not count as open yet. If its last name were removed at that moment, no pin would keep the inode. So
-//! a removal and an opening each register here first, and then check for the other. The removal checks whether the
-//! inode is open. The opening checks whether a name may have been removed, and if so, it pins the inode itself.
+//! When the client removes a name whose inode is open here, it asks the masters to pin the inode.
+//! While a file is being opened it does not count as open yet. If its last name were removed at
+//! that moment, no pin would keep the inode. So a removal and an opening each register here first,
+//! and then check for the other. The removal checks whether the inode is open. The opening checks
+//! whether a name may have been removed, and if so, it pins the inode itself.
 
 use mooseng_core::ids::InodeId;
 use mooseng_core::seam::{Mutex, MutexGuard};
@@ -11,8 +12,8 @@ use mooseng_core::shrunk;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Most inodes of ended removals that are remembered while files are being opened. Beyond that every inode counts as
-/// removed.
+/// Most inodes of ended removals that are remembered while files are being opened. Beyond that
+/// every inode counts as removed.
 const ENDED_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
@@ -36,8 +37,8 @@ impl Removals {
         self.0.lock()
     }
 
-    /// Registers that a name of this inode, or the session's pin on it, is about to be removed. Must be called before
-    /// the caller checks whether the inode is open.
+    /// Registers that a name of this inode, or the session's pin on it, is about to be removed.
+    /// Must be called before the caller checks whether the inode is open.
     pub fn begin(&self, inode: InodeId) -> Removal<'_> {
         *self.state().under_way.entry(inode).or_default() += 1;
         Removal { all: self, inode }
@@ -83,8 +84,8 @@ pub struct Opening<'a> {
 }
 
 impl Opening<'_> {
-    /// Whether a name of the inode may have been removed without a pin since the opening began. Must be called after
-    /// the inode counts as open.
+    /// Whether a name of the inode may have been removed without a pin since the opening began.
+    /// Must be called after the inode counts as open.
     pub fn may_be_removed(&self, inode: InodeId) -> bool {
         let state = self.all.state();
         // `ended` also has removals that began before this opening and ended during it.

@@ -1,7 +1,8 @@
 //! Which failures an open file description has reported.
 //!
-//! The kernel sends a close for each copy of a descriptor, also for one that a child process has inherited and drops
-//! unseen when it starts its program. So a close that fails may tell no program, and fsync must report the failure too.
+//! The kernel sends a close for each copy of a descriptor, also for one that a child process has
+//! inherited and drops unseen when it starts its program. So a close that fails may tell no
+//! program, and fsync must report the failure too.
 
 use crate::cache::file::FileData;
 use mooseng_core::errno::Errno;
@@ -11,7 +12,8 @@ use mooseng_core::pb::HandedFile;
 /// The kind of call that reports a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reporter {
-    /// close(2) of one copy of the descriptor. Later closes do not repeat its report, but the next fsync does.
+    /// close(2) of one copy of the descriptor. Later closes do not repeat its report, but the next
+    /// fsync does.
     Close,
     /// fsync(2) or write(2), whose result the writer gets. No later call repeats the report.
     SyncOrWrite,
@@ -20,7 +22,8 @@ pub enum Reporter {
 /// The reports of one open file description.
 #[derive(Debug)]
 pub struct Reports {
-    /// How many of the inode's failed write-backs any call has reported, or which happened before the open.
+    /// How many of the inode's failed write-backs any call has reported, or which happened before
+    /// the open.
     by_any: u64,
     /// The same without those that only a close has reported.
     by_sync: u64,
@@ -49,7 +52,8 @@ impl Reports {
         Reports { by_any: failures, by_sync: failures, owes_changes: false }
     }
 
-    /// Fails with the error of the file's last failed write-back if `by` has to report it, and records the report.
+    /// Fails with the error of the file's last failed write-back if `by` has to report it, and
+    /// records the report.
     pub fn write_back(&mut self, file: &FileData, by: Reporter) -> Result<(), Errno> {
         let mut reported = std::mem::replace(&mut self.by_any, file.failures.count());
         if guard!(CLOSE_HIDES_ERROR_FROM_FSYNC, by == Reporter::SyncOrWrite) {
@@ -63,8 +67,8 @@ impl Reports {
         file.failures.count() > self.by_sync
     }
 
-    /// Fails with EIO if `by` has to report lost changes of names or attributes. `lost` says whether the caller has
-    /// taken such a loss from the mount's list.
+    /// Fails with EIO if `by` has to report lost changes of names or attributes. `lost` says
+    /// whether the caller has taken such a loss from the mount's list.
     pub fn changes(&mut self, lost: bool, by: Reporter) -> Result<(), Errno> {
         let owed = std::mem::take(&mut self.owes_changes);
         let fails = match by {

@@ -1,4 +1,5 @@
-//! Makes the kernel drop its cached listing of an open directory that changes (invariant P1). An open compares versions.
+//! Makes the kernel drop its cached listing of an open directory that changes (invariant P1). An
+//! open compares versions.
 
 use super::{Call, KernelCache};
 use crate::Handle;
@@ -12,11 +13,13 @@ use std::sync::Arc;
 
 /// The kernel's cached listing of an open directory.
 struct Listing {
-    /// The only handle that uses it. With two, an old listing could complete the cache that a newer one has begun to fill.
+    /// The only handle that uses it. With two, an old listing could complete the cache that a newer
+    /// one has begun to fill.
     handle: u64,
     /// Whether the kernel may have any of it.
     is_cached: bool,
-    /// It was dropped since the handle's last request, whose answer the kernel may have added afterwards.
+    /// It was dropped since the handle's last request, whose answer the kernel may have added
+    /// afterwards.
     is_overtaken: bool,
 }
 
@@ -52,7 +55,8 @@ impl Listings {
         guard!(LATE_ENTRIES_STAY_LISTED, listing.is_some_and(|listing| listing.is_overtaken))
     }
 
-    /// Must be called before the handle gets more entries. The kernel uses its cache only when an answer has completed it.
+    /// Must be called before the handle gets more entries. The kernel uses its cache only when an
+    /// answer has completed it.
     pub async fn drop_overtaken(&self, call: Call) {
         let dir = call.ino;
         if self.is_overtaken(call) {
@@ -69,7 +73,8 @@ impl Listings {
         }
     }
 
-    /// Whether the listing must be dropped. `is_locked` says that the kernel has applied all answers.
+    /// Whether the listing must be dropped. `is_locked` says that the kernel has applied all
+    /// answers.
     fn take_listing(&self, dir: InodeId, is_locked: bool) -> bool {
         self.dirs.lock().get_mut(&dir).is_some_and(|listing| {
             listing.is_overtaken |= listing.is_cached && !is_locked;
@@ -77,7 +82,8 @@ impl Listings {
         })
     }
 
-    /// Must be called before this mount changes a directory. The kernel notices that only at the start of a listing.
+    /// Must be called before this mount changes a directory. The kernel notices that only at the
+    /// start of a listing.
     pub async fn drop_listing(&self, dir: InodeId) {
         if self.take_listing(dir, true) {
             self.cache.drop_pages(dir, 0..u64::MAX).await;

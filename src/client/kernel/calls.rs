@@ -1,9 +1,10 @@
 //! Chooses the errno of each failed request.
 //!
-//! For one system call of a program, the kernel may send several requests, for example one lookup for each name of the
-//! path. If a request gets ESTALE, the kernel makes a second attempt: it repeats the whole call once. The right errno
-//! depends on the system call and on the attempt (`src/client/attempts.rs` has the rules). This module keeps track of
-//! both. Every error of the client passes through it on its way to the kernel.
+//! For one system call of a program, the kernel may send several requests, for example one lookup
+//! for each name of the path. If a request gets ESTALE, the kernel makes a second attempt: it
+//! repeats the whole call once. The right errno depends on the system call and on the attempt
+//! (`src/client/attempts.rs` has the rules). This module keeps track of both. Every error of the
+//! client passes through it on its way to the kernel.
 
 mod unnumbered;
 
@@ -21,7 +22,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use unnumbered::Unnumbered;
 
-/// The client does not always see how a second attempt ends. After this time the attempt counts as ended.
+/// The client does not always see how a second attempt ends. After this time the attempt counts as
+/// ended.
 const SECOND_ATTEMPT_MAX: Duration = Duration::from_secs(10);
 /// Expired entries of [`Callers`] are removed only when there are at least this many entries.
 const ENTRIES_BEFORE_CLEANUP: usize = 256;
@@ -47,7 +49,8 @@ impl Call {
 }
 
 impl Frontend {
-    /// Counts a request about this inode, and finds out which attempt of a system call it belongs to.
+    /// Counts a request about this inode, and finds out which attempt of a system call it belongs
+    /// to.
     pub fn begin(&self, caller: Caller, kind: Kind, ino: InodeId) -> Call {
         self.counters.count(kind);
         self.revoker.unapplied.sees(caller.thread, kind);
@@ -58,13 +61,14 @@ impl Frontend {
         Call { caller, kind, ino, handle: None, attempt }
     }
 
-    /// Whether the export may deny the caller a look into the inode although the kernel has allowed it.
+    /// Whether the export may deny the caller a look into the inode although the kernel has allowed
+    /// it.
     pub fn is_squashed(&self, call: Call) -> bool {
         self.client.needs_permit(call.caller.user, call.ino)
     }
 
-    /// Turns the client's result of a request into the one for the kernel. A success may become ESTALE, so that the
-    /// kernel repeats the call.
+    /// Turns the client's result of a request into the one for the kernel. A success may become
+    /// ESTALE, so that the kernel repeats the call.
     pub fn settle<T>(&self, call: Call, outcome: Result<T, Errno>) -> Result<T, Errno> {
         match outcome {
             Err(error) => Err(self.failed(call, error)),
@@ -78,8 +82,8 @@ impl Frontend {
         }
     }
 
-    /// The errno that the kernel gets when the client fails a request with `error`. Records whether the kernel
-    /// continues the call after it.
+    /// The errno that the kernel gets when the client fails a request with `error`. Records whether
+    /// the kernel continues the call after it.
     pub(super) fn failed(&self, call: Call, error: Errno) -> Errno {
         let answer = call.attempt.answer(way(call.kind), error);
         let thread = call.caller.thread;
@@ -95,8 +99,8 @@ impl Frontend {
         answer
     }
 
-    /// Whether the call changed an inode that has no name left and is not open here. Its path may lead to another
-    /// inode by now, so the kernel must repeat the call.
+    /// Whether the call changed an inode that has no name left and is not open here. Its path may
+    /// lead to another inode by now, so the kernel must repeat the call.
     fn changed_removed_inode(&self, call: Call) -> bool {
         let changes = matches!(call.kind, Kind::Setattr | Kind::Setxattr | Kind::Removexattr);
         changes
@@ -118,14 +122,15 @@ fn way(kind: Kind) -> Way {
     }
 }
 
-/// Whether the kernel also sends this kind of request before the one that the system call is for: to resolve the path,
-/// or to check permissions and file capabilities.
+/// Whether the kernel also sends this kind of request before the one that the system call is for:
+/// to resolve the path, or to check permissions and file capabilities.
 fn precedes_call(kind: Kind) -> bool {
     matches!(kind, Kind::Lookup | Kind::Getattr | Kind::Readlink | Kind::Getxattr)
 }
 
-/// Whether one system call may send `first` in its first attempt and `second` in the second. An open may send different
-/// requests, because its name may lead to another type of file by then, or be gone.
+/// Whether one system call may send `first` in its first attempt and `second` in the second. An
+/// open may send different requests, because its name may lead to another type of file by then, or
+/// be gone.
 fn same_call(first: Kind, second: Kind) -> bool {
     let opens = |kind| matches!(kind, Kind::Open | Kind::Create | Kind::Opendir);
     first == second || (opens(first) && opens(second))
@@ -174,8 +179,9 @@ impl Callers {
         let mut all = self.retries.lock();
         let Some(retry) = all.get_mut(&caller) else { return Attempt::First };
         let recent = now().since(retry.since) < SECOND_ATTEMPT_MAX;
-        // If the kernel has cached a name and a lookup does not find it, the kernel looks it up once more. After that
-        // the call ends, unless it creates the name: then the kernel may first check permissions.
+        // If the kernel has cached a name and a lookup does not find it, the kernel looks it up
+        // once more. After that the call ends, unless it creates the name: then the kernel may
+        // first check permissions.
         let looks_up_again = kind == Kind::Lookup && retry.absent == Some(ino);
         if looks_up_again {
             retry.absent = None;
@@ -209,8 +215,8 @@ impl Callers {
         }
     }
 
-    /// A request of the caller gets its final answer. This ends the system call, unless the kernel may send more
-    /// requests for it.
+    /// A request of the caller gets its final answer. This ends the system call, unless the kernel
+    /// may send more requests for it.
     fn ended(&self, caller: u32, kind: Kind) {
         if !self.any_retries() {
             return;

@@ -23,7 +23,8 @@ impl Directories {
         handle
     }
 
-    /// The open directory with this handle. For an unknown handle, `ino` is listed from its beginning.
+    /// The open directory with this handle. For an unknown handle, `ino` is listed from its
+    /// beginning.
     pub fn get(&self, handle: u64, ino: InodeId) -> Arc<OpenDir> {
         let open = self.open.lock().get(&handle).cloned();
         open.unwrap_or_else(|| Arc::new(OpenDir::new(ino)))

@@ -21,8 +21,9 @@ pub struct Cacheable {
 }
 
 impl Cacheable {
-    /// How long the kernel may cache the attributes in the answer to a name. There it keeps the ACLs that it has cached,
-    /// and it drops them only when it asks for attributes by themselves (invariant Z3).
+    /// How long the kernel may cache the attributes in the answer to a name. There it keeps the
+    /// ACLs that it has cached, and it drops them only when it asks for attributes by themselves
+    /// (invariant Z3).
     pub fn ttl_beside_name(&self) -> Duration {
         if self.attr.has_acl.is_some() || is_always_asked(&self.attr) {
             Duration::ZERO
@@ -57,8 +58,8 @@ impl Frontend {
         let mut found = if export::is_dots(name) {
             Box::pin(export::lookup(&self.client, parent, name)).await
         } else if call.attempt == Attempt::Second {
-            // In the first attempt, cached names led this call to a removed file or directory. So the masters are
-            // asked.
+            // In the first attempt, cached names led this call to a removed file or directory. So
+            // the masters are asked.
             let lookup = Box::pin(self.client.lookup_now(parent, name));
             match call.caller.thread {
                 0 => self.callers.unnumbered.look_up(lookup).await,
@@ -96,14 +97,16 @@ impl Frontend {
         self.attributes(call, found)
     }
 
-    /// Whether the kernel asks for the size at which a read ends, and might keep a wrong one (invariant P3).
+    /// Whether the kernel asks for the size at which a read ends, and might keep a wrong one
+    /// (invariant P3).
     fn is_for_unsure_read(&self, call: Call) -> bool {
         let is_shared = || self.files.is(call.ino, |file| file.is_shared());
         call.handle.is_some() && (is_shared() || self.reader_of_appends(call).is_some())
     }
 
-    /// The open file for whose read the kernel asks for the size, if the file has floating bytes. The read ends at that
-    /// size, so it must include them wherever they come to lie (invariant K3).
+    /// The open file for whose read the kernel asks for the size, if the file has floating bytes.
+    /// The read ends at that size, so it must include them wherever they come to lie (invariant
+    /// K3).
     fn reader_of_appends(&self, call: Call) -> Option<Handle> {
         let open = self.client.handles.get(call.handle?).ok()?;
         let reads_pages = open.readable() && !self.bypasses_pages(call.handle?);
@@ -111,7 +114,8 @@ impl Frontend {
         call.handle.filter(|_| reads_pages && floats())
     }
 
-    /// The answer to the lookup by which [`super::KernelCache::probe_size`] reaches the inode of this call.
+    /// The answer to the lookup by which [`super::KernelCache::probe_size`] reaches the inode of
+    /// this call.
     pub fn probed(&self, call: Call) -> Result<Cacheable, Errno> {
         let is_probed = self.files.is(call.ino, |file| file.is_probing() || file.is_refreshing);
         let attr = self.client.known_attr(call.ino).filter(|_| is_probed).ok_or(Errno::ENOENT)?;
@@ -130,7 +134,8 @@ impl Frontend {
         self.check_path(call)?;
         let _locked = self.revoker.lock(call.ino, true);
         self.files.has_counted(call.ino);
-        // A refresh goes on as soon as it sees this request wait, and forgets the kernel's former sizes.
+        // A refresh goes on as soon as it sees this request wait, and forgets the kernel's former
+        // sizes.
         let mut kept = self.kept_size(call, &set);
         if kept.is_none() && set.size.is_some() && self.files.regain_share(call.ino).await {
             kept = self.kept_size(call, &set);
@@ -153,12 +158,14 @@ impl Frontend {
         self.view.sets(&attr, self.client.losses());
         self.files.with(call.ino, |file| file.resizes(&attr));
         drop(resizing);
-        // The kernel would take these attributes even after it was told to drop them, so no share may cover them.
+        // The kernel would take these attributes even after it was told to drop them, so no share
+        // may cover them.
         Ok(Cacheable { attr, ttl: self.ttl.min(self.client.cache.timed_for(None, call.ino)) })
     }
 
-    /// The descriptor and size of a truncation that must not change the size (invariant P4). After a failed direct write the kernel
-    /// truncates the file to the size that it has, and its request looks like that of ftruncate(2).
+    /// The descriptor and size of a truncation that must not change the size (invariant P4). After
+    /// a failed direct write the kernel truncates the file to the size that it has, and its request
+    /// looks like that of ftruncate(2).
     fn kept_size(&self, call: Call, set: &SetAttr) -> Option<(Handle, u64)> {
         let handle = call.handle?;
         let size = set.size?;
@@ -175,7 +182,8 @@ impl Frontend {
         guard!(FAILED_WRITE_CUTS_FILE, is_kept).then_some((handle, size))
     }
 
-    /// Sets an ACL. `keeps_setgid` tells whether the caller may keep that bit on an inode of a group.
+    /// Sets an ACL. `keeps_setgid` tells whether the caller may keep that bit on an inode of a
+    /// group.
     pub async fn set_acl(
         &self,
         call: Call,
@@ -201,8 +209,8 @@ impl Frontend {
         new: NewNode,
     ) -> Result<Cacheable, Errno> {
         if new.kind == FileKind::Socket {
-            // Sockets are created by bind(2), which the kernel does not repeat after ESTALE. So the first attempt must
-            // get the final errno, like a second one.
+            // Sockets are created by bind(2), which the kernel does not repeat after ESTALE. So the
+            // first attempt must get the final errno, like a second one.
             call.attempt = Attempt::Second;
         }
         let _locked = self.revoker.lock(call.ino, true);
@@ -261,8 +269,8 @@ impl Frontend {
         self.settle(call, self.client.rmdir(call.ino, name).await)
     }
 
-    /// Renames a name in the directory of the call. `flags` are those of renameat2(2), but for RENAME_WHITEOUT,
-    /// which is given as the whiteout's owner.
+    /// Renames a name in the directory of the call. `flags` are those of renameat2(2), but for
+    /// RENAME_WHITEOUT, which is given as the whiteout's owner.
     pub async fn rename(
         &self,
         call: Call,
@@ -295,8 +303,9 @@ impl Frontend {
         self.settle(call, renamed)
     }
 
-    /// Fails with ESTALE if the call may have reached its inode by a name that the kernel has not dropped yet, so that
-    /// the kernel looks the path up again. A change of an open inode may come from a descriptor, and is not repeated.
+    /// Fails with ESTALE if the call may have reached its inode by a name that the kernel has not
+    /// dropped yet, so that the kernel looks the path up again. A change of an open inode may come
+    /// from a descriptor, and is not repeated.
     pub(super) fn check_path(&self, call: Call) -> Result<(), Errno> {
         let by_path = || {
             matches!(call.kind, Request::Open | Request::Opendir)

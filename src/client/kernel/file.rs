@@ -1,17 +1,19 @@
-//! The one record of what the kernel has of a file: a size, and pages (invariants P). This file decides, and
-//! [`super::files`] acts.
+//! The one record of what the kernel has of a file: a size, and pages (invariants P). This file
+//! decides, and [`super::files`] acts.
 //!
-//! While only this mount changes a file, the kernel follows each change by itself. Another mount's change makes the record
-//! *outdated*. A **refresh** then drops the pages, gives the kernel the new size, and records the new version. No program
-//! learns of the change before that. From then on the file is *shared*, until an open finds the kernel's size right.
-//! The mount takes no size of a shared file on trust, because the kernel ignores the size in an answer whenever another
-//! change of the inode has come between request and answer:
+//! While only this mount changes a file, the kernel follows each change by itself. Another mount's
+//! change makes the record *outdated*. A **refresh** then drops the pages, gives the kernel the new
+//! size, and records the new version. No program learns of the change before that. From then on the
+//! file is *shared*, until an open finds the kernel's size right. The mount takes no size of a
+//! shared file on trust, because the kernel ignores the size in an answer whenever another change
+//! of the inode has come between request and answer:
 //!
 //! - To **raise** the size, the mount sends a notification that the kernel never ignores.
-//! - To **lower** it, the mount **probes**: it calls stat(2) on the file itself until the kernel shows the new size.
+//! - To **lower** it, the mount **probes**: it calls stat(2) on the file itself until the kernel
+//!   shows the new size.
 //!
-//! The kernel fills a page with zeros behind the end of the file. So it gets no end while its size may be larger, and no
-//! larger size while it has a page with such a [`Tail`].
+//! The kernel fills a page with zeros behind the end of the file. So it gets no end while its size
+//! may be larger, and no larger size while it has a page with such a [`Tail`].
 
 mod handed;
 
@@ -100,15 +102,16 @@ impl Sizes {
 pub struct Tail {
     /// The smallest of the ends that the kernel has got.
     pub end: u64,
-    /// Bytes that a truncation has cut off follow in place of the zeros, perhaps in further pages too.
+    /// Bytes that a truncation has cut off follow in place of the zeros, perhaps in further pages
+    /// too.
     pub has_old_bytes: bool,
 }
 
 /// The way by which a write comes from the kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
-    /// The kernel has copied the bytes into its pages. It keeps the last one locked until the answer, unless it has the
-    /// whole page.
+    /// The kernel has copied the bytes into its pages. It keeps the last one locked until the
+    /// answer, unless it has the whole page.
     Pages,
     /// The write bypasses the pages.
     Direct,
@@ -123,7 +126,8 @@ pub struct Write {
     /// Where the kernel believes the bytes to lie.
     pub off: u64,
     pub end: u64,
-    /// Of an append whose bytes the pages do not have in the right place: they lie at this offset or later.
+    /// Of an append whose bytes the pages do not have in the right place: they lie at this offset
+    /// or later.
     pub lies_from: Option<u64>,
     /// The pages that it touches may be wrong afterwards.
     pub spoils_pages: bool,
@@ -156,8 +160,8 @@ pub struct FileState {
     pub shown: Shown,
     /// The kernel has no page from this offset on, except for `inherited` ones.
     pages_to: u64,
-    /// The kernel may have pages of any age. The open with this handle has told it to drop them, but it does so only when
-    /// the opening thread runs.
+    /// The kernel may have pages of any age. The open with this handle has told it to drop them,
+    /// but it does so only when the opening thread runs.
     inherited: Option<Option<Handle>>,
     tail: Option<Tail>,
     /// A drop that fills have overtaken proves nothing.
@@ -230,8 +234,8 @@ impl FileState {
         self.shown.version = version;
     }
 
-    /// A descriptor is opened, beside others unless it `is_alone`. `is_old` says that the kernel's caches are. Returns
-    /// whether the kernel must drop the pages by itself.
+    /// A descriptor is opened, beside others unless it `is_alone`. `is_old` says that the kernel's
+    /// caches are. Returns whether the kernel must drop the pages by itself.
     pub fn opens(&mut self, handle: Handle, now: &Present, is_old: bool, is_alone: bool) -> bool {
         let Shown { least, most, is_shared, is_resizing, .. } = self.shown;
         let is_right = (least, most) == (now.size, now.size) || !(is_old || is_shared);
@@ -270,13 +274,15 @@ impl FileState {
         (self.shown.least, self.shown.most)
     }
 
-    /// Whether the kernel may take the file for longer than `size` because of another mount's change.
+    /// Whether the kernel may take the file for longer than `size` because of another mount's
+    /// change.
     pub fn is_longer_than(&self, size: u64) -> bool {
         self.shown.is_shared && size < self.shown.most
     }
 
-    /// Whether the kernel may show old bytes behind `size`, where this mount has cut the file, although it has applied
-    /// that cut: it has got a larger size since, which another mount has cut off again.
+    /// Whether the kernel may show old bytes behind `size`, where this mount has cut the file,
+    /// although it has applied that cut: it has got a larger size since, which another mount has
+    /// cut off again.
     pub fn uncovers_own_cut(&self, size: u64) -> bool {
         let has_grown = self.truncates_to.0.iter().any(|later| *later > size);
         has_grown && self.is_longer_than(size) && !self.has_waiting(Wait::Resize)
@@ -295,7 +301,8 @@ impl FileState {
         self.may_take(attr.size);
     }
 
-    /// The kernel gets the answer to SETATTR. It always takes that size, and drops all pages if it has another one.
+    /// The kernel gets the answer to SETATTR. It always takes that size, and drops all pages if it
+    /// has another one.
     pub fn resizes(&mut self, attr: &Attr) {
         self.shows(attr);
         self.shown.is_resizing = true;
@@ -307,7 +314,8 @@ impl FileState {
         self.tail.take_if(|tail| tail.end < attr.size);
     }
 
-    /// The kernel makes the file at least this long by itself. Its page with the old end is right up to there.
+    /// The kernel makes the file at least this long by itself. Its page with the old end is right
+    /// up to there.
     pub fn extends(&mut self, size: u64) {
         self.truncates_to.0 = self.truncates_to.0.map(|old| old.max(size));
         if size > self.shown.least {
@@ -329,7 +337,8 @@ impl FileState {
         self.shown.least = self.shown.least.max(size);
     }
 
-    /// Whether writes must wait for their answers, each of which would make the kernel ignore the probe.
+    /// Whether writes must wait for their answers, each of which would make the kernel ignore the
+    /// probe.
     pub fn is_probing(&self) -> bool {
         self.probing.is_some()
     }
@@ -352,14 +361,16 @@ impl FileState {
         self.probing = None;
     }
 
-    /// Whether a truncation to `size` through a descriptor may be the kernel's own, after a failed direct write, and
-    /// so must not change the size (invariant P4). `is_current` says that the client has heard of every change that has returned.
+    /// Whether a truncation to `size` through a descriptor may be the kernel's own, after a failed
+    /// direct write, and so must not change the size (invariant P4). `is_current` says that the
+    /// client has heard of every change that has returned.
     pub fn keeps_size(&self, size: u64, now: &Present, is_current: bool) -> bool {
         // A refresh that has raised the size still waits for truncations to the former one.
         let is_raised = self.is_refreshing && self.is_shared() && self.has_former_size();
         let is_behind = self.is_behind(now);
         maybe!(is_raised && !is_behind && self.notices == 0, "truncation meets a raise");
-        // A program's truncation can count as having come before another mount's change that has not returned.
+        // A program's truncation can count as having come before another mount's change that has
+        // not returned.
         let is_overtaken = self.notices > 0 || (is_current && (is_behind || is_raised));
         let may_be_old =
             is_overtaken || (self.has_failed && (self.is_shared() || self.is_outdated(now)));
@@ -424,7 +435,8 @@ impl FileState {
         }
     }
 
-    /// The kernel has dropped all pages from this offset on, in a call that began when it had got so many `fills`.
+    /// The kernel has dropped all pages from this offset on, in a call that began when it had got
+    /// so many `fills`.
     pub fn dropped(&mut self, from: u64, fills: Fills) {
         let from = from - from % PAGE_BYTES;
         if fills.pages == self.fills.pages {
@@ -436,9 +448,9 @@ impl FileState {
 
     // ---- writes ----
 
-    /// Whether the pages of a write through them may have their old content (invariant P2). The kernel unlocks them before it
-    /// sends the request, so they may have been dropped and read again, but not by the writer's own thread. Such a read
-    /// that still waits is repeated.
+    /// Whether the pages of a write through them may have their old content (invariant P2). The
+    /// kernel unlocks them before it sends the request, so they may have been dropped and read
+    /// again, but not by the writer's own thread. Such a read that still waits is repeated.
     pub fn may_be_reread(&mut self, bytes: &Range<u64>, thread: u32) -> bool {
         for read in self.waiting.iter_mut().filter(|request| request.kind == Wait::Pages) {
             read.is_passed |= overlap(&read.bytes, bytes);
@@ -448,7 +460,8 @@ impl FileState {
         self.reads.iter().any(|read| Some(read.0) != own && overlap(&read.1, bytes))
     }
 
-    /// Whether a program may have read pages again that the kernel has dropped before a direct write.
+    /// Whether a program may have read pages again that the kernel has dropped before a direct
+    /// write.
     pub fn is_read(&self) -> bool {
         self.is_read
     }
@@ -500,7 +513,8 @@ impl FileState {
         self.waiting.retain(|request| request.number != number);
     }
 
-    /// Whether a read must be repeated, because a drop or a write has passed it since the last call.
+    /// Whether a read must be repeated, because a drop or a write has passed it since the last
+    /// call.
     pub fn take_passed(&mut self, number: u64) -> bool {
         let read = self.waiting.iter_mut().find(|request| request.number == number);
         let is_passed = read.is_some_and(|read| std::mem::take(&mut read.is_passed));

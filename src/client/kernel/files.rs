@@ -1,7 +1,9 @@
-//! Keeps the kernel's size and pages of open files up to date (invariants P). [`super::file`] has the rule and its terms.
+//! Keeps the kernel's size and pages of open files up to date (invariants P). [`super::file`] has
+//! the rule and its terms.
 //!
-//! A refresh comes before the mount acknowledges a notice, and before an open, a lock or attributes show another mount's
-//! change. A check every [`CHECKED_EVERY`] finds the changes for which no notice comes. The times here only bound waits.
+//! A refresh comes before the mount acknowledges a notice, and before an open, a lock or attributes
+//! show another mount's change. A check every [`CHECKED_EVERY`] finds the changes for which no
+//! notice comes. The times here only bound waits.
 
 mod unlinking;
 
@@ -30,9 +32,11 @@ use tokio::time::{sleep, timeout};
 
 /// How often the mount checks its open files. The masters have as long to confirm a version.
 const CHECKED_EVERY: Duration = Duration::from_millis(250);
-/// The check asks the masters about a file whose cached version is not valid for this long any more.
+/// The check asks the masters about a file whose cached version is not valid for this long any
+/// more.
 pub(super) const CHECKED_AHEAD: Duration = CHECKED_EVERY.saturating_mul(2);
-/// Longest wait for the size after a notice, and for the kernel to take a size. The leader gives a notice up after 2.5 s.
+/// Longest wait for the size after a notice, and for the kernel to take a size. The leader gives a
+/// notice up after 2.5 s.
 const SIZE_WITHIN: Duration = Duration::from_secs(1);
 /// Longest wait for a page or an inode that the kernel has locked for another request.
 const LOCKED_WITHIN: Duration = Duration::from_millis(100);
@@ -59,7 +63,8 @@ pub(super) struct Files {
     uncounted: Mutex<unlinking::Uncounted>,
 }
 
-/// Changes the record of a file when it is dropped, so that a task which is cancelled leaves no mark behind.
+/// Changes the record of a file when it is dropped, so that a task which is cancelled leaves no
+/// mark behind.
 pub(super) struct Until<'a, F: FnMut(&mut FileState)>(&'a Files, InodeId, F);
 
 impl<F: FnMut(&mut FileState)> Drop for Until<'_, F> {
@@ -83,7 +88,8 @@ impl Files {
         files
     }
 
-    /// Calls `act` on the record of a file; `None` if the kernel has neither a descriptor nor a page of it.
+    /// Calls `act` on the record of a file; `None` if the kernel has neither a descriptor nor a
+    /// page of it.
     pub fn with<T>(&self, ino: InodeId, act: impl FnOnce(&mut FileState) -> T) -> Option<T> {
         self.view.file(ino, act)
     }
@@ -103,7 +109,8 @@ impl Files {
         }
     }
 
-    /// Must be called for each request that may wait while the kernel has locked the inode, or the pages of these bytes.
+    /// Must be called for each request that may wait while the kernel has locked the inode, or the
+    /// pages of these bytes.
     pub fn waits(
         &self,
         ino: InodeId,
@@ -141,7 +148,8 @@ impl Files {
     pub async fn open(&self, ino: InodeId, handle: Handle) -> bool {
         let is_unknown = self.client.content_version(ino).is_none();
         if is_unknown && self.client.cache.shares.are_offered() {
-            // Another mount's change has overtaken the open and ended the share, so no notice would bring the size.
+            // Another mount's change has overtaken the open and ended the share, so no notice would
+            // bring the size.
             Box::pin(self.confirm(ino, Duration::ZERO, SIZE_WITHIN)).await;
         }
         let now = self.present(ino);
@@ -161,8 +169,9 @@ impl Files {
         !drops
     }
 
-    /// Before a successor's first truncation of a file: waits for a share or a notice, without which it would take the kernel's own
-    /// truncation for a program's (invariant P4). Returns whether it has waited.
+    /// Before a successor's first truncation of a file: waits for a share or a notice, without
+    /// which it would take the kernel's own truncation for a program's (invariant P4). Returns
+    /// whether it has waited.
     pub async fn regain_share(&self, ino: InodeId) -> bool {
         let is_first = self.is(ino, |file| file.is_taken_over);
         if is_first {
@@ -200,7 +209,8 @@ impl Files {
         let ino = InodeId(attr.inode);
         self.is(ino, |file| {
             let opens = self.opens(ino);
-            // tar takes a file without blocks for one hole, so the pages of a mapping must be written back (invariant P5).
+            // tar takes a file without blocks for one hole, so the pages of a mapping must be
+            // written back (invariant P5).
             let may_hide = attr.allocated == 0 && attr.size > 0 && opens.any_mapper();
             opens.any()
                 && (file.is_outdated(&self.present(ino))
@@ -221,7 +231,8 @@ impl Files {
         }
     }
 
-    /// Refreshes the file of these attributes, and replaces them by those that the kernel may get afterwards.
+    /// Refreshes the file of these attributes, and replaces them by those that the kernel may get
+    /// afterwards.
     pub async fn refresh_for(&self, attr: &mut Attr, must_drop: bool) {
         let ino = InodeId(attr.inode);
         *attr = self.refresh(ino, must_drop).await.unwrap_or(*attr);
@@ -244,8 +255,8 @@ impl Files {
         open.for_each_concurrent(shrunk!(CHECKED_AT_ONCE), |inode| self.check(inode.id)).await;
     }
 
-    /// Whether the client knows the file's version for the time `ahead`, or gets it `within` a time. The answer also
-    /// brings the share by which the next change is noticed.
+    /// Whether the client knows the file's version for the time `ahead`, or gets it `within` a
+    /// time. The answer also brings the share by which the next change is noticed.
     async fn confirm(&self, ino: InodeId, ahead: Duration, within: Duration) -> bool {
         let inode = self.client.cache.table.get_or_new(ino);
         let shares = &self.client.cache.shares;
@@ -274,10 +285,11 @@ impl Files {
 
     // ---- the refresh ----
 
-    /// Brings the kernel's pages and size up to what the client knows. With `must_drop` the pages go in any case.
-    /// Returns the attributes that they fit.
+    /// Brings the kernel's pages and size up to what the client knows. With `must_drop` the pages
+    /// go in any case. Returns the attributes that they fit.
     pub fn refresh(&self, ino: InodeId, must_drop: bool) -> BoxFuture<'_, Option<Attr>> {
-        // A lone mount never refreshes, and the futures of most requests would be larger by this one.
+        // A lone mount never refreshes, and the futures of most requests would be larger by this
+        // one.
         self.refresh_in_turn(ino, must_drop).boxed()
     }
 
@@ -296,11 +308,13 @@ impl Files {
         }
         let size = attr.map_or(now.size, |attr| attr.size);
         self.drop_tail(ino, size).await;
-        // The answer to a change of size brings the size, and the kernel takes no other one meanwhile.
+        // The answer to a change of size brings the size, and the kernel takes no other one
+        // meanwhile.
         if self.is(ino, |file| file.is_shared() && !file.has_waiting(Wait::Resize)) {
             self.raise(ino, size).await;
             self.lower(ino).await;
-            // The kernel's truncation to a former size may be on its way, and must find that size on record (invariant P4).
+            // The kernel's truncation to a former size may be on its way, and must find that size
+            // on record (invariant P4).
             let may_truncate =
                 self.opens(ino).any_writer() && self.is(ino, |it| it.has_former_size());
             if guard!(FORMER_SIZE_FORGOTTEN_EARLY, may_truncate) {
@@ -318,8 +332,8 @@ impl Files {
         let is_appended = is_appended || self.is(ino, |file| file.has_paged_appends);
         let size = size.min(self.present(ino).size);
         if guard!(RAISE_SHOWS_APPEND_AT_OLD_END, is_appended) {
-            // The kernel may have chosen the old end for an append, and a larger size would show the record there. It
-            // ignores a probe during such an append.
+            // The kernel may have chosen the old end for an append, and a larger size would show
+            // the record there. It ignores a probe during such an append.
             if self.is(ino, |file| file.bounds().0 < size) {
                 let found = timeout(LOCKED_WITHIN, self.ask_size(ino)).await.ok().flatten();
                 maybe!(found < Some(size), "append keeps the kernel's old size");
@@ -338,8 +352,9 @@ impl Files {
         }
     }
 
-    /// Probes until the kernel's size is not above the client's. Gives up if the mount cannot reach its mount point, or
-    /// if writes that extend the file keep the kernel from taking a size, and then returns `false`.
+    /// Probes until the kernel's size is not above the client's. Gives up if the mount cannot reach
+    /// its mount point, or if writes that extend the file keep the kernel from taking a size, and
+    /// then returns `false`.
     pub async fn lower(&self, ino: InodeId) -> bool {
         let is_longer = || self.is(ino, |file| file.is_longer_than(self.present(ino).size));
         let probes = async {
@@ -367,7 +382,8 @@ impl Files {
         is_taken
     }
 
-    /// Waits until the kernel has applied the answers to all writes and truncations. It holds the inode's lock for each.
+    /// Waits until the kernel has applied the answers to all writes and truncations. It holds the
+    /// inode's lock for each.
     async fn await_answers(&self, ino: InodeId) {
         let is_locked =
             |file: &mut FileState| file.has_waiting(Wait::Write) || file.has_waiting(Wait::Resize);
@@ -378,8 +394,9 @@ impl Files {
         }
     }
 
-    /// Offers the kernel the client's size, and returns the one that it has afterwards. A call that has changed the size
-    /// waits for the pages that reads have locked, so then a further call fetches the result.
+    /// Offers the kernel the client's size, and returns the one that it has afterwards. A call that
+    /// has changed the size waits for the pages that reads have locked, so then a further call
+    /// fetches the result.
     async fn ask_size(&self, ino: InodeId) -> Option<u64> {
         let mut calls = FuturesUnordered::new();
         let _counted = self.expecting.clone();
@@ -401,7 +418,8 @@ impl Files {
         _ = timeout(time, self.client.runtime.spawn(call)).await;
     }
 
-    /// Returns when a step has waited for the kernel at two looks. Its deadline must not pass because of a takeover's pause.
+    /// Returns when a step has waited for the kernel at two looks. Its deadline must not pass
+    /// because of a takeover's pause.
     pub async fn expects_request(&self) {
         let mut looks = 0;
         while looks < 2 {
@@ -422,13 +440,15 @@ impl Files {
         })
     }
 
-    /// Drops the attributes, and the pages with these bytes. The kernel first writes back those that are dirty.
+    /// Drops the attributes, and the pages with these bytes. The kernel first writes back those
+    /// that are dirty.
     pub async fn drop_pages(&self, ino: InodeId, bytes: Range<u64>) {
         self.dropping(ino, bytes).await;
     }
 
-    /// [`Files::drop_pages`] for a request that may itself keep the drop from ending: a write has locked its last page,
-    /// and a truncation holds back all write-backs. The drop then ends after the answer.
+    /// [`Files::drop_pages`] for a request that may itself keep the drop from ending: a write has
+    /// locked its last page, and a truncation holds back all write-backs. The drop then ends after
+    /// the answer.
     pub async fn drop_beside(&self, ino: InodeId, bytes: Range<u64>) {
         self.beside(self.dropping(ino, bytes)).await;
     }
@@ -445,8 +465,8 @@ impl Files {
         }
     }
 
-    /// Drops the attributes and all pages. This never waits long for a request: a thread that waits for a locked page
-    /// cannot be killed, and the other pages must go meanwhile.
+    /// Drops the attributes and all pages. This never waits long for a request: a thread that waits
+    /// for a locked page cannot be killed, and the other pages must go meanwhile.
     pub async fn drop_all(&self, ino: InodeId) {
         if !self.is(ino, |file| file.has_pages_from(0) || file.has_inherited()) {
             return self.cache.drop_attributes(ino);
@@ -488,8 +508,8 @@ async fn check_regularly(files: Weak<Files>) {
 }
 
 impl Revoke for Files {
-    /// If all shares end, files keep their pages if the masters confirm their versions. Otherwise each election would
-    /// empty the page cache.
+    /// If all shares end, files keep their pages if the masters confirm their versions. Otherwise
+    /// each election would empty the page cache.
     fn revoke(self: Arc<Self>, what: Revoked<'_>) -> Option<BoxFuture<'static, ()>> {
         let Revoked::Changed(notices) = what else { return Some(self.check_all().boxed()) };
         let mut changed: Vec<_> = notices.iter().map(|notice| InodeId(notice.inode)).collect();

@@ -43,8 +43,9 @@ impl Frontend {
         Some(self.opened_directory(call, Ok(dir)))
     }
 
-    /// Opens a directory. If it has been removed, the first attempt fails with ESTALE, because the path may lead to
-    /// another directory by now. This cannot wait until readdir: the kernel repeats only the open.
+    /// Opens a directory. If it has been removed, the first attempt fails with ESTALE, because the
+    /// path may lead to another directory by now. This cannot wait until readdir: the kernel
+    /// repeats only the open.
     pub async fn open_directory(&self, call: Call) -> Result<OpenedDir, Errno> {
         self.check_path(call)?;
         let found = self.client.open_dir(call.ino).await;
@@ -67,8 +68,9 @@ impl Frontend {
         Ok(OpenedDir { handle, caches: keeps.is_some(), keep_pages: keeps != Some(false) })
     }
 
-    /// Whether the kernel may keep its cached listing for a new handle; `None` if the handle must not use one. A cached
-    /// listing brings no attributes, so it pays only while the kernel keeps the names in it for long.
+    /// Whether the kernel may keep its cached listing for a new handle; `None` if the handle must
+    /// not use one. A cached listing brings no attributes, so it pays only while the kernel keeps
+    /// the names in it for long.
     fn caches_listing(&self, ino: InodeId, handle: u64) -> Option<bool> {
         if !self.revoker.can_expire.load(Ordering::Relaxed)
             || !self.listings.open_listing(ino, handle)
@@ -100,7 +102,8 @@ impl Frontend {
         self.view.close_directory(call.ino);
     }
 
-    /// The open directory with this handle, which the kernel is about to list, and the call that lists it.
+    /// The open directory with this handle, which the kernel is about to list, and the call that
+    /// lists it.
     pub fn directory(&self, call: Call, handle: u64) -> (Call, Arc<OpenDir>) {
         if self.listings.lists(call.ino, handle) {
             self.view.lists(call.ino, Handle(handle));
@@ -140,11 +143,11 @@ impl Frontend {
         Ok(entries)
     }
 
-    /// Answers with `entries` and, while there is room, with the cached entries after them. If the kernel gets any
-    /// entries, it sends another request for the rest of the directory.
+    /// Answers with `entries` and, while there is room, with the cached entries after them. If the
+    /// kernel gets any entries, it sends another request for the rest of the directory.
     ///
-    /// `add` adds an entry to the answer, and returns true if there was no room for it. It also gets the time for which
-    /// the kernel may cache the entry.
+    /// `add` adds an entry to the answer, and returns true if there was no room for it. It also
+    /// gets the time for which the kernel may cache the entry.
     pub fn fill(
         &self,
         call: Call,

@@ -1,5 +1,5 @@
-//! Locks of flock(2) and fcntl(2), and FSYNC, and FLUSH and RELEASE, by which the kernel reports a close. The kernel
-//! releases no lock by itself: it leaves that to the mount.
+//! Locks of flock(2) and fcntl(2), and FSYNC, and FLUSH and RELEASE, by which the kernel reports a
+//! close. The kernel releases no lock by itself: it leaves that to the mount.
 
 use super::file::Wait;
 use super::{Call, Frontend};
@@ -9,8 +9,8 @@ use mooseng_core::errno::Errno;
 use std::pin::pin;
 
 impl Frontend {
-    /// Locks or unlocks a range of a file. If another owner has a conflicting lock, this waits or fails with EAGAIN.
-    /// The wait has no deadline, but fails with EINTR when `signal` has ended.
+    /// Locks or unlocks a range of a file. If another owner has a conflicting lock, this waits or
+    /// fails with EAGAIN. The wait has no deadline, but fails with EINTR when `signal` has ended.
     pub async fn lock(
         &self,
         call: Call,
@@ -58,8 +58,8 @@ impl Frontend {
         if request.inode.is_past() {
             return self.settle(call, Ok(None));
         }
-        // Masters that know no families need the pid, and the kernel sends none here. In a single-threaded program
-        // it equals the thread id.
+        // Masters that know no families need the pid, and the kernel sends none here. In a
+        // single-threaded program it equals the thread id.
         let pid = if request.pid == 0 { call.caller.thread } else { request.pid };
         let request = LockRequest { pid, ..request };
         let found = self.client.find_lock(request).await;
@@ -69,8 +69,8 @@ impl Frontend {
         self.settle(call, found)
     }
 
-    /// A process closes one of its descriptors of a file. Its locks on the file end, even those that it took through
-    /// other descriptors. `owner` is the lock owner id of the process.
+    /// A process closes one of its descriptors of a file. Its locks on the file end, even those
+    /// that it took through other descriptors. `owner` is the lock owner id of the process.
     pub async fn flush(&self, call: Call, handle: Handle, owner: u64) -> Result<(), Errno> {
         let flushed = self.client.flush_of(handle, owner).await;
         self.after_store(call, flushed).await
@@ -82,8 +82,9 @@ impl Frontend {
         self.after_store(call, self.client.fsync(handle, datasync).await).await
     }
 
-    /// A program that has heard of a loss must not find the lost bytes in the kernel's pages or size. After a success the
-    /// kernel's size must cover its appends, wherever they have come to lie.
+    /// A program that has heard of a loss must not find the lost bytes in the kernel's pages or
+    /// size. After a success the kernel's size must cover its appends, wherever they have come to
+    /// lie.
     async fn after_store(&self, call: Call, stored: Result<(), Errno>) -> Result<(), Errno> {
         if stored.is_err() || self.files.is_behind(call.ino) {
             self.files.refresh(call.ino, false).await;
@@ -91,7 +92,8 @@ impl Frontend {
         self.settle(call, stored)
     }
 
-    /// The last descriptor of an open file description is closed. The locks that were taken through it end.
+    /// The last descriptor of an open file description is closed. The locks that were taken through
+    /// it end.
     pub async fn release(&self, call: Call, handle: Handle) {
         self.client.release(handle).await;
         self.view.close_file(call.ino, handle, || self.files.opens(call.ino).any());

@@ -1,9 +1,10 @@
-//! The client's side towards the kernel: what the kernel may cache and for how long, when it must drop that, which
-//! errors make it repeat a system call, and where the answer to a listing ends.
+//! The client's side towards the kernel: what the kernel may cache and for how long, when it must
+//! drop that, which errors make it repeat a system call, and where the answer to a listing ends.
 //!
-//! [`Frontend`] has a method for each request whose answer depends on these decisions. For all other requests the
-//! caller asks the [`Client`], and passes the result through [`Frontend::settle`]. The crate `fuse` only translates
-//! requests and answers, and implements [`KernelCache`].
+//! [`Frontend`] has a method for each request whose answer depends on these decisions. For all
+//! other requests the caller asks the [`Client`], and passes the result through
+//! [`Frontend::settle`]. The crate `fuse` only translates requests and answers, and implements
+//! [`KernelCache`].
 
 mod cached_listings;
 mod calls;
@@ -60,27 +61,31 @@ use view::{KernelView, Pruning};
 
 /// The kernel, as far as the client asks something of it.
 pub trait KernelCache: Send + Sync {
-    /// Drops the attributes of an inode. This is called before a request about the inode is answered, so it must not
-    /// wait for locks that the kernel holds during such a request.
+    /// Drops the attributes of an inode. This is called before a request about the inode is
+    /// answered, so it must not wait for locks that the kernel holds during such a request.
     fn drop_attributes(&self, ino: InodeId);
-    /// Drops the attributes of an inode, and its pages that have any of these bytes. Those of a directory hold its
-    /// listing. This waits for reads and writes of these pages, so it must not run on the threads that answer them.
+    /// Drops the attributes of an inode, and its pages that have any of these bytes. Those of a
+    /// directory hold its listing. This waits for reads and writes of these pages, so it must not
+    /// run on the threads that answer them.
     fn drop_pages(&self, ino: InodeId, bytes: Range<u64>) -> Dropping;
-    /// Makes the file at least this long, and changes no page. Afterwards this may wait for the last page.
+    /// Makes the file at least this long, and changes no page. Afterwards this may wait for the
+    /// last page.
     fn raise_size(&self, ino: InodeId, size: u64) -> Dropping;
-    /// Calls stat(2) on the file, for which the kernel requests [`Frontend::probed`]. Returns the size that the kernel has
-    /// afterwards; `None` if the mount cannot reach itself. Calls with different numbers do not wait for each other. One that
-    /// changes the size waits as [`KernelCache::drop_pages`] does.
+    /// Calls stat(2) on the file, for which the kernel requests [`Frontend::probed`]. Returns the
+    /// size that the kernel has afterwards; `None` if the mount cannot reach itself. Calls with
+    /// different numbers do not wait for each other. One that changes the size waits as
+    /// [`KernelCache::drop_pages`] does.
     fn probe_size(&self, ino: InodeId, number: usize) -> Probing;
-    /// Invalidates names in a directory. This waits for the inode's lock, even if there are no names and it is a file's, so it
-    /// must not run on the threads that answer requests.
+    /// Invalidates names in a directory. This waits for the inode's lock, even if there are no
+    /// names and it is a file's, so it must not run on the threads that answer requests.
     fn drop_names(&self, dir: InodeId, names: Vec<(Bytes, NameChange)>) -> Dropping;
 }
 
 /// Why the kernel must not use a cached name any more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NameChange {
-    /// The name was removed or replaced. The kernel drops it, with all that is cached or mounted below it.
+    /// The name was removed or replaced. The kernel drops it, with all that is cached or mounted
+    /// below it.
     Gone,
     /// The name may change. The kernel looks it up again at its next use.
     Expired,
@@ -92,10 +97,12 @@ pub type Dropping = Pin<Box<dyn Future<Output = ()> + Send>>;
 /// Ends with the size that the kernel has.
 pub type Probing = Pin<Box<dyn Future<Output = Option<u64>> + Send>>;
 
-/// Answers the kernel's requests for one mount. Methods named `*_cached` and `*_buffered` never wait.
+/// Answers the kernel's requests for one mount. Methods named `*_cached` and `*_buffered` never
+/// wait.
 pub struct Frontend {
     client: Arc<Client>,
-    /// Longest time for which the kernel may cache attributes and entries that the mount does not share.
+    /// Longest time for which the kernel may cache attributes and entries that the mount does not
+    /// share.
     ttl: Duration,
     view: Arc<KernelView>,
     revoker: Arc<Revoker>,
@@ -115,7 +122,8 @@ pub struct Frontend {
 }
 
 impl Frontend {
-    /// For a kernel that has cached nothing yet. It may cache what the mount does not share for `ttl` at most.
+    /// For a kernel that has cached nothing yet. It may cache what the mount does not share for
+    /// `ttl` at most.
     pub fn new(client: Arc<Client>, ttl: Duration, cache: Arc<dyn KernelCache>) -> Frontend {
         let view = Arc::<KernelView>::default();
         let files = Files::new(client.clone(), cache.clone(), view.clone());
@@ -142,32 +150,36 @@ impl Frontend {
         }
     }
 
-    /// Lets descriptors bypass the page cache. That is right only if the kernel writes back and drops the cached pages
-    /// that a read or write of such a descriptor touches, as Linux does from 6.6 on. An older kernel would later write an
-    /// outdated page of a mapping over the written bytes.
+    /// Lets descriptors bypass the page cache. That is right only if the kernel writes back and
+    /// drops the cached pages that a read or write of such a descriptor touches, as Linux does from
+    /// 6.6 on. An older kernel would later write an outdated page of a mapping over the written
+    /// bytes.
     pub fn allow_direct_io(&self) {
         self.files.direct_io.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the kernel must check a file's attributes before each read, and drop its pages if the mtime has changed.
-    /// The mount's own checks are too rare for a very short time to live.
+    /// Whether the kernel must check a file's attributes before each read, and drop its pages if
+    /// the mtime has changed. The mount's own checks are too rare for a very short time to live.
     pub fn needs_checked_reads(&self) -> bool {
         self.ttl.min(self.client.limits.attr_ttl) < files::CHECKED_AHEAD
     }
 
-    /// Lets the kernel cache names for long. That needs [`NameChange::Expired`], which Linux has from 6.2 on.
+    /// Lets the kernel cache names for long. That needs [`NameChange::Expired`], which Linux has
+    /// from 6.2 on.
     pub fn allow_expiry(&self) {
         self.revoker.can_expire.store(true, Ordering::Relaxed);
     }
 
-    /// The kernel returns `lookups` of the answers that have named an inode. It may keep the inode all the same.
+    /// The kernel returns `lookups` of the answers that have named an inode. It may keep the inode
+    /// all the same.
     pub fn forget(&self, ino: InodeId, lookups: u64) {
         self.counters.count(Request::Forget);
         self.end_claims(ino);
         self.view.forget(ino, lookups, |ino| self.files.opens(ino).any());
     }
 
-    /// The kernel has not got the answer to a request that may have changed this file, because its program was killed.
+    /// The kernel has not got the answer to a request that may have changed this file, because its
+    /// program was killed.
     pub async fn orphaned(&self, ino: InodeId) {
         self.files.with(ino, |file| file.share());
         self.files.drop_pages(ino, 0..u64::MAX).await;

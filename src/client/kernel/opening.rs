@@ -20,11 +20,14 @@ pub struct OpenedFile {
     pub keep_pages: bool,
 }
 
-/// Whether a descriptor with these flags should bypass the page cache, where the kernel allows that.
+/// Whether a descriptor with these flags should bypass the page cache, where the kernel allows
+/// that.
 ///
-/// - O_APPEND descriptors bypass it, because the masters decide where the file ends, and not a cached size.
-/// - Write-only descriptors bypass it, because they never read its pages. But if the file `has_readers`, these may have
-///   mapped it, and only a write through the pages never leaves an outdated one.
+/// - O_APPEND descriptors bypass it, because the masters decide where the file ends, and not a
+///   cached size.
+/// - Write-only descriptors bypass it, because they never read its pages. But if the file
+///   `has_readers`, these may have mapped it, and only a write through the pages never leaves an
+///   outdated one.
 fn wants_direct_io(flags: i32, has_readers: impl FnOnce() -> bool) -> bool {
     bypasses_pages(flags) || (flags & libc::O_ACCMODE == libc::O_WRONLY && !has_readers())
 }
@@ -35,7 +38,8 @@ fn flushes(flags: i32) -> bool {
 }
 
 impl Frontend {
-    /// Opens a file. The client makes sure that it has the file's current attributes, and the kernel drops what is older.
+    /// Opens a file. The client makes sure that it has the file's current attributes, and the
+    /// kernel drops what is older.
     pub async fn open(&self, mut call: Call, flags: i32) -> Result<OpenedFile, Errno> {
         let may_repeat = call.caller.thread == 0 && call.attempt == Attempt::First;
         if may_repeat && self.callers.unnumbered.reopens(call.ino).await {
@@ -80,8 +84,9 @@ impl Frontend {
         let needs_pages =
             guard!(WRITE_LEAVES_STALE_PAGES, !self.files.direct_io.load(Ordering::Relaxed));
         let direct = if needs_pages {
-            // The page cache would split records (invariant K5). No program can map such a descriptor, and its appends change
-            // no page but the last one, which the mount drops itself.
+            // The page cache would split records (invariant K5). No program can map such a
+            // descriptor, and its appends change no page but the last one, which the mount drops
+            // itself.
             let only_appends = libc::O_WRONLY | libc::O_APPEND;
             flags & (libc::O_ACCMODE | libc::O_APPEND) == only_appends
                 && self.client.masters_append()

@@ -1,8 +1,9 @@
 //! Keeps the parts of an asynchronous append in order (invariant K6).
 //!
-//! The kernel splits a long asynchronous write into requests that it sends all at once, and the mount's threads take them
-//! in any order. An append goes to the end of the file whatever its offset. But the offset tells its place among the parts:
-//! the first begins at the size that the kernel has, and each other where its predecessor ends.
+//! The kernel splits a long asynchronous write into requests that it sends all at once, and the
+//! mount's threads take them in any order. An append goes to the end of the file whatever its
+//! offset. But the offset tells its place among the parts: the first begins at the size that the
+//! kernel has, and each other where its predecessor ends.
 
 use super::Frontend;
 use super::files::TRIED_EVERY;
@@ -16,7 +17,8 @@ use std::time::Duration;
 const BEGUN_WITHIN: Duration = Duration::from_secs(5);
 /// The same if the append may be a first part, because the kernel's size is not known exactly.
 const PERHAPS_BEGUN_WITHIN: Duration = Duration::from_millis(100);
-/// The kernel ends a part after 256 buffers or pages. With buffers of a sector it has this many bytes.
+/// The kernel ends a part after 256 buffers or pages. With buffers of a sector it has this many
+/// bytes.
 pub(super) const PART_BYTES_MIN: u64 = 256 * 512;
 
 /// The appends that may be parts.
@@ -60,7 +62,8 @@ impl Parts {
 }
 
 impl Frontend {
-    /// How long an append at `off` must wait for a predecessor to begin; `None` if it has none, or if that is written.
+    /// How long an append at `off` must wait for a predecessor to begin; `None` if it has none, or
+    /// if that is written.
     fn patience_of_part(&self, ino: InodeId, off: u64) -> Option<Duration> {
         let (is_first, most) = self.files.with(ino, |file| {
             let most =

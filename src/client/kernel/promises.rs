@@ -1,5 +1,6 @@
-//! What the kernel may cache under shares, and for how long. The kernel does not ask again in that time, so the client
-//! records each such promise, and [`super::revoking`] takes it back when a notice comes.
+//! What the kernel may cache under shares, and for how long. The kernel does not ask again in that
+//! time, so the client records each such promise, and [`super::revoking`] takes it back when a
+//! notice comes.
 
 use super::{Call, Frontend};
 use crate::cache::truncated_tail::APPLIED_AFTER;
@@ -15,10 +16,11 @@ use std::mem::take;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// How long the kernel may cache what the mount shares. The kernel does so even while the mount's process is stopped.
+/// How long the kernel may cache what the mount shares. The kernel does so even while the mount's
+/// process is stopped.
 const SHARED_TTL: Duration = Duration::from_secs(300);
-/// For this long after a notice of an inode, its names get no time to live, so that the next notices need no lock of a
-/// directory.
+/// For this long after a notice of an inode, its names get no time to live, so that the next
+/// notices need no lock of a directory.
 const BUSY_FOR: Duration = Duration::from_secs(2);
 /// Promises that have expired are removed only if there are more promises than this.
 const PRUNED_ABOVE: usize = 1024;
@@ -31,7 +33,8 @@ pub(super) type Name = (InodeId, Bytes);
 /// An answer with a time to live.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Promise {
-    /// Of a name: its inode. Of attributes: the directory of the last answer that brought them with a name.
+    /// Of a name: its inode. Of attributes: the directory of the last answer that brought them with
+    /// a name.
     pub other: InodeId,
     /// When the last answer with a name was given.
     pub at: Mono,
@@ -49,8 +52,8 @@ pub(super) struct Promises {
     /// Number of revocations so far.
     pub revocations: u64,
     pruned_above: usize,
-    /// Promises that are not in the maps yet, and the bytes of their names in a row. Entering many at once takes a
-    /// fraction of the time, because the maps are then in the processor's cache.
+    /// Promises that are not in the maps yet, and the bytes of their names in a row. Entering many
+    /// at once takes a fraction of the time, because the maps are then in the processor's cache.
     recent: Vec<Recent>,
     recent_names: Vec<u8>,
 }
@@ -119,14 +122,16 @@ enum Standing {
     Stale,
     /// A share covers the answer until this time, unless the leader renews it.
     Shared(Mono),
-    /// A share covers it, but this mount's pending changes may alter the attributes unseen by the kernel.
+    /// A share covers it, but this mount's pending changes may alter the attributes unseen by the
+    /// kernel.
     Changing(Mono),
     /// No share covers it.
     Unshared,
 }
 
 impl Frontend {
-    /// How long the kernel may cache these attributes, and with `name` also that name. Records the promise.
+    /// How long the kernel may cache these attributes, and with `name` also that name. Records the
+    /// promise.
     pub(super) fn ttl_of(
         &self,
         call: Call,
@@ -144,15 +149,17 @@ impl Frontend {
         if self.has_two_numbers([Some(ino), dir]) {
             return Duration::ZERO;
         }
-        // Without expiry, names must run out by themselves. So must those that a squashed root may not look up: the
-        // kernel lets root use the names that other users have brought into its cache.
+        // Without expiry, names must run out by themselves. So must those that a squashed root may
+        // not look up: the kernel lets root use the names that other users have brought into its
+        // cache.
         let is_closed = |dir| {
             let is_open = || self.client.known_attr(dir).is_some_and(|attr| is_searchable(&attr));
             self.client.grant().squash && !is_open()
         };
         let lasts = dir
             .is_none_or(|dir| self.revoker.can_expire.load(Ordering::Relaxed) && !is_closed(dir));
-        // A notice first invalidates the client's cache and then takes this lock, so it cannot miss the promise.
+        // A notice first invalidates the client's cache and then takes this lock, so it cannot miss
+        // the promise.
         let mut promises = self.revoker.promises.lock();
         let now = now();
         let has_room = promises.has_room(self.client.limits.inodes_cached_max, now);
@@ -202,7 +209,8 @@ impl Frontend {
                 state.reasons(Fact::Names).share
             });
             let is_right = is_lasting || names.hint(name) == Some(ino);
-            // While both mounts change the directory, its lock would often keep a removed name from going (invariant S4).
+            // While both mounts change the directory, its lock would often keep a removed name from
+            // going (invariant S4).
             let is_changed_here = || self.client.session.leases.is_watched(dir.id, now);
             if now < until && (!is_right || (is_busy(state.last_notice()) && is_changed_here())) {
                 return Standing::Stale;
@@ -215,8 +223,8 @@ impl Frontend {
         }
     }
 
-    /// Must be called when a rename has succeeded. The kernel moves its cached name, with its time to live, and for an
-    /// exchange also the other one.
+    /// Must be called when a rename has succeeded. The kernel moves its cached name, with its time
+    /// to live, and for an exchange also the other one.
     pub(super) fn carry_promises(&self, old: &Name, new: &Name, exchanges: bool) {
         let mut promises = self.revoker.entered();
         let now = now();

@@ -1,5 +1,5 @@
-//! Requests that change a range of a file without bringing bytes. The kernel writes the range's pages back before such a
-//! request, and drops them after its success.
+//! Requests that change a range of a file without bringing bytes. The kernel writes the range's
+//! pages back before such a request, and drops them after its success.
 
 use super::file::Wait;
 use super::{Call, Frontend};
@@ -9,8 +9,8 @@ use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
 use mooseng_core::shrunk;
 
-/// The kernel copies fewer bytes than these by itself. A clone waits for the masters, and the write of a small file
-/// mostly does not.
+/// The kernel copies fewer bytes than these by itself. A clone waits for the masters, and the write
+/// of a small file mostly does not.
 const CLONED_BYTES_MIN: u64 = 256 << 10;
 
 impl Frontend {
@@ -46,8 +46,9 @@ impl Frontend {
         self.settle(call, outcome)
     }
 
-    /// copy_file_range(2) into the file of the call, from and to an open file and an offset. Returns the number of bytes.
-    /// After EXDEV and EOPNOTSUPP the kernel copies by reads and writes.
+    /// copy_file_range(2) into the file of the call, from and to an open file and an offset.
+    /// Returns the number of bytes. After EXDEV and EOPNOTSUPP the kernel copies by reads and
+    /// writes.
     pub async fn copy_range(
         &self,
         call: Call,
@@ -81,7 +82,8 @@ impl Frontend {
         attr.is_none_or(|attr| attr.mode & (libc::S_ISUID | libc::S_ISGID) != 0)
     }
 
-    /// Drops the file's pages after an error that may have come when a part of the range was changed already.
+    /// Drops the file's pages after an error that may have come when a part of the range was
+    /// changed already.
     async fn drop_if_unknown<T>(&self, call: Call, outcome: Result<T, Errno>) -> Result<T, Errno> {
         if outcome.as_ref().is_err_and(|errno| !matches!(*errno, Errno::EXDEV | Errno::EOPNOTSUPP))
         {
@@ -96,7 +98,8 @@ impl Frontend {
         self.files.with(call.ino, |file| file.extends(size));
     }
 
-    /// Drops a tail that would show wrong bytes once this mount has given the file `size` bytes without a write.
+    /// Drops a tail that would show wrong bytes once this mount has given the file `size` bytes
+    /// without a write.
     pub(super) async fn drop_uncovered(&self, ino: InodeId, size: u64) {
         let wrong = self.files.with(ino, |file| {
             let is_outdated = file.is_outdated(&self.files.present(ino));

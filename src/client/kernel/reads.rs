@@ -21,7 +21,8 @@ pub struct ReadRequest {
     pub handle: Handle,
     pub off: u64,
     pub len: usize,
-    /// The bytes go into the kernel's pages. Every descriptor may ask for that: for a mapping, or for sendfile(2).
+    /// The bytes go into the kernel's pages. Every descriptor may ask for that: for a mapping, or
+    /// for sendfile(2).
     pub for_pages: bool,
 }
 
@@ -48,7 +49,8 @@ enum Refusal {
 }
 
 impl Frontend {
-    /// [`Frontend::read`] from the client's caches; `None` if they do not hold all of it. Must be called first.
+    /// [`Frontend::read`] from the client's caches; `None` if they do not hold all of it. Must be
+    /// called first.
     pub fn read_cached(&self, call: Call, read: ReadRequest) -> Option<Vec<Bytes>> {
         let ReadRequest { handle, off, len, for_pages } = read;
         self.files.with(call.ino, |file| {
@@ -64,8 +66,9 @@ impl Frontend {
         Some(self.send_pages(pages))
     }
 
-    /// Reads bytes, fewer than requested only at the end of the file. A read for pages waits until the kernel's size is
-    /// not above that end, because programs would read zeros up to that size (invariant P3).
+    /// Reads bytes, fewer than requested only at the end of the file. A read for pages waits until
+    /// the kernel's size is not above that end, because programs would read zeros up to that size
+    /// (invariant P3).
     pub async fn read(&self, call: Call, read: ReadRequest) -> Result<Vec<Bytes>, Errno> {
         let ReadRequest { handle, off, len, for_pages } = read;
         let ino = call.ino;
@@ -112,7 +115,8 @@ impl Frontend {
         let client = &self.client;
         let load = || client.loader.load_extents(&inode, off, client.limits.follower_age());
         let mut loaded = load().await;
-        // Without a share no notice would end the pages (invariant P1). The masters answer again, so a Watch comes soon.
+        // Without a share no notice would end the pages (invariant P1). The masters answer again,
+        // so a Watch comes soon.
         let is_unshared = loaded.is_ok() && !inode.lock().reasons(Fact::Content).is_valid(now());
         if guard!(PAGES_FILLED_WITHOUT_SHARE, is_unshared) && client.cache.shares.are_offered() {
             let until = now() + SHARES_BACK_WITHIN;
@@ -158,7 +162,8 @@ impl Frontend {
         judged.unwrap_or(Ok(()))
     }
 
-    /// The bytes of pages that the kernel gets now. If it must drop some of them later, this starts a task for that.
+    /// The bytes of pages that the kernel gets now. If it must drop some of them later, this starts
+    /// a task for that.
     fn send_pages(&self, pages: Pages) -> Vec<Bytes> {
         if let Some(old) = pages.old {
             let files = self.files.clone();
@@ -170,8 +175,8 @@ impl Frontend {
         pages.pieces
     }
 
-    /// lseek(2) with `SEEK_DATA` or `SEEK_HOLE`. A mapping may have filled a hole, so the kernel first writes back its
-    /// pages there (invariant P5).
+    /// lseek(2) with `SEEK_DATA` or `SEEK_HOLE`. A mapping may have filled a hole, so the kernel
+    /// first writes back its pages there (invariant P5).
     pub async fn seek(
         &self,
         call: Call,

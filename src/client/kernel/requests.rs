@@ -1,4 +1,5 @@
-//! Counts the kernel's requests by kind. CI checks these counts, because times differ from run to run.
+//! Counts the kernel's requests by kind. CI checks these counts, because times differ from run to
+//! run.
 
 use mooseng_core::latency::{Histogram, Latency};
 use mooseng_core::seam::Mono;

@@ -1,14 +1,15 @@
 //! Takes back what the kernel has cached under shares (invariant S4).
 //!
-//! Attributes go at once. A name goes only under the lock of its directory, which a system call may hold while it waits
-//! for another mount, and that mount may wait for this one. So the client acknowledges the notice before such a name is
-//! gone, and meanwhile fails the first attempt to open or change the name's inode. The kernel then looks the path up
-//! anew.
+//! Attributes go at once. A name goes only under the lock of its directory, which a system call may
+//! hold while it waits for another mount, and that mount may wait for this one. So the client
+//! acknowledges the notice before such a name is gone, and meanwhile fails the first attempt to
+//! open or change the name's inode. The kernel then looks the path up anew.
 //!
-//! The kernel applies an answer only when the thread that asked runs again, which may be after a revocation. The thread
-//! holds the directory's lock until it has added a new inode, and the kernel ignores late attributes of an inode that it
-//! has. A name that was dropped stays so, but an expired one would be renewed: so names expire only when the
-//! kernel has applied them ([`super::unapplied`]).
+//! The kernel applies an answer only when the thread that asked runs again, which may be after a
+//! revocation. The thread holds the directory's lock until it has added a new inode, and the kernel
+//! ignores late attributes of an inode that it has. A name that was dropped stays so, but an
+//! expired one would be renewed: so names expire only when the kernel has applied them
+//! ([`super::unapplied`]).
 
 use super::promises::{Name, Promise, Promises};
 use super::unapplied::Unapplied;
@@ -26,7 +27,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// While the kernel drops names, the client checks this often whether a request keeps their directory locked.
+/// While the kernel drops names, the client checks this often whether a request keeps their
+/// directory locked.
 const CHECKED_EVERY: Duration = Duration::from_millis(2);
 /// Longest wait for the lock of one directory before the notice is acknowledged.
 const LOCK_WAIT_MAX: Duration = Duration::from_millis(500);
@@ -40,7 +42,8 @@ pub(super) struct Revoker {
     cache: Arc<dyn KernelCache>,
     /// Requests under way for which the kernel has locked a directory.
     locks: Mutex<Vec<DirLock>>,
-    /// Inodes that the kernel may reach by a name that is gone, each with its number of [`Doubt`]s and the end of the last.
+    /// Inodes that the kernel may reach by a name that is gone, each with its number of [`Doubt`]s
+    /// and the end of the last.
     doubtful: Mutex<BTreeMap<InodeId, (u32, Mono)>>,
     /// Length of `doubtful`, which is nearly always 0. Requests read it without taking the lock.
     doubts: AtomicUsize,
@@ -64,8 +67,8 @@ impl Drop for Locked<'_> {
     }
 }
 
-/// These inodes are doubtful until a moment after this is dropped, because a call that has just passed their names has yet
-/// to reach the mount.
+/// These inodes are doubtful until a moment after this is dropped, because a call that has just
+/// passed their names has yet to reach the mount.
 pub(super) struct Doubt(Arc<Revoker>, Vec<InodeId>);
 
 impl Doubt {
@@ -265,7 +268,8 @@ impl Revoker {
         inodes.iter().for_each(|ino| self.cache.drop_attributes(*ino));
     }
 
-    /// Forgets the promises that the revocation with this number has taken back, unless they were made again.
+    /// Forgets the promises that the revocation with this number has taken back, unless they were
+    /// made again.
     fn forget(&self, number: u64, attrs: &[InodeId], names: impl IntoIterator<Item = Name>) {
         let mut promises = self.entered();
         for ino in attrs {
@@ -284,7 +288,8 @@ impl Revoker {
         self.locks.lock().iter().any(|lock| lock.dir == dir && by(lock))
     }
 
-    /// Does the work in one directory. If its lock is not to be had soon, the work goes on after this has returned.
+    /// Does the work in one directory. If its lock is not to be had soon, the work goes on after
+    /// this has returned.
     async fn in_directory(self: &Arc<Revoker>, number: u64, dir: InodeId, work: InDir) {
         let InDir { names, named, young, not_before, answered } = work;
         if now() < not_before {
@@ -301,7 +306,8 @@ impl Revoker {
         let me = self.clone();
         let added = young.clone();
         let mut task = seam::spawn(async move {
-            // A thread that waits for the lock cannot be killed, and would keep this process from ending.
+            // A thread that waits for the lock cannot be killed, and would keep this process from
+            // ending.
             while me.is_locked(dir, |lock| now().since(lock.since) >= CHECKED_EVERY) {
                 tokio::time::sleep(CHECKED_EVERY).await;
             }

@@ -1,11 +1,14 @@
 //! Lets the virtual `.snapshots` give way to a real entry of that name (invariant X10).
 //!
-//! The kernel looks a name up before it creates it, and the request does not say why. So there are three ways:
+//! The kernel looks a name up before it creates it, and the request does not say why. So there are
+//! three ways:
 //!
 //! - A system call that creates the name does not find the virtual directory.
-//! - A program that has found it takes it for its own, and changes it or creates a name in it. The mount then makes the real
-//!   directory. The program may hold the virtual one open, so its number stands for the real one until the kernel forgets it.
-//! - An overlay keeps what it has found for good, so a directory that is part of one shows no virtual `.snapshots`.
+//! - A program that has found it takes it for its own, and changes it or creates a name in it. The
+//!   mount then makes the real directory. The program may hold the virtual one open, so its number
+//!   stands for the real one until the kernel forgets it.
+//! - An overlay keeps what it has found for good, so a directory that is part of one shows no
+//!   virtual `.snapshots`.
 
 use super::{Cacheable, Call, Frontend};
 use crate::NewNode;
@@ -25,14 +28,15 @@ pub(super) struct Claims {
     pub layers: Mutex<BTreeSet<InodeId>>,
 }
 
-/// Whether the kernel must ask for these attributes at each check of permissions. Only then can access(2) learn that the past is
-/// read-only, because the kernel judges by the mode.
+/// Whether the kernel must ask for these attributes at each check of permissions. Only then can
+/// access(2) learn that the past is read-only, because the kernel judges by the mode.
 pub fn is_always_asked(attr: &Attr) -> bool {
     InodeId(attr.inode).is_past() && attr.kind() == FileKind::Directory
 }
 
 impl Frontend {
-    /// [`Frontend::lookup`] for the name `.snapshots`. `creates`: the caller's system call creates that name.
+    /// [`Frontend::lookup`] for the name `.snapshots`. `creates`: the caller's system call creates
+    /// that name.
     pub async fn lookup_snapshots(&self, call: Call, creates: bool) -> Result<Cacheable, Errno> {
         let name = SNAPSHOTS_DIR.as_bytes();
         let is_hidden = creates || self.claims.layers.lock().contains(&call.ino);
@@ -54,7 +58,8 @@ impl Frontend {
         self.client.permit_unchecked(dir).await?;
         let real = match self.client.mkdir(dir, name, new).await {
             Err(Errno::EEXIST) => {
-                // The kernel has judged the caller by the virtual directory, not by that of another user.
+                // The kernel has judged the caller by the virtual directory, not by that of another
+                // user.
                 let found = self.client.lookup_now(dir, name).await?;
                 let is_own = found.kind() == FileKind::Directory && found.uid == new.uid;
                 Some(found).filter(|it| is_own && !self.is_virtual(it)).ok_or(Errno::EROFS)?
@@ -78,8 +83,8 @@ impl Frontend {
         if ino.is_past() { self.directories.get(handle, ino).inode() } else { ino }
     }
 
-    /// Whether the kernel has one of these directories under two numbers. Notices reach only one, so it must cache nothing
-    /// of it.
+    /// Whether the kernel has one of these directories under two numbers. Notices reach only one,
+    /// so it must cache nothing of it.
     pub(super) fn has_two_numbers(&self, dirs: [Option<InodeId>; 2]) -> bool {
         self.claims.real.lock().values().any(|real| dirs.contains(&Some(*real)))
     }
@@ -95,8 +100,9 @@ impl Frontend {
         self.holder_of(InodeId(attr.inode)).is_some()
     }
 
-    /// The attributes for this caller. The virtual `.snapshots` belongs to each caller, or the kernel would refuse the change that
-    /// makes it real. [`Frontend::make_real`] checks the caller's rights.
+    /// The attributes for this caller. The virtual `.snapshots` belongs to each caller, or the
+    /// kernel would refuse the change that makes it real. [`Frontend::make_real`] checks the
+    /// caller's rights.
     pub(super) fn as_seen(&self, call: Call, attr: Attr) -> Attr {
         if self.is_virtual(&attr) {
             Attr { uid: call.caller.user, mode: 0o755, ..attr }
@@ -121,8 +127,8 @@ impl Frontend {
         self.claims.real.lock().remove(&ino);
     }
 
-    /// The error for a check of the permission to write in or below this directory of the past. rm(1) gives up after EROFS, and
-    /// must be able to purge the trash.
+    /// The error for a check of the permission to write in or below this directory of the past.
+    /// rm(1) gives up after EROFS, and must be able to purge the trash.
     pub fn refuse_writing(&self, call: Call) -> Errno {
         let past = self.client.queries.views.past(call.ino);
         let is_trash = past.is_ok_and(|past| past.snapshot == trash::SNAPSHOT);

@@ -1,8 +1,9 @@
 //! Hands a mount to another process while programs use it (rules J).
 //!
-//! First the mount sheds what a successor could not continue, and goes on serving: leases, dirty bytes, and its promises to the
-//! kernel. Then it pauses the kernel's requests, and waits for those under way. One of these may need a request that the pause holds
-//! back, so a pause that does not end soon is given up and tried again.
+//! First the mount sheds what a successor could not continue, and goes on serving: leases, dirty
+//! bytes, and its promises to the kernel. Then it pauses the kernel's requests, and waits for those
+//! under way. One of these may need a request that the pause holds back, so a pause that does not
+//! end soon is given up and tried again.
 
 use super::Frontend;
 use super::files::TRIED_EVERY;
@@ -74,8 +75,8 @@ impl Drop for Attempt<'_> {
 }
 
 impl Frontend {
-    /// Stops the mount for the successor that has joined the session with this nonce. The requests stay paused. After an error,
-    /// which is a line for the user, the mount goes on.
+    /// Stops the mount for the successor that has joined the session with this nonce. The requests
+    /// stay paused. After an error, which is a line for the user, the mount goes on.
     pub async fn hand_over(
         &self,
         nonce: u64,
@@ -177,7 +178,8 @@ impl Frontend {
         }
     }
 
-    /// Goes on with the mount of a predecessor, for which the client has connected. Must be called before the first request.
+    /// Goes on with the mount of a predecessor, for which the client has connected. Must be called
+    /// before the first request.
     pub fn take_over(&self, from: &Handover) {
         from.records.iter().for_each(|record| self.view.take_over(record));
         for dir in &from.dirs {
@@ -196,7 +198,8 @@ impl Frontend {
         self.client.take_over(from);
     }
 
-    /// Goes on with a mount of which so many processes have crashed. Their open files get EIO (invariant J3).
+    /// Goes on with a mount of which so many processes have crashed. Their open files get EIO
+    /// (invariant J3).
     pub fn follow_crashes(&self, crashes: u32) {
         let client = &self.client;
         let last = u64::from(crashes).wrapping_mul(HANDLES_MAX);

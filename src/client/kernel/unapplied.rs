@@ -1,5 +1,6 @@
-//! The threads whose latest answer had a name that the kernel may not have applied yet (invariant S4). A thread has applied
-//! its answers when it sends the next request, and in any case after [`APPLIED_AFTER`].
+//! The threads whose latest answer had a name that the kernel may not have applied yet (invariant
+//! S4). A thread has applied its answers when it sends the next request, and in any case after
+//! [`APPLIED_AFTER`].
 
 use super::Request;
 use crate::cache::truncated_tail::APPLIED_AFTER;
@@ -35,7 +36,8 @@ impl Unapplied {
         }
     }
 
-    /// A request of this thread has arrived. One that the kernel may send in the background may be older than the answer.
+    /// A request of this thread has arrived. One that the kernel may send in the background may be
+    /// older than the answer.
     pub fn sees(&self, thread: u32, kind: Request) {
         if matches!(kind, Request::Read | Request::Write | Request::Release | Request::Releasedir) {
             return;

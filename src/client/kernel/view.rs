@@ -1,11 +1,11 @@
 //! A record of each inode that the kernel has cached.
 //!
-//! The kernel counts the answers that have named an inode, and FORGET returns a part of that count. It also sends
-//! FORGET for an inode that it keeps: if a cached name turns out to lead to another inode, it returns that one answer.
-//! So a record ends when the whole count is returned.
+//! The kernel counts the answers that have named an inode, and FORGET returns a part of that count.
+//! It also sends FORGET for an inode that it keeps: if a cached name turns out to lead to another
+//! inode, it returns that one answer. So a record ends when the whole count is returned.
 //!
-//! The kernel may cache many millions of inodes, so old records end earlier. That is safe for an inode that is not
-//! open: an open that finds no record of the pages makes the kernel drop them.
+//! The kernel may cache many millions of inodes, so old records end earlier. That is safe for an
+//! inode that is not open: an open that finds no record of the pages makes the kernel drop them.
 
 use super::file::{FileState, Present, Shown, Version};
 use super::promises::Name;
@@ -41,12 +41,13 @@ enum Content {
     Unknown,
     Attributes(Shown),
     File(Box<FileState>),
-    /// The listing of a directory in this version. With a handle, that open has told the kernel to drop an older one,
-    /// which it does only when the opening thread runs.
+    /// The listing of a directory in this version. With a handle, that open has told the kernel to
+    /// drop an older one, which it does only when the opening thread runs.
     Listing(Version, Option<Handle>),
 }
 
-/// A hash map, because there are many records. It has no random seed, so that simulations can be repeated.
+/// A hash map, because there are many records. It has no random seed, so that simulations can be
+/// repeated.
 #[expect(clippy::disallowed_types, reason = "its order is never read")]
 type Records = std::collections::HashMap<InodeId, Known, BuildHasherDefault<IdHasher>>;
 
@@ -63,7 +64,8 @@ impl Hasher for IdHasher {
         self.0 = (self.0 ^ id).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
 
-    /// The low bits of the product are the same for all ids of a shard, and the map chooses buckets by its low bits.
+    /// The low bits of the product are the same for all ids of a shard, and the map chooses buckets
+    /// by its low bits.
     fn finish(&self) -> u64 {
         self.0.rotate_left(26)
     }
@@ -73,7 +75,8 @@ impl Hasher for IdHasher {
 #[derive(Default)]
 struct Shard {
     records: Records,
-    /// The next search for old records waits for this many, so that a search which finds few is not repeated at once.
+    /// The next search for old records waits for this many, so that a search which finds few is not
+    /// repeated at once.
     pruned_above: usize,
 }
 
@@ -127,8 +130,8 @@ impl KernelView {
         shard.records.shrink_to(before);
     }
 
-    /// The kernel returns `lookups` of the answers that have named an inode. The count of a record that was pruned and
-    /// made anew is too low, so the record of an open file stays in any case.
+    /// The kernel returns `lookups` of the answers that have named an inode. The count of a record
+    /// that was pruned and made anew is too low, so the record of an open file stays in any case.
     pub fn forget(&self, ino: InodeId, lookups: u64, is_open: impl Fn(InodeId) -> bool) {
         let mut shard = self.shard(ino);
         let Some(known) = shard.records.get_mut(&ino) else { return };
@@ -139,7 +142,8 @@ impl KernelView {
         }
     }
 
-    /// The records that a successor needs: those that `pruning` must keep, and those with the name of a directory.
+    /// The records that a successor needs: those that `pruning` must keep, and those with the name
+    /// of a directory.
     pub fn hand_over(
         &self,
         pruning: &Pruning<impl Fn(InodeId) -> bool>,
@@ -201,7 +205,8 @@ impl KernelView {
         }
     }
 
-    /// Records that the kernel gets an answer to SETATTR. A program may open the file before the kernel has taken its size.
+    /// Records that the kernel gets an answer to SETATTR. A program may open the file before the
+    /// kernel has taken its size.
     pub fn sets(&self, attr: &Attr, losses: u64) {
         self.shows(attr, losses);
         let ino = InodeId(attr.inode);
@@ -212,7 +217,8 @@ impl KernelView {
         }
     }
 
-    /// Calls `act` on the record of a file; `None` if the kernel has neither a descriptor nor a page of it.
+    /// Calls `act` on the record of a file; `None` if the kernel has neither a descriptor nor a
+    /// page of it.
     pub fn file<T>(&self, ino: InodeId, act: impl FnOnce(&mut FileState) -> T) -> Option<T> {
         match &mut self.shard(ino).records.get_mut(&ino)?.content {
             Content::File(file) => Some(act(file)),
@@ -267,8 +273,8 @@ impl KernelView {
         self.shard(ino).records.get(&ino)?.name.as_deref().cloned()
     }
 
-    /// Records that a directory is opened with a handle that uses the kernel's cached listing. Returns whether that has
-    /// this version.
+    /// Records that a directory is opened with a handle that uses the kernel's cached listing.
+    /// Returns whether that has this version.
     pub fn open_listing(&self, ino: InodeId, handle: Handle, version: Version) -> bool {
         let mut shard = self.shard(ino);
         let content = &mut shard.records.entry(ino).or_default().content;

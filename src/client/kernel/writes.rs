@@ -21,8 +21,8 @@ const DROPS_MAX: usize = 100;
 /// How the kernel requests a write.
 #[derive(Clone, Copy, Debug)]
 pub struct WriteRequest {
-    /// Linux open flags for this one write. They may differ from those of the open (RWF_DSYNC, or O_APPEND changed by
-    /// fcntl).
+    /// Linux open flags for this one write. They may differ from those of the open (RWF_DSYNC, or
+    /// O_APPEND changed by fcntl).
     pub flags: i32,
     pub route: Route,
     /// The write clears setuid and setgid.
@@ -54,7 +54,8 @@ pub struct Written {
 }
 
 impl Written {
-    /// The outcome, if the kernel may get it at once. Otherwise the caller must wait for [`Frontend::answer`].
+    /// The outcome, if the kernel may get it at once. Otherwise the caller must wait for
+    /// [`Frontend::answer`].
     pub fn now(&self) -> Option<Result<usize, Errno>> {
         self.held.is_none().then_some(self.outcome)
     }
@@ -67,7 +68,8 @@ impl Frontend {
         if route == Route::Back {
             self.check_mapped_write(call.ino);
         }
-        // Pages that the kernel writes back go to their own offset, so the flags of their handle do not count.
+        // Pages that the kernel writes back go to their own offset, so the flags of their handle do
+        // not count.
         let has = |flag: i32| route != Route::Back && request.flags & flag != 0;
         let manner =
             Manner { appends: has(libc::O_APPEND), synchronous: has(libc::O_SYNC | libc::O_DSYNC) };
@@ -84,7 +86,8 @@ impl Frontend {
         self.client.handles.get(handle).is_ok_and(|open| open.direct.load(Ordering::Relaxed))
     }
 
-    /// [`Frontend::write`] if it can be done without waiting. Otherwise writes nothing and returns `None`.
+    /// [`Frontend::write`] if it can be done without waiting. Otherwise writes nothing and returns
+    /// `None`.
     pub fn write_buffered(&self, writing: Writing, off: u64, data: &[u8]) -> Option<Written> {
         if writing.leaves_pages
             || (writing.may_be_part && !self.is_next_part(writing.call.ino, off))
@@ -119,11 +122,12 @@ impl Frontend {
                 self.client.write_part(writing.handle, off, kept, how).await.map(|_| data.len())
             }
         };
-        // A write through the page cache keeps its page locked, which a notice may need (invariant S4). The kernel's FSYNC
-        // follows such a write, and waits instead.
+        // A write through the page cache keeps its page locked, which a notice may need (invariant
+        // S4). The kernel's FSYNC follows such a write, and waits instead.
         if writing.manner.synchronous && self.bypasses_pages(writing.handle) {
             self.client.session.settled().await;
-            // The kernel adds an append to the size that it had before, which may lack another mount's records.
+            // The kernel adds an append to the size that it had before, which may lack another
+            // mount's records.
             if writing.manner.appends && self.files.present(ino).size > end {
                 self.files.refresh(ino, false).await;
             }
@@ -132,8 +136,8 @@ impl Frontend {
         self.answer(self.written(writing, off, outcome)).await
     }
 
-    /// How many of a write's bytes count. A page that the kernel writes back must not undo another mount's truncation, which
-    /// would have discarded it on one machine (invariant P5).
+    /// How many of a write's bytes count. A page that the kernel writes back must not undo another
+    /// mount's truncation, which would have discarded it on one machine (invariant P5).
     fn kept(&self, writing: Writing, off: u64, len: usize) -> usize {
         let ino = writing.call.ino;
         let attr = (writing.route == Route::Back).then(|| self.client.known_attr(ino)).flatten();
@@ -142,8 +146,9 @@ impl Frontend {
         cut.map_or(len, |attr| attr.size.saturating_sub(off).min(len as u64) as usize)
     }
 
-    /// How the client does a write, and whether the rest of a record may follow (invariant K5). In the page cache the kernel
-    /// ends a request with the first page, unless that page is cached or written as a whole.
+    /// How the client does a write, and whether the rest of a record may follow (invariant K5). In
+    /// the page cache the kernel ends a request with the first page, unless that page is cached or
+    /// written as a whole.
     fn how(&self, writing: Writing, off: u64, len: usize) -> (Manner, bool) {
         let fills_page =
             !off.is_multiple_of(PAGE_BYTES) && (off + len as u64).is_multiple_of(PAGE_BYTES);
@@ -189,7 +194,8 @@ impl Frontend {
         let Range { start: off, end } = bytes;
         let mut write = Write { route, off, end, lies_from: None, spoils_pages: false };
         if route == Route::Direct && !appends {
-            // The kernel has dropped the pages before the write, but a reader may have fetched their old content since.
+            // The kernel has dropped the pages before the write, but a reader may have fetched
+            // their old content since.
             return Write { spoils_pages: file.is_read(), ..write };
         }
         let Some(inode) = self.client.cache.table.peek(writing.call.ino) else { return write };
@@ -217,8 +223,8 @@ impl Frontend {
             if let Some(bytes) = spoiled {
                 self.drop_written(ino, &write, bytes).await;
             }
-            // After another mount's truncation an append raises the kernel's size beyond the end of the file, and so
-            // over the zeros of every read that has ended meanwhile.
+            // After another mount's truncation an append raises the kernel's size beyond the end of
+            // the file, and so over the zeros of every read that has ended meanwhile.
             let uncovered = self.files.with(ino, |file| {
                 let is_beyond = left > 0 && write.end > self.files.present(ino).size;
                 let tail = file.tail_below(write.end);
@@ -239,7 +245,8 @@ impl Frontend {
         if write.route == Route::Direct || ends_whole {
             return self.files.drop_pages(ino, bytes).await;
         }
-        // The write may have locked its last page, but only if no program can read that page from the cache.
+        // The write may have locked its last page, but only if no program can read that page from
+        // the cache.
         let last_page = (write.end - 1) / PAGE_BYTES * PAGE_BYTES;
         if bytes.start < last_page {
             self.files.drop_pages(ino, bytes.start..last_page).await;
@@ -247,10 +254,12 @@ impl Frontend {
         self.files.drop_beside(ino, bytes.start.max(last_page)..bytes.end).await;
     }
 
-    /// Makes the kernel drop its cached attributes of a file that has lost setuid or setgid. This must happen before
-    /// the write is answered, because the kernel runs programs with the setuid and setgid bits of the cached mode.
+    /// Makes the kernel drop its cached attributes of a file that has lost setuid or setgid. This
+    /// must happen before the write is answered, because the kernel runs programs with the setuid
+    /// and setgid bits of the cached mode.
     ///
-    /// During the write the kernel holds the inode's lock. Invalidating only attributes does not wait for that lock.
+    /// During the write the kernel holds the inode's lock. Invalidating only attributes does not
+    /// wait for that lock.
     pub(super) fn mode_changed(&self, changed: Option<InodeId>) {
         if let Some(ino) = changed {
             self.cache.drop_attributes(ino);

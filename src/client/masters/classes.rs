@@ -18,7 +18,8 @@ pub struct Classes {
 }
 
 impl Classes {
-    /// The layout of a class. If the client does not know the class yet, this is the layout of the default class.
+    /// The layout of a class. If the client does not know the class yet, this is the layout of the
+    /// default class.
     pub fn layout(&self, class: u32) -> Layout {
         let layouts = self.layouts.lock();
         let known = layouts.get(&class).or_else(|| layouts.get(&0)).map(|it| it.0);

@@ -1,10 +1,12 @@
-//! This mount's estimate of the leader's clock. Operations and written files get their times from the estimate.
+//! This mount's estimate of the leader's clock. Operations and written files get their times from
+//! the estimate.
 
 use mooseng_core::seam::{self, Mono, Mutex};
 
-/// An answer may set the estimate back. If by less than this, the clocks only run at different speeds, or the new
-/// leader's clock is a little behind: [`Clock::now_ns`] returns the same time until the estimate has caught up. If by
-/// more, the leader's clock was set, and the returned time goes back too.
+/// An answer may set the estimate back. If by less than this, the clocks only run at different
+/// speeds, or the new leader's clock is a little behind: [`Clock::now_ns`] returns the same time
+/// until the estimate has caught up. If by more, the leader's clock was set, and the returned time
+/// goes back too.
 const JITTER_NS: i64 = 1_000_000_000;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -15,14 +17,15 @@ struct Estimate {
     returned: i64,
 }
 
-/// Estimates the leader's time as the time that an answer named plus the monotonic time since then. The estimate is off
-/// by no more than that answer took, and by what the two clocks drift apart until the next one.
+/// Estimates the leader's time as the time that an answer named plus the monotonic time since then.
+/// The estimate is off by no more than that answer took, and by what the two clocks drift apart
+/// until the next one.
 #[derive(Debug, Default)]
 pub struct Clock(Mutex<Estimate>);
 
 impl Clock {
-    /// An answer with the leader's time has just arrived; the request was sent at `sent`. Older masters name no time
-    /// (0).
+    /// An answer with the leader's time has just arrived; the request was sent at `sent`. Older
+    /// masters name no time (0).
     pub fn heard(&self, time_ns: u64, sent: Mono) {
         let time = i64::try_from(time_ns).unwrap_or(0);
         if time > 0 {
@@ -30,7 +33,8 @@ impl Clock {
         }
     }
 
-    /// Nanoseconds since 1970. Until an answer has brought the leader's time, this machine's own clock is used.
+    /// Nanoseconds since 1970. Until an answer has brought the leader's time, this machine's own
+    /// clock is used.
     pub fn now_ns(&self) -> i64 {
         let own = i64::try_from(seam::wall_ns()).unwrap_or(i64::MAX);
         self.0.lock().at(seam::now(), own)
@@ -43,8 +47,8 @@ impl Estimate {
         self.known.map(|(time, at)| time.saturating_add(nanos(at, now)))
     }
 
-    /// The leader has read its clock at a moment between `sent` and `now`. If the estimate fits to that, it stays,
-    /// because it may come from an answer that took less time.
+    /// The leader has read its clock at a moment between `sent` and `now`. If the estimate fits to
+    /// that, it stays, because it may come from an answer that took less time.
     fn heard(&mut self, time: i64, sent: Mono, now: Mono) {
         let latest = time.saturating_add(nanos(sent, now));
         let estimate = self.leader_at(now).unwrap_or(time);

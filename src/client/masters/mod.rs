@@ -20,21 +20,23 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Longest wait for one attempt before another master is called. The masters recognise a repeated call by its session
-/// and sequence number, nonce or request number, so a slow leader that gets one twice executes it once.
+/// Longest wait for one attempt before another master is called. The masters recognise a repeated
+/// call by its session and sequence number, nonce or request number, so a slow leader that gets one
+/// twice executes it once.
 const ATTEMPT_DEADLINE: Duration = Duration::from_secs(2);
-/// An attempt may take a second more for every so many bytes of its request. The leader may have to pass them on to
-/// four followers over a link of 2 Mbit/s, and would get a repeated request on top of that.
+/// An attempt may take a second more for every so many bytes of its request. The leader may have to
+/// pass them on to four followers over a link of 2 Mbit/s, and would get a repeated request on top
+/// of that.
 const REPLICATED_BYTES_PER_SECOND: u64 = 32 << 10;
 /// Longest wait for a master to say which master leads.
 const PROBE_DEADLINE: Duration = Duration::from_millis(500);
-/// When a call has waited this long, the client also asks the other masters which one leads. The leader's machine may
-/// have lost power, and then its connections stay open.
+/// When a call has waited this long, the client also asks the other masters which one leads. The
+/// leader's machine may have lost power, and then its connections stay open.
 const ASK_OTHERS_AFTER: Duration = Duration::from_millis(400);
 /// While the call goes on waiting, the client asks them again after each such time.
 const ASK_OTHERS_AGAIN: Duration = Duration::from_millis(150);
-/// During this time the client searches for the leader with short pauses, because an election does not take longer.
-/// Afterwards the masters are probably down, and the pauses grow.
+/// During this time the client searches for the leader with short pauses, because an election does
+/// not take longer. Afterwards the masters are probably down, and the pauses grow.
 const SEARCH_TIME: Duration = Duration::from_secs(3);
 /// A call of so many bytes is short enough for every link.
 const BYTES_ON_ANY_LINK: usize = 16 << 10;
@@ -244,8 +246,8 @@ impl Masters {
             }
             self.retries.fetch_add(1, Ordering::Relaxed);
             failures += 1;
-            // If a master has named the leader, that one is called without a pause. But every fourth time there is a
-            // pause, because two masters may name each other.
+            // If a master has named the leader, that one is called without a pause. But every
+            // fourth time there is a pause, because two masters may name each other.
             let at_once = matches!(next, Next::Leader(_)) && failures % 4 != 0;
             let searching = next != Next::Same && seam::now().since(began) < SEARCH_TIME;
             self.follow(&target, next).await;
@@ -257,8 +259,8 @@ impl Masters {
         }
     }
 
-    /// Calls one master once. If the call waits for long, asks the other masters whether another one leads by now, and
-    /// then gives the call up.
+    /// Calls one master once. If the call waits for long, asks the other masters whether another
+    /// one leads by now, and then gives the call up.
     async fn attempt<C: Call>(
         &self,
         target: &str,
@@ -285,8 +287,8 @@ impl Masters {
         }
     }
 
-    /// Whether another master leads than the silent one. If several calls wait, only one of them asks the masters, and
-    /// the others use its answer.
+    /// Whether another master leads than the silent one. If several calls wait, only one of them
+    /// asks the masters, and the others use its answer.
     async fn another_leads(&self, silent: &str) -> bool {
         let now = seam::now();
         let ask = {
@@ -338,7 +340,8 @@ impl Masters {
         }
     }
 
-    /// Makes the next master of the list the target, unless another call has found a leader meanwhile.
+    /// Makes the next master of the list the target, unless another call has found a leader
+    /// meanwhile.
     fn turn(&self, failed: &str) {
         self.add(self.pool.trust().addresses().iter());
         let mut targets = self.targets.lock();
@@ -354,8 +357,8 @@ impl Masters {
         }
     }
 
-    /// Asks all masters but `hanging` which one leads. The answer with the highest term counts. An answer that names
-    /// `hanging` is ignored.
+    /// Asks all masters but `hanging` which one leads. The answer with the highest term counts. An
+    /// answer that names `hanging` is ignored.
     async fn find_leader(&self, hanging: &str) -> Option<String> {
         let others: Vec<String> =
             self.targets.lock().known.iter().filter(|known| *known != hanging).cloned().collect();
@@ -397,7 +400,8 @@ impl Masters {
         }
     }
 
-    /// Asks for the addresses of all masters, so that the client can reach them when the configured ones are gone.
+    /// Asks for the addresses of all masters, so that the client can reach them when the configured
+    /// ones are gone.
     pub async fn refresh(&self) -> Option<pb::LeaderReply> {
         let target = self.target();
         let request = pb::LeaderRequest {};

@@ -1,5 +1,6 @@
-//! The nearest master. A mount needs no label: it is in the region of the master that answers fastest. If there are
-//! several regions, that master answers the queries whose answers may be a moment old (invariant L3).
+//! The nearest master. A mount needs no label: it is in the region of the master that answers
+//! fastest. If there are several regions, that master answers the queries whose answers may be a
+//! moment old (invariant L3).
 
 use super::Masters;
 use futures_util::future::join_all;
@@ -13,7 +14,8 @@ use tokio::sync::Notify;
 
 /// The machine may move, and masters may get their labels later.
 const LOCATE_EVERY: Duration = Duration::from_secs(30);
-/// After the nearest master has failed, the client looks for one at this interval. Programs ask the leader meanwhile.
+/// After the nearest master has failed, the client looks for one at this interval. Programs ask the
+/// leader meanwhile.
 const LOCATE_AGAIN: Duration = Duration::from_secs(1);
 /// Calls to each master, of which the fastest counts. The first one may have to connect.
 const PROBES: usize = 3;
@@ -37,7 +39,8 @@ struct State {
     far: Vec<String>,
     /// The newest state that an answer has shown.
     seen: pb::LogPosition,
-    /// The session in which the leader has last answered. `seen` covers all that earlier sessions have done.
+    /// The session in which the leader has last answered. `seen` covers all that earlier sessions
+    /// have done.
     session: u64,
 }
 
@@ -60,7 +63,8 @@ impl Nearest {
         self.state.lock().seen
     }
 
-    /// A master has answered a call of this session from the state at `index`. Indexes begin anew in each epoch.
+    /// A master has answered a call of this session from the state at `index`. Indexes begin anew
+    /// in each epoch.
     pub fn heard(&self, session: u64, term: u64, index: u64) {
         let state = &mut *self.state.lock();
         let epoch = Term(term).epoch();
@@ -80,7 +84,8 @@ impl Masters {
         Some(if state.far.contains(&leader) { master } else { leader.into() })
     }
 
-    /// Sends queries to a master of the client's region, once. After a failure the client stops using that master.
+    /// Sends queries to a master of the client's region, once. After a failure the client stops
+    /// using that master.
     pub async fn ask_near(
         &self,
         master: &str,
@@ -167,14 +172,15 @@ pub async fn locate(masters: &Masters) {
 type Probed = (Duration, String, String);
 
 impl Nearest {
-    /// Takes the region of the master that has answered fastest. Returns the masters there, nearest first, if others are
-    /// elsewhere.
+    /// Takes the region of the master that has answered fastest. Returns the masters there, nearest
+    /// first, if others are elsewhere.
     fn place(&self, answers: Vec<Option<Probed>>) -> Vec<String> {
         let state = &mut *self.state.lock();
         let all_answer = !answers.contains(&None);
         let mut answers: Vec<Probed> = answers.into_iter().flatten().collect();
         answers.sort();
-        // While the master of its region restarts, a mount must not begin to write into another one.
+        // While the master of its region restarts, a mount must not begin to write into another
+        // one.
         let can_compare = all_answer
             || state.region.is_empty()
             || answers.iter().any(|(_, region, _)| *region == *state.region);

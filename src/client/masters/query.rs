@@ -1,6 +1,6 @@
-//! Queries of the namespace. They are linearizable, and are sent again if the leader fails. A few calls are under way
-//! at once; queries that come meanwhile wait, and share the next call. Those for the nearest master have a
-//! queue of their own, so that they do not wait for a far leader.
+//! Queries of the namespace. They are linearizable, and are sent again if the leader fails. A few
+//! calls are under way at once; queries that come meanwhile wait, and share the next call. Those
+//! for the nearest master have a queue of their own, so that they do not wait for a far leader.
 
 use super::views::Views;
 use super::{MasterError, Masters};
@@ -23,8 +23,9 @@ const CALLS_MAX: usize = 4;
 const QUERIES_MAX: usize = 64;
 /// A guess at the length of one result, bytes.
 const RESULT_BYTES: usize = 2 << 10;
-/// Most queries that are under way or queued. Further callers wait for a place and get no error, because a blocking
-/// system call must not fail with EAGAIN. The kernel limits how many callers there are.
+/// Most queries that are under way or queued. Further callers wait for a place and get no error,
+/// because a blocking system call must not fail with EAGAIN. The kernel limits how many callers
+/// there are.
 const WAITING_MAX: usize = 4096;
 
 type Done = oneshot::Sender<Result<Answer, Errno>>;
@@ -32,11 +33,13 @@ type Done = oneshot::Sender<Result<Answer, Errno>>;
 /// What decides how long the facts in an answer of the masters stay valid.
 #[derive(Clone, Copy, Debug)]
 pub struct Basis {
-    /// When the call was about to be sent, less the age of the state that answered. A time to live begins then.
+    /// When the call was about to be sent, less the age of the state that answered. A time to live
+    /// begins then.
     pub asked: Mono,
     /// The answer shows all changes up to this entry of the log.
     pub index: LogIndex,
-    /// The generation in which the leader has granted shares of its inodes; 0 if it has a time to live instead.
+    /// The generation in which the leader has granted shares of its inodes; 0 if it has a time to
+    /// live instead.
     pub shares: u64,
 }
 
@@ -130,7 +133,8 @@ impl Queries {
         self.ask_raw(query).await?.checked()
     }
 
-    /// The answer of the nearest master, from a state that is at most `age` old. `None` if only the leader can answer.
+    /// The answer of the nearest master, from a state that is at most `age` old. `None` if only the
+    /// leader can answer.
     pub async fn ask_near(self: &Arc<Queries>, query: &Kind, age: Duration) -> Option<Answer> {
         self.masters.near().filter(|_| !age.is_zero())?;
         // A snapshot that was just taken must show.
@@ -141,10 +145,11 @@ impl Queries {
         tokio::time::timeout(self.masters.limits.connect_deadline, asked).await.ok()?.ok()
     }
 
-    /// As [`Queries::ask`], but an answer that holds an errno is returned too: it may hold attributes as well.
+    /// As [`Queries::ask`], but an answer that holds an errno is returned too: it may hold
+    /// attributes as well.
     pub async fn ask_raw(self: &Arc<Queries>, query: Kind) -> Result<Answer, Errno> {
-        // The deadline includes the wait in the queue: while no master answers, each call before this one takes its
-        // full time.
+        // The deadline includes the wait in the queue: while no master answers, each call before
+        // this one takes its full time.
         let deadline = self.masters.limits.operation_deadline;
         match self.masters.pool.clock().timeout(deadline, self.ask_holders(query)).await {
             Some(answer) => answer,
@@ -256,8 +261,8 @@ impl Queries {
         let sent = seam::now();
         self.sent.fetch_add(1, Ordering::Relaxed);
         match self.call(to, &request).await {
-            // If all results together are too long, the leader answers only the first queries. The others go back to
-            // the front of the queue.
+            // If all results together are too long, the leader answers only the first queries. The
+            // others go back to the front of the queue.
             Ok(reply) if (1..=count).contains(&reply.results.len()) => {
                 self.masters.clock.heard(reply.time_ns, sent);
                 self.masters.nearest.heard(request.session, reply.term, reply.index);
@@ -283,7 +288,8 @@ fn fail(batch: Vec<Waiting>, errno: Errno) {
     }
 }
 
-/// The top of a trash, and the group that the kernel must demand there because the mount has only assumed it (invariant X11).
+/// The top of a trash, and the group that the kernel must demand there because the mount has only
+/// assumed it (invariant X11).
 fn demanded_group(viewer: &pb::Viewer) -> Option<(u64, u32)> {
     match viewer.groups[..] {
         [.., mooseng_core::posix::rights::UNSEEN_GROUPS, gid] => Some((viewer.top, gid)),
@@ -309,7 +315,8 @@ mod tests {
     use mooseng_wire::{Identity, Pool, Role};
     use std::time::Duration;
 
-    /// There are more callers than places, and no master answers: each caller waits until its deadline.
+    /// There are more callers than places, and no master answers: each caller waits until its
+    /// deadline.
     #[tokio::test]
     async fn a_query_is_never_told_to_come_back_later() {
         let deadline = Duration::from_millis(1500);

@@ -1,9 +1,10 @@
-//! Gives the inodes of snapshots numbers of their own, so that caches and kernel take them for other inodes than the present
-//! ones (invariant X5).
+//! Gives the inodes of snapshots numbers of their own, so that caches and kernel take them for
+//! other inodes than the present ones (invariant X5).
 //!
-//! A *view* is a snapshot, entered by one directory's `.snapshots`. Each has its own numbers, so no directory has two paths in
-//! the kernel. The trash has a view for each user, because the masters show each user other names. A number has
-//! [`InodeId::PAST_BITS`], the number of its view, and the low bits of the masters' id.
+//! A *view* is a snapshot, entered by one directory's `.snapshots`. Each has its own numbers, so no
+//! directory has two paths in the kernel. The trash has a view for each user, because the masters
+//! show each user other names. A number has [`InodeId::PAST_BITS`], the number of its view, and the
+//! low bits of the masters' id.
 
 use crate::masters::caller::Person;
 use mooseng_core::errno::Errno;
@@ -43,7 +44,8 @@ struct State {
     /// By their numbers, with only the high bits of `inode`.
     views: Vec<Past>,
     numbers: BTreeMap<Past, u64>,
-    /// For the top directory of a view: those above it at that time that not all users could search.
+    /// For the top directory of a view: those above it at that time that not all users could
+    /// search.
     above: BTreeMap<InodeId, Arc<[Guarded]>>,
     /// Those who have entered a trash. The first one has the number 1.
     users: Vec<Person>,
@@ -56,7 +58,8 @@ struct State {
 pub struct Views(Mutex<State>);
 
 impl Views {
-    /// Chooses numbers far from those of the mount's processes that have crashed, which the kernel may still use.
+    /// Chooses numbers far from those of the mount's processes that have crashed, which the kernel
+    /// may still use.
     pub fn follow_crashes(&self, crashes: u32) {
         self.0.lock().first = (crashes.reverse_bits() >> (u32::BITS - VIEWS_MAX.ilog2())).into();
     }
@@ -132,7 +135,8 @@ impl Views {
         id.is_past() && self.past(id).is_ok_and(|it| ![0, trash::SNAPSHOT].contains(&it.snapshot))
     }
 
-    /// The closed directories above the top of a view; `None` until the masters have answered a lookup of it.
+    /// The closed directories above the top of a view; `None` until the masters have answered a
+    /// lookup of it.
     pub fn above(&self, top: InodeId) -> Option<Arc<[Guarded]>> {
         self.0.lock().above.get(&top).cloned()
     }
@@ -158,7 +162,8 @@ impl Views {
         Ok(InodeId::PAST_BITS | bits << LOW_BITS | (past.inode & LOW))
     }
 
-    /// Gives a query about an inode of a snapshot the masters' id, and returns what its number has stood for.
+    /// Gives a query about an inode of a snapshot the masters' id, and returns what its number has
+    /// stood for.
     pub fn translate(&self, query: &mut Query) -> Result<Option<Past>, Errno> {
         let id = match query {
             Query::Lookup(query) => &mut query.parent,
@@ -187,7 +192,8 @@ impl Views {
     pub fn renumber(&self, asked: Past, result: &mut pb::QueryResult) -> Result<(), Errno> {
         // Older masters answer about the present.
         let found = result.snapshot.ok_or(Errno::ESTALE)?;
-        // An inode that the answer has found in a snapshot. In `.snapshots` that is the top of another view.
+        // An inode that the answer has found in a snapshot. In `.snapshots` that is the top of
+        // another view.
         let below = |snapshot, inode| match asked.snapshot {
             0 if snapshot != 0 => self.number(Past { snapshot, top: inode, inode, ..asked }),
             _ => self.number(Past { inode, ..asked }),

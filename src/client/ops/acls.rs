@@ -1,4 +1,5 @@
-//! Reads and changes ACLs. An inode's attributes say which ACLs it has, so an inode without one costs no query.
+//! Reads and changes ACLs. An inode's attributes say which ACLs it has, so an inode without one
+//! costs no query.
 
 use crate::{Client, SetAttr};
 use bytes::Bytes;
@@ -57,8 +58,8 @@ impl Client {
         }
     }
 
-    /// Sets the ACL whose extended attribute has this name, or with an empty value removes it. An access ACL also sets the
-    /// mode, and with `kill_setgid` clears that bit.
+    /// Sets the ACL whose extended attribute has this name, or with an empty value removes it. An
+    /// access ACL also sets the mode, and with `kill_setgid` clears that bit.
     ///
     /// - EINVAL, ENOSPC: the ACL is malformed or too long.
     /// - EOPNOTSUPP: the volume allows no ACLs.
@@ -78,7 +79,8 @@ impl Client {
         refuse_if(ino.is_past(), Errno::EROFS)?;
         self.vet(ino, |user, attr| user.may_set_acl(attr)).await?;
         let attr = self.getattr(ino).await?;
-        // `cp -p` sets each mode by such calls. A chmod needs no ACLs in the volume, and can be answered early.
+        // `cp -p` sets each mode by such calls. A chmod needs no ACLs in the volume, and can be
+        // answered early.
         match acl {
             _ if names(&attr).any(|has| has == name) => {}
             None => return Ok(()),

@@ -1,5 +1,5 @@
-//! Which appends float, and what other calls do about floating bytes: these have no offsets yet, so a call that needs
-//! offsets commits them first (invariant K3).
+//! Which appends float, and what other calls do about floating bytes: these have no offsets yet, so
+//! a call that needs offsets commits them first (invariant K3).
 
 use crate::Client;
 use crate::cache::inode::{Inode, InodeState};
@@ -12,8 +12,8 @@ use mooseng_core::posix::Feature;
 use mooseng_core::{guard, mark};
 use std::sync::Arc;
 
-/// While this exists, one kind of write to a file waits. Otherwise a busy writer could keep a call waiting for ever that
-/// needs the end of its bytes.
+/// While this exists, one kind of write to a file waits. Otherwise a busy writer could keep a call
+/// waiting for ever that needs the end of its bytes.
 pub(super) struct Bar<'a>(&'a Inode, Placing);
 
 impl Bar<'_> {
@@ -36,16 +36,16 @@ impl Client {
         self.session.masters_have(Feature::Appends)
     }
 
-    /// How a new append finds its place. The client chooses the offset only while no other mount can write before the
-    /// commit (invariant K4).
+    /// How a new append finds its place. The client chooses the offset only while no other mount
+    /// can write before the commit (invariant K4).
     pub(crate) fn placing_of_append(&self, state: &InodeState) -> Placing {
         let is_alone = || state.keeps_others_out(self.session.writing());
         let floats = state.floats() || (!is_alone() && self.masters_append());
         if guard!(APPEND_PLACED_BY_MOUNT, floats) { Placing::Floating } else { Placing::Fixed }
     }
 
-    /// Waits until the dirty map may take a write that it has just refused. The caller keeps the result until it has
-    /// tried again.
+    /// Waits until the dirty map may take a write that it has just refused. The caller keeps the
+    /// result until it has tried again.
     pub(super) async fn make_way<'a>(
         &self,
         open: &'a OpenFile,
@@ -72,8 +72,8 @@ impl Client {
         waited.await.ok_or(Errno::EIO)
     }
 
-    /// Commits the floating bytes if they may come to lie before the offset `end`. No new ones come while the caller
-    /// keeps the result.
+    /// Commits the floating bytes if they may come to lie before the offset `end`. No new ones come
+    /// while the caller keeps the result.
     pub(super) async fn land_before<'a>(
         &self,
         inode: &'a Arc<Inode>,
@@ -87,15 +87,16 @@ impl Client {
         self.writeback.commit_all(inode).await.map(|()| Some(bar))
     }
 
-    /// Commits the floating bytes of an open file, so that its size shows where they lie. If that fails, the read of
-    /// these bytes and the writers' descriptors report it.
+    /// Commits the floating bytes of an open file, so that its size shows where they lie. If that
+    /// fails, the read of these bytes and the writers' descriptors report it.
     pub(crate) async fn land(&self, handle: Handle) {
         if let Ok(open) = self.handles.get(handle) {
             let _ = self.land_before(&open.inode, u64::MAX).await;
         }
     }
 
-    /// Commits the floating bytes before the file gets this size. No new ones come while the caller keeps the result.
+    /// Commits the floating bytes before the file gets this size. No new ones come while the caller
+    /// keeps the result.
     pub(super) async fn land_for_resize<'a>(
         &self,
         inode: &'a Arc<Inode>,
@@ -104,7 +105,8 @@ impl Client {
         let bar = Bar::new(inode, Placing::Floating);
         if guard!(TRUNCATE_OVERTAKES_APPEND, inode.lock().floats()) {
             let committed = self.writeback.commit_all(inode).await;
-            // Bytes that the truncation would cut off anyway must not prevent it, for example while disks are full.
+            // Bytes that the truncation would cut off anyway must not prevent it, for example while
+            // disks are full.
             if inode.lock().floats_before(size) {
                 committed?;
             }
@@ -112,8 +114,8 @@ impl Client {
         Ok(bar)
     }
 
-    /// The kernel has no write through this open file under way, or with `None` through any. So the last append was a
-    /// whole record (invariant K5).
+    /// The kernel has no write through this open file under way, or with `None` through any. So the
+    /// last append was a whole record (invariant K5).
     pub(super) fn finish_record(&self, inode: &Arc<Inode>, through: Option<Handle>) {
         if inode.lock().file().uncommitted.finish_record(through) {
             self.writeback.advance(inode);

@@ -22,18 +22,20 @@ impl Client {
         }
     }
 
-    /// [`Client::getattr`] from the cache; `None` if the cached attributes are missing or have expired.
+    /// [`Client::getattr`] from the cache; `None` if the cached attributes are missing or have
+    /// expired.
     pub fn getattr_cached(&self, ino: InodeId) -> Option<Attr> {
         self.cache.table.get(ino)?.lock().fresh(seam::now())
     }
 
-    /// The cached attributes of the inode, however old they are, including this mount's uncommitted writes.
+    /// The cached attributes of the inode, however old they are, including this mount's uncommitted
+    /// writes.
     pub fn known_attr(&self, ino: InodeId) -> Option<Attr> {
         self.cache.table.get(ino)?.lock().view()
     }
 
-    /// How long the cached attributes of `ino` stay valid, and with `parent` also the cached names of that directory.
-    /// The kernel must not get a longer time to live.
+    /// How long the cached attributes of `ino` stay valid, and with `parent` also the cached names
+    /// of that directory. The kernel must not get a longer time to live.
     pub fn usable_for(&self, parent: Option<InodeId>, ino: InodeId) -> std::time::Duration {
         if parent.is_some_and(|dir| self.judges_each_lookup(dir)) {
             return std::time::Duration::ZERO;
@@ -80,8 +82,9 @@ impl Client {
         self.setattr_by(ino, set, 0).await
     }
 
-    /// [`Client::setattr`] on behalf of `thread`, which waits in the kernel for the answer (0 if the thread is not
-    /// known). Once this thread reads again, the kernel has applied the new size (see [`Client::read_pages`]).
+    /// [`Client::setattr`] on behalf of `thread`, which waits in the kernel for the answer (0 if
+    /// the thread is not known). Once this thread reads again, the kernel has applied the new size
+    /// (see [`Client::read_pages`]).
     pub async fn setattr_by(&self, ino: InodeId, set: SetAttr, thread: u32) -> Result<Attr, Errno> {
         if set.is_empty() {
             return self.getattr(ino).await;
@@ -101,15 +104,17 @@ impl Client {
         } else if let Some(attr) = self.early.setattr(&inode, &set) {
             return Ok(attr);
         }
-        // A commit sets mtime, so data written before must be committed before the requested mtime is set.
+        // A commit sets mtime, so data written before must be committed before the requested mtime
+        // is set.
         if set.mtime.is_some() {
             self.writeback.commit_all(&inode).await?;
         }
-        // Commits of earlier writes must not clear the setuid and setgid bits that are set here. So these writes are
-        // committed now, and a flag that is left for the next commit is removed.
+        // Commits of earlier writes must not clear the setuid and setgid bits that are set here. So
+        // these writes are committed now, and a flag that is left for the next commit is removed.
         let sets = set.mode.is_some_and(|mode| mode & (libc::S_ISUID | libc::S_ISGID) != 0);
         if sets && inode.lock().file.as_ref().is_some_and(|file| file.kills_priv()) {
-            // The error is ignored here, because the descriptors that are open for writing report it.
+            // The error is ignored here, because the descriptors that are open for writing report
+            // it.
             let _ = self.writeback.commit_all(&inode).await;
         }
         let flag_removed =
@@ -124,7 +129,8 @@ impl Client {
     }
 }
 
-/// The bytes that a query has returned: the target of a symbolic link or the value of an extended attribute.
+/// The bytes that a query has returned: the target of a symbolic link or the value of an extended
+/// attribute.
 pub(super) fn data(answer: crate::masters::query::Answer) -> Result<Bytes, Errno> {
     match answer.result.result {
         Some(Found::Data(data)) => Ok(data),

@@ -1,5 +1,6 @@
-//! Changes of a range of a file that store no bytes: the range gets the extents of another one, or becomes a hole. The
-//! masters must have all that was written before, and no program is answered early (invariant Y1).
+//! Changes of a range of a file that store no bytes: the range gets the extents of another one, or
+//! becomes a hole. The masters must have all that was written before, and no program is answered
+//! early (invariant Y1).
 
 use crate::Client;
 use crate::handles::OpenFile;
@@ -12,11 +13,13 @@ use mooseng_core::pb::{CloneOp, op::Op};
 use mooseng_core::posix::Feature;
 
 impl Client {
-    /// copy_file_range(2): makes `len` bytes of the open file `to` share those of `from`, each from its offset on. With
-    /// `kill_priv` the target loses setuid and setgid. Returns the number of bytes, which is smaller at the end of the
-    /// source, and before bytes for which the next call fails.
+    /// copy_file_range(2): makes `len` bytes of the open file `to` share those of `from`, each from
+    /// its offset on. With `kill_priv` the target loses setuid and setgid. Returns the number of
+    /// bytes, which is smaller at the end of the source, and before bytes for which the next call
+    /// fails.
     ///
-    /// - EXDEV: the caller must copy the bytes, because they belong to another volume or class, or have too many extents.
+    /// - EXDEV: the caller must copy the bytes, because they belong to another volume or class, or
+    ///   have too many extents.
     /// - EOPNOTSUPP: older masters are in the group.
     /// - EINVAL: the ranges overlap in one file.
     pub async fn clone_range(
@@ -62,9 +65,9 @@ impl Client {
         }
     }
 
-    /// fallocate(2) with `FALLOC_FL_PUNCH_HOLE` or `FALLOC_FL_ZERO_RANGE`: makes `len` bytes from `off` on a hole. The file
-    /// grows to the hole's end, unless `keep_size` is set. After an error the beginning of the range may be a hole.
-    /// EOPNOTSUPP while older masters are in the group.
+    /// fallocate(2) with `FALLOC_FL_PUNCH_HOLE` or `FALLOC_FL_ZERO_RANGE`: makes `len` bytes from
+    /// `off` on a hole. The file grows to the hole's end, unless `keep_size` is set. After an error
+    /// the beginning of the range may be a hole. EOPNOTSUPP while older masters are in the group.
     pub async fn punch(
         &self,
         handle: Handle,
@@ -79,8 +82,8 @@ impl Client {
         self.cover(session, op).await.1
     }
 
-    /// Commits what was written to the file, which would otherwise replace the new range later. Returns the session that
-    /// has these bytes.
+    /// Commits what was written to the file, which would otherwise replace the new range later.
+    /// Returns the session that has these bytes.
     async fn prepare_range(&self, open: &OpenFile) -> Result<NthSession, Errno> {
         refuse_if(!open.writable(), Errno::EBADF)?;
         refuse_if(!self.session.masters_have(Feature::Clones), Errno::EOPNOTSUPP)?;
@@ -94,7 +97,8 @@ impl Client {
         Ok(session)
     }
 
-    /// Repeats the operation for the rest of its range. Returns how many bytes are done, and why the rest is not.
+    /// Repeats the operation for the rest of its range. Returns how many bytes are done, and why
+    /// the rest is not.
     async fn cover(&self, session: NthSession, op: CloneOp) -> (u64, Result<(), Errno>) {
         let mut done = 0;
         while done < op.len {

@@ -1,5 +1,6 @@
-//! Closing files. If this mount has created a file and holds it, close(2) starts the write-back and does not wait.
-//! Another mount that opens the file recalls the lease first, and so reads the written data.
+//! Closing files. If this mount has created a file and holds it, close(2) starts the write-back and
+//! does not wait. Another mount that opens the file recalls the lease first, and so reads the
+//! written data.
 
 use crate::Client;
 use crate::cache::inode::Inode;
@@ -12,8 +13,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 impl Client {
-    /// Sets whether close(2) waits until the data of the file is durable, as fsync(2) does. By default close(2) waits
-    /// only for files that this mount has not created or does not hold, or that another mount has recalled.
+    /// Sets whether close(2) waits until the data of the file is durable, as fsync(2) does. By
+    /// default close(2) waits only for files that this mount has not created or does not hold, or
+    /// that another mount has recalled.
     pub fn set_sync_close(&self, waits: bool) {
         self.sync_close.store(waits, Ordering::Relaxed);
     }
@@ -41,8 +43,8 @@ impl Client {
         }
     }
 
-    /// close(2): on success, all bytes written to the inode through any descriptor are committed. If this mount has
-    /// created the file and holds it, the write-back may still be under way.
+    /// close(2): on success, all bytes written to the inode through any descriptor are committed.
+    /// If this mount has created the file and holds it, the write-back may still be under way.
     pub async fn flush(&self, handle: Handle) -> Result<(), Errno> {
         let open = self.handles.get(handle)?;
         if !open.writable() {
@@ -66,9 +68,10 @@ impl Client {
         committed
     }
 
-    /// Ends an open file description, and then the locks that were taken through it. If it was the inode's last one on
-    /// this mount, the dirty bytes are committed, or dropped if the file has no name left. If the commit fails, they
-    /// are lost. The loss is counted and logged, because no call is left that could report it.
+    /// Ends an open file description, and then the locks that were taken through it. If it was the
+    /// inode's last one on this mount, the dirty bytes are committed, or dropped if the file has no
+    /// name left. If the commit fails, they are lost. The loss is counted and logged, because no
+    /// call is left that could report it.
     pub async fn release(&self, handle: Handle) {
         let Some((open, last)) = self.handles.close(handle) else { return };
         let inode = &open.inode;

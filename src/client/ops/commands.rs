@@ -1,5 +1,5 @@
-//! What `mooseng file` and `mooseng class` ask about a path. They go through the mount, so a user needs no credential
-//! and has the rights of the mount.
+//! What `mooseng file` and `mooseng class` ask about a path. They go through the mount, so a user
+//! needs no credential and has the rights of the mount.
 
 pub mod volumes;
 
@@ -23,12 +23,14 @@ impl Client {
         Ok(self.masters.call::<calls::Admin>(&call, until).await?)
     }
 
-    /// The storage classes of the cluster. EOPNOTSUPP, as for the other commands, while older masters are in the group.
+    /// The storage classes of the cluster. EOPNOTSUPP, as for the other commands, while older
+    /// masters are in the group.
     pub async fn list_classes(&self) -> Result<pb::AdminAnswer, Errno> {
         self.command(Call::ListClasses(pb::ListClassesRequest {})).await
     }
 
-    /// Where a file's bytes from the offset `from` on are stored, as far as that fits into `bytes_max` encoded bytes.
+    /// Where a file's bytes from the offset `from` on are stored, as far as that fits into
+    /// `bytes_max` encoded bytes.
     pub async fn file_info(
         &self,
         ino: InodeId,
@@ -47,8 +49,9 @@ impl Client {
         }
     }
 
-    /// Refuses a change of the class to users who may not write the inode. The writers of a sticky directory may not harm each
-    /// other's files, so only its owner chooses how they are stored (EPERM).
+    /// Refuses a change of the class to users who may not write the inode. The writers of a sticky
+    /// directory may not harm each other's files, so only its owner chooses how they are stored
+    /// (EPERM).
     async fn permit_class(&self, ino: InodeId) -> Result<(), Errno> {
         self.permit(ino, WRITE).await?;
         let Some(uid) = self.masters.ordinary_caller().map(|it| it.uid) else { return Ok(()) };
@@ -57,8 +60,8 @@ impl Client {
         refuse_if(is_sticky && attr.uid != uid, Errno::EPERM)
     }
 
-    /// Gives an inode the storage class with this number, and has the bytes converted that it has. EINVAL if there is no
-    /// such class.
+    /// Gives an inode the storage class with this number, and has the bytes converted that it has.
+    /// EINVAL if there is no such class.
     pub async fn convert(&self, ino: InodeId, class: u32) -> Result<(), Errno> {
         self.permit_class(ino).await?;
         if !self.classes.knows(class) {
@@ -70,8 +73,8 @@ impl Client {
         self.session.run(pb::op::Op::Setattr(op)).await.map(drop)
     }
 
-    /// Gives an inode the storage class of this name. EINVAL if there is none, ERANGE if it needs more chunkservers
-    /// than the cluster has.
+    /// Gives an inode the storage class of this name. EINVAL if there is none, ERANGE if it needs
+    /// more chunkservers than the cluster has.
     pub async fn set_class(&self, ino: InodeId, class: &str) -> Result<(), Errno> {
         self.permit_class(ino).await?;
         let request =

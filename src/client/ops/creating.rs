@@ -9,19 +9,21 @@ use mooseng_core::mark;
 use mooseng_core::pb::{Attr, FileKind};
 use std::time::Duration;
 
-/// How often the client tries to create a file at the kernel's second attempt, if other programs keep creating and
-/// removing the name.
+/// How often the client tries to create a file at the kernel's second attempt, if other programs
+/// keep creating and removing the name.
 const TRIES: u32 = 6;
 /// The sticky bit of a directory's mode.
 const STICKY: u32 = 0o1000;
 
 impl Client {
-    /// Creates a regular file and opens it. The kernel has looked the name up before and found nothing.
+    /// Creates a regular file and opens it. The kernel has looked the name up before and found
+    /// nothing.
     ///
-    /// If another program has created the name meanwhile and `O_EXCL` is not set, the existing file must be opened. The
-    /// kernel should do that by an ordinary open, for which it checks permissions. ESTALE makes the kernel start again,
-    /// but only once. If the name was removed and created again during the kernel's second attempt, the client creates
-    /// or opens the file itself.
+    /// If another program has created the name meanwhile and `O_EXCL` is not set, the existing file
+    /// must be opened. The kernel should do that by an ordinary open, for which it checks
+    /// permissions. ESTALE makes the kernel start again, but only once. If the name was removed and
+    /// created again during the kernel's second attempt, the client creates or opens the file
+    /// itself.
     pub async fn create_by_path(
         &self,
         parent: InodeId,
@@ -55,8 +57,8 @@ impl Client {
         match attr.kind() {
             FileKind::Regular => {}
             FileKind::Directory => return Err(Errno::EISDIR),
-            // Only the kernel can follow a symbolic link or open a pipe. The application gets the error that fits the
-            // kernel's lookup, which found no such name.
+            // Only the kernel can follow a symbolic link or open a pipe. The application gets the
+            // error that fits the kernel's lookup, which found no such name.
             _ => return Err(Errno::ENOENT),
         }
         let dir = self.getattr(parent).await?;
@@ -67,9 +69,9 @@ impl Client {
     }
 }
 
-/// Whether the user may open the file as requested. Only the user's first group is known here, so access that depends
-/// on other groups is refused. Access to another user's file in a sticky directory is refused too, as the kernel does
-/// it with `fs.protected_regular`.
+/// Whether the user may open the file as requested. Only the user's first group is known here, so
+/// access that depends on other groups is refused. Access to another user's file in a sticky
+/// directory is refused too, as the kernel does it with `fs.protected_regular`.
 fn may_open(file: &Attr, dir: &Attr, new: &NewFile) -> bool {
     if dir.mode & STICKY != 0 && file.uid != new.uid && file.uid != dir.uid {
         return false;

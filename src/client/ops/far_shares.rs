@@ -1,8 +1,8 @@
 //! Gets shares for a mount that is far from the leader (invariant S8).
 //!
-//! The nearest master answers such a mount, and only the leader can grant a share. So the client afterwards asks the
-//! leader about the same inodes, while no program waits. It leaves out those that have changed lately: their writers
-//! would wait for the long way of each notice.
+//! The nearest master answers such a mount, and only the leader can grant a share. So the client
+//! afterwards asks the leader about the same inodes, while no program waits. It leaves out those
+//! that have changed lately: their writers would wait for the long way of each notice.
 
 use crate::Client;
 use crate::cache::validity::Fact;
@@ -14,7 +14,8 @@ use std::time::Duration;
 
 /// An inode counts as busy for this long after a change.
 const BUSY_FOR: Duration = Duration::from_secs(10);
-/// Inodes that the client asks about at a time. They take two of the four calls that may be under way to the leader.
+/// Inodes that the client asks about at a time. They take two of the four calls that may be under
+/// way to the leader.
 const ASKED_AT_ONCE: usize = 128;
 /// The client gathers inodes for this long, so that they share calls.
 const GATHERED_FOR: Duration = Duration::from_millis(100);

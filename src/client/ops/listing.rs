@@ -1,9 +1,10 @@
 //! Directory listings.
 //!
-//! A name's position in listings is its cookie. The masters give every new name a higher cookie than all earlier ones.
-//! A listing begins with the first read after opendir or rewinddir. The client notes the last cookie at that time, and
-//! the listing ends there. So it has no names that are added or renamed later. Positions stay valid as long as the
-//! directory exists. The client lists from its cache where that has no gaps.
+//! A name's position in listings is its cookie. The masters give every new name a higher cookie
+//! than all earlier ones. A listing begins with the first read after opendir or rewinddir. The
+//! client notes the last cookie at that time, and the listing ends there. So it has no names that
+//! are added or renamed later. Positions stay valid as long as the directory exists. The client
+//! lists from its cache where that has no gaps.
 
 use crate::Client;
 use crate::cache::cookies::{Next, last_cookie};
@@ -43,8 +44,8 @@ pub struct ListedEntry {
 #[derive(Clone, Copy, Debug)]
 struct Bounds {
     parent: InodeId,
-    /// Last cookie of the listing; later ones belong to newer names. `u64::MAX` if it is not known, because masters of
-    /// an older version do not send it.
+    /// Last cookie of the listing; later ones belong to newer names. `u64::MAX` if it is not known,
+    /// because masters of an older version do not send it.
     last: u64,
 }
 
@@ -61,8 +62,8 @@ pub struct OpenDir {
 struct Reading {
     /// `None` until the masters were asked.
     bounds: Option<Bounds>,
-    /// Whether offset 0 was read since the bounds were set. If it is read again, the application has rewound the
-    /// directory.
+    /// Whether offset 0 was read since the bounds were set. If it is read again, the application
+    /// has rewound the directory.
     begun: bool,
 }
 
@@ -88,7 +89,8 @@ impl OpenDir {
         self.state.lock()
     }
 
-    /// The bounds for a read from `offset` on; `None` if the masters must be asked for them (again).
+    /// The bounds for a read from `offset` on; `None` if the masters must be asked for them
+    /// (again).
     fn bounds(&self, offset: u64) -> Option<Bounds> {
         let state = self.lock();
         state.bounds.filter(|_| offset > 0 || !state.begun)
@@ -100,15 +102,16 @@ impl OpenDir {
 }
 
 impl Client {
-    /// opendir(3). Asks the masters unless this mount shares or holds the directory, because another mount may have
-    /// removed it.
+    /// opendir(3). Asks the masters unless this mount shares or holds the directory, because
+    /// another mount may have removed it.
     pub async fn open_dir(&self, ino: InodeId) -> Result<OpenDir, Errno> {
         self.permit(ino, mooseng_core::posix::rights::READ).await?;
         let bounds = self.bounds_now(ino).await?;
         Ok(self.opened_dir(ino, bounds))
     }
 
-    /// [`Client::open_dir`] from the cache, without a check of permissions; `None` if the masters must be asked.
+    /// [`Client::open_dir`] from the cache, without a check of permissions; `None` if the masters
+    /// must be asked.
     pub(crate) fn open_dir_cached(&self, ino: InodeId) -> Option<OpenDir> {
         let (parent, last) = self.cache.names_of(ino, Dir::end).flatten()?;
         self.is_current(ino).then(|| self.opened_dir(ino, Bounds { parent, last }))
@@ -129,8 +132,8 @@ impl Client {
         dir
     }
 
-    /// About `count` entries after `offset`. Offset 0 begins the listing or rewinds it; afterwards pass the offset of
-    /// the last entry that was used. An empty answer means the end.
+    /// About `count` entries after `offset`. Offset 0 begins the listing or rewinds it; afterwards
+    /// pass the offset of the last entry that was used. An empty answer means the end.
     pub async fn list(
         &self,
         dir: &OpenDir,
@@ -151,8 +154,8 @@ impl Client {
         if let Next::Names(_) = &next
             && !self.names_are_fresh(dir.inode)
         {
-            // The answer with the directory's attributes renews all cached names. If the directory has changed, the
-            // cache gives none of them any more.
+            // The answer with the directory's attributes renews all cached names. If the directory
+            // has changed, the cache gives none of them any more.
             self.loader.getattr_nearest(dir.inode).await?;
             next = self.next_names(dir.inode, (cookie, bounds.last), count, with_attrs);
         }
@@ -202,8 +205,8 @@ impl Client {
         if offset > 0 {
             return Some(bounds);
         }
-        // The program may have rewound the directory since it was opened, which the kernel does not report. So the
-        // listing also has the names that were added between opendir and this read.
+        // The program may have rewound the directory since it was opened, which the kernel does not
+        // report. So the listing also has the names that were added between opendir and this read.
         let (parent, last) = self.cache.names_of(dir.inode, Dir::end).flatten()?;
         let bounds = Bounds { parent, last };
         self.names_are_fresh(dir.inode).then(|| {
@@ -216,8 +219,8 @@ impl Client {
     async fn bounds_now(&self, ino: InodeId) -> Result<Bounds, Errno> {
         let end = || self.cache.names_of(ino, Dir::end).flatten();
         if end().is_some() {
-            // After the answer with the directory's attributes, the cached bounds are still there only if they are
-            // valid.
+            // After the answer with the directory's attributes, the cached bounds are still there
+            // only if they are valid.
             if !self.is_current(ino) {
                 self.loader.getattr_nearest(ino).await?;
             }
@@ -225,7 +228,8 @@ impl Client {
                 return Ok(Bounds { parent, last });
             }
         }
-        // Any page brings the last cookie of the directory. The first page that is not cached will be needed anyway.
+        // Any page brings the last cookie of the directory. The first page that is not cached will
+        // be needed anyway.
         let from = self.cache.names_of(ino, Dir::read_to).unwrap_or(0);
         match self.page(ino, from, usize::MAX, true).await {
             Ok(page) => {
@@ -241,8 +245,9 @@ impl Client {
         }
     }
 
-    /// Whether a listing must fail when the directory is gone. A program that restores from a deleted snapshot would take a
-    /// short listing for the truth, and remove the other names from its target.
+    /// Whether a listing must fail when the directory is gone. A program that restores from a
+    /// deleted snapshot would take a short listing for the truth, and remove the other names from
+    /// its target.
     pub(crate) fn never_empties(&self, dir: InodeId) -> bool {
         guard!(DELETED_SNAPSHOT_LISTS_EMPTY, self.queries.views.is_in_snapshot(dir))
     }
@@ -252,13 +257,15 @@ impl Client {
         self.cache.reasons(ino, Fact::Names).is_valid(seam::now())
     }
 
-    /// Whether this mount shares or holds the directory, so that no other mount can have changed or removed it.
+    /// Whether this mount shares or holds the directory, so that no other mount can have changed or
+    /// removed it.
     fn is_current(&self, ino: InodeId) -> bool {
         self.cache.reasons(ino, Fact::Attributes).is_current(seam::now())
     }
 
-    /// Cached entries after the first cookie, for a listing that ends with the second one. With attributes, ends before
-    /// the first entry whose attributes have expired, because a page from the masters renews those of many entries.
+    /// Cached entries after the first cookie, for a listing that ends with the second one. With
+    /// attributes, ends before the first entry whose attributes have expired, because a page from
+    /// the masters renews those of many entries.
     fn next_names(
         &self,
         ino: InodeId,
@@ -292,8 +299,8 @@ impl Client {
         if entries.is_empty() { Next::Ask(cookie) } else { Next::Names(entries) }
     }
 
-    /// Turns an entry from the masters into one for programs. Its attributes come from the cache if they are there,
-    /// because these include uncommitted writes, and may be newer.
+    /// Turns an entry from the masters into one for programs. Its attributes come from the cache if
+    /// they are there, because these include uncommitted writes, and may be newer.
     fn asked_entry(&self, dir: InodeId, entry: pb::DirEntry, with_attrs: bool) -> ListedEntry {
         let inode = InodeId(entry.inode);
         let kind = entry.kind();
@@ -305,8 +312,9 @@ impl Client {
         ListedEntry { offset: entry.cookie + DOTS, name: entry.name, inode, kind, attr }
     }
 
-    /// If [`Client::maybe_prefetch`] is reading a page of the directory, waits for it, and then looks the name up in
-    /// the cache. `None` if no page is being read, or if the cache still does not know the name.
+    /// If [`Client::maybe_prefetch`] is reading a page of the directory, waits for it, and then
+    /// looks the name up in the cache. `None` if no page is being read, or if the cache still does
+    /// not know the name.
     pub(super) async fn lookup_in_prefetch(
         &self,
         parent: InodeId,
@@ -322,8 +330,8 @@ impl Client {
         self.lookup_cached(parent, name)
     }
 
-    /// Must be called after a lookup that missed the cache. If there were several such lookups in this directory, this
-    /// starts to read a page of it, with the attributes of its entries.
+    /// Must be called after a lookup that missed the cache. If there were several such lookups in
+    /// this directory, this starts to read a page of it, with the attributes of its entries.
     pub(super) fn maybe_prefetch(&self, parent: InodeId, name: &[u8]) {
         let Some(inode) = self.cache.table.get(parent) else { return };
         let now = seam::now();
@@ -347,8 +355,8 @@ impl Client {
         });
     }
 
-    /// At most `limit` entries after `cookie` (0 to begin) as the masters have them now, with their attributes. Also
-    /// returns whether these are the last ones. `.` and `..` are not among them.
+    /// At most `limit` entries after `cookie` (0 to begin) as the masters have them now, with their
+    /// attributes. Also returns whether these are the last ones. `.` and `..` are not among them.
     pub async fn readdir(
         &self,
         ino: InodeId,
@@ -362,7 +370,8 @@ impl Client {
         Ok((page.entries, page.end))
     }
 
-    /// Asks the masters for the page of a directory that begins after `cookie`, and records it in the caches.
+    /// Asks the masters for the page of a directory that begins after `cookie`, and records it in
+    /// the caches.
     async fn page(
         &self,
         ino: InodeId,
@@ -373,8 +382,8 @@ impl Client {
         self.record_page(ino, cookie, self.ask_page(ino, cookie, limit, with_attrs).await?)
     }
 
-    /// [`Client::page`] without attributes, and the next pages up to the cookie `last` for the caches. The masters read each
-    /// page while this client records the one before.
+    /// [`Client::page`] without attributes, and the next pages up to the cookie `last` for the
+    /// caches. The masters read each page while this client records the one before.
     async fn pages_of_names(
         &self,
         ino: InodeId,

@@ -1,12 +1,15 @@
-//! Locks on files. The masters keep them, so that programs on different machines lock a file as on one machine. Only
-//! while this mount holds a file does the client keep its locks (`session::local_locks`).
+//! Locks on files. The masters keep them, so that programs on different machines lock a file as on
+//! one machine. Only while this mount holds a file does the client keep its locks
+//! (`session::local_locks`).
 //!
-//! - The client commits a file's dirty bytes before it releases a lock, and fetches fresh attributes after a lock is
-//!   granted. So the next owner of the lock reads the previous owner's writes.
-//! - The locks of a session end with it. From then on each open file description that had a lock fails with EIO. The
-//!   client repeats requests that were still waiting in the next session, and their programs do not notice.
-//! - A program that waits is always told that it has got its lock, also if the leader that gave the lock has died
-//!   ([`granted`]).
+//! - The client commits a file's dirty bytes before it releases a lock, and fetches fresh
+//!   attributes after a lock is granted. So the next owner of the lock reads the previous owner's
+//!   writes.
+//! - The locks of a session end with it. From then on each open file description that had a lock
+//!   fails with EIO. The client repeats requests that were still waiting in the next session, and
+//!   their programs do not notice.
+//! - A program that waits is always told that it has got its lock, also if the leader that gave the
+//!   lock has died ([`granted`]).
 
 use crate::Client;
 use crate::cache::held_locks::{FileLocks, unlock_of};
@@ -31,7 +34,8 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// If the masters do not say whether a request has got its lock, the client asks again after this time.
+/// If the masters do not say whether a request has got its lock, the client asks again after this
+/// time.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
 
 /// A program's request to take, release or test a lock.
@@ -72,7 +76,8 @@ impl LockRequest {
     fn lock(&self) -> Lock {
         Lock {
             inode: self.inode.get(),
-            // The kernel names the same owner for flock(2) and F_OFD_SETLK, but neither changes the other's lock.
+            // The kernel names the same owner for flock(2) and F_OFD_SETLK, but neither changes the
+            // other's lock.
             owner: if self.family == LockFamily::Flock { !self.owner } else { self.owner },
             handle: self.handle.0,
             pid: self.pid,
@@ -109,8 +114,9 @@ impl From<Lost> for Refused {
 }
 
 impl Client {
-    /// Locks or unlocks a range of a file. If another owner has a conflicting lock, this fails with EAGAIN, unless
-    /// `waits` is set. The wait has no deadline, but fails with EINTR when `signal` has ended.
+    /// Locks or unlocks a range of a file. If another owner has a conflicting lock, this fails with
+    /// EAGAIN, unless `waits` is set. The wait has no deadline, but fails with EINTR when `signal`
+    /// has ended.
     pub(crate) async fn set_lock(
         &self,
         request: LockRequest,
@@ -121,8 +127,8 @@ impl Client {
         let held = UnlockOp { handle: 0, ..unlock_of(&request.lock()) };
         let is_exclusive = request.kind == Some(LockKind::Exclusive);
         if request.family == LockFamily::Flock && is_exclusive && self.cache.locks.has(&held) {
-            // As on Linux, flock(2) gives up a shared lock that it cannot make exclusive at once. Otherwise two
-            // programs that both try it would wait for each other.
+            // As on Linux, flock(2) gives up a shared lock that it cannot make exclusive at once.
+            // Otherwise two programs that both try it would wait for each other.
             match self.change_lock(request, false, signal.as_mut()).await {
                 Err(Errno::EAGAIN) => {}
                 outcome => return outcome,
@@ -130,7 +136,8 @@ impl Client {
             self.change_lock(LockRequest { kind: None, ..request }, false, signal.as_mut()).await?;
         }
         let outcome = self.change_lock(request, waits, signal.as_mut()).await;
-        // Only flock(2) pays for the question: programs that use fcntl(2) unlock, or their close does.
+        // Only flock(2) pays for the question: programs that use fcntl(2) unlock, or their close
+        // does.
         let may_be_closed = outcome == Err(Errno::EAGAIN) && request.family != LockFamily::Fcntl;
         if may_be_closed && self.session.is_free_after_closes(request.lock()).await {
             return self.change_lock(request, waits, signal).await;
@@ -149,7 +156,8 @@ impl Client {
         open.check_lock(|| self.session.writing())?;
         let lock = request.lock();
         if request.kind.is_none() {
-            // An unlock applies to the owner's locks, whichever descriptor of the file they were taken through.
+            // An unlock applies to the owner's locks, whichever descriptor of the file they were
+            // taken through.
             let op = UnlockOp { handle: 0, ..unlock_of(&lock) };
             self.end_locks(&open.inode, op).await?;
             // The session may have ended before the unlock, and the lock with it.
@@ -171,11 +179,12 @@ impl Client {
                 None => self.lock_at_masters(&open, lock, waits, signal.as_mut()).await,
             };
             match outcome {
-                // The session has just ended, and the new lock with it. The program has no answer yet, so retry.
+                // The session has just ended, and the new lock with it. The program has no answer
+                // yet, so retry.
                 Ok(()) if self.session.writing() != session => {}
                 Err(Refused::SessionOver) => {}
-                // close(2) does not wait for the answer to RELEASE. So a program that has closed a file may lock it
-                // again while the masters still have its old lock.
+                // close(2) does not wait for the answer to RELEASE. So a program that has closed a
+                // file may lock it again while the masters still have its old lock.
                 Err(Refused::With(Errno::EAGAIN)) if self.cache.locks.is_closing(&lock) => {}
                 Err(Refused::With(errno)) => return Err(errno),
                 Err(Refused::Unknown) => return Err(Errno::EIO),
@@ -273,8 +282,8 @@ impl Client {
         Errno::check(result.errno).map_err(Refused::With)
     }
 
-    /// Cancels a lock request whose outcome is unknown. The masters may have granted the lock, or may still do so. If
-    /// the program had a lock in this range before, it may lose that too.
+    /// Cancels a lock request whose outcome is unknown. The masters may have granted the lock, or
+    /// may still do so. If the program had a lock in this range before, it may lose that too.
     fn forsake(&self, open: &OpenFile, session: NthSession, op: &LockOp) {
         let unlock = unlock_of(&op.lock.unwrap_or_default());
         if self.cache.locks.has(&unlock) {
@@ -318,8 +327,9 @@ impl Client {
 
     // ---- the end of locks ----
 
-    /// close(2) of a descriptor: calls [`Client::flush`], then releases the locks of `owner` on the file. The owner may
-    /// lock the file again as soon as this function returns, so the function waits for the masters' answer.
+    /// close(2) of a descriptor: calls [`Client::flush`], then releases the locks of `owner` on the
+    /// file. The owner may lock the file again as soon as this function returns, so the function
+    /// waits for the masters' answer.
     pub(crate) async fn flush_of(&self, handle: Handle, owner: u64) -> Result<(), Errno> {
         let flushed = self.flush(handle).await;
         let inode = self.handles.get(handle)?.inode.clone();
@@ -348,7 +358,8 @@ impl Client {
         self.cache.locks.end(&all);
     }
 
-    /// If this mount has locks that `op` names, commits the file's dirty bytes and then releases these locks.
+    /// If this mount has locks that `op` names, commits the file's dirty bytes and then releases
+    /// these locks.
     async fn end_locks(&self, inode: &Arc<Inode>, op: UnlockOp) -> Result<(), Errno> {
         if !self.cache.locks.has(&op) {
             return Ok(());
@@ -399,8 +410,8 @@ impl Client {
         }
     }
 
-    /// Commits the dirty bytes of a file before its lock ends. If the commit fails and the bytes were dropped, this
-    /// function still succeeds: fsync and close report the loss.
+    /// Commits the dirty bytes of a file before its lock ends. If the commit fails and the bytes
+    /// were dropped, this function still succeeds: fsync and close report the loss.
     async fn commit_locked(&self, inode: &Arc<Inode>) -> Result<(), Errno> {
         if !guard!(UNLOCK_BEFORE_COMMIT, inode.lock().is_dirty()) {
             return Ok(());
@@ -412,14 +423,16 @@ impl Client {
 
 /// Waits until a request that the masters have queued has got its lock.
 ///
-/// The leader reports the grant in an answer to Watch. But a new leader reports only grants made since this client
-/// began to watch it. So this function also queries each new leader about the request (invariant F5).
+/// The leader reports the grant in an answer to Watch. But a new leader reports only grants made
+/// since this client began to watch it. So this function also queries each new leader about the
+/// request (invariant F5).
 pub(crate) async fn granted(
     session: &Session,
     queries: &Arc<Queries>,
     op: LockOp,
 ) -> Result<(), Lost> {
-    // If the session of the request is over already, `named` ends at once, and the masters are not asked.
+    // If the session of the request is over already, `named` ends at once, and the masters are not
+    // asked.
     let id = session.current().id.get();
     let named = session.grants.expect(op.request);
     let asked = async {

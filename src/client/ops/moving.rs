@@ -38,8 +38,9 @@ pub struct Donor {
 }
 
 impl Client {
-    /// Creates a regular file without a name, as `O_TMPFILE` does, and opens it. It is as a file in the directory
-    /// `parent` would be, and [`Client::link`] can give it a name. EOPNOTSUPP while older masters are in the group.
+    /// Creates a regular file without a name, as `O_TMPFILE` does, and opens it. It is as a file in
+    /// the directory `parent` would be, and [`Client::link`] can give it a name. EOPNOTSUPP while
+    /// older masters are in the group.
     pub async fn create_nameless(
         &self,
         parent: InodeId,
@@ -80,7 +81,8 @@ impl Client {
         Ok(Donor { id, handle, chunks: BTreeSet::new(), to, stored: 0, session })
     }
 
-    /// Opens a chunk for the donor, if possible on servers that are neither `busy` nor to `avoid`. The caller must seal it.
+    /// Opens a chunk for the donor, if possible on servers that are neither `busy` nor to `avoid`.
+    /// The caller must seal it.
     pub async fn open_for_donor(
         &self,
         Donor { to, .. }: &Donor,

@@ -22,8 +22,8 @@ use mooseng_core::{guard, mark, maybe, seam};
 use std::time::Duration;
 
 impl Client {
-    /// Finds a name in a directory. If that directory was removed and another one has taken its place under the same
-    /// path, searches the new one.
+    /// Finds a name in a directory. If that directory was removed and another one has taken its
+    /// place under the same path, searches the new one.
     pub async fn lookup(&self, parent: InodeId, name: &[u8]) -> Result<Attr, Errno> {
         self.permit(parent, mooseng_core::posix::rights::SEARCH).await?;
         if let Some(known) = self.lookup_cached(parent, name) {
@@ -84,7 +84,8 @@ impl Client {
             (state.view(), state.ahead.early > 0 && state.fresh(seam::now()).is_none())
         };
         if ahead {
-            // This mount has removed another name of the file, and the masters did not know that yet.
+            // This mount has removed another name of the file, and the masters did not know that
+            // yet.
             return self.loader.getattr_fresh(inode.id).await;
         }
         // The masters do not know yet how uncommitted writes of this mount change the attributes.
@@ -109,14 +110,14 @@ impl Client {
         Some(found)
     }
 
-    /// Asks the leader for an inode's attributes. If the masters have deleted an inode that this mount may still use,
-    /// returns the last known attributes, with a link count of 0.
+    /// Asks the leader for an inode's attributes. If the masters have deleted an inode that this
+    /// mount may still use, returns the last known attributes, with a link count of 0.
     pub async fn getattr_now(&self, ino: InodeId) -> Result<Attr, Errno> {
         self.loader.getattr_fresh(ino).await
     }
 
-    /// Creates a regular file and opens it. If the file exists, fails with `O_EXCL`; otherwise opens the existing file,
-    /// and truncates it if `O_TRUNC` is set.
+    /// Creates a regular file and opens it. If the file exists, fails with `O_EXCL`; otherwise
+    /// opens the existing file, and truncates it if `O_TRUNC` is set.
     pub async fn create(
         &self,
         parent: InodeId,
@@ -136,7 +137,8 @@ impl Client {
             return Ok((attr, self.handles.open(inode, new.flags, seam::now())));
         }
         let op = Op::Create(create_op(parent, name, node, &[], true));
-        // The waits for the masters are boxed, because an early answer would pay for the size of their futures too.
+        // The waits for the masters are boxed, because an early answer would pay for the size of
+        // their futures too.
         let result = Box::pin(self.session.execute(op)).await?;
         let attr = match (result.errno, result.attr) {
             (0, Some(attr)) => attr,
@@ -158,8 +160,9 @@ impl Client {
         self.made_name(parent, name);
         let inode = self.cache.table.get_or_new(InodeId(attr.inode));
         if !self.classes.knows(attr.class) {
-            // The new file inherits the storage class of its directory. This class was created after the mount read the
-            // list of classes, so the client must read the list again to know how to store the file's data.
+            // The new file inherits the storage class of its directory. This class was created
+            // after the mount read the list of classes, so the client must read the list again to
+            // know how to store the file's data.
             mark!("created in a class not known yet");
             if let Err(errno) = Box::pin(self.classes.refresh(&self.queries)).await {
                 self.unpin(&inode, false);
@@ -238,7 +241,8 @@ impl Client {
         linked.attr.ok_or(Errno::EIO)
     }
 
-    /// Removes a name, but not that of a directory. A file that is open on this mount stays readable and writable.
+    /// Removes a name, but not that of a directory. A file that is open on this mount stays
+    /// readable and writable.
     pub async fn unlink(&self, parent: InodeId, name: &[u8]) -> Result<(), Errno> {
         if parent.is_past() {
             return Box::pin(self.discard(parent, name)).await;
@@ -273,8 +277,9 @@ impl Client {
         self.session.run(op).await.map(|_| ())
     }
 
-    /// Renames a file or directory. `flags` may contain Linux's `RENAME_NOREPLACE` or `RENAME_EXCHANGE`. Data that was
-    /// written to the file is committed first (invariant B5), so that after a crash the new name never leads to old data.
+    /// Renames a file or directory. `flags` may contain Linux's `RENAME_NOREPLACE` or
+    /// `RENAME_EXCHANGE`. Data that was written to the file is committed first (invariant B5), so
+    /// that after a crash the new name never leads to old data.
     pub async fn rename(
         &self,
         parent: InodeId,
@@ -286,8 +291,8 @@ impl Client {
         self.rename_leaving(None, (parent, name), (new_parent, new_name), flags).await
     }
 
-    /// [`Client::rename`]. With an owner, a whiteout of this owner takes the old name in the same step
-    /// (`RENAME_WHITEOUT`). That gives EINVAL while older masters are in the group.
+    /// [`Client::rename`]. With an owner, a whiteout of this owner takes the old name in the same
+    /// step (`RENAME_WHITEOUT`). That gives EINVAL while older masters are in the group.
     pub async fn rename_leaving(
         &self,
         whiteout: Option<pb::Owner>,
@@ -329,7 +334,8 @@ impl Client {
         if early().is_some() {
             return Ok(());
         }
-        // If content that was committed early is lost from now on, the rename must not be carried out.
+        // If content that was committed early is lost from now on, the rename must not be carried
+        // out.
         let session = self.session.unapplied();
         self.commit_named(parent, name).await?;
         if flags & libc::RENAME_EXCHANGE != 0 {
@@ -360,8 +366,8 @@ impl Client {
         Ok(())
     }
 
-    /// Commits what was written to the file with this name. If the client cannot tell which file that is, it commits
-    /// all dirty files.
+    /// Commits what was written to the file with this name. If the client cannot tell which file
+    /// that is, it commits all dirty files.
     async fn commit_named(&self, parent: InodeId, name: &[u8]) -> Result<(), Errno> {
         // No file has data to commit or a loss of data to report.
         if self.cache.dirty.bytes() == 0 && self.cache.dirty.losses() == 0 {
@@ -384,31 +390,35 @@ impl Client {
         }
     }
 
-    /// Must be called before a name is removed. Returns whether the masters must pin the inode, because it may be open
-    /// on this mount. The returned [`Removal`] must live until the masters have answered: through it, an opening of the
-    /// same inode that is under way learns that the name is being removed.
+    /// Must be called before a name is removed. Returns whether the masters must pin the inode,
+    /// because it may be open on this mount. The returned [`Removal`] must live until the masters
+    /// have answered: through it, an opening of the same inode that is under way learns that the
+    /// name is being removed.
     fn prepare_removal(&self, parent: InodeId, name: &[u8]) -> (bool, Option<Removal<'_>>) {
-        // The client does not know which inode has this name, so the masters pin it in any case. `settle_pin` drops
-        // the pin again if the inode is not open here.
+        // The client does not know which inode has this name, so the masters pin it in any case.
+        // `settle_pin` drops the pin again if the inode is not open here.
         let Some(inode) = self.cache.hint(parent, name) else { return (true, None) };
         let removal = self.removals.begin(inode.id);
-        // The hint may be out of date, and then the name belongs to an unknown inode that may be open.
+        // The hint may be out of date, and then the name belongs to an unknown inode that may be
+        // open.
         let is_certain = || matches!(self.cache.find(parent, name), Some(Ok(_)));
         (is_open(&inode) || !is_certain(), Some(removal))
     }
 
-    /// Must be called after a removal. `victim` is the inode that lost its name, and `pinned` tells whether the masters
-    /// were asked to pin it. Drops the pin unless the inode is open on this mount.
+    /// Must be called after a removal. `victim` is the inode that lost its name, and `pinned` tells
+    /// whether the masters were asked to pin it. Drops the pin unless the inode is open on this
+    /// mount.
     fn settle_pin(&self, victim: Option<Attr>, pinned: bool) {
         let Some(victim) = victim.filter(|_| pinned) else { return };
         let inode = self.cache.table.get_or_new(InodeId(victim.inode));
-        // An opening of this inode that is under way learns through the removal that the pin may be dropped.
+        // An opening of this inode that is under way learns through the removal that the pin may be
+        // dropped.
         let _removal = self.removals.begin(inode.id);
         self.unpin(&inode, victim.nlink == 0);
     }
 
-    /// The parent of `dir`; the root is its own parent. Always asks the masters, because another mount may have moved
-    /// `dir`.
+    /// The parent of `dir`; the root is its own parent. Always asks the masters, because another
+    /// mount may have moved `dir`.
     pub async fn parent_of(&self, dir: InodeId) -> Result<Attr, Errno> {
         let query = pb::LookupQuery { parent: dir.get(), name: Bytes::from_static(b"..") };
         match self.loader.ask(Query::Lookup(query)).await?.result.result {

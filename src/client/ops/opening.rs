@@ -1,4 +1,5 @@
-//! Opening files, and pinning files and directories so that they outlive their last name while they are open.
+//! Opening files, and pinning files and directories so that they outlive their last name while they
+//! are open.
 
 use crate::cache::inode::Inode;
 use crate::session::Operation;
@@ -10,19 +11,21 @@ use mooseng_core::pb::op::Op;
 use mooseng_core::{guard, mark, pb, seam};
 use std::sync::Arc;
 
-/// The client pins a file or directory that stays open for longer than this, so that the masters keep it if its last
-/// name is removed. Until then it needs no pin, because a removed inode lingers for a few seconds.
+/// The client pins a file or directory that stays open for longer than this, so that the masters
+/// keep it if its last name is removed. Until then it needs no pin, because a removed inode lingers
+/// for a few seconds.
 const PIN_AFTER: std::time::Duration = std::time::Duration::from_millis(200);
 
 impl Client {
-    /// Opens a regular file. Asks the masters for its attributes and extents unless this mount shares or holds the
-    /// file, so that reads return what another mount has written and closed before.
+    /// Opens a regular file. Asks the masters for its attributes and extents unless this mount
+    /// shares or holds the file, so that reads return what another mount has written and closed
+    /// before.
     pub async fn open(&self, ino: InodeId, flags: i32) -> Result<Handle, Errno> {
         self.open_by_path(ino, flags, Attempt::Second).await
     }
 
-    /// [`Client::open`] for a call with a path. If the file has no name left, the first attempt fails with ESTALE,
-    /// because the path may lead to another file by now.
+    /// [`Client::open`] for a call with a path. If the file has no name left, the first attempt
+    /// fails with ESTALE, because the path may lead to another file by now.
     pub async fn open_by_path(
         &self,
         ino: InodeId,
@@ -42,8 +45,8 @@ impl Client {
         };
         let attr = match loaded {
             Ok(attr) => attr,
-            // The masters have deleted the file. It cannot be opened from the cache either, because the cache may have
-            // an older version than the last one.
+            // The masters have deleted the file. It cannot be opened from the cache either, because
+            // the cache may have an older version than the last one.
             Err(Errno::ESTALE) => {
                 self.cache.deleted(&inode);
                 return Err(Errno::ESTALE);
@@ -58,8 +61,8 @@ impl Client {
             self.classes.refresh(&self.queries).await?;
         }
         let handle = self.handles.open(inode.clone(), flags, seam::now());
-        // Without a name the file exists only while a client pins it, and that client may be closing it now. So this
-        // client needs a pin of its own.
+        // Without a name the file exists only while a client pins it, and that client may be
+        // closing it now. So this client needs a pin of its own.
         let removed = (opening.may_be_removed(ino) && !ino.is_past()) || attr.nlink == 0;
         drop(opening);
         if removed && let Err(errno) = self.pin(&inode).await {
@@ -78,9 +81,9 @@ impl Client {
         Ok(handle)
     }
 
-    /// Whether a call with a path has changed an inode that has no name left. The path may lead to another inode by
-    /// now, so the kernel must repeat the call. `false` if the file is open here, because the call may have used a
-    /// descriptor.
+    /// Whether a call with a path has changed an inode that has no name left. The path may lead to
+    /// another inode by now, so the kernel must repeat the call. `false` if the file is open here,
+    /// because the call may have used a descriptor.
     pub fn was_in_vain(&self, ino: InodeId) -> bool {
         self.cache.table.get(ino).is_some_and(|inode| {
             let nameless = inode.lock().attr.is_some_and(|attr| attr.nlink == 0);
@@ -94,8 +97,8 @@ impl Client {
         self.session.run(Operation::of(self.session.for_writing().await?, pin)).await.map(drop)
     }
 
-    /// Drops the pin unless the inode is open here. With `now` the operation is sent at once, otherwise with the next
-    /// batch.
+    /// Drops the pin unless the inode is open here. With `now` the operation is sent at once,
+    /// otherwise with the next batch.
     pub(super) fn unpin(&self, inode: &Arc<Inode>, now: bool) {
         let (release, session) = {
             let mut state = inode.lock();
@@ -110,7 +113,8 @@ impl Client {
         }
     }
 
-    /// Pins files and directories that have been open for a while, and drops the pins of closed directories.
+    /// Pins files and directories that have been open for a while, and drops the pins of closed
+    /// directories.
     pub(crate) fn pin_open_files(&self) {
         let now = seam::now();
         let dirs = self.handles.dirs.recount(now - PIN_AFTER);

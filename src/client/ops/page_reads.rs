@@ -1,4 +1,5 @@
-//! Reads for the kernel's page cache, which get a file's truncated tail until the kernel knows the new size.
+//! Reads for the kernel's page cache, which get a file's truncated tail until the kernel knows the
+//! new size.
 
 use crate::Client;
 use crate::cache::parts::Part;
@@ -11,13 +12,14 @@ use mooseng_core::errno::Errno;
 use mooseng_core::{guard, maybe};
 use std::time::Duration;
 
-/// If the old bytes for a page read cannot be read any more, the read checks this often whether the kernel must have
-/// the new size by now.
+/// If the old bytes for a page read cannot be read any more, the read checks this often whether the
+/// kernel must have the new size by now.
 const CHECK_AGAIN: Duration = Duration::from_millis(5);
 
 impl Client {
-    /// [`Client::read`] for the kernel's page cache, on behalf of `thread` (0 if that is not known). While the kernel
-    /// may not know yet that this mount has truncated the file, it gets the bytes from before the truncation.
+    /// [`Client::read`] for the kernel's page cache, on behalf of `thread` (0 if that is not
+    /// known). While the kernel may not know yet that this mount has truncated the file, it gets
+    /// the bytes from before the truncation.
     pub async fn read_pages(
         &self,
         handle: Handle,
@@ -40,7 +42,8 @@ impl Client {
                     Some(pieces) => {
                         return Ok(Pages { pieces, old: open.inode.lock().old_pages() });
                     }
-                    // The kernel would fill a short answer with zeros: wait until it has the new size.
+                    // The kernel would fill a short answer with zeros: wait until it has the new
+                    // size.
                     None => {
                         backoff.wait().await;
                     }
@@ -81,8 +84,9 @@ fn plan_old(open: &OpenFile, read: PageRead) -> Option<Vec<Part>> {
     if shows_old { open.inode.lock().plan_old(read) } else { None }
 }
 
-/// Whether the answer can go to the kernel: it has all bytes that were asked for, or the file ends there. If the file
-/// was cut during the read, the answer lacks old bytes, and this returns `false`.
+/// Whether the answer can go to the kernel: it has all bytes that were asked for, or the file ends
+/// there. If the file was cut during the read, the answer lacks old bytes, and this returns
+/// `false`.
 fn is_whole(open: &OpenFile, read: PageRead, pieces: &[Bytes]) -> bool {
     let found: u64 = pieces.iter().map(|piece| piece.len() as u64).sum();
     read.from + found >= read.to || plan_old(open, read).is_none()

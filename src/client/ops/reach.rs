@@ -1,5 +1,5 @@
-//! Finds out at the start of a mount whether it reaches the chunkservers. It may stand in a network in which only the
-//! masters have addresses.
+//! Finds out at the start of a mount whether it reaches the chunkservers. It may stand in a network
+//! in which only the masters have addresses.
 
 use crate::Client;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -7,8 +7,9 @@ use mooseng_core::{pb, seam};
 use mooseng_wire::{Role, calls};
 
 impl Client {
-    /// Dials some of the chunkservers that are alive. If none answers at any of its addresses, returns one line that
-    /// says so, with the remedy. `None` also if there are none, or if the masters are too old to name them.
+    /// Dials some of the chunkservers that are alive. If none answers at any of its addresses,
+    /// returns one line that says so, with the remedy. `None` also if there are none, or if the
+    /// masters are too old to name them.
     pub async fn unreachable_servers(&self) -> Option<String> {
         let pool = &self.pool;
         let deadline = self.limits.connect_deadline;

@@ -1,5 +1,5 @@
-//! Reading. The extents of a file refer to its committed bytes. Where this mount has uncommitted bytes, reads return
-//! these instead.
+//! Reading. The extents of a file refer to its committed bytes. Where this mount has uncommitted
+//! bytes, reads return these instead.
 
 mod neighbours;
 
@@ -31,8 +31,8 @@ const ZEROS_BYTES: usize = 1 << 20;
 static ZEROS: [u8; ZEROS_BYTES] = [0; ZEROS_BYTES];
 
 impl Client {
-    /// Reads `len` bytes from `off` on, or fewer if the file ends before. The pieces are slices of the received
-    /// buffers, not copies.
+    /// Reads `len` bytes from `off` on, or fewer if the file ends before. The pieces are slices of
+    /// the received buffers, not copies.
     pub async fn read(&self, handle: Handle, off: u64, len: usize) -> Result<Vec<Bytes>, Errno> {
         let open = self.handles.get(handle)?;
         refuse_if(!open.readable(), Errno::EBADF)?;
@@ -108,7 +108,8 @@ impl Client {
                     self.loader.load_gap(inode, (at, is_short), age).await?;
                     continue;
                 }
-                // Another mount changes the file between any two pages of extents, so the read goes on page by page.
+                // Another mount changes the file between any two pages of extents, so the read goes
+                // on page by page.
                 parts.truncate(
                     parts.iter().take_while(|part| !matches!(part, Part::Unknown(_))).count(),
                 );
@@ -122,16 +123,18 @@ impl Client {
                     (off, len, attempts) = (at, len - (at - off), ATTEMPTS_MAX / 2);
                 }
                 Err((chunk, ReadError::Stale)) => {
-                    // These bytes are gone from the chunk, but the file may refer to other ones by now (invariants A5 and
-                    // A6). So the read starts again with new extents.
+                    // These bytes are gone from the chunk, but the file may refer to other ones by
+                    // now (invariants A5 and A6). So the read starts again with new extents.
                     mark!("extents were out of date");
                     if stale.replace(chunk) == Some(chunk) {
-                        // The leader names a chunk that its servers deny. Their disks may have moved to servers that
-                        // have yet to report them (invariant A11). Each second attempt ends here.
+                        // The leader names a chunk that its servers deny. Their disks may have
+                        // moved to servers that have yet to report them (invariant A11). Each
+                        // second attempt ends here.
                         mark!("read waits for a chunk that its servers deny");
                         backoff.wait().await;
                     }
-                    // The mover changes the extents of many chunks at once, so all of the range are forgotten.
+                    // The mover changes the extents of many chunks at once, so all of the range are
+                    // forgotten.
                     let mut state = inode.lock();
                     state.file().extents.forget_chunk(chunk);
                     state.file().extents.forget_stored(off, len);
@@ -222,8 +225,9 @@ impl Client {
         Err(Errno::EIO)
     }
 
-    /// Asks the masters whether another mount has changed the file, unless what is cached is still valid. Must be
-    /// called before requests for which the kernel does not ask for the attributes itself.
+    /// Asks the masters whether another mount has changed the file, unless what is cached is still
+    /// valid. Must be called before requests for which the kernel does not ask for the attributes
+    /// itself.
     async fn refresh(&self, inode: &Inode) -> Result<(), Errno> {
         if !is_fresh(inode) {
             self.loader.getattr_nearest(inode.id).await?;
@@ -257,8 +261,8 @@ impl Client {
     }
 }
 
-/// Whether the cached size and content are valid. If another mount has changed the file since, the client learns that
-/// after the time to live of the attributes.
+/// Whether the cached size and content are valid. If another mount has changed the file since, the
+/// client learns that after the time to live of the attributes.
 pub(super) fn is_fresh(inode: &Inode) -> bool {
     inode.lock().reasons(Fact::Content).is_valid(seam::now())
 }

@@ -15,8 +15,9 @@ use std::future::Future;
 use std::sync::Arc;
 
 impl Client {
-    /// Truncates or extends a file for `thread` (0 if that is not known), after the flights that are under way and
-    /// before all later ones. Dirty bytes behind the new end are dropped once the masters have changed the size.
+    /// Truncates or extends a file for `thread` (0 if that is not known), after the flights that
+    /// are under way and before all later ones. Dirty bytes behind the new end are dropped once the
+    /// masters have changed the size.
     pub(super) async fn resize(
         &self,
         inode: &Arc<Inode>,
@@ -31,8 +32,8 @@ impl Client {
         let _no_appends = self.land_for_resize(inode, size).await?;
         self.writeback.freeze(inode).await?;
         let resizing = Resizing::begin(self, inode, thread);
-        // The change belongs to the current session: in a later one it could cut off bytes that other mounts have
-        // written meanwhile.
+        // The change belongs to the current session: in a later one it could cut off bytes that
+        // other mounts have written meanwhile.
         let op = Operation::of(self.session.writing(), setattr_op(inode.id, &set));
         let mut answer = Box::pin(self.session.clone().carry_out(op));
         let deadline = self.limits.operation_deadline;
@@ -50,16 +51,17 @@ impl Client {
             self.cache.dirty.changed(dropped, 0);
         }
         self.cache.dirty.remove(inode);
-        // The kernel has the old size until it gets the answer, so the old bytes must stay during this wait.
+        // The kernel has the old size until it gets the answer, so the old bytes must stay during
+        // this wait.
         self.session.settled().await;
         drop(resizing);
         let view = inode.lock().view();
         view.ok_or(Errno::EIO)
     }
 
-    /// fallocate(2): makes the file at least `off + len` bytes long, or leaves its size alone with `keep_size`
-    /// (`FALLOC_FL_KEEP_SIZE`). Reserves no space, but fails with ENOSPC if the cluster has not that much free space
-    /// now, and with EDQUOT if the quota has not.
+    /// fallocate(2): makes the file at least `off + len` bytes long, or leaves its size alone with
+    /// `keep_size` (`FALLOC_FL_KEEP_SIZE`). Reserves no space, but fails with ENOSPC if the cluster
+    /// has not that much free space now, and with EDQUOT if the quota has not.
     pub async fn allocate(
         &self,
         handle: Handle,
@@ -84,7 +86,8 @@ impl Client {
         if keep_size { Ok(()) } else { self.grow(inode, end).await }
     }
 
-    /// ftruncate(2) to `size`, for a file that has this size or had it during the call. Changes only the times. With `kill_priv` it clears setuid and setgid.
+    /// ftruncate(2) to `size`, for a file that has this size or had it during the call. Changes
+    /// only the times. With `kill_priv` it clears setuid and setgid.
     pub(crate) async fn keep_size(
         &self,
         handle: Handle,
@@ -104,8 +107,8 @@ impl Client {
         state.view().ok_or(Errno::EIO)
     }
 
-    /// Makes a file longer by a commit without extents: setting the size would truncate a file that another mount has
-    /// made longer meanwhile.
+    /// Makes a file longer by a commit without extents: setting the size would truncate a file that
+    /// another mount has made longer meanwhile.
     async fn grow(&self, inode: &Arc<Inode>, size: u64) -> Result<(), Errno> {
         // If earlier writes were committed later, they would set the modification time back.
         self.writeback.commit_all(inode).await?;
@@ -130,9 +133,10 @@ impl Client {
         outcome.map(drop)
     }
 
-    /// Must be called when a change of the size to `size` has timed out. The masters may still carry it out. If dirty
-    /// bytes behind `size` were committed after that, they would reappear in the file. So all dirty bytes are held back
-    /// until the masters' `answer` has come, and are then committed without those that the change has cut off.
+    /// Must be called when a change of the size to `size` has timed out. The masters may still
+    /// carry it out. If dirty bytes behind `size` were committed after that, they would reappear in
+    /// the file. So all dirty bytes are held back until the masters' `answer` has come, and are
+    /// then committed without those that the change has cut off.
     fn hold_until_resized(
         &self,
         inode: &Arc<Inode>,
@@ -165,8 +169,8 @@ impl Client {
     }
 }
 
-/// A change of size that is under way. When this is dropped, flights may begin again. So they also begin again if the
-/// caller's future is dropped.
+/// A change of size that is under way. When this is dropped, flights may begin again. So they also
+/// begin again if the caller's future is dropped.
 struct Resizing<'a> {
     client: &'a Client,
     inode: &'a Arc<Inode>,

@@ -1,9 +1,11 @@
-//! Ends this mount's leases: those that other mounts want (invariant G2), and those that are not used any more.
+//! Ends this mount's leases: those that other mounts want (invariant G2), and those that are not
+//! used any more.
 //!
-//! The operation that gives an inode back follows all operations on that inode in the stream. The client first commits
-//! a file's dirty bytes, so that the next mount reads them. When the client gives back a directory, it also gives back
-//! the closed files that it created there, so that a listing with attributes on another mount needs only one recall.
-//! The locks that the client has kept go to the masters before their file (invariant F6).
+//! The operation that gives an inode back follows all operations on that inode in the stream. The
+//! client first commits a file's dirty bytes, so that the next mount reads them. When the client
+//! gives back a directory, it also gives back the closed files that it created there, so that a
+//! listing with attributes on another mount needs only one recall. The locks that the client has
+//! kept go to the masters before their file (invariant F6).
 
 use crate::Client;
 use crate::cache::held_locks::whole;
@@ -23,14 +25,16 @@ use std::time::Duration;
 
 /// Most inodes that one operation gives back.
 const INODES_MAX: usize = 1000;
-/// Maximum number of unused inodes that one call of `release_idle` gives back. It is high enough to keep up with
-/// programs that create files, so that the limit on held inodes does not slow them down.
+/// Maximum number of unused inodes that one call of `release_idle` gives back. It is high enough to
+/// keep up with programs that create files, so that the limit on held inodes does not slow them
+/// down.
 const IDLE_MAX: usize = 8 * INODES_MAX;
-/// The client gives back an inode that it has not changed for this long. While it holds the inode, it opens it without
-/// asking the masters. But another mount that needs the inode must wait for a recall, or 10 s if this mount is dead.
+/// The client gives back an inode that it has not changed for this long. While it holds the inode,
+/// it opens it without asking the masters. But another mount that needs the inode must wait for a
+/// recall, or 10 s if this mount is dead.
 const IDLE_KEPT: Duration = Duration::from_secs(60);
-/// Replaces `IDLE_KEPT` for closed files while the client holds more than half of the leases that it may hold. This
-/// makes room for new leases.
+/// Replaces `IDLE_KEPT` for closed files while the client holds more than half of the leases that
+/// it may hold. This makes room for new leases.
 const CROWDED_CLOSED_KEPT: Duration = Duration::from_secs(1);
 /// Like `CROWDED_CLOSED_KEPT`, but for open files and for directories.
 const CROWDED_KEPT: Duration = Duration::from_secs(5);
@@ -47,11 +51,12 @@ pub(crate) async fn run(client: Weak<Client>) {
 }
 
 impl InodeState {
-    /// Whether this mount has not used its lease for a while, and nothing is left to commit. `crowded`: the client
-    /// holds more than half of the leases that it may hold.
+    /// Whether this mount has not used its lease for a while, and nothing is left to commit.
+    /// `crowded`: the client holds more than half of the leases that it may hold.
     fn is_idle(&self, now: Mono, crowded: bool) -> bool {
         let Some(used) = self.last_use() else { return false };
-        // Check the kind, because `self.file` is also set for a directory that was open for a while.
+        // Check the kind, because `self.file` is also set for a directory that was open for a
+        // while.
         let is_file = self.attr.is_some_and(|attr| attr.kind() == FileKind::Regular);
         let closed = is_file && self.file.as_ref().is_none_or(|file| !file.opens.any());
         let kept = match (crowded, closed) {
@@ -72,7 +77,8 @@ impl Client {
         let mut dirty = Vec::new();
         let mut dirs = BTreeSet::new();
         for id in wanted {
-            // The masters may record this mount as the holder of an inode that the client has not cached.
+            // The masters may record this mount as the holder of an inode that the client has not
+            // cached.
             let Some(inode) = self.cache.table.get(id) else {
                 clean.push(id.get());
                 continue;
@@ -105,8 +111,8 @@ impl Client {
         }
     }
 
-    /// Gives back a file with the rename that is about to move it into a directory which another mount watches.
-    /// That mount most likely waits for the file, and so needs no recall.
+    /// Gives back a file with the rename that is about to move it into a directory which another
+    /// mount watches. That mount most likely waits for the file, and so needs no recall.
     pub(super) fn give_back_for_rename(&self, inode: &Inode, dir: InodeId) {
         let now = seam::now();
         let is_held = inode.lock().is_held(now);
@@ -120,8 +126,8 @@ impl Client {
         }
     }
 
-    /// If the inode has no uncommitted bytes, and no locks that a close is about to end, makes it ready to be given
-    /// back, and returns true.
+    /// If the inode has no uncommitted bytes, and no locks that a close is about to end, makes it
+    /// ready to be given back, and returns true.
     fn leave_if_clean(&self, inode: &Inode, now: Mono) -> bool {
         let mut state = inode.lock();
         if guard!(LEASE_RETURNED_WHILE_DIRTY, state.is_dirty()) {
@@ -134,8 +140,8 @@ impl Client {
         true
     }
 
-    /// Must be called before directories are given back. From then on other mounts can rename and remove the files in
-    /// them. Calls `closed` for each of these files that is held and not open.
+    /// Must be called before directories are given back. From then on other mounts can rename and
+    /// remove the files in them. Calls `closed` for each of these files that is held and not open.
     fn leave_held_dirs(&self, dirs: &BTreeSet<InodeId>, closed: impl FnMut(&Arc<Inode>)) {
         if dirs.is_empty() {
             return;
@@ -154,7 +160,8 @@ impl Client {
 
     /// Commits the dirty bytes of a file, and gives the file back.
     async fn give_back_file(self: Arc<Client>, inode: Arc<Inode>) {
-        // From now on close(2) waits for the commit, because the next mount must see all bytes written before a close.
+        // From now on close(2) waits for the commit, because the next mount must see all bytes
+        // written before a close.
         inode.lock().end_early_closes();
         let mut errno = Errno::EIO;
         let committed = async {
@@ -165,8 +172,8 @@ impl Client {
                 backoff.wait().await;
             }
         };
-        // Limit the wait: the masters end the whole session if a recalled inode is not given back within 90 s, and a
-        // single write-back may take longer than that to fail.
+        // Limit the wait: the masters end the whole session if a recalled inode is not given back
+        // within 90 s, and a single write-back may take longer than that to fail.
         if tokio::time::timeout(GIVEN_UP_AFTER, committed).await.is_err() {
             tracing::error!(inode = %inode.id, %errno, "write-back of a recalled file failed");
             self.writeback.give_up(&inode, errno);
@@ -177,7 +184,8 @@ impl Client {
         self.submit_release(vec![inode.id.get()]);
     }
 
-    /// Queues the operations that give back these inodes. The client must have stopped relying on their leases.
+    /// Queues the operations that give back these inodes. The client must have stopped relying on
+    /// their leases.
     fn queue_release(&self, inodes: &[u64]) {
         self.session.hand_over(inodes);
         let session = self.session.writing();

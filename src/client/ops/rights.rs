@@ -1,6 +1,7 @@
-//! The rights of the mount's export (invariant H4). The masters enforce them. The client checks too where it answers a
-//! program without the masters, and tells the masters which operations and queries root has asked for. Only the client
-//! knows which ordinary user calls, so it decides which bits of the mode count on an inode of uid 0 or gid 0.
+//! The rights of the mount's export (invariant H4). The masters enforce them. The client checks too
+//! where it answers a program without the masters, and tells the masters which operations and
+//! queries root has asked for. Only the client knows which ordinary user calls, so it decides which
+//! bits of the mode count on an inode of uid 0 or gid 0.
 
 mod past;
 
@@ -25,8 +26,8 @@ impl Client {
         self.subdir.get().copied().unwrap_or_else(|| InodeId(self.grant().volume).max(ROOT))
     }
 
-    /// Makes the directory at this path the [`Client::root`]; once, before the client is mounted. That limits no right.
-    /// EINVAL if the path has `..`, and ENOTDIR if it has a symbolic link.
+    /// Makes the directory at this path the [`Client::root`]; once, before the client is mounted.
+    /// That limits no right. EINVAL if the path has `..`, and ENOTDIR if it has a symbolic link.
     pub async fn enter(&self, path: &[u8]) -> Result<(), Errno> {
         let mut dir = self.root();
         for name in path.split(|byte| *byte == b'/').filter(|name| !matches!(*name, b"" | b".")) {
@@ -43,7 +44,8 @@ impl Client {
         self.pool.trust()
     }
 
-    /// Refuses the permissions `wanted`, as access(2) names them, if the export does not give them to the present task.
+    /// Refuses the permissions `wanted`, as access(2) names them, if the export does not give them
+    /// to the present task.
     pub async fn permit(&self, ino: InodeId, wanted: u32) -> Result<(), Errno> {
         if wanted & WRITE != 0
             && (self.grant().read_only || ino.is_past() || *self.masters.restoring.lock())
@@ -61,7 +63,8 @@ impl Client {
     ) -> Result<(), Errno> {
         let Some(user) = self.masters.user() else { return Ok(()) };
         let is_ordinary = matches!(user, User::Ordinary { .. });
-        // The kernel has just got these attributes, so calls on the files of ordinary users cost no query.
+        // The kernel has just got these attributes, so calls on the files of ordinary users cost no
+        // query.
         if is_ordinary && self.known_attr(ino).is_some_and(|attr| !user.is_bound_by(&attr)) {
             return Ok(());
         }
@@ -74,7 +77,8 @@ impl Client {
         }
     }
 
-    /// Whether a lookup in the inode, or a read of its extended attributes, needs [`Client::permit`] for this user.
+    /// Whether a lookup in the inode, or a read of its extended attributes, needs
+    /// [`Client::permit`] for this user.
     pub(crate) fn needs_permit(&self, uid: u32, ino: InodeId) -> bool {
         let is_public = |user: User, attr: Attr| {
             let all = if attr.kind() == FileKind::Directory { 0o555 } else { 0o444 };
@@ -86,8 +90,9 @@ impl Client {
         })
     }
 
-    /// Whether the kernel must not cache the names of this directory, because it would let a thread with a capability
-    /// pass where only another ordinary user may, or because it knows no directories above a snapshot's top.
+    /// Whether the kernel must not cache the names of this directory, because it would let a thread
+    /// with a capability pass where only another ordinary user may, or because it knows no
+    /// directories above a snapshot's top.
     pub(crate) fn judges_each_lookup(&self, dir: InodeId) -> bool {
         let is_closed = |attr: Attr| User::UNNAMED.is_bound_by(&attr) && !is_searchable(&attr);
         let is_squashed = matches!(self.grant().caller(false), Some(User::Ordinary { .. }));
@@ -95,8 +100,8 @@ impl Client {
             || self.queries.views.lists_snapshots(dir)
     }
 
-    /// Refuses an ordinary user a new name in the directory, or the removal of `name`. `moves`: the change is a rename
-    /// between two directories. The masters judge all other callers.
+    /// Refuses an ordinary user a new name in the directory, or the removal of `name`. `moves`: the
+    /// change is a rename between two directories. The masters judge all other callers.
     pub(super) async fn permit_name(
         &self,
         dir: InodeId,

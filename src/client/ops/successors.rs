@@ -18,16 +18,16 @@ impl Client {
         self.found_dirs.record(parent, name, attr, self.limits.attr_ttl + APPLIED_AFTER);
     }
 
-    /// Looks `name` up in the directory that now has the name of the removed directory `gone`. The kernel has checked
-    /// permissions for the old directory only, so the new one must have the same mode, owner and group; otherwise the
-    /// answer is ENOENT.
+    /// Looks `name` up in the directory that now has the name of the removed directory `gone`. The
+    /// kernel has checked permissions for the old directory only, so the new one must have the same
+    /// mode, owner and group; otherwise the answer is ENOENT.
     pub(super) async fn lookup_in_successor(
         &self,
         gone: InodeId,
         name: &[u8],
     ) -> Result<Attr, Errno> {
-        // Goes up from the removed directory to the first parent that still exists, and then down again by the same
-        // names.
+        // Goes up from the removed directory to the first parent that still exists, and then down
+        // again by the same names.
         let mut path: Vec<FoundDir> = Vec::new();
         let mut at = gone;
         let mut dir = loop {

@@ -59,8 +59,9 @@ impl fmt::Display for NotDurable {
 impl std::error::Error for NotDurable {}
 
 impl Client {
-    /// syncfs(2): returns when all that programs have changed before is durable, in open and in closed files. Fails if
-    /// a write-back fails, and once for each loss of data or operations whose system calls had succeeded.
+    /// syncfs(2): returns when all that programs have changed before is durable, in open and in
+    /// closed files. Fails if a write-back fails, and once for each loss of data or operations
+    /// whose system calls had succeeded.
     pub async fn sync_all(&self) -> Result<(), NotDurable> {
         let written = self.write_back_all().await;
         self.session.settled().await;
@@ -81,13 +82,15 @@ impl Client {
             && *self.cache.dirty.untold.lock() == Untold::default()
     }
 
-    /// [`Client::shutdown`] that fails as [`Client::sync_all`] does, and also if programs have written meanwhile.
+    /// [`Client::shutdown`] that fails as [`Client::sync_all`] does, and also if programs have
+    /// written meanwhile.
     pub async fn end(&self) -> Result<(), NotDurable> {
         let ended = self.shutdown().await;
         self.account(ended.and(if self.is_durable() { Ok(()) } else { Err(Errno::EIO) }))
     }
 
-    /// Adds the unreported losses to the outcome of a write-back. They count as reported afterwards.
+    /// Adds the unreported losses to the outcome of a write-back. They count as reported
+    /// afterwards.
     fn account(&self, outcome: Result<(), Errno>) -> Result<(), NotDurable> {
         let untold = std::mem::take(&mut *self.cache.dirty.untold.lock());
         if outcome.is_ok() && untold == Untold::default() {
@@ -109,8 +112,8 @@ impl Client {
         self.settle(ino).await.and(answered)
     }
 
-    /// Waits until the masters have applied all operations that were answered early. Fails with EIO if any of them was
-    /// lost meanwhile, or if this inode has an earlier, unreported loss.
+    /// Waits until the masters have applied all operations that were answered early. Fails with EIO
+    /// if any of them was lost meanwhile, or if this inode has an earlier, unreported loss.
     async fn settle(&self, ino: InodeId) -> Result<(), Errno> {
         let applied = self.session.early_applied().await;
         if self.cache.losses.take(ino) { Err(Errno::EIO) } else { applied }

@@ -1,5 +1,5 @@
-//! Writing: bytes go into the file's dirty map, and are written back in the background. The dirty bytes of all files
-//! together are bounded.
+//! Writing: bytes go into the file's dirty map, and are written back in the background. The dirty
+//! bytes of all files together are bounded.
 
 mod quota;
 
@@ -41,8 +41,8 @@ enum Buffered {
 }
 
 impl Client {
-    /// Writes into the dirty map, after waiting for room there. `O_APPEND` handles ignore `off`. Returns the length of
-    /// `data`.
+    /// Writes into the dirty map, after waiting for room there. `O_APPEND` handles ignore `off`.
+    /// Returns the length of `data`.
     pub async fn write(&self, handle: Handle, off: u64, data: Bytes) -> Result<usize, Errno> {
         let manner = self.handles.get(handle)?.manner();
         self.write_with(handle, off, data, manner).await
@@ -59,7 +59,8 @@ impl Client {
         self.write_part(handle, off, data, (manner, false)).await
     }
 
-    /// [`Client::write_with`] for an append that may be `unfinished`: the next write may have the rest of its record.
+    /// [`Client::write_with`] for an append that may be `unfinished`: the next write may have the
+    /// rest of its record.
     pub(crate) async fn write_part(
         &self,
         handle: Handle,
@@ -86,7 +87,8 @@ impl Client {
         }
         drop(bar);
         if manner.synchronous {
-            // This also marks a write-back error as reported, so that a later fsync does not repeat it.
+            // This also marks a write-back error as reported, so that a later fsync does not repeat
+            // it.
             self.store(&open, Reporter::SyncOrWrite).await?;
         }
         Ok(data.len())
@@ -104,7 +106,8 @@ impl Client {
         self.write_with(handle, off, data, manner).await
     }
 
-    /// [`Client::write_with`] if it can be done without waiting. Otherwise writes nothing and returns `None`.
+    /// [`Client::write_with`] if it can be done without waiting. Otherwise writes nothing and
+    /// returns `None`.
     pub fn write_buffered(
         &self,
         handle: Handle,
@@ -115,7 +118,8 @@ impl Client {
         self.write_part_buffered(handle, off, data, (manner, false))
     }
 
-    /// [`Client::write_part`] if it can be done without waiting. Otherwise writes nothing and returns `None`.
+    /// [`Client::write_part`] if it can be done without waiting. Otherwise writes nothing and
+    /// returns `None`.
     pub(crate) fn write_part_buffered(
         &self,
         handle: Handle,
@@ -143,14 +147,14 @@ impl Client {
         }
     }
 
-    /// Whether a write must first learn if the session lives. A file with uncommitted bytes is bound to its session
-    /// already: if that is over, its descriptors report the loss in any case.
+    /// Whether a write must first learn if the session lives. A file with uncommitted bytes is
+    /// bound to its session already: if that is over, its descriptors report the loss in any case.
     fn waits_for_session(&self, inode: &Inode) -> bool {
         self.session.is_in_doubt() && !inode.lock().is_dirty()
     }
 
-    /// Asks the masters for the file's size unless the cached one is still valid. An append needs the size for its
-    /// offset, or if it floats, for the size that stat shows.
+    /// Asks the masters for the file's size unless the cached one is still valid. An append needs
+    /// the size for its offset, or if it floats, for the size that stat shows.
     pub(super) async fn refresh_size(&self, inode: &Arc<Inode>) -> Result<(), Errno> {
         if guard!(APPEND_USES_CACHED_SIZE, !knows_size(inode)) {
             self.loader.getattr_fresh(inode.id).await?;
@@ -158,8 +162,8 @@ impl Client {
         Ok(())
     }
 
-    /// Whether `len` bytes more may be dirty. If nothing is dirty, a write may exceed the limit, because it would
-    /// otherwise wait for ever.
+    /// Whether `len` bytes more may be dirty. If nothing is dirty, a write may exceed the limit,
+    /// because it would otherwise wait for ever.
     fn has_room(&self, len: usize) -> bool {
         let bytes = self.cache.dirty.bytes();
         bytes == 0 || bytes + len <= self.writers.dirty_bytes_max()
@@ -170,8 +174,9 @@ impl Client {
         self.has_room(len) && self.cache.dirty.line.try_lock().is_ok()
     }
 
-    /// Waits until `len` bytes more may be dirty. If a write-back of the file fails, this fails with the same error,
-    /// once for each open file description: the bytes stay dirty after the failure, so waiting may not help.
+    /// Waits until `len` bytes more may be dirty. If a write-back of the file fails, this fails
+    /// with the same error, once for each open file description: the bytes stay dirty after the
+    /// failure, so waiting may not help.
     async fn wait_for_room(&self, open: &OpenFile, len: usize) -> Result<(), Errno> {
         // The first part of a record waits for this one, and holds the file's dirty bytes back.
         if self.gets_room(len) || open.inode.lock().file().uncommitted.is_unfinished() {
@@ -188,7 +193,8 @@ impl Client {
                     return Ok(());
                 }
                 open.failure(&open.inode.lock(), Reporter::SyncOrWrite)?;
-                // Dirty bytes of other files take all the room, and the cluster has no space for them.
+                // Dirty bytes of other files take all the room, and the cluster has no space for
+                // them.
                 refuse_if(self.writers.refused_since(began), Errno::ENOSPC)?;
                 self.writeback.advance_all();
                 tokio::select! {
@@ -202,8 +208,8 @@ impl Client {
         self.masters.pool.clock().timeout(deadline, waiting).await.unwrap_or(Err(Errno::EIO))
     }
 
-    /// Puts data into the inode's dirty map, and starts a flight if there are enough dirty bytes. `unfinished` is the
-    /// open file if the rest of a record may follow.
+    /// Puts data into the inode's dirty map, and starts a flight if there are enough dirty bytes.
+    /// `unfinished` is the open file if the rest of a record may follow.
     fn buffer(
         &self,
         open: &OpenFile,
@@ -218,7 +224,8 @@ impl Client {
         }
         let enough = {
             let mut state = open.inode.lock();
-            // Refused bytes are dropped, so a writer above its quota would never wait for room and learn of the error there.
+            // Refused bytes are dropped, so a writer above its quota would never wait for room and
+            // learn of the error there.
             if state.file().failures.after(0) == Some(Errno::EDQUOT) {
                 open.failure(&state, Reporter::SyncOrWrite)?;
             }
@@ -262,20 +269,23 @@ impl Client {
         Ok(Buffered::Taken)
     }
 
-    /// Makes the next commit of the inode clear setuid and setgid. Must be called before a process without CAP_FSETID
-    /// writes through this handle. Does not wait. Returns the inode if the write will change the mode that stat shows.
+    /// Makes the next commit of the inode clear setuid and setgid. Must be called before a process
+    /// without CAP_FSETID writes through this handle. Does not wait. Returns the inode if the write
+    /// will change the mode that stat shows.
     pub fn kill_priv(&self, handle: Handle) -> Option<InodeId> {
         let open = self.handles.get(handle).ok()?;
         let mut state = open.inode.lock();
-        // Before the flag is set: if the file has uncommitted bytes, the flag already changes the mode that is shown.
+        // Before the flag is set: if the file has uncommitted bytes, the flag already changes the
+        // mode that is shown.
         let shown = state.view();
         state.file().privileges.clear_at_commit();
         let mode = shown?.mode;
         (without_privileges(mode) != mode).then_some(open.inode.id)
     }
 
-    /// fsync(2): the data is durable on its chunkservers, and its extents and the file's size are committed by Raft.
-    /// `datasync` makes no difference, because one commit carries both. So is everything that was answered early.
+    /// fsync(2): the data is durable on its chunkservers, and its extents and the file's size are
+    /// committed by Raft. `datasync` makes no difference, because one commit carries both. So is
+    /// everything that was answered early.
     pub async fn fsync(&self, handle: Handle, _datasync: bool) -> Result<(), Errno> {
         let open = self.handles.get(handle)?;
         open.check_lock(|| self.session.writing())?;
@@ -285,26 +295,29 @@ impl Client {
         stored
     }
 
-    /// Commits everything written to the inode, and waits until the masters have applied all that was answered early.
-    /// If both has failed, the error of the first is returned, and the other loss counts as reported too.
+    /// Commits everything written to the inode, and waits until the masters have applied all that
+    /// was answered early. If both has failed, the error of the first is returned, and the other
+    /// loss counts as reported too.
     pub(super) async fn store(&self, open: &OpenFile, by: Reporter) -> Result<(), Errno> {
         let committed = self.commit_through(open, by).await;
         let applied = self.session.early_applied().await;
-        // The loss is taken under this lock, so that an fsync beside a close finds it in one of the two places.
+        // The loss is taken under this lock, so that an fsync beside a close finds it in one of the
+        // two places.
         let mut reports = open.reports.lock();
         let kept = reports.changes(self.cache.losses.take(open.inode.id), by);
         committed.and(kept).and(applied)
     }
 
-    /// Commits everything written to the inode. If a write-back has failed and this open file description has not
-    /// reported that yet, returns its error. Otherwise returns the outcome of the commit, which may be a timeout
-    /// before any write-back has failed.
+    /// Commits everything written to the inode. If a write-back has failed and this open file
+    /// description has not reported that yet, returns its error. Otherwise returns the outcome of
+    /// the commit, which may be a timeout before any write-back has failed.
     pub(super) async fn commit_through(&self, open: &OpenFile, by: Reporter) -> Result<(), Errno> {
         let committed = self.writeback.commit_all(&open.inode).await;
         let mut state = open.inode.lock();
         open.failure(&state, by)?;
-        // This sync has succeeded and has no failure to report. So the application has dealt with an earlier loss, and
-        // a later rename need not fail, unless only the close of another copy of the descriptor has reported the loss.
+        // This sync has succeeded and has no failure to report. So the application has dealt with
+        // an earlier loss, and a later rename need not fail, unless only the close of another copy
+        // of the descriptor has reported the loss.
         if committed.is_ok()
             && let Some(file) = &mut state.file
             && !open.reports.lock().owes_write_back(file)
@@ -315,9 +328,9 @@ impl Client {
     }
 }
 
-/// Whether the cached size is valid: it has not expired, or this mount has dirty bytes in the file. In the second case
-/// another mount may have made the file longer, but then appends float, or under older rules are not coordinated
-/// anyway.
+/// Whether the cached size is valid: it has not expired, or this mount has dirty bytes in the file.
+/// In the second case another mount may have made the file longer, but then appends float, or under
+/// older rules are not coordinated anyway.
 fn knows_size(inode: &Inode) -> bool {
     let dirty = inode.lock().is_dirty();
     dirty || is_fresh(inode)

@@ -27,7 +27,8 @@ impl Client {
     }
 
     /// An extended attribute that the masters compute: [`SUMS`](mooseng_core::posix::SUMS), or
-    /// [`SNAPSHOT_BEFORE`](mooseng_core::posix::SNAPSHOT_BEFORE) with a time. `ENODATA` if the inode or the masters have none.
+    /// [`SNAPSHOT_BEFORE`](mooseng_core::posix::SNAPSHOT_BEFORE) with a time. `ENODATA` if the
+    /// inode or the masters have none.
     pub async fn computed_xattr(&self, ino: InodeId, name: &[u8]) -> Result<Bytes, Errno> {
         refuse_if(ino.is_past() && !self.queries.views.lists_snapshots(ino), Errno::ENODATA)?;
         let query = pb::GetxattrQuery { inode: ino.get(), name: Bytes::copy_from_slice(name) };
@@ -115,8 +116,9 @@ impl Client {
         if name == CAPABILITY
             && let Some(inode) = self.cache.table.get(ino)
         {
-            // If data that was written before were committed later, it would remove the new capabilities. The error is
-            // ignored here, because the descriptors that are open for writing report it.
+            // If data that was written before were committed later, it would remove the new
+            // capabilities. The error is ignored here, because the descriptors that are open for
+            // writing report it.
             let _ = self.writeback.commit_all(&inode).await;
         }
         let op = Op::Setxattr(pb::SetxattrOp {
@@ -144,8 +146,8 @@ impl Client {
 
     /// Runs an operation that makes the cached extended attributes of the inode wrong.
     pub(super) async fn run_on_xattrs(&self, ino: InodeId, op: Op) -> Result<(), Errno> {
-        // Keeps the inode cached until the answer is there. It tells whether the inode still has a name; otherwise the
-        // kernel must repeat the call (see `was_in_vain`).
+        // Keeps the inode cached until the answer is there. It tells whether the inode still has a
+        // name; otherwise the kernel must repeat the call (see `was_in_vain`).
         let inode = self.cache.table.get_or_new(ino);
         let done = self.session.run(op).await;
         // The cache is dropped after an error too, because the outcome may be unknown.

@@ -5,8 +5,9 @@ use super::queue::Stream;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long the client gathers operations that no program waits for into one batch. Programs make many small changes in
-/// a row, and the masters apply them in half the time if they come in large batches.
+/// How long the client gathers operations that no program waits for into one batch. Programs make
+/// many small changes in a row, and the masters apply them in half the time if they come in large
+/// batches.
 const GATHERED_FOR: Duration = Duration::from_millis(3);
 
 impl Session {

@@ -1,6 +1,7 @@
-//! A session that the masters have not confirmed for a while may be over without the client knowing, for example after
-//! the machine has slept. What the client gave to that session would be lost with it. So new bytes and operations wait
-//! until the masters have said whether the session lives.
+//! A session that the masters have not confirmed for a while may be over without the client
+//! knowing, for example after the machine has slept. What the client gave to that session would be
+//! lost with it. So new bytes and operations wait until the masters have said whether the session
+//! lives.
 
 use super::Session;
 use mooseng_core::backoff::Backoff;
@@ -22,13 +23,15 @@ pub(super) struct Confirmed {
 }
 
 impl Session {
-    /// An answer of the leader shows that the session was alive at this time. That is not the time when the answer is
-    /// read: an answer may have waited in its socket while the process was stopped.
+    /// An answer of the leader shows that the session was alive at this time. That is not the time
+    /// when the answer is read: an answer may have waited in its socket while the process was
+    /// stopped.
     pub fn was_alive(&self, at: Mono) {
         self.confirmed.at.fetch_max(at.0, Ordering::Relaxed);
     }
 
-    /// Whether the answer to a Watch is overdue, and the client does not know that the session is over.
+    /// Whether the answer to a Watch is overdue, and the client does not know that the session is
+    /// over.
     pub fn is_in_doubt(&self) -> bool {
         let silence = seam::now().since(Mono(self.confirmed.at.load(Ordering::Relaxed)));
         if guard!(WRITE_JOINS_EXPIRED_SESSION, silence > self.limits.keepalive + WATCH_ANSWER_TIME)
@@ -55,7 +58,8 @@ impl Session {
         }
     }
 
-    /// [`Session::writing`] as soon as the session is not in doubt. Fails with EIO at the operation deadline.
+    /// [`Session::writing`] as soon as the session is not in doubt. Fails with EIO at the operation
+    /// deadline.
     pub async fn for_writing(self: &Arc<Session>) -> Result<NthSession, Errno> {
         if self.is_in_doubt() {
             let deadline = self.limits.operation_deadline;

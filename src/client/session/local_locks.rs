@@ -1,12 +1,15 @@
-//! Local locks (invariant F6): while this mount holds a file, no other mount can lock it, so the client decides alone.
+//! Local locks (invariant F6): while this mount holds a file, no other mount can lock it, so the
+//! client decides alone.
 //!
-//! Either the client keeps all locks of a file, or the masters do. The operation SetLocks moves them: it takes them from
-//! the masters when the client decides its first call, and hands them over before the client gives the file back or asks
-//! the masters for anything about its locks. The client never keeps a request that waits, so the masters see all that
-//! they need to keep the order of requests and to find deadlocks.
+//! Either the client keeps all locks of a file, or the masters do. The operation SetLocks moves
+//! them: it takes them from the masters when the client decides its first call, and hands them over
+//! before the client gives the file back or asks the masters for anything about its locks. The
+//! client never keeps a request that waits, so the masters see all that they need to keep the order
+//! of requests and to find deadlocks.
 //!
-//! **Lock order:** the inode, the list of locks, the state of the session. SetLocks is queued while the list is locked,
-//! so the stream has the operations on a file's locks in the order in which the list has changed.
+//! **Lock order:** the inode, the list of locks, the state of the session. SetLocks is queued while
+//! the list is locked, so the stream has the operations on a file's locks in the order in which the
+//! list has changed.
 
 use super::queue::Queued;
 use super::{Operation, Session};
@@ -21,11 +24,14 @@ use mooseng_core::{fault, guard, mark, seam};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The client hands a file's locks over when there are so many. That bounds the length of the operation.
+/// The client hands a file's locks over when there are so many. That bounds the length of the
+/// operation.
 const KEPT_MAX: usize = 64;
-/// The client takes locks from the masters only if there are far fewer, so that they do not move at every call.
+/// The client takes locks from the masters only if there are far fewer, so that they do not move at
+/// every call.
 const TAKEN_MAX: usize = KEPT_MAX / 4;
-/// Longest wait of a call until the masters have answered the earlier operations on the file's locks.
+/// Longest wait of a call until the masters have answered the earlier operations on the file's
+/// locks.
 const DRAINED_WITHIN: Duration = Duration::from_secs(1);
 
 /// Who decides a call.
@@ -62,8 +68,9 @@ impl Drop for Asking<'_> {
 }
 
 impl Session {
-    /// Lets `decide` answer a call from the file's locks, and also returns the session that has these locks. `None` if
-    /// the masters must be asked. If `decide` returns `None`, it must have changed nothing.
+    /// Lets `decide` answer a call from the file's locks, and also returns the session that has
+    /// these locks. `None` if the masters must be asked. If `decide` returns `None`, it must have
+    /// changed nothing.
     pub async fn locally<T>(
         &self,
         inode: &Inode,
@@ -87,7 +94,8 @@ impl Session {
         decide: impl Fn(&mut FileLocks) -> Option<T>,
     ) -> Result<(NthSession, T), Decider> {
         let mut state = inode.lock();
-        // The lease is examined while the list is locked, because the end of a session clears the list after the leases.
+        // The lease is examined while the list is locked, because the end of a session clears the
+        // list after the leases.
         self.cache.locks.change(inode.id, |file| {
             let session = match self.decider(&state, file) {
                 Decider::Client(session) => session,
@@ -108,7 +116,8 @@ impl Session {
     fn decider(&self, state: &InodeState, file: &FileLocks) -> Decider {
         let Some(session) = state.holding_session() else { return Decider::Masters };
         let is_unsure = guard!(LOCAL_LOCK_WITHOUT_LEASE, !state.is_held(seam::now()));
-        // The lease of a file without a name ends with its pin, and no SetLocks would come before that.
+        // The lease of a file without a name ends with its pin, and no SetLocks would come before
+        // that.
         let may_end = state.attr.is_none_or(|attr| attr.nlink == 0)
             || state.file.as_ref().is_some_and(|file| file.opens.pin() == Pin::Released);
         let may_keep = if file.local.is_some() {
@@ -128,8 +137,8 @@ impl Session {
         }
     }
 
-    /// Must be called before an operation or a query on the locks of a file. Keep the result until the list of locks
-    /// shows the outcome.
+    /// Must be called before an operation or a query on the locks of a file. Keep the result until
+    /// the list of locks shows the outcome.
     pub fn ask_masters(&self, inode: InodeId) -> Asking<'_> {
         self.cache.locks.change(inode, |file| {
             file.asking += 1;
@@ -140,7 +149,8 @@ impl Session {
         Asking { locks: &self.cache.locks, inode, waits: false }
     }
 
-    /// Queues the local locks of these inodes for the masters. The client must have stopped relying on their leases.
+    /// Queues the local locks of these inodes for the masters. The client must have stopped relying
+    /// on their leases.
     pub fn hand_over(&self, inodes: &[u64]) {
         for inode in inodes.iter().copied().map(InodeId) {
             if guard!(LEASE_RETURNED_WITHOUT_LOCKS, self.cache.locks.are_local(inode)) {
@@ -156,7 +166,8 @@ impl Session {
         }
     }
 
-    /// Queues SetLocks. Unlike [`Session::submit_lazy`] this never runs the stream, because the caller holds mutexes.
+    /// Queues SetLocks. Unlike [`Session::submit_lazy`] this never runs the stream, because the
+    /// caller holds mutexes.
     fn set_locks(&self, session: NthSession, inode: InodeId, locks: Vec<Lock>) {
         let op = op::Op::SetLocks(pb::SetLocksOp { inode: inode.get(), locks });
         let entry = Queued::new(Operation::of(session, op), None, self.masters.clock.now_ns());
@@ -166,7 +177,8 @@ impl Session {
         }
     }
 
-    /// Waits until the masters have applied every SetLocks so far. A query needs that, because it passes the stream.
+    /// Waits until the masters have applied every SetLocks so far. A query needs that, because it
+    /// passes the stream.
     pub async fn locks_are_set(self: &Arc<Session>) -> Result<(), Errno> {
         let place = self.state.lock().locks_set;
         if self.state.lock().has_ended(place) {
@@ -176,15 +188,16 @@ impl Session {
         self.passed(place).await
     }
 
-    /// Queues an unlock that follows an operation whose outcome is unknown. Until the masters have answered it, the
-    /// client takes no locks from them, because its list may be wrong.
+    /// Queues an unlock that follows an operation whose outcome is unknown. Until the masters have
+    /// answered it, the client takes no locks from them, because its list may be wrong.
     pub fn unlock_later(self: &Arc<Session>, session: NthSession, op: pb::UnlockOp) {
         self.submit_lazy(Operation::of(session, op::Op::Unlock(op)));
         let mut stream = self.state.lock();
         stream.locks_forsaken = stream.last;
     }
 
-    /// The masters have given this mount a lock. Requests the lease of the file if the mount keeps locking it.
+    /// The masters have given this mount a lock. Requests the lease of the file if the mount keeps
+    /// locking it.
     pub fn hold_for_locks(self: &Arc<Session>, session: NthSession, inode: &Inode) {
         if self.masters_have(Feature::LocalLocks) {
             self.request_lease(session, inode, || fault!("client: lease wanted for one lock"));

@@ -1,13 +1,14 @@
 //! The session and its stream: the masters apply the session's operations once each and in order.
 //!
-//! The operations of all callers wait in one queue. One batch is under way at a time, and the operations that come
-//! meanwhile form the next one. A batch without an answer is sent again, with the same sequence numbers, until a
-//! leader answers (invariant B1): callers give up at the operation deadline, but the stream cannot go on before it knows
-//! the outcome. When the masters end the session, the outcome of the batch under way stays unknown, and its
-//! operations never move to another session. The client opens a new session for the rest.
+//! The operations of all callers wait in one queue. One batch is under way at a time, and the
+//! operations that come meanwhile form the next one. A batch without an answer is sent again, with
+//! the same sequence numbers, until a leader answers (invariant B1): callers give up at the
+//! operation deadline, but the stream cannot go on before it knows the outcome. When the masters
+//! end the session, the outcome of the batch under way stays unknown, and its operations never move
+//! to another session. The client opens a new session for the rest.
 //!
-//! **Lock order:** inodes before the state of the session, because an operation that is answered early is queued while
-//! its inodes are locked.
+//! **Lock order:** inodes before the state of the session, because an operation that is answered
+//! early is queued while its inodes are locked.
 
 pub mod batching;
 pub mod doubt;
@@ -71,7 +72,8 @@ impl From<Lost> for Errno {
 pub struct Current {
     /// Its number.
     pub id: SessionId,
-    /// Counts the sessions of this client, from 1. Work that belongs to a session carries this number.
+    /// Counts the sessions of this client, from 1. Work that belongs to a session carries this
+    /// number.
     pub nth: NthSession,
 }
 
@@ -113,7 +115,8 @@ enum Next {
     Batch(Batch),
     /// Open another session, because this one is over.
     Reopen,
-    /// Stop, because no caller waits for an operation in the queue. The next caller starts the stream again.
+    /// Stop, because no caller waits for an operation in the queue. The next caller starts the
+    /// stream again.
     Rest,
     /// The client is closed.
     End,
@@ -184,13 +187,14 @@ impl Session {
         state.ended || state.current.nth != nth
     }
 
-    /// The session, as [`Current::nth`], that bytes written now belong to: the next one if the current one is
-    /// over.
+    /// The session, as [`Current::nth`], that bytes written now belong to: the next one if the
+    /// current one is over.
     pub fn writing(&self) -> NthSession {
         self.state.lock().writing()
     }
 
-    /// How many operations have ended, how many batches were sent, and how many sessions were opened.
+    /// How many operations have ended, how many batches were sent, and how many sessions were
+    /// opened.
     pub fn counts(&self) -> (u64, u64, u64) {
         let state = self.state.lock();
         (state.done, state.batches, state.current.nth.get())
@@ -216,8 +220,8 @@ impl Session {
         self.writing().get() - 1
     }
 
-    /// Executes one operation after all that were submitted before, and waits until the other mounts know its
-    /// change. An errno in its result is returned as the error.
+    /// Executes one operation after all that were submitted before, and waits until the other
+    /// mounts know its change. An errno in its result is returned as the error.
     pub async fn run(self: &Arc<Session>, op: impl Into<Operation>) -> Result<pb::OpResult, Errno> {
         let result = self.execute(op).await?;
         Errno::check(result.errno)?;
@@ -245,8 +249,8 @@ impl Session {
         }
     }
 
-    /// Like [`Session::execute`], but without a deadline: the operation stays in the stream for as long as the caller
-    /// waits, and its outcome becomes known unless the session ends.
+    /// Like [`Session::execute`], but without a deadline: the operation stays in the stream for as
+    /// long as the caller waits, and its outcome becomes known unless the session ends.
     pub async fn carry_out(
         self: Arc<Session>,
         op: impl Into<Operation>,
@@ -266,8 +270,8 @@ impl Session {
             if result.held == 0 {
                 return Ok(result);
             }
-            // Another mount holds an inode, so the operation has changed nothing. The client waits for the recall
-            // outside the stream, so as not to block other operations.
+            // Another mount holds an inode, so the operation has changed nothing. The client waits
+            // for the recall outside the stream, so as not to block other operations.
             mark!("operation repeated after a recall");
             self.leases.yields(InodeId(result.held), seam::now());
             self.masters.recall(vec![result.held]).await;
@@ -277,7 +281,8 @@ impl Session {
     async fn attempt(self: &Arc<Session>, op: Operation) -> Result<pb::OpResult, Lost> {
         let _permit = match op.rename {
             None => Some(self.room.acquire().await.map_err(|_| Lost::Closed)?),
-            // A commit that a rename needs takes no permit: operations queued behind the rename may hold all permits.
+            // A commit that a rename needs takes no permit: operations queued behind the rename may
+            // hold all permits.
             Some(_) => None,
         };
         self.submit(op)?.await.unwrap_or(Err(Lost::Closed))
@@ -324,8 +329,8 @@ impl Session {
         Ok(outcome)
     }
 
-    /// If `op` is a create, makes it request the lease of the new inode. Returns the directories whose leases the
-    /// client should request, because this mount keeps changing their entries.
+    /// If `op` is a create, makes it request the lease of the new inode. Returns the directories
+    /// whose leases the client should request, because this mount keeps changing their entries.
     fn lease_with(&self, op: &mut op::Op) -> [Option<InodeId>; 2] {
         use op::Op::*;
         let dirs = match op {
@@ -359,9 +364,9 @@ impl Session {
         dirs.map(|dir| Some(InodeId(dir)).filter(|dir| dir.get() > 0 && is_wanted(dir)))
     }
 
-    /// A close waits for the commit of the file. Requests its lease again if a reader has recalled a file that this
-    /// mount has created and keeps writing, so that the next closes need not wait. That takes shares: only they
-    /// tell other mounts that the file is held.
+    /// A close waits for the commit of the file. Requests its lease again if a reader has recalled
+    /// a file that this mount has created and keeps writing, so that the next closes need not wait.
+    /// That takes shares: only they tell other mounts that the file is held.
     pub fn hold_for_closes(self: &Arc<Session>, inode: &Inode) {
         if inode.lock().is_own() && self.cache.shares.are_granted() {
             self.request_lease(self.writing(), inode, || false);
@@ -382,13 +387,14 @@ impl Session {
         }
     }
 
-    /// Queues an operation that no caller waits for. It is sent with the next one that a caller waits for, or at the
-    /// next [`Session::kick`].
+    /// Queues an operation that no caller waits for. It is sent with the next one that a caller
+    /// waits for, or at the next [`Session::kick`].
     pub fn submit_lazy(self: &Arc<Session>, op: Operation) {
         let follows = self.cache.follows_only(&op.op);
         let entry = Queued::new(op, None, self.masters.clock.now_ns());
         let mut state = self.state.lock();
-        // An operation of a session that is over is dropped: the masters have released all that the session held.
+        // An operation of a session that is over is dropped: the masters have released all that the
+        // session held.
         if state.refuses(entry.session).is_none() {
             match follows {
                 Some(place) => state.push_behind(place, entry),
@@ -414,8 +420,9 @@ impl Session {
         self.state.lock().queue.len() >= self.waiting_max / 4
     }
 
-    /// Queues an operation that the caller answers early. The caller must have locked the inodes in `changes`. Returns
-    /// the operation's place in the stream; `None` if the operation must wait for the masters instead.
+    /// Queues an operation that the caller answers early. The caller must have locked the inodes in
+    /// `changes`. Returns the operation's place in the stream; `None` if the operation must wait
+    /// for the masters instead.
     pub fn submit_early(
         self: &Arc<Session>,
         lease: &Lease,
@@ -454,8 +461,8 @@ impl Session {
         self.state.lock().unapplied()
     }
 
-    /// Waits until the masters have applied everything that was answered early. Fails with EIO if some of it was lost
-    /// meanwhile.
+    /// Waits until the masters have applied everything that was answered early. Fails with EIO if
+    /// some of it was lost meanwhile.
     pub async fn early_applied(&self) -> Result<(), Errno> {
         let (place, broken) = {
             let state = self.state.lock();
@@ -468,8 +475,8 @@ impl Session {
         if self.state.lock().broken == broken { Ok(()) } else { Err(Errno::EIO) }
     }
 
-    /// Waits until all operations that were submitted before have ended. Fails with EIO if some that were answered
-    /// early were lost meanwhile.
+    /// Waits until all operations that were submitted before have ended. Fails with EIO if some
+    /// that were answered early were lost meanwhile.
     pub async fn barrier(self: &Arc<Session>) -> Result<(), Errno> {
         let (upto, broken) = {
             let state = self.state.lock();
@@ -496,7 +503,8 @@ impl Session {
         self.masters.pool.clock().timeout(deadline, waiting).await.ok_or(Errno::EIO)
     }
 
-    /// Takes no more operations. If the stream is running, it still sends the queued ones; otherwise these fail.
+    /// Takes no more operations. If the stream is running, it still sends the queued ones;
+    /// otherwise these fail.
     pub fn close(&self) {
         let rest: Vec<Queued> = {
             let mut state = self.state.lock();
@@ -520,8 +528,8 @@ impl Session {
 
     // ---- the stream ----
 
-    /// Starts the stream unless it is running. The stream begins on the caller's thread, so that a new operation is
-    /// sent without waiting for another thread to wake.
+    /// Starts the stream unless it is running. The stream begins on the caller's thread, so that a
+    /// new operation is sent without waiting for another thread to wake.
     fn start_stream(self: &Arc<Session>) {
         if !std::mem::replace(&mut self.state.lock().streaming, true) {
             self.runtime.spawn_eager(self.clone().stream());
@@ -557,7 +565,8 @@ impl Session {
         next
     }
 
-    /// Forms the next batch. Operations whose callers gave up before they were sent go to `abandoned`.
+    /// Forms the next batch. Operations whose callers gave up before they were sent go to
+    /// `abandoned`.
     fn next_batch(&self, abandoned: &mut Vec<Queued>) -> Next {
         let mut state = self.state.lock();
         if state.ended {
@@ -655,12 +664,14 @@ impl Session {
                 self.fail_unsent(rest);
             }
             Err(error) => {
-                // The masters refuse the batch for good, perhaps after they have executed it at an earlier attempt.
-                // So its sequence numbers cannot be used again, and the session cannot go on.
+                // The masters refuse the batch for good, perhaps after they have executed it at an
+                // earlier attempt. So its sequence numbers cannot be used again, and the session
+                // cannot go on.
                 tracing::error!(%error, "the masters refused a batch; opening another session");
                 self.expire(batch.nth);
                 self.lose(batch.entries, Lost::Expired);
-                // End the session now, or its leases and locks would block the next session for a while.
+                // End the session now, or its leases and locks would block the next session for a
+                // while.
                 let _ = self.end(seam::now() + self.limits.retry_pause_max).await;
             }
         }
@@ -711,8 +722,8 @@ impl Session {
         if !unheard.is_empty() {
             self.cache.shares.revoke(Revoked::Changed(&unheard)).map(seam::spawn);
         }
-        // If the session ended before this answer came, the masters have dropped the pins and leases that the answer
-        // brought.
+        // If the session ended before this answer came, the masters have dropped the pins and
+        // leases that the answer brought.
         if self.is_over(batch.nth) {
             self.cache.keep_nothing();
         }
@@ -727,8 +738,9 @@ impl Session {
         self.cache.ended(&entry.changes);
     }
 
-    /// Records what an operation has changed about the inodes that this mount holds. `unseen` are directories whose
-    /// names no other mount can have cached for a time to live; `unsettled` is from [`Session::note_notices`].
+    /// Records what an operation has changed about the inodes that this mount holds. `unseen` are
+    /// directories whose names no other mount can have cached for a time to live; `unsettled` is
+    /// from [`Session::note_notices`].
     fn lease_changed(
         self: &Arc<Session>,
         nth: NthSession,

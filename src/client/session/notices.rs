@@ -1,5 +1,6 @@
-//! Takes the notices in the answers to Watch, and acknowledges them when the client and the kernel have dropped what
-//! they name. The kernel may need a while for that, in which the client goes on watching.
+//! Takes the notices in the answers to Watch, and acknowledges them when the client and the kernel
+//! have dropped what they name. The kernel may need a while for that, in which the client goes on
+//! watching.
 
 use crate::cache::Cache;
 use crate::cache::held_locks::whole;
@@ -13,14 +14,16 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
-/// Longest wait for the end of a closed descriptor's locks, because later notices are acknowledged only afterwards.
+/// Longest wait for the end of a closed descriptor's locks, because later notices are acknowledged
+/// only afterwards.
 const CLOSED_WITHIN: Duration = Duration::from_millis(250);
 
 /// The notices of the current generation.
 #[derive(Default)]
 pub(super) struct Notices {
     heard: pb::SharesHeard,
-    /// What the kernel is dropping, each with the number of the last notice that it covers, in order.
+    /// What the kernel is dropping, each with the number of the last notice that it covers, in
+    /// order.
     dropping: VecDeque<(u64, JoinHandle<()>)>,
 }
 
@@ -99,7 +102,8 @@ fn closing(cache: &Arc<Cache>, inode: InodeId) -> Option<BoxFuture<'static, ()>>
     is_closing.then(|| closed.boxed())
 }
 
-/// The leader gives a notice up some time after it has queued it, so the reliance on shares must not begin later.
+/// The leader gives a notice up some time after it has queued it, so the reliance on shares must
+/// not begin later.
 fn relied_from(news: &pb::ShareNews, asked: Mono) -> Mono {
     asked - Duration::from_millis(news.open_ms.into())
 }

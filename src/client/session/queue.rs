@@ -48,19 +48,22 @@ pub struct Queued {
     pub done: Option<Done>,
     /// When it was queued: the time to live of the attributes in its result counts from then.
     pub asked: Mono,
-    /// The same moment by the leader's clock, nanoseconds since 1970. The operation happens at this time.
+    /// The same moment by the leader's clock, nanoseconds since 1970. The operation happens at this
+    /// time.
     pub at_ns: i64,
     /// The inodes that it changes.
     pub changes: Changes,
     /// The program has its answer already.
     pub early: bool,
-    /// The operation renames a file whose data is not committed yet. It blocks the queue until that commit is sent.
+    /// The operation renames a file whose data is not committed yet. It blocks the queue until that
+    /// commit is sent.
     pub waits: bool,
     /// The operation commits the last of the data that the following rename waits for.
     pub needed: bool,
     /// Root has asked for it, and the export squashes root.
     pub by_root: bool,
-    /// Its place in the stream, from 1. Requests for inode ids have none (0), because they go ahead of the others.
+    /// Its place in the stream, from 1. Requests for inode ids have none (0), because they go ahead
+    /// of the others.
     pub place: u64,
 }
 
@@ -88,15 +91,15 @@ impl Queued {
         }
     }
 
-    /// Whether the operation must stay in the queue, because data is missing that must be committed before it. `last`
-    /// is the operation that is sent just before it.
+    /// Whether the operation must stay in the queue, because data is missing that must be committed
+    /// before it. `last` is the operation that is sent just before it.
     pub fn lacks_data(&self, last: Option<&Queued>) -> bool {
         let comes = last.is_some_and(|last| last.needed && last.place == self.place);
         self.waits && !comes
     }
 
-    /// Whether the operation must be dropped if an earlier one in the queue is lost: it was answered early, or its
-    /// result depends on names and attributes.
+    /// Whether the operation must be dropped if an earlier one in the queue is lost: it was
+    /// answered early, or its result depends on names and attributes.
     fn follows(&self) -> bool {
         let changes_more = || touched(&self.op).any(|(_, touch)| touch != Touch::Uses);
         let is_commit = matches!(self.op, op::Op::Commit(_));
@@ -113,7 +116,8 @@ pub struct Stream {
     /// The nonce of the request that opened the session.
     pub nonce: u64,
     pub next_seq: u64,
-    /// Inode ids that the masters have granted for creates: ranges, each with its next id and its end.
+    /// Inode ids that the masters have granted for creates: ranges, each with its next id and its
+    /// end.
     ids: VecDeque<(u64, u64)>,
     /// How many inode ids the client asks for at a time.
     range: u32,
@@ -122,7 +126,8 @@ pub struct Stream {
     pub queue: VecDeque<Queued>,
     /// Whether the queue is to be sent now, because a caller waits for an operation in it.
     pub urgent: bool,
-    /// Whether to skip the batching delay, because a program waits for a queued operation or a batch is full.
+    /// Whether to skip the batching delay, because a program waits for a queued operation or a
+    /// batch is full.
     pub hurried: bool,
     /// Whether the stream is running.
     pub streaming: bool,
@@ -132,7 +137,8 @@ pub struct Stream {
     pub last_early: u64,
     /// Place of the first operation in the batch that is under way.
     pub sending: Option<u64>,
-    /// Place of the first operation that was dropped from the queue and whose loss is not recorded yet.
+    /// Place of the first operation that was dropped from the queue and whose loss is not recorded
+    /// yet.
     pub losing: Option<u64>,
     /// Number of operations that have ended so far, with or without a result.
     pub done: u64,
@@ -216,9 +222,9 @@ impl Stream {
         self.queue.drain(..).collect()
     }
 
-    /// Why an operation of this session cannot be queued, if that is so. An operation that belongs to a session must
-    /// not be sent in a later one (invariant B1): it is refused here if its session is over, and [`Session::expire`] removes
-    /// it if the session ends while it waits.
+    /// Why an operation of this session cannot be queued, if that is so. An operation that belongs
+    /// to a session must not be sent in a later one (invariant B1): it is refused here if its
+    /// session is over, and [`Session::expire`] removes it if the session ends while it waits.
     ///
     /// [`Session::expire`]: crate::session::Session::expire
     pub fn refuses(&self, session: Option<NthSession>) -> Option<Lost> {
@@ -239,8 +245,8 @@ impl Stream {
         self.last
     }
 
-    /// Queues an operation that may overtake all others except the one at `place`. It goes to the front of the queue,
-    /// or to the back if the operation at `place` is still queued.
+    /// Queues an operation that may overtake all others except the one at `place`. It goes to the
+    /// front of the queue, or to the back if the operation at `place` is still queued.
     pub fn push_behind(&mut self, place: u64, mut entry: Queued) {
         match self.queue.front() {
             Some(first) if place < first.place => {
@@ -253,8 +259,8 @@ impl Stream {
 
     // ---- renames that wait for data ----
 
-    /// The queue index of the rename at this place, unless the rename has been sent. The commits of its data have the
-    /// same place and come before it.
+    /// The queue index of the rename at this place, unless the rename has been sent. The commits of
+    /// its data have the same place and come before it.
     fn find_rename(&self, place: u64) -> Option<usize> {
         let end = self.queue.partition_point(|entry| entry.place <= place);
         end.checked_sub(1).filter(|at| self.queue[*at].place == place)
@@ -278,8 +284,8 @@ impl Stream {
         }
     }
 
-    /// Removes and returns the rename at this place, whose data is lost, and the operations that depend on it. `None`
-    /// if the rename has been sent.
+    /// Removes and returns the rename at this place, whose data is lost, and the operations that
+    /// depend on it. `None` if the rename has been sent.
     pub fn drop_from(&mut self, place: u64) -> Option<Vec<Queued>> {
         let rename = self.find_rename(place)?;
         let behind = self.queue.split_off(rename);
@@ -294,14 +300,16 @@ impl Stream {
         self.queue.front().is_some_and(|first| first.waits) && !self.lacks_ids()
     }
 
-    /// Whether an operation of this session may be answered early. `most` is the number of operations that may wait.
+    /// Whether an operation of this session may be answered early. `most` is the number of
+    /// operations that may wait.
     pub fn takes_early(&self, session: NthSession, most: usize) -> bool {
         let is_current = !self.ended && self.current.nth == session && self.losing.is_none();
         !self.closed && is_current && self.blind == 0 && self.queue.len() < most
     }
 
-    /// The session, if the masters have not yet applied everything that was answered early in it. What comes after that
-    /// must not be carried out in a later session: then the middle of a program's work would be lost, and not its end.
+    /// The session, if the masters have not yet applied everything that was answered early in it.
+    /// What comes after that must not be carried out in a later session: then the middle of a
+    /// program's work would be lost, and not its end.
     pub fn unapplied(&self) -> Option<NthSession> {
         (!self.has_ended(self.last_early)).then_some(self.current.nth)
     }
@@ -314,8 +322,9 @@ impl Stream {
 
     // ---- inode ids ----
 
-    /// Lowers the queue length limit `most` for a create that is answered early. The masters keep only the latest
-    /// ranges of ids, so a create must not wait in the queue with its id while they grant many further ranges.
+    /// Lowers the queue length limit `most` for a create that is answered early. The masters keep
+    /// only the latest ranges of ids, so a create must not wait in the queue with its id while they
+    /// grant many further ranges.
     pub fn most_before_create(&self, most: usize) -> usize {
         most.min(self.range as usize)
     }
@@ -329,7 +338,8 @@ impl Stream {
         self.ids_left() <= u64::from(self.range) / 2 && !self.refilling
     }
 
-    /// Asks for more inode ids when half of a range is left, so that creates need not wait for them.
+    /// Asks for more inode ids when half of a range is left, so that creates need not wait for
+    /// them.
     pub fn want_ids(&mut self, entries: &mut Vec<Queued>) {
         if !self.lacks_ids() {
             return;
@@ -415,8 +425,8 @@ mod tests {
         Queued::new(Operation::of(NthSession(nth), op), None, 0)
     }
 
-    /// When a session ends, its commits are taken out of the queue. A flight that began before may still submit one
-    /// afterwards.
+    /// When a session ends, its commits are taken out of the queue. A flight that began before may
+    /// still submit one afterwards.
     #[test]
     fn a_commit_does_not_move_to_another_session() {
         let mut state = Stream::new();
@@ -435,7 +445,8 @@ mod tests {
         assert_eq!(state.refuses(None), Some(Lost::Closed));
     }
 
-    /// A request for inode ids goes ahead of the queue, so a count of ended operations would be one too high.
+    /// A request for inode ids goes ahead of the queue, so a count of ended operations would be one
+    /// too high.
     #[test]
     fn an_operation_has_ended_when_neither_it_nor_an_older_one_is_left() {
         let mut state = Stream::new();
@@ -459,8 +470,8 @@ mod tests {
         Queued { early: true, ..Queued::new(Operation::of(NthSession(1), op), None, 0) }
     }
 
-    /// The queue after a program has renamed a file with uncommitted data and then created another file. Also returns
-    /// the place of the rename.
+    /// The queue after a program has renamed a file with uncommitted data and then created another
+    /// file. Also returns the place of the rename.
     fn renamed() -> (Stream, u64) {
         let mut state = Stream::new();
         let opened = pb::OpenSessionReply { first_inode: 5, inode_count: 9, ..Default::default() };

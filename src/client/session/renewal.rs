@@ -12,7 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 impl Session {
-    /// Leaves the session with this nonce to a successor, unless it is over or an operation has not ended (invariant J1).
+    /// Leaves the session with this nonce to a successor, unless it is over or an operation has not
+    /// ended (invariant J1).
     pub fn leave(&self, nonce: u64) -> Option<pb::Handover> {
         let mut state = self.state.lock();
         let handed = (state.nonce == nonce).then(|| state.hand_over())??;
@@ -25,7 +26,8 @@ impl Session {
         self.grants.begin_at(from.next_lock_request);
     }
 
-    /// The masters ended this session. Everything that belongs to it is lost: dirty bytes, pins, queued commits.
+    /// The masters ended this session. Everything that belongs to it is lost: dirty bytes, pins,
+    /// queued commits.
     pub fn expire(self: &Arc<Session>, nth: NthSession) {
         let bound: Vec<Queued> = {
             let mut state = self.state.lock();
@@ -37,7 +39,8 @@ impl Session {
                 "this mount's session has ended, with its locks and unsynced writes: it opens a new one"
             );
             state.ended = true;
-            // Do this under the state lock, so that a lock request and its operation belong to the same session.
+            // Do this under the state lock, so that a lock request and its operation belong to the
+            // same session.
             self.grants.end_session();
             self.leases.end_session();
             self.cache.shares.end();
@@ -94,7 +97,8 @@ impl Session {
         }
     }
 
-    /// The masters have answered that the session is over. Treats that as an expiry unless the client itself is closed.
+    /// The masters have answered that the session is over. Treats that as an expiry unless the
+    /// client itself is closed.
     pub fn found_over(self: &Arc<Session>, nth: NthSession) {
         if !self.state.lock().closed {
             self.expire(nth);
@@ -119,8 +123,9 @@ impl Session {
     }
 }
 
-/// Opens a session. If the masters' answer was lost and the client asks again, the session may have ended meanwhile:
-/// then this function opens another. Also returns the nonce of the request, and when it was sent first.
+/// Opens a session. If the masters' answer was lost and the client asks again, the session may have
+/// ended meanwhile: then this function opens another. Also returns the nonce of the request, and
+/// when it was sent first.
 pub(super) async fn open_session(
     masters: &Masters,
     host: &str,

@@ -16,7 +16,8 @@ const IDLE: Duration = Duration::from_secs(1);
 const SCARCE_PAUSE: Duration = Duration::from_millis(50);
 
 impl Session {
-    /// Whether an operation that adds so many bytes and inodes for this inode may be answered early. Takes them from the allowance.
+    /// Whether an operation that adds so many bytes and inodes for this inode may be answered
+    /// early. Takes them from the allowance.
     pub fn may_add(self: &Arc<Session>, lease: &Arc<Lease>, attr: &pb::Attr, need: Amount) -> bool {
         let payer = lease.allowances.payer(attr);
         let begin = |runs_low| {
@@ -49,7 +50,8 @@ impl Session {
         may
     }
 
-    /// Gives back all allowances except what was promised, because they may have taken the room of a refused operation.
+    /// Gives back all allowances except what was promised, because they may have taken the room of
+    /// a refused operation.
     pub async fn return_allowances(self: &Arc<Session>) {
         let lease = self.leases.current();
         for payer in lease.allowances.payers() {
@@ -57,13 +59,14 @@ impl Session {
         }
     }
 
-    /// The same for one payer. Afterwards the masters have applied all earlier operations, such as the release of a removed file.
+    /// The same for one payer. Afterwards the masters have applied all earlier operations, such as
+    /// the release of a removed file.
     pub async fn return_allowance(self: &Arc<Session>, payer: Payer) {
         self.reserve(&self.leases.current(), payer, true).await;
     }
 
-    /// Makes one request for the payer's allowance. With `returns` it keeps only what was promised. Returns the request, and
-    /// whether it has got all that it wanted.
+    /// Makes one request for the payer's allowance. With `returns` it keeps only what was promised.
+    /// Returns the request, and whether it has got all that it wanted.
     async fn reserve(
         self: &Arc<Session>,
         lease: &Lease,
@@ -84,9 +87,11 @@ impl Session {
                     && file.uncommitted.is_unpaid_by(lease.allowances.payer(&attr))
             });
         }
-        // The masters would take bytes that were promised before the quota from the new allowance, unnoticed here (invariant Q3).
+        // The masters would take bytes that were promised before the quota from the new allowance,
+        // unnoticed here (invariant Q3).
         let waits = guard!(OLD_PROMISE_TAKES_NEW_ALLOWANCE, owes);
-        // An inode that is kept without need would be missing from the quota until the mount is idle.
+        // An inode that is kept without need would be missing from the quota until the mount is
+        // idle.
         keep.inodes += lease.allowances.creating();
         let op = pb::ReserveOp {
             volume: payer.volume,
@@ -103,7 +108,8 @@ impl Session {
     }
 }
 
-/// Keeps the allowance ahead of the programs, until they have stopped and all that was promised is committed.
+/// Keeps the allowance ahead of the programs, until they have stopped and all that was promised is
+/// committed.
 async fn keep_allowance(
     session: std::sync::Weak<Session>,
     lease: Arc<Lease>,

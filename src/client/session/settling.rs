@@ -1,5 +1,5 @@
-//! The wait of a program until the other mounts know its change (invariant S1). It lies outside the stream, so that a slow
-//! mount delays neither write-backs nor the return of leases.
+//! The wait of a program until the other mounts know its change (invariant S1). It lies outside the
+//! stream, so that a slow mount delays neither write-backs nor the return of leases.
 
 use super::Session;
 use crate::cache::truncated_tail::APPLIED_AFTER;
@@ -25,14 +25,16 @@ struct Open {
 #[derive(Default)]
 pub(super) struct Settling(Mutex<(u64, Option<Open>)>);
 
-/// Whether the program that makes the operation waits for the settling. Write-backs do not, but fsync and close.
+/// Whether the program that makes the operation waits for the settling. Write-backs do not, but
+/// fsync and close.
 pub(super) fn waits(op: &Op) -> bool {
     let changes = touched(op).any(|(_, touch)| touch != Touch::Uses);
     (changes && !matches!(op, Op::Commit(_) | Op::Rewrite(_))) || matches!(op, Op::Unlock(_))
 }
 
 impl Session {
-    /// Records what the reply to a batch says of notices. Returns the batch's number if some are open, and otherwise 0.
+    /// Records what the reply to a batch says of notices. Returns the batch's number if some are
+    /// open, and otherwise 0.
     pub(super) fn note_notices(&self, session: u64, reply: &pb::BatchReply) -> u64 {
         let (count, open) = &mut *self.settling.0.lock();
         if !reply.unsettled {
@@ -46,8 +48,8 @@ impl Session {
         *count
     }
 
-    /// This lock was refused. Lets this mount or the others end the locks of descriptors that their programs have
-    /// closed (invariant F7), and returns whether the lock is free then.
+    /// This lock was refused. Lets this mount or the others end the locks of descriptors that their
+    /// programs have closed (invariant F7), and returns whether the lock is free then.
     pub async fn is_free_after_closes(&self, lock: pb::Lock) -> bool {
         if let Some(closed) = self.cache.locks.closed_soon(lock) {
             closed.await;
@@ -62,8 +64,9 @@ impl Session {
         call.await.is_ok_and(|reply| reply.settled)
     }
 
-    /// [`Session::settled`] after a change. A long wait most likely comes from the lease of a directory in which another mount
-    /// has just looked up names, and that would happen again with each new lease.
+    /// [`Session::settled`] after a change. A long wait most likely comes from the lease of a
+    /// directory in which another mount has just looked up names, and that would happen again with
+    /// each new lease.
     pub(super) async fn settle(&self, result: &pb::OpResult) {
         if self.settling.0.lock().1.is_none() {
             return;
@@ -76,8 +79,8 @@ impl Session {
         }
     }
 
-    /// Waits until the other mounts know all changes of this one that the masters have applied so far. That takes
-    /// [`NOTICE_WAIT_MAX`] at most, even if no master answers.
+    /// Waits until the other mounts know all changes of this one that the masters have applied so
+    /// far. That takes [`NOTICE_WAIT_MAX`] at most, even if no master answers.
     pub async fn settled(&self) {
         let Some(Open { batch, request, until }) = self.settling.0.lock().1 else { return };
         mark!("program waited for notices");

@@ -17,8 +17,8 @@ impl Session {
         self.go_on();
     }
 
-    /// The data that the rename at this place waits for is lost. Drops the rename and the later operations that depend
-    /// on it. The session, its locks and the data of other files stay.
+    /// The data that the rename at this place waits for is lost. Drops the rename and the later
+    /// operations that depend on it. The session, its locks and the data of other files stay.
     pub async fn data_lost(self: Arc<Session>, place: u64) {
         let dropped = loop {
             let progress = self.progress.notified();
@@ -31,7 +31,8 @@ impl Session {
                     break dropped;
                 }
             }
-            // The rename was sent together with the last commit, and returns to the queue if that commit fails.
+            // The rename was sent together with the last commit, and returns to the queue if that
+            // commit fails.
             progress.await;
         };
         let operations = dropped.len();
@@ -45,8 +46,8 @@ impl Session {
         self.kick();
     }
 
-    /// If a commit that a rename needs has failed, the masters have refused the rest of the batch. Puts the refused
-    /// operations back into the queue.
+    /// If a commit that a rename needs has failed, the masters have refused the rest of the batch.
+    /// Puts the refused operations back into the queue.
     pub(super) fn take_back_refused(&self, batch: &mut Batch, results: &[OpResult]) {
         let mut answered = batch.entries.iter().zip(results);
         let failed = answered.position(|(entry, result)| entry.needed && result.errno != 0);

@@ -1,7 +1,7 @@
-//! The client always has one long poll open at the leader, [`calls::Watch`]. The call keeps the session alive. Its
-//! answer lists the lock requests that were granted, and [`Grants`] wakes the programs that made them. The answer also
-//! lists the inodes that the leader recalls from this mount ([`Leases`]), and those that other mounts have changed
-//! ([`Notices`]).
+//! The client always has one long poll open at the leader, [`calls::Watch`]. The call keeps the
+//! session alive. Its answer lists the lock requests that were granted, and [`Grants`] wakes the
+//! programs that made them. The answer also lists the inodes that the leader recalls from this
+//! mount ([`Leases`]), and those that other mounts have changed ([`Notices`]).
 //!
 //! [`Leases`]: crate::cache::leases::Leases
 //!
@@ -23,15 +23,16 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// How long a call waits at the leader while this mount holds inodes. The answers keep its leases usable, and tell
-/// whether there is room for early answers.
+/// How long a call waits at the leader while this mount holds inodes. The answers keep its leases
+/// usable, and tell whether there is room for early answers.
 const WAIT_HOLDING: Duration = Duration::from_millis(250);
 /// How long a call waits at the leader while this mount has shares. The answers keep them usable.
 const WAIT_SHARING: Duration = Duration::from_millis(500);
 /// Shortest time between two reports.
 const REPORTED_EVERY: Duration = Duration::from_secs(1);
-/// A grant can arrive before [`Grants::expect`] is called, because the answer to the request comes by another call. The
-/// client keeps such a grant until it has numbered this many newer requests, far more than can be under way at once.
+/// A grant can arrive before [`Grants::expect`] is called, because the answer to the request comes
+/// by another call. The client keeps such a grant until it has numbered this many newer requests,
+/// far more than can be under way at once.
 const EARLY_KEPT: u64 = 1 << 16;
 
 /// The requests of this client that wait for a lock.
@@ -47,15 +48,16 @@ struct State {
     first: u64,
     /// Requests that are expected to get their lock.
     waiting: BTreeMap<u64, oneshot::Sender<()>>,
-    /// Requests that were granted before [`Grants::expect`] was called. Also some that no task waits for any more,
-    /// because the client has learnt of the grant by a query, or has cancelled the request.
+    /// Requests that were granted before [`Grants::expect`] was called. Also some that no task
+    /// waits for any more, because the client has learnt of the grant by a query, or has cancelled
+    /// the request.
     early: BTreeSet<u64>,
     /// Number of the latest [`Grants::begin_anew`].
     anew: tokio::sync::watch::Sender<u64>,
 }
 
-/// A request that waits for its lock. It ends when the request has got the lock, or with an error when the session is
-/// over. The request counts as given up when this future is dropped.
+/// A request that waits for its lock. It ends when the request has got the lock, or with an error
+/// when the session is over. The request counts as given up when this future is dropped.
 pub struct Waiting {
     request: u64,
     granted: oneshot::Receiver<()>,
@@ -70,8 +72,8 @@ impl Default for Grants {
 }
 
 impl Grants {
-    /// A number for a request, above 0, and the session in which the request must be made (`Operation::of`). The client
-    /// uses no number twice, not even in another session.
+    /// A number for a request, above 0, and the session in which the request must be made
+    /// (`Operation::of`). The client uses no number twice, not even in another session.
     pub fn draw(&self) -> (NthSession, u64) {
         let mut state = self.0.lock();
         state.next += 1;
@@ -85,8 +87,8 @@ impl Grants {
         state.next = number;
     }
 
-    /// Waits until the leader reports that this request was granted. Call this once for each number, before or after
-    /// the request is sent.
+    /// Waits until the leader reports that this request was granted. Call this once for each
+    /// number, before or after the request is sent.
     pub fn expect(&self, request: u64) -> Waiting {
         let (grant, granted) = oneshot::channel();
         let mut state = self.0.lock();
@@ -99,14 +101,16 @@ impl Grants {
         Waiting { request, granted, grants: self.0.clone() }
     }
 
-    /// Records that these requests were granted. The leader repeats a grant until the client acknowledges it.
+    /// Records that these requests were granted. The leader repeats a grant until the client
+    /// acknowledges it.
     pub fn heard(&self, granted: &[u64]) {
         let mut state = self.0.lock();
         granted.iter().for_each(|request| state.grant(*request));
     }
 
-    /// Records that the leader reports only grants made from now on, so the client may have missed grants of older
-    /// requests. This event takes the next request number, so older requests have lower numbers.
+    /// Records that the leader reports only grants made from now on, so the client may have missed
+    /// grants of older requests. This event takes the next request number, so older requests have
+    /// lower numbers.
     pub fn begin_anew(&self) {
         let mut state = self.0.lock();
         state.anew.send_replace(state.next);
@@ -202,7 +206,8 @@ struct Watcher {
     flushing: Option<tokio::task::JoinHandle<bool>>,
 }
 
-/// Keeps the client's sessions alive and receives grants and recalls from the leader, until the client is closed.
+/// Keeps the client's sessions alive and receives grants and recalls from the leader, until the
+/// client is closed.
 pub async fn run(
     masters: Arc<Masters>,
     session: Arc<Session>,
@@ -253,8 +258,8 @@ pub async fn run(
 impl Watcher {
     /// Makes one call to the master at this address.
     ///
-    /// Does not use [`Masters::call`], which would mistake the long poll for a hung leader and keep trying the other
-    /// masters.
+    /// Does not use [`Masters::call`], which would mistake the long poll for a hung leader and keep
+    /// trying the other masters.
     async fn watch(&mut self, master: &str, limits: &Limits) -> Ended {
         let session = self.session.current();
         if self.session.is_over(session.nth) {

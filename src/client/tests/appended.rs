@@ -11,7 +11,8 @@ use mooseng_core::limits::Limits;
 use mooseng_core::seam::Mutex;
 use std::time::Duration;
 
-/// A fake kernel whose cache invalidations complete at once. It records from which offsets on it has dropped pages.
+/// A fake kernel whose cache invalidations complete at once. It records from which offsets on it
+/// has dropped pages.
 #[derive(Default)]
 struct Kernel(Mutex<Vec<u64>>);
 
@@ -36,8 +37,8 @@ impl KernelCache for Kernel {
     }
 }
 
-/// A cluster whose clients cache attributes for longer than a test takes. It grants no shares, whose notices would
-/// bring the kernel up to date before the tests' own requests do.
+/// A cluster whose clients cache attributes for longer than a test takes. It grants no shares,
+/// whose notices would bring the kernel up to date before the tests' own requests do.
 pub fn cluster(name: &str) -> Cluster {
     let limits =
         Limits { attr_ttl: Duration::from_secs(60), share_blocks_max: 0, ..Limits::tiny() };

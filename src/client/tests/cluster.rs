@@ -1,4 +1,5 @@
-//! A cluster in this process. Every server has a tokio runtime of its own, so that a test can kill it like a process.
+//! A cluster in this process. Every server has a tokio runtime of its own, so that a test can kill
+//! it like a process.
 
 use crate::{Client, ClientConfig};
 use mooseng_chunkserver::{Chunkserver, ChunkserverConfig};
@@ -132,7 +133,8 @@ impl Cluster {
         self.servers[i] = Some(Node { runtime, node });
     }
 
-    /// Waits until the first master has committed the cluster's settings and all masters are voters.
+    /// Waits until the first master has committed the cluster's settings and all masters are
+    /// voters.
     fn wait_for_masters(&self, count: usize) {
         let raft = self.masters[0].as_ref().unwrap().node.raft();
         self.block_on(within(30, "all masters are voters", || {

@@ -68,7 +68,8 @@ fn unlinked_files_live_while_they_are_open() {
     });
 }
 
-/// Waits until the masters have deleted a file that has no name left. They do so a few seconds after its last close.
+/// Waits until the masters have deleted a file that has no name left. They do so a few seconds
+/// after its last close.
 async fn wait_until_deleted(client: &Client, ino: InodeId) {
     let end = mooseng_core::seam::now() + client.limits.attr_ttl * 10;
     while client.getattr(ino).await != Err(Errno::ESTALE) {
@@ -78,8 +79,8 @@ async fn wait_until_deleted(client: &Client, ino: InodeId) {
     }
 }
 
-/// Another mount removes the directory after it has been open for long enough to be pinned. Without a pin the masters
-/// would keep it for three times the time to live of attributes.
+/// Another mount removes the directory after it has been open for long enough to be pinned. Without
+/// a pin the masters would keep it for three times the time to live of attributes.
 #[test]
 fn an_open_directory_can_be_changed_after_its_removal() {
     let cluster = Cluster::start("removed-dir", 1, 2, (1, 1));
@@ -104,8 +105,8 @@ fn an_open_directory_can_be_changed_after_its_removal() {
     });
 }
 
-/// The path may lead to another file by now. Seed 800052 of the scenario `programs`: the client had forgotten the file,
-/// and so did not see that it had no name left.
+/// The path may lead to another file by now. Seed 800052 of the scenario `programs`: the client had
+/// forgotten the file, and so did not see that it had no name left.
 #[test]
 fn the_kernel_repeats_a_call_on_a_removed_file_that_the_client_has_forgotten() {
     let cluster = Cluster::start("in-vain", 1, 2, (1, 1));
@@ -179,8 +180,8 @@ fn names(listed: &[ListedEntry]) -> Vec<Bytes> {
     listed.iter().map(|entry| entry.name.clone()).collect()
 }
 
-/// The kernel does not report a rewinddir. So the first listing after opendir must have the names that were created in
-/// between.
+/// The kernel does not report a rewinddir. So the first listing after opendir must have the names
+/// that were created in between.
 #[test]
 fn a_listing_begins_with_its_first_read() {
     let cluster = Cluster::start("first-read", 1, 2, (1, 1));
@@ -212,7 +213,8 @@ fn a_renamed_file_has_its_data() {
         for round in 0..5 {
             let (_, handle) = create(&a, "new").await;
             write(&a, handle, 0, &data).await.unwrap();
-            // Not closed and not synced: the rename itself has to commit the data first (invariant B5).
+            // Not closed and not synced: the rename itself has to commit the data first (invariant
+            // B5).
             a.rename(ROOT, b"new", ROOT, b"kept", 0).await.unwrap();
             assert!(contents(&b, "kept").await.unwrap() == data, "round {round}");
             assert_eq!(b.lookup(ROOT, b"new").await, Err(Errno::ENOENT));

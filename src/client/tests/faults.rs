@@ -42,8 +42,8 @@ fn a_chunkserver_dies_under_a_writer() {
         assert!(a.stats().chunks_lost > 0, "no chunk was on the dead servers");
         assert_eq!(a.stats().failed_writebacks, 0);
     });
-    // Some bytes that were written before the second kill may have had both copies on the killed servers. All later
-    // ones must be there.
+    // Some bytes that were written before the second kill may have had both copies on the killed
+    // servers. All later ones must be there.
     cluster.block_on(async {
         let (_, handle) = open(&b, "f", libc::O_RDONLY).await;
         let late = read(&b, handle, 1_900_000, 1_100_000).await.unwrap();

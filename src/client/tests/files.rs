@@ -38,7 +38,8 @@ fn sizes_from_nothing_to_several_chunks() {
     });
 }
 
-/// The bytes of one flight go into more extents than a commit may have. Before them the file has an inline piece.
+/// The bytes of one flight go into more extents than a commit may have. Before them the file has an
+/// inline piece.
 #[test]
 fn a_flight_of_many_pieces_is_stored_once() {
     const PIECES: u64 = 600;
@@ -241,7 +242,8 @@ fn small_files_take_one_command_each() {
         }
         let after = a.stats();
         assert_eq!(after.appends, before.appends, "small content needs no chunk");
-        // One create and one commit for each file; unpins and requests for inode ids share these batches.
+        // One create and one commit for each file; unpins and requests for inode ids share these
+        // batches.
         assert!(after.batches - before.batches <= 85, "{}", after.batches - before.batches);
     });
 }

@@ -139,7 +139,8 @@ fn a_held_file_that_was_replaced_is_not_opened_by_its_old_name() {
     });
 }
 
-/// When a directory is given back, so are the directories in it. Then other mounts reach the files below.
+/// When a directory is given back, so are the directories in it. Then other mounts reach the files
+/// below.
 #[test]
 fn other_mounts_link_files_that_are_open_in_inner_directories() {
     let (cluster, a, b) = start("inner");
@@ -360,7 +361,8 @@ fn times_and_names_of_new_files_do_not_wait_for_chunkservers() {
     let dir = cluster.block_on(async {
         let dir = mkdir(&a, "d").await;
         wait_for_room(&a).await;
-        // From this first file the client learns that the masters store content of this length inline.
+        // From this first file the client learns that the masters store content of this length
+        // inline.
         let (_, handle) = a.create(dir, b"first", READ_WRITE).await.unwrap();
         write(&a, handle, 0, &small).await.unwrap();
         a.fsync(handle, false).await.unwrap();
@@ -417,8 +419,8 @@ fn changes_that_were_lost_with_the_session_are_reported_once() {
     });
 }
 
-/// A cluster whose chunkservers are dead. The first mount has replaced the file `old`, whose content was `before`, by a
-/// new one with uncommitted data, and has then made a directory.
+/// A cluster whose chunkservers are dead. The first mount has replaced the file `old`, whose
+/// content was `before`, by a new one with uncommitted data, and has then made a directory.
 fn replace(name: &str, before: &[u8], after: &[u8]) -> (Cluster, [Arc<Client>; 2], InodeId) {
     let (mut cluster, a, b) = start(name);
     let dir = cluster.block_on(async {

@@ -14,7 +14,8 @@ const SHARED: Option<LockKind> = Some(LockKind::Shared);
 const EXCLUSIVE: Option<LockKind> = Some(LockKind::Exclusive);
 const NONE: Option<LockKind> = None;
 
-/// Two mounts with lock support. A new cluster enables locks only after a moment, so this retries until then.
+/// Two mounts with lock support. A new cluster enables locks only after a moment, so this retries
+/// until then.
 pub(super) fn mounts(cluster: &Cluster) -> (Arc<Client>, Arc<Client>) {
     let until = seam::now() + Duration::from_secs(20);
     loop {
@@ -109,8 +110,8 @@ fn the_next_owner_of_a_lock_reads_what_the_last_one_wrote() {
     });
 }
 
-/// Two programs wait with duplicates of one descriptor, and so share one lock. A signal arrives after the masters have
-/// granted the lock, but before the mount has learnt of the grant.
+/// Two programs wait with duplicates of one descriptor, and so share one lock. A signal arrives
+/// after the masters have granted the lock, but before the mount has learnt of the grant.
 #[test]
 fn a_signal_takes_no_lock_that_a_program_has() {
     let cluster = Cluster::start("locks-signal", 1, 2, (1, 1));
@@ -179,7 +180,8 @@ fn closing_a_file_ends_its_locks_and_costs_nothing_without_them() {
         let more = a.stats().operations - operations;
         assert!(more < 10, "{more} operations although the mount has no locks");
         try_lock(&b, theirs, NONE).await.unwrap();
-        // A close returns before its locks have ended, but a program on the same mount does not notice.
+        // A close returns before its locks have ended, but a program on the same mount does not
+        // notice.
         for round in 0..20 {
             let (_, closed) = open(&a, "f", libc::O_RDWR).await;
             try_lock(&a, closed, EXCLUSIVE).await.unwrap();
@@ -205,7 +207,8 @@ fn a_program_that_lost_its_lock_is_shut_out_and_one_that_waits_goes_on() {
         let (_, theirs) = open(&b, "wanted", libc::O_RDWR).await;
         lock(&a, beside, EXCLUSIVE).await.unwrap();
         lock(&a, beside, NONE).await.unwrap();
-        // The process locks the file through two descriptors. It has the lock only through the second one.
+        // The process locks the file through two descriptors. It has the lock only through the
+        // second one.
         let (_, earlier) = open(&a, "held", libc::O_RDWR).await;
         let same_owner = LockRequest { owner: held.0, ..request(&a, earlier, EXCLUSIVE) };
         a.set_lock(same_owner, false, pending()).await.unwrap();

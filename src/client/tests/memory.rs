@@ -9,8 +9,8 @@ const FILES: usize = 64;
 const FILE_BYTES: usize = 2 << 20;
 const READ_BYTES: usize = 128 << 10;
 
-/// Read-ahead for one reader must not evict bytes that another one has not read yet. Otherwise the client would fetch
-/// them twice.
+/// Read-ahead for one reader must not evict bytes that another one has not read yet. Otherwise the
+/// client would fetch them twice.
 #[test]
 fn many_readers_share_the_memory() {
     let limits = Limits { data_cache_bytes: 32 << 20, ..Limits::production() };

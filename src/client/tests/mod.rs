@@ -25,8 +25,8 @@ async fn create(client: &Arc<Client>, name: &str) -> (InodeId, Handle) {
     (InodeId(attr.inode), handle)
 }
 
-/// Opens a file by name. If another mount has just created or replaced it, this mount's caches may hide that for their
-/// time to live, so this function tries again.
+/// Opens a file by name. If another mount has just created or replaced it, this mount's caches may
+/// hide that for their time to live, so this function tries again.
 async fn open(client: &Arc<Client>, name: &str, flags: i32) -> (InodeId, Handle) {
     let until = mooseng_core::seam::now() + client.limits.attr_ttl * 2;
     loop {
@@ -44,7 +44,8 @@ async fn open(client: &Arc<Client>, name: &str, flags: i32) -> (InodeId, Handle)
     }
 }
 
-/// Writes as the FUSE crate does: into the dirty map at once if possible, else by the call that may wait.
+/// Writes as the FUSE crate does: into the dirty map at once if possible, else by the call that may
+/// wait.
 async fn write(client: &Arc<Client>, handle: Handle, off: u64, data: &[u8]) -> Result<(), Errno> {
     let manner = client.handles.get(handle)?.manner();
     let written = match client.write_buffered(handle, off, data, manner) {

@@ -1,4 +1,5 @@
-//! The client's long poll, Watch: how it handles lock grants, a master of an old version, and a new leader.
+//! The client's long poll, Watch: how it handles lock grants, a master of an old version, and a new
+//! leader.
 
 use super::cluster::Cluster;
 use super::*;
@@ -126,7 +127,8 @@ async fn a_client_tells_the_leader_what_it_has_heard() {
     assert_eq!(*master.keepalives.lock(), 0);
 }
 
-/// Two programs share a lock owner, and so one lock. The leader that granted the lock died before it told the client.
+/// Two programs share a lock owner, and so one lock. The leader that granted the lock died before
+/// it told the client.
 #[tokio::test]
 async fn a_client_asks_about_requests_that_the_next_leader_does_not_name() {
     let (master, _server, masters, session) = session(mooseng_core::posix::RULES_0_2).await;
@@ -172,8 +174,8 @@ async fn an_old_master_gets_keepalives() {
     assert!((2..=6).contains(&keepalives), "{keepalives} keepalives in five intervals");
 }
 
-/// Executes a lock operation and returns its errno. Retries at first, because a new cluster refuses lock operations
-/// until all masters have announced support for them.
+/// Executes a lock operation and returns its errno. Retries at first, because a new cluster refuses
+/// lock operations until all masters have announced support for them.
 async fn run(client: &Arc<Client>, op: Op) -> i32 {
     let until = seam::now() + LONG;
     loop {

@@ -1,9 +1,10 @@
-//! Storing and committing a flight of floating bytes. One commit has all of them, and the masters put them at the end
-//! of the file (invariant K1). A second such commit would append them twice, so the client sends it only after the masters
-//! have refused the first one (invariant K2).
+//! Storing and committing a flight of floating bytes. One commit has all of them, and the masters
+//! put them at the end of the file (invariant K1). A second such commit would append them twice, so
+//! the client sends it only after the masters have refused the first one (invariant K2).
 //!
-//! Short flights become inline pieces. A flight that goes into a chunk takes the file's inline pieces with it, those of
-//! other mounts too. So a log that several mounts sync line by line still gets few extents (invariant A4).
+//! Short flights become inline pieces. A flight that goes into a chunk takes the file's inline
+//! pieces with it, those of other mounts too. So a log that several mounts sync line by line still
+//! gets few extents (invariant A4).
 
 use super::WriteBack;
 use super::commit::{RUNS_WITH_INLINE_MAX, chunk_extent, commit_op, epochs_of, inline_extents};
@@ -36,7 +37,8 @@ struct Moved {
 }
 
 impl Moved {
-    /// The inline pieces from `from` on, as far as the cached extents reach, in at most `runs_max` runs.
+    /// The inline pieces from `from` on, as far as the cached extents reach, in at most `runs_max`
+    /// runs.
     fn cached(state: &mut InodeState, from: u64, runs_max: usize) -> Moved {
         let size = state.placed_size();
         let extents = &state.file().extents;
@@ -99,16 +101,16 @@ impl WriteBack {
         }
     }
 
-    /// Whether the flight should become an inline piece. In a longer file whole blocks go into a chunk: they need no
-    /// padding there, and neighbours share an extent.
+    /// Whether the flight should become an inline piece. In a longer file whole blocks go into a
+    /// chunk: they need no padding there, and neighbours share an extent.
     fn is_short(&self, inode: &Inode, flight: &Flight) -> bool {
         let is_small_file = || inode.lock().size() <= self.limits.inline_total_bytes_max as u64;
         flight.bytes <= self.limits.inline_bytes_max
             && (!flight.bytes.is_multiple_of(BLOCK_BYTES) || is_small_file())
     }
 
-    /// Commits the flight as an inline piece, and returns `None`. If the file has no room for more inline bytes, returns
-    /// the pieces that must go into a chunk to make room.
+    /// Commits the flight as an inline piece, and returns `None`. If the file has no room for more
+    /// inline bytes, returns the pieces that must go into a chunk to make room.
     async fn append_inline(
         &self,
         inode: &Arc<Inode>,
@@ -157,8 +159,8 @@ impl WriteBack {
         Moved::cached(state, from, self.moved_runs_max())
     }
 
-    /// The inline pieces among the next extents of the file. Long appends of other mounts leave such pieces behind,
-    /// which would take the room of new ones for ever.
+    /// The inline pieces among the next extents of the file. Long appends of other mounts leave
+    /// such pieces behind, which would take the room of new ones for ever.
     async fn sweep(&self, inode: &Arc<Inode>) -> Result<Moved, Errno> {
         mark!("file searched for inline pieces");
         let from = *inode.lock().file().uncommitted.swept_to();
@@ -170,7 +172,8 @@ impl WriteBack {
         Ok(moved)
     }
 
-    /// Most runs of inline pieces that one commit moves. It must not replace too many extents (invariant A9).
+    /// Most runs of inline pieces that one commit moves. It must not replace too many extents
+    /// (invariant A9).
     fn moved_runs_max(&self) -> usize {
         RUNS_WITH_INLINE_MAX.min(self.limits.purge_extents as usize * 4)
     }
@@ -191,8 +194,8 @@ impl WriteBack {
             self.wait_for_turn(inode, flight).await?;
             match self.commit(inode, flight, commit.clone(), true).await {
                 Err(Errno::E2BIG) if !commit.moved.is_empty() => commit.moved.clear(),
-                // Behind the end of the file lie extents that a truncation has left to the purge. Two halves would
-                // tear a record, so the commit waits for the purge.
+                // Behind the end of the file lie extents that a truncation has left to the purge.
+                // Two halves would tear a record, so the commit waits for the purge.
                 Err(Errno::E2BIG) if self.masters.pool.clock().now() < until => {
                     mark!("append waited for a purge");
                     backoff.wait().await;
@@ -203,8 +206,9 @@ impl WriteBack {
         }
     }
 
-    /// Waits for the result of a floating flight's commit for as long as the client has the flight (invariant K2). After
-    /// each deadline the callers that wait for the bytes get an error, as after a failed write-back.
+    /// Waits for the result of a floating flight's commit for as long as the client has the flight
+    /// (invariant K2). After each deadline the callers that wait for the bytes get an error, as
+    /// after a failed write-back.
     pub(super) async fn await_append(
         &self,
         inode: &Inode,
@@ -218,7 +222,8 @@ impl WriteBack {
         let mut ended = std::pin::pin!(async {
             tokio::select! {
                 biased;
-                // A commit that waits for a recall must not come back into the stream behind later appends.
+                // A commit that waits for a recall must not come back into the stream behind later
+                // appends.
                 () = inode.wait_until(is_given_up) => Err(Errno::EIO),
                 result = self.session.clone().carry_out(commit) => result.map_err(Errno::from),
             }
@@ -247,7 +252,8 @@ fn lined_up(flight: &Flight, from: u64) -> BTreeMap<u64, Bytes> {
     flight.pieces.values().map(at_end).collect()
 }
 
-/// The commit of placements that hold moved pieces up to `moved.end`, and floating bytes from there on.
+/// The commit of placements that hold moved pieces up to `moved.end`, and floating bytes from there
+/// on.
 fn append_op(inode: &Inode, placed: &[Placed], moved: &Moved) -> CommitOp {
     let mut all: Vec<Extent> = placed.iter().map(chunk_extent).collect();
     all.sort_by_key(|extent| extent.file_off);

@@ -1,5 +1,5 @@
-//! Write-back that no program waits for: of closed files, and of files whose rename waits in the stream (invariant B5).
-//! If the client cannot commit such data for too long, it discards the data.
+//! Write-back that no program waits for: of closed files, and of files whose rename waits in the
+//! stream (invariant B5). If the client cannot commit such data for too long, it discards the data.
 
 use super::{Mount, WriteBack};
 use crate::cache::file::FileData;
@@ -14,14 +14,16 @@ use std::time::Duration;
 /// If the client cannot commit the dirty bytes of a closed file for this long, it discards them.
 pub const GIVEN_UP_AFTER: Duration = Duration::from_secs(60);
 
-/// How long the client batches closed files, so that the chunkservers store many with one append and one sync.
+/// How long the client batches closed files, so that the chunkservers store many with one append
+/// and one sync.
 const FILES_GATHERED_FOR: Duration = Duration::from_millis(10);
 
 /// While a rename waits for data, the client checks at this interval whether to discard the data.
 const LOOKED_AT_EVERY: Duration = Duration::from_secs(2);
 
 impl WriteBack {
-    /// Starts the flights of a file that no program waits for. A short delay batches them with those of other files.
+    /// Starts the flights of a file that no program waits for. A short delay batches them with
+    /// those of other files.
     pub fn advance_soon(&self, inode: &Arc<Inode>) {
         let mut gathered = self.gathered.lock();
         let is_first = gathered.is_empty();
@@ -33,7 +35,8 @@ impl WriteBack {
         let mount = self.mount.clone();
         let session = self.session.clone();
         self.runtime.spawn(async move {
-            // An operation that a program waits for may be queued behind a rename that needs this data.
+            // An operation that a program waits for may be queued behind a rename that needs this
+            // data.
             session.pause_unless_hurried(FILES_GATHERED_FOR).await;
             let Some(mount) = mount.upgrade() else { return };
             let writeback = mount.write_back();
@@ -48,15 +51,17 @@ impl WriteBack {
         self.runtime.spawn(follow(self.mount.clone(), file.clone(), place));
     }
 
-    /// Whether to discard data that has blocked the stream for a long time: its write-back is failing, or other mounts
-    /// have recalled a lease that this mount cannot give back while the stream is blocked.
+    /// Whether to discard data that has blocked the stream for a long time: its write-back is
+    /// failing, or other mounts have recalled a lease that this mount cannot give back while the
+    /// stream is blocked.
     fn is_hopeless(&self, file: &Inode) -> bool {
         let fails = |data: &FileData| data.failures.is_failing();
         file.lock().file.as_deref().is_some_and(fails) || self.session.leases.any_wanted()
     }
 
-    /// Must be called when a write-back of the file has failed or succeeded. Drops the dirty bytes of a closed file
-    /// whose write-backs have failed for too long. The next descriptor of the file reports the loss.
+    /// Must be called when a write-back of the file has failed or succeeded. Drops the dirty bytes
+    /// of a closed file whose write-backs have failed for too long. The next descriptor of the file
+    /// reports the loss.
     pub fn give_up_closed(&self, state: &mut InodeState, failed: bool) {
         let Some(file) = &mut state.file else { return };
         if !failed {
@@ -71,8 +76,9 @@ impl WriteBack {
         }
     }
 
-    /// Writes all dirty bytes back before the client shuts down. After a failure the client retries for up to a minute
-    /// if close(2) has already returned for some of these bytes. Returns the last error.
+    /// Writes all dirty bytes back before the client shuts down. After a failure the client retries
+    /// for up to a minute if close(2) has already returned for some of these bytes. Returns the
+    /// last error.
     pub async fn commit_at_end(&self) -> Result<(), Errno> {
         let mut backoff = Backoff::constant(self.limits.retry_pause_max).within(GIVEN_UP_AFTER);
         loop {
@@ -92,13 +98,14 @@ impl WriteBack {
     }
 }
 
-/// Whether close(2) has returned before everything was committed. Then the client must not give up after the first
-/// failure, even if another mount wants the file by now.
+/// Whether close(2) has returned before everything was committed. Then the client must not give up
+/// after the first failure, even if another mount wants the file by now.
 pub fn was_closed_early(inode: &Inode) -> bool {
     inode.lock().file.as_ref().is_some_and(|file| file.uncommitted.was_closed_early())
 }
 
-/// Unblocks the rename at this place when the data is committed. If the data is lost, drops the rename.
+/// Unblocks the rename at this place when the data is committed. If the data is lost, drops the
+/// rename.
 async fn follow(mount: Weak<dyn Mount>, file: Arc<Inode>, place: u64) {
     let mut held_up_since = seam::now();
     loop {

@@ -1,5 +1,6 @@
-//! Storing and committing a flight. Small content is committed as inline pieces. All other bytes go into chunks first,
-//! and a commit makes them part of the file when every server of these chunks has made them durable.
+//! Storing and committing a flight. Small content is committed as inline pieces. All other bytes go
+//! into chunks first, and a commit makes them part of the file when every server of these chunks
+//! has made them durable.
 
 use super::WriteBack;
 use crate::cache::dirty_map::{Run, runs};
@@ -24,17 +25,18 @@ use std::sync::atomic::Ordering;
 
 /// Most extents in one commit.
 const COMMIT_EXTENTS_MAX: usize = 512;
-/// If a flight has more runs than this, the inline pieces before it stay in the metadata. With them it must fit into
-/// one commit, although a run may become several extents: the first commit of several would change the file, and the
-/// others would fail (invariant A4).
+/// If a flight has more runs than this, the inline pieces before it stay in the metadata. With them
+/// it must fit into one commit, although a run may become several extents: the first commit of
+/// several would change the file, and the others would fail (invariant A4).
 pub(super) const RUNS_WITH_INLINE_MAX: usize = COMMIT_EXTENTS_MAX / 4;
-/// How far before the end of a growing file the client looks for inline pieces, as a multiple of the inline bytes that
-/// a file may have. It is more than 1, because holes and chunk extents may lie between the pieces.
+/// How far before the end of a growing file the client looks for inline pieces, as a multiple of
+/// the inline bytes that a file may have. It is more than 1, because holes and chunk extents may
+/// lie between the pieces.
 const INLINE_WINDOW: u64 = 4;
 
 impl WriteBack {
-    /// Stores a flight's bytes in the metadata or in chunks, and commits them. If the flight is `urgent`, its last
-    /// append also syncs the chunk, which saves a round trip.
+    /// Stores a flight's bytes in the metadata or in chunks, and commits them. If the flight is
+    /// `urgent`, its last append also syncs the chunk, which saves a round trip.
     pub async fn store_and_commit(
         &self,
         inode: &Arc<Inode>,
@@ -53,7 +55,8 @@ impl WriteBack {
             let commit = commit_op(inode, inline_extents(&flight.pieces));
             let longest = commit.extents.iter().map(|extent| extent.len).max().unwrap_or(0);
             match self.commit(inode, flight, commit, true).await {
-                // The file has more inline bytes than this client knows of. So the flight goes into a chunk.
+                // The file has more inline bytes than this client knows of. So the flight goes into
+                // a chunk.
                 Err(Errno::EFBIG | Errno::E2BIG) => {
                     mark!("inline flush refused");
                     inode.lock().file().inline_full = true;
@@ -65,7 +68,8 @@ impl WriteBack {
                 failed => return failed,
             }
         }
-        // The masters may have to be asked for the inline pieces before the flight, but not after the deadline.
+        // The masters may have to be asked for the inline pieces before the flight, but not after
+        // the deadline.
         if self.masters.pool.clock().now() < until
             && let Some((longer, change)) = self.with_inline_pieces(inode, flight).await
         {
@@ -84,8 +88,9 @@ impl WriteBack {
         Ok(())
     }
 
-    /// Stores everything in chunks and commits it. No append begins after `until`. With `change` the commit fails with
-    /// EAGAIN if the file has changed since its change counter had that value (invariant A4).
+    /// Stores everything in chunks and commits it. No append begins after `until`. With `change`
+    /// the commit fails with EAGAIN if the file has changed since its change counter had that value
+    /// (invariant A4).
     async fn store_in_chunks(
         &self,
         inode: &Arc<Inode>,
@@ -111,8 +116,8 @@ impl WriteBack {
         Ok(())
     }
 
-    /// Places runs in chunks and syncs the chunks, until all bytes are durable. If a chunk is lost meanwhile, its bytes
-    /// are placed in another one.
+    /// Places runs in chunks and syncs the chunks, until all bytes are durable. If a chunk is lost
+    /// meanwhile, its bytes are placed in another one.
     pub(super) async fn place_durably(
         &self,
         inode: &Inode,
@@ -138,8 +143,8 @@ impl WriteBack {
         Ok(ready)
     }
 
-    /// Stores the whole content of a file that will be made in `dir`. Returns its commit, without an inode, and the placements
-    /// that the caller must release afterwards.
+    /// Stores the whole content of a file that will be made in `dir`. Returns its commit, without
+    /// an inode, and the placements that the caller must release afterwards.
     pub async fn store_ahead(
         &self,
         dir: &Inode,
@@ -160,8 +165,8 @@ impl WriteBack {
         Ok((CommitOp { extents, epochs, ..commit }, placed))
     }
 
-    /// Waits until all earlier flights of the inode have ended, because flights commit in their order. Fails with EIO
-    /// if this flight was given up meanwhile.
+    /// Waits until all earlier flights of the inode have ended, because flights commit in their
+    /// order. Fails with EIO if this flight was given up meanwhile.
     pub(super) async fn wait_for_turn(&self, inode: &Inode, flight: &Flight) -> Result<(), Errno> {
         if fault!("client: write-back fails") {
             return Err(Errno::EIO);
@@ -181,7 +186,8 @@ impl WriteBack {
 
     // ---- placing ----
 
-    /// Whether the flight and the inline pieces that the file has already are together small enough for the metadata.
+    /// Whether the flight and the inline pieces that the file has already are together small enough
+    /// for the metadata.
     async fn fits_inline(&self, inode: &Arc<Inode>, flight: &Flight) -> bool {
         if flight.bytes > self.limits.inline_bytes_max {
             return false;
@@ -199,13 +205,14 @@ impl WriteBack {
             if let Some(beside) = file.extents.inline_bytes_beside(&runs) {
                 return beside + bytes <= total;
             }
-            // Whole blocks go into a chunk: they need no padding there (invariant A4), and neighbours share an extent.
+            // Whole blocks go into a chunk: they need no padding there (invariant A4), and
+            // neighbours share an extent.
             if file.inline_full || flight.bytes.is_multiple_of(BLOCK_BYTES) {
                 return false;
             }
         }
-        // Only the pieces shortly before the flight are counted here. The masters count all pieces, and refuse the
-        // commit if there are too many inline bytes.
+        // Only the pieces shortly before the flight are counted here. The masters count all pieces,
+        // and refuse the commit if there are too many inline bytes.
         let Some((before, _)) = self.inline_pieces_before(inode, flight).await else {
             return false;
         };
@@ -217,8 +224,9 @@ impl WriteBack {
         self.limits.inline_total_bytes_max as u64 * INLINE_WINDOW
     }
 
-    /// The inline pieces shortly before a flight, and the value that the file's change counter had when it had these
-    /// pieces. `None` if they are not known, or if the flight does not begin at the end of the file.
+    /// The inline pieces shortly before a flight, and the value that the file's change counter had
+    /// when it had these pieces. `None` if they are not known, or if the flight does not begin at
+    /// the end of the file.
     async fn inline_pieces_before(
         &self,
         inode: &Arc<Inode>,
@@ -241,9 +249,9 @@ impl WriteBack {
         known(&mut inode.lock())
     }
 
-    /// The flight with the inline pieces before it added, so that all of them go into the chunk in one piece (invariant A4).
-    /// This makes room in the metadata for the next inline pieces. So a log that is synced line by line gets one extent
-    /// for many lines.
+    /// The flight with the inline pieces before it added, so that all of them go into the chunk in
+    /// one piece (invariant A4). This makes room in the metadata for the next inline pieces. So a
+    /// log that is synced line by line gets one extent for many lines.
     async fn with_inline_pieces(
         &self,
         inode: &Arc<Inode>,
@@ -262,7 +270,8 @@ impl WriteBack {
         Some((Flight { pieces: Arc::new(pieces), bytes, ..flight.clone() }, change))
     }
 
-    /// Appends runs to chunks: whole stripes to a chunk of the class's layout, the rest to a chunk of plain copies.
+    /// Appends runs to chunks: whole stripes to a chunk of the class's layout, the rest to a chunk
+    /// of plain copies.
     async fn place(
         &self,
         inode: &Inode,
@@ -291,8 +300,8 @@ impl WriteBack {
         }
     }
 
-    /// Syncs every chunk that holds placed bytes, all servers of all chunks at once. Returns the placements that are
-    /// durable, and those whose chunk was lost.
+    /// Syncs every chunk that holds placed bytes, all servers of all chunks at once. Returns the
+    /// placements that are durable, and those whose chunk was lost.
     async fn make_durable(&self, placed: Vec<Placed>) -> (Vec<Placed>, Vec<Placed>) {
         let mut chunks = BTreeMap::new();
         for part in &placed {
@@ -307,7 +316,8 @@ impl WriteBack {
         placed.into_iter().partition(|part| synced.get(&part.chunk.id) == Some(&true))
     }
 
-    /// Releases placements that will not be committed. Returns their bytes, which the caller must place again.
+    /// Releases placements that will not be committed. Returns their bytes, which the caller must
+    /// place again.
     fn take_back(&self, pieces: &BTreeMap<u64, Bytes>, placed: Vec<Placed>) -> Vec<Run> {
         placed
             .iter()
@@ -321,8 +331,8 @@ impl WriteBack {
 
     // ---- committing ----
 
-    /// Commits durable placements. Returns those that the masters refused because their chunk was sealed without them
-    /// or has another replica set by now (invariant A3).
+    /// Commits durable placements. Returns those that the masters refused because their chunk was
+    /// sealed without them or has another replica set by now (invariant A3).
     async fn commit_placed(
         &self,
         inode: &Inode,
@@ -372,8 +382,8 @@ impl WriteBack {
         }
     }
 
-    /// Commits everything at once, or one half after the other if the commit would replace too many extents (invariant A9).
-    /// For `is_all` see [`WriteBack::commit`].
+    /// Commits everything at once, or one half after the other if the commit would replace too many
+    /// extents (invariant A9). For `is_all` see [`WriteBack::commit`].
     async fn commit_in_steps(
         &self,
         inode: &Inode,
@@ -384,7 +394,8 @@ impl WriteBack {
         let mut waiting = vec![commit];
         while let Some(commit) = waiting.pop() {
             match self.commit(inode, flight, commit.clone(), is_all).await {
-                // The commit of the first half would change the file, so the second half would fail with EAGAIN.
+                // The commit of the first half would change the file, so the second half would fail
+                // with EAGAIN.
                 Err(Errno::E2BIG) if commit.if_change.is_some() => return Err(Errno::EAGAIN),
                 Err(Errno::E2BIG) => {
                     mark!("commit in steps");
@@ -404,8 +415,8 @@ impl WriteBack {
         Ok(())
     }
 
-    /// Sends one commit, and waits for its result. `is_all` tells whether it has everything of the flight that is not
-    /// committed yet.
+    /// Sends one commit, and waits for its result. `is_all` tells whether it has everything of the
+    /// flight that is not committed yet.
     pub(super) async fn commit(
         &self,
         inode: &Inode,
@@ -426,7 +437,8 @@ impl WriteBack {
         let promised = inode.lock().file().uncommitted.promised();
         let commit = CommitOp { promised: promised.min(flight.bytes as u64), ..commit };
         match self.send_commit(inode, flight, commit.clone(), is_all).await {
-            // This mount's own allowance may have taken the room. A request for it would wait behind a rename.
+            // This mount's own allowance may have taken the room. A request for it would wait
+            // behind a rename.
             Err(Errno::EDQUOT) if !inode.lock().file().uncommitted.is_awaited() => {
                 self.session.return_allowances().await;
                 self.wait_for_turn(inode, flight).await?;
@@ -445,8 +457,8 @@ impl WriteBack {
     ) -> Result<(), Errno> {
         let (kills, rename, patient) = {
             let mut state = inode.lock();
-            // The commit may wait before it enters the stream. A change of mtime must not be answered early meanwhile,
-            // because the commit would replace that time.
+            // The commit may wait before it enters the stream. A change of mtime must not be
+            // answered early meanwhile, because the commit would replace that time.
             state.ahead.unknown += 1;
             let file = state.file();
             let patient = !file.uncommitted.is_wanted();
@@ -478,8 +490,8 @@ pub fn commit_op(inode: &Inode, extents: Vec<Extent>) -> CommitOp {
     CommitOp { inode: inode.id.get(), extents, size_at_least, ..CommitOp::default() }
 }
 
-/// Splits the extents of a commit into two halves, the one with the lower offsets first. `None` if the extents have
-/// only a single byte.
+/// Splits the extents of a commit into two halves, the one with the lower offsets first. `None` if
+/// the extents have only a single byte.
 fn halves(mut extents: Vec<Extent>) -> Option<(Vec<Extent>, Vec<Extent>)> {
     if let [extent] = &extents[..] {
         let from = extent.file_off;
@@ -495,8 +507,8 @@ fn halves(mut extents: Vec<Extent>) -> Option<(Vec<Extent>, Vec<Extent>)> {
 /// Bytes by their offset in the file.
 type Ropes = Vec<(u64, Rope)>;
 
-/// Splits runs into whole stripes, which go to a k+m chunk, and the rest, which goes to a chunk of plain copies. Where
-/// `layout` is copies, everything is in the first part.
+/// Splits runs into whole stripes, which go to a k+m chunk, and the rest, which goes to a chunk of
+/// plain copies. Where `layout` is copies, everything is in the first part.
 fn split_stripes(runs: Vec<Run>, layout: Layout) -> (Ropes, Ropes) {
     let mut whole = Vec::new();
     let mut rest = Vec::new();

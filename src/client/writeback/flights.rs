@@ -1,9 +1,10 @@
-//! Write-back. A flight takes bytes out of an inode's dirty map, stores them (in the metadata or in chunks) and
-//! commits them; flights of one inode commit in their order. Until its commit the flight keeps the bytes in memory,
-//! where reads find them and from where they are sent again if a server fails.
+//! Write-back. A flight takes bytes out of an inode's dirty map, stores them (in the metadata or in
+//! chunks) and commits them; flights of one inode commit in their order. Until its commit the
+//! flight keeps the bytes in memory, where reads find them and from where they are sent again if a
+//! server fails.
 //!
-//! **Invariant:** written bytes leave memory only after their commit was applied (invariant A3), or after their loss was
-//! recorded.
+//! **Invariant:** written bytes leave memory only after their commit was applied (invariant A3), or
+//! after their loss was recorded.
 
 use super::WriteBack;
 use crate::cache::file::FileData;
@@ -24,11 +25,13 @@ const FLIGHTS_MAX: usize = 2;
 enum Due {
     /// A caller waits for the commit. Takes all dirty bytes.
     Asked,
-    /// The inode's dirty bytes are old, or all inodes together have too many. Takes all dirty bytes.
+    /// The inode's dirty bytes are old, or all inodes together have too many. Takes all dirty
+    /// bytes.
     Old,
     /// The file was closed, and no caller waits for the commit. Takes all dirty bytes.
     Closed,
-    /// The inode has enough dirty bytes for a flight. Takes whole stripes, or all bytes if its class stores copies.
+    /// The inode has enough dirty bytes for a flight. Takes whole stripes, or all bytes if its
+    /// class stores copies.
     Enough,
 }
 
@@ -43,7 +46,8 @@ impl WriteBack {
             let Some(file) = &mut state.file else { return };
             while !file.uncommitted.is_frozen() && file.uncommitted.flights().len() < FLIGHTS_MAX {
                 let Some(due) = self.due(file, pressure) else { break };
-                // A slow link keeps the pressure up, and each flight would store its last part of a stripe as copies.
+                // A slow link keeps the pressure up, and each flight would store its last part of a
+                // stripe as copies.
                 let keeps_tail = due == Due::Old
                     && !layout.is_copies()
                     && self.writers.dirty_bytes_max() < self.limits.dirty_bytes_max
@@ -67,14 +71,15 @@ impl WriteBack {
             if due == Due::Asked {
                 self.runtime.spawn_eager(flying);
             } else {
-                // `spawn_eager` would run the beginning of the flight on the thread of the application's write.
+                // `spawn_eager` would run the beginning of the flight on the thread of the
+                // application's write.
                 self.runtime.spawn(flying);
             }
         }
     }
 
-    /// Why a flight of the file is due now; `None` if none is. `pressure` says that all inodes together have more than
-    /// half as many dirty bytes as they may have.
+    /// Why a flight of the file is due now; `None` if none is. `pressure` says that all inodes
+    /// together have more than half as many dirty bytes as they may have.
     fn due(&self, file: &FileData, pressure: bool) -> Option<Due> {
         if file.uncommitted.dirty().is_empty() || file.uncommitted.is_unfinished() {
             return None;
@@ -103,7 +108,8 @@ impl WriteBack {
         (file.uncommitted.dirty().bytes() >= self.limits.flush_bytes).then_some(Due::Enough)
     }
 
-    /// Stores and commits a flight. If it is `urgent`, its last append also syncs the chunk, which saves a round trip.
+    /// Stores and commits a flight. If it is `urgent`, its last append also syncs the chunk, which
+    /// saves a round trip.
     async fn run_flight(&self, inode: &Arc<Inode>, flight: &Flight, urgent: bool) {
         let outcome = self.store_and_commit(inode, flight, urgent).await;
         self.end_flight(inode, flight, outcome);
@@ -156,8 +162,9 @@ impl WriteBack {
         if let Err(errno) = outcome
             && flight.session != self.session.writing()
         {
-            // No later session may commit these bytes (invariant B1). They are given up here, so that the loss is reported
-            // once: `Cache::session_lost` then finds nothing dirty in this inode.
+            // No later session may commit these bytes (invariant B1). They are given up here, so
+            // that the loss is reported once: `Cache::session_lost` then finds nothing dirty in
+            // this inode.
             self.cache.give_up(state, errno);
         } else {
             let size = state.placed_size();
@@ -175,14 +182,15 @@ impl WriteBack {
             self.cache.dirty.changed(before, after);
         }
         if matches!(outcome, Err(Errno::ESTALE | Errno::EFBIG | Errno::EINVAL | Errno::EDQUOT)) {
-            // The inode is gone, or cannot hold these bytes. They must not keep the room from other files.
+            // The inode is gone, or cannot hold these bytes. They must not keep the room from other
+            // files.
             self.cache.drop_dirty(state);
         }
         self.give_up_closed(state, outcome.is_err());
     }
 
-    /// Puts the bytes of a failed flight back into the dirty map, except where newer ones are, and records the
-    /// failure: each open file description reports it once.
+    /// Puts the bytes of a failed flight back into the dirty map, except where newer ones are, and
+    /// records the failure: each open file description reports it once.
     fn flight_failed(&self, inode: InodeId, state: &mut InodeState, flight: &Flight, errno: Errno) {
         let bytes = flight.bytes;
         tracing::warn!(%inode, bytes, %errno, "write-back failed; fsync or close reports it");
@@ -194,8 +202,8 @@ impl WriteBack {
         self.cache.failed(file, errno);
     }
 
-    /// Commits everything written to the inode before the call. If a write-back fails meanwhile, returns its error,
-    /// even if other callers return it too.
+    /// Commits everything written to the inode before the call. If a write-back fails meanwhile,
+    /// returns its error, even if other callers return it too.
     pub async fn commit_all(&self, inode: &Arc<Inode>) -> Result<(), Errno> {
         let (target, failures) = {
             let mut state = inode.lock();
@@ -212,27 +220,28 @@ impl WriteBack {
             }
             file.uncommitted.is_committed(target).then_some(Ok(()))
         };
-        // At most two flights are ahead of the one that takes the last bytes, and each of the three has a deadline of
-        // its own.
+        // At most two flights are ahead of the one that takes the last bytes, and each of the three
+        // has a deadline of its own.
         let deadline = self.limits.operation_deadline * 3;
         let done = self.masters.pool.clock().timeout(deadline, inode.wait_until(ready)).await;
         done.unwrap_or(Err(Errno::EIO))
     }
 
-    /// Commits what was written to an inode before it is renamed or linked (invariant B5). If written bytes were lost,
-    /// this fails once, even if close() has reported the loss: this stops an application that ignored that error from
-    /// replacing a good file with a damaged one.
+    /// Commits what was written to an inode before it is renamed or linked (invariant B5). If
+    /// written bytes were lost, this fails once, even if close() has reported the loss: this stops
+    /// an application that ignored that error from replacing a good file with a damaged one.
     pub async fn commit_to_name(&self, inode: &Arc<Inode>) -> Result<(), Errno> {
         let committed = self.commit_all(inode).await;
         let lost = inode.lock().file.as_mut().and_then(|file| file.failures.take_lost());
         lost.map_or(committed, Err)
     }
 
-    /// Prevents new flights of the inode until [`WriteBack::thaw`] is called, and waits for those under way. If these do
-    /// not end in time, this thaws the inode and fails with EIO.
+    /// Prevents new flights of the inode until [`WriteBack::thaw`] is called, and waits for those
+    /// under way. If these do not end in time, this thaws the inode and fails with EIO.
     pub async fn freeze(&self, inode: &Arc<Inode>) -> Result<(), Errno> {
         let deadline = self.limits.operation_deadline * 3;
-        // A rename that waits for the data would hold up the change of size for which the inode is frozen.
+        // A rename that waits for the data would hold up the change of size for which the inode is
+        // frozen.
         let frozen = inode.wait_until(|state| state.file().uncommitted.freeze());
         let clock = self.masters.pool.clock();
         clock.timeout(deadline, frozen).await.ok_or(Errno::EIO)?;
@@ -253,13 +262,15 @@ impl WriteBack {
         self.advance(inode);
     }
 
-    /// Takes the dirty bytes of a frozen inode into a flight that does not begin before [`WriteBack::send_held`]. Until
-    /// then the inode stays frozen. Returns the flight's number, or `None` if nothing is dirty.
+    /// Takes the dirty bytes of a frozen inode into a flight that does not begin before
+    /// [`WriteBack::send_held`]. Until then the inode stays frozen. Returns the flight's number, or
+    /// `None` if nothing is dirty.
     pub fn hold_flight(&self, inode: &Inode) -> Option<u64> {
         inode.lock().file().uncommitted.hold_flight()
     }
 
-    /// Begins a flight that [`WriteBack::hold_flight`] held back, without its bytes from offset `size` on.
+    /// Begins a flight that [`WriteBack::hold_flight`] held back, without its bytes from offset
+    /// `size` on.
     pub async fn send_held(&self, inode: Arc<Inode>, number: u64, size: u64) {
         let held = {
             let mut state = inode.lock();

@@ -1,5 +1,5 @@
-//! A short write that a program waits for goes into the masters' log as inline pieces: one durable step instead of two. The
-//! client moves these pieces into a chunk afterwards (invariant A12).
+//! A short write that a program waits for goes into the masters' log as inline pieces: one durable
+//! step instead of two. The client moves these pieces into a chunk afterwards (invariant A12).
 
 use super::WriteBack;
 use super::commit::{commit_op, inline_extents};
@@ -16,7 +16,8 @@ use std::time::Duration;
 
 /// A logged flight has at most so many inline pieces' bytes: 32 KiB in production.
 const PIECES_MAX: usize = 8;
-/// A mount's logged bytes are at most this part of those that may be dirty, because they stay inline if it dies.
+/// A mount's logged bytes are at most this part of those that may be dirty, because they stay
+/// inline if it dies.
 const DIRTY_DIVISOR: usize = 4;
 /// For this time after a refusal the file's writes go into chunks.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -73,8 +74,9 @@ impl WriteBack {
         outcome.map(|()| true)
     }
 
-    /// Small files and short lines at the end of a file stay inline without this, and no rewrite may change a file with
-    /// privileges. Behind another flight, this one would wait for the chunkservers anyway.
+    /// Small files and short lines at the end of a file stay inline without this, and no rewrite
+    /// may change a file with privileges. Behind another flight, this one would wait for the
+    /// chunkservers anyway.
     fn suits_log(&self, inode: &Inode, flight: &Flight) -> bool {
         let piece = self.limits.inline_bytes_max;
         if !(1..=piece * PIECES_MAX).contains(&flight.bytes)

@@ -20,13 +20,15 @@ use mooseng_core::seam::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-/// The owner of a [`WriteBack`]. Each flight keeps a reference to it, because a dropped mount closes its session.
+/// The owner of a [`WriteBack`]. Each flight keeps a reference to it, because a dropped mount
+/// closes its session.
 pub trait Mount: Send + Sync {
     /// The mount's write-back.
     fn write_back(&self) -> &WriteBack;
 }
 
-/// Decides when the dirty bytes of a file are stored, and runs the flights that store and commit them.
+/// Decides when the dirty bytes of a file are stored, and runs the flights that store and commit
+/// them.
 pub struct WriteBack {
     mount: Weak<dyn Mount>,
     limits: Arc<Limits>,
@@ -71,7 +73,8 @@ impl WriteBack {
         }
     }
 
-    /// Length of the longest extent that the masters have kept inline so far. Their limit is not known here.
+    /// Length of the longest extent that the masters have kept inline so far. Their limit is not
+    /// known here.
     pub fn inline_accepted(&self) -> u64 {
         self.inline_accepted.load(Ordering::Relaxed)
     }

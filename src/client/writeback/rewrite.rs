@@ -1,5 +1,5 @@
-//! Stores committed bytes a second time, in the background: logged pieces, and ranges of many short extents (invariant A12). No
-//! program waits for that, and a failure loses nothing.
+//! Stores committed bytes a second time, in the background: logged pieces, and ranges of many short
+//! extents (invariant A12). No program waits for that, and a failure loses nothing.
 
 use super::WriteBack;
 use super::commit::{chunk_extent, epochs_of};
@@ -28,8 +28,8 @@ const QUIET: Duration = Duration::from_secs(1);
 const LAST_MOVES_WITHIN: Duration = Duration::from_secs(2);
 /// A move that has failed is repeated after this time.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
-/// Runs below this length are short. Each one that the mount has written pays for merging so many bytes, and extents are
-/// merged where their mean is below it.
+/// Runs below this length are short. Each one that the mount has written pays for merging so many
+/// bytes, and extents are merged where their mean is below it.
 const SHORT_BYTES: u64 = 16 << 10;
 /// Fewest extents that are worth merging into one.
 const MERGED_MIN: usize = 4;
@@ -182,7 +182,8 @@ impl WriteBack {
         });
     }
 
-    /// Merges the first extents of the range, and takes them off it. Returns the bytes that were rewritten.
+    /// Merges the first extents of the range, and takes them off it. Returns the bytes that were
+    /// rewritten.
     async fn merge_page(&self, inode: &Inode, range: &mut Range<u64>) -> Result<u64, Errno> {
         refuse_if(inode.lock().attr.is_some_and(|attr| attr.nlink == 0), Errno::ESTALE)?;
         let (page, is_all) = self.loader.extents(inode.id, (range.start, range.end)).await?;
@@ -193,7 +194,8 @@ impl WriteBack {
         Ok(units.iter().flatten().map(|extent| extent.len).sum())
     }
 
-    /// Copies the units, which are in their order, into a chunk. Returns the ranges that have changed meanwhile.
+    /// Copies the units, which are in their order, into a chunk. Returns the ranges that have
+    /// changed meanwhile.
     async fn rewrite(&self, inode: &Inode, units: &[Unit]) -> Result<Vec<Range<u64>>, Errno> {
         let reads: Vec<_> = units.iter().flatten().map(|extent| self.bytes_of(extent)).collect();
         let read = stream::iter(reads).buffer_unordered(READS_AT_ONCE).try_concat().await?;
@@ -277,7 +279,8 @@ fn pair(units: &[Unit], placed: &[Placed]) -> Vec<(Extent, Unit)> {
     pairs
 }
 
-/// Those of these extents that should be rewritten, in units of at most `most`: inline pieces, and rows of short extents.
+/// Those of these extents that should be rewritten, in units of at most `most`: inline pieces, and
+/// rows of short extents.
 fn worth_merging(extents: &[Extent], most: usize) -> Vec<Unit> {
     let is_short = |extent: &Extent| extent.len < SHORT_BYTES * 4;
     let joins = |one: &Extent, next: &Extent| {

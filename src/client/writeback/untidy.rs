@@ -1,4 +1,5 @@
-//! The files that this mount has left with logged pieces or with many short extents, until it has rewritten these (invariant A12).
+//! The files that this mount has left with logged pieces or with many short extents, until it has
+//! rewritten these (invariant A12).
 
 use crate::cache::inode::Inode;
 use mooseng_core::ids::InodeId;

@@ -1,5 +1,5 @@
-//! Reed-Solomon over GF(2^8). Shards are processed in columns that stay in the first-level caches, which is 1.3 to 1.8
-//! times as fast as processing large shards whole.
+//! Reed-Solomon over GF(2^8). Shards are processed in columns that stay in the first-level caches,
+//! which is 1.3 to 1.8 times as fast as processing large shards whole.
 
 use super::Layout;
 use super::field::Field;
@@ -33,7 +33,8 @@ pub struct Codec {
     code: Option<ReedSolomon>,
 }
 
-/// How one shard is computed from `k` others: each is multiplied by its coefficient, and the products are added.
+/// How one shard is computed from `k` others: each is multiplied by its coefficient, and the
+/// products are added.
 #[derive(Clone, Debug)]
 pub struct Combination {
     coefficients: Vec<u8>,
@@ -60,8 +61,9 @@ impl Codec {
         self.layout
     }
 
-    /// Computes the `m` parity shards of `k` data shards of equal length; single cells work too, or any other range
-    /// that is the same in all shards. For copies each parity shard is the data itself.
+    /// Computes the `m` parity shards of `k` data shards of equal length; single cells work too, or
+    /// any other range that is the same in all shards. For copies each parity shard is the data
+    /// itself.
     ///
     /// # Panics
     /// If there are not `k` cells of one length.
@@ -126,8 +128,8 @@ impl Codec {
         reconstruct_columns(code, whole, &given).map_err(|_| shape)
     }
 
-    /// How to compute shard `target` from the `k` different shards `sources`, in that order. This rebuilds one shard
-    /// without computing others that are missing too.
+    /// How to compute shard `target` from the `k` different shards `sources`, in that order. This
+    /// rebuilds one shard without computing others that are missing too.
     pub fn combination(
         &self,
         sources: &[usize],
@@ -138,8 +140,8 @@ impl Codec {
         if sources.len() != k || target >= shards.len() {
             return Err(ErasureError::Shape(self.layout));
         }
-        // Byte j is 1 in source j and 0 in the other sources. So byte j of the reconstructed target is the coefficient
-        // of source j.
+        // Byte j is 1 in source j and 0 in the other sources. So byte j of the reconstructed target
+        // is the coefficient of source j.
         for (j, source) in sources.iter().enumerate() {
             let slot = shards.get_mut(*source).filter(|slot| slot.is_none());
             let mut unit = vec![0; k];
@@ -171,7 +173,8 @@ fn reconstruct_columns(
 }
 
 impl Combination {
-    /// Computes the target's bytes from the same range of each source, in the order given to [`Codec::combination`].
+    /// Computes the target's bytes from the same range of each source, in the order given to
+    /// [`Codec::combination`].
     ///
     /// # Panics
     /// If there are not `k` sources of `out`'s length.

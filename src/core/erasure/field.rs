@@ -1,9 +1,9 @@
-//! GF(2^8) for the codec: the field of [`galois_8`], but products of whole slices use the widest instructions of the
-//! processor.
+//! GF(2^8) for the codec: the field of [`galois_8`], but products of whole slices use the widest
+//! instructions of the processor.
 //!
-//! Multiplication by a constant is linear, so the product with a byte is the sum of the products with its two halves.
-//! Each half has 16 values, so their products fit into one register, and a shuffle looks up a whole register of bytes
-//! at a time.
+//! Multiplication by a constant is linear, so the product with a byte is the sum of the products
+//! with its two halves. Each half has 16 values, so their products fit into one register, and a
+//! shuffle looks up a whole register of bytes at a time.
 
 use reed_solomon_erasure::galois_8;
 use std::sync::LazyLock;
@@ -66,8 +66,8 @@ pub(super) enum Path {
 }
 
 impl Path {
-    /// The paths that this processor supports, the fastest first. No other path may be constructed, because `multiply`
-    /// uses the instructions of its path without a check.
+    /// The paths that this processor supports, the fastest first. No other path may be constructed,
+    /// because `multiply` uses the instructions of its path without a check.
     pub(super) fn possible() -> Vec<Path> {
         let mut paths = Vec::new();
         #[cfg(target_arch = "x86_64")]

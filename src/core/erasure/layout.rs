@@ -1,4 +1,5 @@
-//! Maps the logical bytes of a chunk to its shards. **Logical** bytes are the chunk's data in order, without parity.
+//! Maps the logical bytes of a chunk to its shards. **Logical** bytes are the chunk's data in
+//! order, without parity.
 
 use crate::limits::{
     BLOCK_BYTES, CELL_BYTES, CHUNK_BYTES_MAX, DATA_SHARDS_MAX, FRAME_PAYLOAD_BYTES_MAX, SHARDS_MAX,
@@ -10,8 +11,8 @@ use std::str::FromStr;
 const _: () = assert!(SHARDS_MAX <= u8::MAX as usize);
 const _: () = assert!(CELL_BYTES <= FRAME_PAYLOAD_BYTES_MAX);
 
-/// `k` data shards and `m` parity shards, `1 <= k <= DATA_SHARDS_MAX`, `k + m <= SHARDS_MAX`. `1+m` is replication with
-/// `1 + m` copies.
+/// `k` data shards and `m` parity shards, `1 <= k <= DATA_SHARDS_MAX`, `k + m <= SHARDS_MAX`. `1+m`
+/// is replication with `1 + m` copies.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Layout {
     data: u8,
@@ -75,7 +76,8 @@ impl Layout {
         self.data == 1
     }
 
-    /// Logical bytes that are written together: a stripe (`k` cells), or a block if shards are copies.
+    /// Logical bytes that are written together: a stripe (`k` cells), or a block if shards are
+    /// copies.
     pub fn stripe_bytes(self) -> u64 {
         if self.is_copies() { BLOCK_BYTES as u64 } else { (self.data() * CELL_BYTES) as u64 }
     }
@@ -92,7 +94,8 @@ impl Layout {
         self.shard_len(CHUNK_BYTES_MAX as u64)
     }
 
-    /// The shard that holds a logical byte, and the offset there. For copies shard 0 stands for all of them.
+    /// The shard that holds a logical byte, and the offset there. For copies shard 0 stands for all
+    /// of them.
     pub fn locate(self, logical_off: u64) -> (usize, u64) {
         if self.is_copies() {
             return (0, logical_off);
@@ -117,7 +120,8 @@ impl Layout {
         Some(stripe * self.stripe_bytes() + (shard * CELL_BYTES) as u64 + column)
     }
 
-    /// Cuts the logical bytes `[off, off + len)` into runs that lie in one shard each, in logical order.
+    /// Cuts the logical bytes `[off, off + len)` into runs that lie in one shard each, in logical
+    /// order.
     pub fn pieces(self, off: u64, len: u64) -> impl Iterator<Item = Piece> {
         let end = off.saturating_add(len);
         let mut at = off;
@@ -137,8 +141,8 @@ impl Layout {
         })
     }
 
-    /// The shard number that seeds the block CRCs ([`block_crc`](crate::checksum::block_crc)): the shard's index, or
-    /// 0 for copies, so that one copy can be read in place of another.
+    /// The shard number that seeds the block CRCs ([`block_crc`](crate::checksum::block_crc)): the
+    /// shard's index, or 0 for copies, so that one copy can be read in place of another.
     pub fn crc_shard(self, shard: usize) -> u8 {
         if self.is_copies() { 0 } else { shard as u8 }
     }

@@ -130,8 +130,9 @@ fn too_few_or_misshapen_shards_are_refused() {
     assert!(codec.combination(&[0, 1, 2, 3], 6).is_err());
 }
 
-/// CRC-32C of the parity that the first release computed from [`noise`]. Its length is three columns of the codec and a
-/// part of a fourth. Chunks on existing disks have parity that was computed in this way, so it must never change.
+/// CRC-32C of the parity that the first release computed from [`noise`]. Its length is three
+/// columns of the codec and a part of a fourth. Chunks on existing disks have parity that was
+/// computed in this way, so it must never change.
 const PARITY_CRCS: [(&str, u32); 6] = [
     ("2+1", 0xdcbd_f496),
     ("4+2", 0x995e_3910),
@@ -141,8 +142,8 @@ const PARITY_CRCS: [(&str, u32); 6] = [
     ("32+16", 0x34fa_5923),
 ];
 
-/// The codec's coefficients: the parity that the first release computed from `k` data shards of `k` bytes, of which
-/// shard `i` is 1 at byte `i` and zero elsewhere.
+/// The codec's coefficients: the parity that the first release computed from `k` data shards of `k`
+/// bytes, of which shard `i` is 1 at byte `i` and zero elsewhere.
 const COEFFICIENTS: [(&str, &[u8]); 2] = [
     ("4+2", b"\x1b\x1c\x12\x14\x1c\x1b\x14\x12"),
     ("8+3", b"\x1a\x84\xba\x33\xe7\x10\xc6\x27\x84\x1a\x33\xba\x10\xe7\x27\xc6\xba\x33\x1a\x84\xc6\x27\xe7\x10"),
@@ -179,7 +180,8 @@ fn every_path_multiplies_as_the_field_does() {
     };
     for path in Path::possible() {
         for factor in 0..=255 {
-            // Every length around one, two and three registers, from an address that is not aligned to them.
+            // Every length around one, two and three registers, from an address that is not aligned
+            // to them.
             for (len, add) in (0..=100).flat_map(|len| [(len, false), (len, true)]) {
                 let from = usize::from(factor) % 7;
                 let mut out = before.clone();

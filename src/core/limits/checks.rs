@@ -1,5 +1,5 @@
-//! Which limits work together. [`Limits::check`] judges the defaults when the program is compiled, and the settings
-//! when a daemon starts.
+//! Which limits work together. [`Limits::check`] judges the defaults when the program is compiled,
+//! and the settings when a daemon starts.
 
 use super::{
     BLOCK_BYTES, CELL_BYTES, CHUNK_BYTES_MAX, FRAME_PAYLOAD_BYTES_MAX, Limits,
@@ -7,8 +7,9 @@ use super::{
 };
 use std::time::Duration;
 
-/// Most chunks that a mount's dirty bytes may fill. A chunk stays open until its bytes are committed, and a session has
-/// 32 open chunks at most. The others are for idle lanes, for padding, and for one write beyond the bound.
+/// Most chunks that a mount's dirty bytes may fill. A chunk stays open until its bytes are
+/// committed, and a session has 32 open chunks at most. The others are for idle lanes, for padding,
+/// and for one write beyond the bound.
 const DIRTY_CHUNKS_MAX: usize = 8;
 /// A time in milliseconds that stands for "never". Its multiples do not overflow.
 const YEAR: u64 = 365 * 24 * 3_600_000;
@@ -27,7 +28,8 @@ macro_rules! require {
     };
 }
 
-/// The range in which each setting works. For the times under `needed`, 0 is a mistake, and not a wish for the least.
+/// The range in which each setting works. For the times under `needed`, 0 is a mistake, and not a
+/// wish for the least.
 macro_rules! ranges {
     (
         needed { $($needed:ident: $n_least:literal..=$n_most:expr,)* }
@@ -63,7 +65,8 @@ const fn is_within(value: u128, least: u64, most: u64) -> bool {
 
 ranges! {
     needed {
-        // A vote must reach a disk within half of `election_max`, and a mount waits 30 s for a leader.
+        // A vote must reach a disk within half of `election_max`, and a mount waits 30 s for a
+        // leader.
         election_min: 100..=10_000,
         election_max: 200..=20_000,
         append_deadline: 250..=60_000,
@@ -71,8 +74,8 @@ ranges! {
         session_ttl: 2_000..=YEAR,
         operation_deadline: 1_000..=YEAR,
         server_heartbeat: 100..=10_000,
-        // A leader takes a longer pause between two rounds for a stall of its own, and repairs nothing then. A new
-        // leader makes statfs and writers wait this long for a silent server.
+        // A leader takes a longer pause between two rounds for a stall of its own, and repairs
+        // nothing then. A new leader makes statfs and writers wait this long for a silent server.
         server_suspect: 600..=30_000,
         server_dead: 1_000..=YEAR,
         // A sync on a busy disk takes some tenths of a second.
@@ -117,8 +120,8 @@ ranges! {
 }
 
 impl Limits {
-    /// Moves each setting to the nearest value that works, and makes the limits follow that depend on it. What has no
-    /// such value is left to [`Limits::check`].
+    /// Moves each setting to the nearest value that works, and makes the limits follow that depend
+    /// on it. What has no such value is left to [`Limits::check`].
     pub fn fit(&mut self) {
         self.clamp();
         if self.append_bytes_max <= REQUEST_PAYLOAD_BYTES_MAX {
@@ -189,8 +192,8 @@ impl Limits {
         require!(l.inline_bytes_max <= BLOCK_BYTES);
         require!(l.inline_bytes_max <= l.inline_total_bytes_max);
         require!(l.receive_bytes_max >= REQUEST_BODY_BYTES_MAX + REQUEST_PAYLOAD_BYTES_MAX);
-        // The entries in one call to a follower may exceed their limit by the last entry, which may be one proposal of
-        // the greatest length.
+        // The entries in one call to a follower may exceed their limit by the last entry, which may
+        // be one proposal of the greatest length.
         require!(l.entry_bytes_max * 2 + REQUEST_BODY_BYTES_MAX <= REQUEST_PAYLOAD_BYTES_MAX);
         require!(l.entry_bytes_max as u64 <= l.wal_segment_bytes);
         require!(is_whole(l.rebuild_piece_bytes, BLOCK_BYTES, FRAME_PAYLOAD_BYTES_MAX));

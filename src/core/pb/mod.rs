@@ -42,7 +42,8 @@ impl UpkeepRow {
         self.backup_ns.saturating_add_signed(self.backup_skew_ns.saturating_neg())
     }
 
-    /// How fast bytes may move among so many chunkservers, bytes per second. While the cluster is being restored, none may.
+    /// How fast bytes may move among so many chunkservers, bytes per second. While the cluster is
+    /// being restored, none may.
     pub fn move_limit(&self, servers: usize) -> u64 {
         let default = crate::limits::MOVE_BYTES_PER_SECOND * servers.max(4) as u64;
         if self.restoring { 0 } else { self.move_bytes_per_second.unwrap_or(default) }
@@ -55,7 +56,8 @@ impl ChunkIds {
 }
 
 impl MovedRun {
-    /// The parts of ascending runs that go into this range of their donor, each with the index of its run.
+    /// The parts of ascending runs that go into this range of their donor, each with the index of
+    /// its run.
     pub fn within(
         runs: &[MovedRun],
         range: std::ops::Range<u64>,
@@ -178,8 +180,9 @@ impl Load {
 }
 
 impl ExportRow {
-    /// Whether the export may be a copy that `mooseng admit --like` has made under rules 3. Such a row does not
-    /// name its original. It is named after its key, and unlike that of a plain `mooseng admit` it has a grant.
+    /// Whether the export may be a copy that `mooseng admit --like` has made under rules 3. Such a
+    /// row does not name its original. It is named after its key, and unlike that of a plain
+    /// `mooseng admit` it has a grant.
     pub fn is_copy(&self) -> bool {
         !self.key.is_empty()
             && self.grant.is_some()

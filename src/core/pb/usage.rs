@@ -70,7 +70,8 @@ impl AccountRow {
 }
 
 impl SumRow {
-    /// The sum. It wraps around, because sparse files can add up to any size, and their removal must take just as much away.
+    /// The sum. It wraps around, because sparse files can add up to any size, and their removal
+    /// must take just as much away.
     pub fn plus(self, other: SumRow) -> SumRow {
         SumRow {
             size: self.size.wrapping_add(other.size),

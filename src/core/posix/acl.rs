@@ -1,4 +1,5 @@
-//! POSIX ACLs, in the form of Linux's extended attributes: a version, and entries of a tag, permissions and an id.
+//! POSIX ACLs, in the form of Linux's extended attributes: a version, and entries of a tag,
+//! permissions and an id.
 
 use crate::errno::{Errno, refuse_if};
 use bytes::Bytes;
@@ -56,8 +57,8 @@ pub fn is_acl(name: &[u8]) -> bool {
 }
 
 impl Acl {
-    /// `None` if the value has no entries, which stands for no ACL. EINVAL if the value is malformed, ENOSPC if it has more
-    /// than [`ENTRIES_MAX`] entries.
+    /// `None` if the value has no entries, which stands for no ACL. EINVAL if the value is
+    /// malformed, ENOSPC if it has more than [`ENTRIES_MAX`] entries.
     pub fn parse(value: &[u8]) -> Result<Option<Acl>, Errno> {
         if value.is_empty() || value == VERSION {
             return Ok(None);
@@ -113,7 +114,8 @@ impl Acl {
         entry.permissions & if is_masked { self.mode() >> 3 } else { 7 }
     }
 
-    /// The ACL for a copy that belongs to another group. No member of either group gains a permission by it.
+    /// The ACL for a copy that belongs to another group. No member of either group gains a
+    /// permission by it.
     pub fn for_other_group(mut self) -> Acl {
         let least = |tags: &[Tag]| {
             let entries = self.0.iter().filter(|entry| tags.contains(&entry.tag));
@@ -143,7 +145,8 @@ impl Acl {
         })
     }
 
-    /// Whether an inode with this ACL and group gives a group or a user, except for its owner, more than the other inode does.
+    /// Whether an inode with this ACL and group gives a group or a user, except for its owner, more
+    /// than the other inode does.
     pub fn gives_more(&self, gid: u32, (other, other_gid): (&Acl, u32)) -> bool {
         let gets = |acl: &Acl, gid, whom| {
             let own = acl.by_whom(gid).filter(|it| it.0 == whom).map(|it| it.1);

@@ -1,5 +1,5 @@
-//! The one description of each operation: which inodes it touches, and what it needs. The match has no `_` arm, so a new
-//! operation does not compile until it is described in every respect.
+//! The one description of each operation: which inodes it touches, and what it needs. The match has
+//! no `_` arm, so a new operation does not compile until it is described in every respect.
 
 use super::{CAPABILITY, Feature};
 use crate::ids::InodeId;
@@ -11,10 +11,11 @@ use crate::pb::{
 /// What an operation does to an inode, ordered from the weakest effect to the strongest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Touch {
-    /// Reads it, pins it, locks its bytes, holds it or gives it back. Nothing changes that stat(2) shows.
+    /// Reads it, pins it, locks its bytes, holds it or gives it back. Nothing changes that stat(2)
+    /// shows.
     Uses,
-    /// Gives it a name, takes one away or replaces one. Of a file only link count and ctime change. A directory moves
-    /// or is removed.
+    /// Gives it a name, takes one away or replaces one. Of a file only link count and ctime change.
+    /// A directory moves or is removed.
     Name,
     /// Changes its attributes or extended attributes.
     Attributes,
@@ -76,7 +77,8 @@ pub struct Description<'a> {
     touches: [Option<Touched<'a>>; 4],
     /// Further inodes, and what it does to each of them.
     further: (&'a [u64], Touch),
-    /// It grows the metadata, or is not worth the space of its log entry. A leader with a nearly full disk refuses it.
+    /// It grows the metadata, or is not worth the space of its log entry. A leader with a nearly
+    /// full disk refuses it.
     pub grows: bool,
     /// Whether a squashed mount may do it.
     pub privilege: Privilege,
@@ -197,8 +199,8 @@ fn further(op: &Op) -> (&[u64], Touch) {
     }
 }
 
-/// Every inode that the operation may change, and those that it names and only uses. An inode may be listed twice. A
-/// rename also reads the ancestors of its two directories, which are not listed.
+/// Every inode that the operation may change, and those that it names and only uses. An inode may
+/// be listed twice. A rename also reads the ancestors of its two directories, which are not listed.
 pub fn touched(op: &Op) -> impl Iterator<Item = Touched<'_>> {
     let Description { touches, further: (ids, touch), .. } = describe(op);
     touches.into_iter().flatten().chain(ids.iter().filter_map(move |id| inode(*id, touch)))

@@ -1,8 +1,8 @@
-//! How an operation changes inodes, computed from their attributes alone. `apply` uses these functions, and a client
-//! can use them to predict the masters' answer.
+//! How an operation changes inodes, computed from their attributes alone. `apply` uses these
+//! functions, and a client can use them to predict the masters' answer.
 //!
-//! **Invariant:** nothing here reads a table. The caller has checked that the operation is allowed, except for what
-//! [`new_inode`] checks.
+//! **Invariant:** nothing here reads a table. The caller has checked that the operation is allowed,
+//! except for what [`new_inode`] checks.
 
 use super::{FIRST_COOKIE, Feature, SET_BACK_NS, TIME_AHEAD_NS_MAX};
 use crate::errno::{Errno, refuse_if};
@@ -25,8 +25,8 @@ pub struct Moment {
 }
 
 impl Moment {
-    /// The moment of an operation with the timestamp `at_ns`, in a command with the timestamp `command_ns`. The
-    /// command's time is used if `at_ns` is 0, and always under rules 0.
+    /// The moment of an operation with the timestamp `at_ns`, in a command with the timestamp
+    /// `command_ns`. The command's time is used if `at_ns` is 0, and always under rules 0.
     pub fn new(command_ns: i64, at_ns: i64, rules: u32) -> Moment {
         let latest_ns = command_ns.saturating_add(TIME_AHEAD_NS_MAX);
         let own_time = at_ns > 0 && Feature::Times.is_in(rules);
@@ -39,7 +39,8 @@ impl Moment {
         if Feature::Birth.is_in(self.rules) { self.at_ns } else { 0 }
     }
 
-    /// Forgets a ctime from before the clock was set back, so that the inode's later times are right.
+    /// Forgets a ctime from before the clock was set back, so that the inode's later times are
+    /// right.
     fn forget_future(self, attr: &mut Attr) {
         let is_ahead = attr.ctime_ns > self.latest_ns.saturating_add(SET_BACK_NS);
         if guard!(CHANGED_FILE_STAYS_AHEAD, is_ahead && Feature::Clocks.is_in(self.rules)) {
@@ -56,7 +57,8 @@ impl Moment {
         attr.ctime_ns
     }
 
-    /// [`Moment::touch`] for a change that stat(2) shows only by ctime, on which `diff` and backup programs rely.
+    /// [`Moment::touch`] for a change that stat(2) shows only by ctime, on which `diff` and backup
+    /// programs rely.
     pub fn touch_unseen(self, attr: &mut Attr) {
         let rises = guard!(XATTR_KEEPS_CTIME, Feature::RisingCtime.is_in(self.rules));
         attr.ctime_ns = attr.ctime_ns.saturating_add(rises.into());
@@ -78,9 +80,10 @@ impl Moment {
     }
 }
 
-/// The mtime for content that changes at `at_ns`. It is later than the old mtime, because a kernel keeps its cached
-/// pages of a file as long as mtime and size stay the same. Exception: if a program has set mtime into the future
-/// (later than ctime), mtime goes back to the present, but still differs from its old value.
+/// The mtime for content that changes at `at_ns`. It is later than the old mtime, because a kernel
+/// keeps its cached pages of a file as long as mtime and size stay the same. Exception: if a
+/// program has set mtime into the future (later than ctime), mtime goes back to the present, but
+/// still differs from its old value.
 fn time_of_new_content(attr: &Attr, at_ns: i64) -> i64 {
     let last_change = attr.mtime_ns.min(attr.ctime_ns);
     let at = at_ns.max(last_change.saturating_add(1));
@@ -92,7 +95,8 @@ fn time_of_new_content(attr: &Attr, at_ns: i64) -> i64 {
 /// The inode that a create makes in the directory `dir`.
 ///
 /// - EMLINK: the directory has too many subdirectories.
-/// - EINVAL: the kind is missing, or the operation has content or a target that this kind cannot have.
+/// - EINVAL: the kind is missing, or the operation has content or a target that this kind cannot
+///   have.
 /// - ENOENT, ENAMETOOLONG: the target of the symlink is empty or too long.
 pub fn new_inode(dir: &Attr, op: &CreateOp, at: Moment) -> Result<InodeRow, Errno> {
     let kind = op.kind();
@@ -158,16 +162,17 @@ fn vet_target(op: &CreateOp) -> Result<bytes::Bytes, Errno> {
     Ok(op.target.clone())
 }
 
-/// Updates a directory in which names were added, removed or replaced. It has `subdirs` more subdirectories now.
+/// Updates a directory in which names were added, removed or replaced. It has `subdirs` more
+/// subdirectories now.
 pub fn names_changed(dir: &mut Attr, subdirs: i32, at: Moment) {
     dir.nlink = dir.nlink.saturating_add_signed(subdirs);
     at.renew(dir);
     dir.change += 1;
 }
 
-/// The change in the number of subdirectories of a rename's old parent and new parent. If they are one directory, the
-/// caller adds both. `source` tells whether the renamed inode is a directory, `target` whether the inode that had the
-/// new name is one.
+/// The change in the number of subdirectories of a rename's old parent and new parent. If they are
+/// one directory, the caller adds both. `source` tells whether the renamed inode is a directory,
+/// `target` whether the inode that had the new name is one.
 pub fn moved_subdirs((source, target): (bool, bool), exchange: bool) -> (i32, i32) {
     let source = i32::from(source);
     let target = i32::from(target);
@@ -195,14 +200,16 @@ fn end_of(extents: &[Extent]) -> u64 {
     extents.last().map_or(0, |last| last.file_off.saturating_add(last.len))
 }
 
-/// The mode without the privileges that a file loses by an unprivileged write or a change of owner: setuid, and setgid
-/// if the group may execute the file. Without group execution setgid means mandatory locking, and stays.
+/// The mode without the privileges that a file loses by an unprivileged write or a change of owner:
+/// setuid, and setgid if the group may execute the file. Without group execution setgid means
+/// mandatory locking, and stays.
 pub fn without_privileges(mode: u32) -> u32 {
     let setgid = if mode & GROUP_EXECUTE == 0 { 0 } else { SETGID };
     mode & !(SETUID | setgid)
 }
 
-/// Updates a file whose content a commit has changed. Returns whether the file loses its capabilities.
+/// Updates a file whose content a commit has changed. Returns whether the file loses its
+/// capabilities.
 #[must_use]
 pub fn commit(attr: &mut Attr, op: &CommitOp, at: Moment) -> bool {
     attr.size = attr.size.max(op.size_at_least).max(end_of(&op.extents));
@@ -213,7 +220,8 @@ pub fn commit(attr: &mut Attr, op: &CommitOp, at: Moment) -> bool {
         at.renew(attr);
         attr.mtime_ns = op.mtime_ns.unwrap_or(at.at_ns);
     } else {
-        // The writer's mount has shown `op.mtime_ns` in stat(2) since the write, and the commit must not change that.
+        // The writer's mount has shown `op.mtime_ns` in stat(2) since the write, and the commit
+        // must not change that.
         let at_ns = op.mtime_ns.map_or(at.at_ns, |written| written.min(at.latest_ns));
         if op.keep_mtime {
             at.forget_future(attr);

@@ -1,4 +1,5 @@
-//! What the operations of the filesystem mean, for the masters that apply them and for the clients that predict them.
+//! What the operations of the filesystem mean, for the masters that apply them and for the clients
+//! that predict them.
 //!
 //! **Invariant:** nothing here knows a table.
 
@@ -22,26 +23,33 @@ use crate::pb::{ChunkRange, Extent, extent::Source};
 
 /// Most open chunks of a session. The client must seal one before it opens another (EBUSY).
 pub const OPEN_CHUNKS_MAX: usize = 32;
-/// How far the time of an operation may be ahead of its command's time, nanoseconds. The mount takes the operation's
-/// time from the leader's time, which it advances by its own clock. The next leader's clock may be behind.
+/// How far the time of an operation may be ahead of its command's time, nanoseconds. The mount
+/// takes the operation's time from the leader's time, which it advances by its own clock. The next
+/// leader's clock may be behind.
 pub const TIME_AHEAD_NS_MAX: i64 = 5_000_000_000;
-/// A clock that is further behind a time than this was set back, nanoseconds. Nearer times never run backwards (invariant B3).
+/// A clock that is further behind a time than this was set back, nanoseconds. Nearer times never
+/// run backwards (invariant B3).
 pub const SET_BACK_NS: i64 = 120_000_000_000;
-/// The extended attribute with a file's capabilities. Every change of the content or the owner removes it.
+/// The extended attribute with a file's capabilities. Every change of the content or the owner
+/// removes it.
 pub const CAPABILITY: &[u8] = b"security.capability";
 /// The name under which a directory shows its snapshots.
 pub const SNAPSHOTS_DIR: &str = ".snapshots";
-/// A second name of the same, which a real entry [`SNAPSHOTS_DIR`] does not hide. Only here can the trash be purged.
+/// A second name of the same, which a real entry [`SNAPSHOTS_DIR`] does not hide. Only here can the
+/// trash be purged.
 pub const HISTORY_DIR: &str = ".mooseng-snapshots";
-/// A third name, under which each snapshot is named after its time, as Samba wants it for previous versions.
+/// A third name, under which each snapshot is named after its time, as Samba wants it for previous
+/// versions.
 pub const BY_TIME_DIR: &str = ".snapshots-by-time";
 /// All three names.
 pub const PAST_DIRS: [&str; 3] = [SNAPSHOTS_DIR, HISTORY_DIR, BY_TIME_DIR];
 /// The link count of that directory while it has no entries.
 pub const NLINK_OF_EMPTY: u32 = 2;
-/// With a time in nanoseconds since 1970: the extended attribute of that directory that names the newest snapshot up to then.
+/// With a time in nanoseconds since 1970: the extended attribute of that directory that names the
+/// newest snapshot up to then.
 pub const SNAPSHOT_BEFORE: &str = "mooseng.before.";
-/// The extended attribute with three numbers for an inode and all below it: their sizes, their stored bytes, and their count.
+/// The extended attribute with three numbers for an inode and all below it: their sizes, their
+/// stored bytes, and their count.
 pub const SUMS: &str = "mooseng.sums";
 /// The first cookie of a directory entry; 1 and 2 are "." and "..".
 pub const FIRST_COOKIE: u64 = 3;

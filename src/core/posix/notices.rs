@@ -1,5 +1,5 @@
-//! What an applied operation means for the caches of mounts: which shares it grants to its own session, and which it
-//! breaks for the others (rules S).
+//! What an applied operation means for the caches of mounts: which shares it grants to its own
+//! session, and which it breaks for the others (rules S).
 
 use crate::ids::{InodeId, LogIndex};
 use crate::pb::{Attr, Notice, OpResult, op::Op};
@@ -8,9 +8,10 @@ use std::collections::VecDeque;
 /// Most changes that [`RecentChanges`] remembers.
 const RECENT_MAX: usize = 4096;
 
-/// Whether the operation grants a share of the inode in [`OpResult::attr`]. Every operation grants shares of the
-/// directories in its result. A file that only gains or loses a name may be held by another session, and a commit grants
-/// nothing, so that two mounts which write one file send each other no notices.
+/// Whether the operation grants a share of the inode in [`OpResult::attr`]. Every operation grants
+/// shares of the directories in its result. A file that only gains or loses a name may be held by
+/// another session, and a commit grants nothing, so that two mounts which write one file send each
+/// other no notices.
 pub fn grants_subject(op: &Op, result: &OpResult) -> bool {
     result.errno == 0 && matches!(op, Op::Create(_) | Op::Hold(_))
 }
@@ -53,8 +54,8 @@ pub fn caused(op: &Op, result: &OpResult, index: LogIndex) -> impl Iterator<Item
     notices.into_iter().flatten()
 }
 
-/// The latest changes of inodes. An answer and a later change travel on different ways, so the change may be known
-/// first. Such an answer must not be cached (invariant S2).
+/// The latest changes of inodes. An answer and a later change travel on different ways, so the
+/// change may be known first. Such an answer must not be cached (invariant S2).
 #[derive(Debug, Default)]
 pub struct RecentChanges {
     /// Indexes never fall.

@@ -16,8 +16,8 @@ pub const EMPTY_ETAG: &str = "d41d8cd98f00b204e9800998ecf8427e";
 /// The end of an ETag that is computed from attributes. Clients take one without a dash for an MD5.
 const DERIVED: &str = "-1";
 
-/// The ETag of a file whose content no gateway has seen. mtime rises with every change of the content, unless a program chooses
-/// it, which `redated` counts.
+/// The ETag of a file whose content no gateway has seen. mtime rises with every change of the
+/// content, unless a program chooses it, which `redated` counts.
 pub fn derived_etag(attr: &Attr, redated: u64) -> String {
     let parts =
         [attr.inode, attr.mtime_ns.cast_unsigned(), attr.size, redated].map(u64::to_le_bytes);
@@ -30,8 +30,8 @@ pub fn lists(list: &str, etag: &str) -> bool {
 }
 
 impl Condition {
-    /// Refuses the object with this ETag, which is empty if there is no object. ENODATA: the condition demands an object.
-    /// EEXIST: it demands another one, or none.
+    /// Refuses the object with this ETag, which is empty if there is no object. ENODATA: the
+    /// condition demands an object. EEXIST: it demands another one, or none.
     pub fn vet(&self, etag: &str) -> Result<(), Errno> {
         if let Some(list) = &self.if_match {
             refuse_if(etag.is_empty(), Errno::ENODATA)?;

@@ -1,4 +1,5 @@
-//! What masters and clients agree on about bytes that a client stores a second time (invariant A12).
+//! What masters and clients agree on about bytes that a client stores a second time (invariant
+//! A12).
 
 use crate::pb::{Extent, extent::Source};
 use bytes::Bytes;
@@ -8,8 +9,9 @@ pub const LOGGED_FACTOR: u64 = 64;
 /// Most extents of one rewrite, because its result has a bit for each.
 pub const REWRITTEN_MAX: usize = u64::BITS as usize;
 
-/// Identifies the content of a range by its extents, which are in their order. The bytes of chunks never change, so their place
-/// stands for them. How neighbours are split or joined makes no difference.
+/// Identifies the content of a range by its extents, which are in their order. The bytes of chunks
+/// never change, so their place stands for them. How neighbours are split or joined makes no
+/// difference.
 pub fn fingerprint(extents: &[Extent]) -> Bytes {
     let mut hasher = blake3::Hasher::new();
     let place = |extent: &Extent, skip: u64| match &extent.source {

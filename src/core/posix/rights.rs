@@ -1,9 +1,9 @@
-//! What the grant of an export allows (invariant H4). The masters check every operation and query. A client uses the same
-//! functions before it answers a program from its caches.
+//! What the grant of an export allows (invariant H4). The masters check every operation and query.
+//! A client uses the same functions before it answers a program from its caches.
 //!
-//! A mount's kernel checks owners and modes for ordinary users, but lets root pass, and any thread with the right
-//! capability. So where root is squashed, the masters check root's calls as those of uid 65534, and guard the inodes of
-//! uid 0 or gid 0 against all other callers.
+//! A mount's kernel checks owners and modes for ordinary users, but lets root pass, and any thread
+//! with the right capability. So where root is squashed, the masters check root's calls as those of
+//! uid 65534, and guard the inodes of uid 0 or gid 0 against all other callers.
 
 use super::acl::{Acl, Tag};
 use super::{Privilege, Touch, describe, touched};
@@ -14,7 +14,8 @@ use crate::pb::{self, Attr, FileKind, Grant, Owner, op::Op, query::Query};
 
 /// The user and group that stand for root where it is squashed.
 pub const SQUASHED: Owner = Owner { uid: 65_534, gid: 65_534 };
-/// In a list of a caller's groups: it may have others, which the mount cannot see. No group has this id.
+/// In a list of a caller's groups: it may have others, which the mount cannot see. No group has
+/// this id.
 pub const UNSEEN_GROUPS: u32 = u32::MAX;
 /// Permission to read, as in a mode.
 pub const READ: u32 = 4;
@@ -34,7 +35,8 @@ impl Grant {
         self.all_as.or((self.squash && by_root).then_some(SQUASHED))
     }
 
-    /// Whose permissions the masters demand for a call; `None` if they leave the check to the mount's kernel.
+    /// Whose permissions the masters demand for a call; `None` if they leave the check to the
+    /// mount's kernel.
     pub fn caller(&self, by_root: bool) -> Option<User> {
         let ordinary = guard!(ROOT_INODES_OPEN_TO_OTHERS, self.squash).then_some(User::UNNAMED);
         self.user(by_root).map(User::Mapped).or(ordinary)
@@ -46,8 +48,8 @@ impl Grant {
         self.user(uid == 0).unwrap_or(Owner { uid, gid: squash(gid, SQUASHED.gid) })
     }
 
-    /// Refuses what no caller may do under this grant. `is_dir` tells whether a change of mode is for a directory,
-    /// where setgid is no privilege.
+    /// Refuses what no caller may do under this grant. `is_dir` tells whether a change of mode is
+    /// for a directory, where setgid is no privilege.
     pub fn vet(&self, op: &Op, is_dir: bool) -> Result<(), Errno> {
         let changes =
             || matches!(op, Op::Hold(_)) || touched(op).any(|(_, touch)| touch != Touch::Uses);
@@ -82,8 +84,8 @@ impl std::ops::Deref for Guarded {
 pub enum User {
     /// The caller counts as this user for every inode.
     Mapped(Owner),
-    /// The caller is not root. The kernel's verdict holds except for inodes of uid 0 or gid 0. For those no capability
-    /// counts, and no caller is a member of group 0.
+    /// The caller is not root. The kernel's verdict holds except for inodes of uid 0 or gid 0. For
+    /// those no capability counts, and no caller is a member of group 0.
     Ordinary {
         /// `None` stands for any user but root.
         uid: Option<u32>,
@@ -93,8 +95,8 @@ pub enum User {
 }
 
 impl User {
-    /// An ordinary user as the masters see it. A mount could name any user but root, so they allow what one of these
-    /// may do, and the mount checks which one calls.
+    /// An ordinary user as the masters see it. A mount could name any user but root, so they allow
+    /// what one of these may do, and the mount checks which one calls.
     pub const UNNAMED: User = User::Ordinary { uid: None, is_in: |_| None };
 
     /// Whether the checks of this type apply to the inode.
@@ -131,8 +133,8 @@ impl User {
         refuse_if(guard!(SQUASHED_ROOT_PASSES_MODES, !is_allowed), Errno::EACCES)
     }
 
-    /// Whether the entries for users and groups give the permissions. `None` if none is certainly for the caller, and none
-    /// that may be gives them.
+    /// Whether the entries for users and groups give the permissions. `None` if none is certainly
+    /// for the caller, and none that may be gives them.
     fn by_acl(self, acl: &Acl, attr: &Attr, wanted: u32) -> Option<bool> {
         let uid = match self {
             User::Mapped(user) => Some(user.uid),
@@ -160,8 +162,8 @@ impl User {
         found
     }
 
-    /// [`User::may`] for content. The owner always may, as with NFS: the file may be open since before its mode
-    /// changed.
+    /// [`User::may`] for content. The owner always may, as with NFS: the file may be open since
+    /// before its mode changed.
     pub fn may_use(self, attr: &Guarded, wanted: u32) -> Result<(), Errno> {
         if self.may_own(attr) { Ok(()) } else { self.may(attr, wanted) }
     }
@@ -176,8 +178,9 @@ impl User {
         self.may_use(attr, READ | WRITE).map_err(|_| Errno::EPERM)
     }
 
-    /// Refuses to take the name of `named` out of a writable directory: with EPERM if that is sticky, and with EACCES
-    /// if a directory `moves` to another one and its `..` may not be changed.
+    /// Refuses to take the name of `named` out of a writable directory: with EPERM if that is
+    /// sticky, and with EACCES if a directory `moves` to another one and its `..` may not be
+    /// changed.
     pub fn may_unname(self, dir: &Attr, named: &Guarded, moves: bool) -> Result<(), Errno> {
         let is_bound = self.is_bound_by(dir) || self.is_bound_by(named);
         let is_own = self.may_own(dir) || self.may_own(named);
@@ -213,8 +216,8 @@ pub fn is_searchable(dir: &Attr) -> bool {
     dir.mode & 0o111 == 0o111 && !dir.has_acl()
 }
 
-/// Whether a user with these groups may look names up in the directory. Unlike in Linux, one group that is denied what others
-/// may do outweighs the rest, also one that the user only may have.
+/// Whether a user with these groups may look names up in the directory. Unlike in Linux, one group
+/// that is denied what others may do outweighs the rest, also one that the user only may have.
 pub fn may_enter(dir: &Guarded, uid: u32, groups: &[u32], wanted: u32) -> bool {
     let may = |gid: &u32| User::Mapped(Owner { uid, gid: *gid }).may(dir, SEARCH | wanted).is_ok();
     match may(&UNSEEN_GROUPS) {
@@ -224,7 +227,8 @@ pub fn may_enter(dir: &Guarded, uid: u32, groups: &[u32], wanted: u32) -> bool {
     }
 }
 
-/// The groups that have permissions of their own at the inode: those that its ACL names, and then its own.
+/// The groups that have permissions of their own at the inode: those that its ACL names, and then
+/// its own.
 pub fn groups_of(inode: &Guarded) -> Vec<u32> {
     let entries = Acl::parse(&inode.acl).ok().flatten().map(|acl| acl.0).unwrap_or_default();
     let named = entries.iter().filter(|entry| entry.tag == Tag::Group).map(|entry| entry.id);

@@ -1,5 +1,6 @@
-//! Which release has brought which feature of `apply`. No other code compares the number of the rules with that of a
-//! release: it asks for a [`Feature`]. docs/internals/invariants.md says how a group raises its number.
+//! Which release has brought which feature of `apply`. No other code compares the number of the
+//! rules with that of a release: it asks for a [`Feature`]. docs/internals/invariants.md says how a
+//! group raises its number.
 
 use crate::limits::RULES;
 
@@ -19,7 +20,8 @@ const _: () = assert!(RELEASED[RELEASED.len() - 1] == RULES);
 /// A part of `apply` that the masters of some release lack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
-    /// Each operation happens at the time that it carries, and mtime rises with every change of content.
+    /// Each operation happens at the time that it carries, and mtime rises with every change of
+    /// content.
     Times,
     /// Every change of a file's content removes its capabilities.
     Capabilities,
@@ -31,7 +33,8 @@ pub enum Feature {
     Leases,
     /// A cluster can have an identity, volumes and exports.
     Access,
-    /// Classes name regions, chunks have copies there, masters can be observers, and a master can begin an epoch.
+    /// Classes name regions, chunks have copies there, masters can be observers, and a master can
+    /// begin an epoch.
     Regions,
     /// The tables keep several addresses of a chunkserver or master.
     Addresses,
@@ -39,7 +42,8 @@ pub enum Feature {
     LockFamilies,
     /// Only the holder of a file locks it, and may keep the locks itself.
     LocalLocks,
-    /// An export that squashes root guards root's inodes against every caller, and its removal revokes its keys.
+    /// An export that squashes root guards root's inodes against every caller, and its removal
+    /// revokes its keys.
     Guards,
     /// The leader grants shares. They change no row, but each later leader must respect them.
     Shares,
@@ -47,9 +51,11 @@ pub enum Feature {
     Appends,
     /// The tables keep events, samples and times of maintenance, and a class can be removed.
     Monitor,
-    /// There are backups, the freeing of bytes can wait, and replicas of another server or history can count.
+    /// There are backups, the freeing of bytes can wait, and replicas of another server or history
+    /// can count.
     Upkeep,
-    /// Files can lack a name, references move to other chunks, and files and classes can ask for conversion.
+    /// Files can lack a name, references move to other chunks, and files and classes can ask for
+    /// conversion.
     Moves,
     /// A new inode has a time of birth.
     Birth,
@@ -63,9 +69,11 @@ pub enum Feature {
     History,
     /// Volumes and directories know what they hold, and volumes can have quotas.
     Quotas,
-    /// Synced writes can go through the log, a client can rewrite ranges, and a larger file may have more extents.
+    /// Synced writes can go through the log, a client can rewrite ranges, and a larger file may
+    /// have more extents.
     Rewrites,
-    /// A name in the trash records the closed directories of its path, and its owner can discard it.
+    /// A name in the trash records the closed directories of its path, and its owner can discard
+    /// it.
     PrivateTrash,
     /// Extended attributes count in quotas, and the leader can take any name out of the trash.
     Room,
@@ -79,11 +87,13 @@ pub enum Feature {
     CookieTargets,
     /// A command gives the limit of moves its default again.
     DefaultMoveLimit,
-    /// Classes name kinds of disk, the tables know each server's machine and lost labels, and repair can have a limit.
+    /// Classes name kinds of disk, the tables know each server's machine and lost labels, and
+    /// repair can have a limit.
     Disks,
     /// The time of commands follows a clock that is set back, and delays count in steady time.
     Clocks,
-    /// Files are objects with ETags, exports have keys of access, and snapshots can be listed by their times.
+    /// Files are objects with ETags, exports have keys of access, and snapshots can be listed by
+    /// their times.
     Objects,
     /// The leader clones and removes whole volumes, and an export can manage those inside its own.
     WholeVolumes,
@@ -112,7 +122,8 @@ impl Feature {
     }
 }
 
-/// Rules between those of two releases. This program would apply their commands in another way than their writer did.
+/// Rules between those of two releases. This program would apply their commands in another way than
+/// their writer did.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "follows rules {0}, which no release had: open it with version 0.3.0, make a backup there, and restore that"

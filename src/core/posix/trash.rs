@@ -1,4 +1,5 @@
-//! How mounts show the trash (invariant X7): `DIR/.snapshots/trash` has an [`Entry`] for each name that was removed from `DIR`.
+//! How mounts show the trash (invariant X7): `DIR/.snapshots/trash` has an [`Entry`] for each name
+//! that was removed from `DIR`.
 
 use time::{Date, Month, Time, UtcDateTime};
 
@@ -6,18 +7,21 @@ use time::{Date, Month, Time, UtcDateTime};
 pub const NAME: &str = "trash";
 /// Stands for the trash where a query or a clone names a snapshot.
 pub const SNAPSHOT: u64 = (1 << 62) - 1;
-/// `mooseng undo` goes back to the first pause of so many nanoseconds between removals, unless it is given a time.
+/// `mooseng undo` goes back to the first pause of so many nanoseconds between removals, unless it
+/// is given a time.
 pub const MISTAKE_NS: u64 = 600_000_000_000;
 
 /// Length of `TIME-`.
 const PREFIX: usize = 31;
 
-/// A removed name. Its text is `TIME-NAME`, or `TIME~NAME` if it was fleeting, and may be longer than other names.
+/// A removed name. Its text is `TIME-NAME`, or `TIME~NAME` if it was fleeting, and may be longer
+/// than other names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry<'a> {
     /// Of the removal, nanoseconds since 1970.
     pub time_ns: u64,
-    /// It was fleeting: one mount has made and removed it without a listing between, as programs do with journals and locks.
+    /// It was fleeting: one mount has made and removed it without a listing between, as programs do
+    /// with journals and locks.
     pub is_routine: bool,
     /// The name that it had.
     pub name: &'a [u8],

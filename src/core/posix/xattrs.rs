@@ -1,6 +1,6 @@
-//! Recognises the names of extended attributes that are not ordinary ones of a file. Some are virtual: the mount itself
-//! answers them, and neither stores nor lists them. The others cannot be set on any file. This file also chooses the
-//! errno of each request with such a name.
+//! Recognises the names of extended attributes that are not ordinary ones of a file. Some are
+//! virtual: the mount itself answers them, and neither stores nor lists them. The others cannot be
+//! set on any file. This file also chooses the errno of each request with such a name.
 
 use crate::errno::Errno;
 
@@ -8,10 +8,12 @@ use crate::errno::Errno;
 pub const MOUNT: &str = "mooseng.mount";
 /// Read it for JSON with the counters of this mount.
 pub const STATS: &str = "mooseng.stats";
-/// Write any value to make the mount drop its caches, except uncommitted bytes. The kernel's caches stay.
+/// Write any value to make the mount drop its caches, except uncommitted bytes. The kernel's caches
+/// stay.
 pub const DROP_CACHES: &str = "mooseng.drop_caches";
-/// Read it to make all changes of the mount durable. The value is empty, or says what is not durable. For a name in
-/// `system.` the kernel checks no permissions, for which it might have to wait for the masters.
+/// Read it to make all changes of the mount durable. The value is empty, or says what is not
+/// durable. For a name in `system.` the kernel checks no permissions, for which it might have to
+/// wait for the masters.
 pub const SYNC: &str = "system.mooseng.sync";
 /// A name that every version refuses at once, without asking the masters.
 pub const REFUSED: &str = "system.posix_acl_";
@@ -22,7 +24,8 @@ pub const CLASS: &str = "mooseng.class";
 pub const CONVERT: &str = "mooseng.convert";
 /// Read it for the storage classes, as the message `AdminAnswer`.
 pub const CLASSES: &str = "mooseng.classes";
-/// Read it, with an offset at its end, for where the file's next bytes are stored, as the message `AdminAnswer`.
+/// Read it, with an offset at its end, for where the file's next bytes are stored, as the message
+/// `AdminAnswer`.
 pub const EXTENTS: &str = "mooseng.extents.";
 
 /// Names that are not ordinary attributes of a file.
@@ -42,8 +45,8 @@ enum Name {
     Acl,
     /// See [`REFUSED`].
     Refused,
-    /// A name outside [`NAMESPACES`]. Such attributes cannot be set. Earlier versions of MooseNG allowed them, so files
-    /// may still have some, which can be read and removed.
+    /// A name outside [`NAMESPACES`]. Such attributes cannot be set. Earlier versions of MooseNG
+    /// allowed them, so files may still have some, which can be read and removed.
     Foreign,
     /// Only a namespace, without a name after it.
     Bare,

@@ -1,12 +1,12 @@
-//! The clocks of a node: a monotonic one for all decisions, which goes on while the machine is suspended, and a wall
-//! clock for timestamps.
+//! The clocks of a node: a monotonic one for all decisions, which goes on while the machine is
+//! suspended, and a wall clock for timestamps.
 
 use std::ops::{Add, Sub};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-/// A point on this node's monotonic clock, nanoseconds since an arbitrary start. Points of two nodes cannot be
-/// compared.
+/// A point on this node's monotonic clock, nanoseconds since an arbitrary start. Points of two
+/// nodes cannot be compared.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Mono(pub u64);
 
@@ -58,8 +58,8 @@ pub fn now() -> Mono {
     Mono(source().mono_ns())
 }
 
-/// The calling node's wall clock, nanoseconds since 1970. It only fills timestamps. The one decision that reads it
-/// is the comparison of the masters' clocks (invariant B3).
+/// The calling node's wall clock, nanoseconds since 1970. It only fills timestamps. The one
+/// decision that reads it is the comparison of the masters' clocks (invariant B3).
 pub fn wall_ns() -> u64 {
     source().wall_ns()
 }
@@ -78,8 +78,8 @@ fn default_source() -> Box<dyn ClockSource> {
     Box::new(SimulatedTime)
 }
 
-/// The clocks of unit tests, where the simulator installs none. Both follow madsim's time, which is the same for all
-/// nodes, and stand still outside of madsim.
+/// The clocks of unit tests, where the simulator installs none. Both follow madsim's time, which is
+/// the same for all nodes, and stand still outside of madsim.
 #[cfg(feature = "sim")]
 struct SimulatedTime;
 

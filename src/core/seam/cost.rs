@@ -1,4 +1,5 @@
-//! Tells a simulation what takes the time of a processor. A real program pays by itself, so these calls are empty there.
+//! Tells a simulation what takes the time of a processor. A real program pays by itself, so these
+//! calls are empty there.
 
 use std::time::Duration;
 #[cfg(feature = "sim")]
@@ -21,7 +22,8 @@ pub static PROCESSOR: OnceLock<fn(Cost)> = OnceLock::new();
 
 #[cfg(feature = "sim")]
 thread_local! {
-    /// Whether the running code stands for another thread than the one that polls its machine's tasks.
+    /// Whether the running code stands for another thread than the one that polls its machine's
+    /// tasks.
     pub static IS_ASIDE: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -32,7 +34,8 @@ pub fn charge(_cost: Cost) {
     PROCESSOR.get().inspect(|charge| charge(_cost));
 }
 
-/// Runs `work`, and also returns how long it took. Simulated clocks stand still meanwhile, so the time that is owed counts.
+/// Runs `work`, and also returns how long it took. Simulated clocks stand still meanwhile, so the
+/// time that is owed counts.
 pub fn timed<T>(work: impl FnOnce() -> T) -> (T, Duration) {
     #[cfg(feature = "sim")]
     let now = || super::Mono(0) + super::owed();

@@ -1,7 +1,7 @@
 //! Memory of the process.
 
-/// Makes the allocator return freed memory to the operating system. The allocator walks all freed memory, which may
-/// take milliseconds. Does nothing where the C library has no such call.
+/// Makes the allocator return freed memory to the operating system. The allocator walks all freed
+/// memory, which may take milliseconds. Does nothing where the C library has no such call.
 pub fn return_memory() {
     #[cfg(all(not(feature = "sim"), target_os = "linux", target_env = "gnu"))]
     // SAFETY: the call takes no pointers, and the allocator locks its own state.
@@ -10,8 +10,9 @@ pub fn return_memory() {
     }
 }
 
-/// Makes the allocator keep freed buffers of a stream for the next ones. By default it returns them at once, and the
-/// kernel must fill each page of the next buffer with zeros. Does nothing where the C library has no such call.
+/// Makes the allocator keep freed buffers of a stream for the next ones. By default it returns them
+/// at once, and the kernel must fill each page of the next buffer with zeros. Does nothing where
+/// the C library has no such call.
 pub fn reuse_buffers() {
     #[cfg(all(not(feature = "sim"), target_os = "linux", target_env = "gnu"))]
     // SAFETY: the calls take no pointers, and the allocator locks its own state.

@@ -1,7 +1,7 @@
-//! All access to the operating system: clocks, disks, random numbers, and work that blocks. The simulator replaces
-//! each of them. Tasks, timers and sockets are tokio's, which the feature `sim` replaces by madsim's. Only this
-//! module and the simulator call the operating system. Locks are those of `parking_lot`: a panic does not poison
-//! them.
+//! All access to the operating system: clocks, disks, random numbers, and work that blocks. The
+//! simulator replaces each of them. Tasks, timers and sockets are tokio's, which the feature `sim`
+//! replaces by madsim's. Only this module and the simulator call the operating system. Locks are
+//! those of `parking_lot`: a panic does not poison them.
 
 pub mod clock;
 pub mod cost;
@@ -39,7 +39,8 @@ pub fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
-/// The `main` of each program that was built with the feature `sim`, which has no real network and no real disks.
+/// The `main` of each program that was built with the feature `sim`, which has no real network and
+/// no real disks.
 #[cfg(feature = "sim")]
 pub fn refuse_simulated_build() -> std::process::ExitCode {
     eprintln!(

@@ -1,5 +1,6 @@
-//! The system calls of commands that work through a mount, such as `undo`. Each call blocks, and fails as that of Linux does.
-//! None follows a symbolic link at the end of its path, unless it says so.
+//! The system calls of commands that work through a mount, such as `undo`. Each call blocks, and
+//! fails as that of Linux does. None follows a symbolic link at the end of its path, unless it says
+//! so.
 
 use std::any::Any;
 use std::ffi::OsString;
@@ -49,7 +50,9 @@ pub fn below(top: &Path, rest: &Path) -> PathBuf {
     if rest.as_os_str().is_empty() { top.to_owned() } else { top.join(rest) }
 }
 
-/// A directory gets a descriptor when its path has so many names. In the past the kernel asks the mount about each directory of a path, and the mount checks the caller each time a path passes `.snapshots`.
+/// A directory gets a descriptor when its path has so many names. In the past the kernel asks the
+/// mount about each directory of a path, and the mount checks the caller each time a path passes
+/// `.snapshots`.
 const NAMES_MAX: usize = 8;
 
 /// A path that may begin at a descriptor, and so holds only while this value lives.
@@ -117,7 +120,8 @@ pub trait OpenFile: Any {
     fn next_hole(&self, at: u64) -> io::Result<u64>;
     /// Fails if the file ends before the range does.
     fn read(&self, at: u64, len: usize) -> io::Result<Vec<u8>>;
-    /// copy_file_range(2) to the same offset of another file. Returns how many bytes it has covered.
+    /// copy_file_range(2) to the same offset of another file. Returns how many bytes it has
+    /// covered.
     fn copy_to(&self, target: &dyn OpenFile, at: u64, len: u64) -> io::Result<u64>;
     /// ftruncate(2).
     fn set_len(&self, len: u64) -> io::Result<()>;
@@ -150,8 +154,8 @@ pub trait System: Sync {
     /// with ENOTDIR if a name of `rest` is a link. A machine without `/proc` gets the joined path,
     /// in which later calls follow links.
     fn hold(&self, start: &Path, rest: &Path) -> io::Result<Entered>;
-    /// The path without links and `..`, of which only the beginning need exist. It stays as it is below a working directory
-    /// that the caller cannot reach from the root.
+    /// The path without links and `..`, of which only the beginning need exist. It stays as it is
+    /// below a working directory that the caller cannot reach from the root.
     fn real(&self, path: &Path) -> PathBuf;
     /// Whether a directory is `top`, or lies below it.
     fn is_inside(&self, dir: &Path, top: &Stat) -> io::Result<bool>;

@@ -7,9 +7,10 @@ use std::time::Duration;
 
 /// When [`blocking`](super::blocking) work last made progress, and whether it has ended.
 ///
-/// The map has the time of each step of the work, and whether the work ended with it. In a simulation these times may
-/// lie in the future: the whole work runs at one moment, and afterwards the task waits for as long as the simulated
-/// disk took. Each step then counts from the moment at which that disk would have reached it.
+/// The map has the time of each step of the work, and whether the work ended with it. In a
+/// simulation these times may lie in the future: the whole work runs at one moment, and afterwards
+/// the task waits for as long as the simulated disk took. Each step then counts from the moment at
+/// which that disk would have reached it.
 #[derive(Debug, Default)]
 pub struct Pulse(Mutex<BTreeMap<Mono, bool>>);
 

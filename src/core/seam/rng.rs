@@ -1,6 +1,7 @@
 //! Random numbers from the operating system. In a simulation madsim derives them from the seed.
 
-/// 64 random bits. Outside of simulations this is a system call: use it for ids and jitter, not on hot paths.
+/// 64 random bits. Outside of simulations this is a system call: use it for ids and jitter, not on
+/// hot paths.
 #[expect(clippy::disallowed_methods, reason = "the seam itself")]
 pub fn random_u64() -> u64 {
     getrandom::u64().expect("the operating system gives random numbers")

@@ -11,7 +11,8 @@ impl Dice {
     }
 }
 
-/// Bytes that differ from place to place and from seed to seed. Tests compare hashes of them, so they never change.
+/// Bytes that differ from place to place and from seed to seed. Tests compare hashes of them, so
+/// they never change.
 pub fn noise(seed: u64, len: usize) -> Vec<u8> {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut bytes = vec![0; len];

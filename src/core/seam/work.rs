@@ -8,8 +8,8 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 pub use tokio::task::JoinHandle;
 
-/// Starts a task on the calling node's runtime. The future is boxed, because tokio's code for tasks is compiled four
-/// times for each type of future.
+/// Starts a task on the calling node's runtime. The future is boxed, because tokio's code for tasks
+/// is compiled four times for each type of future.
 #[track_caller]
 pub fn spawn<F>(future: F) -> JoinHandle<F::Output>
 where
@@ -46,17 +46,17 @@ impl Spawner {
     }
 }
 
-/// Runs a future on the calling thread until it first waits. Nothing wakes the future, so the caller must give a pending
-/// one to a task, which polls it again. `None` if the future has panicked: the panic hook has reported that, and the
-/// caller goes on.
+/// Runs a future on the calling thread until it first waits. Nothing wakes the future, so the
+/// caller must give a pending one to a task, which polls it again. `None` if the future has
+/// panicked: the panic hook has reported that, and the caller goes on.
 #[inline]
 pub fn poll_once<F: Future + ?Sized>(future: Pin<&mut F>) -> Option<Poll<F::Output>> {
     catch_unwind(AssertUnwindSafe(|| future.poll(&mut Context::from_waker(Waker::noop())))).ok()
 }
 
-/// Starts a task and runs it on the calling thread until it first waits. So a request is sent by the thread that
-/// made it, without waking another one. The caller must not hold a lock that the task takes. In a simulation the
-/// scheduler decides when the task first runs.
+/// Starts a task and runs it on the calling thread until it first waits. So a request is sent by
+/// the thread that made it, without waking another one. The caller must not hold a lock that the
+/// task takes. In a simulation the scheduler decides when the task first runs.
 pub fn spawn_eager<F>(future: F)
 where
     F: Future<Output = ()> + Send + 'static,
@@ -72,8 +72,9 @@ where
     spawn(future);
 }
 
-/// Runs disk work that may block for long, on a thread that polls no tasks. In a simulation the work takes effect at
-/// one moment, its beginning or its end, and the future waits for as long as the simulated disk took.
+/// Runs disk work that may block for long, on a thread that polls no tasks. In a simulation the
+/// work takes effect at one moment, its beginning or its end, and the future waits for as long as
+/// the simulated disk took.
 ///
 /// Dropping the future does not stop work that has begun.
 pub async fn blocking<T, F>(work: F) -> T
@@ -88,12 +89,14 @@ where
     *blocking(Box::new(move || Box::new(work()))).await.downcast().expect("the work's result")
 }
 
-/// With one type for all work and one for all results, the code that runs work elsewhere is compiled only once.
+/// With one type for all work and one for all results, the code that runs work elsewhere is
+/// compiled only once.
 type Work = Box<dyn FnOnce() -> Done + Send>;
 type Done = Box<dyn std::any::Any + Send>;
 
-/// [`blocking`] for urgent work that is short unless the disk is slow. It runs on the calling thread if the runtime
-/// has other threads to continue with, which saves two switches between threads.
+/// [`blocking`] for urgent work that is short unless the disk is slow. It runs on the calling
+/// thread if the runtime has other threads to continue with, which saves two switches between
+/// threads.
 pub async fn blocking_here<T, F>(work: F) -> T
 where
     F: FnOnce() -> T + Send + 'static,
@@ -110,8 +113,8 @@ where
     blocking(work).await
 }
 
-/// [`blocking`] for work without which the node must not seem alive. After `patience` the calling thread stands still until
-/// the work has ended, as with an inline call.
+/// [`blocking`] for work without which the node must not seem alive. After `patience` the calling
+/// thread stands still until the work has ended, as with an inline call.
 pub async fn blocking_briefly<T, F>(patience: Duration, work: F) -> T
 where
     F: FnOnce() -> T + Send + 'static,
@@ -133,8 +136,8 @@ where
     }
 }
 
-/// Does the same disk work for each item, for up to `most` items at a time, and waits for all of them. Call it
-/// inside of [`blocking`]. The results are in the order of the items.
+/// Does the same disk work for each item, for up to `most` items at a time, and waits for all of
+/// them. Call it inside of [`blocking`]. The results are in the order of the items.
 pub fn concurrently<I, T, F>(most: usize, items: Vec<I>, work: F) -> Vec<T>
 where
     I: Send,
@@ -152,8 +155,9 @@ where
     }
 }
 
-/// Must be awaited after disk calls that were made inline. In a simulation it waits for as long as the simulated disk
-/// took, and tells the simulator that the thread was blocked for this time. Otherwise it does nothing.
+/// Must be awaited after disk calls that were made inline. In a simulation it waits for as long as
+/// the simulated disk took, and tells the simulator that the thread was blocked for this time.
+/// Otherwise it does nothing.
 pub async fn settle() {
     #[cfg(feature = "sim")]
     {
@@ -223,8 +227,8 @@ mod sim {
     type Stall = Box<dyn Fn(NodeId, Duration) + Send + Sync>;
 
     thread_local! {
-        /// Time that the simulated disks of each machine took, and that its tasks still have to wait for. The key
-        /// `None` stands for code outside of a simulation.
+        /// Time that the simulated disks of each machine took, and that its tasks still have to
+        /// wait for. The key `None` stands for code outside of a simulation.
         static OWED: RefCell<Debts> = const { RefCell::new(BTreeMap::new()) };
     }
 
@@ -235,14 +239,14 @@ mod sim {
         Handle::try_current().ok().map(|_| madsim::plugin::node())
     }
 
-    /// Calls `stall` after inline disk calls, with the machine and the time they took. Only the first call has an
-    /// effect.
+    /// Calls `stall` after inline disk calls, with the machine and the time they took. Only the
+    /// first call has an effect.
     pub fn on_stall(stall: Stall) {
         _ = STALL.set(stall);
     }
 
-    /// Adds the time that a simulated disk call takes. The next task of this machine that awaits `blocking` or `settle`
-    /// waits for it.
+    /// Adds the time that a simulated disk call takes. The next task of this machine that awaits
+    /// `blocking` or `settle` waits for it.
     pub fn owe(time: Duration) {
         OWED.with_borrow_mut(|owed| *owed.entry(here()).or_default() += time);
     }
@@ -262,10 +266,12 @@ mod sim {
         value
     }
 
-    /// Carries out work as another thread would. Returns its result, and the time that the caller still has to wait.
+    /// Carries out work as another thread would. Returns its result, and the time that the caller
+    /// still has to wait.
     ///
-    /// Work that takes effect at once shows a caller that counts later writes as synced. Work that takes effect at its end
-    /// shows one that does not wait for it, because a reply or a power loss can overtake it.
+    /// Work that takes effect at once shows a caller that counts later writes as synced. Work that
+    /// takes effect at its end shows one that does not wait for it, because a reply or a power loss
+    /// can overtake it.
     pub(super) async fn elsewhere(work: Work) -> (Done, Duration) {
         let work = || crate::seam::cost::aside(work);
         if !crate::fault!("seam: work takes effect at its end") {
@@ -281,8 +287,9 @@ mod sim {
         task.await.expect("the work ends only with its machine")
     }
 
-    /// Carries out all items now, one after another, and adds the time that `workers` threads would have taken. Each
-    /// item goes to the worker that is free first, and the time added is that of the worker that ends last.
+    /// Carries out all items now, one after another, and adds the time that `workers` threads would
+    /// have taken. Each item goes to the worker that is free first, and the time added is that of
+    /// the worker that ends last.
     pub(super) fn concurrently<I, T>(
         workers: usize,
         items: Vec<I>,

@@ -1,5 +1,5 @@
-//! The credential of a process, and its file. The file is PEM, so that other gRPC clients can take certificate, root
-//! and key from it. A last block holds all other fields as a record with a CRC.
+//! The credential of a process, and its file. The file is PEM, so that other gRPC clients can take
+//! certificate, root and key from it. A last block holds all other fields as a record with a CRC.
 
 use super::{fingerprint, keys};
 use crate::codec::{self, kind};
@@ -111,7 +111,8 @@ impl std::fmt::Display for Place {
 
 static MAY_BE_READABLE: AtomicBool = AtomicBool::new(false);
 
-/// Lets this process use credentials that other users can read, as the secrets of containers often are.
+/// Lets this process use credentials that other users can read, as the secrets of containers often
+/// are.
 pub fn allow_readable() {
     MAY_BE_READABLE.store(true, Relaxed);
 }

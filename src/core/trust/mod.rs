@@ -1,7 +1,9 @@
-//! Identity: keys, certificates, credentials, tokens and tickets, and what a process believes about its cluster.
+//! Identity: keys, certificates, credentials, tokens and tickets, and what a process believes about
+//! its cluster.
 //!
-//! A handshake only proves which key the peer has ([`Proof`]). What that key may do stands in the masters' tables, and
-//! which keys are masters in the *roster* that each credential holds (invariant H1). No decision depends on a wall clock.
+//! A handshake only proves which key the peer has ([`Proof`]). What that key may do stands in the
+//! masters' tables, and which keys are masters in the *roster* that each credential holds
+//! (invariant H1). No decision depends on a wall clock.
 
 pub mod credential;
 #[cfg_attr(feature = "sim", path = "model.rs")]
@@ -36,8 +38,8 @@ pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The code of `mooseng admit`. It covers the root that the newcomer was shown, so the masters do not find the code of
-/// a newcomer that talks to a machine in between.
+/// The code of `mooseng admit`. It covers the root that the newcomer was shown, so the masters do
+/// not find the code of a newcomer that talks to a machine in between.
 pub fn admission_code(key: &[u8], root: &[u8]) -> String {
     hex(&fingerprint(&[key, root].concat())[..16])
 }

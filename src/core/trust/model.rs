@@ -1,5 +1,5 @@
-//! Keys and certificates of simulations: the functions of `x509.rs` without cryptography. A public key is the hash of
-//! its secret, and a certificate names role, public key and issuer in clear.
+//! Keys and certificates of simulations: the functions of `x509.rs` without cryptography. A public
+//! key is the hash of its secret, and a certificate names role, public key and issuer in clear.
 
 use super::{Proof, fingerprint};
 use crate::pb::{self, NodeRole};

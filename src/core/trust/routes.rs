@@ -13,7 +13,8 @@ struct State {
     servers: BTreeMap<u64, (String, Vec<String>)>,
     /// The address in the membership and the present one of each master that has moved.
     moved: BTreeMap<u64, (String, String)>,
-    /// While this master is not at the address that its group knows: the masters that have accepted the new one.
+    /// While this master is not at the address that its group knows: the masters that have accepted
+    /// the new one.
     accepted: Option<BTreeSet<u64>>,
 }
 
@@ -48,8 +49,9 @@ impl Routes {
         listed.to_owned()
     }
 
-    /// [`Routes::master`] for a call that asks for a vote or brings log entries. Fails while the callee has not
-    /// accepted this master's new address: until then this master may be a copy of one that runs.
+    /// [`Routes::master`] for a call that asks for a vote or brings log entries. Fails while the
+    /// callee has not accepted this master's new address: until then this master may be a copy of
+    /// one that runs.
     pub fn for_raft(&self, node: u64, listed: &str) -> Result<String, String> {
         if self.0.read().accepted.as_ref().is_some_and(|accepted| !accepted.contains(&node)) {
             return Err(format!("master {node} has not accepted this master's new address yet"));
@@ -57,7 +59,8 @@ impl Routes {
         Ok(self.master(node, listed))
     }
 
-    /// Sets whether this master has left the address that its group knows. No other master has accepted that so far.
+    /// Sets whether this master has left the address that its group knows. No other master has
+    /// accepted that so far.
     pub fn set_displaced(&self, is_displaced: bool) {
         self.0.write().accepted = is_displaced.then(BTreeSet::new);
     }
@@ -67,7 +70,8 @@ impl Routes {
         self.0.write().accepted.iter_mut().for_each(|accepted| _ = accepted.insert(node));
     }
 
-    /// The number and the other addresses of the chunkserver whose first address is `first`, if it has several.
+    /// The number and the other addresses of the chunkserver whose first address is `first`, if it
+    /// has several.
     pub fn server_at(&self, first: &str) -> Option<(u64, Vec<String>)> {
         let state = self.0.read();
         let found = state.servers.iter().find(|(_, (address, _))| address == first);

@@ -1,4 +1,5 @@
-//! What one process believes about its cluster. Its connections ask here; `admission` keeps it up to date.
+//! What one process believes about its cluster. Its connections ask here; `admission` keeps it up
+//! to date.
 
 use super::{Proof, Routes};
 use crate::pb::{Credential, NodeRole, Roster};
@@ -69,8 +70,8 @@ impl Trust {
         Arc::new(Trust { state: RwLock::new(state), ..Trust::default() })
     }
 
-    /// The trust of a short task, which believes the roster of this credential without asking. With an empty roster it
-    /// talks to any peer.
+    /// The trust of a short task, which believes the roster of this credential without asking. With
+    /// an empty roster it talks to any peer.
     pub fn fixed(credential: Credential) -> Arc<Trust> {
         let trust = Trust::new(Stage::Member, credential);
         trust.state.write().sure_until = Mono(u64::MAX);
@@ -87,7 +88,8 @@ impl Trust {
         self.state.read().stage
     }
 
-    /// The present credential. Before [`Stage::Member`] it holds the key that the process wants admitted.
+    /// The present credential. Before [`Stage::Member`] it holds the key that the process wants
+    /// admitted.
     pub fn credential(&self) -> Arc<Credential> {
         self.state.read().credential.clone()
     }
@@ -220,7 +222,8 @@ impl Trust {
         });
     }
 
-    /// The cluster refuses calls in clear: a process without a credential waits for one from now on.
+    /// The cluster refuses calls in clear: a process without a credential waits for one from now
+    /// on.
     pub fn close(&self) {
         self.change(|state| {
             state.closed = true;

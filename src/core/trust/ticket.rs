@@ -1,6 +1,7 @@
-//! Tickets (invariant H5). A ticket lets the holder of one key read or write one replica on one chunkserver. Its bytes are
-//! the epoch of the ticket key (8, little-endian) and a keyed BLAKE3 hash (32). If it opens only some ranges of the
-//! replica, the first block and the end of each follow (2 and 2).
+//! Tickets (invariant H5). A ticket lets the holder of one key read or write one replica on one
+//! chunkserver. Its bytes are the epoch of the ticket key (8, little-endian) and a keyed BLAKE3
+//! hash (32). If it opens only some ranges of the replica, the first block and the end of each
+//! follow (2 and 2).
 
 use crate::limits::{BLOCK_BYTES, CELL_BYTES};
 use crate::pb::{Hole, ReplicaId, TicketKey};
@@ -35,7 +36,8 @@ pub fn opens(ticket: &[u8], offset: u64, len: u64) -> bool {
 }
 
 impl TicketKey {
-    /// The key of one chunkserver. A server gets only its own, so it cannot make tickets for others.
+    /// The key of one chunkserver. A server gets only its own, so it cannot make tickets for
+    /// others.
     pub fn of_server(&self, server: u64) -> TicketKey {
         let hash = self.hasher().update(&server.to_le_bytes()).finalize();
         TicketKey { epoch: self.epoch, secret: Bytes::copy_from_slice(hash.as_bytes()) }
@@ -46,8 +48,8 @@ impl TicketKey {
         self.issue_for(holder, replica, right, &[])
     }
 
-    /// The same for only these sorted ranges of the chunk, unless there are none. A lost shard is rebuilt from whole stripes, so
-    /// these are open.
+    /// The same for only these sorted ranges of the chunk, unless there are none. A lost shard is
+    /// rebuilt from whole stripes, so these are open.
     pub fn issue_for(
         &self,
         holder: &[u8],

@@ -1,4 +1,5 @@
-//! A token as the one word that `--join` takes: a prefix, then the message and its CRC in base64 for URLs.
+//! A token as the one word that `--join` takes: a prefix, then the message and its CRC in base64
+//! for URLs.
 
 use crate::checksum::crc32c;
 use crate::pb::JoinToken;

@@ -21,15 +21,16 @@ pub fn by_majority<'a>(known: &'a Roster, answers: &'a Answers) -> Option<&'a Ro
     camps.into_iter().find(|camp| !is_minority(camp)).map(|camp| camp.newest)
 }
 
-/// A newer roster that half of the known voters name, while the other half names no newer one. A group of two shrinks
-/// or replaces a master in this way.
+/// A newer roster that half of the known voters name, while the other half names no newer one. A
+/// group of two shrinks or replaces a master in this way.
 pub fn by_half<'a>(known: &'a Roster, answers: &'a Answers) -> Option<&'a Roster> {
     let (voters, mut camps) = camps(known, answers);
     camps.retain(|camp| camp.voices * 2 == voters && camp.newest.version > known.version);
     if let [only] = &camps[..] { Some(only.newest) } else { None }
 }
 
-/// The roster of a later epoch that a master of `known` names, with that master's key (invariant R4).
+/// The roster of a later epoch that a master of `known` names, with that master's key (invariant
+/// R4).
 pub fn by_survivor<'a>(known: &Roster, answers: &'a Answers) -> Option<(&'a Bytes, &'a Roster)> {
     let is_later =
         |(key, roster): &(&Bytes, &Roster)| known.has_key(key) && roster.epoch() > known.epoch();

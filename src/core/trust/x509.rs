@@ -1,5 +1,5 @@
-//! Keys and X.509 certificates. Keys are ECDSA P-256, which every gRPC library speaks. A secret is PKCS#8, a public key
-//! the uncompressed point, a certificate DER.
+//! Keys and X.509 certificates. Keys are ECDSA P-256, which every gRPC library speaks. A secret is
+//! PKCS#8, a public key the uncompressed point, a certificate DER.
 
 use super::{Proof, fingerprint};
 use crate::pb::{self, NodeRole};
@@ -40,7 +40,8 @@ pub fn public_key(secret: &[u8]) -> Option<Bytes> {
     Some(Bytes::copy_from_slice(KeyPair::try_from(secret).ok()?.der_bytes()))
 }
 
-/// Certificates are valid at every time, so that no wrong clock and no forgotten renewal stops a cluster.
+/// Certificates are valid at every time, so that no wrong clock and no forgotten renewal stops a
+/// cluster.
 fn params(name: &str, hosts: Vec<String>) -> CertificateParams {
     let mut params = CertificateParams::new(hosts).expect("the names are ASCII");
     params.distinguished_name.push(DnType::CommonName, name);
@@ -82,13 +83,15 @@ pub fn sign(issuer_secret: &[u8], public_key: &[u8], role: NodeRole) -> Option<B
     Some(params.signed_by(&Point(public_key), &issuer).ok()?.der().to_vec().into())
 }
 
-/// What a certificate proves about a peer that has its secret; `None` if it is no certificate of MooseNG.
+/// What a certificate proves about a peer that has its secret; `None` if it is no certificate of
+/// MooseNG.
 pub fn read(certificate: &[u8], issuer: &[u8]) -> Option<Proof> {
     let der = CertificateDer::from(certificate);
     let leaf = EndEntityCert::try_from(&der).ok()?;
     let info = leaf.subject_public_key_info();
     let point = &info[info.len().checked_sub(POINT_BYTES)?..];
-    // A key of another algorithm could end with the bytes of a point whose secret the peer does not have.
+    // A key of another algorithm could end with the bytes of a point whose secret the peer does not
+    // have.
     if Point(point).subject_public_key_info() != info.as_ref() {
         return None;
     }

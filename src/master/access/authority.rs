@@ -1,6 +1,6 @@
-//! The cluster as its own certificate authority. The leader keeps the roster equal to the group, draws a new root when
-//! a master's key leaves it (invariant H2), and draws ticket keys (invariant H5). Each master copies the roster from its tables
-//! into its credential.
+//! The cluster as its own certificate authority. The leader keeps the roster equal to the group,
+//! draws a new root when a master's key leaves it (invariant H2), and draws ticket keys (invariant
+//! H5). Each master copies the roster from its tables into its credential.
 
 use crate::Shared;
 use crate::chunks::replicas;
@@ -36,7 +36,8 @@ pub(crate) fn gate(shared: &Shared, view: &View) -> Result<Option<pb::GateRow>, 
     view.get::<Gate>(&0).map_err(shared.stops())
 }
 
-/// Whether the cluster refuses strangers. Busy while the tables do not have the identity that the credential has.
+/// Whether the cluster refuses strangers. Busy while the tables do not have the identity that the
+/// credential has.
 pub(crate) fn is_enforced(shared: &Shared, view: &View) -> Result<bool, Refusal> {
     match (gate(shared, view)?, shared.pool.trust().is_enforced()) {
         (None, true) => {
@@ -118,7 +119,8 @@ pub(crate) async fn round(shared: &Shared) -> Result<(), Refusal> {
     let Some(gate) = gate(shared, &shared.raft.view())? else { return Ok(()) };
     admit_self(shared).await?;
     change_roster(shared, Change::Members).await?;
-    // The wall clock helps where masters restart more often than keys change. If it is wrong, one key is drawn early.
+    // The wall clock helps where masters restart more often than keys change. If it is wrong, one
+    // key is drawn early.
     let by_clock = Duration::from_nanos(shared.raft.clock_ns().saturating_sub(gate.since_ns));
     let age = key_age(shared, &gate);
     if guard!(TICKET_KEY_NEVER_ROTATED, age.max(by_clock) >= shared.limits.ticket_period)
@@ -130,8 +132,8 @@ pub(crate) async fn round(shared: &Shared) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Admits and signs the leader's own key: in a new cluster, after `mooseng ca create`, and after a single master has
-/// lost its credential.
+/// Admits and signs the leader's own key: in a new cluster, after `mooseng ca create`, and after a
+/// single master has lost its credential.
 async fn admit_self(shared: &Shared) -> Result<(), Refusal> {
     let trust = shared.pool.trust();
     let node = shared.raft.node();
@@ -147,7 +149,8 @@ async fn admit_self(shared: &Shared) -> Result<(), Refusal> {
     sign_self(shared)
 }
 
-/// A token that is printed next names the present root, so the leader must show a certificate of that root.
+/// A token that is printed next names the present root, so the leader must show a certificate of
+/// that root.
 fn sign_self(shared: &Shared) -> Result<(), Refusal> {
     let own = shared.pool.trust().credential();
     let authority = read(shared)?;
@@ -167,13 +170,16 @@ pub(crate) enum Change {
     Members,
     /// An administrator wants a new root.
     Rotate,
-    /// Strangers are refused from now on. That needs a new root too, because the old one was replicated in clear.
+    /// Strangers are refused from now on. That needs a new root too, because the old one was
+    /// replicated in clear.
     Enforce,
 }
 
-/// Commits the roster that fits the group. Returns `false` if that must wait for a change of the membership.
+/// Commits the roster that fits the group. Returns `false` if that must wait for a change of the
+/// membership.
 pub(crate) async fn change_roster(shared: &Shared, why: Change) -> Result<bool, Refusal> {
-    // The leader's round and an administrator's call may both find the roster out of date. The later one would be refused.
+    // The leader's round and an administrator's call may both find the roster out of date. The
+    // later one would be refused.
     let _turn = shared.roster_turn.lock().await;
     let old = read(shared)?.roster.unwrap_or_default();
     let mut new = pb::Roster {
@@ -181,7 +187,8 @@ pub(crate) async fn change_roster(shared: &Shared, why: Change) -> Result<bool, 
         enforced: old.enforced || why == Change::Enforce,
         ..old.clone()
     };
-    // The first master is in the roster before its row has its key. Without that key no process could trust any master.
+    // The first master is in the roster before its row has its key. Without that key no process
+    // could trust any master.
     for master in new.masters.iter_mut().filter(|master| master.key.is_empty()) {
         let listed = old.masters.iter().find(|listed| listed.node == master.node);
         master.key = listed.map(|listed| listed.key.clone()).unwrap_or_default();
@@ -287,8 +294,8 @@ pub(crate) fn add_tickets(
     }
 }
 
-/// Adds what the server `target` needs to read the sources of a rebuild: their other addresses, their keys, and a ticket
-/// for each.
+/// Adds what the server `target` needs to read the sources of a rebuild: their other addresses,
+/// their keys, and a ticket for each.
 pub(crate) fn add_source_tickets(
     shared: &Shared,
     target: ServerId,

@@ -67,8 +67,8 @@ fn row<T: Table>(shared: &Shared, view: &View, key: &T::Key) -> Result<Option<T:
     view.get::<T>(key).map_err(shared.stops())
 }
 
-/// Judges a caller by the present tables. A denial is final for the caller, so only a confirmed leader gives one: the
-/// tables of another master may not have the caller's key yet.
+/// Judges a caller by the present tables. A denial is final for the caller, so only a confirmed
+/// leader gives one: the tables of another master may not have the caller's key yet.
 pub(crate) async fn judge<T>(
     shared: &Shared,
     peer: &Peer,
@@ -115,12 +115,14 @@ fn standing(shared: &Shared, view: &View, peer: &Peer) -> Result<Standing, Refus
     exported(named.filter(|export| !guard!(EXPORT_KEY_NOT_CHECKED, !export.key.is_empty())), peer)
 }
 
-/// The refusal of a chunkserver whose key is not admitted. Only a removed one is known to hold nothing that is needed.
+/// The refusal of a chunkserver whose key is not admitted. Only a removed one is known to hold
+/// nothing that is needed.
 fn unknown_server(shared: &Shared, view: &View, peer: &Peer) -> Result<Refusal, Refusal> {
     let server = ServerId(peer.identity.node);
     let key = trust::short(&peer.key());
     let state = row::<Servers>(shared, view, &server)?.map(|row| row.state());
-    // The uuid of a removed server stays. Its number proves nothing, because a new epoch skips numbers.
+    // The uuid of a removed server stays. Its number proves nothing, because a new epoch skips
+    // numbers.
     let uuids: Result<Vec<_>, _> = view.range::<ServerUuids>(&Vec::new(), None).collect();
     let was_known = uuids.map_err(shared.stops())?.iter().any(|(_, it)| it.id == server.get());
     Ok(denied(match state {
@@ -164,7 +166,8 @@ pub(crate) fn allows(export: &pb::ExportRow, from: &str) -> bool {
         || export.from.iter().any(contains)
 }
 
-/// Lets any process of the cluster pass. Followers answer such a call too, so the refusal is not final.
+/// Lets any process of the cluster pass. Followers answer such a call too, so the refusal is not
+/// final.
 pub(crate) fn known(shared: &Shared, peer: &Peer) -> Result<(), Refusal> {
     // A new master has no rows until its copy of the tables is complete.
     if peer.proof.is_some() && shared.pool.trust().credential().roster().has_key(&peer.key()) {
@@ -235,7 +238,8 @@ impl Pass {
     }
 }
 
-/// Lets a chunkserver register. A key that has a number cannot register as another server. Returns the key.
+/// Lets a chunkserver register. A key that has a number cannot register as another server. Returns
+/// the key.
 pub(crate) async fn registering(
     shared: &Shared,
     peer: &Peer,
@@ -266,7 +270,8 @@ pub(crate) async fn server(shared: &Shared, peer: &Peer, server: u64) -> Result<
     .await
 }
 
-/// Lets a master join. A cluster with an identity takes no new master in clear, because that would get the root key.
+/// Lets a master join. A cluster with an identity takes no new master in clear, because that would
+/// get the root key.
 pub(crate) async fn joining(shared: &Shared, peer: &Peer) -> Result<(), Refusal> {
     judge(shared, peer, |view, standing| match standing {
         Standing::Anyone if authority::gate(shared, view)?.is_none() => Ok(()),
@@ -278,7 +283,8 @@ pub(crate) async fn joining(shared: &Shared, peer: &Peer) -> Result<(), Refusal>
     .await
 }
 
-/// Refuses a master that has left the group, in the moment before the leader has taken its key out of the roster.
+/// Refuses a master that has left the group, in the moment before the leader has taken its key out
+/// of the roster.
 pub(crate) fn still_master(shared: &Shared, peer: &Peer) -> Result<(), Refusal> {
     let own = shared.pool.trust().credential();
     let key = peer.key();
@@ -292,7 +298,8 @@ pub(crate) fn still_master(shared: &Shared, peer: &Peer) -> Result<(), Refusal> 
     Err(Refusal::new(RefusalCode::Unproven, "the caller is no member of the group"))
 }
 
-/// Lets a call of Raft pass. The roster decides, because a master that catches up has no current tables.
+/// Lets a call of Raft pass. The roster decides, because a master that catches up has no current
+/// tables.
 pub(crate) fn raft(shared: &Shared, peer: &Peer) -> Result<(), Refusal> {
     let trust = shared.pool.trust();
     if trust.stage() == Stage::Off || trust.is_master(peer.proof.as_ref(), Some(peer.identity.node))
@@ -302,7 +309,8 @@ pub(crate) fn raft(shared: &Shared, peer: &Peer) -> Result<(), Refusal> {
     Err(Refusal::new(RefusalCode::Unproven, "the caller is no master of this cluster"))
 }
 
-/// The refusal of a chunkserver that cannot be what it was for the reason `why`, and whose disks may be needed.
+/// The refusal of a chunkserver that cannot be what it was for the reason `why`, and whose disks
+/// may be needed.
 pub(crate) fn keep_disks(why: &str) -> String {
     format!(
         "{why}, but these disks may hold the only replicas of chunks: to keep them as a new \
@@ -311,7 +319,8 @@ pub(crate) fn keep_disks(why: &str) -> String {
     )
 }
 
-/// The refusal of a removed server. A removal succeeds only when no chunk has a replica on the server.
+/// The refusal of a removed server. A removal succeeds only when no chunk has a replica on the
+/// server.
 pub(crate) fn was_removed(server: ServerId) -> String {
     format!(
         "chunkserver {server} was removed from the cluster, and no chunk needs its replicas: start \

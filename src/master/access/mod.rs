@@ -1,4 +1,5 @@
-//! Identity: `gate` judges each caller, and `authority` keeps the cluster's root, roster and ticket keys.
+//! Identity: `gate` judges each caller, and `authority` keeps the cluster's root, roster and ticket
+//! keys.
 
 pub(super) mod authority;
 pub(super) mod gate;

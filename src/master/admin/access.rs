@@ -198,7 +198,8 @@ fn list(shared: &Shared, view: &View) -> Result<AccessReply, Failure> {
     })
 }
 
-/// What `shown` makes of a page of a table, and where the next one begins: the table's id and a key.
+/// What `shown` makes of a page of a table, and where the next one begins: the table's id and a
+/// key.
 pub(super) fn page<T: Table<Key: Default>, M: prost::Message>(
     shared: &Shared,
     view: &View,

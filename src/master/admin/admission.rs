@@ -23,8 +23,8 @@ use tonic::Code;
 
 /// Longest request, bytes.
 const REQUEST_BYTES_MAX: usize = 1024;
-/// Most processes that wait for an administrator. Beyond that the leader forgets the one that has not asked for
-/// longest.
+/// Most processes that wait for an administrator. Beyond that the leader forgets the one that has
+/// not asked for longest.
 const WAITING_MAX: usize = 1024;
 /// A process that waits repeats its request several times within this time.
 const WAITING_SILENCE: Duration = Duration::from_secs(10);
@@ -47,7 +47,8 @@ pub(crate) async fn enrol(
         return Err(Refusal::new(RefusalCode::BadRequest, "an enrolment is short and needs TLS"));
     }
     let request = incoming.decode::<calls::Enrol>()?;
-    // A local caller that has read this master's key from its directory shows that key, and names its own in the request.
+    // A local caller that has read this master's key from its directory shows that key, and names
+    // its own in the request.
     let has_read = peer.is_own_user && peer.key() == shared.pool.trust().credential().key();
     let enrolment = pb::Enrolment {
         key: if has_read { fingerprint(&request.public_key) } else { peer.key() },
@@ -227,7 +228,8 @@ fn open_export(
     )))
 }
 
-/// The export of a mount that is admitted alone. An administrator changes or removes it like any other.
+/// The export of a mount that is admitted alone. An administrator changes or removes it like any
+/// other.
 fn own_export(party: &pb::PartyRow) -> pb::ExportRow {
     let name = format!("{}-{}", party.address, trust::short(&party.key));
     pb::ExportRow { name, key: party.key.clone(), ..Default::default() }
@@ -258,7 +260,8 @@ fn note_waiting(shared: &Shared, code: String, party: pb::PartyRow) {
     }
 }
 
-/// Describes the process that waits under a code, and admits it if the administrator has confirmed that.
+/// Describes the process that waits under a code, and admits it if the administrator has confirmed
+/// that.
 pub(super) async fn admit_by_code(
     shared: &Shared,
     request: pb::AdmitRequest,

@@ -21,11 +21,12 @@ use tonic::Code;
 /// The caller of the administration.
 #[derive(Clone, Debug)]
 pub(super) enum Caller {
-    /// This process itself, a process that has read this master's key from its directory, or a caller that was judged
-    /// before.
+    /// This process itself, a process that has read this master's key from its directory, or a
+    /// caller that was judged before.
     Trusted,
-    /// A process in clear whose connection comes from root or the master's user on this machine. That may be a port
-    /// forwarder which works for a stranger, so the caller may only read the status and the classes.
+    /// A process in clear whose connection comes from root or the master's user on this machine.
+    /// That may be a port forwarder which works for a stranger, so the caller may only read the
+    /// status and the classes.
     #[cfg_attr(feature = "sim", expect(dead_code, reason = "simulated machines have no users"))]
     Neighbour,
     /// A process with this key, which is empty if it talks in clear.
@@ -33,7 +34,8 @@ pub(super) enum Caller {
 }
 
 impl Caller {
-    /// The key by which the leader must judge this call, empty for a stranger; `None` if the call is allowed.
+    /// The key by which the leader must judge this call, empty for a stranger; `None` if the call
+    /// is allowed.
     pub(super) fn key(&self, call: &Call) -> Option<Bytes> {
         match (self, call) {
             (Caller::Trusted, _) => None,
@@ -66,7 +68,8 @@ impl Caller {
         .await
     }
 
-    /// Carries out a call on the leader, if this caller may make it. `user` is the name that the caller has given.
+    /// Carries out a call on the leader, if this caller may make it. `user` is the name that the
+    /// caller has given.
     pub(super) async fn carry_out(
         &self,
         shared: &Arc<Shared>,
@@ -99,7 +102,8 @@ impl Caller {
         ops::carry_out(shared, call, change.map(|change| change + &by)).await
     }
 
-    /// Lets the caller see what this master knows by itself, while no leader answers for the reason `why`.
+    /// Lets the caller see what this master knows by itself, while no leader answers for the reason
+    /// `why`.
     pub(super) fn vet_alone(&self, shared: &Shared, call: &Call, why: &str) -> Result<(), Failure> {
         if self.may(shared, call)? { Ok(()) } else { Err(Failure::new(Code::Unavailable, why)) }
     }
@@ -111,7 +115,8 @@ impl Caller {
         if party.is_some_and(|party| party.role() == pb::NodeRole::Tool) {
             return Ok(true);
         }
-        // Until `mooseng ca enforce` strangers may do what they could before, but get nothing that outlasts it.
+        // Until `mooseng ca enforce` strangers may do what they could before, but get nothing that
+        // outlasts it.
         Ok(!(authority::is_enforced(shared, &view)?
             || outlasts_enforcement(call) && authority::gate(shared, &view)?.is_some()))
     }

@@ -1,4 +1,5 @@
-//! The administrator's calls that put a chunkserver into maintenance, and remove one that will never come back.
+//! The administrator's calls that put a chunkserver into maintenance, and remove one that will
+//! never come back.
 
 use super::failure::Failure;
 use super::{linearizable_view, vet_rules};
@@ -19,8 +20,9 @@ const SAMPLED_CHUNKS: usize = 1024;
 /// Longest maintenance.
 const MAINTENANCE_DAYS_MAX: u64 = 7;
 
-/// Removes a dead chunkserver. Each command handles a bounded number of rows, so the leader repeats it until the server
-/// counts as removed and can not come back. The background rounds then purge its remaining rows.
+/// Removes a dead chunkserver. Each command handles a bounded number of rows, so the leader repeats
+/// it until the server counts as removed and can not come back. The background rounds then purge
+/// its remaining rows.
 pub(super) async fn remove(shared: &Shared, server: ServerId) -> Result<u64, Failure> {
     let refused = |text: String| Err(Failure::not_now(text));
     let broken = shared.stops();
@@ -67,7 +69,8 @@ fn in_use(shared: &Shared, server: ServerId) -> String {
     format!("chunkserver {server} may come back: it can be removed after {dead} s of silence")
 }
 
-/// Why a dead server can not be removed yet: which chunks still need its replicas, and what the administrator can do.
+/// Why a dead server can not be removed yet: which chunks still need its replicas, and what the
+/// administrator can do.
 async fn needed(shared: &Shared, view: &View, server: ServerId) -> Result<String, TableError> {
     let servers = chunkservers::views(shared)?;
     let bad = shared.leader_state().bad.all_lost();
@@ -168,7 +171,8 @@ pub(super) async fn maintain(shared: &Shared, request: pb::MaintainCmd) -> Resul
     Errno::check(outcome.errno).map(|()| 0).map_err(|errno| Failure::errno("maintenance", errno))
 }
 
-/// Calls `visit` with every chunk that has a replica on one of these servers and is not being deleted.
+/// Calls `visit` with every chunk that has a replica on one of these servers and is not being
+/// deleted.
 pub(super) async fn each_chunk_on(
     view: &View,
     servers: &[ServerId],

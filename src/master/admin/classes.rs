@@ -28,8 +28,8 @@ pub(super) async fn create_class(
     }
     let layout = request.layout.unwrap_or_default();
     Layout::try_from(&layout).map_err(|error| Failure::invalid(error.to_string()))?;
-    // A new layout of the default class applies to new files at once, so the cluster must have enough servers for it
-    // now.
+    // A new layout of the default class applies to new files at once, so the cluster must have
+    // enough servers for it now.
     let present = shared.raft.view().get::<Classes>(&0);
     let present = present.map_err(shared.stops())?.unwrap_or_default();
     if request.name == mooseng_namespace::DEFAULT_CLASS && needs_more(present.layout, layout) {
@@ -140,8 +140,8 @@ fn find(shared: &Shared, view: &View, name: &str) -> Result<u64, Failure> {
     Ok(row.map_err(shared.stops())?.ok_or_else(missing)?.id)
 }
 
-/// Whether a file needs more chunkservers with the new layout than with the present one. k+m with k > 1 needs all of
-/// its servers, while copies can be written with fewer (invariant A8).
+/// Whether a file needs more chunkservers with the new layout than with the present one. k+m with
+/// k > 1 needs all of its servers, while copies can be written with fewer (invariant A8).
 fn needs_more(present: Option<pb::Layout>, new: pb::Layout) -> bool {
     let present = present.unwrap_or_default();
     let is_wider = new.data + new.parity > present.data + present.parity;
@@ -178,7 +178,8 @@ pub(super) fn usable(shared: &Shared, view: &View, name: &str) -> Result<u32, Fa
     vet_width(shared, &class, None).map(|()| class.id)
 }
 
-/// Refuses a class that needs more chunkservers than the cluster has, or would have without the server `without`.
+/// Refuses a class that needs more chunkservers than the cluster has, or would have without the
+/// server `without`.
 pub(super) fn vet_width(
     shared: &Shared,
     class: &pb::StorageClass,

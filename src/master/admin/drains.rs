@@ -1,4 +1,5 @@
-//! The administrator's calls that drain a chunkserver or a disk, and that add, remove and scrub disks.
+//! The administrator's calls that drain a chunkserver or a disk, and that add, remove and scrub
+//! disks.
 
 use super::chunkservers::each_chunk_on;
 use super::classes::vet_width;
@@ -60,7 +61,8 @@ pub(super) async fn drain(
     }
 }
 
-/// The room that a drain may take on the other servers, for each kind of disk that a strict class wants and for any.
+/// The room that a drain may take on the other servers, for each kind of disk that a strict class
+/// wants and for any.
 struct Budget<'a> {
     shared: &'a Shared,
     takers: Vec<ServerId>,
@@ -87,8 +89,9 @@ impl Budget<'_> {
     }
 }
 
-/// Refuses to drain a server if the others are too few for the chunks that it holds, or for new files of the default class.
-/// Without `force` also if its replicas do not fit, together with those of the other servers that are being drained.
+/// Refuses to drain a server if the others are too few for the chunks that it holds, or for new
+/// files of the default class. Without `force` also if its replicas do not fit, together with those
+/// of the other servers that are being drained.
 async fn vet_drain(
     shared: &Shared,
     view: &View,
@@ -239,8 +242,8 @@ pub(super) fn describe(request: &pb::ChangeDiskRequest) -> Option<String> {
     })
 }
 
-/// Refuses to give up a missing disk while chunks are unreadable. The server knows what its other disks hold, but not what a
-/// missing one does.
+/// Refuses to give up a missing disk while chunks are unreadable. The server knows what its other
+/// disks hold, but not what a missing one does.
 async fn vet_removal(shared: &Shared, request: &pb::ChangeDiskRequest) -> Result<(), Failure> {
     let (Some(Change::Remove(disk)), false) = (&request.change, request.force) else {
         return Ok(());
@@ -258,7 +261,8 @@ async fn vet_removal(shared: &Shared, request: &pb::ChangeDiskRequest) -> Result
     }
 }
 
-/// Has a chunkserver add, remove or scrub a disk. Returns when its heartbeats show that, or after a few of them.
+/// Has a chunkserver add, remove or scrub a disk. Returns when its heartbeats show that, or after a
+/// few of them.
 pub(super) async fn change_disk(
     shared: &Shared,
     mut request: pb::ChangeDiskRequest,
@@ -279,7 +283,8 @@ pub(super) async fn change_disk(
             "there is no running chunkserver {server}: see `mooseng chunkserver list`"
         ))
     };
-    // After the removal of a disk the server has a new key, which it registers with its next heartbeat.
+    // After the removal of a disk the server has a new key, which it registers with its next
+    // heartbeat.
     let mut backoff =
         Backoff::constant(shared.limits.heartbeat).within(shared.limits.server_suspect);
     let reply = loop {

@@ -272,7 +272,8 @@ pub(super) async fn create(
     Ok(AccessReply { exports: vec![export], volumes, ..reply })
 }
 
-/// The copies that share the fate of this export: those with exactly its rights. See [`pb::ExportRow::is_copy`].
+/// The copies that share the fate of this export: those with exactly its rights. See
+/// [`pb::ExportRow::is_copy`].
 fn copies(shared: &Shared, view: &View, name: &str) -> Result<Vec<pb::ExportRow>, Failure> {
     let mut all = access::rows::<Exports>(shared, view, &Vec::new())?;
     let original = all.iter().find(|export| export.name == name && !export.is_copy()).cloned();
@@ -301,7 +302,8 @@ pub(super) async fn set(
                 .to_owned(),
         ));
     }
-    // The copies come first, so that a call that is repeated after a failure still finds the remaining ones.
+    // The copies come first, so that a call that is repeated after a failure still finds the
+    // remaining ones.
     let mut exports = copies(shared, view, &new.name)?;
     exports.retain(|copy| (copy.grant, &copy.from) == (old.grant, &old.from));
     let put = |new, old| Kind::PutExport(pb::PutExportCmd { export: Some(new), old: Some(old) });
@@ -336,7 +338,8 @@ pub(super) async fn remove(
     removed.map(|()| AccessReply { exports, ..Default::default() })
 }
 
-/// Commits a change of an export, and tells the mounts and chunkservers of the sessions that it has ended.
+/// Commits a change of an export, and tells the mounts and chunkservers of the sessions that it has
+/// ended.
 async fn change(shared: &Arc<Shared>, name: &str, command: Kind) -> Result<(), Failure> {
     let outcome = authority::propose(shared, command).await?;
     let known: Vec<SessionId> = shared.leader_state().sessions.ids().collect();

@@ -1,4 +1,5 @@
-//! How the administration finds, describes and changes a file by its path, while mounts may hold it.
+//! How the administration finds, describes and changes a file by its path, while mounts may hold
+//! it.
 
 use super::failure::Failure;
 use super::linearizable_view;
@@ -20,11 +21,12 @@ use tonic::Code;
 /// Most extents that `file_info` lists. It leaves out the rest.
 const EXTENTS_MAX: usize = 8192;
 
-/// The attributes of the inode at a path from `base` (0 is the root), and the view that they are from. Symlinks are not
-/// followed.
+/// The attributes of the inode at a path from `base` (0 is the root), and the view that they are
+/// from. Symlinks are not followed.
 ///
-/// A mount that holds something on the path first commits its changes and gives that back: the administrator may just
-/// have made the file there. If that takes too long, the answer is what the tables say.
+/// A mount that holds something on the path first commits its changes and gives that back: the
+/// administrator may just have made the file there. If that takes too long, the answer is what the
+/// tables say.
 pub(super) async fn resolve(
     shared: &Shared,
     base: u64,

@@ -1,4 +1,5 @@
-//! The gRPC server for administration and the standard health service. Connections, calls and requests are bounded.
+//! The gRPC server for administration and the standard health service. Connections, calls and
+//! requests are bounded.
 
 mod health;
 
@@ -35,8 +36,8 @@ const CALL_DEADLINE: Duration = Duration::from_secs(30);
 /// Interval of pings. A connection that does not answer one within the same time is closed.
 const PING: Duration = Duration::from_secs(20);
 
-/// Length of the preface with which an HTTP/2 client begins. Before it has arrived, pings do not find out whether the
-/// connection is alive, so the preface has a deadline of its own.
+/// Length of the preface with which an HTTP/2 client begins. Before it has arrived, pings do not
+/// find out whether the connection is alive, so the preface has a deadline of its own.
 const PREFACE_BYTES: usize = 24;
 /// A connection whose preface has not arrived after this time is closed.
 const PREFACE_DEADLINE: Duration = Duration::from_secs(5);
@@ -143,7 +144,8 @@ async fn accept(
     }
 }
 
-/// A caller is known by its certificate. In clear, this machine's kernel names only the user of the last hop.
+/// A caller is known by its certificate. In clear, this machine's kernel names only the user of the
+/// last hop.
 async fn greet(stream: TcpStream, shared: Arc<Shared>) -> io::Result<(Box<dyn tls::Io>, Caller)> {
     let trust = shared.pool.trust();
     stream.set_nodelay(true)?;
@@ -167,11 +169,13 @@ async fn greet(stream: TcpStream, shared: Arc<Shared>) -> io::Result<(Box<dyn tl
     Ok((Box::new(stream), caller))
 }
 
-/// A connection that counts against [`CONNECTIONS_MAX`], and is closed if its preface does not arrive in time.
+/// A connection that counts against [`CONNECTIONS_MAX`], and is closed if its preface does not
+/// arrive in time.
 struct Bounded {
     io: Box<dyn tls::Io>,
     caller: Caller,
-    /// How many bytes of the preface are missing, and the deadline for them; `None` when all have arrived.
+    /// How many bytes of the preface are missing, and the deadline for them; `None` when all have
+    /// arrived.
     preface: Option<(usize, Pin<Box<Sleep>>)>,
     _permit: OwnedSemaphorePermit,
 }

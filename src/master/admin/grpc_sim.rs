@@ -1,5 +1,5 @@
-//! The gRPC server of simulations: the same service on madsim-tonic. The model has no TLS and no HTTP/2, so each caller
-//! counts as one that has the master's key.
+//! The gRPC server of simulations: the same service on madsim-tonic. The model has no TLS and no
+//! HTTP/2, so each caller counts as one that has the master's key.
 
 use super::Admin;
 use super::generated::admin_server::AdminServer;

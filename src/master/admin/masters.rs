@@ -41,7 +41,8 @@ pub(super) async fn add_master(shared: &Shared, address: &str) -> Result<u64, Fa
         }
         match found {
             Some(member) if member.voter => {
-                // A chunkserver that knows only the earlier voters is locked out if these are lost (invariant H2).
+                // A chunkserver that knows only the earlier voters is locked out if these are lost
+                // (invariant H2).
                 chunkservers::await_servers(shared).await?;
                 return Ok(member.node.get());
             }
@@ -69,7 +70,8 @@ pub(super) async fn remove_master(shared: &Shared, node: NodeId) -> Result<u64, 
     }
     let has_identity = authority::gate(shared, &shared.raft.view())?.is_some();
     if has_identity {
-        // A key is revoked when it leaves the roster, so that of a master that has just joined must be in it.
+        // A key is revoked when it leaves the roster, so that of a master that has just joined must
+        // be in it.
         authority::change_roster(shared, Change::Members).await?;
     }
     shared.raft.remove_master(node).await?;

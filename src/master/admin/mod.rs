@@ -1,7 +1,8 @@
 //! Administration: the public gRPC service (docs/internals/protocol.md, "gRPC").
 //!
-//! Any master accepts a call. A follower forwards it to the leader, which carries it out. Reads are linearizable.
-//! Writes are idempotent, so the administrator may repeat a write whose outcome is unknown.
+//! Any master accepts a call. A follower forwards it to the leader, which carries it out. Reads are
+//! linearizable. Writes are idempotent, so the administrator may repeat a write whose outcome is
+//! unknown.
 
 mod access;
 mod access_keys;
@@ -66,11 +67,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Code, Request, Response, Status};
 
-/// The header of the reply to Health in which a master names its directory to root and its own user on its machine.
+/// The header of the reply to Health in which a master names its directory to root and its own user
+/// on its machine.
 pub const DIRECTORY_HEADER: &str = "mooseng-directory-bin";
 /// The header of a request in which its sender names the user, for the events.
 pub const USER_HEADER: &str = "mooseng-user-bin";
-/// How long a follower waits for the leader's reply: longer than the leader itself waits in any call.
+/// How long a follower waits for the leader's reply: longer than the leader itself waits in any
+/// call.
 const FORWARD_DEADLINE: Duration = Duration::from_secs(25);
 
 /// The service of one master.
@@ -94,8 +97,8 @@ impl Admin {
         Admin { shared: self.shared.clone(), caller, user }
     }
 
-    /// Active chunkservers whose full report this master has not yet received and compared, if it leads. It does not
-    /// know which replicas they lack.
+    /// Active chunkservers whose full report this master has not yet received and compared, if it
+    /// leads. It does not know which replicas they lack.
     pub fn unreported(&self) -> Vec<ServerId> {
         status::unreported(&self.shared)
     }

@@ -24,7 +24,8 @@ pub(super) async fn evict(shared: &Arc<Shared>, session: SessionId) -> Result<u6
     Ok(session.get())
 }
 
-/// The locks on a file, and the requests that wait. Resolving the path makes a holder hand its locks over (invariant F6).
+/// The locks on a file, and the requests that wait. Resolving the path makes a holder hand its
+/// locks over (invariant F6).
 pub(super) async fn locks(
     shared: &Shared,
     request: &pb::FileInfoRequest,

@@ -53,7 +53,8 @@ pub(super) async fn carry_out(
                 .map_err(|_| Failure::not_found("the volume was removed meanwhile"))
         };
         limit(request.bytes, request.inodes, true).await?;
-        // Each mount learns of the quota, and commits what it has answered early without an allowance (invariant Q3).
+        // Each mount learns of the quota, and commits what it has answered early without an
+        // allowance (invariant Q3).
         snapshots::flush_mounts(shared, volume).await?;
         limit(None, None, false).await?;
         if request.owner.is_some() {

@@ -12,7 +12,8 @@ use mooseng_placement::{Domains, Regions, ServerView};
 use mooseng_tables::{Read, View};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Lowest limit of a region, bytes per second. Below it the shortest slices would hold their chunks for minutes.
+/// Lowest limit of a region, bytes per second. Below it the shortest slices would hold their chunks
+/// for minutes.
 const RATE_MIN: u64 = 10_000;
 
 type Servers = BTreeMap<ServerId, ServerView>;
@@ -89,8 +90,8 @@ fn vet_copies(servers: &Servers, layout: pb::Layout, policy: &pb::Policy) -> Res
     Ok(())
 }
 
-/// Declares the servers of a silent region dead, gives its classes another home, and names the files that cannot be
-/// read without it. The servers count again when they return.
+/// Declares the servers of a silent region dead, gives its classes another home, and names the
+/// files that cannot be read without it. The servers count again when they return.
 pub(super) async fn lose(
     shared: &Shared,
     request: pb::LoseRegionRequest,

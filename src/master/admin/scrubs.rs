@@ -90,7 +90,8 @@ fn chunks_below(view: &View, top: InodeId) -> Result<Option<Vec<u64>>, TableErro
     Ok(Some(Vec::from_iter(chunks)))
 }
 
-/// Has a replica read, and repaired if it is damaged. `None` if its server does not answer, or it has moved meanwhile.
+/// Has a replica read, and repaired if it is damaged. `None` if its server does not answer, or it
+/// has moved meanwhile.
 async fn is_good(
     shared: &Shared,
     server: ServerId,

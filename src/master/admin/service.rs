@@ -9,14 +9,17 @@ use std::time::Duration;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Response, Status};
 
-/// How long `status` waits for the leader. After that the master that was asked answers from its own state.
+/// How long `status` waits for the leader. After that the master that was asked answers from its
+/// own state.
 const STATUS_DEADLINE: Duration = Duration::from_secs(3);
 
 type Reply<T> = Result<Response<T>, Status>;
 
-/// Implements the service. Each line names a method, its `Call` with the request, and its `Answer` with the reply.
+/// Implements the service. Each line names a method, its `Call` with the request, and its `Answer`
+/// with the reply.
 ///
-/// The macro writes the whole `impl`, because `async_trait` does not see methods that a macro inside it would write.
+/// The macro writes the whole `impl`, because `async_trait` does not see methods that a macro
+/// inside it would write.
 macro_rules! service {
     ($($method:ident: $call:ident($request:ident) -> $answer:ident($reply:ident);)*) => {
         #[tonic::async_trait]
@@ -98,8 +101,8 @@ impl Admin {
         }
     }
 
-    /// The leader's answer to a call that only reads. Otherwise why there is none, if the caller may see what this
-    /// master knows.
+    /// The leader's answer to a call that only reads. Otherwise why there is none, if the caller
+    /// may see what this master knows.
     async fn ask(&self, call: Call) -> Result<Result<Answer, String>, Status> {
         let why = match tokio::time::timeout(STATUS_DEADLINE, self.call(call.clone())).await {
             Ok(Ok(answer)) => return Ok(Ok(answer)),

@@ -1,5 +1,5 @@
-//! Administration through two real masters with their gRPC services on loopback. Faults between machines are tested in
-//! the simulator.
+//! Administration through two real masters with their gRPC services on loopback. Faults between
+//! machines are tested in the simulator.
 
 use super::AdminServer;
 use crate::Master;

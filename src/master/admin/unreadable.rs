@@ -21,7 +21,8 @@ use std::time::Duration;
 /// Most files that a reply names, and most bytes of their paths.
 const FILES_MAX: usize = 100_000;
 const PATHS_BYTES_MAX: usize = 3 << 20;
-/// How long the leader waits for what the chunkservers have to say. After that the list counts as incomplete.
+/// How long the leader waits for what the chunkservers have to say. After that the list counts as
+/// incomplete.
 const PATIENCE: Duration = Duration::from_secs(15);
 /// Replicas whose holes one call asks for.
 const REPLICAS_AT_ONCE: usize = 64;
@@ -31,8 +32,8 @@ type Lost = Vec<(ChunkId, Hole)>;
 /// Holes of replicas, as ranges of their chunks.
 type Holes = Vec<(pb::ReplicaId, Hole)>;
 
-/// The files with bytes in chunks that have too few good shards, or in ranges that masters of an earlier epoch have
-/// freed (invariant R4).
+/// The files with bytes in chunks that have too few good shards, or in ranges that masters of an
+/// earlier epoch have freed (invariant R4).
 pub(super) async fn list(
     shared: &Shared,
     risk: &pb::AtRiskRequest,
@@ -121,8 +122,8 @@ async fn lost_ranges(
     Ok((lost, !answered.contains(&false)))
 }
 
-/// The ranges of one chunk in which so many replicas have holes that `is_lost` holds. The other history may have ended
-/// before all servers had punched a hole.
+/// The ranges of one chunk in which so many replicas have holes that `is_lost` holds. The other
+/// history may have ended before all servers had punched a hole.
 fn lost_in(
     holes: &[(pb::ReplicaId, Hole)],
     is_lost: impl Fn(&BTreeSet<ReplicaKey>) -> bool,
@@ -223,7 +224,8 @@ async fn paths(view: &View, files: &BTreeSet<InodeId>) -> Result<pb::LoseRegionR
     Ok(pb::LoseRegionReply { complete, unreadable })
 }
 
-/// A directory and a name of each of these inodes. No table leads from an inode to its names, so this reads all names.
+/// A directory and a name of each of these inodes. No table leads from an inode to its names, so
+/// this reads all names.
 async fn names(
     view: &View,
     inodes: &BTreeSet<InodeId>,
@@ -246,7 +248,8 @@ async fn names(
 mod tests {
     use super::*;
 
-    /// Seed 1243 of the scenario `alone`: only one of two servers had punched a hole, and the file could be read.
+    /// Seed 1243 of the scenario `alone`: only one of two servers had punched a hole, and the file
+    /// could be read.
     #[test]
     fn a_range_is_lost_only_where_too_many_replicas_have_holes() {
         let hole =

@@ -170,8 +170,9 @@ pub(super) async fn finish_restore(
     Ok(pb::FinishRestoreReply { files: Some(files), unknown_bytes })
 }
 
-/// Declares those of these servers dead that are silent. The leader would never do that for a whole region (invariant R2), and
-/// until then their machines cannot bring their disks back as new servers.
+/// Declares those of these servers dead that are silent. The leader would never do that for a whole
+/// region (invariant R2), and until then their machines cannot bring their disks back as new
+/// servers.
 async fn give_up(shared: &Shared, lost: &[u64]) -> Result<(), Failure> {
     for row in chunkservers::rows(shared).map_err(shared.stops())? {
         let server = ServerId(row.id);
@@ -184,7 +185,8 @@ async fn give_up(shared: &Shared, lost: &[u64]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The part of the status about backups and moves, without the bytes that a count of the chunks finds.
+/// The part of the status about backups and moves, without the bytes that a count of the chunks
+/// finds.
 pub(super) fn status(shared: &Shared) -> Result<pb::UpkeepStatus, TableError> {
     let row = upkeep(shared);
     let wall_ns = shared.raft.clock_ns();

@@ -1,4 +1,5 @@
-//! The administrator's call about whole volumes: it makes, clones, describes, lists and removes them.
+//! The administrator's call about whole volumes: it makes, clones, describes, lists and removes
+//! them.
 
 use super::failure::Failure;
 use super::{access, classes, exports, files, linearizable_view, vet_rules};

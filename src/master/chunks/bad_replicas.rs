@@ -1,4 +1,5 @@
-//! Replicas that are corrupt, too short or missing. The leader remembers them until repair has replaced them.
+//! Replicas that are corrupt, too short or missing. The leader remembers them until repair has
+//! replaced them.
 
 use super::claims::claim_chunk;
 use super::replicas::{address, replica_id, shard_len};
@@ -20,14 +21,15 @@ const VERIFY_DEADLINE: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(crate) struct BadReplicas {
     by_chunk: BTreeMap<u64, BTreeSet<ReplicaKey>>,
-    /// Those of them that can still be read, on a disk that takes no writes. They are sources of last resort (invariant D1).
+    /// Those of them that can still be read, on a disk that takes no writes. They are sources of
+    /// last resort (invariant D1).
     readable: BTreeSet<(u64, ReplicaKey)>,
     next: Cursor<u64>,
 }
 
 impl BadReplicas {
-    /// At most `most` chunks with a bad replica. Each call goes on where the last one stopped, so that chunks beyond
-    /// repair do not hold up the others.
+    /// At most `most` chunks with a bad replica. Each call goes on where the last one stopped, so
+    /// that chunks beyond repair do not hold up the others.
     pub(crate) fn some(&mut self, most: usize) -> Vec<u64> {
         self.next.next_ids(most, |ids| self.by_chunk.range(ids).map(|(id, _)| id))
     }
@@ -66,7 +68,8 @@ impl BadReplicas {
     }
 }
 
-/// Remembers that a replica is bad: corrupt, too short or missing. The background rounds then rebuild it.
+/// Remembers that a replica is bad: corrupt, too short or missing. The background rounds then
+/// rebuild it.
 pub(crate) fn found_bad(shared: &Shared, replica: &pb::ReplicaId) {
     found(shared, replica, false);
 }
@@ -144,10 +147,10 @@ fn named_by(chunk: &pb::Chunk, generation: u64, shard: u32) -> Option<pb::Replic
     chunk.stored().find(|r| r.r#gen == generation && r.shard == shard).copied()
 }
 
-/// Has a server read and verify its whole replica, and tells `judge` whether the replica is good, and whether it
-/// is a source of last resort. A good replica is not
-/// corrupt and holds at least the committed bytes of the chunk, even if the chunk is open. If the server does not
-/// answer, `judge` is not called.
+/// Has a server read and verify its whole replica, and tells `judge` whether the replica is good,
+/// and whether it is a source of last resort. A good replica is not corrupt and holds at least the
+/// committed bytes of the chunk, even if the chunk is open. If the server does not answer, `judge`
+/// is not called.
 fn verify(
     shared: &Arc<Shared>,
     chunk: &pb::Chunk,

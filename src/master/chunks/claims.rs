@@ -6,7 +6,8 @@ use mooseng_core::limits::Limits;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Most chunks that tasks claim at the same time. Tasks that build replicas leave a quarter of them to the others.
+/// Most chunks that tasks claim at the same time. Tasks that build replicas leave a quarter of them
+/// to the others.
 const CLAIMS_MAX: usize = 1024;
 /// A server is a source of at most this many times as many repairs as it may be the target of.
 const READS_PER_REPAIR: usize = 4;
@@ -25,8 +26,8 @@ impl Claims {
     }
 }
 
-/// What a task that has a replica built takes up. Copies have room of their own, so that they neither delay a repair
-/// nor one another's regions.
+/// What a task that has a replica built takes up. Copies have room of their own, so that they
+/// neither delay a repair nor one another's regions.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Load {
     /// The leader, which commits two commands for a repair.
@@ -50,8 +51,8 @@ impl Load {
     }
 }
 
-/// The claim of a task on a chunk: no other task works on the chunk meanwhile. The claim ends when it is dropped, or
-/// with the term.
+/// The claim of a task on a chunk: no other task works on the chunk meanwhile. The claim ends when
+/// it is dropped, or with the term.
 pub(crate) struct Claim {
     shared: Arc<Shared>,
     chunk: u64,
@@ -84,7 +85,8 @@ impl Drop for Claim {
     }
 }
 
-/// Claims a chunk for one task; `None` while another task has it, or while too many chunks are claimed.
+/// Claims a chunk for one task; `None` while another task has it, or while too many chunks are
+/// claimed.
 pub(crate) fn claim_chunk(shared: &Arc<Shared>, chunk: u64) -> Option<Claim> {
     let mut leader = shared.leader_state();
     let term = leader.term;
@@ -92,7 +94,8 @@ pub(crate) fn claim_chunk(shared: &Arc<Shared>, chunk: u64) -> Option<Claim> {
     free.then(|| Claim { shared: shared.clone(), chunk, term, loads: Vec::new() })
 }
 
-/// [`claim_chunk`] for a task that has a replica built; also `None` while too many such tasks are under way.
+/// [`claim_chunk`] for a task that has a replica built; also `None` while too many such tasks are
+/// under way.
 pub(crate) fn claim_to_build(shared: &Arc<Shared>, chunk: u64, loads: Vec<Load>) -> Option<Claim> {
     let is_full = |load: &Load| {
         let claims = &shared.leader_state().claims;

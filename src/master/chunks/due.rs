@@ -1,4 +1,5 @@
-//! The chunks that may not be as their policy wants them. Openings, rebuilds and audits add them, and repair takes them.
+//! The chunks that may not be as their policy wants them. Openings, rebuilds and audits add them,
+//! and repair takes them.
 
 use crate::cursor::Cursor;
 use mooseng_core::shrunk;
@@ -14,7 +15,8 @@ const DUE_IN_ROUND: usize = 128;
 pub(crate) struct Due {
     chunks: BTreeSet<u64>,
     next: Cursor<u64>,
-    /// Whether all other chunks were settled at the last audit, and no chunk has become unsettled since.
+    /// Whether all other chunks were settled at the last audit, and no chunk has become unsettled
+    /// since.
     is_all: bool,
 }
 
@@ -27,7 +29,8 @@ impl Due {
         }
     }
 
-    /// Repair has nothing to do for this chunk now. If it is unsettled, an audit brings it back when that changes.
+    /// Repair has nothing to do for this chunk now. If it is unsettled, an audit brings it back
+    /// when that changes.
     pub(crate) fn remove(&mut self, chunk: u64, is_unsettled: bool) {
         self.chunks.remove(&chunk);
         self.is_all &= !is_unsettled;
@@ -43,8 +46,8 @@ impl Due {
         self.is_all
     }
 
-    /// The chunks that an audit must read; `None` if others may be unsettled too. The caller must audit, because from now on
-    /// all other chunks count as settled.
+    /// The chunks that an audit must read; `None` if others may be unsettled too. The caller must
+    /// audit, because from now on all other chunks count as settled.
     pub(crate) fn take_for_audit(&mut self) -> Option<BTreeSet<u64>> {
         std::mem::replace(&mut self.is_all, true).then(|| self.chunks.clone())
     }

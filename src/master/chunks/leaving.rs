@@ -1,5 +1,5 @@
-//! Replicas on disks that are being drained. The tables do not say on which disk a replica lies, so each heartbeat names
-//! some of them.
+//! Replicas on disks that are being drained. The tables do not say on which disk a replica lies, so
+//! each heartbeat names some of them.
 
 use mooseng_core::ids::{ReplicaKey, ServerId};
 use mooseng_core::{pb, shrunk};
@@ -13,7 +13,8 @@ const NAMED_MAX: usize = 256;
 pub(crate) struct Leaving(BTreeMap<ServerId, BTreeMap<u64, ReplicaKey>>);
 
 impl Leaving {
-    /// Takes what a heartbeat names. Unless the server `drains` a disk, it has not heard of the drain's end yet.
+    /// Takes what a heartbeat names. Unless the server `drains` a disk, it has not heard of the
+    /// drain's end yet.
     pub(crate) fn take(&mut self, server: ServerId, named: &[pb::ReplicaId], drains: bool) {
         self.0.remove(&server);
         if drains {

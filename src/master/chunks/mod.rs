@@ -1,4 +1,5 @@
-//! What the leader knows and does about single chunks, on behalf of mounts, chunkservers and jobs alike.
+//! What the leader knows and does about single chunks, on behalf of mounts, chunkservers and jobs
+//! alike.
 
 pub(super) mod bad_replicas;
 pub(super) mod claims;

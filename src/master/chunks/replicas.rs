@@ -8,8 +8,8 @@ use mooseng_core::pb;
 use mooseng_tables::Read;
 use mooseng_wire::{CallError, Refusal, RefusalCode, Role, calls};
 
-/// Length that each replica of the chunk must have on disk: exactly this if the chunk is sealed, at least this if it is
-/// open.
+/// Length that each replica of the chunk must have on disk: exactly this if the chunk is sealed, at
+/// least this if it is open.
 pub(crate) fn shard_len(chunk: &pb::Chunk) -> u64 {
     let layout = chunk.layout.unwrap_or_default();
     Layout::try_from(&layout).map_or(0, |l| l.shard_len(chunk.committed_len))
@@ -25,10 +25,12 @@ pub(crate) fn replica_id(chunk: &pb::Chunk, replica: &pb::Replica) -> pb::Replic
     }
 }
 
-/// The address of an active or draining server. The master does not call a dead server before it has registered again.
+/// The address of an active or draining server. The master does not call a dead server before it
+/// has registered again.
 ///
-/// After this call the connection pool accepts only this server at the address (invariant A2). A machine that has lost its
-/// disk answers there as well, but as another server, which has no replicas.
+/// After this call the connection pool accepts only this server at the address (invariant A2). A
+/// machine that has lost its disk answers there as well, but as another server, which has no
+/// replicas.
 pub(crate) fn address(shared: &Shared, server: ServerId) -> Option<String> {
     let row = shared.raft.view().get::<mooseng_namespace::tables::Servers>(&server);
     let row = row.ok().flatten()?;
@@ -41,7 +43,8 @@ pub(crate) fn address(shared: &Shared, server: ServerId) -> Option<String> {
     Some(row.address)
 }
 
-/// Asks a server to delete the replica with this id. Returns whether the replica is gone for certain.
+/// Asks a server to delete the replica with this id. Returns whether the replica is gone for
+/// certain.
 pub(crate) async fn delete_at(shared: &Shared, server: ServerId, id: pb::ReplicaId) -> bool {
     if !shared.leader_state().beats.alive(server, &shared.limits) || !shared.raft.is_leader_ready()
     {

@@ -1,4 +1,5 @@
-//! Seals fix the length of a chunk. The leader commits a seal, and sends it to the servers until each has confirmed it.
+//! Seals fix the length of a chunk. The leader commits a seal, and sends it to the servers until
+//! each has confirmed it.
 
 use super::bad_replicas::found_bad;
 use super::claims::claim_chunk;
@@ -25,7 +26,8 @@ pub(crate) struct UnsentSeals {
 }
 
 impl UnsentSeals {
-    /// Takes out at most `most` chunks whose seal is to be sent again. Each call goes on where the last one stopped.
+    /// Takes out at most `most` chunks whose seal is to be sent again. Each call goes on where the
+    /// last one stopped.
     pub(crate) fn take_some(&mut self, most: usize) -> Vec<u64> {
         let found = self.next.next_ids(most, |ids| self.chunks.range(ids));
         for id in &found {
@@ -53,18 +55,19 @@ pub(crate) async fn seal(shared: &Arc<Shared>, chunk: &pb::Chunk) -> Result<(), 
     Ok(())
 }
 
-/// Must be called before a command is proposed that seals these chunks. The task that proposes the command may end
-/// before it sends the seals to the servers; then the background rounds send them.
+/// Must be called before a command is proposed that seals these chunks. The task that proposes the
+/// command may end before it sends the seals to the servers; then the background rounds send them.
 pub(crate) fn expect_seals(shared: &Shared, chunks: &[ChunkId]) {
     chunks.iter().for_each(|id| send_seal_later(shared, id.get()));
 }
 
-/// Sends the seals of those of the chunks that are sealed. The background rounds look at the others again.
+/// Sends the seals of those of the chunks that are sealed. The background rounds look at the others
+/// again.
 pub(crate) fn send_seals(shared: &Arc<Shared>, chunks: &[ChunkId]) {
     let view = shared.raft.view();
     for id in chunks {
-        // If a table can not be read, the next access that reports the error ends this master. The next leader learns
-        // from full reports which seals are missing.
+        // If a table can not be read, the next access that reports the error ends this master. The
+        // next leader learns from full reports which seals are missing.
         let Ok(Some(chunk)) = view.get::<Chunks>(id) else { continue };
         match chunk.state() {
             pb::ChunkState::Open => send_seal_later(shared, chunk.id),
@@ -74,8 +77,9 @@ pub(crate) fn send_seals(shared: &Arc<Shared>, chunks: &[ChunkId]) {
     }
 }
 
-/// Tells the servers of a sealed chunk its final length. If one of them does not confirm it, the background rounds send
-/// the seal again. A new leader learns from full reports which servers have not received a seal.
+/// Tells the servers of a sealed chunk its final length. If one of them does not confirm it, the
+/// background rounds send the seal again. A new leader learns from full reports which servers have
+/// not received a seal.
 pub(crate) fn send_seal(shared: &Arc<Shared>, chunk: &pb::Chunk) {
     // A seal cuts the replica. The servers report anew when the restore is finished.
     if guard!(RESTORE_CUTS_OPEN_CHUNKS, is_restoring(shared)) {
@@ -102,7 +106,8 @@ pub(crate) fn send_seal(shared: &Arc<Shared>, chunk: &pb::Chunk) {
                 pb::SealRequest { replica: Some(id), length, term: shared.raft.term().get() };
             let deadline = shared.limits.chunk_write_deadline;
             match shared.pool.call::<calls::Seal>(&address, &request, vec![], deadline).await {
-                // The server's next full report shows this too (`reports::report`), but that may take ten minutes.
+                // The server's next full report shows this too (`reports::report`), but that may
+                // take ten minutes.
                 Ok((reply, _)) if reply.length < length => found_bad(&shared, &id),
                 Ok(_) => {}
                 // Masters of an earlier epoch have sealed the replica at a greater length.
@@ -123,7 +128,8 @@ pub(crate) fn send_seal(shared: &Arc<Shared>, chunk: &pb::Chunk) {
 
 fn send_seal_later(shared: &Shared, chunk: u64) {
     let mut leader = shared.leader_state();
-    // A seal beyond the bound is sent when the full report of a server shows that it is missing there.
+    // A seal beyond the bound is sent when the full report of a server shows that it is missing
+    // there.
     if leader.unsent_seals.chunks.len() < shrunk!(UNSENT_MAX) {
         mark!("seal to be told again");
         leader.unsent_seals.chunks.insert(chunk);

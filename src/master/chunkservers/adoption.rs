@@ -1,5 +1,6 @@
-//! Disks that have moved to another chunkserver (invariant A11), and replicas that masters of an earlier epoch have moved (invariant
-//! U3). Only full reports tell which replicas lie on a disk, so the leader compares each page with its tables.
+//! Disks that have moved to another chunkserver (invariant A11), and replicas that masters of an
+//! earlier epoch have moved (invariant U3). Only full reports tell which replicas lie on a disk, so
+//! the leader compares each page with its tables.
 
 use crate::Shared;
 use crate::chunks::{bad_replicas, replicas};
@@ -18,7 +19,8 @@ const REPLICAS_MAX: usize = 256;
 /// A reported replica that the tables give to another server.
 struct Elsewhere {
     id: pb::ReplicaId,
-    /// The replica of this shard in the tables. It is the same one, unless the reported one is of another history.
+    /// The replica of this shard in the tables. It is the same one, unless the reported one is of
+    /// another history.
     listed: pb::ReplicaId,
     /// The least length of a good replica, bytes.
     length: u64,
@@ -30,8 +32,8 @@ fn is_good(state: &pb::ReplicaState, length: u64) -> bool {
     state.present && !state.corrupt && state.length >= length
 }
 
-/// Commits that the reporting server holds those replicas of the page which their former server has lost. If it has
-/// adopted a disk, also has it delete the replicas that no chunk needs any more.
+/// Commits that the reporting server holds those replicas of the page which their former server has
+/// lost. If it has adopted a disk, also has it delete the replicas that no chunk needs any more.
 pub(super) async fn take_over(shared: &Shared, page: &pb::ReportRequest) -> Result<(), Refusal> {
     if !shared.raft.has(Feature::Upkeep) {
         return Ok(());
@@ -89,8 +91,8 @@ pub(super) async fn take_over(shared: &Shared, page: &pb::ReportRequest) -> Resu
     Ok(())
 }
 
-/// Drops the unfinished replicas among these that have come to this server with a disk. Their former server would build
-/// them anew, and the files here would stay.
+/// Drops the unfinished replicas among these that have come to this server with a disk. Their
+/// former server would build them anew, and the files here would stay.
 async fn give_up_moved(shared: &Shared, server: u64, ids: &[pb::ReplicaId]) -> Result<(), Refusal> {
     for id in ids {
         let view = shared.raft.view();
@@ -108,8 +110,8 @@ async fn give_up_moved(shared: &Shared, server: u64, ids: &[pb::ReplicaId]) -> R
     Ok(())
 }
 
-/// Those replicas whose place the reported ones should take. A copy of a disk leaves its server its good replicas, and
-/// a bad replica never displaces one that may be good.
+/// Those replicas whose place the reported ones should take. A copy of a disk leaves its server its
+/// good replicas, and a bad replica never displaces one that may be good.
 async fn lost_by<'a>(
     shared: &Shared,
     from: ServerId,

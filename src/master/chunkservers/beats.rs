@@ -1,4 +1,5 @@
-//! The chunkservers' last heartbeats, from which the leader knows which servers are alive and how much room they have.
+//! The chunkservers' last heartbeats, from which the leader knows which servers are alive and how
+//! much room they have.
 
 use crate::leadership::clock;
 use mooseng_core::ids::ServerId;
@@ -78,7 +79,8 @@ impl Beat {
         self.takers().map(|disk| disk.free_bytes / chunk_bytes).sum()
     }
 
-    /// The bytes that moves may put on the disks of this kind, or with "" on all, except the disk `without`.
+    /// The bytes that moves may put on the disks of this kind, or with "" on all, except the disk
+    /// `without`.
     pub(crate) fn movable_bytes(&self, kind: &str, without: &[u8]) -> u64 {
         let disks =
             self.takers().filter(|it| (kind.is_empty() || it.kind == kind) && it.disk != without);
@@ -98,10 +100,11 @@ pub(crate) struct Beats {
     last: BTreeMap<ServerId, Beat>,
     /// The version of the roster and the newest ticket key that each chunkserver has.
     keys: BTreeMap<ServerId, (u64, u64)>,
-    /// The version of each chunkserver's program, and by how many milliseconds its clock is ahead of this master's.
+    /// The version of each chunkserver's program, and by how many milliseconds its clock is ahead
+    /// of this master's.
     about: BTreeMap<ServerId, (String, Option<i64>)>,
-    /// The disks on each file system, with their sizes and when a heartbeat has last named them. Directories with quotas of
-    /// their own have other sizes.
+    /// The disks on each file system, with their sizes and when a heartbeat has last named them.
+    /// Directories with quotas of their own have other sizes.
     filesystems: BTreeMap<u64, BTreeMap<bytes::Bytes, (u64, Mono)>>,
 }
 
@@ -172,9 +175,10 @@ impl Beats {
         }
     }
 
-    /// Takes the heartbeat of a server that is still opening its disks. Such a server is not silent, so its chunks are
-    /// not repaired elsewhere meanwhile. But [`Limits::server_start_max`] after its first attempt to start these
-    /// heartbeats are ignored, and the server counts as silent.
+    /// Takes the heartbeat of a server that is still opening its disks. Such a server is not
+    /// silent, so its chunks are not repaired elsewhere meanwhile. But [`Limits::server_start_max`]
+    /// after its first attempt to start these heartbeats are ignored, and the server counts as
+    /// silent.
     pub(super) fn take_starting_beat(
         &mut self,
         server: ServerId,
@@ -183,7 +187,8 @@ impl Beats {
     ) {
         let at = clock();
         let before = self.last.get(&server);
-        // The server has already finished this start. This heartbeat is an older one that was delayed on its way.
+        // The server has already finished this start. This heartbeat is an older one that was
+        // delayed on its way.
         if before.is_some_and(|beat| beat.starting.is_none() && beat.incarnation == incarnation) {
             return;
         }
@@ -196,8 +201,9 @@ impl Beats {
         self.last.insert(server, beat);
     }
 
-    /// Whether the leader heard from a server within `server_suspect` and the server is not starting. At the beginning
-    /// of a term this is true of every server, until it has been silent for that long.
+    /// Whether the leader heard from a server within `server_suspect` and the server is not
+    /// starting. At the beginning of a term this is true of every server, until it has been silent
+    /// for that long.
     pub(crate) fn alive(&self, server: ServerId, limits: &Limits) -> bool {
         self.silence(server) < limits.server_suspect && !self.starting(server)
     }
@@ -213,8 +219,8 @@ impl Beats {
         self.last.get(&server).is_some_and(|beat| beat.starting.is_some())
     }
 
-    /// How long a server has been silent. A server that this leader has never heard from counts as silent since the
-    /// leader began to watch.
+    /// How long a server has been silent. A server that this leader has never heard from counts as
+    /// silent since the leader began to watch.
     pub(crate) fn silence(&self, server: ServerId) -> std::time::Duration {
         let last = self.last.get(&server).map_or(self.since, |b| b.at);
         clock().since(last)
@@ -227,7 +233,8 @@ impl Beats {
         let all = room("", beat.iter().flat_map(|beat| beat.takers()));
         ServerView {
             state: row.state(),
-            // Without a heartbeat the leader does not know the server's free space, and places no replica on it.
+            // Without a heartbeat the leader does not know the server's free space, and places no
+            // replica on it.
             alive: beat.is_some() && self.alive(id, limits),
             labels: row.labels.clone(),
             free_bytes: all.free_bytes,
@@ -237,13 +244,15 @@ impl Beats {
         }
     }
 
-    /// Records the version of a server's program, and its wall clock in milliseconds; 0 if the server does not say.
+    /// Records the version of a server's program, and its wall clock in milliseconds; 0 if the
+    /// server does not say.
     pub(super) fn note_about(&mut self, server: ServerId, version: &str, clock_ms: u64) {
         let ahead = clock_ms.wrapping_sub(mooseng_core::seam::wall_ns() / 1_000_000).cast_signed();
         self.about.insert(server, (pb::named_version(version), (clock_ms > 0).then_some(ahead)));
     }
 
-    /// The version of a server's program, and by how many milliseconds its clock is ahead of this master's.
+    /// The version of a server's program, and by how many milliseconds its clock is ahead of this
+    /// master's.
     pub(crate) fn about(&self, server: ServerId) -> (String, Option<i64>) {
         self.about.get(&server).cloned().unwrap_or_default()
     }
@@ -253,7 +262,8 @@ impl Beats {
         self.keys.insert(server, (roster_version, epoch));
     }
 
-    /// Whether a server that is alive lacks this version of the roster, or the ticket key of this epoch.
+    /// Whether a server that is alive lacks this version of the roster, or the ticket key of this
+    /// epoch.
     pub(super) fn lack_keys(&self, roster_version: u64, epoch: u64, limits: &Limits) -> bool {
         let mut alive = self.last.keys().filter(|server| self.alive(**server, limits));
         alive.any(|server| {

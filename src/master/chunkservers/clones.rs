@@ -1,8 +1,9 @@
 //! Tells a copy of a running chunkserver from a server that has restarted or moved (invariant B6).
 //!
-//! Both show the same uuid and key. The leader refuses the one that registers if the other one answers at the
-//! registered address. It needs no memory for that, so a change of the leader does not help a copy. Heartbeats only
-//! make a registration wait: they may come from a process that has ended since.
+//! Both show the same uuid and key. The leader refuses the one that registers if the other one
+//! answers at the registered address. It needs no memory for that, so a change of the leader does
+//! not help a copy. Heartbeats only make a registration wait: they may come from a process that has
+//! ended since.
 
 use crate::Shared;
 use crate::access::gate;
@@ -16,7 +17,8 @@ use mooseng_wire::{Peer, Refusal, RefusalCode, Role, address};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The processes that this leader has heard under each server's number, by incarnation, with the time.
+/// The processes that this leader has heard under each server's number, by incarnation, with the
+/// time.
 #[derive(Default)]
 pub(crate) struct Holders {
     serving: BTreeMap<ServerId, (u64, Mono)>,
@@ -38,7 +40,8 @@ impl Holders {
         is_holder
     }
 
-    /// Takes the heartbeat of a process that is opening its disks. `false` if another process still serves.
+    /// Takes the heartbeat of a process that is opening its disks. `false` if another process still
+    /// serves.
     pub(super) fn starts(&mut self, server: ServerId, incarnation: u64, limits: &Limits) -> bool {
         let now = clock();
         self.starting.insert(server, (incarnation, now));
@@ -49,7 +52,8 @@ impl Holders {
         self.serving.get(&server).map(|(incarnation, _)| *incarnation)
     }
 
-    /// For how long no process has served at the registered address, and none but `own` has been starting.
+    /// For how long no process has served at the registered address, and none but `own` has been
+    /// starting.
     fn silence(&self, server: ServerId, own: u64, since: Mono) -> Duration {
         let starting = self.starting.get(&server).filter(|(incarnation, _)| *incarnation != own);
         let heard = self.serving.get(&server).into_iter().chain(starting).map(|(_, at)| *at);
@@ -57,7 +61,8 @@ impl Holders {
     }
 }
 
-/// What the leader finds at the registered addresses of the server in `row`. A process counts only if it is that server.
+/// What the leader finds at the registered addresses of the server in `row`. A process counts only
+/// if it is that server.
 pub(super) async fn at_its_address(shared: &Shared, row: &pb::ServerRow) -> Answer {
     let pool = fresh_pool(shared);
     pool.trust().routes().learn_server(row.id, &row.address, &row.others);
@@ -72,8 +77,8 @@ pub(super) async fn at_its_address(shared: &Shared, row: &pb::ServerRow) -> Answ
     }
 }
 
-/// Why the process that registers as the server in `row` is refused; `None` if it is that server. Busy while that is not
-/// known yet.
+/// Why the process that registers as the server in `row` is refused; `None` if it is that server.
+/// Busy while that is not known yet.
 pub(crate) async fn refusal(
     shared: &Shared,
     row: &pb::ServerRow,

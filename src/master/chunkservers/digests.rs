@@ -1,4 +1,5 @@
-//! Gives a chunkserver the digests of the replicas that it should hold, so that it reports only where it differs (invariant A13).
+//! Gives a chunkserver the digests of the replicas that it should hold, so that it reports only
+//! where it differs (invariant A13).
 
 use crate::Shared;
 use crate::leadership::{Answer, must_lead, refusal};

@@ -1,5 +1,5 @@
-//! Chunkservers: the leader registers them, takes their heartbeats and full reports, and declares silent ones dead by
-//! a committed command.
+//! Chunkservers: the leader registers them, takes their heartbeats and full reports, and declares
+//! silent ones dead by a committed command.
 
 mod adoption;
 pub(super) mod beats;
@@ -180,8 +180,8 @@ pub(crate) fn sample(shared: &Shared) -> Result<Outgoing, Refusal> {
     Ok(Outgoing::new::<calls::Servers>(&pb::ServersReply { servers: named.collect() }))
 }
 
-/// The refusal of a server that has obeyed another history in this epoch or a later one, while this one is being restored.
-/// Both would give the same ids (invariant U2).
+/// The refusal of a server that has obeyed another history in this epoch or a later one, while this
+/// one is being restored. Both would give the same ids (invariant U2).
 fn knows_other_restore(shared: &Shared, term: u64) -> Option<String> {
     let is_other = mooseng_raft::is_of_other_restore(Term(term), shared.raft.term());
     (is_other && leadership::is_restoring(shared)).then(|| {
@@ -194,8 +194,9 @@ fn knows_other_restore(shared: &Shared, term: u64) -> Option<String> {
     })
 }
 
-/// Ends the only voter of a group if a chunkserver has seen a higher term (invariant B4). No other master can have led since
-/// this one, so its directory is an old copy, and what it acknowledged would be lost when the real one returns.
+/// Ends the only voter of a group if a chunkserver has seen a higher term (invariant B4). No other
+/// master can have led since this one, so its directory is an old copy, and what it acknowledged
+/// would be lost when the real one returns.
 fn stop_if_old_copy(shared: &Shared, server: u64, term: u64) -> Result<(), Refusal> {
     let own = shared.raft.term();
     let is_alone = || {
@@ -239,8 +240,8 @@ fn check_registration(request: &pb::RegisterRequest) -> Result<(), Refusal> {
     ))
 }
 
-/// Why the server that registers can not be the committed one in `row`, although it has the same uuid or number. `None`
-/// if it can.
+/// Why the server that registers can not be the committed one in `row`, although it has the same
+/// uuid or number. `None` if it can.
 fn contradiction(row: &pb::ServerRow, request: &pb::RegisterRequest) -> Option<String> {
     if row.uuid != request.uuid {
         return Some(format!(
@@ -255,8 +256,8 @@ fn contradiction(row: &pb::ServerRow, request: &pb::RegisterRequest) -> Option<S
     None
 }
 
-/// Refuses a server that an administrator removed (invariant A2): it may hold replicas that it should have deleted. Of a
-/// server that was removed some time ago only the uuid is still known.
+/// Refuses a server that an administrator removed (invariant A2): it may hold replicas that it
+/// should have deleted. Of a server that was removed some time ago only the uuid is still known.
 fn refuse_removed(
     shared: &Shared,
     request: &pb::RegisterRequest,
@@ -272,8 +273,8 @@ fn refuse_removed(
     Ok(Some(was_removed(server)))
 }
 
-/// Whether `row` is another server that has the address of the one that registers. A dead one keeps it only against a server
-/// that `is_new` and has started by itself.
+/// Whether `row` is another server that has the address of the one that registers. A dead one keeps
+/// it only against a server that `is_new` and has started by itself.
 fn holds_address(row: &pb::ServerRow, request: &pb::RegisterRequest, is_new: bool) -> bool {
     let in_use = match row.state() {
         pb::ServerState::Active | pb::ServerState::Draining => true,
@@ -285,8 +286,8 @@ fn holds_address(row: &pb::ServerRow, request: &pb::RegisterRequest, is_new: boo
     in_use && row.uuid != request.uuid && row.address == request.address
 }
 
-/// Refuses a server at the address of the one in `row`. Most likely it is that other server, and its disk is not
-/// mounted: with an empty mount point it looks like a new server (invariant A2).
+/// Refuses a server at the address of the one in `row`. Most likely it is that other server, and
+/// its disk is not mounted: with an empty mount point it looks like a new server (invariant A2).
 fn address_taken(row: &pb::ServerRow) -> String {
     mark!("another chunkserver at a known one's address refused");
     format!(
@@ -369,7 +370,8 @@ pub(crate) fn heartbeat(
         leader.leaving.take(server, &request.leaving, !reply.draining_disks.is_empty());
         leader.reports.has_reported(server, request.incarnation)
     };
-    // Every reply asks for the report until the server has sent one since its last start, because replies may be lost.
+    // Every reply asks for the report until the server has sent one since its last start, because
+    // replies may be lost.
     reply.send_report = !reported;
     for (nth, replica) in request.bad.iter().enumerate() {
         bad_replicas::found(shared, replica, request.are_readable.get(nth) == Some(&true));
@@ -377,9 +379,9 @@ pub(crate) fn heartbeat(
     Ok(Outgoing::new::<calls::Heartbeat>(&reply))
 }
 
-/// Takes a client's report that it could not use a chunk. If the client was writing the chunk, the leader seals it at
-/// its committed length, so that repair can begin (invariant A3). Otherwise it has the replicas verified that the client
-/// could not read.
+/// Takes a client's report that it could not use a chunk. If the client was writing the chunk, the
+/// leader seals it at its committed length, so that repair can begin (invariant A3). Otherwise it
+/// has the replicas verified that the client could not read.
 pub(crate) async fn report_chunk(
     shared: &std::sync::Arc<Shared>,
     pass: &gate::Pass,
@@ -458,7 +460,8 @@ pub(crate) async fn set_state(
         .map_err(|errno| Refusal::new(RefusalCode::BadRequest, format!("server {server}: {errno}")))
 }
 
-/// Waits until every chunkserver that is alive has the present roster and ticket keys, at most for `server_suspect`.
+/// Waits until every chunkserver that is alive has the present roster and ticket keys, at most for
+/// `server_suspect`.
 pub(crate) async fn await_servers(shared: &Shared) -> Result<(), Refusal> {
     let Some(gate) = authority::gate(shared, &shared.raft.view())? else { return Ok(()) };
     let epoch = gate.ticket_keys.last().map_or(0, |key| key.epoch);

@@ -1,8 +1,10 @@
-//! Takes the reports of chunkservers, and finds replicas that a server should hold but did not name. Other threads read the rows,
-//! for a few servers at a time, because a report without digests may name millions of replicas (invariant A13).
+//! Takes the reports of chunkservers, and finds replicas that a server should hold but did not
+//! name. Other threads read the rows, for a few servers at a time, because a report without digests
+//! may name millions of replicas (invariant A13).
 //!
-//! Before such a replica counts as missing or too short, the leader asks the server for it. The server may have created
-//! or extended the replica after it had sent that page of the report which would name it.
+//! Before such a replica counts as missing or too short, the leader asks the server for it. The
+//! server may have created or extended the replica after it had sent that page of the report which
+//! would name it.
 
 use super::{adoption, digests, strays};
 use crate::Shared;
@@ -48,7 +50,8 @@ pub(crate) struct Reports {
     last_compared: ServerId,
 }
 
-/// The chunks of which a report names all that the server should hold. The comparison need not read their rows.
+/// The chunks of which a report names all that the server should hold. The comparison need not read
+/// their rows.
 type Named = BTreeSet<u64>;
 
 /// Identifies a full report of a server: the server's incarnation, and the report's number.
@@ -68,9 +71,11 @@ struct Comparison {
     listed: Arc<Listed>,
     /// The next chunk to compare.
     next: ChunkId,
-    /// Whether the chunks before `next` were compared with an older report, so that another pass must follow.
+    /// Whether the chunks before `next` were compared with an older report, so that another pass
+    /// must follow.
     is_repeated: bool,
-    /// Whether a task is asking the server for replicas that it did not name. The comparison waits for the answer.
+    /// Whether a task is asking the server for replicas that it did not name. The comparison waits
+    /// for the answer.
     asking: bool,
 }
 
@@ -82,8 +87,9 @@ impl Reports {
         self.turns.len() < TURNS_MAX && self.turns.insert(server, now + time).is_none()
     }
 
-    /// Adds one page of a report; the same page may arrive twice. Pages are ignored if the first page of their report
-    /// has not arrived. With the last page the report is complete and can be compared.
+    /// Adds one page of a report; the same page may arrive twice. Pages are ignored if the first
+    /// page of their report has not arrived. With the last page the report is complete and can be
+    /// compared.
     fn add_page(&mut self, page: &pb::ReportRequest, chunks: impl IntoIterator<Item = u64>) {
         let server = ServerId(page.server);
         let report = (page.incarnation, page.report);
@@ -110,7 +116,8 @@ impl Reports {
 
     fn take_complete(&mut self, server: ServerId, incarnation: u64, listed: Arc<Listed>) {
         self.reported.insert(server, incarnation);
-        // If each report began the comparison anew, it would never reach the newest chunks of a large server.
+        // If each report began the comparison anew, it would never reach the newest chunks of a
+        // large server.
         let goes_on = |old: &&mut Comparison| {
             guard!(REPORT_RESTARTS_COMPARISON, old.incarnation == incarnation)
         };
@@ -125,8 +132,8 @@ impl Reports {
         self.complete.insert(server, Comparison { incarnation, listed, next, is_repeated, asking });
     }
 
-    /// The next report to compare. Reports take turns, so that one whose server does not answer does not hold up the
-    /// others.
+    /// The next report to compare. Reports take turns, so that one whose server does not answer
+    /// does not hold up the others.
     fn next_to_compare(&mut self) -> Option<(ServerId, Comparison)> {
         let is_ready = |(_, report): &(&ServerId, &Comparison)| !report.asking;
         let mut after =
@@ -137,8 +144,8 @@ impl Reports {
         Some((server, report))
     }
 
-    /// The comparison `from` goes on at the chunk `next`; `None` ends its pass. Does nothing if another comparison has
-    /// begun meanwhile.
+    /// The comparison `from` goes on at the chunk `next`; `None` ends its pass. Does nothing if
+    /// another comparison has begun meanwhile.
     fn advance(&mut self, server: ServerId, from: &Comparison, next: Option<ChunkId>) {
         let is_same =
             |now: &&mut Comparison| (now.incarnation, now.next) == (from.incarnation, from.next);
@@ -164,8 +171,8 @@ impl Reports {
     }
 }
 
-/// Compares parts of reports with the chunks' rows. Many short reports share a round, so that a new leader of many
-/// servers soon knows them all.
+/// Compares parts of reports with the chunks' rows. Many short reports share a round, so that a new
+/// leader of many servers soon knows them all.
 pub(crate) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
     let mut rows_left = shared.limits.report_page * PAGES_IN_ROUND;
     for _ in 0..REPORTS_MAX {
@@ -237,8 +244,9 @@ async fn compare(
     Ok(rows)
 }
 
-/// The chunk's replicas that this server should hold, each with the least length that it must have. An open chunk has
-/// such a length, too, because committed bytes are durable on every server of the chunk.
+/// The chunk's replicas that this server should hold, each with the least length that it must have.
+/// An open chunk has such a length, too, because committed bytes are durable on every server of the
+/// chunk.
 fn expected(chunk: &pb::Chunk, server: ServerId) -> Vec<(pb::ReplicaId, u64)> {
     let length = replicas::shard_len(chunk);
     let in_use = matches!(chunk.state(), pb::ChunkState::Open | pb::ChunkState::Sealed);
@@ -249,8 +257,8 @@ fn expected(chunk: &pb::Chunk, server: ServerId) -> Vec<(pb::ReplicaId, u64)> {
     here.map(|replica| (replicas::replica_id(chunk, replica), length)).collect()
 }
 
-/// Asks the server for these replicas, and records those that are missing or too short as bad. Returns `false` if the
-/// server did not answer.
+/// Asks the server for these replicas, and records those that are missing or too short as bad.
+/// Returns `false` if the server did not answer.
 async fn ask(shared: &Arc<Shared>, server: ServerId, lacking: Vec<(pb::ReplicaId, u64)>) -> bool {
     let Some(address) = replicas::address(shared, server) else { return true };
     let replicas = lacking.iter().map(|(id, _)| *id).collect();
@@ -270,13 +278,15 @@ async fn ask(shared: &Arc<Shared>, server: ServerId, lacking: Vec<(pb::ReplicaId
     true
 }
 
-/// Whether the replica has not moved to another server with its disk, while the leader waited for the answer.
+/// Whether the replica has not moved to another server with its disk, while the leader waited for
+/// the answer.
 fn is_still_on(shared: &Shared, server: ServerId, id: &pb::ReplicaId) -> bool {
     let chunk = shared.raft.view().get::<Chunks>(&ChunkId(id.chunk)).ok().flatten();
     chunk.is_some_and(|it| it.stored().any(|r| r.key() == id.key() && r.server == server.get()))
 }
 
-/// Takes the replicas out of a page that are as the tables want them, and returns their chunks. `bad` ascends.
+/// Takes the replicas out of a page that are as the tables want them, and returns their chunks.
+/// `bad` ascends.
 fn take_good(
     view: &View,
     replicas: &mut Vec<pb::ReplicaState>,
@@ -298,12 +308,13 @@ fn take_good(
     Ok(good)
 }
 
-/// Takes one page of a server's report, and handles the replicas that are corrupt, too short or not sealed yet.
-/// After the last page the background rounds look for missing replicas ([`step`]). Replicas that belong to no
-/// chunk are left alone: only a committed command deletes a replica (invariant A2).
+/// Takes one page of a server's report, and handles the replicas that are corrupt, too short or not
+/// sealed yet. After the last page the background rounds look for missing replicas ([`step`]).
+/// Replicas that belong to no chunk are left alone: only a committed command deletes a replica
+/// (invariant A2).
 ///
-/// A replica of an open chunk that is too short may have grown after the server wrote the page. It is treated as if the
-/// page did not name it, so that the leader asks the server for it later.
+/// A replica of an open chunk that is too short may have grown after the server wrote the page. It
+/// is treated as if the page did not name it, so that the leader asks the server for it later.
 pub(crate) async fn report(
     shared: &std::sync::Arc<Shared>,
     mut request: pb::ReportRequest,
@@ -345,7 +356,8 @@ pub(crate) async fn report(
         }
         let sealed = chunk.state() == pb::ChunkState::Sealed;
         let short = state.length < replicas::shard_len(&chunk);
-        // A server with an adopted disk may hold two replicas of a chunk. The leader asks for these.
+        // A server with an adopted disk may hold two replicas of a chunk. The leader asks for
+        // these.
         let is_only = chunk.stored().filter(|r| r.server == server.get()).count() == 1;
         named.extend((is_only && (sealed || !short)).then_some(chunk.id));
         if state.corrupt || (sealed && short) {

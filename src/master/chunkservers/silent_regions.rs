@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Default)]
 pub(crate) struct SilentRegions(BTreeMap<String, Mono>);
 
-/// The regions whose servers the leader does not declare dead: those that are silent as a whole, or were a short while
-/// ago, because their servers do not all return in the same moment.
+/// The regions whose servers the leader does not declare dead: those that are silent as a whole, or
+/// were a short while ago, because their servers do not all return in the same moment.
 pub(super) fn spared(shared: &Shared, rows: &[pb::ServerRow]) -> BTreeSet<String> {
     let now = seam::now();
     let mut leader = shared.leader_state();

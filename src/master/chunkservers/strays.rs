@@ -1,4 +1,5 @@
-//! Reported replicas that no row names. After a restore or `--alone` most of them are of the other history (invariant R4).
+//! Reported replicas that no row names. After a restore or `--alone` most of them are of the other
+//! history (invariant R4).
 
 use crate::Shared;
 use crate::chunks::replicas;
@@ -37,7 +38,8 @@ impl Strays {
     }
 }
 
-/// Counts the replicas of a page that are in no chunk, unless they are unfinished or doomed. Its `last` replica names the page.
+/// Counts the replicas of a page that are in no chunk, unless they are unfinished or doomed. Its
+/// `last` replica names the page.
 pub(super) fn count(
     shared: &Shared,
     view: &View,
@@ -59,8 +61,9 @@ pub(super) fn count(
     Ok(())
 }
 
-/// Of a server's replicas whose chunks the tables lack, deletes those with the id of an earlier epoch. They belong to
-/// the other history: a leader has applied the beginning of its epoch, after which no chunk gets such an id.
+/// Of a server's replicas whose chunks the tables lack, deletes those with the id of an earlier
+/// epoch. They belong to the other history: a leader has applied the beginning of its epoch, after
+/// which no chunk gets such an id.
 pub(super) fn delete_foreign(
     shared: &Arc<Shared>,
     server: ServerId,

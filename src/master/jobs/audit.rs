@@ -1,8 +1,9 @@
-//! The policies of the classes, and the leader's search for chunks that are not as their policy wants them (invariants A10,
-//! R1 and R3).
+//! The policies of the classes, and the leader's search for chunks that are not as their policy
+//! wants them (invariants A10, R1 and R3).
 //!
-//! A new chunk is due from its opening on. All others are found by an *audit*. It reads the rows of all chunks when classes or
-//! servers have changed, and while chunks are left unsettled. Otherwise it reads those that are due.
+//! A new chunk is due from its opening on. All others are found by an *audit*. It reads the rows of
+//! all chunks when classes or servers have changed, and while chunks are left unsettled. Otherwise
+//! it reads those that are due.
 
 use super::scan::{Among, fold_chunks};
 use crate::Shared;
@@ -134,7 +135,8 @@ impl Auditor {
         self.found.below_policy += u64::from(regions.is_below_policy(chunk));
         for region in regions.behind(chunk, bad) {
             let age = match chunk.opened_ns {
-                // The chunk is older than the rules that record the time, and so than this leader's term.
+                // The chunk is older than the rules that record the time, and so than this leader's
+                // term.
                 0 => self.term_age,
                 _ => self.policies.age(chunk),
             };
@@ -210,7 +212,8 @@ fn visit((auditor, shared): &mut (Auditor, Arc<Shared>), chunk: &pb::Chunk) {
     }
 }
 
-/// Whether the chunk stays due although nothing is to be done, because its writer may commit bytes that need copies.
+/// Whether the chunk stays due although nothing is to be done, because its writer may commit bytes
+/// that need copies.
 pub(super) fn is_watched(regions: &Regions<'_>, chunk: &pb::Chunk) -> bool {
     chunk.state() == pb::ChunkState::Open && !regions.policy.copies.is_empty()
 }

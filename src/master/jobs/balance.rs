@@ -1,5 +1,5 @@
-//! Moves replicas from the fuller servers of a region to the emptier ones (invariant U4). A move is a rebuild that replaces
-//! a good replica.
+//! Moves replicas from the fuller servers of a region to the emptier ones (invariant U4). A move is
+//! a rebuild that replaces a good replica.
 
 use super::audit::Policies;
 use super::repair;
@@ -29,9 +29,11 @@ type Fills = BTreeMap<ServerId, Fill>;
 /// What rebalancing remembers from round to round.
 #[derive(Default)]
 pub(crate) struct Balance {
-    /// The groups of servers that are uneven: those of a region, or if classes name kinds, those with the same kinds there.
+    /// The groups of servers that are uneven: those of a region, or if classes name kinds, those
+    /// with the same kinds there.
     uneven: BTreeMap<(String, Vec<String>), Region>,
-    /// The bytes that each server has given, and when it gave them. They stay on it while freeing is delayed.
+    /// The bytes that each server has given, and when it gave them. They stay on it while freeing
+    /// is delayed.
     given: BTreeMap<ServerId, VecDeque<(Mono, u64)>>,
 }
 
@@ -40,7 +42,8 @@ struct Region {
     uneven_since: Mono,
     /// Moves that heartbeats may not show yet.
     recent: Vec<Move>,
-    /// When these servers last got a replica. They give none for a while; not for ever, since a region may stay uneven.
+    /// When these servers last got a replica. They give none for a while; not for ever, since a
+    /// region may stay uneven.
     takers: BTreeMap<ServerId, Mono>,
     givers: BTreeMap<ServerId, Giver>,
     waiting_bytes: u64,
@@ -155,8 +158,8 @@ impl Region {
         });
     }
 
-    /// By how many bytes each server is above its share, and by how many each is below. Recent moves count as if no
-    /// heartbeat showed them, so that no server gives or takes too much.
+    /// By how many bytes each server is above its share, and by how many each is below. Recent
+    /// moves count as if no heartbeat showed them, so that no server gives or takes too much.
     fn distances(&self, fills: &Fills) -> [Vec<(ServerId, u64)>; 2] {
         let mean = Fill::sum(fills.values().copied());
         let now = seam::now();
@@ -236,7 +239,8 @@ impl Region {
         view.get::<Chunks>(&chunk)
     }
 
-    /// Moves the giver's replica of the chunk, if that brings the giver and a taker nearer to their shares.
+    /// Moves the giver's replica of the chunk, if that brings the giver and a taker nearer to their
+    /// shares.
     fn offer(
         &mut self,
         shared: &Arc<Shared>,

@@ -1,4 +1,5 @@
-//! The delay before chunkservers free bytes, so that a recent backup finds all of its own (invariant U1).
+//! The delay before chunkservers free bytes, so that a recent backup finds all of its own
+//! (invariant U1).
 
 use crate::Shared;
 use crate::leadership::{refusal, upkeep};
@@ -33,7 +34,8 @@ impl Delay {
         self.waits_after_ns < u64::MAX
     }
 
-    /// Whether the bytes of these replicas must wait. The delay gives way if one of their servers is nearly full.
+    /// Whether the bytes of these replicas must wait. The delay gives way if one of their servers
+    /// is nearly full.
     pub(super) fn waits<'a>(
         &mut self,
         since_ns: u64,

@@ -2,9 +2,11 @@
 //!
 //! - purges the rows of removed files, a few seconds after the file lost its last name,
 //! - purges the rows of removed chunkservers, and the pins and locks of ended sessions,
-//! - deletes chunks that no file refers to, and replicas that a committed command took out of their chunk.
+//! - deletes chunks that no file refers to, and replicas that a committed command took out of their
+//!   chunk.
 //!
-//! A replica is deleted only by its id, and only by a leader that has applied an entry of its own term (invariant A2).
+//! A replica is deleted only by its id, and only by a leader that has applied an entry of its own
+//! term (invariant A2).
 
 use super::delay::Delay;
 use crate::Shared;
@@ -38,13 +40,15 @@ const PURGES_MAX: usize = 2048;
 const ORPHANS_READ_MAX: usize = 4096;
 /// Lingering inodes that a leader remembers. Beyond that the oldest are purged early.
 const LINGERING_MAX: usize = 1 << 18;
-/// Most proposals under way at once. Clients' operations wait in the same queue and must find room there.
+/// Most proposals under way at once. Clients' operations wait in the same queue and must find room
+/// there.
 const PROPOSALS_AT_ONCE: usize = 256;
 
 /// The bounds of a round above are those for so many chunkservers.
 const SERVERS: usize = 8;
 
-/// A bound of a round for this cluster. It grows `times_max` times at most, to leave claims and the leader's thread to others.
+/// A bound of a round for this cluster. It grows `times_max` times at most, to leave claims and the
+/// leader's thread to others.
 fn scaled(shared: &Shared, bound: usize, times_max: usize) -> usize {
     let servers = shared.leader_state().beats.count(&shared.limits);
     (bound * servers / SERVERS).clamp(bound, bound * times_max)
@@ -68,7 +72,8 @@ pub(crate) struct GarbageState {
     doomed: Cursor<(ServerId, ChunkId, Generation)>,
 }
 
-/// One step of each kind of cleaning: commits what may go, and then has the chunkservers delete replicas.
+/// One step of each kind of cleaning: commits what may go, and then has the chunkservers delete
+/// replicas.
 pub(crate) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
     let fatal = shared.stops();
     let view = shared.raft.view();
@@ -111,8 +116,9 @@ pub(crate) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
 
 /// The lingering inodes that this leader has seen.
 ///
-/// An inode that has lost its last name is kept for a few seconds: an application that has just looked up that name
-/// must still find the inode, and a mount that has just opened the file needs time to pin it.
+/// An inode that has lost its last name is kept for a few seconds: an application that has just
+/// looked up that name must still find the inode, and a mount that has just opened the file needs
+/// time to pin it.
 #[derive(Default)]
 struct Lingering {
     /// The inode from which on the next round reads `Orphans`.
@@ -142,9 +148,10 @@ impl Lingering {
     }
 }
 
-/// Inodes to purge in this round: those that have lingered long enough, and those that have rows to purge and do not
-/// linger, for example truncated files. Each round goes on where the last one stopped. The flag says that the command
-/// may end the lingering: a truncated file may lose its name before the command is applied.
+/// Inodes to purge in this round: those that have lingered long enough, and those that have rows to
+/// purge and do not linger, for example truncated files. Each round goes on where the last one
+/// stopped. The flag says that the command may end the lingering: a truncated file may lose its
+/// name before the command is applied.
 fn inodes_to_purge(shared: &Shared) -> Result<Vec<(InodeId, bool)>, TableError> {
     let view = shared.raft.view();
     let mut lingering = std::mem::take(&mut shared.leader_state().garbage.lingering);
@@ -179,17 +186,17 @@ fn inodes_to_purge(shared: &Shared) -> Result<Vec<(InodeId, bool)>, TableError> 
     Ok(found)
 }
 
-/// How long a removed inode lingers. A mount uses a cached name for one `attr_ttl` without asking the masters, and then
-/// needs time to open and pin the file: 3 × `attr_ttl` together. While disks are nearly full it is one `attr_ttl`, so
-/// that removed files make room sooner.
+/// How long a removed inode lingers. A mount uses a cached name for one `attr_ttl` without asking
+/// the masters, and then needs time to open and pin the file: 3 × `attr_ttl` together. While disks
+/// are nearly full it is one `attr_ttl`, so that removed files make room sooner.
 fn lingering_time(shared: &Shared) -> Duration {
     let full = space::runs_full(shared) || shared.raft.space_is_low();
     shared.limits.attr_ttl * if full { 1 } else { 3 }
 }
 
-/// Merges all replicas to delete of a chunk into one task, because only one task at a time may claim a chunk. With a
-/// task for each replica, the task for a server that never comes back could claim the chunk first in every round, and
-/// the other replicas would never be deleted.
+/// Merges all replicas to delete of a chunk into one task, because only one task at a time may
+/// claim a chunk. With a task for each replica, the task for a server that never comes back could
+/// claim the chunk first in every round, and the other replicas would never be deleted.
 fn by_chunk(work: impl Iterator<Item = pb::Chunk>) -> Vec<pb::Chunk> {
     let mut chunks: BTreeMap<u64, pb::Chunk> = BTreeMap::new();
     for chunk in work {
@@ -220,8 +227,8 @@ fn ended_with_pins(shared: &Shared) -> Result<Vec<SessionId>, TableError> {
     Ok(found)
 }
 
-/// Replicas that a committed command took out of their chunks. Each is returned as a chunk that has only this replica.
-/// Each round goes on where the last one stopped.
+/// Replicas that a committed command took out of their chunks. Each is returned as a chunk that has
+/// only this replica. Each round goes on where the last one stopped.
 fn doomed(shared: &Shared, delay: &mut Delay) -> Result<Vec<pb::Chunk>, TableError> {
     let view = shared.raft.view();
     let most = deleted_max(shared);
@@ -238,8 +245,8 @@ fn doomed(shared: &Shared, delay: &mut Delay) -> Result<Vec<pb::Chunk>, TableErr
         }
         found.push(pb::Chunk {
             id: id.get(),
-            // A replica's id needs only the number of data shards. The chunk's row, which has the whole layout, may be
-            // gone already.
+            // A replica's id needs only the number of data shards. The chunk's row, which has the
+            // whole layout, may be gone already.
             layout: Some(pb::Layout { data: row.data_shards, parity: 0 }),
             replicas: row.replica.into_iter().collect(),
             ..Default::default()
@@ -248,8 +255,8 @@ fn doomed(shared: &Shared, delay: &mut Delay) -> Result<Vec<pb::Chunk>, TableErr
     Ok(found)
 }
 
-/// Chunks whose deletion is committed, but not yet confirmed by every server. Each round goes on where the last one
-/// stopped, and begins anew after the last chunk.
+/// Chunks whose deletion is committed, but not yet confirmed by every server. Each round goes on
+/// where the last one stopped, and begins anew after the last chunk.
 fn deleting(shared: &Shared, delay: &mut Delay) -> Result<Vec<pb::Chunk>, TableError> {
     let view = shared.raft.view();
     let most = deleted_max(shared);

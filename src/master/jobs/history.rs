@@ -1,5 +1,5 @@
-//! The history that volumes keep without being asked: lets names leave the trash, and takes and thins automatic snapshots
-//! (invariants X6 and X8).
+//! The history that volumes keep without being asked: lets names leave the trash, and takes and
+//! thins automatic snapshots (invariants X6 and X8).
 
 use super::room;
 use super::snapshots::{PURGE_TIME, commit, name_at, thinned};
@@ -122,7 +122,8 @@ fn automatic(shared: &Shared, has_room: bool) -> Result<Vec<(u64, Kind)>, TableE
     Ok(commands)
 }
 
-/// The ids of those of these snapshots, which are in their order, that [`KEPT`] keeps. Only periods with a snapshot count.
+/// The ids of those of these snapshots, which are in their order, that [`KEPT`] keeps. Only periods
+/// with a snapshot count.
 fn kept(all: &[SnapshotRow]) -> BTreeSet<u64> {
     let firsts = |(count, minutes): (usize, i64)| {
         let period = move |one: &SnapshotRow| one.time_ns / (minutes * 60_000_000_000);

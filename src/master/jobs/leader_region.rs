@@ -1,5 +1,6 @@
-//! The order of the regions decides which master leads (invariant R5). Masters with a region ask each other once a second:
-//! the leader learns their regions from that, and which of them hear all others.
+//! The order of the regions decides which master leads (invariant R5). Masters with a region ask
+//! each other once a second: the leader learns their regions from that, and which of them hear all
+//! others.
 
 use crate::Shared;
 use crate::chunkservers;
@@ -84,7 +85,8 @@ async fn step(shared: &Shared, watching: &mut Watching) -> Result<(), TableError
 }
 
 impl Watching {
-    /// Asks the first of these masters to lead whose clock is right, unless an attempt has just failed.
+    /// Asks the first of these masters to lead whose clock is right, unless an attempt has just
+    /// failed.
     async fn hand_over(&mut self, shared: &Shared, ranked: Vec<(usize, NodeId)>) {
         if seam::now() < self.next_attempt {
             return;

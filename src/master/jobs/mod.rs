@@ -1,5 +1,5 @@
-//! The leader's background work, in rounds: it declares silent chunkservers dead, expires silent sessions, repairs
-//! chunks, collects garbage and evens out the servers.
+//! The leader's background work, in rounds: it declares silent chunkservers dead, expires silent
+//! sessions, repairs chunks, collects garbage and evens out the servers.
 
 pub(super) mod audit;
 pub(super) mod balance;
@@ -68,12 +68,14 @@ const JOBS: [Job; 14] = [
     },
 ];
 
-/// Runs for as long as the master does. While the master does not lead, a round only brings its superblock up to date.
+/// Runs for as long as the master does. While the master does not lead, a round only brings its
+/// superblock up to date.
 pub(crate) async fn run(shared: Arc<Shared>) {
     tokio::join!(biased; rounds(shared.clone()), watch_for_stalls(shared.clone()), leader_region::run(&shared), audit::run(&shared));
 }
 
-/// Checks for stalls and a full disk beside the rounds. Otherwise a long round of background work would look like a stall.
+/// Checks for stalls and a full disk beside the rounds. Otherwise a long round of background work
+/// would look like a stall.
 async fn watch_for_stalls(shared: Arc<Shared>) {
     loop {
         tokio::time::sleep(ROUND).await;
@@ -135,8 +137,9 @@ async fn round(shared: &Arc<Shared>) -> Result<(), Refusal> {
     confirm_lead(shared).await?;
     let began = seam::now();
     let last = shared.leader_state().stalls.confirmed(began);
-    // For a long time no majority has confirmed this leader. In that time it answered no keepalives, and perhaps no
-    // server could reach it. So the silence of servers and sessions proves nothing.
+    // For a long time no majority has confirmed this leader. In that time it answered no
+    // keepalives, and perhaps no server could reach it. So the silence of servers and sessions
+    // proves nothing.
     if began.since(last) > shared.limits.server_suspect {
         mark!("leader was without a quorum");
         restart_clocks(shared);
@@ -149,8 +152,8 @@ async fn round(shared: &Arc<Shared>) -> Result<(), Refusal> {
         tracing::trace!(job = job.name, "step of a job begins");
         (job.step)(shared).await?;
     }
-    // The next round would take the time of this long one for time without a majority. So the leader confirms here that
-    // it still has one, and records that.
+    // The next round would take the time of this long one for time without a majority. So the
+    // leader confirms here that it still has one, and records that.
     if seam::now().since(began) > shared.limits.server_suspect / 2 {
         mark!("long round of background work");
         confirm_lead(shared).await?;
@@ -159,7 +162,8 @@ async fn round(shared: &Arc<Shared>) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// The first leader of a new cluster commits the cluster's id and default class, and registers itself as a master.
+/// The first leader of a new cluster commits the cluster's id and default class, and registers
+/// itself as a master.
 async fn found_cluster(shared: &Shared) -> Result<(), Refusal> {
     let view = shared.raft.view();
     let broken = shared.stops();
@@ -168,8 +172,8 @@ async fn found_cluster(shared: &Shared) -> Result<(), Refusal> {
     if known && registered {
         return Ok(());
     }
-    // A session from before the newest rules has neither locks nor leases, and as long as it lives, no session gets
-    // leases (invariant G5). Clients get sessions only when the cluster is founded.
+    // A session from before the newest rules has neither locks nor leases, and as long as it lives,
+    // no session gets leases (invariant G5). Clients get sessions only when the cluster is founded.
     if !known && shared.raft.rules() < shared.limits.rules_known {
         return Err(Refusal::new(RefusalCode::Busy, "the newest rules come first"));
     }

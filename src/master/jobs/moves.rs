@@ -1,4 +1,5 @@
-//! What the mover may ask of the master in whose process it runs. Its methods may be called from another thread.
+//! What the mover may ask of the master in whose process it runs. Its methods may be called from
+//! another thread.
 
 use super::audit::Policies;
 use super::{ROUND, balance, pace};
@@ -22,8 +23,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Each server of a new chunk must have room for so many. While freeing is delayed, moves free nothing for a long time,
-/// and must stop before the delay gives way.
+/// Each server of a new chunk must have room for so many. While freeing is delayed, moves free
+/// nothing for a long time, and must stop before the delay gives way.
 const ROOM_CHUNKS: u64 = 2;
 const ROOM_CHUNKS_DELAYED: u64 = 8;
 /// Most jobs of the mover at a time.
@@ -110,7 +111,8 @@ impl MoverLink {
         })
     }
 
-    /// Whether a mount has not named its load to this leader. The mover of a former leader never will.
+    /// Whether a mount has not named its load to this leader. The mover of a former leader never
+    /// will.
     fn may_have_old_mount(&self) -> Result<bool, TableError> {
         let leader = self.shared.leader_state();
         let unknown =
@@ -132,8 +134,8 @@ impl MoverLink {
         (workers / 2).min(paced).clamp(1, JOBS_MAX)
     }
 
-    /// The server that should fill this chunk: one in its region that is not to `avoid`, and that is least often among the
-    /// `busy` ones. A server of the chunk need not send its own shard.
+    /// The server that should fill this chunk: one in its region that is not to `avoid`, and that
+    /// is least often among the `busy` ones. A server of the chunk need not send its own shard.
     pub fn worker(
         &self,
         chunk: &pb::Chunk,
@@ -152,7 +154,8 @@ impl MoverLink {
         }))
     }
 
-    /// Sends the command CopyRuns with its sources and the worker's tickets. The error says why there is no reply.
+    /// Sends the command CopyRuns with its sources and the worker's tickets. The error says why
+    /// there is no reply.
     pub async fn copy(
         &self,
         worker: ServerId,
@@ -161,7 +164,8 @@ impl MoverLink {
         let shared = &self.shared;
         self.add_sources(worker, &mut request).map_err(|why| why.to_string())?;
         let address = replicas::address(shared, worker).ok_or("the chunkserver is not active")?;
-        // The master's other calls share the connection, which must not wait while the mover's thread searches.
+        // The master's other calls share the connection, which must not wait while the mover's
+        // thread searches.
         let pool = shared.pool.clone();
         let call = async move {
             pool.call::<calls::CopyRuns>(&address, &request, vec![], COPY_DEADLINE).await
@@ -194,7 +198,8 @@ impl MoverLink {
         Ok(())
     }
 
-    /// Whether the chunk is sealed, and has all its shards and copies where they survive what they should.
+    /// Whether the chunk is sealed, and has all its shards and copies where they survive what they
+    /// should.
     pub fn is_safe(&self, id: ChunkId) -> Result<bool, TableError> {
         let view = self.view();
         let servers = chunkservers::views(&self.shared)?;
@@ -214,7 +219,8 @@ impl MoverLink {
         Ok(mooseng_placement::health(chunk, &chunkservers::views(&self.shared)?, &bad).spare >= 0)
     }
 
-    /// Waits until the limit of speed allows so many bytes. ECANCELED if moves are paused, or the term has ended.
+    /// Waits until the limit of speed allows so many bytes. ECANCELED if moves are paused, or the
+    /// term has ended.
     pub async fn pace(&self, term: Term, bytes: u64) -> Result<(), Errno> {
         loop {
             let limit = pace::limit(&self.shared);

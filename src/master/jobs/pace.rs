@@ -19,7 +19,8 @@ pub(super) fn limit(shared: &Shared) -> u64 {
 /// A chunk moves at full speed, and the next one waits until the limit has made up for it.
 #[derive(Default)]
 pub(crate) struct Pace {
-    /// Bytes that have moved ahead of the limit. Below 0 it is what the limit allowed since the last round.
+    /// Bytes that have moved ahead of the limit. Below 0 it is what the limit allowed since the
+    /// last round.
     debt: i128,
     at: Mono,
     pub meter: Meter,

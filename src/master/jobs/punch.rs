@@ -1,5 +1,6 @@
-//! Frees parts of chunks that are still in use. In the reverse index the leader finds the *dead* ranges of a chunk, to
-//! which no file refers. It commits them as holes, and then has every server of the chunk free their blocks (invariant A6).
+//! Frees parts of chunks that are still in use. In the reverse index the leader finds the *dead*
+//! ranges of a chunk, to which no file refers. It commits them as holes, and then has every server
+//! of the chunk free their blocks (invariant A6).
 
 use super::delay::Delay;
 use crate::Shared;
@@ -21,8 +22,8 @@ use std::sync::Arc;
 
 /// Most rows that each of the two scans reads in one round.
 const SCAN_CHUNKS: usize = 64;
-/// Most chunks with garbage that one round handles. The search for dead ranges may read thousands of references of
-/// each.
+/// Most chunks with garbage that one round handles. The search for dead ranges may read thousands
+/// of references of each.
 const MAP_CHUNKS: usize = 8;
 /// Most chunks whose servers are asked to free holes in one round.
 const FREE_CHUNKS: usize = 16;
@@ -65,11 +66,12 @@ pub(super) fn threshold(shared: &Shared) -> u64 {
     if space::runs_full(shared) { BLOCK_BYTES as u64 } else { shared.limits.punch_garbage_bytes }
 }
 
-/// Chunks with enough garbage, and how much each has. Each round goes on where the last one stopped.
+/// Chunks with enough garbage, and how much each has. Each round goes on where the last one
+/// stopped.
 ///
-/// Only sealed chunks can have holes, and an idle mount may keep its chunk open for ever. If a server of an open chunk
-/// has no room for new chunks, the leader therefore seals the chunk; the next write of the mount opens another one.
-/// Such open chunks are among those returned here.
+/// Only sealed chunks can have holes, and an idle mount may keep its chunk open for ever. If a
+/// server of an open chunk has no room for new chunks, the leader therefore seals the chunk; the
+/// next write of the mount opens another one. Such open chunks are among those returned here.
 fn with_garbage(shared: &Shared, delay: &Delay) -> Result<Vec<(pb::Chunk, u64)>, TableError> {
     let view = shared.raft.view();
     let worth = threshold(shared);
@@ -81,8 +83,8 @@ fn with_garbage(shared: &Shared, delay: &Delay) -> Result<Vec<(pb::Chunk, u64)>,
             shared.leader_state().punch.garbage.set(id);
             break;
         }
-        // New holes would begin the delay of the older ones anew, and a chunk may get garbage for ever. Those whose
-        // delay is just over must be freed first, too.
+        // New holes would begin the delay of the older ones anew, and a chunk may get garbage for
+        // ever. Those whose delay is just over must be freed first, too.
         let unfreed = view.get::<Punching>(&id)?.is_some() && delay.is_on();
         let waits = row.bytes < worth || guard!(NEW_HOLES_PROLONG_DELAY, unfreed);
         let chunk = if waits { None } else { view.get::<Chunks>(&id)? };
@@ -109,8 +111,8 @@ fn map_holes(
     Ok(pb::PunchChunkCmd { chunk: chunk.id, version, holes, garbage })
 }
 
-/// Chunks with holes that their servers may not have freed yet, if all of these servers are alive. Each round goes on
-/// where the last one stopped.
+/// Chunks with holes that their servers may not have freed yet, if all of these servers are alive.
+/// Each round goes on where the last one stopped.
 fn with_unfreed_holes(
     shared: &Shared,
     delay: &mut Delay,
@@ -125,8 +127,8 @@ fn with_unfreed_holes(
             break;
         }
         let row = view.get::<Holes>(&id)?.unwrap_or_default();
-        // While a server is missing, the chunk would stay in the list, and its other servers would be asked in every
-        // round.
+        // While a server is missing, the chunk would stay in the list, and its other servers would
+        // be asked in every round.
         let chunk = view.get::<Chunks>(&id)?.filter(|chunk| reachable(shared, chunk));
         let is_due =
             |chunk: &pb::Chunk| !guard!(PUNCH_IGNORES_DELAY, delay.waits(since.ns, chunk.stored()));
@@ -149,7 +151,8 @@ fn in_shards(chunk: &pb::Chunk, holes: &[Hole]) -> Vec<Hole> {
     holes.iter().map(|hole| Hole { from: at(hole.from), end: at(hole.end) }).collect()
 }
 
-/// Asks every server of the chunk to free the holes. When all have confirmed that they did, commits that.
+/// Asks every server of the chunk to free the holes. When all have confirmed that they did, commits
+/// that.
 fn free_holes(shared: &Arc<Shared>, chunk: pb::Chunk, row: pb::HolesRow) {
     let Some(claim) = claim_chunk(shared, chunk.id) else { return };
     let shared = shared.clone();
@@ -175,8 +178,8 @@ fn free_holes(shared: &Arc<Shared>, chunk: pb::Chunk, row: pb::HolesRow) {
     });
 }
 
-/// Has a server free the holes of its replica. Returns `false` if the server did not confirm that. It refuses, for
-/// example, if it does not know yet that the chunk is sealed.
+/// Has a server free the holes of its replica. Returns `false` if the server did not confirm that.
+/// It refuses, for example, if it does not know yet that the chunk is sealed.
 async fn punch(
     shared: &Shared,
     chunk: &pb::Chunk,

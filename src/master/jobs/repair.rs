@@ -1,5 +1,6 @@
-//! Brings chunks back to full redundancy. The leader seals open chunks that have lost a server, and has chunkservers
-//! rebuild missing and bad replicas. A new replica becomes part of its chunk only after it was verified (invariant A7).
+//! Brings chunks back to full redundancy. The leader seals open chunks that have lost a server, and
+//! has chunkservers rebuild missing and bad replicas. A new replica becomes part of its chunk only
+//! after it was verified (invariant A7).
 
 use super::audit::{self, Policies};
 use super::pace::{Meter, Pace};
@@ -31,7 +32,8 @@ use std::time::Duration;
 const SCAN_CHUNKS: usize = 128;
 /// Most chunks whose seal is sent again in one round.
 const RESEND_CHUNKS: usize = 32;
-/// Most incomplete open chunks that are remembered. Beyond that the oldest is dropped: most likely it is sealed by now.
+/// Most incomplete open chunks that are remembered. Beyond that the oldest is dropped: most likely
+/// it is sealed by now.
 const INCOMPLETE_MAX: usize = 16 << 10;
 /// Deadline of one command Rebuild. Over a slow link a rebuild takes several.
 const REBUILD_DEADLINE: Duration = Duration::from_secs(32);
@@ -39,7 +41,8 @@ const REBUILD_DEADLINE: Duration = Duration::from_secs(32);
 /// What repair remembers from round to round.
 #[derive(Default)]
 pub(crate) struct RepairState {
-    /// Open chunks that have fewer copies than the cluster could hold, and when this leader first saw that.
+    /// Open chunks that have fewer copies than the cluster could hold, and when this leader first
+    /// saw that.
     incomplete: BTreeMap<u64, Mono>,
     /// The next degraded chunk.
     degraded: Cursor<ChunkId>,
@@ -53,7 +56,8 @@ pub(crate) struct RepairState {
     pace: Pace,
     /// The bytes of the replicas that were rebuilt.
     pub rebuilt: Meter,
-    /// When the drain of each server or of its disks has last found no room for a replica, and when it has last found some.
+    /// When the drain of each server or of its disks has last found no room for a replica, and when
+    /// it has last found some.
     drains: BTreeMap<ServerId, [Option<Mono>; 2]>,
 }
 
@@ -63,7 +67,8 @@ impl RepairState {
         self.rebuilt_at.is_some_and(|at| clock().since(at) < limits.server_suspect)
     }
 
-    /// For what the drain of a server or of its disks waits. With a delay of freeing, its replicas stay after they have moved.
+    /// For what the drain of a server or of its disks waits. With a delay of freeing, its replicas
+    /// stay after they have moved.
     pub(crate) fn drain_wait(
         &self,
         server: ServerId,
@@ -79,8 +84,8 @@ impl RepairState {
         }
     }
 
-    /// For how long this leader has known that an open chunk has fewer copies than the cluster could hold. The first
-    /// call for a chunk starts the clock.
+    /// For how long this leader has known that an open chunk has fewer copies than the cluster
+    /// could hold. The first call for a chunk starts the clock.
     fn incomplete_for(&mut self, chunk: u64) -> Duration {
         let now = clock();
         let since = *self.incomplete.entry(chunk).or_insert(now);
@@ -91,8 +96,9 @@ impl RepairState {
     }
 }
 
-/// Called when a round finds a chunk with too few good replicas to be repaired. About once per `server_dead` it has one
-/// of the bad replicas verified again, because their disks may have failed only for a moment.
+/// Called when a round finds a chunk with too few good replicas to be repaired. About once per
+/// `server_dead` it has one of the bad replicas verified again, because their disks may have failed
+/// only for a moment.
 fn recheck_some_bad(shared: &Arc<Shared>, chunk: &pb::Chunk, bad: &BTreeSet<ReplicaKey>) {
     let rounds = shared.limits.server_dead.as_millis() / jobs::ROUND.as_millis();
     let named: Vec<&pb::Replica> = chunk.stored().filter(|r| bad.contains(&r.key())).collect();
@@ -104,7 +110,8 @@ fn recheck_some_bad(shared: &Arc<Shared>, chunk: &pb::Chunk, bad: &BTreeSet<Repl
     recheck_bad(shared, chunk, &replica_id(chunk, named[at]));
 }
 
-/// Repairs a bounded number of chunks, beginning with those that can lose the fewest further replicas.
+/// Repairs a bounded number of chunks, beginning with those that can lose the fewest further
+/// replicas.
 pub(crate) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
     if is_restoring(shared) {
         return Ok(());
@@ -133,8 +140,9 @@ pub(crate) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
     // A chunk that lacks a shard comes before one that only moves one.
     found.sort_by_key(|(health, chunk)| (health.spare, health.missing == 0, chunk.id));
     for (_, chunk) in found {
-        // A bad replica stays in the chunk until a verified copy takes its place. The other replicas may turn out to
-        // be bad too, and a replica on a failed disk may be good again after its server has restarted.
+        // A bad replica stays in the chunk until a verified copy takes its place. The other
+        // replicas may turn out to be bad too, and a replica on a failed disk may be good again
+        // after its server has restarted.
         let bad = known_bad(shared, &chunk);
         let regions = policies.of(&chunk, &views);
         let step = next_step(shared, &regions, &chunk, &bad);
@@ -151,7 +159,8 @@ pub(crate) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Repair comes first, then the rescue of a replica that can still be read, and then the drain of a disk.
+/// Repair comes first, then the rescue of a replica that can still be read, and then the drain of a
+/// disk.
 fn next_step(
     shared: &Shared,
     regions: &Regions<'_>,
@@ -196,8 +205,9 @@ pub(super) async fn take_step(
         Repair::Nothing => {}
         Repair::Seal => seal(shared, &chunk).await?,
         Repair::SealInTime => {
-            // After the seal the client opens another chunk, which should have all copies. But a client avoids a
-            // failed server for 3 × `server_suspect`, so the leader waits for longer than that.
+            // After the seal the client opens another chunk, which should have all copies. But a
+            // client avoids a failed server for 3 × `server_suspect`, so the leader waits for
+            // longer than that.
             if shared.leader_state().repair.incomplete_for(chunk.id)
                 > shared.limits.server_suspect * 4
             {
@@ -210,7 +220,8 @@ pub(super) async fn take_step(
             recheck_some_bad(shared, &chunk, &known_bad(shared, &chunk));
         }
         Repair::SealToCopy => {
-            // The writer has had its time. It is of an older version, or the class had no copies at the opening.
+            // The writer has had its time. It is of an older version, or the class had no copies at
+            // the opening.
             if shared.leader_state().repair.incomplete_for(chunk.id)
                 > shared.limits.copy_seal * 3 / 2
             {
@@ -245,8 +256,8 @@ pub(super) async fn take_step(
     Ok(())
 }
 
-/// Proposes a command on a chunk's copies in a task, so that those of many chunks share a commit. `gone` is the copy
-/// that it deletes.
+/// Proposes a command on a chunk's copies in a task, so that those of many chunks share a commit.
+/// `gone` is the copy that it deletes.
 fn change_copies(
     shared: &Arc<Shared>,
     chunk: u64,
@@ -265,8 +276,8 @@ fn change_copies(
     });
 }
 
-/// Chunks that may need repair: degraded ones, those on dead or draining servers or disks, and those with a bad replica.
-/// Each scan goes on where it stopped in the last round.
+/// Chunks that may need repair: degraded ones, those on dead or draining servers or disks, and
+/// those with a bad replica. Each scan goes on where it stopped in the last round.
 fn chunks_to_check(
     shared: &Shared,
     views: &BTreeMap<ServerId, ServerView>,
@@ -386,7 +397,8 @@ fn pending(shared: &Shared, chunk: &pb::Chunk) -> Result<Vec<pb::Replica>, Refus
     Ok(found)
 }
 
-/// Drops these unfinished replicas. That dooms them, and garbage collection has their servers delete them.
+/// Drops these unfinished replicas. That dooms them, and garbage collection has their servers
+/// delete them.
 async fn drop_pending(
     shared: &Shared,
     chunk: &pb::Chunk,
@@ -399,8 +411,8 @@ async fn drop_pending(
     Ok(())
 }
 
-/// Drops the unfinished replicas of chunks that need no repair any more, because a server has come back or a replica
-/// has turned out to be good. Each round goes on where the last one stopped.
+/// Drops the unfinished replicas of chunks that need no repair any more, because a server has come
+/// back or a replica has turned out to be good. Each round goes on where the last one stopped.
 async fn drop_unneeded(
     shared: &Arc<Shared>,
     views: &BTreeMap<ServerId, ServerView>,
@@ -435,7 +447,8 @@ async fn drop_unneeded(
     Ok(())
 }
 
-/// The unfinished replica that is to be built: one that was begun for it, or a new one. Drops all others.
+/// The unfinished replica that is to be built: one that was begun for it, or a new one. Drops all
+/// others.
 async fn allocate(shared: &Shared, work: &Rebuild) -> Result<pb::Replica, String> {
     let text = |error: Refusal| error.to_string();
     let chunk = &work.chunk;
@@ -461,8 +474,8 @@ async fn allocate(shared: &Shared, work: &Rebuild) -> Result<pb::Replica, String
     Ok(pb::Replica { r#gen: generation, shard, server })
 }
 
-/// Sends the command Rebuild, and remembers the sources that turn out to be bad. The outer error says why it was not
-/// sent.
+/// Sends the command Rebuild, and remembers the sources that turn out to be bad. The outer error
+/// says why it was not sent.
 pub(super) async fn ask_to_build(
     shared: &Shared,
     claim: &Claim,

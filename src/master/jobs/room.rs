@@ -1,4 +1,5 @@
-//! Lets the trash and automatic snapshots give way where room is missing, and only as far as that makes room (invariant X9).
+//! Lets the trash and automatic snapshots give way where room is missing, and only as far as that
+//! makes room (invariant X9).
 
 use super::punch;
 use super::snapshots::{commit, name_at};
@@ -33,7 +34,8 @@ const DOUBLINGS_MAX: u32 = 3;
 const SEARCH_PAUSE: Duration = Duration::from_secs(1);
 /// Rows of each table that show whether space is being freed.
 const SAMPLE_ROWS: usize = 64;
-/// Losses that follow each other share an event in this time, so that they do not displace the other events.
+/// Losses that follow each other share an event in this time, so that they do not displace the
+/// other events.
 const TOLD_EVERY: Duration = Duration::from_secs(60);
 
 /// Why room is needed.
@@ -217,8 +219,8 @@ impl Effort {
         }
     }
 
-    /// Whether the heartbeats show all space that was freed. A busy cluster always frees some, so there it is enough that
-    /// the free bytes have stopped rising.
+    /// Whether the heartbeats show all space that was freed. A busy cluster always frees some, so
+    /// there it is enough that the free bytes have stopped rising.
     fn is_settled(&mut self, need: &Need, is_freeing: bool, patience: Duration) -> bool {
         let now = seam::now();
         if need.free_bytes > self.most_free {

@@ -13,8 +13,8 @@ use std::sync::Arc;
 /// Number of rows that are read before other tasks get a turn.
 const ROWS_AT_ONCE: usize = 1024;
 
-/// Calls `visit` with every row from `from` on, and lets other tasks run in between. `visit` returns the smallest key
-/// after its row, from which reading goes on.
+/// Calls `visit` with every row from `from` on, and lets other tasks run in between. `visit`
+/// returns the smallest key after its row, from which reading goes on.
 pub(crate) async fn each_row<T: Table>(
     view: &View,
     mut from: T::Key,

@@ -1,5 +1,5 @@
-//! Takes snapshots after the mounts have committed their changes (invariant X4), follows the schedules, and purges deleted
-//! snapshots.
+//! Takes snapshots after the mounts have committed their changes (invariant X4), follows the
+//! schedules, and purges deleted snapshots.
 
 use crate::Shared;
 use crate::leadership::{is_restoring, refusal};
@@ -52,7 +52,8 @@ pub(crate) async fn commit(
     })
 }
 
-/// Takes a snapshot. Also returns the hosts of the mounts that have not committed their changes in time.
+/// Takes a snapshot. Also returns the hosts of the mounts that have not committed their changes in
+/// time.
 pub(crate) async fn take(
     shared: &Shared,
     volume: u64,
@@ -62,7 +63,8 @@ pub(crate) async fn take(
     Ok((commit(shared, volume, Kind::Take(new)).await?, silent))
 }
 
-/// Has the mounts that may change the volume commit their changes. Returns the hosts of those that have not in time.
+/// Has the mounts that may change the volume commit their changes. Returns the hosts of those that
+/// have not in time.
 pub(crate) async fn flush_mounts(shared: &Shared, volume: u64) -> Result<Vec<String>, Refusal> {
     let _alone = shared.taking.flushing.lock().await;
     let term = shared.raft.term();
@@ -72,7 +74,8 @@ pub(crate) async fn flush_mounts(shared: &Shared, volume: u64) -> Result<Vec<Str
     let until = seam::now() + FLUSH_DEADLINE;
     while !waiting.is_empty() && seam::now() < until && shared.raft.term() == term {
         tokio::time::sleep(FLUSH_CHECKED_EVERY).await;
-        // An only master that has restarted keeps its term, and drops the requests at its first entry.
+        // An only master that has restarted keeps its term, and drops the requests at its first
+        // entry.
         for (session, _) in waiting.iter().filter(|it| shared.watches.has_lost_flush(it.0, number))
         {
             let row = shared.raft.view().get::<Sessions>(session).map_err(shared.stops())?;
@@ -179,7 +182,8 @@ async fn follow(
     let newest =
         |some: &[pb::SnapshotRow]| some.iter().rev().take(kept).map(|one| one.id).collect();
     for old in thinned(shared, &alike, newest).into_iter().rev() {
-        // Each snapshot may have waited for seconds, in which an administrator may have asked to keep more.
+        // Each snapshot may have waited for seconds, in which an administrator may have asked to
+        // keep more.
         if shared.raft.view().get::<Schedules>(&volume).map_err(shared.stops())? != Some(schedule) {
             break;
         }
@@ -188,9 +192,11 @@ async fn follow(
     Ok(())
 }
 
-/// Those of these snapshots, which are in their order, that should go. `kept` gives the ids of those that stay.
+/// Those of these snapshots, which are in their order, that should go. `kept` gives the ids of
+/// those that stay.
 ///
-/// A snapshot that a wrong clock has caused displaces no other one (invariant B3). While the clock may still be wrong, none goes.
+/// A snapshot that a wrong clock has caused displaces no other one (invariant B3). While the clock
+/// may still be wrong, none goes.
 pub(super) fn thinned(
     shared: &Shared,
     all: &[pb::SnapshotRow],

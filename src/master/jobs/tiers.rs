@@ -1,7 +1,8 @@
-//! Moves replicas to other disks: to the kind that their class wants (invariant D4), and to the emptier disks of their server (invariant D3).
+//! Moves replicas to other disks: to the kind that their class wants (invariant D4), and to the
+//! emptier disks of their server (invariant D3).
 //!
-//! The tables do not say on which disk a replica lies. So a search goes through the chunks again and again, and asks the servers
-//! that have several kinds.
+//! The tables do not say on which disk a replica lies. So a search goes through the chunks again
+//! and again, and asks the servers that have several kinds.
 
 use super::audit::Policies;
 use super::scan::Among;
@@ -118,7 +119,8 @@ fn next(tiering: &mut Tiering, is_surplus: bool) -> Option<(u64, ReplicaKey)> {
     longest
 }
 
-/// Starts the move of a replica if it still needs and can have one. Returns `false` if its chunk or its servers are busy.
+/// Starts the move of a replica if it still needs and can have one. Returns `false` if its chunk or
+/// its servers are busy.
 async fn start(
     shared: &Arc<Shared>,
     (policies, servers): (&Policies, &Servers),
@@ -185,7 +187,8 @@ async fn search_once(shared: Arc<Shared>) {
     }
 }
 
-/// Examines some chunks from this id on, and returns the id of the next ones. `waited` gets the time of the calls to servers.
+/// Examines some chunks from this id on, and returns the id of the next ones. `waited` gets the
+/// time of the calls to servers.
 async fn search_page(
     shared: &Shared,
     from: u64,
@@ -247,7 +250,8 @@ async fn search_page(
     Ok(next)
 }
 
-/// Those of a server's replicas that do not lie on the kind beside them; none if it does not answer.
+/// Those of a server's replicas that do not lie on the kind beside them; none if it does not
+/// answer.
 async fn on_other_kinds<'a>(
     shared: &Shared,
     server: ServerId,

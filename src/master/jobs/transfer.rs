@@ -1,5 +1,5 @@
-//! Rebuilds between regions. The leader has them made slice by slice, so that it can limit their rate, and so that a
-//! slow link or a failure loses one slice only (invariant R3).
+//! Rebuilds between regions. The leader has them made slice by slice, so that it can limit their
+//! rate, and so that a slow link or a failure loses one slice only (invariant R3).
 
 use super::repair::{self, Rebuild};
 use crate::Shared;
@@ -47,8 +47,8 @@ struct Link {
 }
 
 impl Link {
-    /// Takes the next turn for at most `left` bytes, each of which crosses `times` times. Returns the length of the
-    /// slice, and when it may begin.
+    /// Takes the next turn for at most `left` bytes, each of which crosses `times` times. Returns
+    /// the length of the slice, and when it may begin.
     fn reserve(&mut self, (left, times): (u64, u64), bytes_per_second: Option<u64>) -> (u64, Mono) {
         if self.slice == 0 {
             self.slice = SLICE_FIRST;
@@ -83,7 +83,8 @@ pub(super) fn destination(servers: &Servers, work: &Rebuild) -> Option<String> {
     (crosses || work.is_copy).then(|| to.to_owned())
 }
 
-/// An unfinished replica of an earlier attempt, by this leader or another one, that does what the rebuild wants.
+/// An unfinished replica of an earlier attempt, by this leader or another one, that does what the
+/// rebuild wants.
 pub(crate) fn begun(
     shared: &Shared,
     work: &Rebuild,
@@ -100,7 +101,8 @@ pub(crate) fn begun(
     })
 }
 
-/// Has `replica` built in the region `to`. After an error its server keeps what it has, for the next attempt.
+/// Has `replica` built in the region `to`. After an error its server keeps what it has, for the
+/// next attempt.
 pub(super) async fn build(
     shared: &Shared,
     claim: &Claim,
@@ -142,7 +144,8 @@ pub(super) async fn build(
     Err(format!("the sources do not deliver; {built} of {length} bytes are built"))
 }
 
-/// Whether the rebuild's chunk is as it was. A copy also gives way to the repair of the chunk's set.
+/// Whether the rebuild's chunk is as it was. A copy also gives way to the repair of the chunk's
+/// set.
 pub(super) fn is_current(shared: &Shared, work: &Rebuild) -> bool {
     let chunk = shared.raft.view().get::<Chunks>(&ChunkId(work.chunk.id)).ok().flatten();
     let is_whole = |chunk: &pb::Chunk| {

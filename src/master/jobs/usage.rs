@@ -1,4 +1,5 @@
-//! Counts the names of an upgraded cluster, and sums up what lies below directories (invariants Q1 and Q4).
+//! Counts the names of an upgraded cluster, and sums up what lies below directories (invariants Q1
+//! and Q4).
 
 use super::snapshots::PURGE_TIME;
 use crate::Shared;

@@ -1,4 +1,5 @@
-//! The call SubmitBatch: proposes a session's operations, and does what their results ask of the leader.
+//! The call SubmitBatch: proposes a session's operations, and does what their results ask of the
+//! leader.
 
 use super::{directory_readers, lock_waits, logged, recall, sessions, settle, space};
 use crate::Shared;
@@ -49,7 +50,8 @@ pub(crate) async fn submit(shared: &Arc<Shared>, mut batch: pb::Batch) -> Answer
         sessions::renew(shared, session);
         seals::send_seals(shared, &sealing);
     } else if reply.errno == Errno::ESTALE.get() {
-        // Perhaps an operation of this batch has ended the session (invariant G4), and so sealed its chunks.
+        // Perhaps an operation of this batch has ended the session (invariant G4), and so sealed
+        // its chunks.
         sessions::ended(shared, session);
         let sealed: Vec<ChunkId> = outcome.sealed.into_iter().map(ChunkId).collect();
         seals::send_seals(shared, &sealed);
@@ -62,8 +64,9 @@ pub(crate) async fn submit(shared: &Arc<Shared>, mut batch: pb::Batch) -> Answer
     Ok(Outgoing::new::<calls::SubmitBatch>(&reply))
 }
 
-/// Refuses operations that older masters in the group do not know: those would remember another errno in their tables
-/// than this master (invariant V1). Also refuses to make or clone a volume, which only the administration may.
+/// Refuses operations that older masters in the group do not know: those would remember another
+/// errno in their tables than this master (invariant V1). Also refuses to make or clone a volume,
+/// which only the administration may.
 fn refuse_unknown(shared: &Shared, batch: &mut pb::Batch) {
     use pb::op::Op;
     let is_known = |op: &Op| {
@@ -76,7 +79,8 @@ fn refuse_unknown(shared: &Shared, batch: &mut pb::Batch) {
     }
 }
 
-/// Refuses all changes while the cluster is being restored. Without a lease no client answers one early.
+/// Refuses all changes while the cluster is being restored. Without a lease no client answers one
+/// early.
 fn refuse_changes(shared: &Shared, batch: &mut pb::Batch) {
     use pb::op::Op;
     if !is_restoring(shared) {

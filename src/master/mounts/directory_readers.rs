@@ -1,9 +1,11 @@
-//! Records which sessions have recently received names or attributes of each directory from the leader.
+//! Records which sessions have recently received names or attributes of each directory from the
+//! leader.
 //!
-//! A client must not answer the removal of a file early while another mount may have cached the file's name (invariant G6).
-//! So a client that gets the lease of a directory would have to wait until such names have expired. With this record
-//! the leader can mostly spare it the wait, because no other session has heard of the directory. Attributes of a
-//! directory count too, because they revalidate the names that a client has cached.
+//! A client must not answer the removal of a file early while another mount may have cached the
+//! file's name (invariant G6). So a client that gets the lease of a directory would have to wait
+//! until such names have expired. With this record the leader can mostly spare it the wait, because
+//! no other session has heard of the directory. Attributes of a directory count too, because they
+//! revalidate the names that a client has cached.
 
 use crate::Shared;
 use mooseng_core::ids::{InodeId, SessionId, Term};
@@ -15,7 +17,8 @@ use mooseng_raft::{Applied, Taken};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Most directories that are remembered. If there are more, every directory counts as known to others for a while.
+/// Most directories that are remembered. If there are more, every directory counts as known to
+/// others for a while.
 const DIRS_MAX: usize = 100_000;
 
 /// The sessions that have heard of a directory.
@@ -23,7 +26,8 @@ const DIRS_MAX: usize = 100_000;
 enum Hearers {
     One(SessionId),
     Several,
-    /// Only this session, and the leader has assured it that no other mount has cached names of the directory.
+    /// Only this session, and the leader has assured it that no other mount has cached names of the
+    /// directory.
     Alone(SessionId),
 }
 
@@ -31,7 +35,8 @@ type Dirs = BTreeMap<InodeId, Hearers>;
 
 /// The leader's record of the sessions that have recently heard of each directory.
 ///
-/// No other lock may be taken while this one is held, because Raft reports each entry while it is being applied.
+/// No other lock may be taken while this one is held, because Raft reports each entry while it is
+/// being applied.
 pub(crate) struct DirectoryReaders {
     state: Mutex<State>,
     /// How long other mounts may use a name after they have asked for it.
@@ -40,12 +45,13 @@ pub(crate) struct DirectoryReaders {
 
 #[derive(Default)]
 struct State {
-    /// Raft term of this record. A new term resets it, because it lacks the answers of other leaders.
+    /// Raft term of this record. A new term resets it, because it lacks the answers of other
+    /// leaders.
     term: Term,
     /// The record covers all answers since then.
     complete_since: Mono,
-    /// Two generations: `latest` has the directories named in answers since `turned`, `before` those of the previous
-    /// period. A period lasts at least as long as names stay cached.
+    /// Two generations: `latest` has the directories named in answers since `turned`, `before`
+    /// those of the previous period. A period lasts at least as long as names stay cached.
     latest: Dirs,
     before: Dirs,
     turned: Mono,
@@ -66,8 +72,8 @@ impl State {
         }
     }
 
-    /// Records that the session hears of the directory. Returns `false` if the directory was marked as
-    /// [`Hearers::Alone`] for another session, and removes that mark.
+    /// Records that the session hears of the directory. Returns `false` if the directory was marked
+    /// as [`Hearers::Alone`] for another session, and removes that mark.
     fn tell(&mut self, session: SessionId, dir: InodeId) -> bool {
         let own = [Hearers::One(session), Hearers::Alone(session)];
         let is_own = |hearers: &Hearers| own.contains(hearers);
@@ -85,7 +91,8 @@ impl State {
         !denied
     }
 
-    /// Whether no other session can have cached names of the directory. If so, marks it as [`Hearers::Alone`].
+    /// Whether no other session can have cached names of the directory. If so, marks it as
+    /// [`Hearers::Alone`].
     fn is_alone(&mut self, session: SessionId, dir: InodeId, now: Mono, cached: Duration) -> bool {
         let own = [Hearers::One(session), Hearers::Alone(session)];
         let only_own = |dirs: &Dirs| dirs.get(&dir).is_none_or(|hearers| own.contains(hearers));
@@ -108,8 +115,8 @@ impl DirectoryReaders {
         DirectoryReaders { state: Mutex::default(), cached_for: limits.name_use_max() }
     }
 
-    /// A follower is about to get a confirmed index, by which it answers queries that this record does not see. What
-    /// mounts learn from them expires as if they had asked now.
+    /// A follower is about to get a confirmed index, by which it answers queries that this record
+    /// does not see. What mounts learn from them expires as if they had asked now.
     pub(crate) fn lose_track(&self) {
         self.state.lock().complete_since = seam::now();
     }
@@ -121,7 +128,8 @@ impl DirectoryReaders {
         act(&mut state, now)
     }
 
-    /// Records the directories whose attributes sessions receive in the results of this applied entry.
+    /// Records the directories whose attributes sessions receive in the results of this applied
+    /// entry.
     pub(crate) fn applied(&self, applied: &Applied<'_>) {
         let Taken::Command(command, outcomes) = applied.what else { return };
         let told =
@@ -147,9 +155,10 @@ impl DirectoryReaders {
     }
 }
 
-/// Records the directories in query results; must be called before they are sent. Returns `false` if the queries must
-/// be run again on a newer view: since this view, another session may have got the lease of one of the directories,
-/// with the assurance that no other mount has cached its names.
+/// Records the directories in query results; must be called before they are sent. Returns `false`
+/// if the queries must be run again on a newer view: since this view, another session may have got
+/// the lease of one of the directories, with the assurance that no other mount has cached its
+/// names.
 pub(crate) fn tell(shared: &Shared, session: SessionId, results: &[pb::QueryResult]) -> bool {
     shared.readers.with(shared.raft.term(), |state, _| {
         let mut holds = true;

@@ -85,8 +85,8 @@ impl Loads {
         self.total
     }
 
-    /// By how much a server delays writes, microseconds; 0 unless it has lately delayed three quarters of those that sync,
-    /// or of the others.
+    /// By how much a server delays writes, microseconds; 0 unless it has lately delayed three
+    /// quarters of those that sync, or of the others.
     pub(crate) fn delay_us(&mut self, server: u64, now: Mono) -> u64 {
         self.turn(now);
         let delay_us = |sync| {

@@ -1,5 +1,5 @@
-//! Finds out whether programs on other mounts want a lock of a silent session. The leader ends such a session sooner
-//! than other silent ones (invariant G3).
+//! Finds out whether programs on other mounts want a lock of a silent session. The leader ends such
+//! a session sooner than other silent ones (invariant G3).
 
 use crate::Shared;
 use mooseng_core::errno::Errno;
@@ -15,8 +15,8 @@ const TRIES_WITHIN: Duration = Duration::from_secs(2);
 /// Most files that are remembered.
 const FILES_MAX: usize = 4096;
 
-/// Files on which a non-blocking lock request was refused, with the time of the last refusal. Blocking requests need no
-/// entry here, because they are queued in the tables.
+/// Files on which a non-blocking lock request was refused, with the time of the last refusal.
+/// Blocking requests need no entry here, because they are queued in the tables.
 #[derive(Default)]
 pub(crate) struct Refused(Mutex<BTreeMap<InodeId, Mono>>);
 

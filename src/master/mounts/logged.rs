@@ -1,4 +1,5 @@
-//! Bounds the bytes that synced writes send through the log (invariant A12). Each master writes them, and names wait behind them.
+//! Bounds the bytes that synced writes send through the log (invariant A12). Each master writes
+//! them, and names wait behind them.
 
 use crate::Shared;
 use mooseng_core::errno::Errno;
@@ -7,7 +8,8 @@ use mooseng_core::pb::{self, op::Op};
 use mooseng_core::seam::{self, Mono};
 use std::time::Duration;
 
-/// In each such period, logged writes may fill so many entries of the log: 32 MiB a second in production.
+/// In each such period, logged writes may fill so many entries of the log: 32 MiB a second in
+/// production.
 const PERIOD: Duration = Duration::from_millis(125);
 const ENTRIES_MAX: u64 = 4;
 

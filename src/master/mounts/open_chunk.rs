@@ -1,5 +1,5 @@
-//! Opens chunks for clients that write. If there is no room for a new chunk, the reply tells the client for how long it
-//! should repeat the request before it lets the write fail.
+//! Opens chunks for clients that write. If there is no room for a new chunk, the reply tells the
+//! client for how long it should repeat the request before it lets the write fail.
 
 use super::space;
 use crate::Shared;
@@ -34,8 +34,8 @@ const BUSY_MAX: usize = 256;
 /// Shortest time between two log lines that say that there is no room.
 const WARN_AGAIN: Duration = Duration::from_secs(10);
 
-/// The servers that have last got chunks, each with the writer's session. By chance alone, the streams of many
-/// mounts would leave a quarter of the ports idle (invariant N4).
+/// The servers that have last got chunks, each with the writer's session. By chance alone, the
+/// streams of many mounts would leave a quarter of the ports idle (invariant N4).
 #[derive(Default)]
 pub(crate) struct Streams(VecDeque<(ServerId, u64)>);
 
@@ -64,8 +64,9 @@ pub(crate) async fn open_chunk(
     if is_restoring(shared) {
         return refuse(Errno::EROFS, Duration::ZERO);
     }
-    // Before this master answers that there is no room, it confirms that it still leads. If it is cut off from the
-    // other masters, it may also be cut off from the chunkservers, while a new leader reaches them.
+    // Before this master answers that there is no room, it confirms that it still leads. If it is
+    // cut off from the other masters, it may also be cut off from the chunkservers, while a new
+    // leader reaches them.
     if let Err(errno) = space::vet_growth(shared) {
         confirm_lead(shared).await?;
         return refuse(errno, shared.limits.server_suspect);
@@ -87,7 +88,8 @@ pub(crate) async fn open_chunk(
             return refuse(Errno::ENOSPC, patience);
         }
     };
-    // The key is from before the commit. If the export is removed right after that, the key ends too.
+    // The key is from before the commit. If the export is removed right after that, the key ends
+    // too.
     let key = authority::ticket_key(shared, &shared.raft.view())?;
     let command = pb::OpenChunkCmd {
         session: request.session,
@@ -142,8 +144,8 @@ fn choose(
     wish: Wish<'_>,
 ) -> Result<Result<(Vec<ServerId>, u32), NoRoom>, Refusal> {
     let mut views = chunkservers::views(shared).map_err(shared.stops())?;
-    // Chunks go to servers in proportion to their free space. A slow one must still get some, or the leader would not
-    // notice its recovery.
+    // Chunks go to servers in proportion to their free space. A slow one must still get some, or
+    // the leader would not notice its recovery.
     let mut of_kind = BTreeSet::new();
     for (server, view) in &mut views {
         let room = view
@@ -192,8 +194,9 @@ fn choose(
     }))
 }
 
-/// Lowers the weights of the servers that the writer keeps busy (invariant N4). Returns those that take part: a server with little
-/// weight gains none by being idle, or it would fill as fast as the others. If some servers are `of_kind`, only they take part.
+/// Lowers the weights of the servers that the writer keeps busy (invariant N4). Returns those that
+/// take part: a server with little weight gains none by being idle, or it would fill as fast as the
+/// others. If some servers are `of_kind`, only they take part.
 fn prefer_idle(
     views: &mut BTreeMap<ServerId, ServerView>,
     request: &pb::OpenChunkRequest,
@@ -248,16 +251,20 @@ fn refuse(errno: Errno, patience: Duration) -> Answer {
 
 /// For how long the client should repeat its request.
 ///
-/// - There are enough servers, but their disks are full: `server_suspect`. In this time the space of files that were
-///   just removed becomes free. The time is longer while history may make the room (invariant X9).
-/// - Servers are missing for copies: 2 × `server_suspect`. In this time a slow server answers again.
-/// - Servers are missing for k+m: the whole `operation_deadline`, because such a chunk needs all its shards.
+/// - There are enough servers, but their disks are full: `server_suspect`. In this time the space
+///   of files that were just removed becomes free. The time is longer while history may make the
+///   room (invariant X9).
+/// - Servers are missing for copies: 2 × `server_suspect`. In this time a slow server answers
+///   again.
+/// - Servers are missing for k+m: the whole `operation_deadline`, because such a chunk needs all
+///   its shards.
 fn patience(shared: &Shared, layout: &pb::Layout, no_room: NoRoom) -> Result<Duration, Refusal> {
     let views = chunkservers::views(shared).map_err(shared.stops())?;
     let active = |view: &&ServerView| view.state == pb::ServerState::Active;
     let (alive, silent): (Vec<_>, Vec<_>) =
         views.values().filter(active).partition(|view| view.alive);
-    // Servers are missing if too few are alive, or if the silent ones would make up for those that are full.
+    // Servers are missing if too few are alive, or if the silent ones would make up for those that
+    // are full.
     let missing = alive.len() < no_room.needed || no_room.usable + silent.len() >= no_room.needed;
     let limits = &shared.limits;
     let usual = match (missing, layout.data) {
@@ -274,9 +281,11 @@ fn patience(shared: &Shared, layout: &pb::Layout, no_room: NoRoom) -> Result<Dur
     Ok(usual.max(longer.unwrap_or_default()))
 }
 
-/// Makes a new chunk due if its class has a policy, or if it is crowded because servers were silent or full.
+/// Makes a new chunk due if its class has a policy, or if it is crowded because servers were silent
+/// or full.
 fn opened(shared: &Shared, chunk: &pb::Chunk, policy: &Policy) -> Result<(), TableError> {
-    // The servers are read after the commit. An audit for a change before it may have missed the chunk.
+    // The servers are read after the commit. An audit for a change before it may have missed the
+    // chunk.
     let servers = &chunkservers::views(shared)?;
     let regions =
         Regions { policy, servers, domains: &Domains::of(servers), wish: Wish::default() };

@@ -1,4 +1,5 @@
-//! A session in which the leader itself changes files, so that leases, notices and quotas apply as they do to a mount.
+//! A session in which the leader itself changes files, so that leases, notices and quotas apply as
+//! they do to a mount.
 
 use super::{recall, sessions, settle};
 use crate::Shared;
@@ -12,8 +13,8 @@ use prost::Message;
 use std::ops::Range;
 use std::time::Duration;
 
-/// How long a change of a file or directory waits for a mount that holds it. If the mount is gone, its session ends
-/// before.
+/// How long a change of a file or directory waits for a mount that holds it. If the mount is gone,
+/// its session ends before.
 pub(crate) const RECALL_DEADLINE: Duration = Duration::from_secs(12);
 const HOST: &str = "administration";
 
@@ -80,7 +81,8 @@ impl<'a> OwnSession<'a> {
         Ok(())
     }
 
-    /// Keeps the session alive. Fails in a later term, because another leader may have done the same work meanwhile.
+    /// Keeps the session alive. Fails in a later term, because another leader may have done the
+    /// same work meanwhile.
     pub(crate) fn go_on(&self) -> Result<(), Refusal> {
         sessions::renew(self.shared, self.id);
         let is_same = self.shared.raft.term() == self.term;
@@ -91,10 +93,11 @@ impl<'a> OwnSession<'a> {
         }
     }
 
-    /// Carries out operations in their order; the first few in one command. Afterwards every mount sees the changes.
+    /// Carries out operations in their order; the first few in one command. Afterwards every mount
+    /// sees the changes.
     ///
-    /// A mount that holds an inode must give that back first: it computes the results of its own operations from the attributes
-    /// that it knows, and these must not change beside it.
+    /// A mount that holds an inode must give that back first: it computes the results of its own
+    /// operations from the attributes that it knows, and these must not change beside it.
     pub(crate) async fn run(&mut self, ops: &[Op]) -> Result<Vec<OpResult>, Stop> {
         let mut done = Vec::new();
         let mut give_up = seam::now() + RECALL_DEADLINE;

@@ -1,4 +1,5 @@
-//! Answers the queries of mounts: the leader from the present state, a follower from one of known age (invariant L3).
+//! Answers the queries of mounts: the leader from the present state, a follower from one of known
+//! age (invariant L3).
 
 use super::reading::Asked;
 use super::{directory_readers, recall, settle, statfs};
@@ -48,7 +49,8 @@ pub(crate) async fn query(shared: &Shared, peer: &Peer, request: pb::QueryReques
     if needs_leader() {
         statfs::await_heartbeats(shared).await?;
     }
-    // The caller is judged last, so that the answer holds nothing from after its rights have changed.
+    // The caller is judged last, so that the answer holds nothing from after its rights have
+    // changed.
     let pass = gate::mount(shared, peer, request.session).await?;
     let asked = Asked::new(pass, request);
     let session = asked.session;
@@ -72,7 +74,8 @@ fn dated(reply: pb::QueryReply, term: Term, age: Duration) -> Outgoing {
     Outgoing::new::<calls::Query>(&pb::QueryReply { term: term.get(), age_ms, ..reply })
 }
 
-/// The answer to queries from the current state, without the term, and the held inodes that the session needs.
+/// The answer to queries from the current state, without the term, and the held inodes that the
+/// session needs.
 async fn answer(
     shared: &Shared,
     asked: &Arc<Asked>,
@@ -102,7 +105,8 @@ async fn answer(
         kept = kept + 1;
     }
     results.truncate(kept);
-    // After the clock was set back a little, commands keep the time from before (invariant B3), and so must the clients.
+    // After the clock was set back a little, commands keep the time from before (invariant B3), and
+    // so must the clients.
     let latest = mooseng_namespace::time_ns(&view).map_err(shared.stops())?;
     let clock_ns = shared.raft.clock_ns();
     let is_set_back = shared.raft.has(mooseng_core::posix::Feature::Clocks)
@@ -111,8 +115,8 @@ async fn answer(
     Ok((pb::QueryReply { index: index.get(), results, time_ns, ..Default::default() }, held))
 }
 
-/// Marks the servers that are alive, so that the client reads from those first. A follower gets no heartbeats, and
-/// knows only which servers were declared dead.
+/// Marks the servers that are alive, so that the client reads from those first. A follower gets no
+/// heartbeats, and knows only which servers were declared dead.
 pub(crate) fn mark_alive(shared: &Shared, result: &mut pb::QueryResult) {
     let chunks @ [_, ..] = chunks_in(result) else { return };
     if !shared.raft.is_leader() {

@@ -1,5 +1,6 @@
-//! Reads the rows for a call with queries. While such calls take long, because they list directories or wait for the disk,
-//! other threads read for them, and the master's own thread goes on. Short calls would only lose by the hand-off.
+//! Reads the rows for a call with queries. While such calls take long, because they list
+//! directories or wait for the disk, other threads read for them, and the master's own thread goes
+//! on. Short calls would only lose by the hand-off.
 
 use crate::Shared;
 use crate::access::gate::Pass;
@@ -44,7 +45,8 @@ impl Default for Reading {
 }
 
 impl Reading {
-    /// The results of the first queries, at least of one. The state may have changed when this returns.
+    /// The results of the first queries, at least of one. The state may have changed when this
+    /// returns.
     pub(super) async fn results(
         &self,
         shared: &Shared,
@@ -81,8 +83,8 @@ fn read(
     let grant = &asked.pass.grant;
     let mut bytes = 0;
     let results = asked.queries.iter().map_while(|query| {
-        // The reply must fit into a frame, and one caller must not keep the others waiting. The caller sends the
-        // remaining queries again.
+        // The reply must fit into a frame, and one caller must not keep the others waiting. The
+        // caller sends the remaining queries again.
         if bytes >= bytes_max {
             mark!("not all queries of a call answered");
             return None;

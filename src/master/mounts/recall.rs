@@ -1,8 +1,9 @@
 //! Leases that other sessions want back (invariants G2 and G3).
 //!
-//! A client that hears that an inode is held calls Recall, and then repeats its operation. The leader names the inode
-//! in its answers to the holder's Watch until the holder has given it back. The tables say who holds an inode; only the
-//! leader's memory says who wants it ([`Watches`]). A new leader learns that from the next calls.
+//! A client that hears that an inode is held calls Recall, and then repeats its operation. The
+//! leader names the inode in its answers to the holder's Watch until the holder has given it back.
+//! The tables say who holds an inode; only the leader's memory says who wants it ([`Watches`]). A
+//! new leader learns that from the next calls.
 //!
 //! [`Watches`]: super::watch::Watches
 
@@ -22,9 +23,11 @@ use std::time::Duration;
 
 /// Most inodes that one call names.
 const INODES_MAX: usize = 1024;
-/// Most inodes that are recalled from one session at a time. Further ones are recalled when clients repeat their calls.
+/// Most inodes that are recalled from one session at a time. Further ones are recalled when clients
+/// repeat their calls.
 const RECALLED_MAX: usize = 4096;
-/// Longest wait of a call until the inodes are given back. Then the client repeats its operation, and the call.
+/// Longest wait of a call until the inodes are given back. Then the client repeats its operation,
+/// and the call.
 const WAIT_MAX: Duration = Duration::from_millis(250);
 /// The leader repeats a recall after this time if the holder has not given the inode back.
 pub(super) const TELL_AGAIN: Duration = Duration::from_millis(250);
@@ -80,7 +83,8 @@ impl Recalled {
         self.inodes.keys().copied().collect()
     }
 
-    /// For how long another session has been waiting for one of the inodes; `None` if none waits any more.
+    /// For how long another session has been waiting for one of the inodes; `None` if none waits
+    /// any more.
     pub(super) fn wanted_for(&self, now: Mono) -> Option<Duration> {
         let waits = |wanted: &&Wanted| now.since(wanted.asked) <= ASKS_WITHIN;
         self.inodes.values().filter(waits).map(|wanted| now.since(wanted.since)).max()
@@ -118,8 +122,8 @@ pub(crate) async fn recall(
     Ok(Outgoing::new::<calls::Recall>(&pb::RecallReply { errno }))
 }
 
-/// Recalls the inodes and waits until no session other than `asker` holds one of them. Returns `false` if `until` comes
-/// first.
+/// Recalls the inodes and waits until no session other than `asker` holds one of them. Returns
+/// `false` if `until` comes first.
 pub(crate) async fn wait(
     shared: &Shared,
     asker: SessionId,
@@ -127,7 +131,8 @@ pub(crate) async fn wait(
     until: Mono,
 ) -> Result<bool, Refusal> {
     loop {
-        // Subscribe before reading the tables, so that a release between the read and the wait is not missed.
+        // Subscribe before reading the tables, so that a release between the read and the wait is
+        // not missed.
         let given_back = shared.watches.next_given_back();
         if !begin(shared, asker, inodes)? {
             return Ok(true);
@@ -139,7 +144,8 @@ pub(crate) async fn wait(
     }
 }
 
-/// Tells the holders that `asker` wants these inodes. Returns whether another session holds one of them.
+/// Tells the holders that `asker` wants these inodes. Returns whether another session holds one of
+/// them.
 pub(crate) fn begin(shared: &Shared, asker: SessionId, inodes: &[u64]) -> Result<bool, Refusal> {
     if inodes.is_empty() {
         return Ok(false);
@@ -167,8 +173,9 @@ fn held_by_others(
     Ok(held)
 }
 
-/// The inodes to recall in an answer to the session: other sessions want them, and this one still holds them. A lease
-/// can also end without a Release, for example when the holder removes the file.
+/// The inodes to recall in an answer to the session: other sessions want them, and this one still
+/// holds them. A lease can also end without a Release, for example when the holder removes the
+/// file.
 pub(super) fn to_tell(shared: &Shared, session: SessionId) -> Result<Vec<u64>, Refusal> {
     let recalled = shared.watches.recalled(session);
     if recalled.is_empty() {
@@ -190,7 +197,8 @@ pub(super) fn to_tell(shared: &Shared, session: SessionId) -> Result<Vec<u64>, R
 
 // ---- older mounts ----
 
-/// Progress of the leader's scan for held inodes, which it runs before it admits a mount without lease support.
+/// Progress of the leader's scan for held inodes, which it runs before it admits a mount without
+/// lease support.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Cleared {
     /// Number of leases that had been given when the search began.
@@ -200,8 +208,9 @@ pub(crate) struct Cleared {
 }
 
 impl Cleared {
-    /// Takes the number of leases given so far. Returns that number as of the start of the pass, and the inode at which
-    /// the search goes on. `None` if nothing is held: a pass is complete, and no lease was given since it began.
+    /// Takes the number of leases given so far. Returns that number as of the start of the pass,
+    /// and the inode at which the search goes on. `None` if nothing is held: a pass is complete,
+    /// and no lease was given since it began.
     fn continues(self, holds: u64) -> Option<(u64, InodeId)> {
         match self.next {
             Some(next) => Some((self.holds, next)),
@@ -211,9 +220,10 @@ impl Cleared {
     }
 }
 
-/// Recalls all leases of all sessions, for a mount without lease support (invariant G5). That mount's session must be open
-/// already, because then the masters give leases only for new inodes in held directories. Refuses as Busy after
-/// [`CLEAR_MAX`] or shortly before `deadline`; the next call resumes the search.
+/// Recalls all leases of all sessions, for a mount without lease support (invariant G5). That
+/// mount's session must be open already, because then the masters give leases only for new inodes
+/// in held directories. Refuses as Busy after [`CLEAR_MAX`] or shortly before `deadline`; the next
+/// call resumes the search.
 pub(crate) async fn clear(shared: &Shared, deadline: Mono) -> Result<(), Refusal> {
     let until = (seam::now() + CLEAR_MAX).min(deadline - ANSWER_TIME);
     loop {
@@ -231,8 +241,8 @@ pub(crate) async fn clear(shared: &Shared, deadline: Mono) -> Result<(), Refusal
     }
 }
 
-/// Looks for held inodes in the next part of the table. Returns them, and the position after them; `None` if nothing
-/// is held in the whole table.
+/// Looks for held inodes in the next part of the table. Returns them, and the position after them;
+/// `None` if nothing is held in the whole table.
 fn search(shared: &Shared) -> Result<(Vec<u64>, Option<Cleared>), TableError> {
     let view = shared.raft.view();
     let given = view.get::<Counters>(&0)?.map_or(0, |row| row.holds);

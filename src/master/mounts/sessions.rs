@@ -1,4 +1,5 @@
-//! Client sessions: the leader opens them, keeps them alive, and commits the expiry of silent ones (invariant B2).
+//! Client sessions: the leader opens them, keeps them alive, and commits the expiry of silent ones
+//! (invariant B2).
 
 use super::{lock_waits, recall, settle, terms};
 use crate::Shared;
@@ -19,7 +20,8 @@ use std::time::Duration;
 
 /// Longest host name that is recorded.
 const HOST_BYTES_MAX: usize = 255;
-/// A living client has this long to give back what others want. A write-back that cannot succeed is given up before.
+/// A living client has this long to give back what others want. A write-back that cannot succeed is
+/// given up before.
 const RELEASE_MAX: Duration = Duration::from_secs(90);
 
 /// Live sessions, and when the leader last heard from each.
@@ -99,7 +101,8 @@ pub(crate) async fn open(
     };
     let (_, _, outcome) =
         shared.propose(pb::proposal::Kind::OpenSession(command)).await.map_err(refusal)?;
-    // An earlier request with this nonce has opened a session, but its reply was lost. The session has expired since.
+    // An earlier request with this nonce has opened a session, but its reply was lost. The session
+    // has expired since.
     if outcome.errno == Errno::ESTALE.get() {
         let reply = pb::OpenSessionReply { errno: outcome.errno, ..Default::default() };
         return Ok(Outgoing::new::<calls::OpenSession>(&reply));
@@ -133,9 +136,9 @@ pub(crate) async fn keepalive(
     Ok(Outgoing::new::<calls::Keepalive>(&pb::KeepaliveReply { errno, ttl_ms: ttl_ms(shared) }))
 }
 
-/// Renews a session. Returns the leader's term, and the errno for the client: ESTALE if the session is over. The result
-/// comes only after a majority has confirmed the lead since this call began: a deposed leader must not make a client
-/// believe that its session is alive (invariant B2).
+/// Renews a session. Returns the leader's term, and the errno for the client: ESTALE if the session
+/// is over. The result comes only after a majority has confirmed the lead since this call began: a
+/// deposed leader must not make a client believe that its session is alive (invariant B2).
 pub(crate) async fn confirm(shared: &Shared, session: SessionId) -> Result<(Term, i32), Refusal> {
     let (term, _) = shared.raft.read_index().await.map_err(refusal)?;
     must_lead(shared)?;
@@ -162,8 +165,8 @@ pub(crate) async fn close(
     Ok(Outgoing::new::<calls::CloseSession>(&pb::CloseSessionReply { errno: outcome.errno }))
 }
 
-/// Commits the expiry of sessions that were silent for too long, or have kept what others want for too long (invariants B2
-/// and G3).
+/// Commits the expiry of sessions that were silent for too long, or have kept what others want for
+/// too long (invariants B2 and G3).
 pub(crate) async fn expire(shared: &Arc<Shared>) -> Result<(), Refusal> {
     settle::expire(shared)?;
     let all: Vec<(SessionId, Mono)> =
@@ -178,7 +181,8 @@ pub(crate) async fn expire(shared: &Arc<Shared>) -> Result<(), Refusal> {
         if leadership::noticed_stall(shared) {
             return Ok(());
         }
-        // While the leader ended the sessions before this one, it may have heard from this one again.
+        // While the leader ended the sessions before this one, it may have heard from this one
+        // again.
         let Some(last) = shared.leader_state().sessions.0.get(&session).copied() else { continue };
         let Some(why) = why_over(shared, session, last)? else { continue };
         tracing::warn!(%session, "session expired: its client {why}; its open chunks are sealed");
@@ -188,7 +192,8 @@ pub(crate) async fn expire(shared: &Arc<Shared>) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Why the leader must end a session that it last heard from at `last`; `None` if the session may go on.
+/// Why the leader must end a session that it last heard from at `last`; `None` if the session may
+/// go on.
 fn why_over(shared: &Shared, session: SessionId, last: Mono) -> Result<Option<String>, Refusal> {
     let limits = &shared.limits;
     let silent = clock().since(last);

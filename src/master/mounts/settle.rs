@@ -1,4 +1,5 @@
-//! Lets the calls of mounts use the leader's [`Shares`], and the call Settled wait for acknowledgements.
+//! Lets the calls of mounts use the leader's [`Shares`], and the call Settled wait for
+//! acknowledgements.
 
 use super::shares::{ONCE, Shares};
 use crate::Shared;
@@ -15,12 +16,14 @@ use mooseng_wire::{Outgoing, Refusal, RefusalCode, calls};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 
-/// Longest wait of one call Settled. The client takes a leader that answers much later for one that hangs.
+/// Longest wait of one call Settled. The client takes a leader that answers much later for one that
+/// hangs.
 const WAIT_MAX: Duration = Duration::from_millis(250);
 
 /// The shares, and the calls that wait for them.
 ///
-/// No other lock may be taken while this one is held, because Raft reports each entry while it is being applied.
+/// No other lock may be taken while this one is held, because Raft reports each entry while it is
+/// being applied.
 #[derive(Default)]
 pub(crate) struct Sharing {
     shares: Mutex<Shares>,
@@ -91,8 +94,8 @@ pub(crate) fn note_election(shared: &Shared) {
     }
 }
 
-/// Forgets the shares of silent sessions. The first call of a term also notes the sessions of earlier leaders, so it
-/// should come before this leader opens one.
+/// Forgets the shares of silent sessions. The first call of a term also notes the sessions of
+/// earlier leaders, so it should come before this leader opens one.
 pub(crate) fn expire(shared: &Shared) -> Result<(), Refusal> {
     with(shared, Shares::expire).map(drop)
 }
@@ -116,7 +119,8 @@ pub(super) fn watch(
     Ok(news)
 }
 
-/// The notices for a Watch that arrived at `arrived`. The leader must have confirmed its lead since.
+/// The notices for a Watch that arrived at `arrived`. The leader must have confirmed its lead
+/// since.
 pub(super) fn news(
     shared: &Shared,
     request: &pb::WatchRequest,
@@ -152,8 +156,8 @@ fn attrs_in(result: &pb::QueryResult) -> impl Iterator<Item = &Attr> {
     result.dir.iter().chain(attr).chain(entries.iter().filter_map(|entry| entry.attr.as_ref()))
 }
 
-/// Completes the reply to a batch that was applied, or repeated, at `index`. If notices are open, and unless the client
-/// `settles` by itself, the reply waits for them (invariant S7).
+/// Completes the reply to a batch that was applied, or repeated, at `index`. If notices are open,
+/// and unless the client `settles` by itself, the reply waits for them (invariant S7).
 pub(crate) async fn finish(
     shared: &Shared,
     (session, settles): (SessionId, bool),
@@ -184,8 +188,9 @@ pub(crate) async fn settled(shared: &Shared, request: pb::SettledRequest) -> Ans
     Ok(Outgoing::new::<calls::Settled>(&pb::SettledReply { settled }))
 }
 
-/// Settled for a session that was refused this lock: the kernel reports the last close of a descriptor only after
-/// close(2) has returned, so a conflicting lock may be about to end (invariant F7).
+/// Settled for a session that was refused this lock: the kernel reports the last close of a
+/// descriptor only after close(2) has returned, so a conflicting lock may be about to end
+/// (invariant F7).
 pub(crate) async fn closed(shared: &Shared, session: SessionId, lock: pb::Lock) -> Answer {
     must_lead(shared)?;
     let others = || {
@@ -205,13 +210,15 @@ pub(crate) async fn closed(shared: &Shared, session: SessionId, lock: pb::Lock) 
     }))
 }
 
-/// Waits for the notices that the session's changes have caused so far. Returns `false` if `until` comes first.
+/// Waits for the notices that the session's changes have caused so far. Returns `false` if `until`
+/// comes first.
 async fn wait(shared: &Shared, session: SessionId, until: Mono) -> Result<bool, Refusal> {
     let mut awaited = with(shared, |shares, _| shares.awaited(session))?.unwrap_or_default();
     acknowledged(shared, until, |shares, now| shares.unsettled(session, &mut awaited, now)).await
 }
 
-/// Waits until `open` returns `None`; it otherwise returns when to look again. Returns `false` if `until` comes first.
+/// Waits until `open` returns `None`; it otherwise returns when to look again. Returns `false` if
+/// `until` comes first.
 async fn acknowledged(
     shared: &Shared,
     until: Mono,

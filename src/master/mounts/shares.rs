@@ -1,8 +1,10 @@
-//! The leader's record of which session caches which inode, and of the notices that are under way (rules S).
+//! The leader's record of which session caches which inode, and of the notices that are under way
+//! (rules S).
 //!
-//! The leader applies a change first, and then queues a notice for each other session that shares the inode. Only the
-//! writer's program waits, until each of these sessions has acknowledged its notice or relies on its shares no more.
-//! Nothing here is in the log. A new leader instead takes every session for one that shares everything.
+//! The leader applies a change first, and then queues a notice for each other session that shares
+//! the inode. Only the writer's program waits, until each of these sessions has acknowledged its
+//! notice or relies on its shares no more. Nothing here is in the log. A new leader instead takes
+//! every session for one that shares everything.
 //!
 //! This file decides; [`super::settle`] has the calls that wait.
 
@@ -17,7 +19,8 @@ use tokio::sync::oneshot;
 
 /// Inodes in one [`Block`].
 const BLOCK_INODES: u64 = u64::BITS as u64;
-/// Most notices that wait for one session. With more it loses all its shares, which takes one notice.
+/// Most notices that wait for one session. With more it loses all its shares, which takes one
+/// notice.
 const OPEN_MAX: usize = 4096;
 /// In place of a generation: the results are valid for the one call that asked.
 pub(super) const ONCE: u64 = u64::MAX;
@@ -33,7 +36,8 @@ struct Block {
     named: u64,
     /// The mount's kernel may cache names in the directory.
     inside: u64,
-    /// A notice has cleared the bit in `state`. Until it is acknowledged, a further change must wait for it too.
+    /// A notice has cleared the bit in `state`. Until it is acknowledged, a further change must
+    /// wait for it too.
     told: u64,
     /// Number of the last notice about one of these inodes.
     told_in: u64,
@@ -45,13 +49,15 @@ struct Sharer {
     generation: u64,
     /// The last applied entry when the generation began.
     began: LogIndex,
-    /// When its latest Watch arrived; for a session of an earlier leader, at first when the term began.
+    /// When its latest Watch arrived; for a session of an earlier leader, at first when the term
+    /// began.
     watched: Mono,
     /// Whether it has sent this leader a Watch.
     has_watched: bool,
     /// Numbers of its blocks.
     blocks: Vec<u64>,
-    /// Notices that are not acknowledged, and when each was queued. The last one has the number `last`.
+    /// Notices that are not acknowledged, and when each was queued. The last one has the number
+    /// `last`.
     open: VecDeque<(Mono, Notice)>,
     last: u64,
     acknowledged: u64,
@@ -60,7 +66,8 @@ struct Sharer {
 }
 
 impl Sharer {
-    /// From this time on the mount relies on its shares no more, unless it acknowledges or watches before (invariant S9).
+    /// From this time on the mount relies on its shares no more, unless it acknowledges or watches
+    /// before (invariant S9).
     fn deadline(&self) -> Mono {
         let oldest = self.open.front().map_or(self.watched, |(queued, _)| *queued);
         oldest.min(self.watched) + NOTICE_WAIT_MAX
@@ -99,7 +106,8 @@ pub(super) struct Shares {
     generations: u64,
     sharers: BTreeMap<SessionId, Sharer>,
     blocks: BTreeMap<(u64, SessionId), Block>,
-    /// Sessions that may rely on shares of an earlier generation, and until when. Every change waits for them.
+    /// Sessions that may rely on shares of an earlier generation, and until when. Every change
+    /// waits for them.
     unknown: BTreeMap<SessionId, Mono>,
     /// The notices that the changes of each session have caused.
     awaited: BTreeMap<SessionId, Awaited>,
@@ -111,8 +119,8 @@ fn place(inode: u64) -> (u64, u64) {
 }
 
 impl Shares {
-    /// Forgets everything if `term` is a later one. Generations begin at a random number, because a master that restarts
-    /// may lead in its old term again.
+    /// Forgets everything if `term` is a later one. Generations begin at a random number, because a
+    /// master that restarts may lead in its old term again.
     pub fn turn(&mut self, term: Term, now: Mono) {
         if self.term < term {
             let index = self.index;
@@ -123,8 +131,8 @@ impl Shares {
         }
     }
 
-    /// This master has won the election of `term`. Between regions its first commit may take a second more, which then
-    /// counts towards the wait of invariant S5.
+    /// This master has won the election of `term`. Between regions its first commit may take a
+    /// second more, which then counts towards the wait of invariant S5.
     pub fn elected(&mut self, term: Term, now: Mono) {
         if self.elected.is_none_or(|(won, _)| won < term) {
             self.elected = Some((term, now));
@@ -183,7 +191,8 @@ impl Shares {
         self.unknown.remove(&session);
     }
 
-    /// Forgets the sessions that rely on their shares no more, and the notices that no change waits for.
+    /// Forgets the sessions that rely on their shares no more, and the notices that no change waits
+    /// for.
     pub fn expire(&mut self, now: Mono) {
         let late = self.sharers.iter().filter(|(_, sharer)| sharer.deadline() <= now);
         for session in late.map(|(session, _)| *session).collect::<Vec<_>>() {
@@ -198,7 +207,8 @@ impl Shares {
 
     // ---- grants ----
 
-    /// Grants shares of the inodes in an answer from the state at `index`. Returns the generation, or [`ONCE`].
+    /// Grants shares of the inodes in an answer from the state at `index`. Returns the generation,
+    /// or [`ONCE`].
     pub fn grant<'a>(
         &mut self,
         session: SessionId,
@@ -231,7 +241,8 @@ impl Shares {
         generation
     }
 
-    /// Takes all shares of the sessions that have most, until there are at most `blocks_max` blocks.
+    /// Takes all shares of the sessions that have most, until there are at most `blocks_max`
+    /// blocks.
     pub fn bound(&mut self, blocks_max: usize) {
         while self.blocks.len() > blocks_max {
             let most = self.sharers.iter().max_by_key(|(_, sharer)| sharer.blocks.len());
@@ -240,7 +251,8 @@ impl Shares {
         }
     }
 
-    /// The generation in which the session got the shares of a batch that was applied at `index`, or [`ONCE`].
+    /// The generation in which the session got the shares of a batch that was applied at `index`,
+    /// or [`ONCE`].
     pub fn generation_at(&self, session: SessionId, index: LogIndex) -> u64 {
         let sharer = self.sharers.get(&session).filter(|sharer| sharer.began < index);
         sharer.map_or(ONCE, |sharer| sharer.generation)
@@ -307,8 +319,8 @@ impl Shares {
         crowded.into_iter().for_each(|session| self.restart(session));
     }
 
-    /// Asks these sessions to end the locks of their closed descriptors of a file (invariant F7). Leaves out a session with
-    /// many open notices, so that these notices never cost it its shares.
+    /// Asks these sessions to end the locks of their closed descriptors of a file (invariant F7).
+    /// Leaves out a session with many open notices, so that these notices never cost it its shares.
     pub fn ask_for_closes(
         &mut self,
         sessions: &BTreeSet<SessionId>,
@@ -331,7 +343,8 @@ impl Shares {
         self.awaited.get(&session).cloned().unwrap_or_default()
     }
 
-    /// Removes from `awaited` what needs no more waiting. Returns when the next of the others is given up.
+    /// Removes from `awaited` what needs no more waiting. Returns when the next of the others is
+    /// given up.
     pub fn still_open(&self, awaited: &mut Awaited, now: Mono) -> Option<Mono> {
         let deadline = |session: &SessionId, NoticeId { generation, number }| {
             let sharer = self.sharers.get(session)?;
@@ -342,8 +355,8 @@ impl Shares {
         awaited.iter().filter_map(|(session, notice)| deadline(session, *notice)).min()
     }
 
-    /// `None` if all other mounts know the changes of `writer` that have caused `awaited`. Otherwise the time at which
-    /// that may become true without an acknowledgement.
+    /// `None` if all other mounts know the changes of `writer` that have caused `awaited`.
+    /// Otherwise the time at which that may become true without an acknowledgement.
     pub fn unsettled(&self, writer: SessionId, awaited: &mut Awaited, now: Mono) -> Option<Mono> {
         maybe!(self.unknown.contains_key(&writer), "change comes before its mount's Watch");
         let unknown =
@@ -368,7 +381,8 @@ impl Shares {
         sharer
     }
 
-    /// Takes the acknowledgements of a Watch. Returns a receiver that ends when there is news for the session.
+    /// Takes the acknowledgements of a Watch. Returns a receiver that ends when there is news for
+    /// the session.
     pub fn watch(
         &mut self,
         session: SessionId,

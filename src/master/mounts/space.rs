@@ -1,13 +1,16 @@
 //! What the leader does while disks are nearly full.
 //!
-//! **Its own disk.** The leader refuses every operation that grows the metadata. Such an operation fails with ENOSPC,
-//! but keeps its place in the session's stream. Files can still be removed, truncated and closed, which makes room
-//! again. `raft::space` decides when the disk counts as nearly full. The disks of the other masters do not matter here.
+//! **Its own disk.** The leader refuses every operation that grows the metadata. Such an operation
+//! fails with ENOSPC, but keeps its place in the session's stream. Files can still be removed,
+//! truncated and closed, which makes room again. `raft::space` decides when the disk counts as
+//! nearly full. The disks of the other masters do not matter here.
 //!
-//! **Disks of chunkservers.** While a chunkserver is nearly full, garbage is collected sooner and in smaller amounts.
+//! **Disks of chunkservers.** While a chunkserver is nearly full, garbage is collected sooner and
+//! in smaller amounts.
 //!
-//! **Early answers.** A client that has told a program that an operation succeeded cannot take that back. So clients
-//! answer early only while there is room for twice what all of them may have in flight ([`has_space`]).
+//! **Early answers.** A client that has told a program that an operation succeeded cannot take that
+//! back. So clients answer early only while there is room for twice what all of them may have in
+//! flight ([`has_space`]).
 
 use super::statfs;
 use crate::Shared;
@@ -30,7 +33,8 @@ pub(crate) const FULL_CHUNKS: u64 = 4;
 
 /// Most operations that a client has answered early and the masters have not applied yet.
 const EARLY_OPS_MAX: u64 = 4096;
-/// Disk space that such an operation takes on a master at most, in the log and in the tables together.
+/// Disk space that such an operation takes on a master at most, in the log and in the tables
+/// together.
 const OP_BYTES: u64 = 2048;
 /// How long the result of [`has_space`] is used again.
 const ROOM_KNOWN_FOR: Duration = Duration::from_millis(200);
@@ -38,7 +42,8 @@ const ROOM_KNOWN_FOR: Duration = Duration::from_millis(200);
 /// A writer waits for history to give way for so many times `server_suspect`.
 const PATIENCE: u32 = 20;
 
-/// What the mounts want of the job that lets history give way, and what it has achieved (invariant X9).
+/// What the mounts want of the job that lets history give way, and what it has achieved (invariant
+/// X9).
 #[derive(Default)]
 pub(crate) struct Demand {
     /// When a writer last found fewer servers with room than this number.
@@ -47,12 +52,13 @@ pub(crate) struct Demand {
     pub hopeless: Option<usize>,
     /// When history last gave way to writers, and how often their room was doubled by then.
     pub gave_way: Option<(Mono, u32)>,
-    /// A user has removed bytes while the leader's disk was nearly full. That frees no rows beside a snapshot.
+    /// A user has removed bytes while the leader's disk was nearly full. That frees no rows beside
+    /// a snapshot.
     pub has_removal: bool,
 }
 
-/// Notes that a writer has found fewer than `needed` servers with room. Returns for how long it should wait if history
-/// may make the room.
+/// Notes that a writer has found fewer than `needed` servers with room. Returns for how long it
+/// should wait if history may make the room.
 pub(super) fn refused(shared: &Shared, needed: usize) -> Result<Option<Duration>, TableError> {
     let view = shared.raft.view();
     let patience = shared.limits.server_suspect * PATIENCE;
@@ -72,8 +78,8 @@ pub(super) fn refused(shared: &Shared, needed: usize) -> Result<Option<Duration>
 #[derive(Default)]
 pub(crate) struct Room(Option<(Mono, bool)>);
 
-/// Whether this master and the chunkservers have room for twice what all clients may have in flight: dirty bytes, and
-/// operations that they have answered early.
+/// Whether this master and the chunkservers have room for twice what all clients may have in
+/// flight: dirty bytes, and operations that they have answered early.
 pub(super) fn has_space(shared: &Shared) -> Result<bool, Refusal> {
     let (sessions, known) = {
         let leader = shared.leader_state();
@@ -103,7 +109,8 @@ pub(crate) fn runs_full(shared: &Shared) -> bool {
 /// The chunkservers that are nearly full.
 pub(crate) fn full_servers(shared: &Shared) -> BTreeSet<ServerId> {
     let chunk_bytes = shared.limits.chunk_bytes as u64;
-    // A server whose disks have all failed has no free space either, but collecting garbage would free nothing on it.
+    // A server whose disks have all failed has no free space either, but collecting garbage would
+    // free nothing on it.
     let works = |beat: &Beat| beat.disks().iter().any(|disk| !disk.failed);
     let is_low = |beat: &Beat| {
         beat.chunks_that_fit(chunk_bytes) < FULL_CHUNKS
@@ -129,9 +136,10 @@ pub(crate) fn vet_growth(shared: &Shared) -> Result<(), Errno> {
     Ok(())
 }
 
-/// While this master's disk is nearly full, replaces each operation of a batch that grows the metadata by a
-/// `RefusedOp`. That one keeps the sequence number, so that the session's stream goes on (invariant B1). If the operation
-/// was applied earlier, the client still gets the remembered reply.
+/// While this master's disk is nearly full, replaces each operation of a batch that grows the
+/// metadata by a `RefusedOp`. That one keeps the sequence number, so that the session's stream goes
+/// on (invariant B1). If the operation was applied earlier, the client still gets the remembered
+/// reply.
 pub(super) fn refuse_growth(shared: &Shared, batch: &mut pb::Batch) {
     // While a snapshot keeps the old rows, a removal needs space too.
     let counters = || shared.raft.view().get::<Counters>(&0).ok().flatten().unwrap_or_default();

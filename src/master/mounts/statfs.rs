@@ -19,10 +19,12 @@ pub(super) fn asks(query: &pb::Query) -> bool {
     matches!(query.query, Some(pb::query::Query::Statfs(_)))
 }
 
-/// Waits until every active chunkserver has sent this leader a heartbeat, or counts as silent. The leader learns the
-/// free space from heartbeats, not from the log. Without this wait a new leader would report a full cluster.
+/// Waits until every active chunkserver has sent this leader a heartbeat, or counts as silent. The
+/// leader learns the free space from heartbeats, not from the log. Without this wait a new leader
+/// would report a full cluster.
 pub(super) async fn await_heartbeats(shared: &Shared) -> Result<(), Refusal> {
-    // A server counts as silent after `server_suspect`, but a new leader begins to count a little after its election.
+    // A server counts as silent after `server_suspect`, but a new leader begins to count a little
+    // after its election.
     let give_up = seam::now() + shared.limits.server_suspect * 2;
     while !heard_all(shared)? && seam::now() < give_up {
         tokio::time::sleep(CHECK_EVERY).await;
@@ -39,7 +41,8 @@ fn heard_all(shared: &Shared) -> Result<bool, Refusal> {
     Ok(leader.term == shared.raft.term() && (all || silent))
 }
 
-/// Fills in the space. Free are the bytes that would fit in new files of the default class, and in the quotas.
+/// Fills in the space. Free are the bytes that would fit in new files of the default class, and in
+/// the quotas.
 pub(super) fn fill(
     shared: &Shared,
     view: &View,
@@ -73,14 +76,15 @@ fn fitting(shared: &Shared, view: &View, part: fn(u64) -> u64) -> Result<u64, Re
     Ok(room(&servers, layout))
 }
 
-/// How many bytes of files fit on these servers. Each shard of a stripe must be on another server, so a server's free
-/// space does not count as far as the others have no room for the other shards.
+/// How many bytes of files fit on these servers. Each shard of a stripe must be on another server,
+/// so a server's free space does not count as far as the others have no room for the other shards.
 fn room(servers: &[Candidate], layout: pb::Layout) -> u64 {
     let usable = servers.iter().filter(|server| server.alive && !server.draining);
     let mut free: Vec<u128> = usable.map(|server| server.free_bytes.into()).collect();
     free.sort_unstable_by(|a, b| b.cmp(a));
     let wanted = (layout.data + layout.parity).max(1) as usize;
-    // Of three copies or more, two are enough for a new file; repair adds the others later (invariant A8).
+    // Of three copies or more, two are enough for a new file; repair adds the others later
+    // (invariant A8).
     let width = if layout.data <= 1 { wanted.min(free.len().max(2)) } else { wanted };
     if free.len() < width {
         return 0;
@@ -91,7 +95,8 @@ fn room(servers: &[Candidate], layout: pb::Layout) -> u64 {
         if free * left <= sum {
             break;
         }
-        // This server can hold a shard of every stripe. The other shards are spread over the other servers.
+        // This server can hold a shard of every stripe. The other shards are spread over the other
+        // servers.
         sum = sum - free;
         left = left - 1;
     }

@@ -1,5 +1,5 @@
-//! What the tables tell a session in each answer to Watch. A mount with shares calls twice a second, so the leader keeps the
-//! result for as long as no row changes.
+//! What the tables tell a session in each answer to Watch. A mount with shares calls twice a
+//! second, so the leader keeps the result for as long as no row changes.
 
 use crate::Shared;
 use crate::leadership::is_restoring;
@@ -37,7 +37,8 @@ impl KnownTerms {
     }
 }
 
-/// The terms of a session if they have been read since the last change of the tables. Then the session is live.
+/// The terms of a session if they have been read since the last change of the tables. Then the
+/// session is live.
 pub(super) fn known(shared: &Shared, view: &View, session: SessionId) -> Option<Terms> {
     shared.leader_state().terms.in_view(view).get(&session).copied()
 }

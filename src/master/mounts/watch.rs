@@ -1,10 +1,12 @@
-//! The call Watch. It keeps a session alive like Keepalive, and waits at the leader until there is news for the client:
-//! granted lock requests, recalls of inodes that the client holds, and notices about those that it shares.
+//! The call Watch. It keeps a session alive like Keepalive, and waits at the leader until there is
+//! news for the client: granted lock requests, recalls of inodes that the client holds, and notices
+//! about those that it shares.
 //!
-//! [`Watches`] remembers each grant since the session's first Watch, until the client acknowledges it. The leader may
-//! drop this state at any time. Each answer names the log index after which grants are remembered; when that index
-//! changes, the client asks about its earlier lock requests (invariant F5). Dropped recalls come back, because clients that
-//! want an inode keep asking for it (see `recall`).
+//! [`Watches`] remembers each grant since the session's first Watch, until the client acknowledges
+//! it. The leader may drop this state at any time. Each answer names the log index after which
+//! grants are remembered; when that index changes, the client asks about its earlier lock requests
+//! (invariant F5). Dropped recalls come back, because clients that want an inode keep asking for it
+//! (see `recall`).
 
 use super::recall::{self, Recalled, TELL_AGAIN};
 use super::terms::{self, Terms};
@@ -23,14 +25,17 @@ use tokio::sync::oneshot;
 
 /// Most grants in one reply. The client's next call acknowledges them, and gets more.
 const GRANTS_IN_REPLY: usize = 1024;
-/// Waits without news end at so many common times in their length, because waking up costs the leader more than an answer.
+/// Waits without news end at so many common times in their length, because waking up costs the
+/// leader more than an answer.
 const TICKS_IN_WAIT: u64 = 10;
-/// Most unacknowledged grants of a session. Beyond that the leader forgets them all, and the client has to ask.
+/// Most unacknowledged grants of a session. Beyond that the leader forgets them all, and the client
+/// has to ask.
 const UNHEARD_MAX: usize = 64 << 10;
 
 /// News for the sessions that watch.
 ///
-/// No other lock may be taken while this one is held, because Raft reports each entry while it is being applied.
+/// No other lock may be taken while this one is held, because Raft reports each entry while it is
+/// being applied.
 #[derive(Default)]
 pub(crate) struct Watches(Mutex<State>);
 
@@ -54,7 +59,8 @@ struct State {
 struct News {
     /// Granted lock requests that the client has not acknowledged.
     unheard: BTreeSet<u64>,
-    /// The last applied entry when the session began to watch; 0 before. `unheard` has all later grants.
+    /// The last applied entry when the session began to watch; 0 before. `unheard` has all later
+    /// grants.
     since: LogIndex,
     /// Inodes that the session holds and others want.
     recalled: Recalled,
@@ -74,13 +80,15 @@ struct Begun {
     call: u64,
     /// See [`News::since`].
     since: LogIndex,
-    /// Ends when there is news, when the session has a newer call or is over, and when this master stops leading.
+    /// Ends when there is news, when the session has a newer call or is over, and when this master
+    /// stops leading.
     news: oneshot::Receiver<()>,
 }
 
 impl Watches {
-    /// Records the releases and grants of an entry. A new term or a Raft snapshot first drops all news and wakes all
-    /// calls, because this master no longer leads in the term in which they were collected.
+    /// Records the releases and grants of an entry. A new term or a Raft snapshot first drops all
+    /// news and wakes all calls, because this master no longer leads in the term in which they were
+    /// collected.
     pub(crate) fn applied(&self, applied: &Applied<'_>) {
         let (proposals, outcomes): (&[pb::Proposal], &[pb::Outcome]) = match applied.what {
             Taken::Command(command, outcomes) => (&command.proposals[..], outcomes),
@@ -101,8 +109,8 @@ impl Watches {
         }
     }
 
-    /// Ends the wait of the session's earlier call and begins another. From now on all grants of the session are
-    /// remembered.
+    /// Ends the wait of the session's earlier call and begins another. From now on all grants of
+    /// the session are remembered.
     fn begin(&self, session: SessionId) -> Begun {
         let (waiting, news) = oneshot::channel();
         let mut state = self.0.lock();
@@ -126,8 +134,8 @@ impl Watches {
         begun
     }
 
-    /// Forgets the requests that the client has heard of. Returns whether the call should wait: there is no news, and
-    /// this still is the session's latest call.
+    /// Forgets the requests that the client has heard of. Returns whether the call should wait:
+    /// there is no news, and this still is the session's latest call.
     fn update(&self, begun: &Begun, heard: &[u64]) -> bool {
         let mut state = self.0.lock();
         let entry = state.sessions.get_mut(&begun.session);
@@ -138,15 +146,16 @@ impl Watches {
         entry.unheard.is_empty() && !entry.recalled.is_news()
     }
 
-    /// For how long the session's call may wait. The wait is short while a recall is pending, because the answer that
-    /// carried the recall may have been lost.
+    /// For how long the session's call may wait. The wait is short while a recall is pending,
+    /// because the answer that carried the recall may have been lost.
     fn longest_wait(&self, session: SessionId) -> Duration {
         let state = self.0.lock();
         let recalled = state.sessions.get(&session).is_some_and(|entry| !entry.recalled.is_empty());
         if recalled { TELL_AGAIN } else { Duration::MAX }
     }
 
-    /// The first requests that have got their lock, and of which the client has not said that it knows.
+    /// The first requests that have got their lock, and of which the client has not said that it
+    /// knows.
     fn unheard(&self, session: SessionId) -> Vec<u64> {
         let state = self.0.lock();
         let unheard = state.sessions.get(&session).map(|entry| &entry.unheard);
@@ -162,7 +171,8 @@ impl Watches {
 
     // ---- flushes ----
 
-    /// Asks the session's client to commit all its changes, under this number; 0 takes the request back (invariant X4).
+    /// Asks the session's client to commit all its changes, under this number; 0 takes the request
+    /// back (invariant X4).
     pub(crate) fn ask_flush(&self, session: SessionId, number: u64) {
         let mut state = self.0.lock();
         let entry = state.sessions.entry(session).or_default();
@@ -170,12 +180,14 @@ impl Watches {
         entry.waiting.take_if(|_| number != 0);
     }
 
-    /// The number of the flush that the session's client has not carried out yet; 0 if there is none.
+    /// The number of the flush that the session's client has not carried out yet; 0 if there is
+    /// none.
     pub(crate) fn flush(&self, session: SessionId) -> u64 {
         self.0.lock().sessions.get(&session).map_or(0, |entry| entry.flush)
     }
 
-    /// Whether the request for this flush was dropped before the session's client had carried it out.
+    /// Whether the request for this flush was dropped before the session's client had carried it
+    /// out.
     pub(crate) fn has_lost_flush(&self, session: SessionId, number: u64) -> bool {
         self.0
             .lock()
@@ -184,7 +196,8 @@ impl Watches {
             .is_none_or(|it| ![it.flush, it.flushed].contains(&number))
     }
 
-    /// Records the flush that a client has carried out. Returns whether the client has yet to hear of one.
+    /// Records the flush that a client has carried out. Returns whether the client has yet to hear
+    /// of one.
     fn flushed(&self, request: &pb::WatchRequest) -> bool {
         let mut state = self.0.lock();
         let Some(entry) = state.sessions.get_mut(&SessionId(request.session)) else { return false };
@@ -196,7 +209,8 @@ impl Watches {
 
     // ---- recalls ----
 
-    /// Records that other sessions want these inodes, and wakes the Watch of each holder that has a new recall.
+    /// Records that other sessions want these inodes, and wakes the Watch of each holder that has a
+    /// new recall.
     pub(crate) fn recall(&self, held: &[(SessionId, InodeId)]) {
         let now = clock();
         let mut state = self.0.lock();
@@ -230,7 +244,8 @@ impl Watches {
         given_back
     }
 
-    /// For how long another session has been waiting for something that this one holds; `None` if none waits.
+    /// For how long another session has been waiting for something that this one holds; `None` if
+    /// none waits.
     pub(super) fn wanted_for(&self, session: SessionId) -> Option<Duration> {
         let now = clock();
         self.0.lock().sessions.get(&session)?.recalled.wanted_for(now)
@@ -286,14 +301,15 @@ impl State {
     }
 }
 
-/// Answers when there is news for the session, and at the latest after `wait_ms`, [`Limits::keepalive`], or shortly
-/// before `deadline`.
+/// Answers when there is news for the session, and at the latest after `wait_ms`,
+/// [`Limits::keepalive`], or shortly before `deadline`.
 ///
-/// The call renews the session twice (invariant B2). When it arrives, the leader only notes that it has heard from the
-/// client. That is safe even if another master leads by now, because the client is told nothing yet. After the wait a
-/// majority confirms the leadership, and only then the leader checks that the session is alive, renews it and answers.
-/// A confirmation from before the wait would not do: if the leader was deposed meanwhile, the next leader may have
-/// ended the session, and the client would still believe it alive.
+/// The call renews the session twice (invariant B2). When it arrives, the leader only notes that it
+/// has heard from the client. That is safe even if another master leads by now, because the client
+/// is told nothing yet. After the wait a majority confirms the leadership, and only then the leader
+/// checks that the session is alive, renews it and answers. A confirmation from before the wait
+/// would not do: if the leader was deposed meanwhile, the next leader may have ended the session,
+/// and the client would still believe it alive.
 ///
 /// If the client dies during the wait, its session expires later by at most the length of the wait.
 ///
@@ -327,7 +343,8 @@ pub(crate) async fn watch(
     }
     let granted = shared.watches.unheard(session);
     maybe!(!granted.is_empty(), "client told of a granted lock");
-    // The flush is read first: a client that has carried it out must know the quota for which it was asked.
+    // The flush is read first: a client that has carried it out must know the quota for which it
+    // was asked.
     let flush = shared.watches.flush(session);
     let Terms { limited, by_owner, trash, restoring } =
         terms::of(shared, session).map_err(shared.stops())?;
@@ -350,8 +367,8 @@ pub(crate) async fn watch(
     Ok(Outgoing::new::<calls::Watch>(&reply))
 }
 
-/// Waits until there is news for the session besides what the client knows, and at the latest until `until`. Returns
-/// the index after which all grants are remembered.
+/// Waits until there is news for the session besides what the client knows, and at the latest until
+/// `until`. Returns the index after which all grants are remembered.
 async fn wait_for_news(
     shared: &Shared,
     request: &pb::WatchRequest,

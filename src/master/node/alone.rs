@@ -1,7 +1,8 @@
 //! A master goes on alone when the majority of its group is gone for good (invariant R4).
 //!
-//! It takes a new number and a new incarnation, and begins a new epoch as the only member of the group. The other
-//! masters have another history from then on. They stop as soon as they learn of the epoch, and do not start again.
+//! It takes a new number and a new incarnation, and begins a new epoch as the only member of the
+//! group. The other masters have another history from then on. They stop as soon as they learn of
+//! the epoch, and do not start again.
 
 use super::superblock::{self, IdentityError};
 use super::survey;
@@ -68,11 +69,11 @@ impl From<TableError> for AloneError {
     }
 }
 
-/// Changes the data directory of a stopped master, so that it is the only member of its group from its next start on.
-/// `lost` must name the regions of the masters that do not answer.
+/// Changes the data directory of a stopped master, so that it is the only member of its group from
+/// its next start on. `lost` must name the regions of the masters that do not answer.
 ///
-/// Returns the word by which other processes can be told to follow this master ([`Admission::survivor`]), if the
-/// cluster has an identity.
+/// Returns the word by which other processes can be told to follow this master
+/// ([`Admission::survivor`]), if the cluster has an identity.
 ///
 /// [`Admission::survivor`]: mooseng_admission::Admission::survivor
 pub fn go_alone<'a>(

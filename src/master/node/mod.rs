@@ -1,5 +1,5 @@
-//! This master as a member of its group: its data directory, its addresses, and what it does when it has lost its
-//! files or its majority.
+//! This master as a member of its group: its data directory, its addresses, and what it does when
+//! it has lost its files or its majority.
 
 pub(super) mod alone;
 pub(super) mod moves;

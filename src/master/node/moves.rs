@@ -1,8 +1,9 @@
 //! Masters follow their addresses, and a copy of a running master is refused (invariant B6).
 //!
-//! A master whose addresses are not those that its group knows tells each other master by the call Meet. That needs no
-//! leader, so a group whose members have all moved can elect one. The callee accepts the new address if the caller
-//! answers there and no other process answers at the old one. The leader then commits it to the membership.
+//! A master whose addresses are not those that its group knows tells each other master by the call
+//! Meet. That needs no leader, so a group whose members have all moved can elect one. The callee
+//! accepts the new address if the caller answers there and no other process answers at the old one.
+//! The leader then commits it to the membership.
 
 use super::probe::{self, Answer};
 use super::superblock;
@@ -21,13 +22,14 @@ use std::time::Duration;
 
 /// Pause between two looks at the machine's addresses.
 const PAUSE: Duration = Duration::from_millis(500);
-/// After this time without an answer to its new address a master says what is wrong, and then once a minute.
+/// After this time without an answer to its new address a master says what is wrong, and then once
+/// a minute.
 const SILENT_SECONDS: u64 = 5;
 /// Most addresses that a master remembers from the answers of others.
 const HEARD_OF_MAX: usize = 32;
 
-/// The addresses of one master, and a random number that it draws whenever they change. Two copies of a data directory
-/// differ in that number, even if the whole memory of a machine was copied.
+/// The addresses of one master, and a random number that it draws whenever they change. Two copies
+/// of a data directory differ in that number, even if the whole memory of a machine was copied.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct Presence {
     pub(crate) addresses: Vec<String>,
@@ -55,8 +57,9 @@ pub(crate) fn others_of(shared: &Shared, member: &Member) -> Option<Vec<String>>
     Some(all.addresses.iter().filter(|address| **address != member.address).cloned().collect())
 }
 
-/// The addresses of a master that the group has known at `known`; `peers` are those of other masters. A member of a
-/// group keeps its address while its machine has it. Empty while the machine has no network.
+/// The addresses of a master that the group has known at `known`; `peers` are those of other
+/// masters. A member of a group keeps its address while its machine has it. Empty while the machine
+/// has no network.
 pub(crate) async fn look(
     own: &mut Own,
     known: &str,
@@ -113,8 +116,8 @@ pub(crate) async fn refuse_copy(
             if is_master(&peer, member.node, &member.incarnation)
                 && (!trust.is_enforced() || peer.key() == trust.credential().key()) =>
         {
-            // Otherwise a supervisor would start this copy when the other master is away for a moment. A single master's
-            // copy may be its backup.
+            // Otherwise a supervisor would start this copy when the other master is away for a
+            // moment. A single master's copy may be its backup.
             if !member.peers.is_empty() {
                 superblock::store(disk, &pb::MasterSuperblock { is_copy: true, ..member.clone() })?;
             }
@@ -133,7 +136,8 @@ fn request(shared: &Shared, own: Presence) -> pb::MeetRequest {
     }
 }
 
-/// What the process says that answers as `member` at `address`. An older program says nothing, so its nonce is 0.
+/// What the process says that answers as `member` at `address`. An older program says nothing, so
+/// its nonce is 0.
 async fn ask_at(shared: &Shared, member: &Member, address: &str) -> Option<pb::MeetReply> {
     let pool = probe::fresh_pool(shared);
     let time = shared.limits.connect_deadline;
@@ -214,8 +218,9 @@ async fn accept(shared: &Shared, member: &Member, told: Presence) -> Result<(), 
     Ok(())
 }
 
-/// Keeps an old copy of a master that is down from taking its place. Only the leader knows what another follower
-/// has acknowledged, so a follower leaves the decision to it, and learns the address from the membership.
+/// Keeps an old copy of a master that is down from taking its place. Only the leader knows what
+/// another follower has acknowledged, so a follower leaves the decision to it, and learns the
+/// address from the membership.
 fn check_not_stale(shared: &Shared, node: NodeId, lacks_entries: bool) -> Result<(), Refusal> {
     let raft = &shared.raft;
     let decider = raft.leader().filter(|(leader, _)| ![node, raft.node()].contains(leader));
@@ -292,7 +297,8 @@ impl Follower {
                 routes.set_displaced(false);
             }
         }
-        // The others may seek this master at an address that a copy of it has named, or that it had in between.
+        // The others may seek this master at an address that a copy of it has named, or that it had
+        // in between.
         let is_unheard = shared.raft.is_unheard_for(shared.limits.server_suspect);
         let is_due = known != *first || !is_listed || is_unheard || !self.is_in_roster(&own);
         if is_due && !is_alone {
@@ -397,12 +403,14 @@ async fn ask(
             pool.trust().routes().accepted_by(reply.node);
             Ok(reply.masters)
         }
-        // An older program follows no address. It takes this master's calls from any, so they need not wait.
+        // An older program follows no address. It takes this master's calls from any, so they need
+        // not wait.
         Err(CallError::Refused(refusal)) if refusal.code == RefusalCode::BadRequest => {
             pool.trust().routes().accepted_by(pool.identify(peer, deadline).await?.identity.node);
             Err(CallError::NotSent(format!("the master at {peer} follows no address: upgrade it")))
         }
-        // The caller may know no other master than this one, which has left the decision to the leader.
+        // The caller may know no other master than this one, which has left the decision to the
+        // leader.
         Err(CallError::Refused(refusal))
             if refusal.code == RefusalCode::NotLeader && !refusal.message.is_empty() =>
         {

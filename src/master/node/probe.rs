@@ -1,4 +1,5 @@
-//! Finds out which process listens at an address, to tell a daemon that has moved from a copy of it (invariant B6).
+//! Finds out which process listens at an address, to tell a daemon that has moved from a copy of it
+//! (invariant B6).
 
 use crate::Shared;
 use mooseng_wire::{Peer, Pool};
@@ -14,7 +15,8 @@ pub(crate) enum Answer {
     Silence,
 }
 
-/// Finds out which process listens at `address` now. An open connection would not tell: its process may be gone.
+/// Finds out which process listens at `address` now. An open connection would not tell: its process
+/// may be gone.
 pub(crate) async fn who_is_at(
     pool: &std::sync::Arc<Pool>,
     address: &str,

@@ -1,20 +1,20 @@
 //! Rejoining the group with a damaged log or damaged tables, without an operator (invariant C1).
 //!
-//! Such a master can not go on under its number, because it may have forgotten a vote or an entry that it
-//! acknowledged.
+//! Such a master can not go on under its number, because it may have forgotten a vote or an entry
+//! that it acknowledged.
 //!
 //! 1. It asks the other masters to admit it under a new number.
-//! 2. When a majority of them has agreed, it moves its files into the directory `damaged` and begins with an empty
-//!    log.
-//! 3. The leader sends it the whole state and then, in one change of the membership, gives it the vote of the member
-//!    that had the same address before.
+//! 2. When a majority of them has agreed, it moves its files into the directory `damaged` and
+//!    begins with an empty log.
+//! 3. The leader sends it the whole state and then, in one change of the membership, gives it the
+//!    vote of the member that had the same address before.
 //!
-//! Damage that is found while the master runs is first written to the superblock; the process then ends, and its next
-//! start begins with step 1.
+//! Damage that is found while the master runs is first written to the superblock; the process then
+//! ends, and its next start begins with step 1.
 //!
-//! Until a majority has agreed, the master keeps its files. If log and tables can still be opened, it starts with them;
-//! otherwise it refuses to start. A single master always keeps its files, because there is no other master to get the
-//! state from.
+//! Until a majority has agreed, the master keeps its files. If log and tables can still be opened,
+//! it starts with them; otherwise it refuses to start. A single master always keeps its files,
+//! because there is no other master to get the state from.
 
 use super::superblock::{self, IdentityError, KEPT};
 use crate::MasterConfig;
@@ -29,7 +29,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The directory to which the old files are moved. Files that an earlier rejoining has left there are deleted.
+/// The directory to which the old files are moved. Files that an earlier rejoining has left there
+/// are deleted.
 const ASIDE: &str = "damaged";
 /// The directory of the log.
 const LOG: &str = "wal";
@@ -44,9 +45,9 @@ pub(crate) fn peers(member: &pb::MasterSuperblock, config: &MasterConfig) -> Vec
     peers
 }
 
-/// Asks the group to admit this master under a new number, once and then again until `patience` is over. Returns `true`
-/// if the group agreed: the data directory then has the new number and an empty log. Otherwise the directory keeps its
-/// files and number.
+/// Asks the group to admit this master under a new number, once and then again until `patience` is
+/// over. Returns `true` if the group agreed: the data directory then has the new number and an
+/// empty log. Otherwise the directory keeps its files and number.
 pub(crate) async fn rejoin(
     disk: &Arc<dyn Disk>,
     member: &mut pb::MasterSuperblock,
@@ -62,8 +63,8 @@ pub(crate) async fn rejoin(
     }
     tracing::warn!("{why}: asking the other masters to admit this one under a new number");
     if member.successor.is_empty() {
-        // Stored before the first request, so that a repeated request has the same incarnation and gets the same
-        // number.
+        // Stored before the first request, so that a repeated request has the same incarnation and
+        // gets the same number.
         member.successor = seam::rng::random_uuid().bytes();
         superblock::store(disk, member)?;
     }
@@ -113,8 +114,8 @@ pub(crate) async fn rejoin(
     Ok(true)
 }
 
-/// Moves the old files aside and makes an empty log. If the master stops before the end, its next start calls this
-/// again.
+/// Moves the old files aside and makes an empty log. If the master stops before the end, its next
+/// start calls this again.
 pub(crate) fn start_empty(
     disk: &Arc<dyn Disk>,
     member: &mut pb::MasterSuperblock,
@@ -134,7 +135,8 @@ pub(crate) fn start_empty(
     superblock::store(disk, member)
 }
 
-/// Whether less space is free than the old files take. The state that the leader will send takes about as much.
+/// Whether less space is free than the old files take. The state that the leader will send takes
+/// about as much.
 fn is_short_of_space(disk: &dyn Disk) -> io::Result<bool> {
     let mut bytes = 0;
     for path in aside(disk)? {

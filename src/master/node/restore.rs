@@ -1,4 +1,5 @@
-//! Makes a master's data directory from a backup (invariant U2). The master begins a later epoch, as one that goes on alone.
+//! Makes a master's data directory from a backup (invariant U2). The master begins a later epoch,
+//! as one that goes on alone.
 
 use super::superblock::{self, IdentityError};
 use mooseng_core::ids::Uuid;
@@ -65,7 +66,8 @@ pub enum RestoreError {
 /// The last epoch that ids have room for.
 const EPOCH_MAX: u64 = mooseng_namespace::EPOCHS - 1;
 
-/// Refuses a backup that should not be restored as planned. Reads the whole file, and changes nothing.
+/// Refuses a backup that should not be restored as planned. Reads the whole file, and changes
+/// nothing.
 pub async fn vet_restore(
     backup: &Backup,
     plan: &RestorePlan,
@@ -92,8 +94,8 @@ pub async fn vet_restore(
     master.map_or(Ok(()), |peer| Err(RestoreError::MasterAnswers(peer.address)))
 }
 
-/// Writes a backup that has passed [`vet_restore`] into an empty directory. The superblock comes last, so no master
-/// starts on a directory that is half written. Blocks.
+/// Writes a backup that has passed [`vet_restore`] into an empty directory. The superblock comes
+/// last, so no master starts on a directory that is half written. Blocks.
 pub fn restore(
     backup: &Backup,
     disk: &Arc<dyn Disk>,
@@ -154,8 +156,8 @@ fn write(
     Ok(Restored { epoch, survivor: credential.map(|own| trust::hex(&own.key())), parties })
 }
 
-/// A new key that the backup's root has signed. When the master has admitted it, the keys of the old masters leave the
-/// roster, and so the cluster draws a new root (invariant H2).
+/// A new key that the backup's root has signed. When the master has admitted it, the keys of the
+/// old masters leave the roster, and so the cluster draws a new root (invariant H2).
 fn new_credential(authority: pb::AuthorityRow) -> Option<Credential> {
     let new = Credential::draw(NodeRole::Master);
     let certificate = keys::sign(&authority.root_secret, &new.public_key(), new.role())?;

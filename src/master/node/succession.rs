@@ -1,5 +1,5 @@
-//! A leader whose disk is nearly full hands over to a master that has room. Until that has failed, mounts wait instead of
-//! getting ENOSPC, and history does not give way.
+//! A leader whose disk is nearly full hands over to a master that has room. Until that has failed,
+//! mounts wait instead of getting ENOSPC, and history does not give way.
 
 use super::survey::survey;
 use crate::Shared;
@@ -21,7 +21,8 @@ pub(crate) struct Succession {
     next_attempt: Mono,
 }
 
-/// Begins an attempt if one is due. Call this regularly, and not in a round, which may wait for the full disk.
+/// Begins an attempt if one is due. Call this regularly, and not in a round, which may wait for the
+/// full disk.
 pub(crate) fn watch(shared: &Arc<Shared>) {
     let is_needed = shared.raft.space_is_low() && shared.raft.is_leader();
     let succession = &mut shared.leader_state().succession;

@@ -1,4 +1,5 @@
-//! A master's data directory: its lock, its superblock, and the admission of a new master to the group (invariant B4).
+//! A master's data directory: its lock, its superblock, and the admission of a new master to the
+//! group (invariant B4).
 
 use crate::MasterConfig;
 use mooseng_core::backoff::Backoff;
@@ -16,8 +17,8 @@ use std::time::Duration;
 
 const SUPERBLOCK: &str = "superblock";
 const LOCK: &str = "LOCK";
-/// Names that may stand in a directory that counts as empty: an unfinished first start leaves `superblock.new`, and a
-/// file system's root directory has `lost+found`.
+/// Names that may stand in a directory that counts as empty: an unfinished first start leaves
+/// `superblock.new`, and a file system's root directory has `lost+found`.
 const IGNORED_IN_EMPTY: [&str; 3] = [LOCK, "superblock.new", "lost+found"];
 /// Files that stay in place when a master moves its old files aside to rejoin its group.
 pub(super) const KEPT: [&str; 5] =
@@ -113,7 +114,8 @@ pub enum IdentityError {
         /// The directory.
         dir: String,
     },
-    /// The master has gone on in another copy of the directory, so this one lacks votes and entries (invariant B6).
+    /// The master has gone on in another copy of the directory, so this one lacks votes and entries
+    /// (invariant B6).
     #[error(
         "{dir} was refused as a copy of a running master's data directory, and is out of date since: \
          start the other copy, or a new master in an empty directory with --join"
@@ -177,7 +179,8 @@ pub enum IdentityError {
     },
 }
 
-/// [`format()`] for a cluster that refuses strangers from its first start on. Returns its administrator's credential.
+/// [`format()`] for a cluster that refuses strangers from its first start on. Returns its
+/// administrator's credential.
 pub fn found(
     disk: &Arc<dyn Disk>,
     cluster: Uuid,
@@ -233,8 +236,8 @@ pub(super) fn lock_empty(disk: &Arc<dyn Disk>) -> Result<Box<dyn DiskLock>, Iden
         Ok(Some(found)) => return Err(IdentityError::NotEmpty { dir, found }),
         Err(error) => return Err(IdentityError::Disk { dir, error }),
     }
-    // This must come before the first file: it holds only for files that are created afterwards. With it a full disk
-    // can still overwrite the blocks of log and tables.
+    // This must come before the first file: it holds only for files that are created afterwards.
+    // With it a full disk can still overwrite the blocks of log and tables.
     disk.keep_blocks();
     Ok(lock)
 }
@@ -280,8 +283,8 @@ impl Superblock {
         seam::blocking(move || superblock.change(how)).await
     }
 
-    /// Records that log or tables are damaged, so that the next start rejoins the group. A single master records
-    /// nothing, because there is no other master to get the state from.
+    /// Records that log or tables are damaged, so that the next start rejoins the group. A single
+    /// master records nothing, because there is no other master to get the state from.
     pub(crate) fn note_damage(&self, what: &str) {
         if self.member().peers.is_empty() {
             return;
@@ -310,8 +313,8 @@ impl Superblock {
         IdentityError::Superseded { dir: self.disk.describe() }
     }
 
-    /// Records which apply rules the tables follow, so that a program that does not know them refuses to start here
-    /// (invariant V3).
+    /// Records which apply rules the tables follow, so that a program that does not know them
+    /// refuses to start here (invariant V3).
     pub(crate) async fn note_rules(
         self: &Arc<Superblock>,
         rules: u32,
@@ -323,8 +326,8 @@ impl Superblock {
     }
 }
 
-/// Makes the empty log. This must come before the node's number is stored. Then a master that has a number but no log
-/// must have lost it, and does not start (invariant B4).
+/// Makes the empty log. This must come before the node's number is stored. Then a master that has a
+/// number but no log must have lost it, and does not start (invariant B4).
 pub(super) fn prepare(disk: &Arc<dyn Disk>, limits: &Limits) -> Result<(), IdentityError> {
     mooseng_raft::prepare(disk, limits)
         .map_err(|error| IdentityError::Log { dir: disk.describe(), what: error.to_string() })
@@ -466,8 +469,8 @@ pub(crate) fn incarnation(
     })
 }
 
-/// Asks the group for a node id until this master is admitted, then stores the id. A lost reply does no harm: a
-/// repeated request has the same incarnation, and gets the same id.
+/// Asks the group for a node id until this master is admitted, then stores the id. A lost reply
+/// does no harm: a repeated request has the same incarnation, and gets the same id.
 pub(crate) async fn join(
     disk: &Arc<dyn Disk>,
     member: &mut pb::MasterSuperblock,
@@ -507,7 +510,8 @@ pub(crate) async fn join(
     Err(IdentityError::NotAdmitted { asked: config.join.clone(), last })
 }
 
-/// Draws the identity of a new cluster. Returns the credentials of its first master and of its administrator.
+/// Draws the identity of a new cluster. Returns the credentials of its first master and of its
+/// administrator.
 fn draw(cluster: Uuid, node: u64) -> (Credential, Credential) {
     let root = keys::new_root();
     let master = Credential::draw(NodeRole::Master);
@@ -564,7 +568,8 @@ mod tests {
         let calls = recording.take_calls();
         assert_eq!(calls[0], "keep_blocks", "{calls:?}");
         assert!(calls.len() > 1 && calls[1..].iter().all(|call| call.starts_with("create ")));
-        // Each start calls it again, because an older version of the program may have made the directory without it.
+        // Each start calls it again, because an older version of the program may have made the
+        // directory without it.
         let config = config("", vec![], Limits::tiny());
         load(&disk, &config).unwrap();
         assert_eq!(recording.take_calls(), ["keep_blocks"]);

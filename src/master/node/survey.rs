@@ -1,4 +1,5 @@
-//! Asks the other masters about themselves, and remembers which of them have answered without a gap (invariant R5).
+//! Asks the other masters about themselves, and remembers which of them have answered without a gap
+//! (invariant R5).
 
 use crate::Shared;
 use futures_util::future::join_all;
@@ -33,7 +34,8 @@ impl Steady {
     }
 }
 
-/// The last time for which this master knew no leader. The next leader may have been down meanwhile, so it asks the others.
+/// The last time for which this master knew no leader. The next leader may have been down
+/// meanwhile, so it asks the others.
 #[derive(Default)]
 pub(crate) struct Outage {
     pub length: Duration,
@@ -61,8 +63,8 @@ pub(crate) fn describe(shared: &Shared) -> pb::LeaderReply {
     }
 }
 
-/// Whether this master was a member of its group, and is none any more. It may not have got the entry that says so; then
-/// the others deny its calls, or name a leader's roster without it.
+/// Whether this master was a member of its group, and is none any more. It may not have got the
+/// entry that says so; then the others deny its calls, or name a leader's roster without it.
 pub(crate) async fn is_removed(shared: &Shared) -> bool {
     let me = shared.raft.node();
     let members = shared.raft.members();
@@ -72,7 +74,8 @@ pub(crate) async fn is_removed(shared: &Shared) -> bool {
     !members.is_empty() && (!is_listed || members.iter().all(|member| member.node != me))
 }
 
-/// What these masters say about themselves. Those that do not answer within `deadline` are left out.
+/// What these masters say about themselves. Those that do not answer within `deadline` are left
+/// out.
 pub(crate) async fn survey(
     pool: &Arc<Pool>,
     members: &[Member],

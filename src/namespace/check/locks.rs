@@ -1,5 +1,5 @@
-//! Checks locks and the requests that wait for them. This module implements invariants F1 and F2 independently of
-//! `namespace::locks`, so that it notices a mistake there.
+//! Checks locks and the requests that wait for them. This module implements invariants F1 and F2
+//! independently of `namespace::locks`, so that it notices a mistake there.
 
 use super::{Tally, Verdict, all, each, hold, id_index, index};
 use crate::state::Inode;

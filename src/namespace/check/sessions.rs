@@ -96,8 +96,8 @@ fn ranges_of(session: &SessionRow) -> impl Iterator<Item = (u64, u64)> {
     older.chain(std::iter::once(newest)).filter(|r| r.0 < r.1)
 }
 
-/// Exactly the replies are kept that the client has not acknowledged. Only live sessions have open chunks and
-/// remembered requests.
+/// Exactly the replies are kept that the client has not acknowledged. Only live sessions have open
+/// chunks and remembered requests.
 fn replies(read: &impl Read, sessions: &AllSessions, tally: &mut Tally) -> Verdict {
     index::<Replies>(read, tally)?;
     for (id, session) in sessions.iter().filter(|(_, s)| !s.ended) {

@@ -1,5 +1,6 @@
-//! Compares large tables in bounded memory. One table says which facts are due, and another which are stored. Their
-//! hashes cancel out in a few sums. If a sum remains, a second pass over the rows names the facts behind it.
+//! Compares large tables in bounded memory. One table says which facts are due, and another which
+//! are stored. Their hashes cancel out in a few sums. If a sum remains, a second pass over the rows
+//! names the facts behind it.
 
 use super::{VIOLATIONS_MAX, Verdict, Violation};
 use std::collections::BTreeMap;

@@ -66,8 +66,9 @@ fn own_row(id: InodeId, inode: &Inode) -> Verdict {
     Ok(())
 }
 
-/// Walks up from a directory, and takes those on the way out of `parents`. The walk ends at the root or at a directory
-/// of an earlier walk. If it ends at one that does not exist, the entry there is a violation.
+/// Walks up from a directory, and takes those on the way out of `parents`. The walk ends at the
+/// root or at a directory of an earlier walk. If it ends at one that does not exist, the entry
+/// there is a violation.
 fn reaches_root(
     first: InodeId,
     mut at: InodeId,

@@ -1,4 +1,5 @@
-//! Replicas whose disk has moved to another chunkserver (invariant A11). They keep their names and change their server.
+//! Replicas whose disk has moved to another chunkserver (invariant A11). They keep their names and
+//! change their server.
 
 use crate::state::{Outcome, State};
 use crate::tables::{Chunks, Doomed, PendingReplicas, ServerChunks, Servers};
@@ -8,9 +9,9 @@ use mooseng_core::pb::{self, Chunk, EmptyRow, PendingReplicaRow, Replica};
 use mooseng_tables::Read;
 
 impl State<'_> {
-    /// Records that the server `to` has replicas that the server `from` had; skips those that `from` no longer has. If
-    /// `from` is 0, dooms those of the replicas that can never belong to a chunk again. Returns how many replicas it
-    /// has changed. EAGAIN if `to` is dead or removed.
+    /// Records that the server `to` has replicas that the server `from` had; skips those that
+    /// `from` no longer has. If `from` is 0, dooms those of the replicas that can never belong to a
+    /// chunk again. Returns how many replicas it has changed. EAGAIN if `to` is dead or removed.
     pub fn adopt_replicas(&mut self, cmd: &pb::AdoptReplicasCmd) -> Outcome<u64> {
         self.vet_server(cmd.to)?;
         let mut changed = 0;
@@ -31,7 +32,8 @@ impl State<'_> {
         Ok(changed)
     }
 
-    /// The server `to` may hold another shard of the chunk already. Both count, until repair has moved one away.
+    /// The server `to` may hold another shard of the chunk already. Both count, until repair has
+    /// moved one away.
     fn hand_over(&mut self, id: &pb::ReplicaId, to: u64) -> Outcome<()> {
         // The writer of an open chunk would go on appending at the former server.
         self.seal(ChunkId(id.chunk))?;
@@ -44,8 +46,8 @@ impl State<'_> {
         self.changed_set(chunk).map(drop)
     }
 
-    /// Dooms a replica that is in no chunk. No generation is given twice, so one that was given and is not unfinished
-    /// has left its chunk for good.
+    /// Dooms a replica that is in no chunk. No generation is given twice, so one that was given and
+    /// is not unfinished has left its chunk for good.
     fn doom_stray(&mut self, id: &pb::ReplicaId, server: u64) -> Outcome<bool> {
         let chunk = ChunkId(id.chunk);
         let generation = Generation(id.r#gen);
@@ -62,8 +64,8 @@ impl State<'_> {
         Ok(true)
     }
 
-    /// A replica has left `chunk` on this server. Takes the chunk out of the server's index, unless an adopted disk has
-    /// brought the server another one.
+    /// A replica has left `chunk` on this server. Takes the chunk out of the server's index, unless
+    /// an adopted disk has brought the server another one.
     pub(crate) fn unlist(&mut self, chunk: &Chunk, server: u64) -> Outcome<()> {
         if chunk.stored().all(|replica| replica.server != server) {
             self.db.delete::<ServerChunks>(&(ServerId(server), ChunkId(chunk.id)))?;

@@ -1,4 +1,5 @@
-//! Chunks to which the files of other volumes refer, after a clone of a whole volume (invariant Y5).
+//! Chunks to which the files of other volumes refer, after a clone of a whole volume (invariant
+//! Y5).
 
 use crate::Covers;
 use crate::state::State;

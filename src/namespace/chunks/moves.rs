@@ -1,8 +1,8 @@
 //! Redirects references from ranges of chunks to a copy of these ranges (invariant U5).
 //!
-//! The copy is the content of a *donor*, a file without a name that keeps the new chunk alive meanwhile. No attribute of
-//! the other files changes, and no lease is recalled: a client with old extents reads the same bytes, or learns that
-//! they are gone and asks again.
+//! The copy is the content of a *donor*, a file without a name that keeps the new chunk alive
+//! meanwhile. No attribute of the other files changes, and no lease is recalled: a client with old
+//! extents reads the same bytes, or learns that they are gone and asks again.
 
 use crate::extents::overlapping;
 use crate::history::{PAST, Scope, Stamped, Version, extent_of, past_key};
@@ -16,7 +16,8 @@ use mooseng_core::{guard, mark};
 use mooseng_tables::{KeyRow, Read};
 
 impl State<'_> {
-    /// Redirects a bounded number of the references that lie wholly in the runs. Returns how many, so 0 if none is left.
+    /// Redirects a bounded number of the references that lie wholly in the runs. Returns how many,
+    /// so 0 if none is left.
     ///
     /// - ESTALE: the donor has ended with its session.
     /// - EINVAL: it is no donor, or lacks bytes of a run.
@@ -62,7 +63,8 @@ impl State<'_> {
             let file = self.db.get::<Inodes>(&inode)?.unwrap_or_default();
             let wanted = if file.converts { file.attr.unwrap_or_default().class } else { present };
             let stays = guard!(MOVE_CONVERTS_CLONES, class.is_some_and(|it| it != wanted));
-            // The writer of the chunk may have extended an extent since the mover has read the references.
+            // The writer of the chunk may have extended an extent since the mover has read the
+            // references.
             if off + row.len <= end && !stays {
                 found.push((key, row));
             }
@@ -108,7 +110,8 @@ impl State<'_> {
         self.note_unreferenced(&old)
     }
 
-    /// An extent of this volume with the donor's bytes from `from` on. It is split only where these go on in another chunk.
+    /// An extent of this volume with the donor's bytes from `from` on. It is split only where these
+    /// go on in another chunk.
     fn in_donor(
         &self,
         old: &Extent,
@@ -128,7 +131,8 @@ impl State<'_> {
         if is_whole && fits { Ok(parts) } else { Err(Errno::EINVAL.into()) }
     }
 
-    /// Whether bytes may move into a chunk of another volume than their file's: of the one that has them now, or of the root.
+    /// Whether bytes may move into a chunk of another volume than their file's: of the one that has
+    /// them now, or of the root.
     fn may_lend(&self, old: &Extent, to: u64) -> Outcome<bool> {
         let (Some(Source::Chunk(at)), true) = (&old.source, self.counters.has_lent) else {
             return Ok(false);

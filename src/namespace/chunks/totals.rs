@@ -1,6 +1,8 @@
-//! What the leader would otherwise read all chunks for: their numbers, and the *digests* of each server's replicas (invariant A13).
+//! What the leader would otherwise read all chunks for: their numbers, and the *digests* of each
+//! server's replicas (invariant A13).
 //!
-//! A digest is the sum of [`replica_digest`] over a range of chunk ids. There are three levels of ranges, the widest first.
+//! A digest is the sum of [`replica_digest`] over a range of chunk ids. There are three levels of
+//! ranges, the widest first.
 
 use crate::state::{Outcome, State};
 use crate::tables::{ChunkTotals, Chunks, Digests};
@@ -40,7 +42,8 @@ impl Counts {
         } else {
             add(&mut self.totals.chunks, 1);
         }
-        // No replica has this length, so each report lists the open chunks, and a commit changes no digest.
+        // No replica has this length, so each report lists the open chunks, and a commit changes no
+        // digest.
         let length = if chunk.state() == ChunkState::Open { u64::MAX } else { length };
         for replica in chunk.stored() {
             let digest = replica_digest(ChunkId(chunk.id), replica.key(), length);
@@ -58,7 +61,8 @@ impl Counts {
 }
 
 impl State<'_> {
-    /// Must be called before the row of a chunk becomes `new`, unless only the length of an open chunk changes.
+    /// Must be called before the row of a chunk becomes `new`, unless only the length of an open
+    /// chunk changes.
     pub(super) fn recount(&mut self, id: ChunkId, new: Option<&Chunk>) -> Outcome<()> {
         let totals = self.db.get::<ChunkTotals>(&0)?;
         let is_ahead =
@@ -71,7 +75,8 @@ impl State<'_> {
         self.store_counts(counts)
     }
 
-    /// Counts the next chunks that older rules have left uncounted. Returns how many. EINVAL for ranges that no id fills.
+    /// Counts the next chunks that older rules have left uncounted. Returns how many. EINVAL for
+    /// ranges that no id fills.
     pub fn count_chunks(&mut self, cmd: &pb::CountChunksCmd) -> Outcome<u64> {
         refuse_if(cmd.range_bits >= u64::BITS / 2, Errno::EINVAL)?;
         let first = ChunkTotalsRow { range_bits: cmd.range_bits, ..Default::default() };

@@ -24,7 +24,8 @@ fn has_same_rights(one: &ClosedDir, other: &ClosedDir) -> bool {
 }
 
 impl State<'_> {
-    /// The directory unless all users may list it, and those above it that not all may search. Of equal ones only the innermost.
+    /// The directory unless all users may list it, and those above it that not all may search. Of
+    /// equal ones only the innermost.
     pub(super) fn closed_path(&self, dir: &Inode) -> Result<Vec<ClosedDir>, TableError> {
         if !self.has(Feature::PrivateTrash) {
             return Ok(Vec::new());
@@ -50,7 +51,8 @@ impl State<'_> {
             at = above.id();
             parent = above.row.parent;
         }
-        // A path that cannot be recorded counts as closed to all but the owner of its last directory.
+        // A path that cannot be recorded counts as closed to all but the owner of its last
+        // directory.
         Ok(vec![ClosedDir { uid: dir.attr.uid, mode: 0o700, ..Default::default() }])
     }
 }
@@ -59,8 +61,8 @@ impl State<'_> {
 pub(super) struct Judge {
     /// `None` for root, and for a mount that does not name its users.
     viewer: Option<Viewer>,
-    /// The directories from the entered one upwards as they are now, and whether each lies outside of the export. They are read
-    /// when the first name needs them.
+    /// The directories from the entered one upwards as they are now, and whether each lies outside
+    /// of the export. They are read when the first name needs them.
     entered: Option<Vec<(ClosedDir, bool)>>,
     export: u64,
 }
@@ -77,9 +79,11 @@ impl Judge {
         }
     }
 
-    /// Whether the user could reach a name of the directory `dir` whose path had these closed directories.
+    /// Whether the user could reach a name of the directory `dir` whose path had these closed
+    /// directories.
     ///
-    /// One that is still as it was above the entered directory does not count: the user has come by an export or a bind mount.
+    /// One that is still as it was above the entered directory does not count: the user has come by
+    /// an export or a bind mount.
     pub fn admits(&mut self, now: &impl Read, dir: u64, closed: &[ClosedDir]) -> Outcome<bool> {
         let Some(viewer) = &self.viewer else { return Ok(true) };
         for one in closed {

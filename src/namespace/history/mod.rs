@@ -1,7 +1,8 @@
-//! Snapshots and the trash (rules X). Taking a snapshot writes one row. The first change of a file's row afterwards moves the old row to `Past`.
+//! Snapshots and the trash (rules X). Taking a snapshot writes one row. The first change of a
+//! file's row afterwards moves the old row to `Past`.
 //!
-//! A row has `since`, the newest snapshot when it was written. A row in `Past` also has `until`, the newest one when it went.
-//! Snapshot s shows a row if since < s <= until.
+//! A row has `since`, the newest snapshot when it was written. A row in `Past` also has `until`,
+//! the newest one when it went. Snapshot s shows a row if since < s <= until.
 
 mod closed;
 mod queries;

@@ -1,4 +1,5 @@
-//! Answers queries about snapshots, with the permissions of their time (invariant X5). No lease concerns them.
+//! Answers queries about snapshots, with the permissions of their time (invariant X5). No lease
+//! concerns them.
 
 use super::closed::{DEPTH_MAX, Judge};
 use super::removed;
@@ -62,8 +63,8 @@ fn in_snapshot(grant: &Grant, then: &Then<'_>, query: &pb::Query) -> Outcome<Que
     Ok(query_within(grant, SessionId(0), then, query)?)
 }
 
-/// Answers a query about the directory `.snapshots`, which exists while its volume or one around it has a snapshot, or
-/// while the trash has names of its directory.
+/// Answers a query about the directory `.snapshots`, which exists while its volume or one around it
+/// has a snapshot, or while the trash has names of its directory.
 fn of_snapshots(grant: &Grant, read: &impl Read, query: &pb::Query) -> Outcome<QueryResult> {
     let kind = query.query.as_ref().ok_or(Errno::EINVAL)?;
     let id = subject(kind).ok_or(Errno::EINVAL)?;
@@ -128,7 +129,8 @@ fn of_snapshots(grant: &Grant, read: &impl Read, query: &pb::Query) -> Outcome<Q
     Ok(result)
 }
 
-/// [`inode_then`] if the snapshot shows the directory to this grant. An export's root may not have been a volume yet.
+/// [`inode_then`] if the snapshot shows the directory to this grant. An export's root may not have
+/// been a volume yet.
 fn shown(grant: &Grant, then: &Then<'_>, dir: InodeId) -> Result<Option<(Inode, u64)>, TableError> {
     let Ok(found) = settle(inode_then(then, dir))? else { return Ok(None) };
     let is_foreign = !grant.covers(then, found.0.attr.volume)?;
@@ -169,7 +171,8 @@ fn attributes(
     })
 }
 
-/// The snapshots of these volumes, oldest first, and the trash. That of an inner volume hides an outer one of the same name.
+/// The snapshots of these volumes, oldest first, and the trash. That of an inner volume hides an
+/// outer one of the same name.
 fn visible(
     read: &impl Read,
     volumes: &[u64],
@@ -187,7 +190,8 @@ fn visible(
     Ok(all)
 }
 
-/// These snapshots with names such as `@GMT-2026.12.31-23.59.00`. Of those of one second the first one stays.
+/// These snapshots with names such as `@GMT-2026.12.31-23.59.00`. Of those of one second the first
+/// one stays.
 fn by_time(mut all: Vec<SnapshotRow>) -> Vec<SnapshotRow> {
     let mut names = BTreeSet::new();
     all.retain_mut(|one| {

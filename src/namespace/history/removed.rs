@@ -1,4 +1,5 @@
-//! Shows the trash like a snapshot (invariant X7). Its directories list the names that were removed from them.
+//! Shows the trash like a snapshot (invariant X7). Its directories list the names that were removed
+//! from them.
 
 use super::closed::Judge;
 use super::then::{Then, inode_then};
@@ -43,7 +44,8 @@ pub(super) fn row_of(now: &impl Read, id: InodeId) -> Result<Option<pb::InodeRow
     Ok(is_shown.then_some(row))
 }
 
-/// Whether a program has removed the name in the course of its work, and not together with the directory.
+/// Whether a program has removed the name in the course of its work, and not together with the
+/// directory.
 fn is_routine(row: &pb::TrashRow, dir_removed_by: u32) -> bool {
     row.writer != 0 && row.writer != dir_removed_by
 }
@@ -71,7 +73,8 @@ pub(super) fn names(
     let id = dir.id();
     let attr = dir.attr;
     let removed_by = dir.row.removed_by;
-    // Users who may only read a directory that still exists get nothing that its writers have removed.
+    // Users who may only read a directory that still exists get nothing that its writers have
+    // removed.
     if let Some(user) = grant.caller(by_root).filter(|_| dir.row.trashed == 0) {
         user.may(&dir.guarded(), WRITE)?;
     }
@@ -102,7 +105,8 @@ fn entry(time_ns: u64, row: &pb::TrashRow, dir_removed_by: u32) -> trash::Entry<
     trash::Entry { time_ns, is_routine: is_routine(row, dir_removed_by), name: &row.name }
 }
 
-/// The inode of a removed name. What was written to a file through its other names afterwards is not for the users of this one.
+/// The inode of a removed name. What was written to a file through its other names afterwards is
+/// not for the users of this one.
 fn shown(
     grant: &Grant,
     then: &Then<'_>,

@@ -11,7 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Most rows that one list reads.
 const ROWS_MAX: usize = 500_000;
 
-/// Gives each snapshot the bytes of files that only it has. Those for which too many rows would have to be read get none.
+/// Gives each snapshot the bytes of files that only it has. Those for which too many rows would
+/// have to be read get none.
 pub fn snapshot_sizes(
     read: &impl Read,
     snapshots: &mut [pb::SnapshotRow],
@@ -48,7 +49,8 @@ fn own_bytes(read: &impl Read, id: u64, budget: &mut usize) -> Result<Option<u64
     }
     for (chunk, serials) in chunks {
         let key = |chunk| (ChunkId(chunk), 0, InodeId(0), 0);
-        // The end and the number of the bytes that all references cover, and the same for those of others.
+        // The end and the number of the bytes that all references cover, and the same for those of
+        // others.
         let mut covered = [(0, 0); 2];
         for row in read.range::<Refs>(&key(chunk), Some(&key(chunk + 1))) {
             if !spend() {

@@ -95,7 +95,8 @@ impl State<'_> {
         self.last_keeper = None;
     }
 
-    /// Hands some rows that a deleted snapshot keeps to the next older one that shows them, or drops them.
+    /// Hands some rows that a deleted snapshot keeps to the next older one that shows them, or
+    /// drops them.
     fn purge(&mut self, id: u64) -> Outcome<u64> {
         self.db.get::<Purging>(&id)?.ok_or(Errno::ENOENT)?;
         let most = self.limits.purge_extents.max(1) as usize;
@@ -119,8 +120,8 @@ impl State<'_> {
         Ok(id)
     }
 
-    /// Refuses the removal of a volume that has snapshots (EBUSY), because no path would lead to them any more. Automatic ones go
-    /// with it.
+    /// Refuses the removal of a volume that has snapshots (EBUSY), because no path would lead to
+    /// them any more. Automatic ones go with it.
     pub(crate) fn vet_removal(&self, inode: &Inode) -> Outcome<()> {
         let volume = inode.attr.volume;
         let stays = |one: &SnapshotRow| one.period() != pb::Period::Automatic;

@@ -11,15 +11,15 @@ use mooseng_core::posix::trash;
 use mooseng_tables::{Key, KeyRow, Read, Scan, Table, TableError, View, decode_row, malformed};
 use std::iter::Peekable;
 
-/// The tables with the rows of files as they were at a snapshot. Other tables are the present ones. Only the rows of inodes
-/// that [`inode_then`] accepts are complete.
+/// The tables with the rows of files as they were at a snapshot. Other tables are the present ones.
+/// Only the rows of inodes that [`inode_then`] accepts are complete.
 pub(crate) struct Then<'a> {
     now: &'a View,
     snapshot: u64,
 }
 
-/// An inode that had a name when the snapshot was taken, and the volume of that snapshot. ESTALE if the snapshot is deleted,
-/// or does not show the inode.
+/// An inode that had a name when the snapshot was taken, and the volume of that snapshot. ESTALE if
+/// the snapshot is deleted, or does not show the inode.
 pub(crate) fn inode_then(then: &Then<'_>, id: InodeId) -> Outcome<(Inode, u64)> {
     let found = inode(then, id)?;
     if then.snapshot == trash::SNAPSHOT {
@@ -49,7 +49,8 @@ impl<'a> Then<'a> {
         since <= self.snapshot && guard!(SNAPSHOT_SHOWS_LATER_ROWS, since != self.snapshot)
     }
 
-    /// The next row that the snapshot shows, of present rows and past ones that are both in the order of their keys.
+    /// The next row that the snapshot shows, of present rows and past ones that are both in the
+    /// order of their keys.
     fn next<T: Table>(
         &self,
         present: &mut Peekable<Scan<'_, Stamped<T>>>,
@@ -63,7 +64,8 @@ impl<'a> Then<'a> {
                 (Some(Err(_)), _) | (_, None) => false,
                 _ => true,
             };
-            // The times of a key's versions do not overlap, so the snapshot shows one of them at most.
+            // The times of a key's versions do not overlap, so the snapshot shows one of them at
+            // most.
             if !is_past_first {
                 let Some((key, found)) = present.next().transpose()? else { return Ok(None) };
                 if self.is_after(found.since) {
@@ -129,7 +131,8 @@ impl Read for Then<'_> {
         Scan::of(std::iter::from_fn(move || self.next::<T>(&mut present, &mut past).transpose()))
     }
 
-    /// Searches only the rows of the key's inode, because a snapshot may show none of a million rows before them.
+    /// Searches only the rows of the key's inode, because a snapshot may show none of a million
+    /// rows before them.
     fn last_before<T: Table>(&self, key: &T::Key) -> Result<Option<KeyRow<T>>, TableError> {
         if !self.has_versions::<T>() {
             return self.now.last_before::<T>(key);

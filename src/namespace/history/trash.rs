@@ -1,4 +1,5 @@
-//! Keeps removed names, and with them their inodes, until the leader lets them expire (invariant X6).
+//! Keeps removed names, and with them their inodes, until the leader lets them expire (invariant
+//! X6).
 
 use crate::Covers;
 use crate::state::{Inode, Outcome, State};
@@ -24,7 +25,8 @@ pub fn history_of(read: &impl Read, volume: u64) -> Result<History, TableError> 
     Ok(read.get::<Counters>(&0)?.unwrap_or_default().history().max(History::Off))
 }
 
-/// The clock was set back to the time in `counters`. Later removals get that time, and no earlier mark makes them due.
+/// The clock was set back to the time in `counters`. Later removals get that time, and no earlier
+/// mark makes them due.
 pub(crate) fn set_trash_back(
     db: &mut Db,
     counters: &mut pb::CountersRow,
@@ -45,7 +47,8 @@ pub fn marked_ns(row: &pb::ExpiryRow) -> u64 {
     if row.marked_ns > 0 { row.marked_ns } else { row.marks.last().copied().unwrap_or(0) }
 }
 
-/// The time from which on the names in the trash are due although they are dated ahead; `None` if there are no such names.
+/// The time from which on the names in the trash are due although they are dated ahead; `None` if
+/// there are no such names.
 pub fn due_ahead(read: &impl Read, counters: &pb::CountersRow) -> Result<Option<u64>, TableError> {
     let from = counters.time_ns.max(counters.trash_ns).saturating_add(1);
     if counters.trash_ahead_ns < from || read.get::<Expiry>(&0)?.unwrap_or_default().marks_owed > 0
@@ -67,8 +70,8 @@ impl State<'_> {
         Ok(0)
     }
 
-    /// Puts a name into the trash, if its volume has one. Must be called before the removal changes directory and inode; the
-    /// caller saves the inode.
+    /// Puts a name into the trash, if its volume has one. Must be called before the removal changes
+    /// directory and inode; the caller saves the inode.
     pub(crate) fn trash(
         &mut self,
         inode: &mut Inode,
@@ -127,7 +130,8 @@ impl State<'_> {
         Ok(0)
     }
 
-    /// Takes some of the oldest names out of the trash: those that are due, and others until `bytes` are free. Returns how many.
+    /// Takes some of the oldest names out of the trash: those that are due, and others until
+    /// `bytes` are free. Returns how many.
     pub(super) fn expire(&mut self, bytes: u64) -> Outcome<u64> {
         self.write_dir()?;
         let due_ns = self.db.get::<Expiry>(&0)?.unwrap_or_default().due_ns;
@@ -148,7 +152,8 @@ impl State<'_> {
         Ok(self.counters.trash_expired - before.trash_expired)
     }
 
-    /// Takes a name out of the trash for the owner of its inode. The names in a removed directory must go first (ENOTEMPTY).
+    /// Takes a name out of the trash for the owner of its inode. The names in a removed directory
+    /// must go first (ENOTEMPTY).
     pub(crate) fn discard(
         &mut self,
         op: &pb::DiscardOp,

@@ -11,10 +11,11 @@ use prost::encoding::{self, DecodeContext, WireType};
 use prost::{DecodeError, Message};
 use std::marker::PhantomData;
 
-/// Stands for the inode in the key of a past extent's reference. So every search for references finds these too.
+/// Stands for the inode in the key of a past extent's reference. So every search for references
+/// finds these too.
 pub(crate) const PAST: InodeId = InodeId(0);
-/// The field of `since` in the rows of all tables with versions. Their messages do not declare it, because they are also
-/// sent to clients.
+/// The field of `since` in the rows of all tables with versions. Their messages do not declare it,
+/// because they are also sent to clients.
 const SINCE_FIELD: u32 = 63;
 
 /// A row with its `since`.
@@ -74,7 +75,8 @@ pub(super) fn prefix<T: Table>(key: &T::Key) -> Vec<u8> {
     raw
 }
 
-/// The key of a version in `Past`. No name has a NUL, so the versions of a name come before those of all longer ones.
+/// The key of a version in `Past`. No name has a NUL, so the versions of a name come before those
+/// of all longer ones.
 pub(crate) fn past_key<T: Table>(key: &T::Key, until: u64) -> Vec<u8> {
     [&prefix::<T>(key)[..], &[0], &until.to_be_bytes()].concat()
 }
@@ -97,7 +99,8 @@ pub(crate) fn extent_of(
     Ok(Some((inode, decode_row::<Extents>(key, &past.row)?)))
 }
 
-/// Which snapshots may show the rows of an inode: those of its volume and of the volumes around, up to an id.
+/// Which snapshots may show the rows of an inode: those of its volume and of the volumes around, up
+/// to an id.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) struct Scope {
     pub volume: u64,
@@ -159,7 +162,8 @@ impl State<'_> {
         self.db.delete::<T>(key)
     }
 
-    /// Copies a row to `Past` if a snapshot shows it. Must be called before the row is replaced or deleted.
+    /// Copies a row to `Past` if a snapshot shows it. Must be called before the row is replaced or
+    /// deleted.
     pub(crate) fn retire<T: Table>(
         &mut self,
         scope: Scope,

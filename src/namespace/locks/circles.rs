@@ -1,4 +1,5 @@
-//! Deadlock detection: the search for a cycle of programs that wait for each other's locks (invariant F3).
+//! Deadlock detection: the search for a cycle of programs that wait for each other's locks
+//! (invariant F3).
 
 use super::claims::{Claim, FileLocks, Owner};
 use super::file_locks;
@@ -9,8 +10,8 @@ use mooseng_tables::Read;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Limits both the requests that the search visits and the lock owners whose requests it looks up in other files. The
-/// search misses a longer cycle.
+/// Limits both the requests that the search visits and the lock owners whose requests it looks up
+/// in other files. The search misses a longer cycle.
 const STEPS_MAX: usize = 64;
 
 /// What the search has found.
@@ -33,8 +34,8 @@ impl Search {
 }
 
 impl State<'_> {
-    /// Whether this new request for a lock of `file` would deadlock, that is, close a cycle in the wait-for graph of
-    /// programs. The cycle may span several files.
+    /// Whether this new request for a lock of `file` would deadlock, that is, close a cycle in the
+    /// wait-for graph of programs. The cycle may span several files.
     pub(super) fn closes_circle(&self, file: &FileLocks, request: &Claim) -> Outcome<bool> {
         let mut others: BTreeMap<u64, FileLocks> = BTreeMap::new();
         let mut search = Search::default();
@@ -57,8 +58,8 @@ impl State<'_> {
         Ok(false)
     }
 
-    /// Adds the waiting requests of the programs that own `locks` to the search. Requests for `file` come first,
-    /// because most deadlocks involve only one file, and the search is bounded.
+    /// Adds the waiting requests of the programs that own `locks` to the search. Requests for
+    /// `file` come first, because most deadlocks involve only one file, and the search is bounded.
     fn follow(&self, file: &FileLocks, locks: &[&Claim], search: &mut Search) -> Outcome<()> {
         for other in &file.waiting {
             if locks.iter().any(|lock| lock.same_program(other)) {

@@ -1,10 +1,12 @@
-//! The locks of one file and the requests that wait for them (invariants F1 and F2). Nothing here reads a table.
+//! The locks of one file and the requests that wait for them (invariants F1 and F2). Nothing here
+//! reads a table.
 
 use mooseng_core::ids::SessionId;
 use mooseng_core::pb::{Lock, LockRow};
 use mooseng_core::posix::locks::{compete, same_program};
 
-/// The owner of a lock. The mount's kernel assigns `number` to a process or to an open file description.
+/// The owner of a lock. The mount's kernel assigns `number` to a process or to an open file
+/// description.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Owner {
     pub session: SessionId,
@@ -62,7 +64,8 @@ impl Claim {
         !self.same_program(other) && compete(&self.lock, &other.lock)
     }
 
-    /// Whether the two locks can be merged: they differ only in their ranges, which overlap or are adjacent.
+    /// Whether the two locks can be merged: they differ only in their ranges, which overlap or are
+    /// adjacent.
     fn joins(&self, other: &Claim) -> bool {
         let but_range = |claim: &Claim| Lock { start: 0, last: 0, ..claim.lock };
         self.session == other.session
@@ -103,7 +106,8 @@ impl FileLocks {
         self.held.iter().filter(move |held| held.conflicts(request))
     }
 
-    /// Adds a lock. It replaces its owner's locks within its range, and is merged with adjacent locks that match it.
+    /// Adds a lock. It replaces its owner's locks within its range, and is merged with adjacent
+    /// locks that match it.
     pub fn take(&mut self, mut new: Claim) {
         // A merged lock can come from several requests, so a lock keeps no request number.
         new.request = 0;
@@ -158,7 +162,8 @@ impl FileLocks {
             self.take(Claim { number: 0, waits: false, ..request });
             granted.push(request);
             if self.gone.len() > gone {
-                // The grant may have downgraded an exclusive lock to a shared one, which can unblock earlier requests.
+                // The grant may have downgraded an exclusive lock to a shared one, which can
+                // unblock earlier requests.
                 at = 0;
             }
         }

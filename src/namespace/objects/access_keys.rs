@@ -21,8 +21,8 @@ pub fn secret_of(read: &impl Read, id: &str, export: &str) -> Result<pb::QueryRe
 }
 
 impl State<'_> {
-    /// ENOENT: there is no such export. EPERM: it is open, so that any machine could read the secret. EEXIST: another key has the
-    /// id. ENOSPC: there are too many.
+    /// ENOENT: there is no such export. EPERM: it is open, so that any machine could read the
+    /// secret. EEXIST: another key has the id. ENOSPC: there are too many.
     pub(crate) fn add_access_key(&mut self, key: &pb::AccessKeyRow) -> Outcome<()> {
         let export = self.db.get::<Exports>(&key.export.as_str().into())?.ok_or(Errno::ENOENT)?;
         refuse_if(export.key.is_empty(), Errno::EPERM)?;

@@ -1,4 +1,5 @@
-//! Makes, replaces and removes objects, each by one operation that also decides about its condition (invariant W1).
+//! Makes, replaces and removes objects, each by one operation that also decides about its condition
+//! (invariant W1).
 
 use crate::state::{Inode, Outcome, State, vet_name};
 use crate::tables::Pins;
@@ -16,7 +17,8 @@ const ETAG_BYTES_MAX: usize = 64;
 type Old = (DentryRow, Inode);
 
 impl State<'_> {
-    /// In the result `attr` is what has the name afterwards, and `parent` is absent unless the directory has changed.
+    /// In the result `attr` is what has the name afterwards, and `parent` is absent unless the
+    /// directory has changed.
     pub(crate) fn object(&mut self, op: &ObjectOp) -> Outcome<OpResult> {
         use ObjectAction::*;
         let dir = self.live_dir(op.parent)?;

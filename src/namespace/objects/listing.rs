@@ -1,5 +1,6 @@
-//! Lists the keys below a directory in the order of their bytes (invariant W3). A page costs one search for each directory that it
-//! enters and each object that it shows, however many names there are.
+//! Lists the keys below a directory in the order of their bytes (invariant W3). A page costs one
+//! search for each directory that it enters and each object that it shows, however many names there
+//! are.
 
 use super::Seeker;
 use crate::state::{Fault, Inode, Outcome};
@@ -27,7 +28,8 @@ struct Level<'a> {
     /// How the keys in it begin.
     base: String,
     names: Peekable<Scan<'a, Dentries>>,
-    /// The directory `a` sorts as `a/`, so it waits here until `a-1` and `a.b` have passed. The last one is due first.
+    /// The directory `a` sorts as `a/`, so it waits here until `a-1` and `a.b` have passed. The
+    /// last one is due first.
     waiting: Vec<Name>,
 }
 
@@ -85,8 +87,9 @@ struct Walk<'a, R> {
 }
 
 impl<R: Read> Seeker<'_, R> {
-    /// One page of keys. If other sessions hold some of its inodes, the error names one and `held` the others. EACCES if a
-    /// directory with wanted keys may not be read, because a program that mirrors a shorter list would delete files.
+    /// One page of keys. If other sessions hold some of its inodes, the error names one and `held`
+    /// the others. EACCES if a directory with wanted keys may not be read, because a program that
+    /// mirrors a shorter list would delete files.
     pub(crate) fn list(&self, query: &KeysQuery, held: &mut Vec<u64>) -> Outcome<KeysResult> {
         let mut from = query.prefix.as_bytes().max(&query.from).to_vec();
         refuse_if(from.len() > 2 * KEY_BYTES_MAX, Errno::EINVAL)?;

@@ -22,7 +22,8 @@ use mooseng_tables::Read;
 const STRANGER: User = User::Mapped(pb::Owner { uid: u32::MAX, gid: u32::MAX });
 
 impl Inode {
-    /// Empty unless the inode is an object. A directory that a mount has made is one while it is empty, or no listing would show it.
+    /// Empty unless the inode is an object. A directory that a mount has made is one while it is
+    /// empty, or no listing would show it.
     fn etag(&self) -> String {
         match self.attr.kind() {
             _ if !self.row.etag.is_empty() => self.row.etag.clone(),
@@ -47,7 +48,8 @@ impl Inode {
 }
 
 impl State<'_> {
-    /// Counts that a program `chooses` the mtime of a file, which may then be that of an earlier content (invariant W2).
+    /// Counts that a program `chooses` the mtime of a file, which may then be that of an earlier
+    /// content (invariant W2).
     pub(super) fn redated(&self, inode: &mut Inode, chooses: bool) {
         let counts = chooses && self.counters.has_objects && inode.attr.kind() == FileKind::Regular;
         inode.row.redated += u64::from(guard!(ETAG_RETURNS_WITH_MTIME, counts));

@@ -1,6 +1,7 @@
-//! Commands under the rules of an older release. A master of that release refuses a command that it does not know, and
-//! drops a field that it does not know. This module does the same before a command is applied, so that all masters
-//! write the same rows (invariant V1), and the other modules see only what the rules in use know.
+//! Commands under the rules of an older release. A master of that release refuses a command that it
+//! does not know, and drops a field that it does not know. This module does the same before a
+//! command is applied, so that all masters write the same rows (invariant V1), and the other
+//! modules see only what the rules in use know.
 
 use super::tables::Counters;
 use mooseng_core::errno::{Errno, refuse_if};
@@ -57,8 +58,8 @@ fn needed_by(kind: &Kind) -> Option<Feature> {
     })
 }
 
-/// The operation as masters with these rules understand it. One that they do not know gets EOPNOTSUPP, as it does from
-/// the leader if a mount sends it.
+/// The operation as masters with these rules understand it. One that they do not know gets
+/// EOPNOTSUPP, as it does from the leader if a mount sends it.
 pub(super) fn operation(op: &Op, rules: u32) -> Result<Cow<'_, Op>, Errno> {
     if rules == mooseng_core::limits::RULES {
         return Ok(Cow::Borrowed(op));

@@ -183,8 +183,8 @@ fn repair_replaces_a_replica_by_epoch() {
         Errno::ESTALE,
         "the epoch is old"
     );
-    // The new replica is dropped. The one that it had replaced can not come back, because its server may have deleted
-    // it.
+    // The new replica is dropped. The one that it had replaced can not come back, because its
+    // server may have deleted it.
     let thin = rig.drop_replica(&repaired, copy).unwrap();
     assert_eq!(rig.rows::<Degraded>(), 1);
     assert_eq!(
@@ -328,7 +328,8 @@ fn a_dead_server_is_removed_in_steps() {
     let copy = pb::Replica { r#gen: generation, shard: 0, server: servers[3] };
     rig.replace(&stays, stays.replicas[0].r#gen, copy).unwrap();
 
-    // The deletion of chunks does not wait for the server from now on. Its replicas are doomed, in case it comes back.
+    // The deletion of chunks does not wait for the server from now on. Its replicas are doomed, in
+    // case it comes back.
     assert_eq!(remove(&mut rig), (0, dead));
     assert_eq!((rig.rows::<Deleting>(), rig.rows::<Doomed>()), (3, 3));
     let removed = Some(pb::ServerState::Removed);

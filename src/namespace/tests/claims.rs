@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 /// Bytes of the file.
 const BYTES: usize = 6;
-/// Session, owner, handle and process of each program. The first two are one process that calls flock(2) and
-/// fcntl(2) on one descriptor. The third inherited this descriptor.
+/// Session, owner, handle and process of each program. The first two are one process that calls
+/// flock(2) and fcntl(2) on one descriptor. The third inherited this descriptor.
 const PROGRAMS: [(u64, u64, u64, u32); 5] =
     [(1, 1, 1, 9), (1, 2, 1, 9), (1, 3, 1, 8), (2, 1, 1, 9), (2, 4, 3, 0)];
 
@@ -61,7 +61,8 @@ impl Model {
         self.held[who][start..=last].fill(to);
     }
 
-    /// Grants the first request that is not blocked, until there is none. Returns the granted requests.
+    /// Grants the first request that is not blocked, until there is none. Returns the granted
+    /// requests.
     fn settle(&mut self) -> Vec<u64> {
         let mut granted = Vec::new();
         while let Some(at) = self.queue.iter().position(|wish| !self.is_taken(wish)) {
@@ -117,7 +118,8 @@ impl Rows {
     }
 }
 
-/// Carries out one random operation on the rows and on the model. Returns how many waiting requests were granted.
+/// Carries out one random operation on the rows and on the model. Returns how many waiting requests
+/// were granted.
 fn step(rows: &mut Rows, model: &mut Model, random: &mut Dice, request: u64) -> usize {
     let who = random.below(PROGRAMS.len());
     let start = random.below(BYTES);

@@ -128,7 +128,8 @@ fn an_append_goes_to_the_end_and_moves_only_unchanged_pieces() {
     let mut rig = Rig { rules: RULES_0_3, ..Rig::tiny() };
     let f = rig.file(ROOT, "f");
     let append = |rig: &mut Rig, text: &[u8], if_change: Option<u64>| {
-        // A client moves the bytes that the file has. Other ones show here whether the masters have taken them.
+        // A client moves the bytes that the file has. Other ones show here whether the masters have
+        // taken them.
         let extents = vec![inline(0, text)];
         let moved = vec![inline(0, &text[..1])];
         let op = pb::CommitOp { inode: f, append: true, extents, moved, ..Default::default() };
@@ -187,8 +188,8 @@ fn a_commit_over_a_whole_cut_removes_it() {
     for i in 0..6u8 {
         rig.op(commit(f, vec![inline(u64::from(i) * 10, &[i + 1; 10])])).unwrap();
     }
-    // Adjacent pieces have become one extent, which the truncation frees at once. With gaps there are too many extents
-    // for that, and the truncation leaves a cut.
+    // Adjacent pieces have become one extent, which the truncation frees at once. With gaps there
+    // are too many extents for that, and the truncation leaves a cut.
     rig.op(truncate(f, 0)).unwrap();
     for i in 0..6u8 {
         rig.op(commit(f, vec![inline(u64::from(i) * 20, &[i + 1; 10])])).unwrap();

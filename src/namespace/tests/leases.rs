@@ -37,7 +37,8 @@ impl Rig {
         self.batch(seq, seq - 1, ops).results[0]
     }
 
-    /// Applies an operation and asserts that no inode changes. Returns the held inode that caused its refusal, or 0.
+    /// Applies an operation and asserts that no inode changes. Returns the held inode that caused
+    /// its refusal, or 0.
     fn refused(&mut self, op: Op) -> u64 {
         let inodes = |rig: &Rig| -> Vec<_> {
             rig.ns.db().range::<Inodes>(&InodeId(0), None).map(|row| row.unwrap()).collect()

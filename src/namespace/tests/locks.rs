@@ -38,8 +38,8 @@ impl Mounts {
         Mounts::new(Rig::production())
     }
 
-    /// Applies one operation of a mount. Returns the waiting requests that were granted as a result. Asserts that a
-    /// failed operation leaves the locks unchanged.
+    /// Applies one operation of a mount. Returns the waiting requests that were granted as a
+    /// result. Asserts that a failed operation leaves the locks unchanged.
     fn op(&mut self, mount: usize, op: Op) -> Result<Vec<u64>, Errno> {
         let before = self.rows();
         let (session, seq) = &mut self.sessions[mount];
@@ -63,7 +63,8 @@ impl Mounts {
         done.map(|()| self.requests(&outcome))
     }
 
-    /// The requests that an outcome grants. In these tests the last digit of a request's number is its mount.
+    /// The requests that an outcome grants. In these tests the last digit of a request's number is
+    /// its mount.
     fn requests(&self, outcome: &pb::Outcome) -> Vec<u64> {
         let granted = outcome.granted.iter();
         let request = granted.map(|grant| {
@@ -247,7 +248,8 @@ fn requests_get_their_locks_in_order() {
     assert_eq!(m.unlock(B, WHOLE), [12]);
 }
 
-/// A parent has a shared lock and waits for its child, which opens the file anew and asks for one too.
+/// A parent has a shared lock and waits for its child, which opens the file anew and asks for one
+/// too.
 #[test]
 fn a_new_request_waits_only_for_locks() {
     let mut m = Mounts::production();
@@ -332,8 +334,8 @@ fn a_request_is_taken_back_unless_it_has_its_lock() {
     assert_eq!(m.test(B, WHOLE), Some((Shared, 0, u64::MAX)));
 }
 
-/// Two threads of a process wait for adjacent ranges, or two copies of a descriptor wait for one range. In both cases
-/// the two granted requests are merged into one lock.
+/// Two threads of a process wait for adjacent ranges, or two copies of a descriptor wait for one
+/// range. In both cases the two granted requests are merged into one lock.
 #[test]
 fn each_request_is_known_to_have_its_lock() {
     for second in [(10, 19), (0, 9)] {

@@ -7,7 +7,8 @@ impl Rig {
         self.op(Op::Commit(op)).map(drop)
     }
 
-    /// Rewrites each of the pieces into a new chunk, at its offset in the file. Returns the chunk, and which were taken.
+    /// Rewrites each of the pieces into a new chunk, at its offset in the file. Returns the chunk,
+    /// and which were taken.
     fn rewrite(&mut self, inode: u64, old: &[Extent]) -> Result<(u64, u64), Errno> {
         let servers = self.servers.clone();
         let chunk = self.open_chunk(self.index, &servers[..2]).unwrap();

@@ -1,4 +1,5 @@
-//! Tests of the rules that version 0.2.0 has changed. The other tests use rules 0, those of version 0.1.0.
+//! Tests of the rules that version 0.2.0 has changed. The other tests use rules 0, those of version
+//! 0.1.0.
 
 use super::*;
 use mooseng_core::limits::RULES;

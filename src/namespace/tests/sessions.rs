@@ -25,8 +25,8 @@ fn a_retry_is_answered_and_not_applied() {
     assert_eq!(mixed.results[0], first.results[0]);
     assert_eq!((mixed.errno, mixed.results[1].errno, mixed.last_seq), (0, 0, 2));
     assert!(mixed.index > first.index);
-    // The client has acknowledged the first reply, so the masters forget it. They still do not apply the operation
-    // again.
+    // The client has acknowledged the first reply, so the masters forget it. They still do not
+    // apply the operation again.
     let third = mkdir(&mut rig, "f");
     rig.batch(3, 2, vec![third]);
     let forgotten = rig.batch(1, 2, vec![op]);

@@ -1,4 +1,5 @@
-//! What each volume uses, its quota, and the allowances that let mounts answer early below it (invariants Q1 to Q3).
+//! What each volume uses, its quota, and the allowances that let mounts answer early below it
+//! (invariants Q1 to Q3).
 
 use crate::Covers;
 use crate::state::{Outcome, State};
@@ -29,8 +30,8 @@ pub fn quotas(read: &impl Read) -> impl Iterator<Item = Result<(u64, AccountRow)
     all.filter(|row| row.as_ref().map_or(true, |(_, row)| row.has_limit()))
 }
 
-/// Whether a quota may refuse an operation of a mount with this grant. Each Watch asks, so among many volumes the answer is yes
-/// without a search.
+/// Whether a quota may refuse an operation of a mount with this grant. Each Watch asks, so among
+/// many volumes the answer is yes without a search.
 pub fn is_limited(read: &impl Read, grant: &pb::Grant) -> Result<bool, TableError> {
     if read.get::<Counters>(&0)?.unwrap_or_default().quotas > 0 {
         let around = outwards(read, grant.volume)?;
@@ -49,7 +50,8 @@ pub fn is_limited(read: &impl Read, grant: &pb::Grant) -> Result<bool, TableErro
     Ok(false)
 }
 
-/// What statfs(2) shows for the inode's volume. `total_bytes` has only the used bytes: the leader adds the free ones.
+/// What statfs(2) shows for the inode's volume. `total_bytes` has only the used bytes: the leader
+/// adds the free ones.
 pub(crate) fn statfs(
     read: &impl Read,
     pb::StatfsQuery { inode, owner }: pb::StatfsQuery,
@@ -116,7 +118,8 @@ impl State<'_> {
         Ok(self.ledger.accounts.get_mut(&volume).and_then(Option::as_mut))
     }
 
-    /// EROFS if the volume is being removed, so that the leader would take each new name away at once (invariant Y6).
+    /// EROFS if the volume is being removed, so that the leader would take each new name away at
+    /// once (invariant Y6).
     pub(crate) fn vet_stage(&mut self, volume: u64) -> Outcome<()> {
         Ok(refuse_if(
             volume != 0 && self.account(volume)?.is_some_and(|it| it.is_removed),
@@ -148,7 +151,8 @@ impl State<'_> {
         Ok(())
     }
 
-    /// Must be called before the volume's row is deleted. Its files that are still open count nowhere from now on.
+    /// Must be called before the volume's row is deleted. Its files that are still open count
+    /// nowhere from now on.
     pub(crate) fn close_account(&mut self, volume: u64) -> Result<(), TableError> {
         let Some(row) = self.account(volume)?.map(|account| account.row) else { return Ok(()) };
         let less = |all: Option<Amount>, part: Option<Amount>| {
@@ -178,8 +182,9 @@ impl State<'_> {
         cmd.owner.map_or(Ok(()), |owner| self.limit_owner(cmd.volume, owner))
     }
 
-    /// The last check of an operation that adds so many bytes and inodes for this inode (EDQUOT). If the mount has promised them,
-    /// or `promised` of the bytes, they are taken from its allowance.
+    /// The last check of an operation that adds so many bytes and inodes for this inode (EDQUOT).
+    /// If the mount has promised them, or `promised` of the bytes, they are taken from its
+    /// allowance.
     pub(crate) fn vet_quota(
         &mut self,
         attr: &pb::Attr,

@@ -89,7 +89,8 @@ impl State<'_> {
         })
     }
 
-    /// EDQUOT if the inode's new group has no room for it. Only root gives an inode to another user, and is never refused.
+    /// EDQUOT if the inode's new group has no room for it. Only root gives an inode to another
+    /// user, and is never refused.
     pub(crate) fn vet_new_group(&mut self, inode: &Inode, op: &pb::SetattrOp) -> Outcome<()> {
         let Weight { volume, owner, bytes, .. } = inode.was;
         let new = op.gid.filter(|gid| {

@@ -1,5 +1,6 @@
-//! Finds the oldest history whose loss makes room where room is missing (invariant X9). Names in the trash and automatic
-//! snapshots stay if their bytes lie elsewhere, or if a file or another snapshot would still keep these.
+//! Finds the oldest history whose loss makes room where room is missing (invariant X9). Names in
+//! the trash and automatic snapshots stay if their bytes lie elsewhere, or if a file or another
+//! snapshot would still keep these.
 
 use crate::history::{PAST, Stamped, extent_of, past_key, split_key};
 use crate::hole_unit;
@@ -75,8 +76,8 @@ struct Tally {
     losses: Losses,
 }
 
-/// Goes through the history from its oldest part on. Its steps may read different states: the result is an estimate, and
-/// the leader measures again afterwards.
+/// Goes through the history from its oldest part on. Its steps may read different states: the
+/// result is an estimate, and the leader measures again afterwards.
 pub struct Search {
     tallies: Vec<Tally>,
     /// So many of the lacks must be met.

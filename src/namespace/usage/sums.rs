@@ -1,7 +1,8 @@
-//! What lies below each directory (invariant Q4). A file with several names counts in only one of their directories.
+//! What lies below each directory (invariant Q4). A file with several names counts in only one of
+//! their directories.
 //!
-//! **Invariant:** a directory's rows in `Sums` and `Unsummed` together are the inodes that count in it, and
-//! their rows in `Sums`.
+//! **Invariant:** a directory's rows in `Sums` and `Unsummed` together are the inodes that count in
+//! it, and their rows in `Sums`.
 
 use super::Weight;
 use crate::state::{Inode, Outcome, State};
@@ -58,7 +59,8 @@ impl State<'_> {
         self.db.put::<Links>(&(inode.id(), dir), &pb::LinksRow { names })
     }
 
-    /// Must be called for each name that an inode loses, before its count of links falls; the caller saves the inode.
+    /// Must be called for each name that an inode loses, before its count of links falls; the
+    /// caller saves the inode.
     pub(crate) fn name_lost(
         &mut self,
         inode: &mut Inode,
@@ -144,7 +146,8 @@ impl State<'_> {
         Ok(())
     }
 
-    /// Moves some changes into `Sums`, and on to the directories above. Returns whether it has stopped at its bound.
+    /// Moves some changes into `Sums`, and on to the directories above. Returns whether it has
+    /// stopped at its bound.
     pub(super) fn sum_up(&mut self) -> Outcome<bool> {
         let rows = self
             .db

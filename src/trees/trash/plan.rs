@@ -25,7 +25,8 @@ pub(super) struct Removed {
     pub is_dir: bool,
     /// One mount has made and removed the name without a listing between.
     pub is_fleeting: bool,
-    /// When the last name that is not fleeting was removed from its directory or from one around it, of those that are gone.
+    /// When the last name that is not fleeting was removed from its directory or from one around
+    /// it, of those that are gone.
     emptied_ns: u64,
     /// The files and directories that had this name before and were removed too.
     former: Vec<Removed>,
@@ -91,7 +92,8 @@ impl Removed {
         Ok(all)
     }
 
-    /// Whether this directory had a name, at any depth, that neither its successor `last` had nor `path` has now.
+    /// Whether this directory had a name, at any depth, that neither its successor `last` had nor
+    /// `path` has now.
     fn had_more_than(&self, last: &Removed, path: &Path) -> io::Result<bool> {
         let mut left = vec![(self.clone(), Some(last.clone()), path.to_owned())];
         while let Some((earlier, last, dir)) = left.pop() {
@@ -109,8 +111,9 @@ impl Removed {
         Ok(false)
     }
 
-    /// Whether a program has removed the name in its own work, so that it would not fit the files around it.
-    /// A side file counts as such until [`Plan::add_with_sides`] finds that it belongs to a database that comes back.
+    /// Whether a program has removed the name in its own work, so that it would not fit the files
+    /// around it. A side file counts as such until [`Plan::add_with_sides`] finds that it belongs
+    /// to a database that comes back.
     fn is_routine(&self, path: &Path, around: &Removals) -> bool {
         let name = path.file_name().unwrap_or_default();
         if let Some(database) = journals::database_of(name).filter(|_| !self.is_dir)
@@ -186,8 +189,8 @@ pub(super) struct Plan {
     asked: Asked,
     /// Removals from this time on count.
     since_ns: u64,
-    /// By the time that counts for them, and by that of the removal, which no other one has. No side file counts as later
-    /// than its database.
+    /// By the time that counts for them, and by that of the removal, which no other one has. No
+    /// side file counts as later than its database.
     candidates: BTreeMap<(u64, u64), Candidate>,
     /// The side files that exist and would damage a database, by the time of its removal.
     harmful: BTreeMap<u64, Vec<PathBuf>>,
@@ -220,7 +223,8 @@ impl Plan {
         plan
     }
 
-    /// The mistake includes a removal at this time, and so all that came less than a pause before it.
+    /// The mistake includes a removal at this time, and so all that came less than a pause before
+    /// it.
     pub fn begins_at(&mut self, time_ns: u64) {
         if self.asked.since_ns.is_none() {
             self.since_ns = self.since_ns.min(time_ns.saturating_sub(trash::MISTAKE_NS));
@@ -246,7 +250,8 @@ impl Plan {
         self.candidates.insert((candidate.removed.time_ns, candidate.removed.time_ns), candidate);
     }
 
-    /// Adds a name, and judges its side files in place of the candidates that they are so far. `is` is the file that it replaces.
+    /// Adds a name, and judges its side files in place of the candidates that they are so far. `is`
+    /// is the file that it replaces.
     fn add_with_sides(&mut self, candidate: Candidate, around: &Removals, is: Option<&Stat>) {
         let Candidate { removed, path, within, objection } = &candidate;
         let name = path.file_name().unwrap_or_default();
@@ -284,7 +289,8 @@ impl Plan {
         self.add(candidate);
     }
 
-    /// Names the side files that would damage the database of this removal, and fails the undo for them.
+    /// Names the side files that would damage the database of this removal, and fails the undo for
+    /// them.
     fn warn(&mut self, removed_ns: u64) {
         for side in self.harmful.remove(&removed_ns).unwrap_or_default() {
             if let Some(failure) = journals::warning(&side) {
@@ -294,8 +300,8 @@ impl Plan {
         }
     }
 
-    /// Names the earlier directories of a path that were removed in the time of the mistake and would add names. Only the last
-    /// one comes back.
+    /// Names the earlier directories of a path that were removed in the time of the mistake and
+    /// would add names. Only the last one comes back.
     fn note_former(&mut self, path: &Path, last: &Removed) {
         for earlier in last.former.iter().filter(|it| it.is_dir) {
             if self.covers(earlier.time_ns) && earlier.had_more_than(last, path).unwrap_or(true) {
@@ -320,7 +326,8 @@ impl Plan {
         self.add_with_sides(candidate, around, is);
     }
 
-    /// Adds the names that are missing in and below a directory that exists. `earlier` is a removed directory of its name.
+    /// Adds the names that are missing in and below a directory that exists. `earlier` is a removed
+    /// directory of its name.
     pub fn add_below(&mut self, top: &Path, earlier: Option<Removed>) -> io::Result<()> {
         let device = stat(top)?.dev;
         let mut left = vec![(top.to_owned(), earlier)];
@@ -380,7 +387,8 @@ impl Plan {
     ) -> io::Result<Vec<(PathBuf, Option<Removed>)>> {
         let all = self.removed_from_both(dir, earlier)?;
         let mut below = Vec::new();
-        // In a directory such as /tmp the copy of another user's file would keep that user from the name.
+        // In a directory such as /tmp the copy of another user's file would keep that user from the
+        // name.
         let found = stat(dir)?;
         let me = system().user();
         let is_shared = found.mode & STICKY != 0 && ![0, found.uid].contains(&me);
@@ -420,7 +428,8 @@ impl Plan {
         Ok(below)
     }
 
-    /// Goes through the candidates from the latest on. A directory's names were removed before it, so they join in time.
+    /// Goes through the candidates from the latest on. A directory's names were removed before it,
+    /// so they join in time.
     pub fn choose(&mut self) {
         while let Some(((removed_ns, _), Candidate { removed, path, within, objection })) =
             self.candidates.pop_last()

@@ -22,7 +22,8 @@ impl Life {
         Life { born_ns: found.born_ns.unwrap_or(written_ns), written_ns, gone_ns: i64::MAX }
     }
 
-    /// The ctime tells when the program removed the file, and the entry only when the masters did. A later use raises the ctime.
+    /// The ctime tells when the program removed the file, and the entry only when the masters did.
+    /// A later use raises the ctime.
     fn of(removed: &Removed) -> io::Result<Life> {
         let found = stat(&removed.entry)?;
         let gone_ns = found.ctime_ns.min(removed.time_ns.cast_signed());
@@ -54,7 +55,8 @@ pub(super) struct Database<'a> {
 }
 
 impl Database<'_> {
-    /// The version of a side file that was there when the database was removed, or else the one before, or else the next one.
+    /// The version of a side file that was there when the database was removed, or else the one
+    /// before, or else the next one.
     pub fn side<'a>(&self, path: &Path, last: &'a Removed) -> (&'a Removed, Fit) {
         let (after, before): (Vec<_>, Vec<_>) =
             last.files().partition(|it| it.time_ns > self.removed.time_ns);

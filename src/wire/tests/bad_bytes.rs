@@ -181,8 +181,9 @@ async fn frames_that_break_the_protocol_end_their_connection_only() {
     assert_eq!(server.connections(), 21);
 }
 
-/// Three peers stop in the middle of a request of the greatest length. The server holds one such request at a time,
-/// and gives up each soon. Meanwhile it serves other peers; their short requests do not wait.
+/// Three peers stop in the middle of a request of the greatest length. The server holds one such
+/// request at a time, and gives up each soon. Meanwhile it serves other peers; their short requests
+/// do not wait.
 #[tokio::test]
 async fn long_requests_are_received_in_turn() {
     let most = FrameLimits::REQUESTS;
@@ -213,8 +214,8 @@ async fn long_requests_are_received_in_turn() {
     assert_eq!(server.connections(), 2);
 }
 
-/// A peer that sends a long request byte by byte is not silent. Even so it keeps the memory only for as long as its
-/// caller waits for the reply.
+/// A peer that sends a long request byte by byte is not silent. Even so it keeps the memory only
+/// for as long as its caller waits for the reply.
 #[tokio::test]
 async fn a_long_request_that_arrives_too_slowly_ends_the_connection() {
     let most = FrameLimits::REQUESTS;
@@ -247,8 +248,8 @@ async fn a_long_request_that_arrives_too_slowly_ends_the_connection() {
     assert!(raw.closes().await);
 }
 
-/// A peer's long request waits for memory, and the peer does not read the replies to earlier requests. The memory goes
-/// to another peer that can use it.
+/// A peer's long request waits for memory, and the peer does not read the replies to earlier
+/// requests. The memory goes to another peer that can use it.
 #[tokio::test]
 async fn a_peer_that_does_not_read_replies_keeps_no_memory_from_others() {
     let most = FrameLimits::REQUESTS;
@@ -283,8 +284,8 @@ async fn a_peer_that_does_not_read_replies_keeps_no_memory_from_others() {
     assert_eq!((first, other), (Ok(()), Ok(())));
 }
 
-/// A long request counts until its handler has answered. With memory for one such request, the server has one at a
-/// time, while short requests do not wait.
+/// A long request counts until its handler has answered. With memory for one such request, the
+/// server has one at a time, while short requests do not wait.
 #[tokio::test]
 async fn long_requests_hold_their_memory_until_they_are_answered() {
     let most = FrameLimits::REQUESTS;
@@ -308,7 +309,8 @@ async fn long_requests_hold_their_memory_until_they_are_answered() {
     asked.unwrap();
 }
 
-/// A handler that passes the bytes on to a queue with its own limit frees their memory before it answers.
+/// A handler that passes the bytes on to a queue with its own limit frees their memory before it
+/// answers.
 #[tokio::test]
 async fn memory_that_is_passed_on_is_free_for_others() {
     let most = FrameLimits::REQUESTS;
@@ -351,7 +353,8 @@ async fn requests_that_are_not_served_are_refused() {
     assert_eq!(raw.receive().await.unwrap().code, RefusalCode::BadRequest as u16);
 }
 
-/// 10 MB of random bytes: as one stream before the handshake, and as the bodies of small frames after it.
+/// 10 MB of random bytes: as one stream before the handshake, and as the bodies of small frames
+/// after it.
 #[tokio::test]
 async fn random_bytes_do_no_harm() {
     let (server, address, _) = serve().await;

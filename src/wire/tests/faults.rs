@@ -77,8 +77,8 @@ async fn pings_keep_a_slow_call_alive() {
     );
 }
 
-/// A client's pings wait in the socket behind requests that the server does not read yet, because it has no memory for
-/// them or too many handlers are under way.
+/// A client's pings wait in the socket behind requests that the server does not read yet, because
+/// it has no memory for them or too many handlers are under way.
 #[tokio::test]
 async fn a_busy_server_does_not_look_dead() {
     let most = FrameLimits::REQUESTS;
@@ -155,7 +155,8 @@ async fn calls_in_flight_are_bounded_by_back_pressure() {
     }
     assert_eq!(echo.running_max.load(Ordering::SeqCst), 8);
 
-    // The pool does not send more calls than that either. Calls that wait for room fail at their deadline.
+    // The pool does not send more calls than that either. Calls that wait for room fail at their
+    // deadline.
     let pool = Pool::new(who(Role::Client, 3), tight);
     let stuck: Vec<_> = (0..8)
         .map(|_| {
@@ -252,7 +253,8 @@ async fn a_peer_that_does_not_read_its_replies_is_cut_off() {
     assert_eq!(server.connections(), 0, "the connection was closed");
 }
 
-/// A request of which no byte was written before its deadline is taken back, so it is certainly not executed.
+/// A request of which no byte was written before its deadline is taken back, so it is certainly not
+/// executed.
 #[cfg(not(feature = "sim"))]
 #[tokio::test]
 async fn calls_into_a_full_socket_are_not_sent() {

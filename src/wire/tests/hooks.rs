@@ -4,7 +4,8 @@ use super::*;
 use crate::hook::{FrameInfo, Hook, Verdict, install, uninstall};
 use mooseng_core::seam::Mutex;
 
-/// A hook that gives each verdict of its lists once, to the first frame of that kind and method. It records all frames.
+/// A hook that gives each verdict of its lists once, to the first frame of that kind and method. It
+/// records all frames.
 #[derive(Clone, Default)]
 struct Script {
     send: Arc<Mutex<Vec<(Kind, u16, Verdict)>>>,

@@ -1,4 +1,5 @@
-//! Tests of calls between processes. They run over loopback sockets and, with the feature `sim`, over madsim's.
+//! Tests of calls between processes. They run over loopback sockets and, with the feature `sim`,
+//! over madsim's.
 
 mod bad_bytes;
 mod faults;

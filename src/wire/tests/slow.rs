@@ -23,7 +23,8 @@ fn long(head: Head, body: &[u8]) -> Vec<u8> {
     [frame::finish(buffer, head, std::slice::from_ref(&payload)), payload].concat()
 }
 
-/// Begins a call with the deadline [`PATIENCE`]. Its task returns the length of the reply's payload.
+/// Begins a call with the deadline [`PATIENCE`]. Its task returns the length of the reply's
+/// payload.
 fn read(pool: &Arc<Pool>, address: &str) -> seam::work::JoinHandle<Result<usize, CallError>> {
     let pool = pool.clone();
     let address = address.to_owned();

@@ -1,7 +1,7 @@
 //! Counts the looks on one mount that miss what the other mount has just changed.
 //!
-//! In each exchange the second mount has seen the old state, so that its caches hold that. Then the first mount changes
-//! the state, and the second one looks as soon as that call has returned.
+//! In each exchange the second mount has seen the old state, so that its caches hold that. Then the
+//! first mount changes the state, and the second one looks as soon as that call has returned.
 
 use super::{Pair, found};
 use crate::bench::report::Results;

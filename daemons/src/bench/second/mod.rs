@@ -1,6 +1,7 @@
 //! The workloads that use one directory through two mounts.
 //!
-//! They run on filesystems with stale caches too. So no workload waits without a deadline for what the other mount did.
+//! They run on filesystems with stale caches too. So no workload waits without a deadline for what
+//! the other mount did.
 
 pub(super) mod exchanges;
 pub(super) mod readers;
@@ -16,7 +17,8 @@ use std::time::{Duration, Instant};
 /// Longest wait until one mount shows a name that the other one has made.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Returns the path of the place's own directory in `second`. Fails if `second` is not the directory of the place.
+/// Returns the path of the place's own directory in `second`. Fails if `second` is not the
+/// directory of the place.
 pub(super) fn find(place: &Place, number: usize, second: &Path) -> Result<PathBuf, Fail> {
     fs::read_dir(second).map_err(at(second)).map_err(Fail::usage)?;
     // The directories of all places have the same name, so only a name inside tells them apart.
@@ -45,8 +47,8 @@ pub(super) struct Pair {
 }
 
 impl Pair {
-    /// Makes the directory, and waits until both mounts show it. No earlier run may have used the name, because a
-    /// stale cache would lead to the directory of that run.
+    /// Makes the directory, and waits until both mounts show it. No earlier run may have used the
+    /// name, because a stale cache would lead to the directory of that run.
     pub(super) fn new(place: &Place, name: &str, sizes: Sizes) -> io::Result<Pair> {
         let second = place.second.as_ref().ok_or_else(|| io::Error::other("no second mount"))?;
         let pair = Pair { here: place.work.join(name), there: second.join(name), sizes };
@@ -82,7 +84,8 @@ impl Pair {
         paths.map(|path| how.open(&path).map_err(at(&path))).collect()
     }
 
-    /// Calls `step` with the numbers below `count`, until the time of a row is over. Returns the number of calls.
+    /// Calls `step` with the numbers below `count`, until the time of a row is over. Returns the
+    /// number of calls.
     fn repeat(
         &self,
         count: usize,

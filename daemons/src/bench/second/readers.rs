@@ -1,4 +1,5 @@
-//! Measures what a reader on the second mount costs a writer, and what it pays itself for files that do not change.
+//! Measures what a reader on the second mount costs a writer, and what it pays itself for files
+//! that do not change.
 
 use super::Pair;
 use crate::bench::report::Results;
@@ -13,7 +14,8 @@ use std::time::{Duration, Instant};
 
 /// Pause between two listings of the watcher.
 const WATCH_PAUSE: Duration = Duration::from_millis(500);
-/// Longest pause between writing a tree and the first walk. Filesystems cache less of what has just changed.
+/// Longest pause between writing a tree and the first walk. Filesystems cache less of what has just
+/// changed.
 const REST_MAX: Duration = Duration::from_secs(6);
 
 /// One thread creates files, first alone and then while the second mount lists their directory.
@@ -74,8 +76,8 @@ pub(in crate::bench) fn walk(pair: &Pair, results: &mut Results<'_>) -> io::Resu
     Ok(())
 }
 
-/// Gets the attributes of all files below a directory, and reads them if `reads`. Returns the number of files that it
-/// has reached by the time `end`.
+/// Gets the attributes of all files below a directory, and reads them if `reads`. Returns the
+/// number of files that it has reached by the time `end`.
 fn visit(dir: &Path, reads: bool, end: Instant) -> io::Result<usize> {
     let mut files = 0;
     for entry in fs::read_dir(dir).map_err(at(dir))?.take_while(|_| Instant::now() < end) {

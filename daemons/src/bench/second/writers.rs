@@ -17,7 +17,8 @@ const POLL: Duration = Duration::from_micros(500);
 /// Length of an appended record, bytes.
 const RECORD: usize = 32;
 
-/// Runs `step(thread, number)` on all threads, `count` times in all. Returns how often it ran, and the seconds.
+/// Runs `step(thread, number)` on all threads, `count` times in all. Returns how often it ran, and
+/// the seconds.
 fn together(
     pair: &Pair,
     count: usize,
@@ -32,7 +33,8 @@ fn together(
     Ok((done.into_inner(), seconds))
 }
 
-/// Each mount waits for the other's file, reads it, and answers with a new file, which it renames into its place.
+/// Each mount waits for the other's file, reads it, and answers with a new file, which it renames
+/// into its place.
 pub(in crate::bench) fn hand_over(pair: &Pair, results: &mut Results<'_>) -> io::Result<()> {
     let begin = Instant::now();
     let handed = AtomicUsize::new(0);
@@ -64,7 +66,8 @@ pub(in crate::bench) fn hand_over(pair: &Pair, results: &mut Results<'_>) -> io:
     Ok(())
 }
 
-/// All threads append records to one file, without a lock. The time includes one fsync of each at the end.
+/// All threads append records to one file, without a lock. The time includes one fsync of each at
+/// the end.
 pub(in crate::bench) fn append(pair: &Pair, results: &mut Results<'_>) -> io::Result<()> {
     const NAME: &str = "both append to one file, 4 threads";
     pair.put("log", b"")?;
@@ -101,8 +104,8 @@ pub(in crate::bench) fn create(pair: &Pair, results: &mut Results<'_>) -> io::Re
     Ok(())
 }
 
-/// All threads raise the number in one file, each time under a lock. The lock is that of flock(2), because the locks of
-/// F_SETLK do not keep the threads of one process apart.
+/// All threads raise the number in one file, each time under a lock. The lock is that of flock(2),
+/// because the locks of F_SETLK do not keep the threads of one process apart.
 pub(in crate::bench) fn increment(pair: &Pair, results: &mut Results<'_>) -> io::Result<()> {
     const NAME: &str = "locked increments, 4 threads";
     pair.put("number", &[0; 8])?;
@@ -124,8 +127,8 @@ pub(in crate::bench) fn increment(pair: &Pair, results: &mut Results<'_>) -> io:
     Ok(())
 }
 
-/// What `count` finds in a file. If that is less than `expected`, a cache may be stale, so the file is read again for
-/// a while.
+/// What `count` finds in a file. If that is less than `expected`, a cache may be stale, so the file
+/// is read again for a while.
 fn final_count(
     pair: &Pair,
     name: &str,

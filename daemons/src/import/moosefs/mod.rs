@@ -190,7 +190,8 @@ pub fn real_bytes(dir: &Path) -> io::Result<u64> {
     })
 }
 
-/// For the fuzzer: gives these bytes to each parser of MooseFS's files and tools. No input may make it panic.
+/// For the fuzzer: gives these bytes to each parser of MooseFS's files and tools. No input may make
+/// it panic.
 pub fn parse_as_all(bytes: &[u8]) {
     let text = &String::from_utf8_lossy(bytes);
     let _ = (quota(text), census(text), chunks(text), classes::parse(text), exports::parse(bytes));

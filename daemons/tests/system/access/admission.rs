@@ -1,4 +1,5 @@
-//! How processes get into a cluster: by token, by code, and when a running cluster gets its identity.
+//! How processes get into a cluster: by token, by code, and when a running cluster gets its
+//! identity.
 
 use crate::common::cluster::{Cluster, Mount, Options, count, mounted};
 use crate::common::identity::credential;
@@ -146,7 +147,8 @@ fn a_master_joins_through_an_address_that_its_token_lacks() {
     let _turn = turn();
     let cluster = Cluster::start("elsewhere", Options::new(1, 0));
     let masters = cluster.masters_flag();
-    // No master listens at the token's address, as if that were in a network which the new master does not reach.
+    // No master listens at the token's address, as if that were in a network which the new master
+    // does not reach.
     let token = pb::JoinToken {
         masters: vec![format!("127.0.0.1:{}", free_ports(1))],
         ..pb::JoinToken::from_word(&cluster.token("master")).unwrap()
@@ -232,7 +234,8 @@ fn a_running_cluster_gets_its_identity_and_programs_notice_nothing() {
     );
 }
 
-/// Passes the connections to a free port on to `target` as this user, like the port forwarder of a container runtime.
+/// Passes the connections to a free port on to `target` as this user, like the port forwarder of a
+/// container runtime.
 fn forward(runtime: &tokio::runtime::Runtime, target: String) -> String {
     let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -285,7 +288,8 @@ fn root_is_admitted_only_if_it_can_read_the_masters_directory() {
     // A new namespace of mounts would keep those of other tests alive.
     let _turn = alone();
     let cluster = Cluster::start("container", Options::new(1, 0));
-    // Root in a container that shares the machine's network, with or without the master's directory.
+    // Root in a container that shares the machine's network, with or without the master's
+    // directory.
     let start = |name: &str, prepare: &str| {
         let mut command = Command::new("unshare");
         command.args(["--mount", "sh", "-ec", &format!("{prepare}; exec \"$@\""), "sh"]);

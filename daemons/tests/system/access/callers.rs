@@ -1,5 +1,5 @@
-//! Every call with every kind of peer. What the list in docs/internals/protocol.md does not allow is refused and
-//! changes nothing.
+//! Every call with every kind of peer. What the list in docs/internals/protocol.md does not allow
+//! is refused and changes nothing.
 
 use crate::common::cluster::{Cluster, Options};
 use crate::common::identity::{credential, pool};

@@ -17,7 +17,8 @@ fn shell(mount: &Mount, uid: u32, line: &str) -> Result<String, String> {
     run_in(Command::new("sh").uid(uid).gid(uid), mount, line)
 }
 
-/// [`shell`] for uid 1000 with the capabilities that let a thread pass every check of files, in these groups.
+/// [`shell`] for uid 1000 with the capabilities that let a thread pass every check of files, in
+/// these groups.
 fn capable(mount: &Mount, groups: &str, line: &str) -> Result<String, String> {
     let all = "+dac_override,+dac_read_search,+fowner,+chown";
     let flags = format!("--reuid 1000 {groups} --inh-caps {all} --ambient-caps {all} sh");

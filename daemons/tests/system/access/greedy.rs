@@ -1,5 +1,6 @@
-//! A client creates files and keeps the leases of all of them. It acknowledges no reply, and never watches for recalls.
-//! The masters' memory must stay bounded, and a normal mount must keep working.
+//! A client creates files and keeps the leases of all of them. It acknowledges no reply, and never
+//! watches for recalls. The masters' memory must stay bounded, and a normal mount must keep
+//! working.
 
 use crate::common::cluster::{Cluster, Options};
 use crate::common::probe::{Peak, rss};
@@ -11,7 +12,8 @@ use std::fs;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Most bytes by which the master's memory may grow. This allows for its tables, its log and its caches.
+/// Most bytes by which the master's memory may grow. This allows for its tables, its log and its
+/// caches.
 const GROWTH_MAX: u64 = 600 << 20;
 /// Operations in one call.
 const BATCH: u64 = 200;
@@ -96,7 +98,8 @@ fn a_client_that_keeps_everything_harms_no_other() {
     let grown = peak.end().saturating_sub(before);
     eprintln!("{files} held files: the master has grown by {} MiB", grown >> 20);
     assert!(grown < GROWTH_MAX, "the master has grown by {grown} bytes");
-    // The client ignores recalls, so the masters end its session when the mount wants its directory.
+    // The client ignores recalls, so the masters end its session when the mount wants its
+    // directory.
     let began = Instant::now();
     assert_eq!(fs::read_dir(mount.path("greedy")).unwrap().count() as u64, files);
     assert!(began.elapsed() < WAIT_MAX, "the mount had to wait for {:?}", began.elapsed());

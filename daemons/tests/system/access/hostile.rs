@@ -1,5 +1,5 @@
-//! Random bytes and wrong frames are sent to every port of real daemons. The daemons keep running, their memory stays
-//! small, and a program on the mount gets no error.
+//! Random bytes and wrong frames are sent to every port of real daemons. The daemons keep running,
+//! their memory stays small, and a program on the mount gets no error.
 
 use crate::common;
 use crate::common::cluster::{Cluster, Options};
@@ -109,7 +109,8 @@ fn send(stream: &mut TcpStream, bytes: &[u8]) {
     let _ = stream.write_all(bytes);
 }
 
-/// Sends frames with random bodies but right lengths and checksums, so that they reach the handlers of all calls.
+/// Sends frames with random bodies but right lengths and checksums, so that they reach the handlers
+/// of all calls.
 fn valid_frames(address: &str, noise: &mut Noise) {
     for (method, _) in calls::all() {
         let mut stream = connect_as_mount(address);
@@ -128,7 +129,8 @@ fn valid_frames(address: &str, noise: &mut Noise) {
     }
 }
 
-/// Sends headers that claim lengths from 0 to beyond the limit, and then a different number of bytes.
+/// Sends headers that claim lengths from 0 to beyond the limit, and then a different number of
+/// bytes.
 fn frames_with_wrong_lengths(address: &str, noise: &mut Noise) {
     let most = FrameLimits::FULL;
     let sizes = [0, 1, 4096, most.body, most.payload, most.payload + 1, u32::MAX as usize];
@@ -147,8 +149,8 @@ fn frames_with_wrong_lengths(address: &str, noise: &mut Noise) {
     }
 }
 
-/// Sends several frames of the largest size at once. Some are complete. Others lack their last byte, and their
-/// connections stay open.
+/// Sends several frames of the largest size at once. Some are complete. Others lack their last
+/// byte, and their connections stay open.
 fn longest_frames(address: &str, noise: &mut Noise) {
     let most = FrameLimits::REQUESTS;
     let bytes = Arc::new(noise.bytes(most.body + most.payload));

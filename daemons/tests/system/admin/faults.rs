@@ -1,4 +1,5 @@
-//! Ten faults strike real daemons. `status`, `health`, the metrics, the events and the page must name each within 30 s.
+//! Ten faults strike real daemons. `status`, `health`, the metrics, the events and the page must
+//! name each within 30 s.
 
 use super::{Pages, scrape};
 use crate::common::cluster::{Cluster, Options, count};

@@ -10,7 +10,8 @@ use std::os::unix::fs::MetadataExt;
 const ANN: u32 = 1001;
 const EVE: u32 = 1002;
 
-/// A cluster and a mount whose root all users may write, with a copy of the command that they can reach.
+/// A cluster and a mount whose root all users may write, with a copy of the command that they can
+/// reach.
 fn shared(name: &str) -> (Cluster, Mount) {
     let cluster = Cluster::start(name, Options::new(1, 2));
     let mount = cluster.mount("here");
@@ -51,7 +52,8 @@ fn every_call_makes_a_real_entry_in_place_of_the_virtual_one() {
     }
     let back = "cd 1; rmdir .snapshots; cat .snapshots/trash/*gone";
     assert_eq!(said(&here, ANN, back), "old\n");
-    // Neither a user who may not write the directory makes it real, nor a path that comes up from inside.
+    // Neither a user who may not write the directory makes it real, nor a path that comes up from
+    // inside.
     assert!(said(&here, EVE, "touch 1/.snapshots/f").contains("Permission denied"));
     assert!(
         said(&here, ANN, "cd 1/.snapshots/trash; mkdir ../new").contains("Read-only file system")

@@ -110,7 +110,8 @@ fn a_trash_that_has_filled_the_leaders_disk_gives_way() {
     // The attributes of these files are larger than the disk.
     for nth in 0..900 {
         until("there is room", 30, || cycle(nth).ok());
-        // A master looks at its free space once in a heartbeat, so no log segment may fill in that time. These are tiny.
+        // A master looks at its free space once in a heartbeat, so no log segment may fill in that
+        // time. These are tiny.
         pause(25);
     }
     let left = trash(&here);

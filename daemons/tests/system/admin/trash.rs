@@ -54,7 +54,8 @@ fn undo_brings_back_what_was_removed_or_replaced() {
     assert!(run("rm t/a; $M undo t/a").contains("the trash has nothing of"));
 }
 
-/// SQLite would roll its last transaction back by an old journal, and git would refuse to work beside an old lock file.
+/// SQLite would roll its last transaction back by an old journal, and git would refuse to work
+/// beside an old lock file.
 #[test]
 fn undo_leaves_out_the_journals_and_locks_that_programs_have_removed() {
     if !crate::programs::is_installed(
@@ -87,7 +88,8 @@ fn undo_leaves_out_the_journals_and_locks_that_programs_have_removed() {
             "1\n"
         );
     }
-    // A program that removes a whole tree means all of it, although it has written the files itself.
+    // A program that removes a whole tree means all of it, although it has written the files
+    // itself.
     let own = "python3 -c 'import os, shutil; os.mkdir(\"d\"); open(\"d/f\", \"w\").write(\"x\"); shutil.rmtree(\"d\")'";
     assert_eq!(run(&format!("{own}; $M undo d; cat d/f")), "d: 2 names with 1 B are back\nx");
     assert!(run("$M undo app --all; ls app").contains("db-journal"));

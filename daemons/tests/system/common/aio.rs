@@ -15,8 +15,8 @@ struct Event {
     result2: i64,
 }
 
-/// Writes the bytes with one request and waits until it is done. Returns the number of bytes written, or a negative
-/// errno.
+/// Writes the bytes with one request and waits until it is done. Returns the number of bytes
+/// written, or a negative errno.
 pub fn write(file: &File, bytes: &[u8]) -> i64 {
     let mut context = 0u64;
     // SAFETY: the structure has only integer fields, for which zeros are valid.

@@ -41,14 +41,15 @@ impl Options {
     }
 }
 
-/// A running cluster. Its daemons are killed when it is dropped. Mounts must be dropped before their cluster: declare
-/// them after it.
+/// A running cluster. Its daemons are killed when it is dropped. Mounts must be dropped before
+/// their cluster: declare them after it.
 pub struct Cluster {
     pub options: Options,
     pub masters: Vec<Option<Daemon>>,
     pub chunkservers: Vec<Option<Daemon>>,
     first_port: u16,
-    /// If daemons have their own file systems: those of the masters, then those of the chunkservers.
+    /// If daemons have their own file systems: those of the masters, then those of the
+    /// chunkservers.
     pub images: Vec<Image>,
     pub temp: TempDir,
 }
@@ -57,7 +58,8 @@ impl Cluster {
     /// Starts all daemons and waits until the cluster is complete.
     pub fn start(name: &str, options: Options) -> Cluster {
         let temp = TempDir::new(name);
-        // Each master has two ports, each chunkserver one, and each daemon one more for its counters.
+        // Each master has two ports, each chunkserver one, and each daemon one more for its
+        // counters.
         let ports = options.masters * 3 + options.chunkservers * 2;
         let mut cluster = Cluster {
             masters: Vec::new(),
@@ -338,7 +340,8 @@ impl Mount {
 
 impl Drop for Mount {
     fn drop(&mut self) {
-        // The process is killed after this, when `daemon` is dropped. In the other order it would leave a dead mount.
+        // The process is killed after this, when `daemon` is dropped. In the other order it would
+        // leave a dead mount.
         while mounted(&self.dir) && mooseng_fuse::unmount(&self.dir, true).is_ok() {
             pause(10);
         }

@@ -1,4 +1,5 @@
-//! Child processes that a test forks, to check which locks a process inherits and which are released when it exits.
+//! Child processes that a test forks, to check which locks a process inherits and which are
+//! released when it exits.
 
 use super::{text, turn, until};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, WaitOptions};
@@ -9,9 +10,10 @@ use std::process::{Command, Stdio};
 /// Set for the process that runs only one test.
 const APART: &str = "MOOSENG_TEST_APART";
 
-/// Whether this process runs only the named test. If not, runs the test in a new process and asserts that it passes. A
-/// test that forks must call this first, or its children would inherit the descriptors of other tests. So must a test
-/// that is upset if the children of other tests close its descriptors.
+/// Whether this process runs only the named test. If not, runs the test in a new process and
+/// asserts that it passes. A test that forks must call this first, or its children would inherit
+/// the descriptors of other tests. So must a test that is upset if the children of other tests
+/// close its descriptors.
 pub fn is_apart(test: &str) -> bool {
     if std::env::var_os(APART).is_some() {
         return true;
@@ -36,7 +38,8 @@ pub struct Forked(Pid);
 impl Forked {
     /// Forks a child that calls `run` and exits. The child inherits all open files.
     pub fn start(run: impl FnOnce() -> io::Result<()>) -> Forked {
-        // SAFETY: the new process has only this thread. It calls `run`, which uses no locks of other threads, and ends.
+        // SAFETY: the new process has only this thread. It calls `run`, which uses no locks of
+        // other threads, and ends.
         let pid = unsafe { libc::fork() };
         if pid == 0 {
             let code = match catch_unwind(AssertUnwindSafe(run)) {
@@ -59,8 +62,8 @@ impl Forked {
         rustix::process::waitid(WaitId::Pid(self.0), only_look).unwrap().is_some()
     }
 
-    /// Waits for the end of the program, at most this number of seconds. Returns 0, the errno of the call that failed,
-    /// or the negative number of the signal that killed the program.
+    /// Waits for the end of the program, at most this number of seconds. Returns 0, the errno of
+    /// the call that failed, or the negative number of the signal that killed the program.
     pub fn end(self, seconds: u64) -> i32 {
         let status = until("the program ends", seconds, || {
             let ended = rustix::process::waitpid(Some(self.0), WaitOptions::NOHANG).unwrap();

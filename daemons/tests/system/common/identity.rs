@@ -11,7 +11,8 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::{Arc, Once};
 
-/// Makes the programs of these tests keep their credentials in the build directory, and not among the user's own.
+/// Makes the programs of these tests keep their credentials in the build directory, and not among
+/// the user's own.
 pub fn keep_credentials_apart() {
     static SET: Once = Once::new();
     SET.call_once(|| {
@@ -19,7 +20,8 @@ pub fn keep_credentials_apart() {
         if std::env::var_os("MOOSENG_CREDENTIALS").is_none() {
             let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("credentials");
             let _ = std::fs::remove_dir_all(&dir);
-            // SAFETY: the tests read the environment only through the standard library, which locks it.
+            // SAFETY: the tests read the environment only through the standard library, which locks
+            // it.
             unsafe { std::env::set_var("MOOSENG_CREDENTIALS", dir) };
         }
     });
@@ -67,7 +69,8 @@ impl Cluster {
         self.admin(&format!("token {words}"))["token"].as_str().unwrap().to_owned()
     }
 
-    /// A program as on another machine: it finds no credential of the cluster, and the masters do not see its user.
+    /// A program as on another machine: it finds no credential of the cluster, and the masters do
+    /// not see its user.
     pub fn stranger(&self, name: &str) -> Command {
         let mut command = Command::new(program(name));
         command

@@ -52,8 +52,8 @@ impl Image {
         run("umount", &[std::mem::take(&mut self.dir).to_str().unwrap()]).unwrap();
     }
 
-    /// Fills the file system to the last block with a file that the daemons ignore. Another call fills the space that
-    /// has become free since.
+    /// Fills the file system to the last block with a file that the daemons ignore. Another call
+    /// fills the space that has become free since.
     pub fn fill(&self) {
         let mut file = File::options().append(true).create(true).open(self.filler()).unwrap();
         let piece = vec![0xa5; 1 << 20];

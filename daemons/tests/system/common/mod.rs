@@ -1,5 +1,5 @@
-//! Real daemons for tests: processes on loopback ports with their data in a temporary directory. When a test ends,
-//! also by a failure, its daemons are killed and its mounts removed.
+//! Real daemons for tests: processes on loopback ports with their data in a temporary directory.
+//! When a test ends, also by a failure, its daemons are killed and its mounts removed.
 
 pub mod aio;
 pub mod cluster;
@@ -21,8 +21,8 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-/// Path of a MooseNG program: the one that cargo has built, or the one in `MOOSENG_TEST_BINARIES=DIR`, to test other
-/// builds.
+/// Path of a MooseNG program: the one that cargo has built, or the one in
+/// `MOOSENG_TEST_BINARIES=DIR`, to test other builds.
 pub fn program(name: &str) -> PathBuf {
     identity::keep_credentials_apart();
     if let Some(dir) = std::env::var_os("MOOSENG_TEST_BINARIES") {
@@ -37,8 +37,9 @@ pub fn program(name: &str) -> PathBuf {
     })
 }
 
-/// Clusters that tests may run at once. They wait more than they work, but two cores are too slow for many.
-/// `RUST_TEST_THREADS` in `.cargo/config.toml` is higher, because tests also wait for their turn.
+/// Clusters that tests may run at once. They wait more than they work, but two cores are too slow
+/// for many. `RUST_TEST_THREADS` in `.cargo/config.toml` is higher, because tests also wait for
+/// their turn.
 const PLACES: usize = 5;
 
 /// The places that are taken.
@@ -74,7 +75,8 @@ fn take(places: usize) -> Turn {
     Turn(places)
 }
 
-/// Fails with one line where mounting is impossible. Tests that need a mount are never skipped silently.
+/// Fails with one line where mounting is impossible. Tests that need a mount are never skipped
+/// silently.
 pub fn need_fuse() {
     let device = std::fs::OpenOptions::new().read(true).write(true).open("/dev/fuse");
     if let Err(error) = device {
@@ -86,7 +88,8 @@ pub fn need_fuse() {
     }
 }
 
-/// Sets the flag when it is dropped. So the threads of a test also stop when an assertion fails, and the test ends.
+/// Sets the flag when it is dropped. So the threads of a test also stop when an assertion fails,
+/// and the test ends.
 pub struct Stop<'a>(pub &'a AtomicBool);
 
 impl Drop for Stop<'_> {
@@ -95,10 +98,12 @@ impl Drop for Stop<'_> {
     }
 }
 
-/// Pseudo-random bytes, the same in every run. They differ from seed to seed, and each block of 4 KiB from all others.
+/// Pseudo-random bytes, the same in every run. They differ from seed to seed, and each block of 4
+/// KiB from all others.
 ///
-/// Tests are compiled without optimisation, where drawing all bytes of a large file would take seconds. So only a table
-/// is drawn. Each block is another piece of it, with the number of the block in front.
+/// Tests are compiled without optimisation, where drawing all bytes of a large file would take
+/// seconds. So only a table is drawn. Each block is another piece of it, with the number of the
+/// block in front.
 pub fn noise(seed: u64, len: usize) -> Vec<u8> {
     const BLOCK: usize = 4096;
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
@@ -127,8 +132,8 @@ pub fn knob(name: &str, default: u64) -> u64 {
     }
 }
 
-/// A directory that is removed when the test ends. It is created in `MOOSENG_TEST_DIR`, or in the system's directory
-/// for temporary files. If `MOOSENG_TEST_KEEP` is set, it stays after a failure.
+/// A directory that is removed when the test ends. It is created in `MOOSENG_TEST_DIR`, or in the
+/// system's directory for temporary files. If `MOOSENG_TEST_KEEP` is set, it stays after a failure.
 pub struct TempDir(PathBuf);
 
 impl TempDir {
@@ -164,10 +169,11 @@ impl Drop for TempDir {
     }
 }
 
-/// The first of `count` free ports in a row, below the range from which the kernel takes ports for outgoing
-/// connections.
+/// The first of `count` free ports in a row, below the range from which the kernel takes ports for
+/// outgoing connections.
 pub fn free_ports(count: u16) -> u16 {
-    // A port is free until its daemon has started, so all test processes of a user take theirs from one counter.
+    // A port is free until its daemon has started, so all test processes of a user take theirs from
+    // one counter.
     let name = format!("mooseng-test-ports-{}", rustix::process::geteuid().as_raw());
     let counter =
         File::options().create(true).append(true).open(std::env::temp_dir().join(name)).unwrap();
@@ -289,9 +295,9 @@ pub fn unprivileged_copy(temp: &TempDir, program: &Path) -> Command {
     if !rustix::process::geteuid().is_root() {
         return Command::new(program);
     }
-    // Other users may have no access to the build directory, so the program is copied. cp must do that: if this process
-    // had the copy open for writing while another test starts a child, the child would inherit the descriptor, and the
-    // copy could not be run (ETXTBSY).
+    // Other users may have no access to the build directory, so the program is copied. cp must do
+    // that: if this process had the copy open for writing while another test starts a child, the
+    // child would inherit the descriptor, and the copy could not be run (ETXTBSY).
     let copy = temp.path().join(program.file_name().unwrap());
     let copied = Command::new("cp").arg(program).arg(&copy).status().unwrap();
     assert!(copied.success(), "cp {} {}", program.display(), copy.display());

@@ -7,11 +7,12 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// SHA-256 of every file below a directory, by relative path. For a symbolic link, the SHA-256 of its target path.
+/// SHA-256 of every file below a directory, by relative path. For a symbolic link, the SHA-256 of
+/// its target path.
 pub type Hashes = BTreeMap<PathBuf, [u8; 32]>;
 
-/// Creates this number of files in a few levels of directories: most are small, some large, all have a space and an
-/// accent in their names. Some have a symbolic link beside them.
+/// Creates this number of files in a few levels of directories: most are small, some large, all
+/// have a space and an accent in their names. Some have a symbolic link beside them.
 pub fn make(root: &Path, files: usize) {
     let mut seed = 0x1234_5678_9abc_def1_u64;
     for number in 0..files {
@@ -83,8 +84,8 @@ pub struct Copied {
     pub longest_at: String,
 }
 
-/// Copies the tree. Before each file, `between` is called with the number of files copied so far. With `sync` each
-/// file is synced before the next one.
+/// Copies the tree. Before each file, `between` is called with the number of files copied so far.
+/// With `sync` each file is synced before the next one.
 pub fn copy(
     from: &Path,
     to: &Path,

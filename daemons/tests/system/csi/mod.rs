@@ -1,4 +1,5 @@
-//! The driver for Kubernetes over its sockets, with real mounts. `daemons/packaging/kubernetes/trial` has a real node.
+//! The driver for Kubernetes over its sockets, with real mounts.
+//! `daemons/packaging/kubernetes/trial` has a real node.
 
 mod driver;
 

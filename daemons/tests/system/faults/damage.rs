@@ -1,6 +1,6 @@
-//! Damage to a master's files has the effects that docs/internals/disk-format.md states. A single master either refuses
-//! to start, with one line that names the file and the remedy, or it has all its data. In a group the others go on, and
-//! the damaged master rejoins or is replaced.
+//! Damage to a master's files has the effects that docs/internals/disk-format.md states. A single
+//! master either refuses to start, with one line that names the file and the remedy, or it has all
+//! its data. In a group the others go on, and the damaged master rejoins or is replaced.
 
 use crate::common::cluster::{Cluster, Options};
 use crate::common::damage::{Damage, copy_dir};
@@ -17,7 +17,8 @@ const GENERATION: usize = 16;
 const SEQUENCE: usize = 24;
 const BODY: usize = 48;
 
-/// Small log segments, and a checkpoint after a few operations. A checkpoint makes the log before it unnecessary.
+/// Small log segments, and a checkpoint after a few operations. A checkpoint makes the log before
+/// it unnecessary.
 fn options(masters: usize) -> Options {
     Options::new(masters, 0)
         .limit("wal_segment_bytes", 256 << 10)
@@ -81,7 +82,8 @@ fn read_u64(bytes: &[u8], at: usize) -> u64 {
 /// Expected effect of the damage.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Effect {
-    /// A single master does not start, and names the remedy. In a group the master rejoins or must be replaced.
+    /// A single master does not start, and names the remedy. In a group the master rejoins or must
+    /// be replaced.
     Refused,
     /// The master starts and has all its data.
     Harmless,
@@ -109,7 +111,8 @@ fn cases(dir: &Path) -> Vec<Case> {
     let middle = records[records.len() / 2];
     let last = *records.last().unwrap();
     let len = std::fs::metadata(&tables).unwrap().len() as usize;
-    // Blocks of group 0 that hold pages. Before them are the header, the root slots and the group's own slots.
+    // Blocks of group 0 that hold pages. Before them are the header, the root slots and the group's
+    // own slots.
     let pages: Vec<u64> = (5 * BLOCK..len).step_by(BLOCK).map(|at| at as u64 + 100).collect();
     let superblock_len = std::fs::metadata(&superblock).unwrap().len() as usize;
     vec![
@@ -213,7 +216,8 @@ fn a_damaged_single_master_is_refused_or_has_all_data() {
     }
     assert!(refusals >= 16 && harmless >= 8, "{refusals} refused, {harmless} harmless");
 
-    // An older copy of the log beside the present tables is refused, and so are older tables beside the present log.
+    // An older copy of the log beside the present tables is refused, and so are older tables beside
+    // the present log.
     for (what, part) in [("older log", "wal"), ("older tables", "tables.redb")] {
         let path = dir.join(part);
         Damage::Gone.apply(&path);
@@ -287,7 +291,8 @@ fn a_damaged_master_of_three_rejoins_while_the_others_go_on() {
             }
         }
         cluster.wait_until_up();
-        // A master that rejoined or was replaced has a new number. Only a rejoin keeps the old files, in `damaged`.
+        // A master that rejoined or was replaced has a new number. Only a rejoin keeps the old
+        // files, in `damaged`.
         let renumbered = case.effect == Effect::Refused;
         assert_eq!(node_number(&cluster, damaged) != before, renumbered, "{row}");
         assert_eq!(
@@ -312,7 +317,8 @@ fn members(cluster: &Cluster) -> usize {
     list.as_array().map_or(0, Vec::len)
 }
 
-/// The number of the master with this index. While it rejoins, its address may have two numbers; the higher one is new.
+/// The number of the master with this index. While it rejoins, its address may have two numbers;
+/// the higher one is new.
 fn node_number(cluster: &Cluster, index: usize) -> u64 {
     let masters = cluster.masters_flag();
     let address = cluster.master_address(index);

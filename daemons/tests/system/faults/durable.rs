@@ -17,15 +17,15 @@ use std::thread::JoinHandle;
 /// The synced files: their names and contents.
 type Ledger = Arc<Mutex<BTreeMap<String, Vec<u8>>>>;
 
-/// Contents that repeat the file's name and version. Depending on the version, they fit an inline piece, one block or
-/// several blocks.
+/// Contents that repeat the file's name and version. Depending on the version, they fit an inline
+/// piece, one block or several blocks.
 fn contents(name: &str, version: u64) -> Vec<u8> {
     let len = [10, 4096, 5000, 70_000][(version % 4) as usize];
     format!("{name} {version} ").bytes().cycle().take(len).collect()
 }
 
-/// Writes and syncs files, and adds them to the ledger. Every third file is also overwritten in place and renamed.
-/// Returns the number of files.
+/// Writes and syncs files, and adds them to the ledger. Every third file is also overwritten in
+/// place and renamed. Returns the number of files.
 fn writer(dir: &Path, round: u64, ledger: &Ledger, stop: &AtomicBool) -> io::Result<u64> {
     std::fs::create_dir_all(dir)?;
     let mut number = 0;
@@ -111,10 +111,12 @@ fn what_fsync_acknowledged_survives_the_death_of_every_daemon() {
 /// Size of each file of [`SHELL_WRITER`]: too much for an inline piece.
 const SHELL_BYTES: usize = 5000;
 
-/// Writes and syncs one file after the other, and adds their names to `acknowledged`, until a file `stop` exists.
+/// Writes and syncs one file after the other, and adds their names to `acknowledged`, until a file
+/// `stop` exists.
 ///
-/// The test process must not write these files itself, because it restarts the masters. They would inherit its open
-/// files on the mount and close them at their start, and such a close waits for a master.
+/// The test process must not write these files itself, because it restarts the masters. They would
+/// inherit its open files on the mount and close them at their start, and such a close waits for a
+/// master.
 const SHELL_WRITER: &str = r#"
 n=0
 while [ ! -e "$1/stop" ]; do

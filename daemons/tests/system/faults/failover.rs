@@ -1,6 +1,7 @@
 //! How long a writer waits when the leader dies.
 //!
-//! `MOOSENG_TEST_FAILOVERS=20` kills 20 leaders. `MOOSENG_TEST_SESSIONS=500` connects as many other clients over TLS.
+//! `MOOSENG_TEST_FAILOVERS=20` kills 20 leaders. `MOOSENG_TEST_SESSIONS=500` connects as many other
+//! clients over TLS.
 
 use crate::common::cluster::{Cluster, Options};
 use crate::common::{Stop, alone, knob, need_fuse, pause, until};
@@ -46,7 +47,8 @@ fn the_leader_dies_and_the_writer_hardly_notices() {
             let leader = cluster.leader();
             longest.store(0, Relaxed);
             cluster.masters[leader].take().unwrap().kill();
-            // The writer begins its next file after the leader's death, so this one needs another leader.
+            // The writer begins its next file after the leader's death, so this one needs another
+            // leader.
             let next = written.load(Relaxed);
             until("the writer has written the next file", 5, || {
                 (written.load(Relaxed) > next + 1).then_some(())
@@ -62,8 +64,9 @@ fn the_leader_dies_and_the_writer_hardly_notices() {
     gaps.sort_unstable();
     let median = Duration::from_millis(gaps[gaps.len() / 2]);
     eprintln!("longest gap of each of {failovers} failovers, ms: {gaps:?}, median {median:?}");
-    // A short run may share the machine with other programs, so it only shows that the writer does not wait for a
-    // deadline. A long run (MOOSENG_TEST_FAILOVERS=20) checks the goals for failover.
+    // A short run may share the machine with other programs, so it only shows that the writer does
+    // not wait for a deadline. A long run (MOOSENG_TEST_FAILOVERS=20) checks the goals for
+    // failover.
     let worst = *gaps.last().unwrap();
     assert!(worst < 5000, "{gaps:?} ms");
     if failovers >= 20 {

@@ -1,5 +1,5 @@
-//! Full disks: applications get ENOSPC, the cluster stays up, files stay readable, and after an unlink there is room
-//! for new data. Daemons have small file systems of their own.
+//! Full disks: applications get ENOSPC, the cluster stays up, files stay readable, and after an
+//! unlink there is room for new data. Daemons have small file systems of their own.
 
 use crate::common;
 use crate::common::cluster::{Cluster, Mount, Options, count};
@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 const MIB: usize = 1 << 20;
 
-/// A silent server gets no new chunks after one second already. So a writer that waits for another server soon gets
-/// ENOSPC.
+/// A silent server gets no new chunks after one second already. So a writer that waits for another
+/// server soon gets ENOSPC.
 fn options(masters: usize, chunkservers: usize) -> Options {
     Options::new(masters, chunkservers)
         .limit("server_heartbeat_ms", 200)
@@ -33,8 +33,8 @@ fn store(path: &PathBuf, number: usize, len: usize) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Writes files until one does not fit, and removes that one. Returns the numbers and paths of the others. Fails if
-/// `most` files fit.
+/// Writes files until one does not fit, and removes that one. Returns the numbers and paths of the
+/// others. Fails if `most` files fit.
 fn fill(mount: &Mount, prefix: &str, most: usize, len: usize) -> Vec<(usize, PathBuf)> {
     let mut stored = Vec::new();
     for number in 0..most {
@@ -115,7 +115,8 @@ fn full_chunkservers_return_enospc_and_recover() {
     files[0].1 = mount.path("dir/moved");
     store(&mount.path("small"), 7, 1000).unwrap();
 
-    // Every second file is removed, so each chunk keeps some files. Only holes in the chunks free space.
+    // Every second file is removed, so each chunk keeps some files. Only holes in the chunks free
+    // space.
     let (gone, kept): (Vec<_>, Vec<_>) = files.into_iter().partition(|(number, _)| number % 2 == 0);
     for (_, path) in gone {
         std::fs::remove_file(path).unwrap();
@@ -136,7 +137,8 @@ const ENOSPC_TIME_MAX: Duration = Duration::from_secs(20);
 /// After files were removed, new data can be written within this time.
 const ROOM_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// Writes files of 16 MiB until one does not fit. Returns the paths of all, and how long the last write took to fail.
+/// Writes files of 16 MiB until one does not fit. Returns the paths of all, and how long the last
+/// write took to fail.
 fn fill_with_large_files(dir: &Path, writer: usize) -> (Vec<PathBuf>, Duration) {
     let mut files = Vec::new();
     loop {
@@ -151,7 +153,8 @@ fn fill_with_large_files(dir: &Path, writer: usize) -> (Vec<PathBuf>, Duration) 
     }
 }
 
-/// Small disks with production limits and three writers at once, for copies and for erasure-coded files.
+/// Small disks with production limits and three writers at once, for copies and for erasure-coded
+/// files.
 #[test]
 fn small_chunkservers_run_full_again_and_again() {
     let _turn = turn();
@@ -235,7 +238,8 @@ fn small_master() -> Options {
     options
 }
 
-/// Each small file has an extended attribute of this size, so that it takes more space on the master's disk.
+/// Each small file has an extended attribute of this size, so that it takes more space on the
+/// master's disk.
 const ATTRIBUTE_BYTES: usize = 60_000;
 
 /// Writes a file with an extended attribute. Only the masters store it.

@@ -1,8 +1,9 @@
-//! The main job of the filesystem: a tree of files is copied while daemons are killed, and afterwards every file has
-//! its hash. The cluster has 3 masters, 4 chunkservers, two copies of each chunk, and 2 mounts.
+//! The main job of the filesystem: a tree of files is copied while daemons are killed, and
+//! afterwards every file has its hash. The cluster has 3 masters, 4 chunkservers, two copies of
+//! each chunk, and 2 mounts.
 //!
-//! `MOOSENG_TEST_TREE=DIR` copies that tree instead of a small one; `MOOSENG_TEST_STOP_SECONDS=30` stops a
-//! chunkserver for that long.
+//! `MOOSENG_TEST_TREE=DIR` copies that tree instead of a small one; `MOOSENG_TEST_STOP_SECONDS=30`
+//! stops a chunkserver for that long.
 
 use crate::common::cluster::{Cluster, Mount, Options, count};
 use crate::common::{knob, need_fuse, tree, turn, until};
@@ -45,7 +46,8 @@ fn a_tree_survives_what_happens_to_the_cluster() {
     tree::assert_same("other mount, after the failures", &want, &tree::hash(&second.path("two")));
     redundancy_returns(&cluster);
 
-    // Another server is lost. Chunks with both copies on the two lost servers are there only if repair has copied them.
+    // Another server is lost. Chunks with both copies on the two lost servers are there only if
+    // repair has copied them.
     let other = (0..4).find(|index| *index != lost).expect("there are four servers");
     cluster.chunkservers[other].take().unwrap().kill();
     second.unmount();
@@ -67,8 +69,8 @@ fn source(cluster: &Cluster) -> PathBuf {
     source
 }
 
-/// During one copy, kills the leader, then a chunkserver for good, and then stops another one for some seconds.
-/// Returns the index of the lost chunkserver.
+/// During one copy, kills the leader, then a chunkserver for good, and then stops another one for
+/// some seconds. Returns the index of the lost chunkserver.
 fn copy_while_daemons_die(
     cluster: &mut Cluster,
     source: &Path,

@@ -1,4 +1,5 @@
-//! The disks of a dead chunkserver go into other machines. The administrator does what the refusals say.
+//! The disks of a dead chunkserver go into other machines. The administrator does what the refusals
+//! say.
 
 use crate::common::cluster::{Cluster, Options, count};
 use crate::common::{Daemon, free_ports, noise, ok, refused, turn, until};

@@ -1,4 +1,5 @@
-//! What programs get while the masters cannot commit: fsync of a directory waits, and calls fail at their deadline.
+//! What programs get while the masters cannot commit: fsync of a directory waits, and calls fail at
+//! their deadline.
 
 use crate::common::cluster::{Cluster, Options};
 use crate::common::forked::is_apart;
@@ -14,7 +15,8 @@ use std::time::{Duration, Instant};
 /// The mount's deadline for a call, in place of 120 s.
 const DEADLINE: Duration = Duration::from_secs(2);
 
-/// How long the master stands still. Without an answer of the masters, a mount trusts its leases for 2 s.
+/// How long the master stands still. Without an answer of the masters, a mount trusts its leases
+/// for 2 s.
 const STOPPED_MS: u64 = 700;
 
 fn fails_at_the_deadline(what: &str, call: impl FnOnce() -> io::Result<()>) {
@@ -29,7 +31,8 @@ fn fails_at_the_deadline(what: &str, call: impl FnOnce() -> io::Result<()>) {
 
 #[test]
 fn without_a_majority_calls_wait_and_fail_with_eio() {
-    // The child processes of other tests would wait for the masters when they close the written file.
+    // The child processes of other tests would wait for the masters when they close the written
+    // file.
     if !is_apart("faults::no_masters::without_a_majority_calls_wait_and_fail_with_eio") {
         return;
     }
@@ -61,8 +64,8 @@ fn change_names(dir: &Path) {
     fs::remove_dir(dir.join("old")).unwrap();
 }
 
-/// Changes names in `dir` and syncs it while the only master stands still. Returns whether the mount answered the
-/// changes early: otherwise fsync had nothing to wait for.
+/// Changes names in `dir` and syncs it while the only master stands still. Returns whether the
+/// mount answered the changes early: otherwise fsync had nothing to wait for.
 fn sync_beside_a_stopped_master(cluster: &Cluster, dir: &Path) -> bool {
     fs::create_dir_all(dir.join("old")).unwrap();
     let opened = File::open(dir).unwrap();

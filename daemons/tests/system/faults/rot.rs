@@ -1,5 +1,6 @@
-//! Damage to a chunkserver's files has the effects that docs/internals/disk-format.md states. If there is another copy,
-//! readers get the right bytes and the replica is rebuilt. If there is none, they get an error, never wrong bytes.
+//! Damage to a chunkserver's files has the effects that docs/internals/disk-format.md states. If
+//! there is another copy, readers get the right bytes and the replica is rebuilt. If there is none,
+//! they get an error, never wrong bytes.
 
 use crate::common::cluster::{Cluster, Mount, Options};
 use crate::common::damage::Damage;
@@ -155,9 +156,9 @@ fn a_damaged_copy_is_read_elsewhere_and_rebuilt() {
     mount.unmount();
 }
 
-/// Waits until the replicas that lost data are rebuilt. Fails if others are rebuilt too, or if a copy on a disk is
-/// wrong afterwards. `rows` has the damage to the files from `first` on, `before` the chunks of all files before the
-/// damage.
+/// Waits until the replicas that lost data are rebuilt. Fails if others are rebuilt too, or if a
+/// copy on a disk is wrong afterwards. `rows` has the damage to the files from `first` on, `before`
+/// the chunks of all files before the damage.
 fn assert_rebuilt(cluster: &Cluster, mount: &Mount, first: usize, rows: &[Row], before: &[Value]) {
     let mut waiting: BTreeMap<usize, &str> =
         rows.iter().enumerate().map(|(number, row)| (first + number, row.what)).collect();

@@ -18,8 +18,8 @@ fn record(mount: u64, number: u64) -> String {
     format!("{mount} {number} {}\n", "x".repeat(len as usize))
 }
 
-/// Each mount appends in another way: with O_DSYNC, with a close after some records, with a read of the file's end
-/// after some records, or with an fsync. Returns the reads, each with its offset.
+/// Each mount appends in another way: with O_DSYNC, with a close after some records, with a read of
+/// the file's end after some records, or with an fsync. Returns the reads, each with its offset.
 fn append(path: &Path, mount: u64, records: u64, written: &AtomicU64) -> Vec<(usize, Vec<u8>)> {
     let flags = if mount == 0 { libc::O_DSYNC } else { 0 };
     let open = || {

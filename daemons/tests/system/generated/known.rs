@@ -13,7 +13,8 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 const MIB: usize = 1 << 20;
 
-/// Runs a test in a process of its own, because the close in another test's child would write dirty pages back.
+/// Runs a test in a process of its own, because the close in another test's child would write dirty
+/// pages back.
 fn on_two_mounts(name: &str, test: impl FnOnce(&Cluster, &Mount, &Mount)) {
     if is_apart(&format!("generated::known::{name}")) {
         need_fuse();
@@ -46,7 +47,8 @@ fn a_failed_direct_write_cuts_nothing_off() {
                 "bad" => transfer::write_bad_buffer(&fd, Way::Aio, MIB, &ours, 0),
                 _ => transfer::write(&fd, Way::Aio, 4 * MIB, &ours.repeat(3)),
             };
-            // Linux 6.1 reports the part that has fitted into the quota, and not the error of the next one.
+            // Linux 6.1 reports the part that has fitted into the quota, and not the error of the
+            // next one.
             let is_short = name != "bad" && written == Ok(MIB);
             assert!(written.is_err() || is_short, "{name}: {written:?}");
             assert!(transfer::content(&there.path(name)).unwrap().starts_with(&theirs), "{name}");
@@ -60,7 +62,8 @@ fn a_failed_direct_write_cuts_nothing_off() {
     });
 }
 
-/// Runs `work`, and meanwhile direct writes behind the end of the file that fail before the mount gets them.
+/// Runs `work`, and meanwhile direct writes behind the end of the file that fail before the mount
+/// gets them.
 fn beside_failures(mount: &Mount, name: &str, work: impl FnOnce() + Send) {
     let fd = open(mount, name, O_RDWR | O_DIRECT);
     std::thread::scope(|scope| {
@@ -127,7 +130,8 @@ fn a_truncation_beside_a_dirty_mapping_ends() {
             })
         });
         let truncates = std::thread::spawn(move || {
-            // SAFETY: no reference into the mapping lives across a truncation, and its first byte stays in the file.
+            // SAFETY: no reference into the mapping lives across a truncation, and its first byte
+            // stays in the file.
             let mut map = unsafe { memmap2::MmapMut::map_mut(&fd) }.unwrap();
             while ROUNDS.fetch_add(1, Relaxed) < LAST {
                 for size in [100, 65_536] {

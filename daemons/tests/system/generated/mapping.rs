@@ -1,5 +1,6 @@
-//! Mappings. The kernel touches them, by copying to or from a file in memory. That causes the same page faults as the
-//! program's own loads and stores, but a fault that would raise SIGBUS gives EFAULT.
+//! Mappings. The kernel touches them, by copying to or from a file in memory. That causes the same
+//! page faults as the program's own loads and stores, but a fault that would raise SIGBUS gives
+//! EFAULT.
 
 use super::calls::checked;
 use super::transfer::memory_file;
@@ -38,7 +39,8 @@ impl Mapping {
         Ok(bytes)
     }
 
-    /// A private mapping forgets the bytes again, because POSIX leaves open what its copies of pages show later.
+    /// A private mapping forgets the bytes again, because POSIX leaves open what its copies of
+    /// pages show later.
     pub fn store(&self, at: usize, bytes: &[u8]) -> Result<()> {
         let memory = memory_file(bytes);
         let len = bytes.len();

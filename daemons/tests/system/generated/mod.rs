@@ -1,5 +1,5 @@
-//! Programs that a seed draws, on two real mounts. `docs/internals/generator.md` says how to run them and what they
-//! check.
+//! Programs that a seed draws, on two real mounts. `docs/internals/generator.md` says how to run
+//! them and what they check.
 
 mod at_once;
 mod calls;
@@ -35,12 +35,14 @@ fn calls_at_once_end_and_show_only_written_bytes() {
 /// A shrunk failure.
 struct Finding {
     kind: String,
-    /// What the shrunk program uses. A later program that uses all of it and fails alike is not shrunk again.
+    /// What the shrunk program uses. A later program that uses all of it and fails alike is not
+    /// shrunk again.
     needs: BTreeSet<String>,
     seeds: Vec<u64>,
 }
 
-/// Runs programs, by default those of the first `seeds` seeds. Goes on after a failure, and fails at the end.
+/// Runs programs, by default those of the first `seeds` seeds. Goes on after a failure, and fails
+/// at the end.
 fn search(
     test: &str,
     seeds: u64,

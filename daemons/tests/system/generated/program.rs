@@ -1,5 +1,6 @@
-//! Programs, and how a seed draws one. A step names no descriptor or mapping: it picks among those that fit, modulo
-//! their number, and makes one if none fits. So every sub-list of a program is a program.
+//! Programs, and how a seed draws one. A step names no descriptor or mapping: it picks among those
+//! that fit, modulo their number, and makes one if none fits. So every sub-list of a program is a
+//! program.
 
 use std::collections::BTreeSet;
 
@@ -46,7 +47,8 @@ pub enum Verb {
     DropCache,
 }
 
-/// Verbs that a seed switches on or off together. A verb is listed several times to make it more frequent.
+/// Verbs that a seed switches on or off together. A verb is listed several times to make it more
+/// frequent.
 const GROUPS: [&[Verb]; 16] = {
     use Verb::*;
     [

@@ -1,4 +1,5 @@
-//! One read or write by Linux AIO or io_uring. A process keeps its queues, because the kernel takes long to end one.
+//! One read or write by Linux AIO or io_uring. A process keeps its queues, because the kernel takes
+//! long to end one.
 
 use super::calls::checked;
 use io_uring::{IoUring, opcode, types::Fd};

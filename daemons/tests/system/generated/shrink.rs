@@ -5,7 +5,8 @@ use super::stage::Failure;
 use crate::common::knob;
 use std::time::{Duration, Instant};
 
-/// Returns the smallest program that it finds within `MOOSENG_SHRINK_SECONDS`, and the failure of that one.
+/// Returns the smallest program that it finds within `MOOSENG_SHRINK_SECONDS`, and the failure of
+/// that one.
 pub fn shrink(
     mut program: Program,
     mut failure: Failure,

@@ -1,5 +1,5 @@
-//! The cluster and mounts on which programs run, and the watchdog. Only child processes use the mounts, so the test
-//! outlives every call that hangs.
+//! The cluster and mounts on which programs run, and the watchdog. Only child processes use the
+//! mounts, so the test outlives every call that hangs.
 
 use super::trace::{Fault, Trace, Verdict};
 use crate::common::cluster::{Cluster, Mount, Options};
@@ -25,7 +25,8 @@ pub struct Failure {
 /// Paths of the directory of one program.
 pub struct Dirs {
     pub mounts: [PathBuf; 2],
-    /// On a third mount, which shows the stored content without teaching the kernels of the other two anything.
+    /// On a third mount, which shows the stored content without teaching the kernels of the other
+    /// two anything.
     pub judge: PathBuf,
     pub local: PathBuf,
 }
@@ -137,7 +138,8 @@ fn all_end(children: &[Forked], traces: &[PathBuf]) -> bool {
     true
 }
 
-/// Fails all requests of a mount. Killing its process is not enough, because that may hang in the kernel too.
+/// Fails all requests of a mount. Killing its process is not enough, because that may hang in the
+/// kernel too.
 fn abort(mount: &Mount) {
     let Some(entry) = mooseng_fuse::mountinfo::at(&mount.dir).unwrap() else { return };
     let connection = entry.device.trim_start_matches("0:");

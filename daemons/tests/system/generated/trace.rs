@@ -1,5 +1,5 @@
-//! What a process of a program reports. It writes each call to a file before it makes it, so the file also shows a call
-//! that hangs.
+//! What a process of a program reports. It writes each call to a file before it makes it, so the
+//! file also shows a call that hangs.
 
 use rustix::io::{Errno, Result};
 use std::cell::RefCell;
@@ -91,9 +91,11 @@ impl Trace {
         Fault { kind: format!("{} {symptom}", self.latest.borrow()), detail }
     }
 
-    /// Each byte that the latest call found from offset `at` on must equal the byte of one of the `allowed` contents.
+    /// Each byte that the latest call found from offset `at` on must equal the byte of one of the
+    /// `allowed` contents.
     pub fn check_bytes(&self, at: usize, found: &[u8], allowed: &[&[u8]]) -> Verdict {
-        // Tests are not optimised, so only a block that equals no content is looked at byte by byte.
+        // Tests are not optimised, so only a block that equals no content is looked at byte by
+        // byte.
         const BLOCK: usize = 512;
         let fits = |from: usize, to: usize| {
             allowed.iter().any(|content| content.get(from..to) == Some(&found[from..to]))

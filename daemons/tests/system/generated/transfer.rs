@@ -153,7 +153,8 @@ pub fn memory_file(bytes: &[u8]) -> OwnedFd {
     file
 }
 
-/// Repeats a call that may move fewer bytes than it is asked to, until it has moved `len` or moves none.
+/// Repeats a call that may move fewer bytes than it is asked to, until it has moved `len` or moves
+/// none.
 fn repeat(len: usize, mut call: impl FnMut(usize) -> Result<usize>) -> Result<usize> {
     let mut done = 0;
     while done < len {
@@ -170,7 +171,8 @@ fn splice(from: RawFd, to: RawFd, len: usize) -> Result<usize> {
     checked(unsafe { libc::splice(from, null_mut(), to, null_mut(), len, 0) })
 }
 
-/// Cuts a buffer into three parts, or for some lengths into more than one request of the kernel takes.
+/// Cuts a buffer into three parts, or for some lengths into more than one request of the kernel
+/// takes.
 fn parts(start: *mut u8, len: usize) -> Vec<libc::iovec> {
     let size = len.div_ceil(if len % 4 == 3 { 300 } else { 3 }).max(1);
     let part = |at: usize| libc::iovec {

@@ -1,4 +1,5 @@
-//! Programs that copy files, and that trust st_blocks and SEEK_HOLE to tell them what they need not read.
+//! Programs that copy files, and that trust st_blocks and SEEK_HOLE to tell them what they need not
+//! read.
 
 use super::Use;
 

@@ -1,4 +1,5 @@
-//! git, which replaces files by rename and link, maps its packs, and compares times to find changes.
+//! git, which replaces files by rename and link, maps its packs, and compares times to find
+//! changes.
 
 use super::Use;
 

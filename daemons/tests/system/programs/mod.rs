@@ -1,6 +1,6 @@
-//! Real programs on real mounts. Each test has two scripts: the first works in a directory of one mount, and the second
-//! looks at the result through another mount. Both must print what they print in a local directory.
-//! In `two_hosts` the programs work on both mounts at once.
+//! Real programs on real mounts. Each test has two scripts: the first works in a directory of one
+//! mount, and the second looks at the result through another mount. Both must print what they print
+//! in a local directory. In `two_hosts` the programs work on both mounts at once.
 //!
 //! A test whose program is not installed says that it was skipped. `.ci/run` installs all of them.
 
@@ -16,7 +16,8 @@ use crate::common::{need_fuse, noise, text, turn};
 use std::path::Path;
 use std::process::Command;
 
-/// A use of one program. The scripts are for bash, and find 300,000 random bytes in the file `$NOISE`.
+/// A use of one program. The scripts are for bash, and find 300,000 random bytes in the file
+/// `$NOISE`.
 struct Use {
     name: &'static str,
     /// A command that succeeds if the program is installed.
@@ -26,7 +27,8 @@ struct Use {
 }
 
 impl Use {
-    /// Compares the mounts with a local directory. Returns what the scripts have printed, unless the test is skipped.
+    /// Compares the mounts with a local directory. Returns what the scripts have printed, unless
+    /// the test is skipped.
     fn compare(&self) -> Option<String> {
         if !is_installed(self.name, self.probe) {
             return None;

@@ -1,10 +1,12 @@
-//! The kernel's overlay with its upper layer on a mount, and the calls that container runtimes make.
+//! The kernel's overlay with its upper layer on a mount, and the calls that container runtimes
+//! make.
 
 use super::Use;
 
 #[test]
 fn an_overlay_has_its_upper_layer_on_a_mount() {
-    // The namespace of the overlay's mount ends within a moment, so it keeps no mount of another test alive for long.
+    // The namespace of the overlay's mount ends within a moment, so it keeps no mount of another
+    // test alive for long.
     let works = r#"
         mkdir -p lower/d upper work merged
         for name in kept changed renamed removed d/inner; do cp "$NOISE" lower/$name; done

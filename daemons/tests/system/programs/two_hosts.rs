@@ -1,4 +1,5 @@
-//! Programs that work on the same files through two mounts, as on two hosts. No test waits for a cache to expire.
+//! Programs that work on the same files through two mounts, as on two hosts. No test waits for a
+//! cache to expire.
 
 use super::{is_installed, script};
 use crate::common::cluster::{Cluster, Mount, Options};
@@ -10,8 +11,8 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Barrier;
 
-/// Defines `both COMMAND`, which runs the command twice on each mount, all at the same time. Its argument is a number
-/// from 1 to 4. The mounts are the directories `here` and `there`.
+/// Defines `both COMMAND`, which runs the command twice on each mount, all at the same time. Its
+/// argument is a number from 1 to 4. The mounts are the directories `here` and `there`.
 const PRELUDE: &str = r#"
     export GIT_{AUTHOR,COMMITTER}_{NAME=test,EMAIL=test@localhost}
     both() {
@@ -63,8 +64,9 @@ fn no_look_is_stale_and_no_update_is_lost() {
 
 const RANKS: usize = 4;
 
-/// The calls of one rank for a file of MPI-IO, in phases between barriers. All ranks look for the file, rank 0 creates
-/// it, and the others open it without O_CREAT. Each writes its part and reads all parts. Rank 0 deletes the file.
+/// The calls of one rank for a file of MPI-IO, in phases between barriers. All ranks look for the
+/// file, rank 0 creates it, and the others open it without O_CREAT. Each writes its part and reads
+/// all parts. Rank 0 deletes the file.
 fn mpi_phase(phase: usize, rank: usize, path: &Path, file: &mut Option<File>) -> io::Result<()> {
     let expect = |is_so: bool, otherwise: &str| {
         if is_so { Ok(()) } else { Err(io::Error::other(otherwise.to_owned())) }
@@ -114,7 +116,8 @@ fn ranks_open_and_read_one_file_right_after_barriers() {
     assert!(errors.is_empty(), "{errors}");
 }
 
-/// The lock is on another file than the data, so only the names and attributes of that file carry the update.
+/// The lock is on another file than the data, so only the names and attributes of that file carry
+/// the update.
 #[test]
 fn updates_under_pythons_filelock_are_kept() {
     if !is_installed("python3-filelock", "/usr/bin/python3 -c 'import filelock'") {
@@ -162,7 +165,8 @@ fn git_commits_in_turns_in_one_working_tree() {
     assert_eq!(printed, "6 6 5\n6 6 5\n");
 }
 
-/// A writer that finds a stale name of the journal takes it for that of a crash, and rolls a commit back.
+/// A writer that finds a stale name of the journal takes it for that of a crash, and rolls a commit
+/// back.
 #[test]
 fn sqlite_with_a_rollback_journal_keeps_every_commit() {
     if !is_installed("sqlite3", "sqlite3 -version") {
@@ -205,7 +209,8 @@ fn a_second_git_status_sends_no_query_and_a_third_sees_a_change() {
         assert_eq!(status(), "");
         queries() - before
     };
-    // On a busy machine the leader may answer too late once, and the mount then gives its shares up.
+    // On a busy machine the leader may answer too late once, and the mount then gives its shares
+    // up.
     let sent: Vec<u64> = (0..3).map(|_| again()).take_while(|sent| *sent > 0).collect();
     assert!(sent.len() < 3, "queries of each status: {sent:?}");
     hosts.run("echo else > here/tree/a/c/1; rm here/tree/b/c/2; touch here/tree/b/d/new");

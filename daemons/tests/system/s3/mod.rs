@@ -1,5 +1,5 @@
-//! The ways to files without a mount: real gateways with the SDK boto3, and the example of the library. Most checks are the
-//! functions of `checks.py`.
+//! The ways to files without a mount: real gateways with the SDK boto3, and the example of the
+//! library. Most checks are the functions of `checks.py`.
 
 use crate::common::cluster::{Cluster, Options, count};
 use crate::common::{Daemon, TempDir, free_ports, need_fuse, one_line, program, text, turn, until};

@@ -15,7 +15,8 @@ fn desk(name: &str) -> Option<Desk> {
         .then(|| Desk::new(name))
 }
 
-/// Runs the line in a new directory, whose database must then have its row. Returns what the line prints.
+/// Runs the line in a new directory, whose database must then have its row. Returns what the line
+/// prints.
 #[track_caller]
 fn keeps_row(desk: &Desk, line: &str) -> String {
     let said = desk.run(&format!("cd $(mktemp -dp .); {line}; sqlite3 db 'select a from t'"));

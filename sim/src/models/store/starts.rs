@@ -1,4 +1,5 @@
-//! Restarts the store after a kill or a power loss, and checks that it still has all data that it reported as durable.
+//! Restarts the store after a kill or a power loss, and checks that it still has all data that it
+//! reported as durable.
 
 use super::{CLUSTER, Known, ModelledStore, inspect_durable, open};
 use crate::disk::Outcome;
@@ -8,7 +9,8 @@ use mooseng_core::ids::ServerId;
 use mooseng_store::{ReplicaId, Store, assemble};
 
 impl ModelledStore {
-    /// Kills the process or takes the machine's power, starts the store again, and checks all replicas.
+    /// Kills the process or takes the machine's power, starts the store again, and checks all
+    /// replicas.
     pub(super) fn restart(&mut self, crash: FaultClass) -> Result<(), String> {
         self.incarnation += 1;
         if crash == FaultClass::PowerLoss {
@@ -39,8 +41,8 @@ impl ModelledStore {
         if self.bindings.chance(1, 4) { self.bind() } else { Ok(()) }
     }
 
-    /// Writes the cluster's id to the disk, which may fail. If the store reports success, the id must survive a power
-    /// loss: otherwise another cluster could take over the disk.
+    /// Writes the cluster's id to the disk, which may fail. If the store reports success, the id
+    /// must survive a power loss: otherwise another cluster could take over the disk.
     fn bind(&mut self) -> Result<(), String> {
         let fails = self.bindings.chance(1, 2) && plan::strikes(FaultClass::EioOnWrite);
         self.disk.set_faults(|faults| faults.next_write_eio = u32::from(fails));
@@ -56,14 +58,14 @@ impl ModelledStore {
         }
     }
 
-    /// Opens the store, sometimes while reads fail or the disk is full. Then ends these faults, and lets the store
-    /// examine again the replicas that it has marked as corrupt.
+    /// Opens the store, sometimes while reads fail or the disk is full. Then ends these faults, and
+    /// lets the store examine again the replicas that it has marked as corrupt.
     fn start(&mut self) -> Result<(), String> {
         let one_in = self.unreadable_starts.range(1, 8) as u32;
         let fails = self.unreadable_starts.chance(1, 2);
         let full = self.full_starts.chance(1, 3) && plan::strikes(FaultClass::FullDisk);
-        // Only the first start after a crash runs the recovery. Read errors and a full disk are meant to hit the
-        // recovery, so skip the extra start if one of them is planned.
+        // Only the first start after a crash runs the recovery. Read errors and a full disk are
+        // meant to hit the recovery, so skip the extra start if one of them is planned.
         if !fails && !full && self.barred_starts.chance(1, 2) {
             if self.barred_starts.chance(1, 3) {
                 self.start_without_a_dir()?;
@@ -135,7 +137,8 @@ impl ModelledStore {
         Ok(())
     }
 
-    /// If a directory cannot be listed, the store opens with the replicas of all others, and counts as failed.
+    /// If a directory cannot be listed, the store opens with the replicas of all others, and counts
+    /// as failed.
     fn start_without_a_dir(&mut self) -> Result<(), String> {
         let there = self.known.iter().filter(|(_, known)| known.durable > 0);
         let there: Vec<ReplicaId> = there.map(|(id, _)| *id).collect();

@@ -1,4 +1,5 @@
-//! The log without crashes: reads of the open log, its use of the disk, and damage after a clean stop.
+//! The log without crashes: reads of the open log, its use of the disk, and damage after a clean
+//! stop.
 
 use super::{Model, ModelledLog, Report, Step, limits, lose, may_survive, new_disk, program};
 use crate::disk::{Outcome, SimDisk};
@@ -21,7 +22,8 @@ fn files(disk: &SimDisk) -> Vec<String> {
 }
 
 impl ModelledLog {
-    /// The open log has the model's state, and a read returns as many entries as fit, and at least one.
+    /// The open log has the model's state, and a read returns as many entries as fit, and at least
+    /// one.
     fn compare(&self, rng: &mut Rng) -> Result<(), String> {
         let found = Model::of(&self.wal, 0).map_err(|error| error.to_string())?;
         require(
@@ -64,7 +66,8 @@ impl ModelledLog {
     }
 }
 
-/// Compares the open log with its model after each step. Then each entry rots in turn, and must not be read.
+/// Compares the open log with its model after each step. Then each entry rots in turn, and must not
+/// be read.
 pub fn read_everywhere(seed: u64, steps: usize) -> Result<(), String> {
     let disk = new_disk(seed);
     let mut rng = Rng::new(seed);
@@ -115,8 +118,9 @@ pub fn read_everywhere(seed: u64, steps: usize) -> Result<(), String> {
     Ok(())
 }
 
-/// What makes a sync cheap and a torn write harmless: a sync is one write and one fdatasync, files are made whole and used again,
-/// no record follows torn ones in their segment, and the vote file has the last two votes.
+/// What makes a sync cheap and a torn write harmless: a sync is one write and one fdatasync, files
+/// are made whole and used again, no record follows torn ones in their segment, and the vote file
+/// has the last two votes.
 pub fn keep_files(seed: u64) -> Result<(), String> {
     let disk = new_disk(seed);
     let mut log = ModelledLog::open(&disk, 1, &[Model::default()])?;
@@ -167,7 +171,8 @@ pub fn keep_files(seed: u64) -> Result<(), String> {
     require(log.step(&Step::Vote).is_err(), "a vote fails with its file")
 }
 
-/// The log says that room is missing until it has a segment to go on in. After another error it waits before it tries again.
+/// The log says that room is missing until it has a segment to go on in. After another error it
+/// waits before it tries again.
 pub fn fill_disk(seed: u64) -> Result<(), String> {
     let disk = new_disk(seed);
     let mut log = ModelledLog::open(&disk, 1, &[Model::default()])?;
@@ -196,8 +201,8 @@ pub fn fill_disk(seed: u64) -> Result<(), String> {
     )
 }
 
-/// Stops a log cleanly, or starts it again, after which all its records are known to be durable. Then its files rot, are cut
-/// short or vanish. It must be refused, or whole.
+/// Stops a log cleanly, or starts it again, after which all its records are known to be durable.
+/// Then its files rot, are cut short or vanish. It must be refused, or whole.
 pub fn damage_after_stop(seed: u64, steps: usize) -> Result<Report, String> {
     let disk = new_disk(seed);
     let mut rng = Rng::new(seed);

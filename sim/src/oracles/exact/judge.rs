@@ -64,7 +64,8 @@ impl Tree {
         possible.iter().flatten().any(|node| self.newest(Cell::Links(*node)) == 0)
     }
 
-    /// Whether a look at a path with this end may fail so: by open with O_NOFOLLOW, by open for writing, or by readlink.
+    /// Whether a look at a path with this end may fail so: by open with O_NOFOLLOW, by open for
+    /// writing, or by readlink.
     fn gives(&self, end: Result<Node, Errno>, errno: Errno) -> bool {
         match end.map(|node| self.kind(node)) {
             Err(right) => errno == right,
@@ -93,7 +94,8 @@ impl Tree {
         }
     }
 
-    /// Whether the file has this block whatever a call may see. A mapping does not show where a file ends.
+    /// Whether the file has this block whatever a call may see. A mapping does not show where a
+    /// file ends.
     pub fn has_block(&self, node: Node, block: u64, sight: Sight) -> bool {
         !self.values(Cell::Block(node, block), sight.all_ns).contains(&NONE)
     }

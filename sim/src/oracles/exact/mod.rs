@@ -1,13 +1,14 @@
-//! O20: a call sees every change whose call returned before it began, on whichever mount. Source: the system calls of
-//! programs.
+//! O20: a call sees every change whose call returned before it began, on whichever mount. Source:
+//! the system calls of programs.
 //!
-//! A [`Tree`] of files consists of cells: a name in a directory, a mode, a number of links, a size, a block of content.
-//! Two changes that need the same cell never run at once, so the oracle knows the values of each cell in their order.
-//! A call may show the last value whose change had returned when the call began, or any later value. A change that
-//! never returns may or may not show. `sight` has the exceptions that docs/reference/sharing.md names.
+//! A [`Tree`] of files consists of cells: a name in a directory, a mode, a number of links, a size,
+//! a block of content. Two changes that need the same cell never run at once, so the oracle knows
+//! the values of each cell in their order. A call may show the last value whose change had returned
+//! when the call began, or any later value. A change that never returns may or may not show.
+//! `sight` has the exceptions that docs/reference/sharing.md names.
 //!
-//! Not checked: times; two changes of one cell at once (`programs`); a tree from the moment at which a session ends
-//! that may have lost changes in it (`leases`).
+//! Not checked: times; two changes of one cell at once (`programs`); a tree from the moment at
+//! which a session ends that may have lost changes in it (`leases`).
 
 mod judge;
 mod sight;
@@ -73,7 +74,8 @@ pub struct Change {
     creates: Option<FileKind>,
 }
 
-/// A change that is being planned. Its methods return `None` if the result of the change would not be certain.
+/// A change that is being planned. Its methods return `None` if the result of the change would not
+/// be certain.
 pub struct Draft<'a> {
     pub tree: &'a Tree,
     sight: Sight,
@@ -122,7 +124,8 @@ impl Tree {
         found
     }
 
-    /// The values that a call may show if it must see the changes that returned before `since_ns`, the newest first.
+    /// The values that a call may show if it must see the changes that returned before `since_ns`,
+    /// the newest first.
     fn values(&self, cell: Cell, since_ns: u64) -> Vec<u64> {
         let mut values = Vec::new();
         for version in self.cells.get(&cell).into_iter().flatten().rev() {
@@ -143,7 +146,8 @@ impl Tree {
         nodes
     }
 
-    /// Where a path may lead. The kernel resolves it name by name, so each name may be of another moment.
+    /// Where a path may lead. The kernel resolves it name by name, so each name may be of another
+    /// moment.
     fn resolve(&self, path: &[usize], sight: Sight, opens: bool) -> Vec<Result<Node, Errno>> {
         let mut found = vec![Ok(ROOT)];
         for (depth, name) in (1..).zip(path) {

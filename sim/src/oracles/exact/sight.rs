@@ -1,12 +1,15 @@
 //! Which changes a call must see: all that returned before it began, with three exceptions.
 //!
-//! - The kernel drops a name under the lock of its directory. So it may show a name that another mount has removed
-//!   until the calls have returned that were running on this mount at that time, and those that have queued behind them:
-//!   the mount asks for the lock only when it is free, and the kernel grants it in turn.
+//! - The kernel drops a name under the lock of its directory. So it may show a name that another
+//!   mount has removed until the calls have returned that were running on this mount at that time,
+//!   and those that have queued behind them: the mount asks for the lock only when it is free, and
+//!   the kernel grants it in turn.
 //! - A kernel before Linux 6.2 keeps names for a second.
-//! - The kernel answers from its caches while the mount's process is stopped, and until the process has emptied them.
+//! - The kernel answers from its caches while the mount's process is stopped, and until the process
+//!   has emptied them.
 //!
-//! The first two do not hold for the last name of an open that reaches the mount, nor for absent names.
+//! The first two do not hold for the last name of an open that reaches the mount, nor for absent
+//! names.
 
 use crate::trace;
 use mooseng_core::seam::Mutex;
@@ -39,8 +42,8 @@ impl Sight {
 /// The beginning and the end of a time. The end is `u64::MAX` while it lasts.
 type Span = (u64, u64);
 
-/// The beginning of the first of these times that lasts at `at_ns`, or has ended less than `after_ns` before.
-/// Otherwise `at_ns`.
+/// The beginning of the first of these times that lasts at `at_ns`, or has ended less than
+/// `after_ns` before. Otherwise `at_ns`.
 fn first_begun(spans: &[Span], at_ns: u64, after_ns: u64) -> u64 {
     let lasting = spans.iter().filter(|(_, to)| at_ns < to.saturating_add(after_ns));
     lasting.map(|(from, _)| *from).fold(at_ns, u64::min)

@@ -1,18 +1,19 @@
-//! O14: what is left of a program's work after its mount was lost. Source: the program's system calls, and what another
-//! mount shows afterwards.
+//! O14: what is left of a program's work after its mount was lost. Source: the program's system
+//! calls, and what another mount shows afterwards.
 //!
-//! - The surviving names and attributes are the result of a prefix of the program's calls. If several programs used the
-//!   mount, all their prefixes end at the same moment.
-//! - Each file's content is the result of a prefix of its writes. If a rename or a new link of the file survives, so do
-//!   all earlier writes to the file. Only a write that returns after the end of the session may survive earlier ones.
-//! - A successful fsync makes the file's content and all earlier calls of the mount durable. A close that waits for the
-//!   commit makes the file and its content durable.
+//! - The surviving names and attributes are the result of a prefix of the program's calls. If
+//!   several programs used the mount, all their prefixes end at the same moment.
+//! - Each file's content is the result of a prefix of its writes. If a rename or a new link of the
+//!   file survives, so do all earlier writes to the file. Only a write that returns after the end
+//!   of the session may survive earlier ones.
+//! - A successful fsync makes the file's content and all earlier calls of the mount durable. A
+//!   close that waits for the commit makes the file and its content durable.
 //!
 //! As long as the mount lives, other mounts see its work with the delay that their caches may have
 //! ([`Journal::may_lead_to`]).
 //!
-//! Not checked: the order in which the contents of different files are stored; bytes of one write that are stored in
-//! parts; extended attributes, owners and atime; ctime.
+//! Not checked: the order in which the contents of different files are stored; bytes of one write
+//! that are stored in parts; extended attributes, owners and atime; ctime.
 
 mod tree;
 
@@ -86,8 +87,8 @@ pub struct End {
 pub struct Ends(Mutex<BTreeMap<u64, Vec<End>>>);
 
 impl Ends {
-    /// O14: the work of all programs on a mount is cut off at the same moment. If a call survives, so does every call
-    /// that ended before it began.
+    /// O14: the work of all programs on a mount is cut off at the same moment. If a call survives,
+    /// so does every call that ended before it began.
     pub fn add(&self, session: u64, end: &End) {
         let mut ends = self.0.lock();
         let others = ends.entry(session).or_default();
@@ -123,18 +124,20 @@ impl Journal {
         self.state().session = session;
     }
 
-    /// The session in which the program has worked since it began, or since the last [`Journal::recovers`].
+    /// The session in which the program has worked since it began, or since the last
+    /// [`Journal::recovers`].
     pub fn session(&self) -> u64 {
         self.state().session
     }
 
-    /// How often [`Journal::recovers`] was called. That also happens within a session, after ENOSPC.
+    /// How often [`Journal::recovers`] was called. That also happens within a session, after
+    /// ENOSPC.
     pub fn restarts(&self) -> u64 {
         self.state().restarts
     }
 
-    /// The mount is killed in this session. If the program has not recovered from the end of an earlier one yet, the
-    /// mount may have carried out its last call in this session.
+    /// The mount is killed in this session. If the program has not recovered from the end of an
+    /// earlier one yet, the mount may have carried out its last call in this session.
     pub fn is_killed_in(&self, session: u64) {
         let mut state = self.state();
         state.outlived |= state.session != session;
@@ -179,8 +182,8 @@ impl Journal {
         assert!(is_possible, "{:?} cannot succeed", step.change);
     }
 
-    /// The program is about to write or truncate a file. `change` turns the present content into the new one. Returns
-    /// the file's number and its new version.
+    /// The program is about to write or truncate a file. `change` turns the present content into
+    /// the new one. Returns the file's number and its new version.
     pub fn writes(&self, path: &str, change: impl FnOnce(&mut Vec<u8>)) -> (Number, usize) {
         let mut state = self.state();
         let file = state.now.get(path).expect("the program writes to files that it has made");
@@ -190,8 +193,8 @@ impl Journal {
         (file, state.contents.newest(file))
     }
 
-    /// The program's last write has succeeded, but the mount's session had ended by then. So that write belongs to the
-    /// next session, and survives the earlier ones.
+    /// The program's last write has succeeded, but the mount's session had ended by then. So that
+    /// write belongs to the next session, and survives the earlier ones.
     pub fn wrote_after_loss(&self, file: Number, off: usize, data: &[u8]) {
         self.state().contents.add_after_loss(file, off, data);
     }
@@ -202,8 +205,8 @@ impl Journal {
         state.now.get(path).map_or_else(Vec::new, |file| state.contents.bytes(file).to_vec())
     }
 
-    /// The program has closed the file after it had written this version. If the file is older than the mount's
-    /// session, the mount has waited until the version was durable.
+    /// The program has closed the file after it had written this version. If the file is older than
+    /// the mount's session, the mount has waited until the version was durable.
     pub fn closed(&self, (file, version): (Number, usize)) {
         let is_old = file < self.state().old;
         if is_old {
@@ -223,8 +226,8 @@ impl Journal {
         state.durable = state.durable.max(steps);
     }
 
-    /// A program on this mount began an fsync at `began_ns` in this session, and the fsync has succeeded. Marks the
-    /// calls that had ended before `began_ns` as durable.
+    /// A program on this mount began an fsync at `began_ns` in this session, and the fsync has
+    /// succeeded. Marks the calls that had ended before `began_ns` as durable.
     pub fn synced(&self, session: u64, began_ns: u64) {
         let mut state = self.state();
         if state.session == session {
@@ -235,8 +238,9 @@ impl Journal {
 
     // ---- after the mount was lost ----
 
-    /// O14: checks the surviving state, `view`, and restarts the journal from that state in `session`. `may_be_late`
-    /// says that the mount has outlived its old session, and so may have carried out the last call in the new one.
+    /// O14: checks the surviving state, `view`, and restarts the journal from that state in
+    /// `session`. `may_be_late` says that the mount has outlived its old session, and so may have
+    /// carried out the last call in the new one.
     pub fn recovers(&self, view: &View, session: u64, may_be_late: bool) -> End {
         let mut state = self.state();
         let Some((first, last, mut left)) = state.survivors(view, may_be_late) else {
@@ -286,8 +290,8 @@ impl Journal {
         self.state().contents.all_closed()
     }
 
-    /// The inodes to which a path may resolve in a call that began at `began_ns` and ends now. The set contains `None`
-    /// if the path may be absent. Cached names may be stale by up to `age`.
+    /// The inodes to which a path may resolve in a call that began at `began_ns` and ends now. The
+    /// set contains `None` if the path may be absent. Cached names may be stale by up to `age`.
     pub fn may_lead_to(
         &self,
         path: &str,
@@ -309,10 +313,12 @@ impl Journal {
         found
     }
 
-    /// Whether a file may have these bytes for a program that opened it when its newest closed version was `closed`.
+    /// Whether a file may have these bytes for a program that opened it when its newest closed
+    /// version was `closed`.
     pub fn may_have(&self, file: Number, closed: usize, bytes: &[u8]) -> bool {
         let contents = &self.state().contents;
-        // As on ext4, a read takes the size and the bytes in two steps. Only a write after that close can come between.
+        // As on ext4, a read takes the size and the bytes in two steps. Only a write after that
+        // close can come between.
         let is_whole = contents.find(file, closed, bytes).is_some();
         mooseng_core::maybe!(!is_whole, "read ends at an old size");
         is_whole || contents.may_be_cut(file, closed, bytes)
@@ -324,8 +330,8 @@ impl State {
         self.now.get(path).map_or(0, |file| self.contents.newest(file))
     }
 
-    /// Finds the prefixes of the program's calls whose result matches `view`. Returns the lengths of the shortest and
-    /// the longest one, and the tree after the longest.
+    /// Finds the prefixes of the program's calls whose result matches `view`. Returns the lengths
+    /// of the shortest and the longest one, and the tree after the longest.
     fn survivors(&self, view: &View, may_be_late: bool) -> Option<(usize, usize, Tree)> {
         let agrees = |tree: &Tree| tree.agrees(&self.contents, view).is_ok();
         let late = self.steps.last().filter(|_| may_be_late || self.outlived);
@@ -440,7 +446,8 @@ mod tests {
         assert_eq!(survived(&journal, std::slice::from_ref(&dir)), None, "the file is missing");
     }
 
-    /// Seed 2757 of the scenario `leases`: a mount was stopped between two writes, and its session ended meanwhile.
+    /// Seed 2757 of the scenario `leases`: a mount was stopped between two writes, and its session
+    /// ended meanwhile.
     #[test]
     fn only_a_write_of_the_next_session_survives_an_earlier_one() {
         let journal = journal();

@@ -72,7 +72,8 @@ struct Inode {
     least: usize,
 }
 
-/// Names and attributes. All paths have at least two parts; the first one is a directory that always exists.
+/// Names and attributes. All paths have at least two parts; the first one is a directory that
+/// always exists.
 #[derive(Clone, Debug, Default)]
 pub struct Tree {
     names: BTreeMap<String, Number>,
@@ -110,8 +111,8 @@ impl Tree {
         self.names.keys().filter(is_below).cloned().collect()
     }
 
-    /// Applies a change. `version` is the version of the affected file when the call began. Returns false if the change
-    /// is impossible.
+    /// Applies a change. `version` is the version of the affected file when the call began. Returns
+    /// false if the change is impossible.
     pub fn apply(&mut self, change: &Change, version: usize) -> bool {
         let new = match change {
             Change::Make(_, path) | Change::Rename(_, path) | Change::Link(_, path) => path,
@@ -215,7 +216,8 @@ impl Tree {
         }
     }
 
-    /// Restarts the history of each file: its content in `view` becomes version 0. `view` must agree with the tree.
+    /// Restarts the history of each file: its content in `view` becomes version 0. `view` must
+    /// agree with the tree.
     pub fn settle(&mut self, view: &View) -> Contents {
         let mut contents = Contents::default();
         for (path, number) in &self.names {
@@ -237,7 +239,8 @@ struct Content {
     versions: Vec<Vec<u8>>,
     /// The newest version that is durable.
     durable: usize,
-    /// The newest version that was closed. Other mounts that open the file afterwards see this or a newer one.
+    /// The newest version that was closed. Other mounts that open the file afterwards see this or a
+    /// newer one.
     closed: usize,
 }
 
@@ -268,7 +271,8 @@ impl Contents {
         self.0.entry(file).or_default().versions.push(bytes);
     }
 
-    /// The newest write may have been carried out although earlier ones that were not durable are lost.
+    /// The newest write may have been carried out although earlier ones that were not durable are
+    /// lost.
     pub fn add_after_loss(&mut self, file: Number, off: usize, data: &[u8]) {
         let content = self.0.entry(file).or_default();
         for base in content.durable..content.versions.len().saturating_sub(2) {
@@ -292,7 +296,8 @@ impl Contents {
         content.closed = content.closed.max(version);
     }
 
-    /// A copy in which the newest version of each file counts as durable, so that no older version is accepted.
+    /// A copy in which the newest version of each file counts as durable, so that no older version
+    /// is accepted.
     pub fn newest_only(&self) -> Contents {
         let newest =
             |content: &Content| Content { durable: content.versions.len() - 1, ..content.clone() };
@@ -304,8 +309,8 @@ impl Contents {
         self.0.iter().map(|(file, content)| (*file, content.closed)).collect()
     }
 
-    /// The newest version that has these bytes. Fails if there is none, or if it is older than `least` or the durable
-    /// one.
+    /// The newest version that has these bytes. Fails if there is none, or if it is older than
+    /// `least` or the durable one.
     fn version(&self, file: Number, least: usize, bytes: &[u8]) -> Result<usize, String> {
         let least = least.max(self.0.get(&file).map_or(0, |content| content.durable));
         self.find(file, least, bytes).ok_or_else(|| {
@@ -316,8 +321,8 @@ impl Contents {
         })
     }
 
-    /// Whether a read may return these bytes because a write has made the file longer meanwhile: they are as many as
-    /// one version from `least` on has, and a later one begins with them.
+    /// Whether a read may return these bytes because a write has made the file longer meanwhile:
+    /// they are as many as one version from `least` on has, and a later one begins with them.
     pub fn may_be_cut(&self, file: Number, least: usize, bytes: &[u8]) -> bool {
         let Some(Content { versions, .. }) = self.0.get(&file) else { return false };
         let sized = (least..versions.len()).find(|at| versions[*at].len() == bytes.len());

@@ -1,5 +1,6 @@
-//! The locks that a mount keeps while it holds their file. The log does not show them, so the programs say which locks
-//! they use and which they have unlocked, and the log must agree with that whenever a file is given back.
+//! The locks that a mount keeps while it holds their file. The log does not show them, so the
+//! programs say which locks they use and which they have unlocked, and the log must agree with that
+//! whenever a file is given back.
 
 use super::{Hold, Locks, State};
 use crate::failure::violation;
@@ -11,13 +12,15 @@ use std::collections::BTreeMap;
 /// The holders of files, and what programs believe.
 #[derive(Default)]
 pub(super) struct Local {
-    /// The session that holds each inode. An entry stays after its session has ended, but no longer counts.
+    /// The session that holds each inode. An entry stays after its session has ended, but no longer
+    /// counts.
     holders: BTreeMap<u64, u64>,
     /// The locks that programs use, by the numbers of their [`InUse`].
     used: BTreeMap<u64, Hold>,
     /// The latest of these numbers.
     number: u64,
-    /// Locks that programs have unlocked, and whose owners have not asked for a lock on that file since.
+    /// Locks that programs have unlocked, and whose owners have not asked for a lock on that file
+    /// since.
     unlocked: Vec<Hold>,
 }
 

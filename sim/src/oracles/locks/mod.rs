@@ -1,22 +1,26 @@
-//! O15: locks exclude each other on all mounts, and a program that waits for a lock gets it. Sources: the commands that
-//! the masters apply, with their results, and the programs' calls.
+//! O15: locks exclude each other on all mounts, and a program that waits for a lock gets it.
+//! Sources: the commands that the masters apply, with their results, and the programs' calls.
 //!
 //! The log must show that ([`table`])
-//! - two owners never have conflicting locks. A lock counts until it is unlocked or its session has ended;
-//! - a request waits only while a conflicting lock is held, and waiting requests are granted in order of arrival;
+//! - two owners never have conflicting locks. A lock counts until it is unlocked or its session has
+//!   ended;
+//! - a request waits only while a conflicting lock is held, and waiting requests are granted in
+//!   order of arrival;
 //! - a request is cancelled only while it waits;
-//! - a request fails with EDEADLK if and only if it would close a cycle of owners that wait for each other;
-//! - a file that one session holds has no locks or requests of others, and its holder has handed all locks of its
-//!   programs over, and no others, when it gives the file back ([`local`]).
+//! - a request fails with EDEADLK if and only if it would close a cycle of owners that wait for
+//!   each other;
+//! - a file that one session holds has no locks or requests of others, and its holder has handed
+//!   all locks of its programs over, and no others, when it gives the file back ([`local`]).
 //!
 //! Programs must see that
-//! - a call returns only locks that the masters gave, or locks on a file that the mount holds ([`Locks::got`]);
+//! - a call returns only locks that the masters gave, or locks on a file that the mount holds
+//!   ([`Locks::got`]);
 //! - no two of them use conflicting locks at once ([`Locks::uses`]);
-//! - when no fault strikes, a program hears of its lock within 5 s, and locks of ended sessions are gone within 10 s
-//!   ([`Locks::check`]).
+//! - when no fault strikes, a program hears of its lock within 5 s, and locks of ended sessions are
+//!   gone within 10 s ([`Locks::check`]).
 //!
-//! Not checked: locked files that are removed; how many locks a file may have; whether the masters had a reason to end
-//! a session (`frame_chaos`); the content of locked files (scenario `locks`).
+//! Not checked: locked files that are removed; how many locks a file may have; whether the masters
+//! had a reason to end a session (`frame_chaos`); the content of locked files (scenario `locks`).
 
 mod local;
 mod table;
@@ -111,8 +115,9 @@ impl Locks {
         self.state().has_ended(session)
     }
 
-    /// A program on this mount has got this lock. `ended` is the number of [`Locks::sessions_ended`] before the call.
-    /// Returns `None` if the session that had the lock has ended meanwhile.
+    /// A program on this mount has got this lock. `ended` is the number of
+    /// [`Locks::sessions_ended`] before the call. Returns `None` if the session that had the lock
+    /// has ended meanwhile.
     pub fn got(&self, host: &str, lock: Lock, ended: usize) -> Option<Hold> {
         let current = {
             let state = self.state();
@@ -132,15 +137,16 @@ impl Locks {
         None
     }
 
-    /// Whether the log still has all of this lock, or the mount holds the file and may keep the lock.
+    /// Whether the log still has all of this lock, or the mount holds the file and may keep the
+    /// lock.
     pub fn has(&self, hold: &Hold) -> bool {
         let state = self.state();
         let is_kept = state.holder(hold.lock.inode) == Some(hold.session);
         is_kept || (!state.has_ended(hold.session) && state.table.covers(hold.session, &hold.lock))
     }
 
-    /// A program has unlocked this range. Returns whether the log still has a part of the lock. The locks on a held file
-    /// are judged when the mount gives it back.
+    /// A program has unlocked this range. Returns whether the log still has a part of the lock. The
+    /// locks on a held file are judged when the mount gives it back.
     pub fn has_left_part(&self, hold: &Hold) -> bool {
         let mut state = self.state();
         state.local.unlocked(hold);
@@ -230,7 +236,8 @@ impl State {
         Ok(())
     }
 
-    /// Checks the operations of a batch, skipping retransmitted ones. Returns whether any of them locks or unlocks.
+    /// Checks the operations of a batch, skipping retransmitted ones. Returns whether any of them
+    /// locks or unlocks.
     fn batch(
         &mut self,
         batch: &pb::Batch,
@@ -246,7 +253,8 @@ impl State {
             }
             last_seq = seq;
             if result.errno == Errno::ECANCELED.get() {
-                // The masters have refused this operation together with an earlier commit. The client resends it.
+                // The masters have refused this operation together with an earlier commit. The
+                // client resends it.
                 continue;
             }
             if let Some(op) = &op.op {
@@ -269,12 +277,14 @@ impl State {
         Ok(changes)
     }
 
-    /// Grants the requests in `granted` that can have their locks now, and removes them from the list.
+    /// Grants the requests in `granted` that can have their locks now, and removes them from the
+    /// list.
     fn serve(&mut self, granted: &mut Vec<pb::LockGrant>) {
         let since_ns = trace::now_ns();
         for row in self.table.grant(granted) {
             stats::count("O15 waiting requests served");
-            // While the masters remove the locks of an ended session, one of its other requests may get its lock.
+            // While the masters remove the locks of an ended session, one of its other requests may
+            // get its lock.
             if !self.has_ended(row.session) {
                 self.served.push(Served { since_ns, row });
             }

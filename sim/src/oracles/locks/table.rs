@@ -1,5 +1,5 @@
-//! The locks and waiting requests of all files, rebuilt from the log. This is a second implementation of the rules for
-//! locks, against which each result of the masters is checked.
+//! The locks and waiting requests of all files, rebuilt from the log. This is a second
+//! implementation of the rules for locks, against which each result of the masters is checked.
 
 use mooseng_core::errno::Errno;
 use mooseng_core::pb::{Lock, LockGrant, LockKind, LockOp, SetLocksOp, UnlockOp};
@@ -16,8 +16,9 @@ pub struct Row {
 }
 
 impl Row {
-    /// Whether both rows belong to one owner, or without a family to one process and one open file description. A
-    /// process that uses flock(2) and fcntl(2) has two owners, and must not block itself.
+    /// Whether both rows belong to one owner, or without a family to one process and one open file
+    /// description. A process that uses flock(2) and fcntl(2) has two owners, and must not block
+    /// itself.
     fn is_own(&self, other: &Row) -> bool {
         let a = &self.lock;
         let b = &other.lock;
@@ -47,8 +48,8 @@ impl Row {
 #[derive(Debug, Default)]
 pub struct Table {
     rows: Vec<Row>,
-    /// Sessions that have ended. The masters remove their rows in steps, so meanwhile such a row may or may not block
-    /// other requests.
+    /// Sessions that have ended. The masters remove their rows in steps, so meanwhile such a row
+    /// may or may not block other requests.
     ended: BTreeSet<u64>,
 }
 
@@ -130,7 +131,8 @@ impl Table {
         self.rows.iter().filter(move |row| row.lock.inode == inode)
     }
 
-    /// The log has ended a session. From now on its locks do not count, but the masters may still have some of them.
+    /// The log has ended a session. From now on its locks do not count, but the masters may still
+    /// have some of them.
     pub fn end(&mut self, session: u64) {
         self.ended.insert(session);
     }
@@ -141,8 +143,8 @@ impl Table {
         self.ended.remove(&session);
     }
 
-    /// Grants the requests in `granted` that can have their locks now. Removes them from the list, and returns their
-    /// rows.
+    /// Grants the requests in `granted` that can have their locks now. Removes them from the list,
+    /// and returns their rows.
     pub fn grant(&mut self, granted: &mut Vec<LockGrant>) -> Vec<Row> {
         let mut served = Vec::new();
         while let Some(at) = self.next_granted(granted) {
@@ -215,13 +217,15 @@ impl Table {
         self.rows.iter().filter(move |other| !other.waits && other.conflicts(row))
     }
 
-    /// The waiting requests of live sessions with which no lock conflicts, each with its index in `rows`.
+    /// The waiting requests of live sessions with which no lock conflicts, each with its index in
+    /// `rows`.
     fn free_requests(&self) -> impl Iterator<Item = (usize, &Row)> {
         let requests = self.rows.iter().enumerate().filter(|(_, row)| row.waits);
         requests.filter(move |(_, row)| self.is_live(row) && self.in_the_way(row).next().is_none())
     }
 
-    /// Fails if granting the request `row`, at index `at`, would conflict with a lock or overtake an earlier request.
+    /// Fails if granting the request `row`, at index `at`, would conflict with a lock or overtake
+    /// an earlier request.
     fn may_hold(&self, row: &Row, at: usize) -> Result<(), String> {
         if let Some(lock) = self.in_the_way(row).find(|lock| self.is_live(lock)) {
             return Err(format!("{row:?} is granted beside {lock:?}"));
@@ -233,7 +237,8 @@ impl Table {
         }
     }
 
-    /// Whether the new request `row` would close a cycle in the wait-for graph of the rows that `exists` selects.
+    /// Whether the new request `row` would close a cycle in the wait-for graph of the rows that
+    /// `exists` selects.
     fn closes_circle(&self, row: &Row, exists: impl Fn(&Row) -> bool) -> bool {
         let rows: Vec<&Row> = self.rows.iter().filter(|other| exists(other)).collect();
         let mut next = vec![row];
@@ -286,7 +291,8 @@ mod tests {
     const SHARED: LockKind = LockKind::Shared;
     const EXCLUSIVE: LockKind = LockKind::Exclusive;
 
-    /// The owner asks for bytes of file 1, each owner through a session and an open file description of its own.
+    /// The owner asks for bytes of file 1, each owner through a session and an open file
+    /// description of its own.
     fn op(owner: u64, kind: LockKind, (start, last): (u64, u64)) -> LockOp {
         let inode = 1;
         let handle = owner;

@@ -8,8 +8,8 @@ use mooseng_proptests::Stat;
 pub enum Expect {
     /// Exactly these.
     Is(Stat),
-    /// Those of the inode with this number, which has just lost its last name and has no pin. Only `nlink` is compared,
-    /// which must be 0.
+    /// Those of the inode with this number, which has just lost its last name and has no pin. Only
+    /// `nlink` is compared, which must be 0.
     Gone(u64),
 }
 

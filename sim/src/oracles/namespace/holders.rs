@@ -1,10 +1,11 @@
-//! O16: which session holds which inode, rebuilt from the log by a second implementation of the rules for leases.
+//! O16: which session holds which inode, rebuilt from the log by a second implementation of the
+//! rules for leases.
 //!
-//! - A session holds an inode until it gives the inode back or ends. Meanwhile the masters refuse operations and
-//!   queries of other sessions that need the inode's names, content or attributes. They refuse none because of an inode
-//!   that is free.
-//! - While a mount without support for leases is connected, a session gets new leases only on inodes that it creates in
-//!   directories that it already holds.
+//! - A session holds an inode until it gives the inode back or ends. Meanwhile the masters refuse
+//!   operations and queries of other sessions that need the inode's names, content or attributes.
+//!   They refuse none because of an inode that is free.
+//! - While a mount without support for leases is connected, a session gets new leases only on
+//!   inodes that it creates in directories that it already holds.
 
 use crate::failure::violation;
 use crate::stats;
@@ -53,8 +54,8 @@ impl Holders {
         (holder != asker && self.open.contains_key(&holder)).then_some(holder)
     }
 
-    /// Checks the result of an operation that needs these inodes. Returns whether it was refused, so that it has
-    /// changed nothing.
+    /// Checks the result of an operation that needs these inodes. Returns whether it was refused,
+    /// so that it has changed nothing.
     pub fn check(&self, asker: u64, op: &Op, needs: &[u64], result: &pb::OpResult) -> bool {
         self.check_answer(asker, op, needs, (result.errno, result.held))
     }
@@ -67,7 +68,8 @@ impl Holders {
         fs: &ModelFs,
         found: &pb::QueryResult,
     ) -> bool {
-        // Session 0 is an administrator or a mount of an older version. No inode is held while such a mount is served.
+        // Session 0 is an administrator or a mount of an older version. No inode is held while such
+        // a mount is served.
         if asker == 0 {
             return false;
         }
@@ -100,7 +102,8 @@ impl Holders {
             }
             return true;
         }
-        // An error in `ON_NAMES` reveals names in the first inode of `needs`, which the masters examine first.
+        // An error in `ON_NAMES` reveals names in the first inode of `needs`, which the masters
+        // examine first.
         let tells = ON_NAMES.map(Errno::get).contains(&errno)
             && needs.first().is_some_and(|i| others.contains_key(i));
         if (errno == 0 && !others.is_empty()) || tells {
@@ -111,8 +114,8 @@ impl Holders {
         false
     }
 
-    /// Updates the leases after a successful operation. `gone` is the inode, if any, that the operation has left
-    /// without a name and that the session has not pinned.
+    /// Updates the leases after a successful operation. `gone` is the inode, if any, that the
+    /// operation has left without a name and that the session has not pinned.
     pub fn take(&mut self, session: u64, op: &Op, result: &pb::OpResult, gone: Option<u64>) {
         let wanted = match op {
             Op::Create(op) if op.hold => Some(op.inode),
@@ -153,8 +156,8 @@ fn entry(fs: &ModelFs, dir: u64, name: &[u8]) -> Option<u64> {
     fs.nodes().get(&dir)?.entries.get(name).copied()
 }
 
-/// The inodes whose names, content or attributes an operation needs. Removing a file's name does not need the file.
-/// Giving it a new name does, because its holder must commit its content first.
+/// The inodes whose names, content or attributes an operation needs. Removing a file's name does
+/// not need the file. Giving it a new name does, because its holder must commit its content first.
 pub fn needed(fs: &ModelFs, op: &Op) -> Vec<u64> {
     let all = match op {
         Op::Lock(op) if Feature::LocalLocks.is_in(fs.rules) => {

@@ -1,15 +1,17 @@
-//! O1: the namespace is linearizable. Sources: the frames at the clients' machines show the calls and their
-//! answers; the commands that the masters apply show the order in which changes took effect.
+//! O1: the namespace is linearizable. Sources: the frames at the clients' machines show the calls
+//! and their answers; the commands that the masters apply show the order in which changes took
+//! effect.
 //!
-//! At the end the committed log is replayed once through the model filesystem. Each result and errno of each
-//! operation and query, and every attribute that stat shows, must be the model's. [`linear`] handles real
-//! time, unknown outcomes and refusals. This file checks invariant B1 of sessions: an operation takes effect once
-//! and in order, a repeated one gets the first answer again, and none takes effect after its session has ended.
-//! [`holders`] checks which session holds which inode (O16).
+//! At the end the committed log is replayed once through the model filesystem. Each result and
+//! errno of each operation and query, and every attribute that stat shows, must be the model's.
+//! [`linear`] handles real time, unknown outcomes and refusals. This file checks invariant B1 of
+//! sessions: an operation takes effect once and in order, a repeated one gets the first answer
+//! again, and none takes effect after its session has ended. [`holders`] checks which session holds
+//! which inode (O16).
 //!
-//! Not checked: answers from a client's caches, which may be as old as their time to live; the bytes of files
-//! (O2, O3) and whether a commit may refer to them; device numbers, storage classes and allocated space; that
-//! all masters apply the same log (O5).
+//! Not checked: answers from a client's caches, which may be as old as their time to live; the
+//! bytes of files (O2, O3) and whether a commit may refer to them; device numbers, storage classes
+//! and allocated space; that all masters apply the same log (O5).
 
 mod compare;
 mod holders;
@@ -75,8 +77,8 @@ struct State {
 pub struct Namespace(Arc<Mutex<State>>);
 
 impl Namespace {
-    /// Watches a world's clients and the masters of `cluster`. This oracle relies on those of the log (O5,
-    /// O13), which are added too. Call before the cluster is added to the world.
+    /// Watches a world's clients and the masters of `cluster`. This oracle relies on those of the
+    /// log (O5, O13), which are added too. Call before the cluster is added to the world.
     pub fn watch(world: &Arc<World>, cluster: &Cluster) -> (Namespace, Log) {
         let oracle = Namespace::default();
         let log = Log::watch(world, cluster);
@@ -183,7 +185,8 @@ impl State {
             Some(Asked::Queries(invoked, pb::QueryRequest { session, queries, .. })) => {
                 let Ok(reply) = pb::QueryReply::decode(body) else { return };
                 let invoked = self.before(invoked, reply.age_ms);
-                // A full reply answers only the first queries, and the client sends the others again.
+                // A full reply answers only the first queries, and the client sends the others
+                // again.
                 mooseng_core::maybe!(
                     reply.results.len() < queries.len(),
                     "full reply leaves queries out"
@@ -260,8 +263,9 @@ impl State {
     }
 }
 
-/// Whether `done` is the refusal that the leader may propose in place of the operation `asked`. While its disk is
-/// nearly full, it refuses what needs space. While older masters are in the group, it refuses what these do not know.
+/// Whether `done` is the refusal that the leader may propose in place of the operation `asked`.
+/// While its disk is nearly full, it refuses what needs space. While older masters are in the
+/// group, it refuses what these do not know.
 fn is_refusal(asked: &Act, done: &Act) -> bool {
     use pb::op::Op;
     let (Act::Change(_, at, asked), Act::Change(_, done_at, Op::Refused(refused))) = (asked, done)
@@ -398,7 +402,8 @@ impl Effects {
             let why = || format!("the last operation was {done}, expected EPROTO, got {reply:?}");
             return refused.then_some(()).ok_or_else(why);
         }
-        // The masters answer a repeated operation with EPROTO if they have forgotten its first answer.
+        // The masters answer a repeated operation with EPROTO if they have forgotten its first
+        // answer.
         let mut forgotten = false;
         // An operation has failed that the rest of the batch depends on.
         let mut refuses = false;
@@ -444,8 +449,9 @@ impl Effects {
     }
 }
 
-/// Whether an operation may have this result. If an earlier one of its batch has failed that it depends on, it is
-/// refused with ECANCELED. Otherwise only an operation that brings content can fail with this error.
+/// Whether an operation may have this result. If an earlier one of its batch has failed that it
+/// depends on, it is refused with ECANCELED. Otherwise only an operation that brings content can
+/// fail with this error.
 fn may_be_refused(op: &pb::Op, result: &pb::OpResult, refuses: bool) -> bool {
     use pb::op::Op;
     let is_canceled = result.errno == Errno::ECANCELED.get();
@@ -453,8 +459,9 @@ fn may_be_refused(op: &pb::Op, result: &pb::OpResult, refuses: bool) -> bool {
     is_canceled == refuses || (is_canceled && brings_content)
 }
 
-/// Whether an operation has failed whose program was told that it succeeds. Then its session ends, and nothing that
-/// comes after it takes effect. If another client has removed a file, changes of that file are lost anyway.
+/// Whether an operation has failed whose program was told that it succeeds. Then its session ends,
+/// and nothing that comes after it takes effect. If another client has removed a file, changes of
+/// that file are lost anyway.
 fn is_broken_promise(op: &pb::Op, result: &pb::OpResult) -> bool {
     use pb::op::Op;
     let changes_file = matches!(

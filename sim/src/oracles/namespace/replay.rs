@@ -1,4 +1,5 @@
-//! Replays the committed log through the model filesystem, which shares no code with the state machine.
+//! Replays the committed log through the model filesystem, which shares no code with the state
+//! machine.
 
 use super::compare::{Expect, Expected, agree};
 use super::holders::{Holders, left_by, needed};
@@ -21,16 +22,19 @@ pub enum Act {
     Init,
     /// The time of the command whose effects follow, and whether the clock was set back.
     Time(u64, bool),
-    /// The rules by which the commands that follow are applied, and whether these are frugal: a frugal command
-    /// frees an inode as soon as it has neither name nor pin.
+    /// The rules by which the commands that follow are applied, and whether these are frugal: a
+    /// frugal command frees an inode as soon as it has neither name nor pin.
     Rules(u32, bool),
     /// A lingering inode is purged.
     Purge(u64),
-    /// A session begins, and gets this range of inode numbers. The last value tells whether its client knows leases.
+    /// A session begins, and gets this range of inode numbers. The last value tells whether its
+    /// client knows leases.
     Begin(u64, Range<u64>, bool),
-    /// A session ends, because an operation has failed whose program was told that it succeeds. It keeps its pins.
+    /// A session ends, because an operation has failed whose program was told that it succeeds. It
+    /// keeps its pins.
     Break(u64),
-    /// A session ends and loses this many of its pins, lowest inodes first. Repeated until none is left.
+    /// A session ends and loses this many of its pins, lowest inodes first. Repeated until none is
+    /// left.
     End(u64, u64),
     /// An operation of a session, and the time that it names; 0 if it names none.
     Change(u64, i64, Op),
@@ -95,7 +99,8 @@ impl Model for Replay {
                     self.time.saturating_add(AHEAD_NS_MAX + mooseng_core::posix::SET_BACK_NS);
             }
             Act::Begin(session, range, knows_leases) => {
-                // The first rules have no leases, so masters that follow them do not record who knows leases.
+                // The first rules have no leases, so masters that follow them do not record who
+                // knows leases.
                 self.holders.begin(*session, *knows_leases && self.fs.rules > 0);
                 return self.grant(*session, range.clone());
             }
@@ -205,8 +210,8 @@ impl Replay {
         Ok(())
     }
 
-    /// A commit that names a change counter (invariant A4) must fail if the file has changed since. An append succeeds
-    /// in any case (invariant K1).
+    /// A commit that names a change counter (invariant A4) must fail if the file has changed since.
+    /// An append succeeds in any case (invariant K1).
     fn check_change(&self, op: &Op, seen: &[pb::OpResult]) -> Result<(), String> {
         let Op::Commit(pb::CommitOp { inode, if_change: Some(named), append: false, .. }) = op
         else {
@@ -382,7 +387,8 @@ impl Replay {
         Ok(self.attrs(Some(ino), None))
     }
 
-    /// Removes privileges as chown(2) does (setuid, setgid, capabilities), by a chown to the present owner.
+    /// Removes privileges as chown(2) does (setuid, setgid, capabilities), by a chown to the
+    /// present owner.
     fn kill_privileges(&mut self, ino: u64) -> Result<(), Errno> {
         let node = self.fs.nodes().get(&ino).ok_or(Errno::ESTALE)?;
         let uid = Some(node.uid);
@@ -390,8 +396,8 @@ impl Replay {
         self.fs.apply(&FsOp::Chown { ino, uid, gid }).map(drop)
     }
 
-    /// From rules 3 on, a commit happens at the time that it names, which the writer's mount has shown for the write.
-    /// By rules 0 this time is only the file's new mtime.
+    /// From rules 3 on, a commit happens at the time that it names, which the writer's mount has
+    /// shown for the write. By rules 0 this time is only the file's new mtime.
     fn commit(&mut self, op: &pb::CommitOp) -> Result<Expected, Errno> {
         let node = self.fs.nodes().get(&op.inode).ok_or(Errno::ESTALE)?;
         stats::count("O1 commits checked");
@@ -472,8 +478,8 @@ impl Replay {
         handle.is_some_and(|handle| self.fs.apply(&FsOp::Close { handle }).is_ok())
     }
 
-    /// Carries out an operation that removes a name of `victim`. If `pin` names a session, that session pins
-    /// the inode first, so that the inode outlives its last name (invariant E3).
+    /// Carries out an operation that removes a name of `victim`. If `pin` names a session, that
+    /// session pins the inode first, so that the inode outlives its last name (invariant E3).
     fn remove_name(
         &mut self,
         pin: Option<u64>,
@@ -579,8 +585,8 @@ impl Replay {
         Err(format!("change counter {old} with {was:?}, then change counter {new} with {is:?}"))
     }
 
-    /// A page of a directory lists the names that follow the query's cookie, in the order of their cookies, and
-    /// leaves none out.
+    /// A page of a directory lists the names that follow the query's cookie, in the order of their
+    /// cookies, and leaves none out.
     fn page(
         &mut self,
         q: &pb::ReaddirQuery,
@@ -610,8 +616,8 @@ impl Replay {
             let listed = page.entries.iter().any(|found| found.name == *name);
             let cookie = self.cookies.get(&(q.inode, name.clone())).copied();
             let due = cookie.map(|cookie| cookie > q.cookie && cookie <= upto);
-            // The place of a name without a known cookie is unknown. Only a page with the whole directory must list
-            // that name.
+            // The place of a name without a known cookie is unknown. Only a page with the whole
+            // directory must list that name.
             !listed && due.unwrap_or(page.end && q.cookie == 0)
         });
         skipped.map_or(Ok(()), |name| {
@@ -620,8 +626,8 @@ impl Replay {
     }
 }
 
-/// Whether a commit fails with this error for a reason that the model does not know: its extents, or a change of
-/// the file since the client read it.
+/// Whether a commit fails with this error for a reason that the model does not know: its extents,
+/// or a change of the file since the client read it.
 fn refuses_bytes(errno: i32) -> bool {
     [Errno::ECANCELED, Errno::EFBIG, Errno::E2BIG, Errno::EAGAIN]
         .iter()

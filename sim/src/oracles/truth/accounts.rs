@@ -35,7 +35,8 @@ pub struct Accounts {
     pub(super) donors: BTreeSet<u64>,
     /// By inode, the most bytes that truncations have left to the purge. They count until then.
     pub(super) cut: BTreeMap<u64, u64>,
-    /// The most that each session may have been allowed in each volume, perhaps for one user and group.
+    /// The most that each session may have been allowed in each volume, perhaps for one user and
+    /// group.
     pub(super) allowances: BTreeMap<(u64, u64, Option<UserAndGroup>), Use>,
 }
 
@@ -72,7 +73,8 @@ impl Moment {
         self.accounts.quotas.get(&volume).map_or([0; 2], |quota| quota.limit)
     }
 
-    /// An inode has lost a name. If it was a volume, its quota and snapshots go, and its open files count nowhere.
+    /// An inode has lost a name. If it was a volume, its quota and snapshots go, and its open files
+    /// count nowhere.
     pub(super) fn end_volume(&mut self, ino: u64) {
         self.tree.volumes.remove(&ino);
         self.unready.remove(&ino).inspect(|_| crate::stats::count(super::REMOVED));
@@ -137,8 +139,8 @@ impl Moment {
         Ok(())
     }
 
-    /// No operation makes a volume grow above its quota. Pins are never refused, and neither is what a mount has promised
-    /// before the quota came.
+    /// No operation makes a volume grow above its quota. Pins are never refused, and neither is
+    /// what a mount has promised before the quota came.
     pub(super) fn vet_growth(&self, before: &BTreeMap<u64, Use>, op: &pb::Op) {
         let is_promised = op.early || matches!(&op.op, Some(Op::Commit(op)) if op.promised > 0);
         let used = self.used();
@@ -162,7 +164,8 @@ impl Moment {
         }
     }
 
-    /// An operation gets EDQUOT only if a quota may lack the room, and not after its program was told that it succeeds.
+    /// An operation gets EDQUOT only if a quota may lack the room, and not after its program was
+    /// told that it succeeds.
     pub(super) fn vet_refusal(&self, op: &pb::Op) {
         let bytes = |extents: &[pb::Extent]| extents.iter().map(|it| it.len).sum();
         let (ino, need) = match &op.op {

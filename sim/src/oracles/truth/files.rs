@@ -16,8 +16,8 @@ pub(super) fn text(name: &[u8]) -> String {
 }
 
 impl Model {
-    /// Carries out an operation that the masters have applied with this result. Returns the inode that it has changed, and
-    /// the change in words.
+    /// Carries out an operation that the masters have applied with this result. Returns the inode
+    /// that it has changed, and the change in words.
     pub(super) fn operate(
         &mut self,
         session: u64,

@@ -192,7 +192,8 @@ impl History {
         stats::add("snapshots that the leader has thinned out", is_due.into());
     }
 
-    /// O23: no name leaves the trash early. Its time must be over by the clocks, and by the marks that survive their jumps.
+    /// O23: no name leaves the trash early. Its time must be over by the clocks, and by the marks
+    /// that survive their jumps.
     fn expire(&mut self) {
         // Names that are dated ahead go first, once they are due.
         let ahead = self.trash.range(self.time_ns.max(self.last_removal_ns) + 1..).next();

@@ -1,14 +1,17 @@
-//! O23: files, snapshots, the trash and quotas hold what follows from the committed log. Sources: the commands that the
-//! masters apply with their outcomes, and the bytes that clients send to chunkservers.
+//! O23: files, snapshots, the trash and quotas hold what follows from the committed log. Sources:
+//! the commands that the masters apply with their outcomes, and the bytes that clients send to
+//! chunkservers.
 //!
-//! The model shares no code with the product. It knows nothing of extents, references and versions of rows: a file is its
-//! bytes, and a snapshot is a copy of all files. So whatever repair, the mover or a purge does, the model stays as it is.
-//! Faults cannot make it uncertain, because the log says which operations took effect.
+//! The model shares no code with the product. It knows nothing of extents, references and versions
+//! of rows: a file is its bytes, and a snapshot is a copy of all files. So whatever repair, the
+//! mover or a purge does, the model stays as it is. Faults cannot make it uncertain, because the
+//! log says which operations took effect.
 //!
-//! The model itself checks sizes, the accounts of volumes (O22), and that nothing leaves the trash or the snapshots early.
-//! Programs compare what they write and read with it.
+//! The model itself checks sizes, the accounts of volumes (O22), and that nothing leaves the trash
+//! or the snapshots early. Programs compare what they write and read with it.
 //!
-//! Not checked: whether an operation should have failed, except for quotas (O1); modes, owners and times; default ACLs.
+//! Not checked: whether an operation should have failed, except for quotas (O1); modes, owners and
+//! times; default ACLs.
 
 mod accounts;
 mod content;
@@ -47,7 +50,8 @@ const CELL: u64 = 64 << 10;
 /// A report lists so many of the last operations on a file.
 const REPORTED_MAX: usize = 40;
 
-/// The counters of references that the mover has pointed at another layout or class, and at the same.
+/// The counters of references that the mover has pointed at another layout or class, and at the
+/// same.
 pub const CONVERTED: &str = "moves that converted";
 pub const COMPACTED: &str = "moves that compacted";
 /// The counter of operations that the masters have refused with EDQUOT.
@@ -114,7 +118,8 @@ pub struct Model {
 pub struct Truth(Arc<Mutex<Model>>);
 
 impl Truth {
-    /// An oracle for a new cluster whose trash keeps names for this time. It must watch the frames and the masters.
+    /// An oracle for a new cluster whose trash keeps names for this time. It must watch the frames
+    /// and the masters.
     pub fn new(trash_time: Duration) -> Truth {
         let mut model = Model::default();
         model.now.history.trash_time = trash_time;
@@ -253,8 +258,8 @@ impl Model {
         format!("The last operations on inode {ino}:\n  {last}")
     }
 
-    /// Checks a read of a whole file that other mounts may change. Each byte must be that of a content which the file has
-    /// had since `since_ns`, and the length that of one.
+    /// Checks a read of a whole file that other mounts may change. Each byte must be that of a
+    /// content which the file has had since `since_ns`, and the length that of one.
     pub fn vet_read(&self, ino: u64, since_ns: u64, found: &[u8]) -> Result<(), String> {
         let now = &self.now.tree.node(ino).content;
         let Some(why) = now.difference(found) else { return Ok(()) };

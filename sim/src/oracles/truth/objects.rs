@@ -1,5 +1,6 @@
-//! O25: the bucket is a sorted map, which the committed operations of gateways and mounts change one by one. Each call of a gateway
-//! must fit a state that the map has had while the call ran, and one ETag never names two contents.
+//! O25: the bucket is a sorted map, which the committed operations of gateways and mounts change
+//! one by one. Each call of a gateway must fit a state that the map has had while the call ran, and
+//! one ETag never names two contents.
 //!
 //! Not checked: headers, tags and checksums; permissions; HTTP.
 
@@ -129,7 +130,8 @@ impl Objects {
         }
     }
 
-    /// A page has each key that was there from this state on, and none that never was. So it is exact while nothing changes.
+    /// A page has each key that was there from this state on, and none that never was. So it is
+    /// exact while nothing changes.
     pub fn vet_page(&self, from: usize, listing: Listing<'_>, page: &Page) -> Result<(), String> {
         let entry = |key: &String| {
             let rest = key

@@ -1,4 +1,5 @@
-//! O22 for users and groups: what each uses in a volume, without the volumes inside, and what its quota allows.
+//! O22 for users and groups: what each uses in a volume, without the volumes inside, and what its
+//! quota allows.
 
 use super::Moment;
 use super::accounts::{Use, parts};

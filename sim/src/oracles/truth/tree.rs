@@ -12,7 +12,8 @@ pub const ROOT: u64 = 1;
 #[derive(Clone, Debug, Default)]
 pub struct Node {
     pub is_dir: bool,
-    /// Whether a gateway has made it for keys or for an upload, and whether a directory was put as an object.
+    /// Whether a gateway has made it for keys or for an upload, and whether a directory was put as
+    /// an object.
     pub origin: mooseng_core::pb::Origin,
     pub is_folder: bool,
     /// The root directory of its volume; 0 outside of all volumes.
@@ -58,7 +59,8 @@ impl Tree {
         names.try_fold(from, |dir, name| self.nodes.get(&dir)?.entries.get(name).copied())
     }
 
-    /// Each path below a directory with its inode, directories before their contents. Paths begin with a slash.
+    /// Each path below a directory with its inode, directories before their contents. Paths begin
+    /// with a slash.
     pub fn paths(&self, dir: u64) -> Vec<(String, u64)> {
         let mut all = Vec::new();
         for (name, ino) in self.nodes.get(&dir).iter().flat_map(|dir| &dir.entries) {

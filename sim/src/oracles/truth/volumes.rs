@@ -1,4 +1,5 @@
-//! O23 for whole volumes: a clone is ready only when it equals its snapshot, and the leader removes only what it was told to.
+//! O23 for whole volumes: a clone is ready only when it equals its snapshot, and the leader removes
+//! only what it was told to.
 
 use super::{Model, Tree};
 use crate::stats;

@@ -1,7 +1,8 @@
-//! Two mounts take turns to create inodes, and to change their modes and ACLs. In some runs leaders fail.
+//! Two mounts take turns to create inodes, and to change their modes and ACLs. In some runs leaders
+//! fail.
 //!
-//! Checked: both mounts show the mode and the ACLs of a model that keeps whole ACLs, as Linux does (O1); no call fails (O7);
-//! O10.
+//! Checked: both mounts show the mode and the ACLs of a model that keeps whole ACLs, as Linux does
+//! (O1); no call fails (O7); O10.
 
 use crate::failure::violation;
 use crate::harness::Scenario;
@@ -105,7 +106,8 @@ async fn changes(machine: Machine) -> impl Sized {
         let at = nodes.len() - 1 - rng.index(nodes.len().min(6));
         let node = &mut nodes[at];
         let new = Listed::draw(&mut rng);
-        // A chmod of the cached mode is right only if that is current, which a leader's absence may delay.
+        // A chmod of the cached mode is right only if that is current, which a leader's absence may
+        // delay.
         reach(client, &mounts[turn ^ 1], node.id).await;
         match rng.below(8) {
             0 => {
@@ -144,8 +146,9 @@ async fn changes(machine: Machine) -> impl Sized {
     mounts
 }
 
-/// Fetches an inode's attributes. The mounts pass inode numbers to each other without a lookup, which no program can, so the
-/// `other` mount's create may have been answered early and not be applied yet.
+/// Fetches an inode's attributes. The mounts pass inode numbers to each other without a lookup,
+/// which no program can, so the `other` mount's create may have been answered early and not be
+/// applied yet.
 async fn reach(client: &Client, other: &Client, ino: InodeId) {
     let mut found = client.getattr_now(ino).await;
     if found == Err(Errno::ESTALE) {

@@ -1,7 +1,9 @@
-//! A master, a chunkserver and a mount of another cluster are given the addresses of this cluster's masters by mistake.
+//! A master, a chunkserver and a mount of another cluster are given the addresses of this cluster's
+//! masters by mistake.
 //!
-//! Checked: this cluster takes none of them in, and its members stay as they are (O5, O7). Not checked: machines whose
-//! data directories already belong to another cluster (unit tests of the daemons).
+//! Checked: this cluster takes none of them in, and its members stay as they are (O5, O7). Not
+//! checked: machines whose data directories already belong to another cluster (unit tests of the
+//! daemons).
 
 use crate::cluster::full::Cluster;
 use crate::disk::{DISK_BYTES, SimDisk};
@@ -69,7 +71,8 @@ async fn strangers(machine: Machine) {
         cluster: Some(OTHER),
         ..ChunkserverConfig::default()
     };
-    // The chunkserver starts and keeps trying to register, because an operator may correct its masters' addresses.
+    // The chunkserver starts and keeps trying to register, because an operator may correct its
+    // masters' addresses.
     let server = Chunkserver::start(server, vec![disk("other server")]).await;
     let mount = ClientConfig { cluster: Some(OTHER), ..machine.config.clone() };
     if Client::connect(mount).await.is_ok() {

@@ -1,9 +1,9 @@
 //! `cluster_chaos` and `damage_chaos` in a cluster that refuses strangers, and whose administrator
-//! keeps rotating its root and ticket keys. In a third of the runs the cluster begins in clear, and gets its identity
-//! during the faults.
+//! keeps rotating its root and ticket keys. In a third of the runs the cluster begins in clear, and
+//! gets its identity during the faults.
 //!
-//! Checked: all that `cluster_chaos` checks, so no process is locked out and no program gets an error from a rotation.
-//! Not checked: that strangers get nothing (`export_rights`, `old_keys`).
+//! Checked: all that `cluster_chaos` checks, so no process is locked out and no program gets an
+//! error from a rotation. Not checked: that strangers get nothing (`export_rights`, `old_keys`).
 
 use crate::cluster::administrator::Administrator;
 use crate::harness::Scenario;

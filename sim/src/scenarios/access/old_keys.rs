@@ -1,10 +1,11 @@
-//! Keys and tokens that were good once: those of a removed master, of a discarded disk, and a token that was rotated
-//! away. A chunkserver is away while the master is removed, and at first reaches only that master. The clocks of new
-//! machines are decades off.
+//! Keys and tokens that were good once: those of a removed master, of a discarded disk, and a token
+//! that was rotated away. A chunkserver is away while the master is removed, and at first reaches
+//! only that master. The clocks of new machines are decades off.
 //!
-//! Checked: no old key or token achieves anything, a mount does not call a master with an old key, and a new master
-//! votes only when the administrator says so (O17). The chunkserver that was away serves again, and a master joins that
-//! has got a number without a key (O7). Not checked: faults meanwhile (`identity_chaos`).
+//! Checked: no old key or token achieves anything, a mount does not call a master with an old key,
+//! and a new master votes only when the administrator says so (O17). The chunkserver that was away
+//! serves again, and a master joins that has got a number without a key (O7). Not checked: faults
+//! meanwhile (`identity_chaos`).
 
 use crate::cluster::administrator::Administrator;
 use crate::cluster::{CLUSTER, chunkserver_ip, client_ip, master_addresses};
@@ -225,7 +226,8 @@ async fn add_a_master(day: &Day, administrator: &Administrator) {
     within("ms until a master voted", CONVERGED, trace::now_ns(), || has((3, 3))).await;
 }
 
-/// Gives a new master a number before it has its key, as a request does whose reply is lost before the cluster gets its identity.
+/// Gives a new master a number before it has its key, as a request does whose reply is lost before
+/// the cluster gets its identity.
 async fn register_without_key(day: &Day, name: &str) {
     let incarnation = loop {
         let file = day.world.disks(name)[0].written("superblock").unwrap_or_default();

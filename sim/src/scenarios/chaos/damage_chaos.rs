@@ -1,10 +1,11 @@
-//! [`super::cluster_chaos`] with more than crashes. Disks fail, fill up, rot, return wrong data or are lost. Frames
-//! vanish, and clients are frozen until their sessions have expired. Masters and chunkservers join, or come back with
-//! an empty disk. In a third of the runs the chunkservers stand in racks.
+//! [`super::cluster_chaos`] with more than crashes. Disks fail, fill up, rot, return wrong data or
+//! are lost. Frames vanish, and clients are frozen until their sessions have expired. Masters and
+//! chunkservers join, or come back with an empty disk. In a third of the runs the chunkservers
+//! stand in racks.
 //!
-//! Checked: all that `cluster_chaos` checks, and O6 with every rotten shard repaired. The faults stay within the budget
-//! of `world::damage`, so that no data is lost for good. Not checked: damage beyond that budget
-//! (`too_many_disks_lost`).
+//! Checked: all that `cluster_chaos` checks, and O6 with every rotten shard repaired. The faults
+//! stay within the budget of `world::damage`, so that no data is lost for good. Not checked: damage
+//! beyond that budget (`too_many_disks_lost`).
 
 use super::cluster_chaos;
 use crate::harness::Scenario;

@@ -1,5 +1,6 @@
-//! [`super::cluster_chaos`] with erasure-coded files only, and one chunkserver more than a chunk has shards. Clients
-//! write whole stripes and drop their caches. When a server is away, they reconstruct the data that they read.
+//! [`super::cluster_chaos`] with erasure-coded files only, and one chunkserver more than a chunk
+//! has shards. Clients write whole stripes and drop their caches. When a server is away, they
+//! reconstruct the data that they read.
 //!
 //! Checked and not checked: as in `cluster_chaos`.
 

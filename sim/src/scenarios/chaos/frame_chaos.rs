@@ -1,8 +1,10 @@
-//! [`super::cluster_chaos`] in which every process runs and every link is whole. Instead, single requests and replies
-//! are often lost, doubled and late, connections break, handlers are dropped, and wall clocks jump.
+//! [`super::cluster_chaos`] in which every process runs and every link is whole. Instead, single
+//! requests and replies are often lost, doubled and late, connections break, handlers are dropped,
+//! and wall clocks jump.
 //!
-//! Checked: all that `cluster_chaos` checks. As every machine goes on sending, no session expires and no chunkserver is
-//! declared dead (O7). Not checked: machines that are down or cut off (`cluster_chaos`).
+//! Checked: all that `cluster_chaos` checks. As every machine goes on sending, no session expires
+//! and no chunkserver is declared dead (O7). Not checked: machines that are down or cut off
+//! (`cluster_chaos`).
 
 use super::cluster_chaos;
 use crate::failure::violation;
@@ -52,8 +54,8 @@ async fn run(seed: u64) {
     .await;
 }
 
-/// Draws how often single frames and handlers fail. Each kind of fault is off in a third of the runs, so that the
-/// others have more effect.
+/// Draws how often single frames and handlers fail. Each kind of fault is off in a third of the
+/// runs, so that the others have more effect.
 pub fn often(rng: &mut Rng, usual: &NetOptions) -> NetOptions {
     let mut ratio = |most: u64| {
         let on = rng.chance(2, 3);
@@ -67,8 +69,8 @@ pub fn often(rng: &mut Rng, usual: &NetOptions) -> NetOptions {
     NetOptions { lose, duplicate, delay, cut, cancel, ..usual.clone() }
 }
 
-/// An oracle for runs in which every client and chunkserver goes on sending. O7: the masters expire no session and
-/// declare no server dead.
+/// An oracle for runs in which every client and chunkserver goes on sending. O7: the masters expire
+/// no session and declare no server dead.
 pub struct NoneExpires(pub Arc<Frames>);
 
 impl Applies for NoneExpires {

@@ -1,10 +1,11 @@
-//! Processes on two mounts take turns with random calls on a new file: they lock its first three bytes, wait until a
-//! signal comes, write, sync, and close their descriptor or a copy. Only one call is under way at a time, so a small
-//! model knows each result. In half of the runs write-backs fail. Once a mount stands still for some seconds while no
-//! program wants its locks.
+//! Processes on two mounts take turns with random calls on a new file: they lock its first three
+//! bytes, wait until a signal comes, write, sync, and close their descriptor or a copy. Only one
+//! call is under way at a time, so a small model knows each result. In half of the runs write-backs
+//! fail. Once a mount stands still for some seconds while no program wants its locks.
 //!
-//! Checked (O15): a lock is granted exactly if the model has no conflicting one; a mount keeps its session. Not
-//! checked: calls at the same time, failing machines, and the content of files (`locks`).
+//! Checked (O15): a lock is granted exactly if the model has no conflicting one; a mount keeps its
+//! session. Not checked: calls at the same time, failing machines, and the content of files
+//! (`locks`).
 
 use crate::failure::{stuck, violation};
 use crate::harness::Scenario;
@@ -155,7 +156,8 @@ impl Player {
                 model.locks.clear();
             }
             let file = model.turns / TURNS_PER_FILE;
-            // One mount has the first half of the file's turns for itself, so that it holds the file.
+            // One mount has the first half of the file's turns for itself, so that it holds the
+            // file.
             let is_alone = model.turns % TURNS_PER_FILE < TURNS_PER_FILE / 2;
             if !is_alone || file % 2 + 1 == u64::from(self.who.0) {
                 model.turns += 1;
@@ -204,7 +206,8 @@ impl Player {
         has_failed
     }
 
-    /// Locks or unlocks, and compares the result with the model. A call that reports a failed write-back changes no lock.
+    /// Locks or unlocks, and compares the result with the model. A call that reports a failed
+    /// write-back changes no lock.
     async fn locks(
         &mut self,
         fd: Fd,
@@ -257,8 +260,8 @@ impl Player {
         outcome.unwrap_or_else(|_| stuck("O15", format!("a signal does not end {lock:?}")))
     }
 
-    /// Closes a copy of the descriptor. That ends the process's locks of fcntl(2), unless the written bytes cannot be
-    /// committed.
+    /// Closes a copy of the descriptor. That ends the process's locks of fcntl(2), unless the
+    /// written bytes cannot be committed.
     async fn closes_copy(&mut self, fd: Fd, model: &mut Model) {
         loop {
             let was_clean = self.client.stats().dirty_bytes == 0;
@@ -274,7 +277,8 @@ impl Player {
 
     /// Closes the only descriptor, which also ends the lock of flock(2).
     async fn closes(&mut self, fd: Fd, model: &mut Model) {
-        // A flock stays until its file is written back, for which other mounts wait only a moment (invariant F7).
+        // A flock stays until its file is written back, for which other mounts wait only a moment
+        // (invariant F7).
         if !self.write_backs_fail && model.turns % TURNS_PER_FILE < TURNS_PER_FILE / 2 {
             calm(self.process.close(fd).await);
             self.open = None;
@@ -282,8 +286,8 @@ impl Player {
         }
     }
 
-    /// Stops the other mount for longer than the masters wait for a lock that programs want (invariant G3). Meanwhile this
-    /// process locks a byte that is free.
+    /// Stops the other mount for longer than the masters wait for a lock that programs want
+    /// (invariant G3). Meanwhile this process locks a byte that is free.
     async fn stops_other_mount(&mut self, fd: Fd, model: &mut Model) {
         let has_locks = model.locks.keys().any(|(owner, _)| owner.0 != self.who.0);
         if !has_locks || !plan::strikes(FaultClass::ClientFrozen) {

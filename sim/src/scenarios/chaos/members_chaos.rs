@@ -1,8 +1,9 @@
-//! [`super::cluster_chaos`] whose only faults are that masters and chunkservers come and go, often. Chunkservers are
-//! away until they are declared dead, lose their disk, return with an old one, are drained, or join. Masters join, or
-//! lose their disk or their log.
+//! [`super::cluster_chaos`] whose only faults are that masters and chunkservers come and go, often.
+//! Chunkservers are away until they are declared dead, lose their disk, return with an old one, are
+//! drained, or join. Masters join, or lose their disk or their log.
 //!
-//! Checked: all that `cluster_chaos` checks. Not checked: the same with other faults at the same time (`damage_chaos`).
+//! Checked: all that `cluster_chaos` checks. Not checked: the same with other faults at the same
+//! time (`damage_chaos`).
 
 use super::cluster_chaos;
 use crate::harness::Scenario;

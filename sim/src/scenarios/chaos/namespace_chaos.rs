@@ -1,13 +1,13 @@
-//! Clients change and read one small namespace at the same time. They use few names and inodes, so that their
-//! operations meet. Meanwhile masters and clients crash or lose power, also all at once, and the network splits and
-//! loses frames. The clients also write to their open files, so that commits (which change sizes, times and privileges)
-//! meet renames, truncations and removals.
+//! Clients change and read one small namespace at the same time. They use few names and inodes, so
+//! that their operations meet. Meanwhile masters and clients crash or lose power, also all at once,
+//! and the network splits and loses frames. The clients also write to their open files, so that
+//! commits (which change sizes, times and privileges) meet renames, truncations and removals.
 //!
-//! Checked: O1 (every answer is the model's, in an order that real time allows), O4, O5, O12, O13 (log, votes), O10,
-//! and after healing O7. Not checked: the bytes of files (O2, O3).
+//! Checked: O1 (every answer is the model's, in an order that real time allows), O4, O5, O12, O13
+//! (log, votes), O10, and after healing O7. Not checked: the bytes of files (O2, O3).
 //!
-//! [`MEMBERS`] is the same with other faults. Masters join, lose their disk or their log, or get an error from the
-//! disk. Single frames are often lost, doubled and late.
+//! [`MEMBERS`] is the same with other faults. Masters join, lose their disk or their log, or get an
+//! error from the disk. Single frames are often lost, doubled and late.
 
 use super::frame_chaos::often;
 use crate::cluster::full::{Cluster, connect, mount};
@@ -330,7 +330,8 @@ impl Caller {
         }
     }
 
-    /// Writes to the open file, and sometimes syncs it. Un-synced data stays dirty while other clients change the file.
+    /// Writes to the open file, and sometimes syncs it. Un-synced data stays dirty while other
+    /// clients change the file.
     async fn write(&mut self) -> Result<(), Errno> {
         let Some(handle) = self.open.filter(|_| self.bytes.chance(2, 3)) else { return Ok(()) };
         let at = self.bytes.below(5_000);

@@ -1,11 +1,12 @@
-//! One to five masters replicate the namespace while machines crash or lose power, also all at once, and the network
-//! splits and loses frames. Each client creates and unlinks files with names that no other client uses, and repeats
-//! each batch until it is answered.
+//! One to five masters replicate the namespace while machines crash or lose power, also all at
+//! once, and the network splits and loses frames. Each client creates and unlinks files with names
+//! that no other client uses, and repeats each batch until it is answered.
 //!
-//! Checked: O4, O5, O12, O13. Every operation takes effect exactly once, so a repeated create does not fail because of
-//! its own file. After healing there is a leader, every client is served, and all masters have the same state (O7). The
-//! invariants of the namespace hold (O10), and every acknowledged operation is in it (O3). Not checked: reads;
-//! membership changes after the first joins.
+//! Checked: O4, O5, O12, O13. Every operation takes effect exactly once, so a repeated create does
+//! not fail because of its own file. After healing there is a leader, every client is served, and
+//! all masters have the same state (O7). The invariants of the namespace hold (O10), and every
+//! acknowledged operation is in it (O3). Not checked: reads; membership changes after the first
+//! joins.
 
 use crate::cluster::raft_only::Masters;
 use crate::cluster::{CLUSTER, client_ip, master_addresses};

@@ -1,4 +1,5 @@
-//! A program with the manager's credential. It changes only the volumes of its machine, but clones those of the other one too.
+//! A program with the manager's credential. It changes only the volumes of its machine, but clones
+//! those of the other one too.
 
 use super::{Claim, Claims, FOREIGN, TOP, about_volume, export, pod};
 use crate::failure::violation;
@@ -185,7 +186,8 @@ impl Driver {
         }
     }
 
-    /// Gives a pod a new export of the volume. With random numbers the pod also writes. `None` if a fault has ended it.
+    /// Gives a pod a new export of the volume. With random numbers the pod also writes. `None` if a
+    /// fault has ended it.
     async fn run_pod(&self, claim: &Claim, rng: Option<&mut Rng>) -> Option<()> {
         self.ask(claim.end_export()).await?;
         let new = Credential::draw(pb::NodeRole::Client);

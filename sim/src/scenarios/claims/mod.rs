@@ -1,9 +1,11 @@
-//! Two drivers with a manager's credential make, clone and remove volumes through all faults, as those for Kubernetes do. Their pods
-//! change the files, each with an export of its own volume. The mover compacts the shared chunks in some runs.
+//! Two drivers with a manager's credential make, clone and remove volumes through all faults, as
+//! those for Kubernetes do. Their pods change the files, each with an export of its own volume. The
+//! mover compacts the shared chunks in some runs.
 //!
-//! Checked: that a clone equals its snapshot, and stays right when its source changes or goes; that snapshots outlive their volume
-//! (O23); that neither a manager nor a clone's export reaches another volume (O17); that the leader's work ends, and leaves nothing
-//! (O6, O7); O5, O10, O13 and O22. Not checked: owners, modes and times of clones, and the calls of CSI, which tests with real
+//! Checked: that a clone equals its snapshot, and stays right when its source changes or goes; that
+//! snapshots outlive their volume (O23); that neither a manager nor a clone's export reaches
+//! another volume (O17); that the leader's work ends, and leaves nothing (O6, O7); O5, O10, O13 and
+//! O22. Not checked: owners, modes and times of clones, and the calls of CSI, which tests with real
 //! mounts have.
 
 mod driver;
@@ -202,7 +204,8 @@ impl Claims {
         }
     }
 
-    /// Waits for the end of all clones and removals. A clone whose source has gone, or that a quota refuses, is removed.
+    /// Waits for the end of all clones and removals. A clone whose source has gone, or that a quota
+    /// refuses, is removed.
     pub async fn come_to_rest(&self) {
         self.until_done(|claim| {
             let now = &self.truth.model().now;

@@ -1,4 +1,5 @@
-//! A program with the export of one volume. It compares the files with the log, tries to read beyond them, and changes them.
+//! A program with the export of one volume. It compares the files with the log, tries to read
+//! beyond them, and changes them.
 
 use super::Claim;
 use super::driver::{DEADLINE, Driver};
@@ -116,8 +117,8 @@ async fn change(mount: &mut Mount, rng: &mut Rng) -> Step {
     Ok(mount.client.sync_all().await.map_err(|lost| lost.errno)?)
 }
 
-/// O17: the tickets for the chunks of another volume open no block that has only a secret. With erasure coding they open whole
-/// stripes (invariant Y5), and no secret is so long.
+/// O17: the tickets for the chunks of another volume open no block that has only a secret. With
+/// erasure coding they open whole stripes (invariant Y5), and no secret is so long.
 async fn pry(
     driver: &Driver,
     claim: &Claim,

@@ -1,11 +1,12 @@
-//! Several mounts append records to one file in turns. A mount's turn begins when the record before is committed. The
-//! mount then waits until the attributes that it has cached expire, and appends. Meanwhile masters and chunkservers
-//! die, disks are slow and the network splits. Each mount keeps its descriptor open all the time. In half of the runs
-//! the masters follow rules under which the mounts choose the offsets.
+//! Several mounts append records to one file in turns. A mount's turn begins when the record before
+//! is committed. The mount then waits until the attributes that it has cached expire, and appends.
+//! Meanwhile masters and chunkservers die, disks are slow and the network splits. Each mount keeps
+//! its descriptor open all the time. In half of the runs the masters follow rules under which the
+//! mounts choose the offsets.
 //!
-//! Checked: O2 and O3 for O_APPEND: every mount reads each acknowledged record completely and only once, in the order
-//! of the turns. Not checked: appends at the same time (`shared_log`); mounts that die or lose their
-//! session: after the first append that fails no more turns begin.
+//! Checked: O2 and O3 for O_APPEND: every mount reads each acknowledged record completely and only
+//! once, in the order of the turns. Not checked: appends at the same time (`shared_log`); mounts
+//! that die or lose their session: after the first append that fails no more turns begin.
 
 use crate::cluster::full::{Cluster, connect, mount};
 use crate::failure::{stuck, violation};
@@ -41,7 +42,8 @@ pub const SCENARIO: Scenario = Scenario {
 const NAME: &[u8] = b"log";
 /// Open flags: O_RDWR and O_APPEND.
 const APPEND: i32 = 0o2002;
-/// Longest record, bytes. Short records become inline pieces, long ones take several appends to a chunk.
+/// Longest record, bytes. Short records become inline pieces, long ones take several appends to a
+/// chunk.
 const RECORD_MAX: u64 = 40_000;
 
 #[derive(Default)]
@@ -153,7 +155,8 @@ async fn audit(world: &Arc<World>, turns: &Turns) {
     stuck("O7", "the file cannot be read 60 s after healing");
 }
 
-/// Reads the file and checks O2: it consists of the acknowledged records. Only after a failed append it may be longer.
+/// Reads the file and checks O2: it consists of the acknowledged records. Only after a failed
+/// append it may be longer.
 async fn read_all(context: &NodeContext, client: &Arc<Client>, turns: &Turns) -> Result<(), Errno> {
     let attr = match client.lookup(ROOT, NAME).await {
         Err(Errno::ENOENT) if turns.state().file.is_empty() => return Ok(()),
@@ -202,8 +205,8 @@ impl Mount {
             if !self.turns.begins(self.number) {
                 continue;
             }
-            // Afterwards the file size that this mount cached before the last append has expired. The extra fiftieth
-            // allows for the drift of its clock.
+            // Afterwards the file size that this mount cached before the last append has expired.
+            // The extra fiftieth allows for the drift of its clock.
             tokio::time::sleep(self.ttl + self.ttl / 50).await;
             let handle = match open {
                 Some(handle) => handle,

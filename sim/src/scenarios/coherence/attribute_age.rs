@@ -1,8 +1,8 @@
-//! One mount changes a file's mode again and again, while a second mount polls the mode. Half of the answers to queries
-//! are delayed.
+//! One mount changes a file's mode again and again, while a second mount polls the mode. Half of
+//! the answers to queries are delayed.
 //!
-//! Checked: once the time to live of attributes is over, every mount shows a change (O1). Not checked: what the kernel
-//! caches by itself (`programs`).
+//! Checked: once the time to live of attributes is over, every mount shows a change (O1). Not
+//! checked: what the kernel caches by itself (`programs`).
 
 use crate::failure::violation;
 use crate::harness::Scenario;

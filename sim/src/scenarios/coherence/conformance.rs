@@ -1,9 +1,10 @@
-//! The random programs of `mooseng_proptests::conformance` run one after another on the model of the Linux kernel
-//! (`crate::kernel`), above one or two mounts of a calm cluster.
+//! The random programs of `mooseng_proptests::conformance` run one after another on the model of
+//! the Linux kernel (`crate::kernel`), above one or two mounts of a calm cluster.
 //!
-//! Checked: the trace of each program has the hash that stands in `proptests/src/conformance/hashes.txt`, whatever
-//! latency and delays of the kernel's threads the seed draws. `daemons/tests/system/conformance.rs` checks that the
-//! real kernel makes the same traces. Not checked: calls at the same time, which the scenario `programs` makes.
+//! Checked: the trace of each program has the hash that stands in
+//! `proptests/src/conformance/hashes.txt`, whatever latency and delays of the kernel's threads the
+//! seed draws. `daemons/tests/system/conformance.rs` checks that the real kernel makes the same
+//! traces. Not checked: calls at the same time, which the scenario `programs` makes.
 
 use crate::failure::violation;
 use crate::harness::Scenario;
@@ -62,8 +63,8 @@ fn differs(number: u64) -> String {
     )
 }
 
-/// Runs programs in a simulation of their own, and returns them at their end. May be called once in a process, because
-/// the trace of a simulation is global to the process.
+/// Runs programs in a simulation of their own, and returns them at their end. May be called once in
+/// a process, because the trace of a simulation is global to the process.
 pub fn run_programs(numbers: Range<u64>) -> Vec<Ended> {
     const SEED: u64 = 1;
     let runtime = Runtime::with_seed_and_config(SEED, madsim::Config::default());

@@ -1,6 +1,7 @@
 //! Files of many extents are truncated, and removed while the leader purges what was cut off.
 //!
-//! Checked: each file still lingers, so that a mount which has just opened it can use it (O1). Not checked: faults.
+//! Checked: each file still lingers, so that a mount which has just opened it can use it (O1). Not
+//! checked: faults.
 
 use crate::harness::Scenario;
 use crate::scenarios::support::calm_day::{CalmDay, Machine};

@@ -1,9 +1,11 @@
-//! Programs on two mounts take turns on one file, through descriptors of every kind that stay open. They move bytes in
-//! every way that the kernel's model has, and some of their writes fail. A turn ends with fsync.
+//! Programs on two mounts take turns on one file, through descriptors of every kind that stay open.
+//! They move bytes in every way that the kernel's model has, and some of their writes fail. A turn
+//! ends with fsync.
 //!
-//! Checked: each call finds what it would find in a local file (O3). A failed write changes nothing, and no byte of data
-//! lies in a hole. Afterwards, a truncation beside a dirty mapping ends (O7), and that of the other mount lasts. Failing
-//! writes undo no append and no truncation that comes meanwhile. Not checked: faults.
+//! Checked: each call finds what it would find in a local file (O3). A failed write changes
+//! nothing, and no byte of data lies in a hole. Afterwards, a truncation beside a dirty mapping
+//! ends (O7), and that of the other mount lasts. Failing writes undo no append and no truncation
+//! that comes meanwhile. Not checked: faults.
 
 use crate::failure::violation;
 use crate::harness::Scenario;
@@ -203,7 +205,8 @@ impl Program {
     }
 }
 
-/// The kernel writes no page back during a truncation, so a drop of a dirty page cannot end meanwhile.
+/// The kernel writes no page back during a truncation, so a drop of a dirty page cannot end
+/// meanwhile.
 async fn truncate_beside_a_mapping(kernel: &Arc<Kernel>) {
     let mut writer = kernel.process();
     let mut reader = kernel.process();

@@ -1,9 +1,11 @@
-//! A mount holds a directory, and is cut off from the masters or the chunkservers just when it has answered early.
-//! Random faults (`leases`) seldom strike within these few milliseconds. Each function below tells one such story.
+//! A mount holds a directory, and is cut off from the masters or the chunkservers just when it has
+//! answered early. Random faults (`leases`) seldom strike within these few milliseconds. Each
+//! function below tells one such story.
 //!
-//! Checked: calls do not wait in a directory that only this mount uses (O7). The mount loses only a suffix of its calls
-//! (O14), and nothing that fsync has confirmed or another mount must see (O3). Without the leader the mount soon stops
-//! acting as the holder (O16). Not checked: the kernel's caches; several faults at once.
+//! Checked: calls do not wait in a directory that only this mount uses (O7). The mount loses only a
+//! suffix of its calls (O14), and nothing that fsync has confirmed or another mount must see (O3).
+//! Without the leader the mount soon stops acting as the holder (O16). Not checked: the kernel's
+//! caches; several faults at once.
 
 use crate::failure::violation;
 use crate::harness::Scenario;
@@ -34,7 +36,8 @@ pub const SCENARIO: Scenario = Scenario {
 const MOMENT: Duration = Duration::from_millis(100);
 /// A mount relies on its leases for 2 s (invariant G3), by a clock that may be slow.
 const LEASE_OVER: Duration = Duration::from_millis(2_300);
-/// Within this time lost calls are repeated, and a living holder has given back what another mount wants.
+/// Within this time lost calls are repeated, and a living holder has given back what another mount
+/// wants.
 const GIVEN_BACK: Duration = Duration::from_secs(14);
 /// A mount gives up a rename whose data it cannot store for a minute.
 const GIVEN_UP: Duration = Duration::from_secs(70);
@@ -76,7 +79,8 @@ async fn only_the_end_is_lost(holder: Holder) {
         holder.write_durably(name).await;
     }
     holder.cut(Role::Master);
-    // The first unlink is sent and lost. The others queue behind it, as does the setxattr, which gets no early answer.
+    // The first unlink is sent and lost. The others queue behind it, as does the setxattr, which
+    // gets no early answer.
     for name in &files {
         at_once(client.unlink(*dir, name.as_bytes())).await;
         sleep(MOMENT).await;
@@ -122,7 +126,8 @@ async fn a_lost_recall_is_repeated(holder: Holder) {
     join(holder.is_read_elsewhere("file"), holder.heals_soon()).await;
 }
 
-/// O11: the descriptor that wrote the lost bytes is closed, so the next one reports the loss, and only that one.
+/// O11: the descriptor that wrote the lost bytes is closed, so the next one reports the loss, and
+/// only that one.
 async fn the_next_descriptor_reports_a_loss(holder: Holder) {
     holder.cut(Role::Chunkserver);
     holder.close(holder.write("file").await).await;
@@ -140,8 +145,9 @@ async fn the_next_descriptor_reports_a_loss(holder: Holder) {
     }
 }
 
-/// The rename holds up the stream, and with it the directory that another mount wants. The mount must give the rename
-/// up before the masters end its session. The file stays open, because a closed one is given up for other reasons.
+/// The rename holds up the stream, and with it the directory that another mount wants. The mount
+/// must give the rename up before the masters end its session. The file stays open, because a
+/// closed one is given up for other reasons.
 async fn a_rename_without_data_is_given_up(holder: Holder) {
     let Holder { client, dir, other, .. } = &holder;
     holder.cut(Role::Chunkserver);
@@ -217,7 +223,8 @@ impl Holder {
         self.world.no_holes();
     }
 
-    /// The cut lasts until the masters have ended the session. Returns when the mount has another one.
+    /// The cut lasts until the masters have ended the session. Returns when the mount has another
+    /// one.
     async fn loses_its_session(&self) {
         sleep(self.world.limits().session_ttl + Duration::from_secs(2)).await;
         self.world.no_holes();

@@ -1,6 +1,8 @@
-//! A program gives a file a second name and removes or replaces that again, while another one on its mount looks at the file.
+//! A program gives a file a second name and removes or replaces that again, while another one on
+//! its mount looks at the file.
 //!
-//! Checked (O20): the file can always be linked again, and has its true link count. Not checked: faults.
+//! Checked (O20): the file can always be linked again, and has its true link count. Not checked:
+//! faults.
 
 use crate::failure::violation;
 use crate::harness::Scenario;

@@ -1,9 +1,11 @@
-//! One mount lists a directory in small pieces, renames the files that it finds, and now and then goes back to an
-//! earlier position. Meanwhile another mount adds, renames and removes names, and renames files over those that stay.
+//! One mount lists a directory in small pieces, renames the files that it finds, and now and then
+//! goes back to an earlier position. Meanwhile another mount adds, renames and removes names, and
+//! renames files over those that stay.
 //!
-//! Checked (O1): each listing ends. A name that exists when the listing begins, and stays, is in it exactly once. If
-//! the reader has renamed a file, neither the old name nor the new one is listed afterwards. `.` and `..` are the
-//! directory and its parent. Not checked: which other changes of the other mount a listing shows; crashes.
+//! Checked (O1): each listing ends. A name that exists when the listing begins, and stays, is in it
+//! exactly once. If the reader has renamed a file, neither the old name nor the new one is listed
+//! afterwards. `.` and `..` are the directory and its parent. Not checked: which other changes of
+//! the other mount a listing shows; crashes.
 
 use crate::failure::violation;
 use crate::harness::Scenario;

@@ -1,10 +1,12 @@
-//! One mount removes files and directories and makes them anew under the same names, or replaces a file by a rename.
-//! Another mount uses these names through a model of the Linux kernel. The kernel resolves a path with cached names. If
-//! the client answers ESTALE, the kernel looks up each name again, and repeats the call once.
+//! One mount removes files and directories and makes them anew under the same names, or replaces a
+//! file by a rename. Another mount uses these names through a model of the Linux kernel. The kernel
+//! resolves a path with cached names. If the client answers ESTALE, the kernel looks up each name
+//! again, and repeats the call once.
 //!
-//! Checked: a call does not fail because its file was made anew before the call began, and it acts on the file that has
-//! the name now (O1). No call fails while a file is replaced again and again, and open files stay readable (O3). No
-//! program sees ESTALE (O7). Not checked: crashes; errors that a local filesystem gives in the same race.
+//! Checked: a call does not fail because its file was made anew before the call began, and it acts
+//! on the file that has the name now (O1). No call fails while a file is replaced again and again,
+//! and open files stay readable (O3). No program sees ESTALE (O7). Not checked: crashes; errors
+//! that a local filesystem gives in the same race.
 
 use crate::failure::violation;
 use crate::harness::Scenario;
@@ -50,7 +52,8 @@ const USERS: u64 = 3;
 /// Files that are open while they are replaced, and read afterwards.
 const OPEN: usize = 6;
 
-/// A system call with a path: `f` is a file, `s` a symbolic link, `d` a directory with the file `x`.
+/// A system call with a path: `f` is a file, `s` a symbolic link, `d` a directory with the file
+/// `x`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Call {
     Create,
@@ -89,8 +92,8 @@ const CALLS: [Call; 15] = [
     Call::Unlink,
     Call::UnlinkInside,
 ];
-/// Calls that must succeed on a file that is replaced again and again. link(2) is not among them: if the file is
-/// removed at that moment, it fails on a local filesystem too.
+/// Calls that must succeed on a file that is replaced again and again. link(2) is not among them:
+/// if the file is removed at that moment, it fails on a local filesystem too.
 const ON_REPLACED: [Call; 6] =
     [Call::Chmod, Call::Touch, Call::Truncate, Call::Setxattr, Call::Listxattr, Call::Read];
 
@@ -109,7 +112,8 @@ async fn replaces_and_uses(machine: Machine) -> [Arc<Client>; 2] {
     for call in CALLS {
         call_after_making_anew(&maker, &user, call, &mut rng).await;
     }
-    // At first one mount replaces the file and the other one uses it. Then the same mount does both.
+    // At first one mount replaces the file and the other one uses it. Then the same mount does
+    // both.
     for replacing in [&maker, &other] {
         call_while_replacing(replacing, &other, rng.fork("replaced")).await;
     }
@@ -121,7 +125,8 @@ async fn replaces_and_uses(machine: Machine) -> [Arc<Client>; 2] {
     [maker, other]
 }
 
-/// The user's kernel has cached all names. The maker removes the files and makes them anew, and the user calls at once.
+/// The user's kernel has cached all names. The maker removes the files and makes them anew, and the
+/// user calls at once.
 async fn call_after_making_anew(maker: &Arc<Client>, user: &Kernel, call: Call, rng: &mut Rng) {
     make_all(maker).await;
     user.forget();
@@ -230,8 +235,8 @@ async fn call_while_replacing(replacing: &Arc<Client>, using: &Arc<Client>, rng:
     calm(replacing.unlink(ROOT, b"f").await);
 }
 
-/// One mount opens a file, and another one replaces the file before the masters know that it is open. Much later the
-/// first mount reads the old file.
+/// One mount opens a file, and another one replaces the file before the masters know that it is
+/// open. Much later the first mount reads the old file.
 async fn read_after_replacing(maker: &Arc<Client>, user: &Arc<Client>, name: String, mut rng: Rng) {
     make(maker, &name).await;
     let found = calm(user.lookup_now(ROOT, name.as_bytes()).await);
@@ -368,7 +373,8 @@ impl Kernel {
             Call::Readlink => client.readlink(ino).await.map(drop),
             _ => self.read(ino, attempt).await,
         };
-        // The client accepts a change of an inode that has lost its name. The kernel must then try again by the name.
+        // The client accepts a change of an inode that has lost its name. The kernel must then try
+        // again by the name.
         let changes = matches!(call, Call::Chmod | Call::Touch | Call::Truncate | Call::Setxattr);
         if changes && done.is_ok() && attempt == Attempt::First && client.was_in_vain(ino) {
             return Err(Errno::ESTALE);

@@ -1,8 +1,8 @@
-//! One mount has files open that another mount changes, syncs and removes. The first mount opens them once more, by the
-//! names that its kernel has cached.
+//! One mount has files open that another mount changes, syncs and removes. The first mount opens
+//! them once more, by the names that its kernel has cached.
 //!
-//! Checked: O3 (close-to-open: open(2) shows what was synced before, or fails because the file is gone). Not checked:
-//! crashes; reads through descriptors that were open before.
+//! Checked: O3 (close-to-open: open(2) shows what was synced before, or fails because the file is
+//! gone). Not checked: crashes; reads through descriptors that were open before.
 
 use crate::failure::violation;
 use crate::harness::Scenario;
@@ -34,8 +34,8 @@ struct Changed {
     removed: bool,
 }
 
-/// The writer announces each change to the reader, and waits until the reader has seen it. Receivers are shared,
-/// because the function that starts a program may be called more than once.
+/// The writer announces each change to the reader, and waits until the reader has seen it.
+/// Receivers are shared, because the function that starts a program may be called more than once.
 #[derive(Clone)]
 struct Channels {
     changed_tx: mpsc::Sender<Changed>,
@@ -79,8 +79,8 @@ async fn writes(machine: Machine, channels: Channels) -> Arc<Client> {
     client
 }
 
-/// Writes two versions of a file, and removes it after the second one if `removes` is set. The reader opens the file
-/// after each version.
+/// Writes two versions of a file, and removes it after the second one if `removes` is set. The
+/// reader opens the file after each version.
 async fn write(
     client: &Arc<Client>,
     number: u64,
@@ -114,7 +114,8 @@ async fn reads(machine: Machine, channels: Channels) {
     }
 }
 
-/// Opens and reads the first version of a file. Opens the file once more after the second version or the removal.
+/// Opens and reads the first version of a file. Opens the file once more after the second version
+/// or the removal.
 async fn read(
     client: &Arc<Client>,
     name: &str,

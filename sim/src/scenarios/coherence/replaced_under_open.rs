@@ -1,8 +1,9 @@
-//! A program replaces a file again and again: it writes a new file and renames it over the old one. Others on the same
-//! mount open the file by its name, and read it later.
+//! A program replaces a file again and again: it writes a new file and renames it over the old one.
+//! Others on the same mount open the file by its name, and read it later.
 //!
-//! Checked: an open file stays readable, whole and unchanged, although its last name is gone (O2, O3). Not checked:
-//! crashes (`cluster_chaos`); a file that another mount replaces (`removed_elsewhere`, `names_made_anew`).
+//! Checked: an open file stays readable, whole and unchanged, although its last name is gone (O2,
+//! O3). Not checked: crashes (`cluster_chaos`); a file that another mount replaces
+//! (`removed_elsewhere`, `names_made_anew`).
 
 use crate::failure::violation;
 use crate::harness::Scenario;
@@ -32,7 +33,8 @@ const VERSIONS: u8 = 60;
 const READERS: u64 = 4;
 /// About twice the time for which a removed file lingers if no mount pins it, milliseconds.
 const A_WHILE_MS: u64 = 7_000;
-/// Bytes of the file: too many for an inline piece. The garbage of a few versions is enough for holes.
+/// Bytes of the file: too many for an inline piece. The garbage of a few versions is enough for
+/// holes.
 const BYTES: usize = 20_000;
 
 async fn run(seed: u64) {
@@ -72,8 +74,8 @@ async fn replace(client: &Arc<Client>, mut rng: Rng) -> Result<(), Errno> {
     Ok(())
 }
 
-/// O2, O3: opens the file by its name, and reads it up to [`A_WHILE_MS`] later. If no mount pinned it, the masters
-/// would often have purged it by then.
+/// O2, O3: opens the file by its name, and reads it up to [`A_WHILE_MS`] later. If no mount pinned
+/// it, the masters would often have purged it by then.
 async fn read(client: &Arc<Client>, mut rng: Rng, over: &AtomicBool) {
     while !over.load(Ordering::Relaxed) {
         tokio::time::sleep(Duration::from_millis(rng.below(40))).await;

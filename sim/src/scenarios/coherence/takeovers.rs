@@ -1,8 +1,8 @@
-//! New processes take the mounts over again and again, while the programs of four other scenarios work through their faults. The
-//! seed chooses which.
+//! New processes take the mounts over again and again, while the programs of four other scenarios
+//! work through their faults. The seed chooses which.
 //!
-//! Checked: all that those scenarios check, for a takeover excuses nothing. Not checked: the crash of a mount, which a test with
-//! real mounts has; faults of disks (`everything`).
+//! Checked: all that those scenarios check, for a takeover excuses nothing. Not checked: the crash
+//! of a mount, which a test with real mounts has; faults of disks (`everything`).
 
 use super::{descriptors, exact_caches, leases, locks};
 use crate::harness::Scenario;

@@ -1,11 +1,12 @@
-//! One thread truncates a file while other threads read it, through a model of the Linux kernel. The kernel reads whole
-//! pages, and shows a program their bytes up to the file size that it knows. It learns the new size only when the
-//! truncating thread runs again. Afterwards a program writes to another file now and then, and compares its times with
-//! earlier ones.
+//! One thread truncates a file while other threads read it, through a model of the Linux kernel.
+//! The kernel reads whole pages, and shows a program their bytes up to the file size that it knows.
+//! It learns the new size only when the truncating thread runs again. Afterwards a program writes
+//! to another file now and then, and compares its times with earlier ones.
 //!
-//! Checked (O3): readers see the old content or the new one, never zeros. The truncating thread reads no old bytes
-//! behind the new end. The times that stat(2) has shown stay until the next write; a commit does not change them. Not
-//! checked: a file that grows while a page is read, because Linux itself then shows zeros; faults.
+//! Checked (O3): readers see the old content or the new one, never zeros. The truncating thread
+//! reads no old bytes behind the new end. The times that stat(2) has shown stay until the next
+//! write; a commit does not change them. Not checked: a file that grows while a page is read,
+//! because Linux itself then shows zeros; faults.
 
 use crate::failure::violation;
 use crate::harness::Scenario;
@@ -89,8 +90,9 @@ async fn changes_and_reads(machine: Machine) -> Arc<Client> {
 }
 
 impl File {
-    /// In each round appends bytes, and then truncates the file to nothing or to a random length. The bytes of a round
-    /// are higher than those before. So the file's bytes are always sorted, and none of them is zero.
+    /// In each round appends bytes, and then truncates the file to nothing or to a random length.
+    /// The bytes of a round are higher than those before. So the file's bytes are always sorted,
+    /// and none of them is zero.
     async fn change(&self, mut rng: Rng) {
         let mut size = 0;
         for fill in 1..=ROUNDS {

@@ -1,10 +1,11 @@
-//! One of a chunkserver's two disks goes read-only, is wiped, runs out of inodes, or is absent or hangs at a boot. An administrator
-//! mends that, or replaces the disk while the server runs; also a disk that works. The machine may lose power in that. A mount writes meanwhile, except where the
+//! One of a chunkserver's two disks goes read-only, is wiped, runs out of inodes, or is absent or
+//! hangs at a boot. An administrator mends that, or replaces the disk while the server runs; also a
+//! disk that works. The machine may lose power in that. A mount writes meanwhile, except where the
 //! cluster must notice the fault while it is idle.
 //!
-//! Checked: the status names the fault, and is clear afterwards (O21); no call fails (O7); all files hold what was written, also
-//! those whose only copy was on a read-only disk (O3); a new disk gets its share; no needless replica stays (O6).
-//! Not checked: two bad disks at once.
+//! Checked: the status names the fault, and is clear afterwards (O21); no call fails (O7); all
+//! files hold what was written, also those whose only copy was on a read-only disk (O3); a new disk
+//! gets its share; no needless replica stays (O6). Not checked: two bad disks at once.
 
 use super::stage::{self, DISK_BYTES, Victim, order, until};
 use crate::disk::SimDisk;
@@ -107,7 +108,8 @@ async fn run(seed: u64) {
     chunks::check(&day.world, &day.cluster).await;
 }
 
-/// Causes the fault, and waits until the masters name it. Returns the disk if it is not mounted now.
+/// Causes the fault, and waits until the masters name it. Returns the disk if it is not mounted
+/// now.
 async fn strike(
     day: &Day,
     admin: &Administrator<'_>,
@@ -193,7 +195,8 @@ async fn replace(day: &Day, victim: &Victim) {
     stats::count("disks replaced while their server ran");
 }
 
-/// Repeats a change until it succeeds. Where chunks have redundancy, the machine may lose power between two disk calls of it.
+/// Repeats a change until it succeeds. Where chunks have redundancy, the machine may lose power
+/// between two disk calls of it.
 async fn change(day: &Day, victim: &Victim, change: Change, what: &str) {
     let world = &day.world;
     let mut rng = day.world.rng(what);

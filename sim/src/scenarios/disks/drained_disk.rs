@@ -1,8 +1,9 @@
-//! An administrator drains one of a chunkserver's two disks, and takes it out. Meanwhile the leader or the server may be
-//! killed, and the other disk may be full.
+//! An administrator drains one of a chunkserver's two disks, and takes it out. Meanwhile the leader
+//! or the server may be killed, and the other disk may be full.
 //!
-//! Checked: the disk becomes empty (O7); the files hold what was written, also those with a single copy (O3); no server
-//! keeps a replica that no chunk needs (O6). Not checked: the command's flags (the system tests).
+//! Checked: the disk becomes empty (O7); the files hold what was written, also those with a single
+//! copy (O3); no server keeps a replica that no chunk needs (O6). Not checked: the command's flags
+//! (the system tests).
 
 use super::moved_disks::{disks, ids};
 use crate::cluster::rows::machine;

@@ -1,7 +1,8 @@
-//! An administrator's duties about disks and room, one for each seed: two servers share a machine, a scrub meets restarts, a drain
-//! lacks room, repair has a limit, and a server loses its labels.
+//! An administrator's duties about disks and room, one for each seed: two servers share a machine,
+//! a scrub meets restarts, a drain lacks room, repair has a limit, and a server loses its labels.
 //!
-//! Checked (O7, O21): what the manual promises for each. Not checked: the texts of the commands (the system tests).
+//! Checked (O7, O21): what the manual promises for each. Not checked: the texts of the commands
+//! (the system tests).
 
 use super::stage::{self, DISK_BYTES, FILE_BYTES, order, until};
 use crate::cluster::rows::{chunks_with_data, machine};

@@ -1,9 +1,10 @@
-//! One of a chunkserver's three disks hangs. Clients append more bytes to it than the server takes into its queue and
-//! its memory. There are no masters: the clients talk to the chunkserver directly.
+//! One of a chunkserver's three disks hangs. Clients append more bytes to it than the server takes
+//! into its queue and its memory. There are no masters: the clients talk to the chunkserver
+//! directly.
 //!
-//! Checked (O7): appends to the other disks meet their deadline, also those that begin a replica. If all calls on a
-//! connection hang, the connection stays open, and each call ends at its own deadline. Not checked: the bytes on the
-//! disks (`store_model`, `cluster_chaos`).
+//! Checked (O7): appends to the other disks meet their deadline, also those that begin a replica.
+//! If all calls on a connection hang, the connection stays open, and each call ends at its own
+//! deadline. Not checked: the bytes on the disks (`store_model`, `cluster_chaos`).
 
 use crate::cluster::full::errand;
 use crate::cluster::{CLUSTER, chunkserver_ip};
@@ -46,7 +47,8 @@ const DISKS: usize = 3;
 const REPLICAS: u64 = 24;
 /// Longest time that a call of the disk that hangs takes, milliseconds.
 const HANGS_MS: u64 = 600_000;
-/// Short appends at the same time on one connection: more than the server handles before it stops reading from it.
+/// Short appends at the same time on one connection: more than the server handles before it stops
+/// reading from it.
 const HELD_BACK: usize = 80;
 /// Their deadline. A client gives up a silent server earlier.
 const HELD_BACK_DEADLINE: Duration = Duration::from_secs(6);
@@ -173,8 +175,9 @@ async fn place(pool: &Arc<Pool>) {
     }
 }
 
-/// Sends so many short appends on one connection that the server stops reading from it. While the disk hangs each
-/// append must end at its deadline, and not because the client takes the connection for dead.
+/// Sends so many short appends on one connection that the server stops reading from it. While the
+/// disk hangs each append must end at its deadline, and not because the client takes the connection
+/// for dead.
 async fn held_back(pool: &Arc<Pool>, chunk: u64, hung: bool) {
     let calls = (0..HELD_BACK).map(|_| {
         let pool = pool.clone();

@@ -1,8 +1,9 @@
-//! A chunkserver's disk hangs without an error, while the server itself goes on and mounts read files. When the
-//! server's chunks are whole on other servers, one of these is lost.
+//! A chunkserver's disk hangs without an error, while the server itself goes on and mounts read
+//! files. When the server's chunks are whole on other servers, one of these is lost.
 //!
-//! Checked: copies on the disk that hangs do not count (O7). All files can be read without the two servers (O3). The
-//! disk is used again when it answers (O7). Not checked: appends to the disk that hangs (`hung_disk`).
+//! Checked: copies on the disk that hangs do not count (O7). All files can be read without the two
+//! servers (O3). The disk is used again when it answers (O7). Not checked: appends to the disk that
+//! hangs (`hung_disk`).
 
 use crate::cluster::full::Cluster;
 use crate::cluster::rows::{chunks_with_data, machine};
@@ -32,8 +33,8 @@ pub const SCENARIO: Scenario = Scenario {
 const HANGS: Duration = Duration::from_secs(200);
 
 async fn run(seed: u64) {
-    // The same requests lead to the same placement with every seed. Runs differ by the numbers of files, copies and
-    // servers.
+    // The same requests lead to the same placement with every seed. Runs differ by the numbers of
+    // files, copies and servers.
     let mut rng = Rng::new(seed).fork("silent disk");
     let files = rng.range(4, 13) as usize;
     let copies = rng.range(2, 4) as usize;
@@ -72,8 +73,9 @@ async fn run(seed: u64) {
     chunks::check(world, cluster).await;
 }
 
-/// Reads all files again and again until the scenario has reached [`REPAIRED`], so that reads of the disk which hangs
-/// begin all the time. Each mount is new: it does not know yet which server to avoid.
+/// Reads all files again and again until the scenario has reached [`REPAIRED`], so that reads of
+/// the disk which hangs begin all the time. Each mount is new: it does not know yet which server to
+/// avoid.
 async fn keeps_reading(machine: Machine, files: usize) {
     machine.steps.wait_for(MADE).await;
     while !machine.steps.is_reached(REPAIRED) {
@@ -104,8 +106,8 @@ pub(super) async fn are_whole_without(
     .await;
 }
 
-/// O7: waits until the server notices that its disk answers. The disk has hung since `began`. Its last call that hangs
-/// began before the files were read.
+/// O7: waits until the server notices that its disk answers. The disk has hung since `began`. Its
+/// last call that hangs began before the files were read.
 async fn answers_again(began: u64) {
     within("ms until a disk answered again", 2 * HANGS, began, || {
         let answers = mooseng_core::marks::hits().contains_key("store: disk answers again");

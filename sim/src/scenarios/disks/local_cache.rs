@@ -1,8 +1,8 @@
-//! A mount with a cache on its own disk reads files that exceed its memory. Later the cache is damaged, full, failing, slow
-//! or too small, and loses power between two mounts.
+//! A mount with a cache on its own disk reads files that exceed its memory. Later the cache is
+//! damaged, full, failing, slow or too small, and loses power between two mounts.
 //!
-//! Checked: every read gives the right bytes (O3), also after the files were overwritten. While the cache is sound, a new
-//! mount reads nothing from the chunkservers.
+//! Checked: every read gives the right bytes (O3), also after the files were overwritten. While the
+//! cache is sound, a new mount reads nothing from the chunkservers.
 
 use crate::disk::SimDisk;
 use crate::failure::violation;

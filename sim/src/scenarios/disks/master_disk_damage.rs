@@ -1,10 +1,12 @@
 //! One structure on a master's disk is damaged. There is a case for each row of the damage table in
-//! docs/internals/disk-format.md: on a single master, on one of three, on two of five, and on two of three.
+//! docs/internals/disk-format.md: on a single master, on one of three, on two of five, and on two
+//! of three.
 //!
-//! Checked: a single master starts with everything that it has acknowledged, or refuses to start with an error that
-//! names the file and the remedy. In a group with an undamaged majority the master keeps everything, or rejoins under
-//! another number, and all masters agree (O3, O4, O7). Only a damaged superblock needs an operator. Without a majority
-//! the master refuses to start, and its files stay where they are. Not checked: several kinds of damage at once.
+//! Checked: a single master starts with everything that it has acknowledged, or refuses to start
+//! with an error that names the file and the remedy. In a group with an undamaged majority the
+//! master keeps everything, or rejoins under another number, and all masters agree (O3, O4, O7).
+//! Only a damaged superblock needs an operator. Without a majority the master refuses to start, and
+//! its files stay where they are. Not checked: several kinds of damage at once.
 
 use crate::disk::SimDisk;
 use crate::failure::{stuck, violation};
@@ -45,10 +47,11 @@ enum Expected {
     Harmless,
     /// The master refuses to start, and its error contains this text.
     Refused(&'static str),
-    /// The master starts and has lost nothing, or refuses to start, or ends when it first reads the damage. The error
-    /// contains this text.
+    /// The master starts and has lost nothing, or refuses to start, or ends when it first reads the
+    /// damage. The error contains this text.
     Any(&'static str),
-    /// The master starts without its newest entries, or refuses to start with an error that contains this text.
+    /// The master starts without its newest entries, or refuses to start with an error that
+    /// contains this text.
     Tail(&'static str),
 }
 
@@ -319,7 +322,8 @@ impl Group {
         group.running.iter().map(|(name, master)| (name.clone(), state(master))).collect()
     }
 
-    /// O4, O10: the state hash of each running master is that of its rows, and the namespace's invariants hold.
+    /// O4, O10: the state hash of each running master is that of its rows, and the namespace's
+    /// invariants hold.
     fn check(&self) {
         for (name, master) in &self.state().running {
             let view = master.raft().view();
@@ -385,8 +389,8 @@ struct DamagedMaster {
 }
 
 impl DamagedMaster {
-    /// Waits until the master has started, perhaps under another number, or has refused to start. In a group it must
-    /// run again at last.
+    /// Waits until the master has started, perhaps under another number, or has refused to start.
+    /// In a group it must run again at last.
     async fn recovers(&self, world: &Arc<World>, group: &Group) {
         if self.starts(world, group, &self.name).await {
             if self.masters == 1 {
@@ -402,8 +406,8 @@ impl DamagedMaster {
             stats::count("replaced");
             return;
         }
-        // The master has read the damage. Its next work on the damaged file ends its process. The process that is
-        // started after that knows of the damage, and the master rejoins the group.
+        // The master has read the damage. Its next work on the damaged file ends its process. The
+        // process that is started after that knows of the damage, and the master rejoins the group.
         for _ in 0..600 {
             if group.ended(&self.name).is_some() {
                 break;
@@ -489,7 +493,8 @@ impl DamagedMaster {
         master.raft().applied() >= self.applied
     }
 
-    /// Reads every row. Returns the error, if any, because in the master's own reads it would end the process.
+    /// Reads every row. Returns the error, if any, because in the master's own reads it would end
+    /// the process.
     fn read_all(&self, master: &Master) -> Option<String> {
         let view = master.raft().view();
         let error = view.hash_of_rows().err()?;
@@ -527,8 +532,8 @@ impl DamagedMaster {
         }
     }
 
-    /// O8: checks that the master may refuse to start, and that its error is one line that names the file and the
-    /// remedy.
+    /// O8: checks that the master may refuse to start, and that its error is one line that names
+    /// the file and the remedy.
     fn check_refusal(&self, line: &str) {
         stats::count("refused");
         let file = match self.expected {
@@ -566,8 +571,8 @@ impl Files {
         Files(paths.filter_map(|path| Some((path.clone(), disk.written(&path)?))).collect())
     }
 
-    /// Whether a disk still has these files. Opening the log changes its contents and which segments it keeps
-    /// for reuse, so only the existence of a log counts.
+    /// Whether a disk still has these files. Opening the log changes its contents and which
+    /// segments it keeps for reuse, so only the existence of a log counts.
     fn are_in(&self, disk: &SimDisk) -> bool {
         let paths = disk.paths();
         let log = |path: &&String| path.starts_with("wal/");
@@ -700,9 +705,10 @@ impl StoppedDisk {
         Expected::Any(TABLES)
     }
 
-    /// Flips a bit in the page that holds an early session, which the master reads only when it reads all rows. Old
-    /// versions of the page are still in the file, and are left alone. In a development build redb reads all pages when
-    /// it opens a file, so the master refuses to start. In a release build the master ends when it reads all rows.
+    /// Flips a bit in the page that holds an early session, which the master reads only when it
+    /// reads all rows. Old versions of the page are still in the file, and are left alone. In a
+    /// development build redb reads all pages when it opens a file, so the master refuses to start.
+    /// In a release build the master ends when it reads all rows.
     fn flip_early_page(&mut self) -> Expected {
         let bytes = self.disk.written(TABLES).expect("tables");
         let row = pb::SessionRow { client_nonce: EARLY, host: host(), ..Default::default() };

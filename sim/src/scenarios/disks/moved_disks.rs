@@ -1,8 +1,10 @@
-//! Disks move between chunkservers of two disks each: two servers swap a disk; or one disk goes to a new machine; or
-//! both do, and their server never returns. The disks are away for a moment, or until their server counts as dead.
+//! Disks move between chunkservers of two disks each: two servers swap a disk; or one disk goes to
+//! a new machine; or both do, and their server never returns. The disks are away for a moment, or
+//! until their server counts as dead.
 //!
-//! Checked: files hold what was written, also those with a single copy (O3); no server keeps two shards of a chunk, or
-//! a replica that no chunk needs (O6); the tables agree (O10). Not checked: credentials and flags (the system tests).
+//! Checked: files hold what was written, also those with a single copy (O3); no server keeps two
+//! shards of a chunk, or a replica that no chunk needs (O6); the tables agree (O10). Not checked:
+//! credentials and flags (the system tests).
 
 use crate::cluster::rows::chunks_with_data;
 use crate::disk::{DISK_BYTES, SimDisk};
@@ -102,7 +104,8 @@ pub(in crate::scenarios) fn ids(world: &World, machine: &str) -> Vec<Uuid> {
     disks(world, machine).into_iter().filter_map(id).collect()
 }
 
-/// Does what `--adopt-disk` does for the disks that are new in this machine, and `--forget-disk` for those that left.
+/// Does what `--adopt-disk` does for the disks that are new in this machine, and `--forget-disk`
+/// for those that left.
 pub(in crate::scenarios) fn prepare(world: &World, machine: &str, before: &[Uuid]) {
     let now = ids(world, machine);
     let without = |all: &[Uuid], these: &[Uuid]| -> Vec<Uuid> {

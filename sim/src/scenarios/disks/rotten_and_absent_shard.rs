@@ -1,9 +1,9 @@
-//! One shard of an erasure-coded file is rotten. Another one cannot be read for a while, because its server does not
-//! answer, or its disk gives errors, or first the one and then the other. The layout tolerates the loss of one shard,
-//! but not of two.
+//! One shard of an erasure-coded file is rotten. Another one cannot be read for a while, because
+//! its server does not answer, or its disk gives errors, or first the one and then the other. The
+//! layout tolerates the loss of one shard, but not of two.
 //!
-//! Checked: a reader waits until it can read the second shard again, and gets what was written (O3). Not checked:
-//! repair.
+//! Checked: a reader waits until it can read the second shard again, and gets what was written
+//! (O3). Not checked: repair.
 
 use crate::failure::violation;
 use crate::harness::Scenario;
@@ -34,7 +34,8 @@ pub const SCENARIO: Scenario = Scenario {
 
 /// Data shards. There is one parity shard.
 const DATA: usize = 2;
-// Steps of the scenario: the file is written; one shard is rotten and another cannot be read; the file is read.
+// Steps of the scenario: the file is written; one shard is rotten and another cannot be read; the
+// file is read.
 const WRITTEN: u8 = 1;
 const DAMAGED: u8 = 2;
 const OVER: u8 = 3;
@@ -46,7 +47,8 @@ async fn run(seed: u64) {
     steps.wait_for(WRITTEN).await;
     let mut rng = world.rng("rot");
     let victims = shards(world);
-    // The shard that cannot be read is one that the reader needs at first. The rotten one is any other shard.
+    // The shard that cannot be read is one that the reader needs at first. The rotten one is any
+    // other shard.
     let unreadable = rng.below(DATA as u64) as usize;
     let rotten = (unreadable + 1 + rng.below(DATA as u64) as usize) % (DATA + 1);
     if plan::strikes(FaultClass::Rot) {
@@ -127,8 +129,8 @@ fn shards(world: &World) -> Vec<(String, String)> {
     found.into_iter().map(|(_, name, path)| (name, path)).collect()
 }
 
-/// The number of a shard. The name of its file consists of chunk, generation, shard and number of data shards. `None`
-/// for files of other chunks.
+/// The number of a shard. The name of its file consists of chunk, generation, shard and number of
+/// data shards. `None` for files of other chunks.
 fn shard_of(path: &str) -> Option<u32> {
     let name = path.rsplit('/').next()?.strip_suffix(".dat")?;
     let parts: Vec<&str> = name.split('-').collect();

@@ -1,16 +1,17 @@
 //! The matrix of single faults on the disks of a small cluster. The seed is the number of the case.
 //!
-//! - Resting: each file of each machine is damaged at one of four places (a bit flipped, a sector zeroed) while the
-//!   machine has no power.
-//! - Running: a fault (EIO on a read, a write or an fsync, a misdirected write or read) is aimed at each structure on
-//!   the disk, at several moments. If no call meets the fault within three seconds, the process is killed and started
-//!   again, and the new process may meet it. Afterwards the machine loses power once, so that it reads everything
-//!   again.
+//! - Resting: each file of each machine is damaged at one of four places (a bit flipped, a sector
+//!   zeroed) while the machine has no power.
+//! - Running: a fault (EIO on a read, a write or an fsync, a misdirected write or read) is aimed at
+//!   each structure on the disk, at several moments. If no call meets the fault within three
+//!   seconds, the process is killed and started again, and the new process may meet it. Afterwards
+//!   the machine loses power once, so that it reads everything again.
 //!
-//! Checked: no other machine is affected. The damaged one may refuse to start. Every file can be read all the time with
-//! its synced bytes, new files can be written, and if the damaged machine runs, every chunk becomes fully redundant
-//! again (O6). The oracles of the log hold (O5, O13). They do not hold the damaged machine responsible for data that
-//! rot or a misdirected write destroyed. The disk counts the faults that struck; cases without one are counted too. Not
+//! Checked: no other machine is affected. The damaged one may refuse to start. Every file can be
+//! read all the time with its synced bytes, new files can be written, and if the damaged machine
+//! runs, every chunk becomes fully redundant again (O6). The oracles of the log hold (O5, O13).
+//! They do not hold the damaged machine responsible for data that rot or a misdirected write
+//! destroyed. The disk counts the faults that struck; cases without one are counted too. Not
 //! checked: several faults at the same time (`damage_chaos`).
 
 use crate::cluster::full::{Cluster, connect, mount};
@@ -38,8 +39,8 @@ const MACHINES: [&str; 6] = ["m1", "m2", "m3", "s1", "s2", "s3"];
 const FILES: u64 = 8;
 const PLACES: u64 = 4;
 const RESTING: u64 = FILES * PLACES * 2;
-/// The structures at which faults of a running disk are aimed: paths that contain this text, or directories
-/// if it ends in `/`.
+/// The structures at which faults of a running disk are aimed: paths that contain this text, or
+/// directories if it ends in `/`.
 const OF_MASTERS: [&str; 7] =
     ["superblock", "wal/vote", ".log", "tables.redb", "reserve", "/", "wal/"];
 const OF_SERVERS: [&str; 5] = ["superblock", "term", ".dat", "/", "chunks/"];
@@ -50,7 +51,8 @@ const MOMENT_MS: u64 = 60;
 const RUNNING: u64 = STRUCTURES * Kind::ALL.len() as u64 * MOMENTS;
 /// Number of cases.
 pub const CASES: u64 = MACHINES.len() as u64 * (RESTING + RUNNING);
-/// Time in which the running process may meet the fault, and after a restart the new one, milliseconds.
+/// Time in which the running process may meet the fault, and after a restart the new one,
+/// milliseconds.
 const REACHED_WITHIN_MS: u64 = 3_000;
 
 pub const SCENARIO: Scenario = Scenario {
@@ -125,8 +127,8 @@ impl Kind {
     }
 }
 
-/// The fault of a case. A resting file is damaged at one of [`PLACES`]; a fault of a running disk is aimed at the
-/// structure `at`.
+/// The fault of a case. A resting file is damaged at one of [`PLACES`]; a fault of a running disk
+/// is aimed at the structure `at`.
 #[derive(Debug)]
 enum Fault {
     Resting { file: u64, place: u64, zero: bool },
@@ -142,8 +144,9 @@ struct Case {
 
 impl Case {
     fn of(seed: u64) -> Case {
-        // Seeds go through the cases in steps of 629. As this has no common divisor with the number of cases, they
-        // reach all of them. Steps near the golden section of that number spread neighbouring seeds best.
+        // Seeds go through the cases in steps of 629. As this has no common divisor with the number
+        // of cases, they reach all of them. Steps near the golden section of that number spread
+        // neighbouring seeds best.
         let number = (seed.wrapping_sub(1) % CASES) * 629 % CASES;
         let machine = MACHINES[(number % MACHINES.len() as u64) as usize];
         let rest = number / MACHINES.len() as u64;
@@ -229,15 +232,16 @@ async fn run(seed: u64) {
     }
 }
 
-/// Whether a machine's process has started for good. If it refuses to start, the supervisor tries it again and again,
-/// and only an operator could replace the disk.
+/// Whether a machine's process has started for good. If it refuses to start, the supervisor tries
+/// it again and again, and only an operator could replace the disk.
 async fn keeps_running(world: &World, machine: &str) -> bool {
     let starts = world.incarnation(machine);
     tokio::time::sleep(Duration::from_secs(2)).await;
     world.power(machine) == Power::Up && world.incarnation(machine) == starts
 }
 
-/// Adds a client that writes and syncs files of three sizes one after another, and reads an older file after each.
+/// Adds a client that writes and syncs files of three sizes one after another, and reads an older
+/// file after each.
 fn add_writer(world: &Arc<World>, ledger: &Ledger, written: &Arc<AtomicU64>) {
     let ledger = ledger.clone();
     let written = written.clone();
@@ -397,7 +401,8 @@ fn damage(disk: &SimDisk, path: &str, place: u64, zero: bool) {
     }
 }
 
-/// Aims a fault at the running process. If the process does not meet it, it is killed, and the next one may meet it.
+/// Aims a fault at the running process. If the process does not meet it, it is killed, and the next
+/// one may meet it.
 async fn running(world: &Arc<World>, machine: &str, kind: Kind, at: &str) {
     let disk = world.disks(machine)[0].clone();
     let before = kind.struck(&disk);

@@ -1,11 +1,11 @@
-//! A chunkserver with many replicas starts on a disk that seeks for seconds. Opening them takes longer than the silence
-//! after which a server counts as dead. With every other seed the server then starts once more, on a disk that never
-//! finishes opening a replica.
+//! A chunkserver with many replicas starts on a disk that seeks for seconds. Opening them takes
+//! longer than the silence after which a server counts as dead. With every other seed the server
+//! then starts once more, on a disk that never finishes opening a replica.
 //!
-//! Checked: in the first start the server runs as soon as its disk allows, and the masters neither declare it dead nor
-//! copy its chunks. After the second start all its chunks are soon copied to other servers (O7). All the time a mount
-//! writes and reads without an error (O7, O3). Not checked: the state in which the store finds the replicas
-//! (`store_model`).
+//! Checked: in the first start the server runs as soon as its disk allows, and the masters neither
+//! declare it dead nor copy its chunks. After the second start all its chunks are soon copied to
+//! other servers (O7). All the time a mount writes and reads without an error (O7, O3). Not
+//! checked: the state in which the store finds the replicas (`store_model`).
 
 use crate::cluster::rows::{chunks_with_data, machine};
 use crate::disk::SimDisk;
@@ -34,10 +34,11 @@ pub const SCENARIO: Scenario = Scenario {
 
 /// Files that are made first, each in a chunk of its own.
 const FILES: usize = 30;
-/// How long the disk seeks each time the server opens a file. If a replica was not closed, the server opens its file
-/// twice, which takes longer than `disk_silence_max`.
+/// How long the disk seeks each time the server opens a file. If a replica was not closed, the
+/// server opens its file twice, which takes longer than `disk_silence_max`.
 const SEEK: Duration = Duration::from_secs(4);
-/// The server must run within this time, because it opens many replicas at once. One after another would take minutes.
+/// The server must run within this time, because it opens many replicas at once. One after another
+/// would take minutes.
 const UP: Duration = Duration::from_secs(25);
 /// How long the disk seeks when it never finishes.
 const ENDLESS: Duration = Duration::from_secs(10_000);
@@ -48,7 +49,8 @@ const MADE: u8 = 1;
 const OVER: u8 = 2;
 
 async fn run(seed: u64) {
-    // The first mounts end without a word, and each would delay the next one until its shares have lapsed.
+    // The first mounts end without a word, and each would delay the next one until its shares have
+    // lapsed.
     let day = CalmDay::new(seed).shares(false).begin().await;
     let Day { world, cluster, steps } = &day;
     let program = day.program(1, makes_and_reads_on);
@@ -83,7 +85,8 @@ async fn run(seed: u64) {
     chunks::check(world, cluster).await;
 }
 
-/// Makes the first files. Then makes further ones and reads the first ones again, until the scenario is over.
+/// Makes the first files. Then makes further ones and reads the first ones again, until the
+/// scenario is over.
 async fn makes_and_reads_on(machine: Machine) -> [Arc<Client>; 2] {
     for name in names(FILES) {
         make(&machine.mount().await, &name).await;
@@ -102,8 +105,8 @@ async fn makes_and_reads_on(machine: Machine) -> [Arc<Client>; 2] {
     [writer, reader]
 }
 
-/// Restarts a chunkserver on a disk that takes `seek` for each open. `false` if this run leaves slow disks out: then
-/// the disk is quick.
+/// Restarts a chunkserver on a disk that takes `seek` for each open. `false` if this run leaves
+/// slow disks out: then the disk is quick.
 async fn restart_slowly(world: &World, name: &str, seek: Duration) -> bool {
     let slow = plan::strikes(FaultClass::SlowDisk);
     world.kill(name);

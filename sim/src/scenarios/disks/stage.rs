@@ -1,4 +1,5 @@
-//! What the scenarios about the disks of running chunkservers share: a monitored cluster with small disks, and files in it.
+//! What the scenarios about the disks of running chunkservers share: a monitored cluster with small
+//! disks, and files in it.
 
 use crate::cluster::administrator;
 use crate::cluster::rows::machine;

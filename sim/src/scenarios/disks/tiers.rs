@@ -1,8 +1,9 @@
-//! A class wants new bytes on ssd, and old ones on the slower hdd. Each server has one kind, or both. The fast disks fill up for a
-//! time, a server is lost or drained, and the bytes grow old.
+//! A class wants new bytes on ssd, and old ones on the slower hdd. Each server has one kind, or
+//! both. The fast disks fill up for a time, a server is lost or drained, and the bytes grow old.
 //!
-//! Checked: new replicas lie on their kind at once, also after repair; while it is full they go elsewhere, or with a strict class
-//! nowhere; after healing all are on their kind (O6); the status names the full kind (O21). Not checked: the speed (`benches`).
+//! Checked: new replicas lie on their kind at once, also after repair; while it is full they go
+//! elsewhere, or with a strict class nowhere; after healing all are on their kind (O6); the status
+//! names the full kind (O21). Not checked: the speed (`benches`).
 
 use super::stage::{self, order, until};
 use crate::cluster::rows::machine;

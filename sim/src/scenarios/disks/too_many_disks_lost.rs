@@ -1,10 +1,12 @@
-//! More chunkservers lose their disks at the same time than the layout of the files tolerates. Everything else works.
+//! More chunkservers lose their disks at the same time than the layout of the files tolerates.
+//! Everything else works.
 //!
-//! Checked: reading a file gives the bytes that were written, or ends in EIO within an operation's deadline (O2, O3,
-//! O7). It may end in EIO only if too few shards of one of the file's chunks are left. The masters know this, so a
-//! reader does not wait for ever, as it would for the shards of a silent server. Afterwards the damaged files can be
-//! removed, new ones can be written and read, and the cluster converges (O7). Not checked: other faults at the same
-//! time (`damage_chaos`, within the budget).
+//! Checked: reading a file gives the bytes that were written, or ends in EIO within an operation's
+//! deadline (O2, O3, O7). It may end in EIO only if too few shards of one of the file's chunks are
+//! left. The masters know this, so a reader does not wait for ever, as it would for the shards of a
+//! silent server. Afterwards the damaged files can be removed, new ones can be written and read,
+//! and the cluster converges (O7). Not checked: other faults at the same time (`damage_chaos`,
+//! within the budget).
 
 use crate::cluster::full::Cluster;
 use crate::cluster::is_chunkserver;
@@ -41,10 +43,11 @@ pub const SCENARIO: Scenario = Scenario {
 const FILES: u64 = 24;
 /// Data and parity shards.
 const LAYOUTS: [(u32, u32); 3] = [(1, 1), (2, 1), (2, 2)];
-/// How long the scenario waits for each of its steps. Reading a damaged file may take as long as an operation.
+/// How long the scenario waits for each of its steps. Reading a damaged file may take as long as an
+/// operation.
 const PATIENCE: Duration = Duration::from_secs(800);
-// Steps of the scenario: the files are written; the disks are lost; the machines are registered again; all files that
-// are left have been read.
+// Steps of the scenario: the files are written; the disks are lost; the machines are registered
+// again; all files that are left have been read.
 const WRITTEN: u8 = 1;
 const LOST: u8 = 2;
 const BACK: u8 = 3;
@@ -75,7 +78,8 @@ async fn run(seed: u64) {
     cluster.converge(world).await;
 }
 
-/// Puts an empty disk into each of these machines. Returns how many disks were lost: none if the run leaves that out.
+/// Puts an empty disk into each of these machines. Returns how many disks were lost: none if the
+/// run leaves that out.
 fn lose_disks(world: &World, victims: &[String], rng: &mut Rng) -> usize {
     if !plan::strikes(FaultClass::DiskLost) {
         return 0;
@@ -88,8 +92,8 @@ fn lose_disks(world: &World, victims: &[String], rng: &mut Rng) -> usize {
     victims.len()
 }
 
-/// O7: waits until all machines are active chunkservers. A machine with an empty disk registers under a new number when
-/// its old number counts as dead, and the row of the old number stays.
+/// O7: waits until all machines are active chunkservers. A machine with an empty disk registers
+/// under a new number when its old number counts as dead, and the row of the old number stays.
 async fn all_registered(world: &World, cluster: &Cluster, lost: usize) {
     let machines = world.options.chunkservers as usize;
     let all = || {
@@ -106,12 +110,13 @@ async fn all_registered(world: &World, cluster: &Cluster, lost: usize) {
     within("ms until the machines were taken in anew", CONVERGED, trace::now_ns(), all).await;
 }
 
-/// Writes files, reads them after the disks were lost, removes the damaged ones, writes others, and reads all that are
-/// left. Each time another mount reads, which has nothing cached.
+/// Writes files, reads them after the disks were lost, removes the damaged ones, writes others, and
+/// reads all that are left. Each time another mount reads, which has nothing cached.
 async fn uses_files(machine: Machine, damaged: Arc<Mutex<BTreeSet<InodeId>>>) -> [Arc<Client>; 3] {
     let writer = machine.mount().await;
     let mut files = write_all(&writer, machine.rng("files"), "f", "files written").await;
-    // In another order than they were written, because a mount remembers the servers of the latest chunks only.
+    // In another order than they were written, because a mount remembers the servers of the latest
+    // chunks only.
     machine.rng("order").shuffle(&mut files);
     machine.steps.reach(WRITTEN);
     machine.steps.wait_for(LOST).await;
@@ -140,8 +145,8 @@ struct File {
     bytes: Vec<u8>,
 }
 
-/// The files that cannot be read once these machines have lost their disks, because fewer shards of a chunk are left
-/// than it has data shards.
+/// The files that cannot be read once these machines have lost their disks, because fewer shards of
+/// a chunk are left than it has data shards.
 fn with_too_few_shards(view: &impl Read, machines: &[String]) -> BTreeSet<InodeId> {
     let row = "tables in memory";
     let numbers: Vec<u32> =
@@ -164,7 +169,8 @@ fn with_too_few_shards(view: &impl Read, machines: &[String]) -> BTreeSet<InodeI
     files
 }
 
-/// Writes and syncs files whose names begin with `letter`. They have from no bytes up to several stripes.
+/// Writes and syncs files whose names begin with `letter`. They have from no bytes up to several
+/// stripes.
 async fn write_all(client: &Arc<Client>, mut rng: Rng, letter: &str, counter: &str) -> Vec<File> {
     let mut files = Vec::new();
     for number in 0..FILES {
@@ -190,7 +196,8 @@ async fn write_all(client: &Arc<Client>, mut rng: Rng, letter: &str, counter: &s
     files
 }
 
-/// Reads these files. Returns the names of those whose reads end in EIO, which is allowed only for `damaged` files.
+/// Reads these files. Returns the names of those whose reads end in EIO, which is allowed only for
+/// `damaged` files.
 async fn read_all(
     client: &Arc<Client>,
     files: &[File],

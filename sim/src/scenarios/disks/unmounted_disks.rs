@@ -1,8 +1,9 @@
-//! A chunkserver and a master boot without their disks, long after the server was declared dead. Their mount points are empty,
-//! and their settings would let them join. Then the disks are mounted.
+//! A chunkserver and a master boot without their disks, long after the server was declared dead.
+//! Their mount points are empty, and their settings would let them join. Then the disks are
+//! mounted.
 //!
-//! Checked: the cluster gets no new server and no new master, and both come back as what they were (O5, O7). Not checked: a
-//! server that lacks only one of several disks (`moved_disks`).
+//! Checked: the cluster gets no new server and no new master, and both come back as what they were
+//! (O5, O7). Not checked: a server that lacks only one of several disks (`moved_disks`).
 
 use crate::cluster::administrator::Administrator;
 use crate::failure::violation;

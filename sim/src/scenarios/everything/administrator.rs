@@ -219,7 +219,8 @@ impl Stage {
         }
     }
 
-    /// O23: a snapshot has what programs have written before the command, unless the command names their mount.
+    /// O23: a snapshot has what programs have written before the command, unless the command names
+    /// their mount.
     async fn take_snapshot(&self, volume: &str, number: u64) {
         let logs = self.logs.lock().clone();
         let name = format!("s{number}");
@@ -254,8 +255,8 @@ impl Stage {
         }
     }
 
-    /// Waits until a machine with new disks can have become a chunkserver. Its region may have no server left for a copy that was
-    /// lost with the old disks, so the class gets no more copies.
+    /// Waits until a machine with new disks can have become a chunkserver. Its region may have no
+    /// server left for a copy that was lost with the old disks, so the class gets no more copies.
     pub async fn after_lost_disk(&self) {
         sleep(self.world.limits().server_dead + mooseng_chunkserver::REFUSED_PAUSE).await;
         if self.features.has(Feature::Regions) {
@@ -293,8 +294,8 @@ impl Stage {
         }
     }
 
-    /// Two chunkservers swap their second disks. Each may have two shards of a chunk then, so neither may be one that
-    /// loses data. Returns whether there were two such servers.
+    /// Two chunkservers swap their second disks. Each may have two shards of a chunk then, so
+    /// neither may be one that loses data. Returns whether there were two such servers.
     async fn swap_disks(&self, rng: &mut Rng) -> bool {
         let world = &self.world;
         let victims = victims(&self.world);
@@ -327,7 +328,8 @@ impl Stage {
         true
     }
 
-    /// Lets the minutes and hours of automatic and scheduled snapshots pass, by setting all clocks ahead.
+    /// Lets the minutes and hours of automatic and scheduled snapshots pass, by setting all clocks
+    /// ahead.
     pub async fn hurry_clocks(self: Arc<Stage>) {
         let mut rng = self.world.rng("hurry");
         while !self.world.frames.is_quiet() {

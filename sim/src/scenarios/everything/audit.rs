@@ -1,4 +1,5 @@
-//! After the faults a new mount compares everything with the model. Then it removes everything, and nothing may be left.
+//! After the faults a new mount compares everything with the model. Then it removes everything, and
+//! nothing may be left.
 
 use super::administrator::{about_history, upkeep};
 use super::features::Feature;
@@ -20,7 +21,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The audit reads so many snapshots and names in the trash at most, because a long run has hundreds.
+/// The audit reads so many snapshots and names in the trash at most, because a long run has
+/// hundreds.
 const SNAPSHOTS_MAX: usize = 6;
 const REMOVED_MAX: usize = 60;
 const PATIENCE: Duration = Duration::from_secs(400);
@@ -76,7 +78,8 @@ impl Stage {
         errand(&self.world, number, main).ends(PATIENCE, "the audit does not end").await;
     }
 
-    /// O6: the bytes of each file come to lie in chunks of its class, also those that it shares with a file of another one.
+    /// O6: the bytes of each file come to lie in chunks of its class, also those that it shares
+    /// with a file of another one.
     pub async fn conversions_end(&self) {
         within(
             "ms until files had their classes",
@@ -124,7 +127,8 @@ impl Stage {
         .await;
     }
 
-    /// O6: when all files and snapshots are removed, the trash expires, and no chunk and no past row is left.
+    /// O6: when all files and snapshots are removed, the trash expires, and no chunk and no past
+    /// row is left.
     pub async fn clear_up(self: &Arc<Stage>) {
         self.insist(upkeep(pb::upkeep_cmd::Kind::KeepMs(0))).await;
         for volume in self.volumes() {
@@ -138,7 +142,8 @@ impl Stage {
         }
         self.claims.remove_all().await;
         self.audit(Job::RemoveAll).await;
-        // The leader may still be taking a snapshot by the old schedule, and waits up to 5 s for the mounts of each.
+        // The leader may still be taking a snapshot by the old schedule, and waits up to 5 s for
+        // the mounts of each.
         tokio::time::sleep(Duration::from_secs(if self.features.has(Feature::Schedules) {
             6
         } else {
@@ -176,7 +181,8 @@ impl Stage {
             let view = self.cluster.leader_view(&self.world)?;
             let history = &self.truth.model().now.history;
             let mut chunks = view.range::<Chunks>(&Default::default(), None).flatten();
-            // The row of a deleted chunk stays while a server that was lost for good has a replica (invariant A2).
+            // The row of a deleted chunk stays while a server that was lost for good has a replica
+            // (invariant A2).
             let chunk = chunks.find(|(_, chunk)| chunk.state() != pb::ChunkState::Deleting);
             let past = view.range::<Past>(&Vec::new(), None).count();
             let removed = history.trash.len();
@@ -191,8 +197,8 @@ impl Stage {
     }
 }
 
-/// Waits for a second in which the leader purges nothing. With the tiny limits it frees ten extents of a file in a second, so no
-/// fixed time suffices for all files.
+/// Waits for a second in which the leader purges nothing. With the tiny limits it frees ten extents
+/// of a file in a second, so no fixed time suffices for all files.
 pub async fn purges_pause() {
     for seconds in 0.. {
         let before = stats::get(PURGED);
@@ -254,8 +260,8 @@ impl Audit<'_> {
         Ok(())
     }
 
-    /// The trash of a directory, whose path is `listed`, has the removed names and no others. So has that of each removed
-    /// directory in it.
+    /// The trash of a directory, whose path is `listed`, has the removed names and no others. So
+    /// has that of each removed directory in it.
     async fn trash(&mut self, listed: String, dir: u64, left: &mut usize) -> Step {
         let truth = self.visitor.truth;
         let mut waiting = vec![(listed, dir)];
@@ -273,7 +279,8 @@ impl Audit<'_> {
                     format!("{listed} has {extra}, which has left the trash or was never in it"),
                 ));
             }
-            // The oldest names are the first to expire, so those that are newer than their directory outlast it.
+            // The oldest names are the first to expire, so those that are newer than their
+            // directory outlast it.
             for (time_ns, removed) in
                 all.iter().take(std::mem::replace(left, left.saturating_sub(all.len())))
             {
@@ -288,7 +295,8 @@ impl Audit<'_> {
         Ok(())
     }
 
-    /// O22: the sums of a directory become those of the files below it. No file there has a name elsewhere.
+    /// O22: the sums of a directory become those of the files below it. No file there has a name
+    /// elsewhere.
     async fn sums(&mut self, path: &str, dir: u64) -> Step {
         self.at = (path.to_owned(), dir);
         let tree = self.visitor.truth.model().now.tree.clone();

@@ -1,7 +1,8 @@
-//! Meetings of features that `everything` draws once in thousands of seeds. Each seed arranges one of them, so that no change of
-//! timing can make it a harmless run.
+//! Meetings of features that `everything` draws once in thousands of seeds. Each seed arranges one
+//! of them, so that no change of timing can make it a harmless run.
 //!
-//! Checked: what the function of each case says. Not checked: other faults meanwhile (`everything`).
+//! Checked: what the function of each case says. Not checked: other faults meanwhile
+//! (`everything`).
 
 use super::administrator::{about_history, upkeep};
 use super::mount::Mount;
@@ -83,8 +84,8 @@ async fn take(day: &Day, name: &'static str) -> Vec<String> {
     }
 }
 
-/// O23: `undo` leaves out the half file that a snapshot has of an earlier one. The directory then becomes a volume, whose
-/// export lists only the later snapshots.
+/// O23: `undo` leaves out the half file that a snapshot has of an earlier one. The directory then
+/// becomes a volume, whose export lists only the later snapshots.
 async fn old_snapshot(day: Day) {
     let administrator = Administrator::of(&day.world, &day.cluster, Identified::FromTheStart);
     day.form().await;
@@ -150,7 +151,8 @@ async fn snapshot_after_a_start(day: Day) {
     }
 }
 
-/// O7: all chunkservers of a region are called lost in a restore, and their machines bring the disks back as new servers.
+/// O7: all chunkservers of a region are called lost in a restore, and their machines bring the
+/// disks back as new servers.
 async fn lost_region(day: Day) {
     let Day { world, cluster, .. } = &day;
     masters_know_rules(&day).await;
@@ -189,8 +191,9 @@ async fn lost_region(day: Day) {
     within("ms until a lost server's disk was back", CONVERGED, trace::now_ns(), has_joined).await;
 }
 
-/// O6: a disk moves to another chunkserver with a rebuilt replica of which the leader has not heard. Its first report has the
-/// file deleted, before a repair can go on elsewhere under the same name.
+/// O6: a disk moves to another chunkserver with a rebuilt replica of which the leader has not
+/// heard. Its first report has the file deleted, before a repair can go on elsewhere under the same
+/// name.
 async fn moved_half_replica(plan: CalmDay) {
     let plan = plan.server_disks(2);
     let day = plan.frames(|net| net.ports = Some(PortOptions::GIGABIT)).begin().await;
@@ -238,7 +241,8 @@ async fn moved_half_replica(plan: CalmDay) {
     chunks::check(world, cluster).await;
 }
 
-/// O7: a read that needs many pages of extents ends, although another mount changes the file between any two of them.
+/// O7: a read that needs many pages of extents ends, although another mount changes the file
+/// between any two of them.
 async fn restless_file(day: Day) {
     const PIECES: usize = 100;
     plan::choose_point("size: mooseng_client::loader::EXTENTS_ASKED", Ratio::ALWAYS);
@@ -306,7 +310,8 @@ async fn vanishing_snapshot(day: Day) {
     program.ends(CONVERGED, "diff does not end").await;
 }
 
-/// O23: `clone` fails if a quota, of which its mount has not heard yet, refuses the bytes at close(2).
+/// O23: `clone` fails if a quota, of which its mount has not heard yet, refuses the bytes at
+/// close(2).
 async fn quota_at_close(day: Day) {
     masters_know_rules(&day).await;
     let quota = async |bytes| {
@@ -339,7 +344,8 @@ async fn quota_at_close(day: Day) {
     program.ends(CONVERGED, "clone does not end").await;
 }
 
-/// O23: `diff` finds an extended attribute by ctime, so that rises also while the clocks are too little behind to count as set back.
+/// O23: `diff` finds an extended attribute by ctime, so that rises also while the clocks are too
+/// little behind to count as set back.
 async fn clock_behind(day: Day) {
     masters_know_rules(&day).await;
     let program = day.program(1, |machine: Machine| async move {
@@ -359,8 +365,9 @@ async fn clock_behind(day: Day) {
     program.ends(CONVERGED, "the attribute is not set").await;
 }
 
-/// O3: a file is opened, and another mount makes it longer, before the kernel has applied the answer to a chmod. A mapping then
-/// reaches the new bytes. The kernel applies one answer in twelve late.
+/// O3: a file is opened, and another mount makes it longer, before the kernel has applied the
+/// answer to a chmod. A mapping then reaches the new bytes. The kernel applies one answer in twelve
+/// late.
 async fn late_chmod(day: Day) {
     const MODE: u32 = 0o600;
     masters_know_rules(&day).await;

@@ -1,7 +1,8 @@
 //! A tenant runs `clone`, `undo` and `diff` on its home, with the code of the real commands.
 //!
-//! O23: a command that succeeds leaves what the manual promises. One that fails leaves each file as it was or as it should be,
-//! and only a fault, a quota or the end of the snapshot or of the trash makes it fail.
+//! O23: a command that succeeds leaves what the manual promises. One that fails leaves each file as
+//! it was or as it should be, and only a fault, a quota or the end of the snapshot or of the trash
+//! makes it fail.
 
 use super::features::Feature;
 use super::tenant::{Own, Tenant};
@@ -54,13 +55,15 @@ impl Ended {
     }
 }
 
-/// Each path is `right`. After a failure it may also be as `before`, and unfinished names may be left.
+/// Each path is `right`. After a failure it may also be as `before`, and unfinished names may be
+/// left.
 fn compare(after: &Files, (before, right): (&Files, &Files), ended: &Ended) -> Step {
     let has_failed = ended.failure.is_some();
     for path in after.keys().chain(right.keys()) {
         let is = after.get(path);
         let should = right.get(path);
-        // A missing file is made under its own name, and a quota may refuse its bytes after its close.
+        // A missing file is made under its own name, and a quota may refuse its bytes after its
+        // close.
         let may_differ = || is_same(is, before.get(path)) || !before.contains_key(path);
         if !(is_same(is, should) || has_failed && may_differ()) {
             let shown = |it: Option<&(u64, Arc<Node>)>| {
@@ -178,7 +181,8 @@ impl Tenant {
         Ok(true)
     }
 
-    /// Removes the home or a part of it as `rm -r` does, and takes that back. Returns whether the home is known afterwards.
+    /// Removes the home or a part of it as `rm -r` does, and takes that back. Returns whether the
+    /// home is known afterwards.
     async fn undo_removal(&mut self, home: &str) -> Step<bool> {
         let before = self.files(home);
         let truth = self.stage.truth.clone();
@@ -234,7 +238,8 @@ impl Tenant {
         Ok(is_whole)
     }
 
-    /// Compares the home with a snapshot, and goes back to that. Returns whether the home is known afterwards.
+    /// Compares the home with a snapshot, and goes back to that. Returns whether the home is known
+    /// afterwards.
     async fn undo_to_snapshot(&mut self, home: &str) -> Step<bool> {
         if self.stage.changes_modes {
             for path in self.files(home).into_keys() {
@@ -279,7 +284,8 @@ impl Tenant {
         Ok(ended.failure.is_none())
     }
 
-    /// `diff` names what differs, and nothing that no operation has touched. Returns how it has failed, if it has.
+    /// `diff` names what differs, and nothing that no operation has touched. Returns how it has
+    /// failed, if it has.
     async fn diff(
         &mut self,
         home: &str,

@@ -7,7 +7,8 @@ use crate::stats;
 use clap::ValueEnum;
 use std::collections::BTreeSet;
 
-/// A feature of the product. A new one gets a variant here, and steps of the tenants or the administrator.
+/// A feature of the product. A new one gets a variant here, and steps of the tenants or the
+/// administrator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Feature {
     Volumes,
@@ -101,7 +102,8 @@ impl Feature {
 pub struct Features(pub(super) BTreeSet<Feature>);
 
 impl Features {
-    /// Each feature has random numbers of its own, so a new one does not change which others a seed has.
+    /// Each feature has random numbers of its own, so a new one does not change which others a seed
+    /// has.
     pub fn draw(seed: u64) -> Features {
         let is_on = |it: &Feature| {
             (seed > HUNTED_SEEDS || !LATER.contains(it))

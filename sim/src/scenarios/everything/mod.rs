@@ -1,14 +1,17 @@
-//! All features under all faults. The seed draws both, and switches some of each off so that the others go deep.
+//! All features under all faults. The seed draws both, and switches some of each off so that the
+//! others go deep.
 //!
-//! Tenants write, clone, link, lock and remove files, and read each other's files, the snapshots and the trash. An
-//! administrator takes snapshots, changes quotas and policies, moves disks and makes a backup. Meanwhile the leader repairs,
-//! converts, compacts, balances and lets the trash expire. After the faults a new mount reads everything, the backup is
-//! restored and read too, and all is removed.
+//! Tenants write, clone, link, lock and remove files, and read each other's files, the snapshots
+//! and the trash. An administrator takes snapshots, changes quotas and policies, moves disks and
+//! makes a backup. Meanwhile the leader repairs, converts, compacts, balances and lets the trash
+//! expire. After the faults a new mount reads everything, the backup is restored and read too, and
+//! all is removed.
 //!
-//! Checked: O22 and O23, so that every file, snapshot, trash and quota holds what follows from the log; that the log has what
-//! a program has synced (O3); that each error has a cause (O7); O4, O5, O6, O10, O13, O15 and O19. Not checked: how soon a
-//! mount sees a change (`exact_caches`); names that several mounts change at once (`namespace_chaos`); what rights forbid
-//! (`export_rights`); how soon clients are served again (`cluster_chaos`).
+//! Checked: O22 and O23, so that every file, snapshot, trash and quota holds what follows from the
+//! log; that the log has what a program has synced (O3); that each error has a cause (O7); O4, O5,
+//! O6, O10, O13, O15 and O19. Not checked: how soon a mount sees a change (`exact_caches`); names
+//! that several mounts change at once (`namespace_chaos`); what rights forbid (`export_rights`);
+//! how soon clients are served again (`cluster_chaos`).
 
 mod administrator;
 mod audit;
@@ -130,7 +133,8 @@ pub struct Stage {
     /// By their machines, the homes that tenants live in, and their files that have dirty bytes.
     homes: Mutex<BTreeMap<String, String>>,
     logs: Mutex<BTreeMap<String, Log>>,
-    /// For each locked inode the machine and the host of its locker, and how many sessions that host had lost before.
+    /// For each locked inode the machine and the host of its locker, and how many sessions that
+    /// host had lost before.
     lockers: Mutex<BTreeMap<u64, (String, String, usize)>>,
     /// The tenants are to stop, and these have.
     stops: AtomicBool,
@@ -169,7 +173,8 @@ fn options(seed: u64, features: &Features) -> Options {
     if features.has(Feature::Regions) {
         options = options.in_regions(&mut rng);
     }
-    // A run lasts through several times of the trash. A long one also outlasts the automatic snapshots of 15 minutes.
+    // A run lasts through several times of the trash. A long one also outlasts the automatic
+    // snapshots of 15 minutes.
     let is_long = features.has(Feature::Schedules) && rng.chance(1, 8);
     options.faults.pause_ms *= if is_long { 6 } else { 2 };
     Options { chaos_ms: if is_long { 100_000 } else { rng.range(12_000, 25_000) }, ..options }
@@ -297,7 +302,8 @@ async fn begin(day: &Day, features: Features, changes_modes: bool) -> (Arc<Stage
     (stage, log)
 }
 
-/// Lets the tenants work a little without faults. Then each compares its home with the log, and unmounts.
+/// Lets the tenants work a little without faults. Then each compares its home with the log, and
+/// unmounts.
 async fn stop_tenants(stage: &Stage, users: &Users) {
     tokio::time::sleep(Duration::from_secs(1)).await;
     stage.stops.store(true, Ordering::Relaxed);

@@ -168,7 +168,8 @@ impl Mount {
         }
     }
 
-    /// Clones a range to the offset `to` of `target`. Returns the number of bytes, which is 0 if the files cannot share them.
+    /// Clones a range to the offset `to` of `target`. Returns the number of bytes, which is 0 if
+    /// the files cannot share them.
     pub async fn clone_range(
         &self,
         source: File,

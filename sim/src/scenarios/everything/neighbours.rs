@@ -17,7 +17,8 @@ impl Tenant {
         Visitor { mount: &mut self.mount, truth: &self.stage.truth }
     }
 
-    /// The paths that the log has now and this mount sees, with their inodes and whether these are directories.
+    /// The paths that the log has now and this mount sees, with their inodes and whether these are
+    /// directories.
     fn paths(&self) -> Vec<(String, u64, bool)> {
         let tree = &self.stage.truth.model().now.tree;
         let all = std::iter::once((String::new(), ROOT)).chain(tree.paths(ROOT));
@@ -157,7 +158,8 @@ impl Tenant {
         Ok(())
     }
 
-    /// Appends a record to a file that all tenants of the volume share, or locks that file, or both.
+    /// Appends a record to a file that all tenants of the volume share, or locks that file, or
+    /// both.
     pub async fn use_journal(&mut self) -> Step {
         let path = format!("{}/journal", self.volume);
         self.calls(0, format!("open {path}"));

@@ -133,7 +133,8 @@ impl Tenant {
         Ok(())
     }
 
-    /// Writes more scattered pieces into a file than one commit, one rewrite or one move of the mover takes.
+    /// Writes more scattered pieces into a file than one commit, one rewrite or one move of the
+    /// mover takes.
     async fn shred(&mut self) -> Step {
         let file = self.draw_file().await?;
         let len = *self.rng.pick(&[10, 600]);
@@ -227,7 +228,8 @@ impl Tenant {
         Ok(())
     }
 
-    /// Clones a range of an open file that has this content into an own file. Returns the place of that one.
+    /// Clones a range of an open file that has this content into an own file. Returns the place of
+    /// that one.
     pub async fn clone_from(&mut self, source: File, content: &Content) -> Step<usize> {
         let (at, target) = self.draw_file().await?;
         let to = self.draw_range(self.home.files[at].content.size());
@@ -266,7 +268,8 @@ impl Tenant {
     async fn set_acl(&mut self) -> Step {
         let user = 1000 + self.rng.below(100) as u32;
         let none = u32::MAX;
-        // The entries of the owner, one user, the group, the mask and all others, each with its permissions and its id.
+        // The entries of the owner, one user, the group, the mask and all others, each with its
+        // permissions and its id.
         let entries = [(1, 6, none), (2, 4, user), (4, 4, none), (16, 4, none), (32, 4, none)];
         let words = entries.into_iter().flat_map(|(tag, given, id)| [tag | given << 16, id]);
         self.set_xattr(
@@ -362,8 +365,8 @@ impl Tenant {
         Ok(())
     }
 
-    /// O3: after all files are closed and synced, the log has the home's names and files. If there is a trash, that also holds
-    /// for the files that were removed after their close.
+    /// O3: after all files are closed and synced, the log has the home's names and files. If there
+    /// is a trash, that also holds for the files that were removed after their close.
     pub async fn close_and_compare(&mut self) -> Step {
         for at in self.open_ones() {
             self.close(at).await?;

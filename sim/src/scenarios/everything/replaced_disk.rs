@@ -1,4 +1,5 @@
-//! A disk goes read-only or is wiped, and the administrator replaces it while its server runs and other faults strike.
+//! A disk goes read-only or is wiped, and the administrator replaces it while its server runs and
+//! other faults strike.
 
 use super::Stage;
 use super::features::Feature;
@@ -15,7 +16,8 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 impl Stage {
-    /// Strikes the second disk of the chunkserver that may lose data. Returns when the server has a new one.
+    /// Strikes the second disk of the chunkserver that may lose data. Returns when the server has a
+    /// new one.
     pub async fn replace_disk(self: Arc<Stage>) {
         let world = &self.world;
         let mut rng = self.world.rng("replaced disk");

@@ -1,4 +1,5 @@
-//! A backup is made while faults strike. At the end all masters lose their directories, and the backup is restored.
+//! A backup is made while faults strike. At the end all masters lose their directories, and the
+//! backup is restored.
 
 use super::Stage;
 use super::audit::Job;
@@ -30,7 +31,8 @@ pub type Saved = (Arc<Backup>, Moment);
 impl Stage {
     /// Makes a few backups into a directory, as the timer does, and returns the last one.
     ///
-    /// O5: whatever fails, the directory has the last whole backups after a power loss, and the files of others.
+    /// O5: whatever fails, the directory has the last whole backups after a power loss, and the
+    /// files of others.
     pub async fn back_up(self: Arc<Stage>) -> Saved {
         let mut rng = self.world.rng("backup");
         let machine = SimDisk::new("backups", DISK_BYTES, self.world.options.seed);
@@ -140,7 +142,8 @@ impl Stage {
         }
     }
 
-    /// The leader's rows of the chunkservers. Without any fault it may hand over to another region or a better clock.
+    /// The leader's rows of the chunkservers. Without any fault it may hand over to another region
+    /// or a better clock.
     pub async fn servers(&self) -> Vec<(ServerId, pb::ServerRow)> {
         if self.cluster.leader(&self.world).is_none() {
             mooseng_core::mark!("administrator meets a handover");
@@ -149,8 +152,9 @@ impl Stage {
         self.cluster.calm_view(&self.world).range::<Servers>(&ServerId(0), None).flatten().collect()
     }
 
-    /// Starts each chunkserver anew. Of these `servers`, those that have joined or got another key after the backup bring their
-    /// disks as new ones. Returns the servers of the backup that will not report.
+    /// Starts each chunkserver anew. Of these `servers`, those that have joined or got another key
+    /// after the backup bring their disks as new ones. Returns the servers of the backup that will
+    /// not report.
     async fn restart_servers(&self, servers: &[(ServerId, pb::ServerRow)]) -> Vec<u64> {
         let world = &self.world;
         let cluster = &self.cluster;
@@ -185,7 +189,8 @@ impl Stage {
                     if confirmed {
                         return unreadable;
                     }
-                    // The disks of the lost servers may not have been reported by their new ones yet.
+                    // The disks of the lost servers may not have been reported by their new ones
+                    // yet.
                     confirmed = unreadable.is_empty() || seconds >= 30;
                 }
                 other => why = format!("{other:?}"),

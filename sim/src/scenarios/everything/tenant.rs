@@ -1,5 +1,6 @@
-//! A program on a client machine. It works in a home of its own, where it knows what each file must hold. After an error that
-//! a fault excuses it no longer knows that, and begins a new home. Any tenant removes the old ones.
+//! A program on a client machine. It works in a home of its own, where it knows what each file must
+//! hold. After an error that a fault excuses it no longer knows that, and begins a new home. Any
+//! tenant removes the old ones.
 
 use super::features::Feature;
 use super::mount::{File, Mount};
@@ -136,7 +137,8 @@ impl Tenant {
     async fn run(mut self) {
         self.forget_home().await;
         for number in 0.. {
-            // Each step has random numbers of its own, so that it stays the same when `minimise` leaves out another.
+            // Each step has random numbers of its own, so that it stays the same when `minimise`
+            // leaves out another.
             self.rng = self.stage.world.rng(&format!("{} step {number}", self.host));
             tokio::time::sleep(Duration::from_millis(*self.rng.pick(&[1, 10, 60, 150]))).await;
             if self.stage.features.has(Feature::Takeovers)
@@ -224,7 +226,8 @@ impl Tenant {
             world.absences.most(self.home.began_ns, trace::now_ns(), world.limits().server_suspect)
                 > 0;
         match trouble {
-            // The masters may have ended the last session before the home began, and the mount learns it later.
+            // The masters may have ended the last session before the home began, and the mount
+            // learns it later.
             _ if now.sessions != before.sessions || now.sessions.0 < now.sessions.1 as u64 => {
                 Some("error: the session ended")
             }

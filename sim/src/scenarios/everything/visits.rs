@@ -31,7 +31,8 @@ impl From<Errno> for Trouble {
 
 pub type Step<T = ()> = Result<T, Trouble>;
 
-/// Takes the errors that a file gives which is gone, or not known yet, for `None`. A descriptor gives EIO then.
+/// Takes the errors that a file gives which is gone, or not known yet, for `None`. A descriptor
+/// gives EIO then.
 fn unless_gone<T>(step: Step<T>, may_be_gone: impl Fn() -> bool) -> Step<Option<T>> {
     match step {
         Err(Trouble::Failed(Errno::ENOENT | Errno::ESTALE | Errno::EIO)) if may_be_gone() => {
@@ -95,8 +96,8 @@ impl Visitor<'_> {
         Ok(())
     }
 
-    /// The paths in a snapshot below the volume `top`, with their inodes. There are none if the snapshot does not show that
-    /// volume, or if another snapshot there has the same name.
+    /// The paths in a snapshot below the volume `top`, with their inodes. There are none if the
+    /// snapshot does not show that volume, or if another snapshot there has the same name.
     pub fn paths_in(&self, top: &str, snapshot: &Snapshot) -> Vec<(String, u64)> {
         let model = self.truth.model();
         let Some(dir) = snapshot.tree.find(ROOT, top) else { return Vec::new() };
@@ -152,15 +153,16 @@ impl Visitor<'_> {
         Ok(())
     }
 
-    /// Whether this snapshot and no other has its name. The leader gives the same name to snapshots of several volumes, and
-    /// again after a clock has jumped back.
+    /// Whether this snapshot and no other has its name. The leader gives the same name to snapshots
+    /// of several volumes, and again after a clock has jumped back.
     fn is_alone(&self, (id, snapshot): (u64, &Snapshot)) -> bool {
         let all = &self.truth.model().now.history.snapshots;
         all.iter().filter(|(_, it)| it.name == snapshot.name).map(|(id, _)| *id).eq([id])
     }
 
-    /// Finds a removed name in `listed`, the path of its directory's trash, and reads it. Returns its path there, and its
-    /// content if that has not changed meanwhile. The name may expire at any time.
+    /// Finds a removed name in `listed`, the path of its directory's trash, and reads it. Returns
+    /// its path there, and its content if that has not changed meanwhile. The name may expire at
+    /// any time.
     pub async fn in_trash(
         &mut self,
         listed: &str,

@@ -1,7 +1,9 @@
-//! Another program fills the disk of the leader, one of three masters, while a client makes files. Later it frees the space.
+//! Another program fills the disk of the leader, one of three masters, while a client makes files.
+//! Later it frees the space.
 //!
-//! Checked: no call fails, another master leads, and the masters agree in the end (O3, O7). Not checked: groups in which no
-//! majority has room (`master_full`), or in which all masters with room have wrong clocks.
+//! Checked: no call fails, another master leads, and the masters agree in the end (O3, O7). Not
+//! checked: groups in which no majority has room (`master_full`), or in which all masters with room
+//! have wrong clocks.
 
 use crate::failure::violation;
 use crate::harness::Scenario;
@@ -29,7 +31,8 @@ const DONE: u8 = 2;
 async fn run(seed: u64) {
     let day = CalmDay::new(seed).masters(3).clocks_off_ms(50).begin().await;
     let Day { world, cluster, steps } = &day;
-    // A follower ends when its full disk cannot take the log, and the service manager starts it again.
+    // A follower ends when its full disk cannot take the log, and the service manager starts it
+    // again.
     mooseng_core::seam::spawn(world.clone().supervise());
     let program = day.program(1, writes);
     steps.wait_for(WRITING).await;

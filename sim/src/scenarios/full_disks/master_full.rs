@@ -1,12 +1,13 @@
-//! The masters' disks fill up: a client makes small files until it is refused, removes most of them, and makes new
-//! ones. In half of the runs a master is killed while its disk is full. In the others another program takes all space
-//! of a master's disk for moments, also in the middle of a checkpoint. In `master_nearly_full` most files are removed,
-//! and another program takes nearly all the space that becomes free, while the table file has unused space inside.
+//! The masters' disks fill up: a client makes small files until it is refused, removes most of
+//! them, and makes new ones. In half of the runs a master is killed while its disk is full. In the
+//! others another program takes all space of a master's disk for moments, also in the middle of a
+//! checkpoint. In `master_nearly_full` most files are removed, and another program takes nearly all
+//! the space that becomes free, while the table file has unused space inside.
 //!
-//! Checked: calls end in ENOSPC and no other error. While the disk is full files can be removed, every acknowledged
-//! file can be read, and no master ends or fails to start. Afterwards files can be made again. All masters agree, and
-//! the namespace's invariants hold (O3, O4, O7, O10). Not checked: full chunkservers (`servers_full`,
-//! `servers_full_then_freed`); faults of the network.
+//! Checked: calls end in ENOSPC and no other error. While the disk is full files can be removed,
+//! every acknowledged file can be read, and no master ends or fails to start. Afterwards files can
+//! be made again. All masters agree, and the namespace's invariants hold (O3, O4, O7, O10). Not
+//! checked: full chunkservers (`servers_full`, `servers_full_then_freed`); faults of the network.
 
 use crate::cluster::full::Cluster;
 use crate::failure::{stuck, violation};
@@ -70,7 +71,8 @@ enum Event {
     LittleLeft,
 }
 
-/// The disk of each master: two segments of the log, the reserve, and a table file of some hundred KiB.
+/// The disk of each master: two segments of the log, the reserve, and a table file of some hundred
+/// KiB.
 const MASTER_BYTES: u64 = 2 << 20;
 /// Content of each file, an inline piece.
 const FILE_BYTES: usize = 500;
@@ -161,7 +163,8 @@ impl Filler {
         self.works_on().await;
     }
 
-    /// Makes files while little space is left. They need more log than fits, so checkpoints must succeed.
+    /// Makes files while little space is left. They need more log than fits, so checkpoints must
+    /// succeed.
     async fn works_on(&mut self) {
         let mut refused = 0;
         for _ in 0..600 {
@@ -215,7 +218,8 @@ impl Filler {
         }
     }
 
-    /// Makes files while another program fills a master's disk for moments. Calls may end in ENOSPC meanwhile.
+    /// Makes files while another program fills a master's disk for moments. Calls may end in ENOSPC
+    /// meanwhile.
     async fn share_the_disk(&mut self) {
         let world = self.machine.world();
         let masters = world.names(Role::Master);
@@ -245,8 +249,8 @@ impl Filler {
         }
     }
 
-    /// Another program leaves less space on the masters' disks than a segment of the log needs; the reserve counts as
-    /// free. For five seconds it also takes space that becomes free.
+    /// Another program leaves less space on the masters' disks than a segment of the log needs; the
+    /// reserve counts as free. For five seconds it also takes space that becomes free.
     async fn leave_little(&self) {
         let world = self.machine.world();
         let segment = world.limits().wal_segment_bytes;
@@ -277,7 +281,8 @@ impl Filler {
         stuck("O7", format!("{FILES_MAX} files do not fill the disk"));
     }
 
-    /// Makes files until a hundred in a row are refused. Then the space that checkpoints free is used up as well.
+    /// Makes files until a hundred in a row are refused. Then the space that checkpoints free is
+    /// used up as well.
     async fn stays_full(&mut self) {
         let mut refused = 0;
         for _ in 0..FILES_MAX {

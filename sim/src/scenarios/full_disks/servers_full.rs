@@ -1,9 +1,9 @@
-//! The chunkservers' disks are full while a writer streams more bytes than a mount keeps in memory. Then there is space
-//! again.
+//! The chunkservers' disks are full while a writer streams more bytes than a mount keeps in memory.
+//! Then there is space again.
 //!
-//! Checked: write(2) or fsync(2) soon fails with ENOSPC, however far the writer has got (O7). When there is space
-//! again, the writer rewrites and syncs the file, and must read the same bytes back (O3). Not checked: masters whose
-//! disks are full (`master_full`).
+//! Checked: write(2) or fsync(2) soon fails with ENOSPC, however far the writer has got (O7). When
+//! there is space again, the writer rewrites and syncs the file, and must read the same bytes back
+//! (O3). Not checked: masters whose disks are full (`master_full`).
 
 use crate::failure::violation;
 use crate::harness::Scenario;

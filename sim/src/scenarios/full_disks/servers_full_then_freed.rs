@@ -1,9 +1,10 @@
-//! Several writers on two mounts fill small chunkservers. Then at least half of the files are removed, and all writers write
-//! again.
+//! Several writers on two mounts fill small chunkservers. Then at least half of the files are
+//! removed, and all writers write again.
 //!
-//! Checked: a writer's calls end soon, and with no other error than ENOSPC (O7). Synced files are whole, also for the
-//! other mount (O3). Ten seconds after the removal every writer has written again (O7). Not checked: masters whose
-//! disks are full (`master_full`); servers that fail meanwhile.
+//! Checked: a writer's calls end soon, and with no other error than ENOSPC (O7). Synced files are
+//! whole, also for the other mount (O3). Ten seconds after the removal every writer has written
+//! again (O7). Not checked: masters whose disks are full (`master_full`); servers that fail
+//! meanwhile.
 
 use crate::failure::violation;
 use crate::harness::Scenario;
@@ -30,7 +31,8 @@ pub const SCENARIO: Scenario = Scenario {
     run: |seed| Box::pin(run(seed)),
 };
 
-/// Free space on each chunkserver: its reserve, the space that it needs to get new chunks, and room for some files.
+/// Free space on each chunkserver: its reserve, the space that it needs to get new chunks, and room
+/// for some files.
 const FREE_BYTES: u64 = 40 << 20;
 const PIECE: usize = 256 << 10;
 const FILE_BYTES: usize = 12 * PIECE;
@@ -46,7 +48,8 @@ async fn run(seed: u64) {
     // Files have copies, or stripes whose last part is stored as copies.
     let (data, chunkservers) = if seed.is_multiple_of(2) { (1, 3) } else { (2, 4) };
     let calm = CalmDay::new(seed).chunkservers(chunkservers).layout(data, 1);
-    // In half of the runs the removed files are in the trash, and in some of these also in automatic snapshots.
+    // In half of the runs the removed files are in the trash, and in some of these also in
+    // automatic snapshots.
     let day = calm.production_limits().trash_s(seed / 2 % 2 * 86_400).begin().await;
     if seed % 8 >= 6 {
         crate::scenarios::upkeep::set_history(&day, mooseng_core::pb::History::All).await;
@@ -64,7 +67,8 @@ async fn fill_twice(machine: Machine) -> [Arc<Client>; 2] {
     mounts
 }
 
-/// Several writers fill the disks. At least half of the files are removed, and all writers write again.
+/// Several writers fill the disks. At least half of the files are removed, and all writers write
+/// again.
 async fn fill_and_remove(machine: &Machine, mounts: &[Arc<Client>; 2], round: usize) {
     let full = plan::strikes(FaultClass::FullDisk);
     let writers = (0..WRITERS * 2).map(|writer| (&mounts[writer % 2], format!("{round}-{writer}")));
@@ -89,7 +93,8 @@ async fn fill_and_remove(machine: &Machine, mounts: &[Arc<Client>; 2], round: us
 
 /// Other programs take all space of the chunkservers' disks except this much.
 fn leave_free(world: &World, bytes: u64) {
-    // One empty server lets the cluster as a whole look roomy, so that only the writers show that history must give way.
+    // One empty server lets the cluster as a whole look roomy, so that only the writers show that
+    // history must give way.
     let spared = usize::from(world.options.trash_s > 0 && world.options.seed % 8 < 4);
     for name in world.names(Role::Chunkserver).into_iter().skip(spared) {
         world.disks(&name).iter().for_each(|disk| disk.leave_free(bytes, ""));

@@ -1,14 +1,15 @@
-//! One mount carries out random operations, and so does the model filesystem. Meanwhile the only master and the three
-//! chunkservers are restarted or lose power. In `client_model_chaos` there are several masters; machines stay down for
-//! a while, frames are lost, doubled and late, connections break and handlers are dropped.
+//! One mount carries out random operations, and so does the model filesystem. Meanwhile the only
+//! master and the three chunkservers are restarted or lose power. In `client_model_chaos` there are
+//! several masters; machines stay down for a while, frames are lost, doubled and late, connections
+//! break and handlers are dropped.
 //!
-//! The operations are drawn before the first one runs. So a plan can leave out any of them, and the others stay the
-//! same.
+//! The operations are drawn before the first one runs. So a plan can leave out any of them, and the
+//! others stay the same.
 //!
-//! Checked: the application does not notice that machines fail. The mount answers as the model does, and the tree that
-//! another mount sees is that of the model, byte for byte (O1, O2 and O3 of one client). Not checked: answers about an
-//! inode that has no name and is not open; other clients at the same time (`namespace_chaos`); a mount that dies
-//! (`cluster_chaos`).
+//! Checked: the application does not notice that machines fail. The mount answers as the model
+//! does, and the tree that another mount sees is that of the model, byte for byte (O1, O2 and O3 of
+//! one client). Not checked: answers about an inode that has no name and is not open; other clients
+//! at the same time (`namespace_chaos`); a mount that dies (`cluster_chaos`).
 
 use crate::cluster::full::{Cluster, connect, mount};
 use crate::failure::violation;
@@ -97,7 +98,8 @@ async fn run(options: Options) {
     let over = done.clone();
     mount(&world, 1, move |context, config| {
         let over = over.clone();
-        // Attributes are not cached, so that a second mount sees every change of the first one at once.
+        // Attributes are not cached, so that a second mount sees every change of the first one at
+        // once.
         let limits = Limits { attr_ttl: Duration::ZERO, ..(*config.limits).clone() };
         let config = ClientConfig { limits: Arc::new(limits), ..config };
         Box::pin(async move {
@@ -151,8 +153,8 @@ fn operations(seed: u64) -> Vec<FsOp> {
     (0..STEPS).map(step).collect()
 }
 
-/// Whether an operation makes an inode or a handle whose number is taken in the model. That happens where the plan
-/// leaves out earlier operations.
+/// Whether an operation makes an inode or a handle whose number is taken in the model. That happens
+/// where the plan leaves out earlier operations.
 fn takes_a_used_number(model: &ModelFs, op: &FsOp) -> bool {
     match op {
         FsOp::Create { ino, .. } => model.nodes().contains_key(ino),
@@ -161,8 +163,8 @@ fn takes_a_used_number(model: &ModelFs, op: &FsOp) -> bool {
     }
 }
 
-/// Carries out the operations on the mount and on the model, and compares the answers. Now and then restarts a machine,
-/// replaces the mount, or compares the whole tree.
+/// Carries out the operations on the mount and on the model, and compares the answers. Now and then
+/// restarts a machine, replaces the mount, or compares the whole tree.
 async fn program(context: &NodeContext, config: &ClientConfig, seed: u64) -> Result<(), String> {
     let mut rng = Rng::new(seed).fork("around the program");
     let mut model = empty_model();
@@ -176,8 +178,8 @@ async fn program(context: &NodeContext, config: &ClientConfig, seed: u64) -> Res
             let found = app.run(&op).await;
             trace::operation(&context.name, asked, &format!("{step}: {op:?}: {found:?}"));
             stats::count(stats::OPERATIONS);
-            // The model has freed this inode. The masters keep it until the mount has told them that the file is
-            // closed, and so may answer. A kernel would not ask for it.
+            // The model has freed this inode. The masters keep it until the mount has told them
+            // that the file is closed, and so may answer. A kernel would not ask for it.
             let freed = expected == Err(Errno::ESTALE);
             if found != expected && !freed {
                 return Err(format!("step {step}: {op:?}: {found:?}, the model says {expected:?}"));
@@ -194,7 +196,8 @@ async fn program(context: &NodeContext, config: &ClientConfig, seed: u64) -> Res
             }
             3 => {
                 app.sync().await.map_err(said("fsync"))?;
-                // The other mount finds inodes by their numbers, and so may overtake changes of their names.
+                // The other mount finds inodes by their numbers, and so may overtake changes of
+                // their names.
                 app.client.fsync_dir(ROOT).await.map_err(said("fsync of the root"))?;
                 let mut other = app.through(connect(context, config).await);
                 compare(&mut other, &model).await.map_err(|what| format!("step {step}: {what}"))?;

@@ -1,8 +1,8 @@
-//! Random programs run on one simulated disk, with power losses in between. This tests the simulator's disk, and no
-//! code of the library.
+//! Random programs run on one simulated disk, with power losses in between. This tests the
+//! simulator's disk, and no code of the library.
 //!
-//! Checked: names and bytes that were synced, and not changed since, are unchanged after a power loss (O3). Not
-//! checked: which un-synced changes survive.
+//! Checked: names and bytes that were synced, and not changed since, are unchanged after a power
+//! loss (O3). Not checked: which un-synced changes survive.
 
 use crate::disk::SimDisk;
 use crate::failure::violation;
@@ -29,7 +29,8 @@ const FILES: [&str; 5] = ["a", "b", "c", "d/e", "d/f"];
 struct Ledger {
     /// The content of each file at its last sync, as long as no write follows.
     bytes: BTreeMap<&'static str, Vec<u8>>,
-    /// Whether each name exists, as of the last sync of its directory, as long as no change follows.
+    /// Whether each name exists, as of the last sync of its directory, as long as no change
+    /// follows.
     names: BTreeMap<&'static str, bool>,
 }
 
@@ -67,8 +68,8 @@ fn step(disk: &dyn Disk, rng: &mut Rng, ledger: &mut Ledger) {
             if fresh {
                 ledger.names.remove(path);
             }
-            // A power loss between two renames may have left this file under two names. This write changes both, so the
-            // ledger forgets both contents.
+            // A power loss between two renames may have left this file under two names. This write
+            // changes both, so the ledger forgets both contents.
             let before = file.map(0, 1 << 20).expect("read").to_vec();
             ledger.bytes.retain(|other, bytes| *other != path && *bytes != before);
             let bytes: Vec<u8> = (0..rng.range(1, 3000)).map(|_| rng.u64() as u8).collect();
@@ -124,7 +125,8 @@ fn check(disk: &std::sync::Arc<dyn Disk>, ledger: &mut Ledger) {
             violation("O3", format!("{path}: synced bytes changed"));
         }
     }
-    // The power loss has decided about all un-synced changes: everything that is there now is durable.
+    // The power loss has decided about all un-synced changes: everything that is there now is
+    // durable.
     *ledger = Ledger::default();
     for path in FILES {
         let found = disk.exists(path).expect("exists");

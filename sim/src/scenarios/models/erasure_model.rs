@@ -1,8 +1,8 @@
 //! The erasure code loses random shards of random stripes, as many as the layout tolerates.
 //!
-//! Checked (O8): the lost shards come back unchanged, both when the whole stripe is reconstructed and by the
-//! combination of shards that degraded reads use. Parity does not depend on the old content of its buffers. Not
-//! checked: CRCs; the callers of the code.
+//! Checked (O8): the lost shards come back unchanged, both when the whole stripe is reconstructed
+//! and by the combination of shards that degraded reads use. Parity does not depend on the old
+//! content of its buffers. Not checked: CRCs; the callers of the code.
 
 use crate::failure::violation;
 use crate::harness::Scenario;

@@ -1,9 +1,10 @@
-//! The masters' state machine runs random programs of two clients, with repeated requests, expiring sessions,
-//! truncations, replaced chunks and purges. The model filesystem, which shares no code with the state machine, runs the
-//! same programs. There is no cluster.
+//! The masters' state machine runs random programs of two clients, with repeated requests, expiring
+//! sessions, truncations, replaced chunks and purges. The model filesystem, which shares no code
+//! with the state machine, runs the same programs. There is no cluster.
 //!
-//! Checked: both give the same answers (O1), every invariant holds after each command (O10), and the log leads to the
-//! same states when it is applied again (O4). Not checked: masters, clients and chunkservers.
+//! Checked: both give the same answers (O1), every invariant holds after each command (O10), and
+//! the log leads to the same states when it is applied again (O4). Not checked: masters, clients
+//! and chunkservers.
 
 use crate::failure::violation;
 use crate::harness::Scenario;

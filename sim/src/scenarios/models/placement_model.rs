@@ -1,9 +1,11 @@
-//! The masters' decisions where to put shards and what to repair, for random servers and chunks. There is no cluster.
+//! The masters' decisions where to put shards and what to repair, for random servers and chunks.
+//! There is no cluster.
 //!
-//! Checked (O8), against plain restatements of the rules: shards go to distinct servers that are alive and have room,
-//! and as few of them as possible share a failure domain, also after moves. Health counts only good replicas. A shard is rebuilt from good ones,
-//! on a server that has room and no other shard of the chunk. An open chunk is sealed at once only if it has lost a
-//! shard. Not checked: whether a leader makes these decisions in time.
+//! Checked (O8), against plain restatements of the rules: shards go to distinct servers that are
+//! alive and have room, and as few of them as possible share a failure domain, also after moves.
+//! Health counts only good replicas. A shard is rebuilt from good ones, on a server that has room
+//! and no other shard of the chunk. An open chunk is sealed at once only if it has lost a shard.
+//! Not checked: whether a leader makes these decisions in time.
 
 use crate::failure::violation;
 use crate::harness::Scenario;
@@ -35,9 +37,9 @@ async fn run(seed: u64) {
     }
 }
 
-/// Eight servers stand in rooms, racks and hosts, and some lack labels. A chunk lies anywhere on them. Moves must end,
-/// at a placement that is as good as the best of all; the chunk is below policy exactly until then. A new chunk gets
-/// such a placement at once.
+/// Eight servers stand in rooms, racks and hosts, and some lack labels. A chunk lies anywhere on
+/// them. Moves must end, at a placement that is as good as the best of all; the chunk is below
+/// policy exactly until then. A new chunk gets such a placement at once.
 fn crowded_chunks_are_spread(rng: &mut Rng) -> Result<(), String> {
     let mut servers = servers(rng);
     for view in servers.values_mut() {
@@ -84,8 +86,8 @@ fn crowded_chunks_are_spread(rng: &mut Rng) -> Result<(), String> {
     Err(format!("the moves do not end: {chunk:?} on {servers:?}"))
 }
 
-/// There are six failure domains of two servers each, and chunks have three shards. At most one chunk in fifty may have
-/// two shards in one domain.
+/// There are six failure domains of two servers each, and chunks have three shards. At most one
+/// chunk in fifty may have two shards in one domain.
 fn new_chunks_are_spread(rng: &mut Rng) -> Result<(), String> {
     let candidates: Vec<Candidate> = (0..12)
         .map(|id| Candidate {
@@ -116,8 +118,8 @@ fn new_chunks_are_spread(rng: &mut Rng) -> Result<(), String> {
     Ok(())
 }
 
-/// A chunk has two copies and loses one. The new copy must go to another failure domain than the copy that is left,
-/// with at most one exception in fifty repairs.
+/// A chunk has two copies and loses one. The new copy must go to another failure domain than the
+/// copy that is left, with at most one exception in fifty repairs.
 fn repaired_chunks_are_spread(rng: &mut Rng) -> Result<(), String> {
     let mut servers: BTreeMap<ServerId, ServerView> = (0..6)
         .map(|id| {
@@ -197,7 +199,8 @@ fn anywhere(rng: &mut Rng, data: u32, parity: u32) -> pb::Chunk {
     chunk
 }
 
-/// Checks the decisions for a random chunk on random servers, first while it is sealed, then while it is open.
+/// Checks the decisions for a random chunk on random servers, first while it is sealed, then while
+/// it is open.
 fn random_chunk(rng: &mut Rng) -> Result<(), String> {
     let servers = servers(rng);
     let (data, parity) = *rng.pick(&[(1, 1), (1, 2), (2, 1), (4, 2)]);
@@ -206,7 +209,8 @@ fn random_chunk(rng: &mut Rng) -> Result<(), String> {
         chunk.replicas.iter().filter(|_| rng.chance(1, 6)).map(pb::Replica::key).collect();
     stats::add("bad replicas", bad.len() as u64);
     check(&chunk, &servers, &bad, rng.u64())?;
-    // The same chunk while it is open. Copies may have been begun on fewer servers than the layout has.
+    // The same chunk while it is open. Copies may have been begun on fewer servers than the layout
+    // has.
     chunk.set_state(pb::ChunkState::Open);
     if data == 1 {
         chunk.replicas.truncate(2);
@@ -230,7 +234,8 @@ fn has_room(chunk: &pb::Chunk, server: &ServerView) -> bool {
     server.room_bytes > chunk.committed_len / data + (8 << 20)
 }
 
-/// A lost shard that can be rebuilt now, because enough others can be read and a server can take it.
+/// A lost shard that can be rebuilt now, because enough others can be read and a server can take
+/// it.
 fn can_be_rebuilt(
     chunk: &pb::Chunk,
     servers: &BTreeMap<ServerId, ServerView>,

@@ -1,5 +1,5 @@
-//! The chunk store runs random programs on a disk that loses power, fails and fills up (O8). [`crate::models::store`]
-//! says what is checked, and what is not.
+//! The chunk store runs random programs on a disk that loses power, fails and fills up (O8).
+//! [`crate::models::store`] says what is checked, and what is not.
 
 use crate::failure::violation;
 use crate::harness::Scenario;

@@ -1,5 +1,5 @@
-//! The table file is crashed at every change of its disk. It also runs on disks that fail, fill up, misdirect writes
-//! and rot (O8). [`crate::models::tables`] says what is checked, and what is not.
+//! The table file is crashed at every change of its disk. It also runs on disks that fail, fill up,
+//! misdirect writes and rot (O8). [`crate::models::tables`] says what is checked, and what is not.
 
 use crate::failure::violation;
 use crate::harness::Scenario;

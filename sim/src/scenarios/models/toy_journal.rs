@@ -1,8 +1,10 @@
-//! The simulator's own test, which uses no code of the library but `seam`. Clients send numbers to servers. A server
-//! appends each number to a file, syncs it, and acknowledges it. All faults of `world::inject` strike.
+//! The simulator's own test, which uses no code of the library but `seam`. Clients send numbers to
+//! servers. A server appends each number to a file, syncs it, and acknowledges it. All faults of
+//! `world::inject` strike.
 //!
-//! Checked: after healing each acknowledged number is in its server's file (O3), and soon new numbers are acknowledged
-//! (O7). Not checked: anything about MooseNG. With the planted bug RECORD_ACKED_BEFORE_FSYNC a server acknowledges without a sync.
+//! Checked: after healing each acknowledged number is in its server's file (O3), and soon new
+//! numbers are acknowledged (O7). Not checked: anything about MooseNG. With the planted bug
+//! RECORD_ACKED_BEFORE_FSYNC a server acknowledges without a sync.
 
 use crate::disk::SimDisk;
 use crate::failure::{stuck, violation};

@@ -1,5 +1,6 @@
-//! The write-ahead log is crashed at every change of its disk. In `wal_faults` it runs on disks that fail, and each of
-//! many bytes rots in turn (O8). [`crate::models::wal`] says what is checked, and what is not.
+//! The write-ahead log is crashed at every change of its disk. In `wal_faults` it runs on disks
+//! that fail, and each of many bytes rots in turn (O8). [`crate::models::wal`] says what is
+//! checked, and what is not.
 
 use crate::failure::violation;
 use crate::harness::Scenario;

@@ -1,10 +1,10 @@
-//! Machines change their addresses, in an order that the seed draws: while their daemon runs, while it is stopped,
-//! before its network is up, or by swapping with another machine. At the end the whole cluster is renumbered as
-//! docs/guide/networks.md describes it.
+//! Machines change their addresses, in an order that the seed draws: while their daemon runs, while
+//! it is stopped, before its network is up, or by swapping with another machine. At the end the
+//! whole cluster is renumbered as docs/guide/networks.md describes it.
 //!
-//! Checked after each move: the masters know every daemon at its present address, the same masters vote, no daemon has
-//! ended, and a mount that has run since the beginning writes a file. At the end a new mount reads all files (O3, O7).
-//! Not checked: faults of disks and frames during a move.
+//! Checked after each move: the masters know every daemon at its present address, the same masters
+//! vote, no daemon has ended, and a mount that has run since the beginning writes a file. At the
+//! end a new mount reads all files (O3, O7). Not checked: faults of disks and frames during a move.
 
 use crate::cluster::administrator::Administrator;
 use crate::cluster::full::connect;
@@ -55,7 +55,8 @@ async fn run(seed: u64) {
     });
     let mut rng = world.rng("moves");
     for step in 1..=MOVES {
-        // A mount learns of a move from the masters that have stayed, so it needs a moment between two moves.
+        // A mount learns of a move from the masters that have stayed, so it needs a moment between
+        // two moves.
         sleep(world.limits().vouch_period * 2).await;
         move_one(&day, &mut rng, step).await;
         followed(&day).await;
@@ -76,7 +77,8 @@ async fn run(seed: u64) {
     cluster.converge(world).await;
 }
 
-/// Forms a cluster with an identity whose daemons find their own addresses. `prepare` is called before they start.
+/// Forms a cluster with an identity whose daemons find their own addresses. `prepare` is called
+/// before they start.
 pub async fn begin(options: CalmDay, prepare: impl FnOnce(&Day)) -> Day {
     let day = options.prepare();
     Administrator::of(&day.world, &day.cluster, Identified::FromTheStart);
@@ -126,7 +128,8 @@ async fn move_one(day: &Day, rng: &mut Rng, step: u8) {
     stats::count("machines moved");
 }
 
-/// Stops all daemons, and starts them at new addresses. Their configuration names one master, which is returned.
+/// Stops all daemons, and starts them at new addresses. Their configuration names one master, which
+/// is returned.
 async fn renumber(day: &Day, rng: &mut Rng) -> Vec<String> {
     let world = &day.world;
     let mut daemons = [world.names(Role::Master), world.names(Role::Chunkserver)].concat();
@@ -145,7 +148,8 @@ async fn renumber(day: &Day, rng: &mut Rng) -> Vec<String> {
     named
 }
 
-/// O7: waits until the leader's tables have each daemon that the cluster began with at its machine's address.
+/// O7: waits until the leader's tables have each daemon that the cluster began with at its
+/// machine's address.
 pub async fn followed(day: &Day) {
     let Day { world, cluster, .. } = day;
     let masters: Vec<_> = (1..=world.options.masters).map(|number| format!("m{number}")).collect();

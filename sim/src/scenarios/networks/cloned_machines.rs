@@ -1,10 +1,12 @@
-//! The machine of a chunkserver or master is cloned, and the clone starts while the original runs. The seed draws
-//! whether the leader has just restarted, whether the clone's network comes up late, and whether the clone advertises the
-//! original's address. Or the clone starts while the original is down, and the original is the second. Or a
-//! master's clone is out of date by then, and must not take its place.
+//! The machine of a chunkserver or master is cloned, and the clone starts while the original runs.
+//! The seed draws whether the leader has just restarted, whether the clone's network comes up late,
+//! and whether the clone advertises the original's address. Or the clone starts while the original
+//! is down, and the original is the second. Or a master's clone is out of date by then, and must
+//! not take its place.
 //!
-//! Checked: the second one ends and says why, the first one keeps its place, and all files can be read (O3, O7). A
-//! master's refused copy does not start later either. Not checked: a clone that reaches no daemon of the cluster.
+//! Checked: the second one ends and says why, the first one keeps its place, and all files can be
+//! read (O3, O7). A master's refused copy does not start later either. Not checked: a clone that
+//! reaches no daemon of the cluster.
 
 use super::address_changes::{self, FOLLOWED};
 use crate::failure::violation;
@@ -44,7 +46,8 @@ async fn run(seed: u64) {
     let old = world.address(&original);
     let new = world.address(&clone);
     if way == 0 {
-        // The disks have moved to another machine. Then the old machine starts with what is now the copy.
+        // The disks have moved to another machine. Then the old machine starts with what is now the
+        // copy.
         world.set_address(&original, Ipv4Addr::new(10, 9, 9, 9));
         world.set_address(&clone, old);
         world.restart(&clone).await;
@@ -89,7 +92,8 @@ async fn run(seed: u64) {
     cluster.check_tables(world);
 }
 
-/// A follower goes on after it was cloned. While it is down again the clone starts, and the group keeps the old address.
+/// A follower goes on after it was cloned. While it is down again the clone starts, and the group
+/// keeps the old address.
 async fn old_copy_waits(day: &Day, original: &str, clone: &str) {
     let world = &day.world;
     world.restart(original).await;
@@ -110,8 +114,8 @@ async fn old_copy_waits(day: &Day, original: &str, clone: &str) {
     refused(world, clone, "runs already").await;
 }
 
-/// The original has become the leader. Its followers refuse the clone until one of them leads. Afterwards the original
-/// runs again.
+/// The original has become the leader. Its followers refuse the clone until one of them leads.
+/// Afterwards the original runs again.
 async fn old_copy_does_not_vote(day: &Day, original: &str, clone: &str) {
     mooseng_core::mark!("old copy of the leader starts");
     let world = &day.world;

@@ -1,8 +1,9 @@
-//! Many mounts write at once to chunkservers with several slow disks, and every request and reply arrives twice. So
-//! the second copy of a request often finds the first one waiting in the queue of a disk or of the log.
+//! Many mounts write at once to chunkservers with several slow disks, and every request and reply
+//! arrives twice. So the second copy of a request often finds the first one waiting in the queue of
+//! a disk or of the log.
 //!
-//! Checked: no call fails (O7), every file has its bytes (O3), and each replica is on one disk (O6). Not checked:
-//! frames that are lost or late (`frame_chaos`).
+//! Checked: no call fails (O7), every file has its bytes (O3), and each replica is on one disk
+//! (O6). Not checked: frames that are lost or late (`frame_chaos`).
 
 use crate::harness::Scenario;
 use crate::oracles::{chunks, liveness::CONVERGED};

@@ -1,12 +1,13 @@
 //! Machines behind ports of 50, 10 or 2 Mbit/s, with the limits of production.
 //!
-//! In `slow_mount_links` one mount writes 20 MiB, as copies or as k+m, and another one opens the file as soon as it is
-//! closed and reads it. Then the chunkservers stop under the writer. In `slow_server_links` the ports of masters and
-//! chunkservers are slow: a burst of small files is logged, a follower needs a snapshot, and a chunk is repaired.
+//! In `slow_mount_links` one mount writes 20 MiB, as copies or as k+m, and another one opens the
+//! file as soon as it is closed and reads it. Then the chunkservers stop under the writer. In
+//! `slow_server_links` the ports of masters and chunkservers are slow: a burst of small files is
+//! logged, a follower needs a snapshot, and a chunk is repaired.
 //!
-//! Checked: no call fails, and no master is deposed (O7); the bytes are right (O3); they cross once, at the speed of the
-//! link (O18); a transfer that stands still is given up after its deadline (O7). Not checked: other faults meanwhile
-//! (`cluster_chaos`).
+//! Checked: no call fails, and no master is deposed (O7); the bytes are right (O3); they cross
+//! once, at the speed of the link (O18); a transfer that stands still is given up after its
+//! deadline (O7). Not checked: other faults meanwhile (`cluster_chaos`).
 
 use crate::failure::violation;
 use crate::harness::Scenario;
@@ -85,7 +86,8 @@ async fn writes(machine: Machine, mbits: u64) -> Arc<Client> {
     let transfer = Transfer::begin(&world, "c1", Direction::Out);
     let offsets = (0..FILE_BYTES).step_by(CALL_BYTES);
     if world.options.seed % 7 == 5 {
-        // One call makes more bytes dirty than the link carries within the deadline of an operation.
+        // One call makes more bytes dirty than the link carries within the deadline of an
+        // operation.
         calm(client.write(handle, 0, offsets.flat_map(content).collect()).await);
         calm(client.fsync(handle, false).await);
     } else {
@@ -140,7 +142,8 @@ async fn reads(machine: Machine, mbits: u64) -> Arc<Client> {
     client
 }
 
-/// O7: the chunkservers stop in the middle of an append. The client gives its chunk up after the deadline of an append.
+/// O7: the chunkservers stop in the middle of an append. The client gives its chunk up after the
+/// deadline of an append.
 async fn notices_a_stop(client: &Arc<Client>, world: &World) {
     let (_, handle) = create(client, "stopped").await;
     calm(client.write(handle, 0, Bytes::from(vec![1; 2 << 20])).await);
@@ -158,7 +161,8 @@ async fn notices_a_stop(client: &Arc<Client>, world: &World) {
     calm(client.fsync(handle, false).await);
 }
 
-/// Files that are made at once, and files that are made one by one while a follower is down. Each is an inline piece.
+/// Files that are made at once, and files that are made one by one while a follower is down. Each
+/// is an inline piece.
 const BURST_FILES: usize = 600;
 const LATER_FILES: usize = 1_100;
 /// At 2 Mbit/s a chunk of this length takes longer than one command Rebuild may.

@@ -1,8 +1,8 @@
-//! One of the chunkservers is stopped, or gets a narrow port, while a mount writes a stream and reads an older one. In some
-//! runs with a stopped server all disks are busy.
+//! One of the chunkservers is stopped, or gets a narrow port, while a mount writes a stream and
+//! reads an older one. In some runs with a stopped server all disks are busy.
 //!
-//! Checked: no call takes longer than half a second and three calls of a busy disk (invariant N3), and all bytes are right (O3).
-//! Not checked: two such servers.
+//! Checked: no call takes longer than half a second and three calls of a busy disk (invariant N3),
+//! and all bytes are right (O3). Not checked: two such servers.
 
 use crate::failure::violation;
 use crate::harness::Scenario;

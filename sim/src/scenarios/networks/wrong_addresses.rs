@@ -1,9 +1,10 @@
-//! Each chunkserver advertises three addresses: one that no machine reaches, one at which another chunkserver answers, and
-//! its own. Then one of them is lost.
+//! Each chunkserver advertises three addresses: one that no machine reaches, one at which another
+//! chunkserver answers, and its own. Then one of them is lost.
 //!
-//! Checked: mounts write and read, and the leader has the lost replicas rebuilt, so all of them find the address that
-//! leads to the right server (O3, O7). A mount that is cut off from all chunkservers finds that out, and no other
-//! one claims it. Not checked: masters with several addresses.
+//! Checked: mounts write and read, and the leader has the lost replicas rebuilt, so all of them
+//! find the address that leads to the right server (O3, O7). A mount that is cut off from all
+//! chunkservers finds that out, and no other one claims it. Not checked: masters with several
+//! addresses.
 
 use super::address_changes;
 use crate::cluster::chunkserver_ip;

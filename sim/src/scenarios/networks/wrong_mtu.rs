@@ -1,9 +1,11 @@
-//! The port of one machine drops large packets and passes small ones: that of the leader, of a follower, or of a
-//! chunkserver. A mount goes on making files of all sizes. Then the leader of that time dies, unless the masters would
-//! have no majority with good ports. At last the port is mended.
+//! The port of one machine drops large packets and passes small ones: that of the leader, of a
+//! follower, or of a chunkserver. A mount goes on making files of all sizes. Then the leader of
+//! that time dies, unless the masters would have no majority with good ports. At last the port is
+//! mended.
 //!
-//! Checked: files are made and read again soon (O7, O3). A leader with the fault gives way and does not come back; the
-//! fault on another machine causes no election (O7). Everything converges (O4, O10). Not checked: several such ports.
+//! Checked: files are made and read again soon (O7, O3). A leader with the fault gives way and does
+//! not come back; the fault on another machine causes no election (O7). Everything converges (O4,
+//! O10). Not checked: several such ports.
 
 use crate::failure::violation;
 use crate::harness::Scenario;
@@ -24,7 +26,8 @@ pub const SCENARIO: Scenario = Scenario {
     run: |seed| Box::pin(run(seed)),
 };
 
-/// Lengths of files: an inline piece in a small packet, one in a large packet, and a piece of a chunk.
+/// Lengths of files: an inline piece in a small packet, one in a large packet, and a piece of a
+/// chunk.
 const LENGTHS: [usize; 3] = [100, 3_000, 200_000];
 
 async fn run(seed: u64) {
@@ -58,7 +61,8 @@ async fn run(seed: u64) {
     cluster.converge(world).await;
 }
 
-/// O7: a new mount on the machine with this number makes files, and another one reads them, all within `bound`.
+/// O7: a new mount on the machine with this number makes files, and another one reads them, all
+/// within `bound`.
 async fn works(day: &Day, number: u32, bound: Duration) {
     let program = day.program(number, move |machine| async move {
         let files = (0..9).map(|nth| (format!("c{number}-{nth}"), LENGTHS[nth % LENGTHS.len()]));

@@ -1,4 +1,5 @@
-//! The requests that a gateway gets, each compared with the states that the bucket has had meanwhile.
+//! The requests that a gateway gets, each compared with the states that the bucket has had
+//! meanwhile.
 
 use super::{KEYS, Process, STORED};
 use crate::oracles::truth::objects::{BUCKET, Version};
@@ -65,7 +66,8 @@ pub(super) async fn run(process: &Process) {
     process.repeat(step).await;
 }
 
-/// Reads and lists everything, lets the uploads expire, and deletes all keys and the bucket. No call may fail.
+/// Reads and lists everything, lets the uploads expire, and deletes all keys and the bucket. No
+/// call may fail.
 pub(super) async fn audit(process: &Process) {
     let gateway = Gateway::new(process).await;
     let mut rng = process.users.world.rng("audit");
@@ -137,7 +139,8 @@ impl Gateway<'_> {
         self.since(from, key).windows(2).any(|two| two[0] != two[1])
     }
 
-    /// Only a change of the object may end a read of it. A file without a name goes unless its reader pins it in time.
+    /// Only a change of the object may end a read of it. A file without a name goes unless its
+    /// reader pins it in time.
     fn cut_off(&self, from: usize, key: &str, error: Error) -> Error {
         let is_changed = matches!(error, Error::Changed | Error::Failed(Errno::ESTALE));
         self.process.demand(

@@ -1,8 +1,10 @@
-//! Two gateways and two mounts use the same few keys through all faults. The gateways put, copy, upload in parts, get, list and
-//! delete, with and without conditions. The mounts replace files, write them in place, and make and remove directories.
+//! Two gateways and two mounts use the same few keys through all faults. The gateways put, copy,
+//! upload in parts, get, list and delete, with and without conditions. The mounts replace files,
+//! write them in place, and make and remove directories.
 //!
-//! Checked: O25; that each error has a cause (O7); that nothing stays of uploads and dead gateways, in the trash either; O5, O10, O13,
-//! O22 and O23. Not checked: HTTP, signatures and permissions, which tests with real daemons have.
+//! Checked: O25; that each error has a cause (O7); that nothing stays of uploads and dead gateways,
+//! in the trash either; O5, O10, O13, O22 and O23. Not checked: HTTP, signatures and permissions,
+//! which tests with real daemons have.
 
 mod gateway;
 mod mount;
@@ -65,7 +67,8 @@ const KEYS: [&str; 11] =
 pub struct Users {
     world: Arc<World>,
     truth: Truth,
-    /// For a key: a state of the bucket in which it has got an object that a gateway has acknowledged.
+    /// For a key: a state of the bucket in which it has got an object that a gateway has
+    /// acknowledged.
     acknowledged: Mutex<BTreeMap<String, usize>>,
     /// For a key: an inode that a mount's program has given it, and that mount's host.
     renamed: Mutex<BTreeMap<&'static str, (u64, String)>>,
@@ -136,7 +139,8 @@ impl Users {
 }
 
 impl Process {
-    /// Takes steps until the programs are to stop. Each gets random numbers of its own and a key, and returns its name.
+    /// Takes steps until the programs are to stop. Each gets random numbers of its own and a key,
+    /// and returns its name.
     async fn repeat(
         &self,
         step: impl AsyncFn(Rng, &'static str) -> (&'static str, Result<(), Errno>),
@@ -165,7 +169,8 @@ impl Process {
                     stats::count("error: the session ended")
                 }
                 Err(Errno::ENOSPC) if lacks_servers => stats::count("error: too few chunkservers"),
-                // O11: the next descriptor of a closed file reports its loss, once. A step leaves one file dirty at most.
+                // O11: the next descriptor of a closed file reports its loss, once. A step leaves
+                // one file dirty at most.
                 Err(Errno::EIO) if before.lost_bytes > reported => {
                     mooseng_core::mark!("loss reported in a later step");
                     reported = before.lost_bytes;

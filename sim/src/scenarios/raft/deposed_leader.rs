@@ -1,11 +1,13 @@
-//! The leader fails again and again while clients change names and others look names up. Each time it fails in one of
-//! three ways:
-//! - It is cut off together with a client that only looks names up, while others change names with its successor.
+//! The leader fails again and again while clients change names and others look names up. Each time
+//! it fails in one of three ways:
+//! - It is cut off together with a client that only looks names up, while others change names with
+//!   its successor.
 //! - It is killed and starts again at once, before it has applied again all that it had committed.
-//! - It is cut off from the other masters, and killed when its log has entries that no other master has.
+//! - It is cut off from the other masters, and killed when its log has entries that no other master
+//!   has.
 //!
-//! Checked: O1 (no client is answered from a state that was out of date when it asked), O4, O5, O13 (log, votes). Not
-//! checked: file data; how long clients wait.
+//! Checked: O1 (no client is answered from a state that was out of date when it asked), O4, O5, O13
+//! (log, votes). Not checked: file data; how long clients wait.
 
 use crate::cluster::full::Cluster;
 use crate::harness::Scenario;
@@ -40,7 +42,8 @@ pub const SCENARIO: Scenario = Scenario {
     run: |seed| Box::pin(run(seed, 3)),
 };
 
-/// The same with one master, which is the only kind that goes on leading in its term after a restart.
+/// The same with one master, which is the only kind that goes on leading in its term after a
+/// restart.
 pub const ALONE: Scenario = Scenario {
     name: "only_master_restarts",
     about: "the only master is killed and comes back at once, while names change",
@@ -123,7 +126,8 @@ async fn strike(world: &Arc<World>, cluster: &Cluster, rng: &mut Rng, number: u6
             let alone = vec![leader.clone()];
             let others = without(world.names(Role::Master), &leader);
             world.cut(&alone, &others);
-            // Long enough for the writers' next changes to reach its log, too short for it to learn that it is deposed.
+            // Long enough for the writers' next changes to reach its log, too short for it to learn
+            // that it is deposed.
             tokio::time::sleep(Duration::from_millis(ms % 100 + 50)).await;
             world.kill(&leader);
             world.restart(&leader).await;

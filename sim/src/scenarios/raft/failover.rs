@@ -1,10 +1,12 @@
-//! A writer creates, writes and syncs one small file after another while the leader dies again and again: its process
-//! is killed, or its machine loses power without closing a connection. The dead master starts again before the next
-//! leader dies. There are three masters, and messages take about a millisecond.
+//! A writer creates, writes and syncs one small file after another while the leader dies again and
+//! again: its process is killed, or its machine loses power without closing a connection. The dead
+//! master starts again before the next leader dies. There are three masters, and messages take
+//! about a millisecond.
 //!
-//! Checked (O7): the writer sees no error. The *gap* is the longest time from one file to the next while a leader dies.
-//! Every gap is shorter than two seconds, and over all seeds 99 % of the gaps are shorter than one. Not checked: the
-//! content of the files (`cluster_chaos`); clients or chunkservers that die with the leader.
+//! Checked (O7): the writer sees no error. The *gap* is the longest time from one file to the next
+//! while a leader dies. Every gap is shorter than two seconds, and over all seeds 99 % of the gaps
+//! are shorter than one. Not checked: the content of the files (`cluster_chaos`); clients or
+//! chunkservers that die with the leader.
 
 use crate::failure::{stuck, violation};
 use crate::harness::{Scenario, Share};
@@ -44,8 +46,8 @@ const BUCKETS: [(u128, &str); 5] = [
     (u128::MAX, "gaps of 2 s and more"),
 ];
 
-/// If two candidates split the votes, a second election follows, and the gap is longer than a second. Over all seeds
-/// this may happen to one gap in a hundred.
+/// If two candidates split the votes, a second election follows, and the gap is longer than a
+/// second. Over all seeds this may happen to one gap in a hundred.
 pub const GAPS: Share = Share {
     scenario: "failover",
     about: "gaps below 1 s",
@@ -56,8 +58,8 @@ pub const GAPS: Share = Share {
 
 /// Leaders that die in one run.
 const DEATHS: usize = 20;
-/// The writer's pause after each file. It is short beside a gap, and long beside the time that a file takes, so that a
-/// run has fewer files.
+/// The writer's pause after each file. It is short beside a gap, and long beside the time that a
+/// file takes, so that a run has fewer files.
 const PAUSE: Duration = Duration::from_millis(40);
 /// Every gap must be shorter.
 const GAP_MAX: Duration = Duration::from_secs(2);

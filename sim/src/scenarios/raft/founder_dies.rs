@@ -1,8 +1,9 @@
-//! The first master of a new cluster is killed before it has founded the cluster. Until then only its disk holds the
-//! cluster's id and layout. Other masters have already asked to join.
+//! The first master of a new cluster is killed before it has founded the cluster. Until then only
+//! its disk holds the cluster's id and layout. Other masters have already asked to join.
 //!
-//! Checked: the cluster forms when the first master is back (O7). Not checked: a first master that never comes back. In
-//! that case nothing is stored yet, and an operator can set up all masters anew.
+//! Checked: the cluster forms when the first master is back (O7). Not checked: a first master that
+//! never comes back. In that case nothing is stored yet, and an operator can set up all masters
+//! anew.
 
 use crate::harness::Scenario;
 use crate::plan::{self, FaultClass};
@@ -23,7 +24,8 @@ pub const SCENARIO: Scenario = Scenario {
 async fn run(seed: u64) {
     let day = CalmDay::new(seed).masters(3).clients(0).prepare();
     let Day { world, cluster, .. } = &day;
-    // The first master founds the cluster in a round of its background work. This fault point skips every round.
+    // The first master founds the cluster in a round of its background work. This fault point skips
+    // every round.
     plan::choose_point("master: round skipped", Ratio::one_in(1));
     cluster.add(world);
     tokio::time::sleep(Duration::from_millis(world.rng("founder").range(500, 3_000))).await;

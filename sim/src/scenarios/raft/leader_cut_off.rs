@@ -1,9 +1,10 @@
-//! The leader is cut off. With odd seeds it no longer reaches the other masters, but still reaches all other machines.
-//! With even seeds the mount is the only machine that it reaches.
+//! The leader is cut off. With odd seeds it no longer reaches the other masters, but still reaches
+//! all other machines. With even seeds the mount is the only machine that it reaches.
 //!
-//! Checked (O7): chunkservers and a mount that reaches them find the next leader, although the old one goes on
-//! answering. So a writer that needs one chunk after the other goes on, and no server is declared dead. A mount that is
-//! alone with the old leader waits, and its calls do not end in ENOSPC. Not checked: other faults meanwhile.
+//! Checked (O7): chunkservers and a mount that reaches them find the next leader, although the old
+//! one goes on answering. So a writer that needs one chunk after the other goes on, and no server
+//! is declared dead. A mount that is alone with the old leader waits, and its calls do not end in
+//! ENOSPC. Not checked: other faults meanwhile.
 
 use crate::failure::violation;
 use crate::harness::Scenario;
@@ -30,7 +31,8 @@ pub const SCENARIO: Scenario = Scenario {
 /// A whole chunk under small limits.
 const BYTES: usize = 256 << 10;
 const ROUNDS: u64 = 24;
-/// How long the leader is cut off: longer than a chunkserver may be silent, and than a mount waits for space.
+/// How long the leader is cut off: longer than a chunkserver may be silent, and than a mount waits
+/// for space.
 const AWAY: Duration = Duration::from_secs(15);
 // Steps of the scenario: the file is open; the leader is cut off.
 const READY: u8 = 1;
@@ -64,7 +66,8 @@ async fn run(seed: u64) {
     cluster.converge(world).await;
 }
 
-/// Fills one chunk after the other. Only a mount that is alone with the old leader may have to wait.
+/// Fills one chunk after the other. Only a mount that is alone with the old leader may have to
+/// wait.
 async fn writes_chunks(machine: Machine, alone: bool) -> Arc<Client> {
     let client = machine.mount().await;
     let (_, handle) = create(&client, "file").await;

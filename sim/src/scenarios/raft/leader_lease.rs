@@ -1,8 +1,10 @@
-//! A leader's lease rests on one follower, because the leader is cut off from the other. Then that follower is cut off
-//! too while clocks run at different speeds, or it restarts, or the leader asks it to take over.
+//! A leader's lease rests on one follower, because the leader is cut off from the other. Then that
+//! follower is cut off too while clocks run at different speeds, or it restarts, or the leader asks
+//! it to take over.
 //!
-//! Checked (O5): no master has a lease while another one leads in a later term, and the first cut alone causes no
-//! election. Not checked: the answers to reads (`deposed_leader`, `namespace_chaos`).
+//! Checked (O5): no master has a lease while another one leads in a later term, and the first cut
+//! alone causes no election. Not checked: the answers to reads (`deposed_leader`,
+//! `namespace_chaos`).
 
 use crate::failure::violation;
 use crate::harness::Scenario;
@@ -22,7 +24,8 @@ pub const SCENARIO: Scenario = Scenario {
     run: |seed| Box::pin(run(seed)),
 };
 
-/// The leader's clock is slow by this much and the others are fast, which together is within the lease's margin.
+/// The leader's clock is slow by this much and the others are fast, which together is within the
+/// lease's margin.
 const DRIFT_PPM: i64 = 100_000;
 const HOUR_MS: i64 = 3_600_000;
 
@@ -45,7 +48,8 @@ async fn trial(day: &Day, rng: &mut Rng) {
     let (loyal, distant) = followers.split_at(1);
     let before = terms(day);
     if world.options.seed % 3 == 2 {
-        // The leader hands over to the follower whose clock is nearest to the median, which must be the one it reaches.
+        // The leader hands over to the follower whose clock is nearest to the median, which must be
+        // the one it reaches.
         world.step_clock(&distant[0], -2_000);
         sleep(Duration::from_millis(300)).await;
     }

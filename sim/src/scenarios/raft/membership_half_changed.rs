@@ -1,8 +1,8 @@
-//! Each change of the masters' membership takes two steps. While the cluster forms, the master that makes such a change
-//! gives up between the steps again and again, as if it had been killed.
+//! Each change of the masters' membership takes two steps. While the cluster forms, the master that
+//! makes such a change gives up between the steps again and again, as if it had been killed.
 //!
-//! Checked: the leader completes each change, so that one master of three may be lost afterwards (O7). Not checked:
-//! other faults meanwhile (`members_chaos`).
+//! Checked: the leader completes each change, so that one master of three may be lost afterwards
+//! (O7). Not checked: other faults meanwhile (`members_chaos`).
 
 use crate::harness::Scenario;
 use crate::plan::{self, FaultClass};
@@ -26,7 +26,8 @@ const SOON: Duration = Duration::from_secs(3);
 
 async fn run(seed: u64) {
     let calm = CalmDay::new(seed).masters(3).chunkservers(1).copies(1);
-    // Messages take so long that a change is not complete when the fault point makes the master give up.
+    // Messages take so long that a change is not complete when the fault point makes the master
+    // give up.
     let calm = calm.latency_us(4_000, 15_000).drawn_clients().drawn_limits();
     let day = calm.prepare();
     let Day { world, cluster, .. } = &day;

@@ -1,8 +1,9 @@
-//! One of three masters loses its disk, and rejoins the group under another number. Its machine loses power just as the
-//! new member begins to vote.
+//! One of three masters loses its disk, and rejoins the group under another number. Its machine
+//! loses power just as the new member begins to vote.
 //!
-//! Checked: the other two masters go on, and can still change the membership (O7). When the machine is back with
-//! another disk, its master rejoins. Not checked: other faults meanwhile (`members_chaos`).
+//! Checked: the other two masters go on, and can still change the membership (O7). When the machine
+//! is back with another disk, its master rejoins. Not checked: other faults meanwhile
+//! (`members_chaos`).
 
 use crate::harness::Scenario;
 use crate::oracles::liveness::{CONVERGED, LEADER, within};

@@ -1,9 +1,11 @@
-//! An administrator removes one of three masters while another one is down. After that change no majority would be
-//! left, and the change could not even be taken back. When all masters run again, the same removal succeeds.
+//! An administrator removes one of three masters while another one is down. After that change no
+//! majority would be left, and the change could not even be taken back. When all masters run again,
+//! the same removal succeeds.
 //!
-//! Checked: the leader refuses the first removal, and stays leader (O7). After the second removal the Raft group
-//! consists of the other two masters, and the loss of the removed machine changes nothing (O5, O7). Not checked: a
-//! removal in the middle of other changes (`membership_half_changed`).
+//! Checked: the leader refuses the first removal, and stays leader (O7). After the second removal
+//! the Raft group consists of the other two masters, and the loss of the removed machine changes
+//! nothing (O5, O7). Not checked: a removal in the middle of other changes
+//! (`membership_half_changed`).
 
 use crate::failure::{stuck, violation};
 use crate::harness::Scenario;
@@ -50,7 +52,8 @@ async fn run(seed: u64) {
     cluster.has_quorum(world, LEADER).await;
 }
 
-/// Retries the removal until it succeeds. The leader refuses it until the restarted master has answered.
+/// Retries the removal until it succeeds. The leader refuses it until the restarted master has
+/// answered.
 async fn is_removed(day: &Day, node: NodeId) {
     let mut last = Ok(());
     for _ in 0..100 {

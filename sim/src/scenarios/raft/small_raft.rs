@@ -1,14 +1,16 @@
-//! The small world of Raft: three masters on a network without faults, and all programs of one and of two
-//! steps (a proposal, or the death of the leader). In each case one machine loses power at the n-th change of
-//! its disk after the program began. Its un-synced data has one of these fates: nothing survives, everything
-//! survives, only one or two units survive, or only half of one unit. A unit is a sector or a changed name.
+//! The small world of Raft: three masters on a network without faults, and all programs of one and
+//! of two steps (a proposal, or the death of the leader). In each case one machine loses power at
+//! the n-th change of its disk after the program began. Its un-synced data has one of these fates:
+//! nothing survives, everything survives, only one or two units survive, or only half of one unit.
+//! A unit is a sector or a changed name.
 //!
-//! The seed is the number of the case, so that seeds 1 to [`CASES`] are the whole world. It also draws the
-//! latencies. Most programs have fewer changes and fates than the table has room for; the cases beyond their
-//! last one are only counted. If a program has more than the table has room for, the run fails.
+//! The seed is the number of the case, so that seeds 1 to [`CASES`] are the whole world. It also
+//! draws the latencies. Most programs have fewer changes and fates than the table has room for; the
+//! cases beyond their last one are only counted. If a program has more than the table has room for,
+//! the run fails.
 //!
-//! Checked: O4, O5, O7, O10, O13; every answered operation is on every master. Not checked: longer programs,
-//! other faults (`raft_chaos`).
+//! Checked: O4, O5, O7, O10, O13; every answered operation is on every master. Not checked: longer
+//! programs, other faults (`raft_chaos`).
 
 use crate::cluster::raft_only::Masters;
 use crate::cluster::{CLUSTER, client_ip, master_addresses};
@@ -78,11 +80,11 @@ struct Case {
 }
 
 impl Case {
-    /// The case of a seed. Neighbouring seeds are spread over the table, so that a few seeds cover all of its
-    /// dimensions.
+    /// The case of a seed. Neighbouring seeds are spread over the table, so that a few seeds cover
+    /// all of its dimensions.
     fn of(seed: u64) -> Case {
-        // A step that has no common divisor with the number of cases visits all of them. Steps near the
-        // golden section of that number spread the seeds best.
+        // A step that has no common divisor with the number of cases visits all of them. Steps near
+        // the golden section of that number spread the seeds best.
         let number = (seed.wrapping_sub(1) % CASES) * 13_349 % CASES;
         let rest = number / FATES;
         let fate = (number % FATES) as usize;
@@ -138,8 +140,8 @@ fn progress<T>(done: &Done, look: impl FnOnce(&mut Progress) -> T) -> T {
     look(&mut done.lock())
 }
 
-/// Waits until the victim's disk has stopped at the change of the case, and takes the machine's power away.
-/// Returns the counter of the result.
+/// Waits until the victim's disk has stopped at the change of the case, and takes the machine's
+/// power away. Returns the counter of the result.
 async fn crash(world: &World, victim: &str, case: &Case, done: &Done) -> &'static str {
     let disk = world.disks(victim)[0].clone();
     let mut over_ms = 0;

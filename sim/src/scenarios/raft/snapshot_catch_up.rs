@@ -1,10 +1,11 @@
-//! One of three masters starts again after it was stopped for so long that it needs a snapshot. At the same moment
-//! another master is killed. Sending the snapshot takes several election timeouts, and meanwhile the two running
-//! masters must not depose each other. Then the killed master starts again, and must catch up while a client never
-//! stops making files. While one of the two receives its snapshot, another program fills its disk.
+//! One of three masters starts again after it was stopped for so long that it needs a snapshot. At
+//! the same moment another master is killed. Sending the snapshot takes several election timeouts,
+//! and meanwhile the two running masters must not depose each other. Then the killed master starts
+//! again, and must catch up while a client never stops making files. While one of the two receives
+//! its snapshot, another program fills its disk.
 //!
-//! Checked: files can be made again within a minute; both masters catch up under load, also the one whose disk was full
-//! for a while (O7); all masters agree (O4). Not checked: crashes meanwhile.
+//! Checked: files can be made again within a minute; both masters catch up under load, also the one
+//! whose disk was full for a while (O7); all masters agree (O4). Not checked: crashes meanwhile.
 
 use crate::cluster::full::Cluster;
 use crate::disk::SimDisk;
@@ -109,8 +110,8 @@ async fn make(client: &Arc<Client>, number: u64) -> Result<(), Errno> {
     written.and(synced)
 }
 
-/// Waits until a master receives a snapshot and fills its disk. Frees the space again a moment after the master has
-/// given the snapshot up.
+/// Waits until a master receives a snapshot and fills its disk. Frees the space again a moment
+/// after the master has given the snapshot up.
 async fn fill_under_snapshot(disk: Arc<SimDisk>, mut rng: Rng) {
     let arrives = || disk.paths().iter().any(|path| path == ARRIVING);
     while !arrives() {

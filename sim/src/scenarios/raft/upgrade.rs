@@ -1,10 +1,12 @@
-//! Masters are upgraded one at a time, under load: the seeds take turns to begin with the rules of each release, and
-//! with files that were written by these rules. After that one master is started with the old program again.
+//! Masters are upgraded one at a time, under load: the seeds take turns to begin with the rules of
+//! each release, and with files that were written by these rules. After that one master is started
+//! with the old program again.
 //!
-//! Checked: the leader raises the rules when the last master knows them, and not before (invariant V1). All masters have the
-//! same tables after each log entry (O4). Every answer is the model's (O1). Files hold what was written (O3). The old
-//! program does not start with tables that follow the new rules, and the group goes on without it. Not checked: the old
-//! program itself, as the simulated one lacks only the knowledge of the rules; other faults meanwhile.
+//! Checked: the leader raises the rules when the last master knows them, and not before (invariant
+//! V1). All masters have the same tables after each log entry (O4). Every answer is the model's
+//! (O1). Files hold what was written (O3). The old program does not start with tables that follow
+//! the new rules, and the group goes on without it. Not checked: the old program itself, as the
+//! simulated one lacks only the knowledge of the rules; other faults meanwhile.
 
 use crate::failure::violation;
 use crate::harness::Scenario;
@@ -117,7 +119,8 @@ async fn restart(day: &Day, name: &str, rules: u32) {
     day.world.restart(name).await;
 }
 
-/// Starts one master with the old program again, which refuses the new tables. The other masters go on.
+/// Starts one master with the old program again, which refuses the new tables. The other masters go
+/// on.
 async fn goes_back(day: &Day, old: u32, rng: &mut Rng) {
     let Day { world, cluster, .. } = day;
     let name = rng.pick(&world.names(Role::Master)).clone();

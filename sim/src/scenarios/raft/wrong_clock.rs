@@ -1,10 +1,12 @@
-//! The wall clocks of masters jump by an hour, ahead or back, and later return. Either only the leader's clock jumps,
-//! or two of three clocks in the same direction. A client makes directories all the time. No other fault strikes.
+//! The wall clocks of masters jump by an hour, ahead or back, and later return. Either only the
+//! leader's clock jumps, or two of three clocks in the same direction. A client makes directories
+//! all the time. No other fault strikes.
 //!
-//! Checked (invariant B3): a leader whose clock alone has jumped hands over to another master within ten seconds, and stays
-//! a follower. Leaders do not change again and again. The client sees no error, and waits at most two seconds (O7). The
-//! time of a new directory is within ten seconds of the median of the masters' clocks (O10). Not
-//! checked: clocks that differ while faults strike (`raft_chaos`, `frame_chaos`).
+//! Checked (invariant B3): a leader whose clock alone has jumped hands over to another master
+//! within ten seconds, and stays a follower. Leaders do not change again and again. The client sees
+//! no error, and waits at most two seconds (O7). The time of a new directory is within ten seconds
+//! of the median of the masters' clocks (O10). Not checked: clocks that differ while faults strike
+//! (`raft_chaos`, `frame_chaos`).
 
 use crate::failure::{stuck, violation};
 use crate::harness::Scenario;
@@ -181,8 +183,8 @@ fn jump(world: &Arc<World>, watch: &Watch, struck: &[String], by_ms: i64) {
     watch.look();
 }
 
-/// O7: watches the leaders after a jump. The master whose clock is `wrong` hands over in time, and does not lead
-/// again; leaders do not change again and again.
+/// O7: watches the leaders after a jump. The master whose clock is `wrong` hands over in time, and
+/// does not lead again; leaders do not change again and again.
 async fn settle(day: &Day, wrong: Option<&String>) {
     let Day { world, cluster, .. } = day;
     let began = trace::now_ns();

@@ -1,7 +1,9 @@
-//! Three regions with one master each, 30, 80 or 150 ms apart, as the seed says. The timeline shows what calls take.
+//! Three regions with one master each, 30, 80 or 150 ms apart, as the seed says. The timeline shows
+//! what calls take.
 //!
-//! Checked (O7): the bounds on these times; no election when a region returns or is cut off in one direction; `status`
-//! warns of the longest distance only. Not checked: the content of files (`region_chaos`).
+//! Checked (O7): the bounds on these times; no election when a region returns or is cut off in one
+//! direction; `status` warns of the longest distance only. Not checked: the content of files
+//! (`region_chaos`).
 
 use crate::cluster::administrator::Administrator;
 use crate::failure::{stuck, violation};
@@ -30,7 +32,8 @@ pub const SCENARIO: Scenario = Scenario {
     run: |seed| Box::pin(run(seed)),
 };
 
-/// The median of a writer's pauses when the leader's region goes is at most 1 s at 30 ms, and 1.2 s at 80 ms.
+/// The median of a writer's pauses when the leader's region goes is at most 1 s at 30 ms, and 1.2 s
+/// at 80 ms.
 pub const PAUSES: Share = Share {
     scenario: "far_masters",
     about: "pauses within their bound",
@@ -39,7 +42,8 @@ pub const PAUSES: Share = Share {
     percent: 50,
 };
 
-/// What a query and a commit may take without any distance, milliseconds. No simulated wait is shorter than one.
+/// What a query and a commit may take without any distance, milliseconds. No simulated wait is
+/// shorter than one.
 const NEAR_MS: u64 = 5;
 const COMMIT_MS: u64 = 8;
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -254,8 +258,8 @@ async fn stays(day: &Day) {
     }
 }
 
-/// The leader's region loses power under a writer of another region. It writes small files, and in the
-/// last two rounds chunks.
+/// The leader's region loses power under a writer of another region. It writes small files, and in
+/// the last two rounds chunks.
 async fn goes(day: &Day, trip: u64, round: u32) {
     let world = &day.world;
     let made = Arc::new(Mutex::new(Vec::new()));

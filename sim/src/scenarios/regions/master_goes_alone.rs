@@ -1,10 +1,12 @@
-//! One master misses the last commands of the others, in which they make, change and delete files. Then their regions
-//! burn or are cut off, and it goes on alone. The regions return, and at last their masters join again, empty.
+//! One master misses the last commands of the others, in which they make, change and delete files.
+//! Then their regions burn or are cut off, and it goes on alone. The regions return, and at last
+//! their masters join again, empty.
 //!
-//! Checked: `--alone` is refused while a majority answers, and without the lost regions' names; the survivor has all
-//! its names, and the bytes of its region (O3); no id is given twice; a mount forgets what it has cached of the other
-//! history (O2); old masters stop; exactly the files that give EIO are listed; a process that starts with an old
-//! credential follows the survivor only if it is told to (invariant H2); O4, O6, O10.
+//! Checked: `--alone` is refused while a majority answers, and without the lost regions' names; the
+//! survivor has all its names, and the bytes of its region (O3); no id is given twice; a mount
+//! forgets what it has cached of the other history (O2); old masters stop; exactly the files that
+//! give EIO are listed; a process that starts with an old credential follows the survivor only if
+//! it is told to (invariant H2); O4, O6, O10.
 
 use crate::cluster::administrator::Administrator;
 use crate::failure::violation;
@@ -41,7 +43,8 @@ pub const SCENARIO: Scenario = Scenario {
 
 const RETURNED: &str = "masters that joined a survivor";
 const PATIENCE: Duration = Duration::from_secs(180);
-/// Steps: the watching mount may read the other history's bytes; it has; the new history has its own; it has read them.
+/// Steps: the watching mount may read the other history's bytes; it has; the new history has its
+/// own; it has read them.
 const CHANGED: u8 = 1;
 const CACHED: u8 = 2;
 const CHANGED_ANEW: u8 = 3;
@@ -138,7 +141,8 @@ impl Run {
         self.is_cut.store(true, Ordering::Relaxed);
     }
 
-    /// Runs `work`, which begins by adding a machine. That machine is cut off like the others of its region.
+    /// Runs `work`, which begins by adding a machine. That machine is cut off like the others of
+    /// its region.
     async fn apart(&self, work: impl Future<Output = ()>) {
         let cuts = async {
             if self.is_cut.load(Ordering::Relaxed) {
@@ -245,7 +249,8 @@ impl Run {
         }
     }
 
-    /// A process that starts with a credential of the old epoch follows the survivor only if it has the key.
+    /// A process that starts with a credential of the old epoch follows the survivor only if it has
+    /// the key.
     async fn needs_to_be_told(&self, key: &str) {
         let old = self.world().newcomers.admission(&format!("c{}", self.client(0)));
         let key = key.to_owned();

@@ -1,9 +1,11 @@
-//! A mount asks an observer, whose log lags by half a second, while a mount in the leader's region changes things. Then
-//! the observer is cut off together with the leader, and at last the mount moves to another region.
+//! A mount asks an observer, whose log lags by half a second, while a mount in the leader's region
+//! changes things. Then the observer is cut off together with the leader, and at last the mount
+//! moves to another region.
 //!
-//! Checked: the age of every answer (O1), and what docs/reference/sharing.md promises about freshness (O2): a mount
-//! sees its own changes, and those of others after a second; an open finds the file that another mount has closed, and
-//! none that it has removed (invariant G6). O7: `open_age` and a moved mount get near answers.
+//! Checked: the age of every answer (O1), and what docs/reference/sharing.md promises about
+//! freshness (O2): a mount sees its own changes, and those of others after a second; an open finds
+//! the file that another mount has closed, and none that it has removed (invariant G6). O7:
+//! `open_age` and a moved mount get near answers.
 
 use crate::failure::violation;
 use crate::harness::Scenario;
@@ -168,7 +170,8 @@ async fn sees_changes(writer: &Mount<'_>, reader: &Mount<'_>, file: InodeId, uid
     }
 }
 
-/// The observer answers about a file that has not changed for long, and the reader then gets its share (invariant S8).
+/// The observer answers about a file that has not changed for long, and the reader then gets its
+/// share (invariant S8).
 async fn shares_quiet_file(writer: &Mount<'_>, reader: &Mount<'_>, file: InodeId) {
     sleep(Duration::from_secs(11)).await;
     reader.run(async |client| client.drop_caches()).await;
@@ -203,7 +206,8 @@ async fn finds_closed_files(writer: &Mount<'_>, reader: &Mount<'_>, dirs: [Inode
     }
 }
 
-/// The holder gets the directory, of which only the observer has told the reader, and removes its file.
+/// The holder gets the directory, of which only the observer has told the reader, and removes its
+/// file.
 async fn misses_removed_file(holder: &Mount<'_>, reader: &Mount<'_>, dir: InodeId) {
     sleep(Duration::from_secs(1)).await;
     let old = calm(reader.lookup(dir).await);

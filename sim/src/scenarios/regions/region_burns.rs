@@ -1,9 +1,11 @@
-//! Mounts in three regions write files of a class that survives a region, has a home, or has no policy. The class
-//! moves, a region is silent for a while, and then one burns under load and is given up.
+//! Mounts in three regions write files of a class that survives a region, has a home, or has no
+//! policy. The class moves, a region is silent for a while, and then one burns under load and is
+//! given up.
 //!
-//! Checked: shards lie where the policy says (O6); a mount reads copies of its own region; a silent region causes no
-//! copying; a class that survives a region loses nothing that was synced, and otherwise `region lost` names exactly the
-//! files that give EIO, until the region returns (O3). Not checked: other faults at the same time (`region_chaos`).
+//! Checked: shards lie where the policy says (O6); a mount reads copies of its own region; a silent
+//! region causes no copying; a class that survives a region loses nothing that was synced, and
+//! otherwise `region lost` names exactly the files that give EIO, until the region returns (O3).
+//! Not checked: other faults at the same time (`region_chaos`).
 
 use crate::failure::violation;
 use crate::harness::Scenario;
@@ -104,7 +106,8 @@ fn is_placed(day: &Day, home: &str, survives: bool) -> Result<(), String> {
     Ok(())
 }
 
-/// A region is cut off for much longer than a single server may be silent: in one run of fifty for ten minutes.
+/// A region is cut off for much longer than a single server may be silent: in one run of fifty for
+/// ten minutes.
 async fn falls_silent(day: &Day, region: usize) {
     let world = &day.world;
     let before = stats::get(FAR_READS);

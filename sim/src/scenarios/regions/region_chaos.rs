@@ -1,9 +1,9 @@
-//! `cluster_chaos` and `namespace_chaos` in three regions, which are also cut off as a whole, in one
-//! direction or in both. Masters lag, mounts move, and the regions get another order. The class of all files keeps
-//! getting another home, other copies or another policy.
+//! `cluster_chaos` and `namespace_chaos` in three regions, which are also cut off as a whole, in
+//! one direction or in both. Masters lag, mounts move, and the regions get another order. The class
+//! of all files keeps getting another home, other copies or another policy.
 //!
-//! Checked: all that these scenarios check, and the age of every answer (O1). Not checked: how long calls take
-//! (`far_masters`).
+//! Checked: all that these scenarios check, and the age of every answer (O1). Not checked: how long
+//! calls take (`far_masters`).
 
 use crate::cluster::full::Cluster;
 use crate::harness::Scenario;

@@ -1,9 +1,11 @@
-//! A class has copies in the next region. [`SCENARIO`]: mounts in three regions write, and the home burns under load.
-//! [`SLOW`]: one large chunk crosses a slow link, which is cut on the way, and then a fast one with a limit.
+//! A class has copies in the next region. [`SCENARIO`]: mounts in three regions write, and the home
+//! burns under load. [`SLOW`]: one large chunk crosses a slow link, which is cut on the way, and
+//! then a fast one with a limit.
 //!
-//! Checked: each byte crosses once, also over a cut and a new leader; the limit holds; a full link causes no election;
-//! mounts read the copy of their region; a file that stays open is copied too; no more is lost than `status` has shown,
-//! and nothing if the class survives a region (O3); O6. Not checked: other faults at the same time (`region_chaos`).
+//! Checked: each byte crosses once, also over a cut and a new leader; the limit holds; a full link
+//! causes no election; mounts read the copy of their region; a file that stays open is copied too;
+//! no more is lost than `status` has shown, and nothing if the class survives a region (O3); O6.
+//! Not checked: other faults at the same time (`region_chaos`).
 
 use crate::failure::{stuck, violation};
 use crate::harness::Scenario;
@@ -84,7 +86,8 @@ async fn run(seed: u64) {
     burns(&day, home, survives, &synced, vet).await;
 }
 
-/// O3: of the files that were synced before `status` was asked, no more are lost than it has shown, and no older ones.
+/// O3: of the files that were synced before `status` was asked, no more are lost than it has shown,
+/// and no older ones.
 fn vet_loss(day: &Day, (asked, shown): (u64, &pb::RegionStatus), synced: &Synced, lost: &[String]) {
     let mut gone = synced.lock().clone();
     let all = gone.len();

@@ -1,5 +1,6 @@
-//! The regions have an order. The first one goes, comes back unsteadily, then with a wrong clock, then without its
-//! chunkservers, and at last whole. In every fourth run the first region loses its voter and keeps an observer.
+//! The regions have an order. The first one goes, comes back unsteadily, then with a wrong clock,
+//! then without its chunkservers, and at last whole. In every fourth run the first region loses its
+//! voter and keeps an observer.
 //!
 //! Checked (O7): which region leads at each step; a writer gets no error; bad orders are refused.
 
@@ -60,7 +61,8 @@ async fn run(seed: u64) {
     world.step_clock(&master, 3_600_000);
     sleep(quiet * 3).await;
     leads(&day, second, "the first has a wrong clock");
-    // One silent chunkserver would count as dead after a while, but a whole silent region does not (invariant R2).
+    // One silent chunkserver would count as dead after a while, but a whole silent region does not
+    // (invariant R2).
     let mut servers = world.names(Role::Chunkserver);
     servers.retain(|server| there.contains(server));
     let masters = world.names(Role::Master);
@@ -74,7 +76,8 @@ async fn run(seed: u64) {
     stats::count(RETURNS);
 }
 
-/// The observer stands in the last of [`REGIONS`], beside master 6. It must not keep the next region from leading.
+/// The observer stands in the last of [`REGIONS`], beside master 6. It must not keep the next
+/// region from leading.
 async fn observer_comes_first(day: &Day) {
     let second = usize::from(region_of(&day.leader().await) == 0);
     day.cluster.order_regions(&day.world, &[REGIONS[2], REGIONS[second]]).await.expect("an order");

@@ -1,8 +1,9 @@
-//! A chunkserver is drained while a mount has files open. The chunks move to other servers, but the mount remembers the
-//! old ones.
+//! A chunkserver is drained while a mount has files open. The chunks move to other servers, but the
+//! mount remembers the old ones.
 //!
-//! Checked: the mount reads the rest of the files without an error and as they were written, although it first asks a
-//! server that no longer has the chunk (O2, O3). Not checked: other faults at the same time (`damage_chaos` has them).
+//! Checked: the mount reads the rest of the files without an error and as they were written,
+//! although it first asks a server that no longer has the chunk (O2, O3). Not checked: other faults
+//! at the same time (`damage_chaos` has them).
 
 use crate::failure::violation;
 use crate::harness::Scenario;
@@ -26,10 +27,12 @@ pub const SCENARIO: Scenario = Scenario {
 };
 
 const FILES: usize = 6;
-/// Size of each file. When the mount reads the first block, its read-ahead does not reach the second half.
+/// Size of each file. When the mount reads the first block, its read-ahead does not reach the
+/// second half.
 const BYTES: usize = 3 << 20;
 
-/// Steps of the scenario: the files are open and their first blocks read; a chunkserver is drained; the rest is read.
+/// Steps of the scenario: the files are open and their first blocks read; a chunkserver is drained;
+/// the rest is read.
 const OPENED: u8 = 1;
 const DRAINED: u8 = 2;
 const READ: u8 = 3;
@@ -46,7 +49,8 @@ async fn run(seed: u64) {
         cluster.drain(world, rng.range(1, 4) as u32).await;
         cluster.empties(world).await;
     }
-    // The seed decides whether the mount reads before or after the drained server has deleted its replicas.
+    // The seed decides whether the mount reads before or after the drained server has deleted its
+    // replicas.
     tokio::time::sleep(Duration::from_millis(rng.range(0, 5_000))).await;
     steps.reach(DRAINED);
     steps.wait_for(READ).await;

@@ -1,8 +1,10 @@
-//! Under a writer, one lasting fault after the other strikes and is mended. The masters check the cluster regularly.
+//! Under a writer, one lasting fault after the other strikes and is mended. The masters check the
+//! cluster regularly.
 //!
-//! Checked (O21): each fault is named, and all complaints end with it. A new leader does not show lost chunks as fine or
-//! a draining server as empty. Files on silent servers are listed as unreadable. A server in maintenance causes neither
-//! a complaint nor repair. Not checked: what the writer's calls return.
+//! Checked (O21): each fault is named, and all complaints end with it. A new leader does not show
+//! lost chunks as fine or a draining server as empty. Files on silent servers are listed as
+//! unreadable. A server in maintenance causes neither a complaint nor repair. Not checked: what the
+//! writer's calls return.
 
 use crate::cluster::rows::{chunks_with_data, machine};
 use crate::failure::violation;
@@ -249,7 +251,8 @@ async fn drains(day: &Day, admin: &Administrator<'_>, server: u64) {
     drain(true).await;
 }
 
-/// A server is off for three times as long as its death would take, and then for longer than its maintenance.
+/// A server is off for three times as long as its death would take, and then for longer than its
+/// maintenance.
 async fn maintains(day: &Day, admin: &Administrator<'_>, (name, server): (&str, u64)) {
     let dead = day.world.limits().server_dead;
     let call = Call::Maintain(pb::MaintainCmd {

@@ -1,8 +1,8 @@
-//! `cluster_chaos` whose only faults are lost heartbeats of chunkservers, up to eight in a row, again and
-//! again.
+//! `cluster_chaos` whose only faults are lost heartbeats of chunkservers, up to eight in a row,
+//! again and again.
 //!
-//! Checked: all that `cluster_chaos` checks. No chunkserver is declared dead, because that takes the time of twelve
-//! heartbeats (O7). Not checked: other lost frames (`frame_chaos`).
+//! Checked: all that `cluster_chaos` checks. No chunkserver is declared dead, because that takes
+//! the time of twelve heartbeats (O7). Not checked: other lost frames (`frame_chaos`).
 
 use crate::harness::Scenario;
 use crate::rng::{Ratio, Rng};
@@ -22,9 +22,9 @@ pub const SCENARIO: Scenario = Scenario {
     run: |seed| Box::pin(run(seed)),
 };
 
-/// Most heartbeats that are lost in a row. Each costs at most half a second, and the next one may reach a master that
-/// does not lead. With the pause before the first heartbeat all this takes at least a second less than `server_dead`,
-/// which is 6 s.
+/// Most heartbeats that are lost in a row. Each costs at most half a second, and the next one may
+/// reach a master that does not lead. With the pause before the first heartbeat all this takes at
+/// least a second less than `server_dead`, which is 6 s.
 const LOST_MAX: u32 = 8;
 
 async fn run(seed: u64) {

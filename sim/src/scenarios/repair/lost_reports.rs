@@ -1,9 +1,11 @@
-//! `cluster_chaos` in which only two kinds of calls fail: those by which masters and chunkservers tell each
-//! other their state, and appends. Connections break at these calls, and their handlers are dropped. So clients give
-//! chunks up, and the masters seal them. One or two leaders die early on.
+//! `cluster_chaos` in which only two kinds of calls fail: those by which masters and chunkservers
+//! tell each other their state, and appends. Connections break at these calls, and their handlers
+//! are dropped. So clients give chunks up, and the masters seal them. One or two leaders die early
+//! on.
 //!
-//! Checked: all that `cluster_chaos` checks, above all convergence (O6, O7): what a lost call should have told is told
-//! again later. Not checked: faults of other calls (`frame_chaos`); crashes of other machines (`cluster_chaos`).
+//! Checked: all that `cluster_chaos` checks, above all convergence (O6, O7): what a lost call
+//! should have told is told again later. Not checked: faults of other calls (`frame_chaos`);
+//! crashes of other machines (`cluster_chaos`).
 
 use crate::cluster::full::Cluster;
 use crate::harness::Scenario;
@@ -32,7 +34,8 @@ pub const SCENARIO: Scenario = Scenario {
     run: |seed| Box::pin(run(seed)),
 };
 
-/// Calls that tell the state of a machine, and Append: when an append fails, its writer gives the chunk up.
+/// Calls that tell the state of a machine, and Append: when an append fails, its writer gives the
+/// chunk up.
 const CALLS: [&str; 6] = ["Heartbeat", "Digests", "Report", "ReportChunk", "Seal", "Append"];
 
 async fn run(seed: u64) {
@@ -49,7 +52,8 @@ async fn run(seed: u64) {
     let mut options = Options { masters, chunkservers, net, ..drawn };
     options.faults.kinds.clear();
     options.points = false;
-    // With small limits the chunkservers' frequent full reports would soon make up for all lost calls.
+    // With small limits the chunkservers' frequent full reports would soon make up for all lost
+    // calls.
     options.tiny = false;
     cluster_chaos::work_with(options, |world, cluster| {
         seam::spawn(kill_leaders(world.clone(), cluster.clone(), rng));
@@ -57,7 +61,8 @@ async fn run(seed: u64) {
     .await;
 }
 
-/// Kills one or two leaders early on, so that the calls to and from the next leader fail for most of the run.
+/// Kills one or two leaders early on, so that the calls to and from the next leader fail for most
+/// of the run.
 async fn kill_leaders(world: Arc<World>, cluster: Cluster, mut rng: Rng) {
     for _ in 0..rng.range(1, 3) {
         tokio::time::sleep(Duration::from_millis(rng.range(300, 1500))).await;

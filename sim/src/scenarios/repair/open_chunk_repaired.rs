@@ -1,10 +1,11 @@
-//! A mount writes and syncs files, and keeps its last chunk open. One of the chunk's two servers loses a part of it:
-//! the server's disk comes back without the replica, a block rots while the server runs, or the last block rots before
-//! a restart. Later the other server is lost for good.
+//! A mount writes and syncs files, and keeps its last chunk open. One of the chunk's two servers
+//! loses a part of it: the server's disk comes back without the replica, a block rots while the
+//! server runs, or the last block rots before a restart. Later the other server is lost for good.
 //!
-//! Checked: by then the chunk is whole again without the writer's help (O6), and another mount reads what was written
-//! (O3). Before the damage the masters seal no chunk that its writer still uses, although reports of chunkservers
-//! overtake appends and commits (O6). Not checked: other faults.
+//! Checked: by then the chunk is whole again without the writer's help (O6), and another mount
+//! reads what was written (O3). Before the damage the masters seal no chunk that its writer still
+//! uses, although reports of chunkservers overtake appends and commits (O6). Not checked: other
+//! faults.
 
 use crate::cluster::full::Cluster;
 use crate::cluster::rows::{homes, machine};
@@ -40,14 +41,16 @@ const FILES: usize = 45;
 /// Where data begins in the file of a replica: after the header and the CRC table.
 pub const DATA: u64 = 4096 + (64 << 10);
 pub const BLOCK: u64 = 4096;
-// Steps of the scenario: the files are written; one replica is damaged and repaired, and the other server is lost.
+// Steps of the scenario: the files are written; one replica is damaged and repaired, and the other
+// server is lost.
 const WRITTEN: u8 = 1;
 const LOST: u8 = 2;
 
 async fn run(seed: u64) {
     let day = CalmDay::new(seed).begin().await;
     let Day { world, cluster, steps } = &day;
-    // Chunkservers report with every heartbeat, so that many reports are under way during appends and commits.
+    // Chunkservers report with every heartbeat, so that many reports are under way during appends
+    // and commits.
     plan::choose_point("chunkserver: report begun anew", Ratio::one_in(1));
     let program = day.program(1, writes_and_stays);
     steps.wait_for(WRITTEN).await;
@@ -103,8 +106,8 @@ async fn damage(world: &World, victim: &str, chunk: &Chunk, seed: u64) {
         }
         0 => {}
         1 => {
-            // When the server starts, it checks the blocks behind the length that the replica's header records, and
-            // cuts the replica off at the first bad one.
+            // When the server starts, it checks the blocks behind the length that the replica's
+            // header records, and cuts the replica off at the first bad one.
             rot(&disk, &path, last_block);
             if plan::strikes(FaultClass::Kill) {
                 world.kill(victim);

@@ -1,9 +1,11 @@
-//! Files lie in racks, as copies or as k+m. One rack goes off and returns, after a short time or after its chunks were
-//! rebuilt elsewhere; or it is only switched on when the files exist. More files are written while it is off, and in
-//! half of the runs the leader dies while the chunks move back.
+//! Files lie in racks, as copies or as k+m. One rack goes off and returns, after a short time or
+//! after its chunks were rebuilt elsewhere; or it is only switched on when the files exist. More
+//! files are written while it is off, and in half of the runs the leader dies while the chunks move
+//! back.
 //!
-//! Checked: `status` counts chunks as below policy while they lie unevenly, and none afterwards; they return to all
-//! racks (O6), and hold what was written (O3). Not checked: other faults (`damage_chaos`).
+//! Checked: `status` counts chunks as below policy while they lie unevenly, and none afterwards;
+//! they return to all racks (O6), and hold what was written (O3). Not checked: other faults
+//! (`damage_chaos`).
 
 use crate::cluster::rows::{chunks_with_data, machine};
 use crate::failure::violation;
@@ -124,7 +126,8 @@ async fn below_policy(day: &Day) -> Result<u64, String> {
     Ok(day.cluster.status(&day.world).await?.below_policy)
 }
 
-/// Writes each file by a mount of its own, and so into a chunk of its own. The mounts stay, and keep their chunks open.
+/// Writes each file by a mount of its own, and so into a chunk of its own. The mounts stay, and
+/// keep their chunks open.
 async fn writes(machine: Machine) -> Vec<Arc<Client>> {
     // Only whole stripes are stored as k+m.
     let data = machine.world().options.data as usize;

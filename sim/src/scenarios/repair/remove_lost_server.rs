@@ -1,11 +1,12 @@
-//! One of two chunkservers is lost for good, and an administrator asks the masters to remove it. They refuse while the
-//! server is alive, while it may come back, while it has the only replica of a file that can be read, and while there
-//! is no other server to copy its chunks to; then they remove it. Later its machine comes back, first with the old disk
-//! and then with an empty one.
+//! One of two chunkservers is lost for good, and an administrator asks the masters to remove it.
+//! They refuse while the server is alive, while it may come back, while it has the only replica of
+//! a file that can be read, and while there is no other server to copy its chunks to; then they
+//! remove it. Later its machine comes back, first with the old disk and then with an empty one.
 //!
-//! Checked: the masters remove no server that a chunk still needs (O6), and keep no row of a removed one (O10). They
-//! refuse the old disk, and take the machine with the empty disk as a new server. Files hold what was written (O3). Not
-//! checked: a change of leaders during the removal, except while the rows are purged.
+//! Checked: the masters remove no server that a chunk still needs (O6), and keep no row of a
+//! removed one (O10). They refuse the old disk, and take the machine with the empty disk as a new
+//! server. Files hold what was written (O3). Not checked: a change of leaders during the removal,
+//! except while the rows are purged.
 
 use crate::cluster::full::Cluster;
 use crate::cluster::is_chunkserver;
@@ -40,8 +41,8 @@ pub const SCENARIO: Scenario = Scenario {
 
 /// Half of these files are removed while the server is away.
 const FILES: usize = 12;
-// Steps of the scenario: the files are made; the server is lost; half of the files are removed; the server is replaced;
-// the other files are read.
+// Steps of the scenario: the files are made; the server is lost; half of the files are removed; the
+// server is replaced; the other files are read.
 const MADE: u8 = 1;
 const LOST: u8 = 2;
 const UNLINKED: u8 = 3;
@@ -79,8 +80,8 @@ async fn run(seed: u64) {
     chunks::check(world, cluster).await;
 }
 
-/// Makes files, each in a chunk of its own. Removes half of them while the server is away, and reads the others when it
-/// has been replaced.
+/// Makes files, each in a chunk of its own. Removes half of them while the server is away, and
+/// reads the others when it has been replaced.
 async fn uses_files(machine: Machine) -> [Arc<Client>; 2] {
     for name in names(FILES) {
         make(&machine.mount().await, &name).await;
@@ -129,11 +130,13 @@ async fn dies(world: &World, cluster: &Cluster, server: ServerId) {
     .await;
 }
 
-/// The masters remove a server only when all of its chunks are on two others. For that a new one must be added.
+/// The masters remove a server only when all of its chunks are on two others. For that a new one
+/// must be added.
 async fn is_removed(world: &Arc<World>, cluster: &Cluster, server: ServerId) {
     for _ in 0..8 {
         tokio::time::sleep(Duration::from_millis(500)).await;
-        // The reason is not checked: until the other server's next heartbeat it may still be about that one.
+        // The reason is not checked: until the other server's next heartbeat it may still be about
+        // that one.
         match cluster.remove(world, server).await {
             Ok(()) => violation("O6", format!("{server} is removed, and chunks have one copy")),
             Err(_) => stats::count("removals refused"),
@@ -177,7 +180,8 @@ async fn is_forgotten(world: &World, cluster: &Cluster, server: ServerId) {
     }
 }
 
-/// Number of rows that name a server: of chunks with a replica on it, and of replicas that it should delete.
+/// Number of rows that name a server: of chunks with a replica on it, and of replicas that it
+/// should delete.
 fn rows_of(view: &impl Read, server: ServerId) -> usize {
     let chunks = view.range::<Chunks>(&ChunkId(0), None).flatten();
     let chunks = chunks.filter(|(_, chunk)| homes(chunk).any(|home| home == server)).count();
@@ -186,7 +190,8 @@ fn rows_of(view: &impl Read, server: ServerId) -> usize {
     chunks + view.range::<Doomed>(&first(server), Some(&first(next))).count()
 }
 
-/// The machine of the removed server starts with its old disk, which the masters refuse, and then with an empty one.
+/// The machine of the removed server starts with its old disk, which the masters refuse, and then
+/// with an empty one.
 async fn comes_back(world: &World, cluster: &Cluster, name: &str) {
     let number = name.trim_start_matches('s').parse().expect("s1, s2, ...");
     let is_known = || {

@@ -1,9 +1,9 @@
-//! A chunkserver is away until it counts as dead. Just before repair begins, the server that repair would copy to
-//! gets an empty disk: another chunkserver answers at its address from then on.
+//! A chunkserver is away until it counts as dead. Just before repair begins, the server that repair
+//! would copy to gets an empty disk: another chunkserver answers at its address from then on.
 //!
-//! Checked: repair builds nothing there on behalf of the old server, as no master would ever delete such a copy; the
-//! files are whole with the copies that are built later (O3, O6). Not checked: a writer in place of repair, other
-//! faults (`damage_chaos`).
+//! Checked: repair builds nothing there on behalf of the old server, as no master would ever delete
+//! such a copy; the files are whole with the copies that are built later (O3, O6). Not checked: a
+//! writer in place of repair, other faults (`damage_chaos`).
 
 use crate::cluster::full::Cluster;
 use crate::cluster::rows::{chunks_with_data, machine};
@@ -39,8 +39,8 @@ async fn run(seed: u64) {
     let dies = plan::strikes(FaultClass::Kill);
     if dies {
         world.kill(&away_machine);
-        // The masters measure the silence from the last heartbeat, which came at most one interval before the kill. So
-        // this sleep ends at least one interval before repair begins.
+        // The masters measure the silence from the last heartbeat, which came at most one interval
+        // before the kill. So this sleep ends at least one interval before repair begins.
         let limits = world.limits();
         tokio::time::sleep(limits.server_dead - 2 * limits.server_heartbeat).await;
     }
@@ -61,7 +61,8 @@ async fn run(seed: u64) {
     chunks::check(world, cluster).await;
 }
 
-/// A server of the first chunk with data, and the only server without a copy of it, each with its machine.
+/// A server of the first chunk with data, and the only server without a copy of it, each with its
+/// machine.
 fn victims(world: &World, cluster: &Cluster) -> [(ServerId, String); 2] {
     let view = cluster.calm_view(world);
     let (_, homes) = chunks_with_data(&view).pop_first().expect("files were synced");

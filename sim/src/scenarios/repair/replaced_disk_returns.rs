@@ -1,9 +1,10 @@
-//! A machine gets an empty disk, and runs another chunkserver at the old address. When the chunks of the old server are
-//! repaired elsewhere, the leader restarts, and it still has to delete the old replicas. Then the machine gets its old
-//! disk back.
+//! A machine gets an empty disk, and runs another chunkserver at the old address. When the chunks
+//! of the old server are repaired elsewhere, the leader restarts, and it still has to delete the
+//! old replicas. Then the machine gets its old disk back.
 //!
-//! Checked: the old replicas are deleted on the old disk, although another server answered at its address meanwhile
-//! (O6). Not checked: repair that is under way when the disk is replaced (`repair_target_replaced`).
+//! Checked: the old replicas are deleted on the old disk, although another server answered at its
+//! address meanwhile (O6). Not checked: repair that is under way when the disk is replaced
+//! (`repair_target_replaced`).
 
 use crate::cluster::full::Cluster;
 use crate::cluster::rows::{chunks_with_data, machine};

@@ -1,9 +1,9 @@
-//! Files have three copies, or two data and two parity shards. A chunkserver is killed, and stays down until it is
-//! declared dead. Of each chunk on it one of the other shards is rotten, and no process has noticed that. So repair has
-//! good sources and a bad one.
+//! Files have three copies, or two data and two parity shards. A chunkserver is killed, and stays
+//! down until it is declared dead. Of each chunk on it one of the other shards is rotten, and no
+//! process has noticed that. So repair has good sources and a bad one.
 //!
-//! Checked: repair builds what was written (O3, O6), and the rotten shards are repaired as well (O6). Not checked: rot
-//! that comes while servers are away (`damage_chaos`).
+//! Checked: repair builds what was written (O3, O6), and the rotten shards are repaired as well
+//! (O6). Not checked: rot that comes while servers are away (`damage_chaos`).
 
 use crate::cluster::rows::{chunks_with_data, machine};
 use crate::failure::violation;
@@ -29,12 +29,13 @@ pub const SCENARIO: Scenario = Scenario {
 };
 
 const FILES: usize = 8;
-/// Long enough for several stripes. Shorter files are copied even if their class has data and parity shards.
+/// Long enough for several stripes. Shorter files are copied even if their class has data and
+/// parity shards.
 const BYTES: usize = 400_000;
 /// The byte that rots is one of the first so many of a shard.
 const ROTS_WITHIN: u64 = 1_000;
-/// The shards rot this long before `server_dead` has passed since the kill. The masters measure the silence from the
-/// last heartbeat, so this is more than the interval between two heartbeats.
+/// The shards rot this long before `server_dead` has passed since the kill. The masters measure the
+/// silence from the last heartbeat, so this is more than the interval between two heartbeats.
 const BEFORE: Duration = Duration::from_millis(600);
 /// Where data begins in the file of a replica: after the header and the CRC table.
 const DATA: u64 = 4096 + (64 << 10);
@@ -78,7 +79,8 @@ fn server_of_most(chunks: &BTreeMap<ChunkId, Vec<ServerId>>) -> ServerId {
     each.into_iter().max_by_key(|(_, chunks)| *chunks).expect("files were synced").0
 }
 
-/// For each chunk with a shard on the server that is away, lets a byte of one of the other shards rot.
+/// For each chunk with a shard on the server that is away, lets a byte of one of the other shards
+/// rot.
 fn rot(world: &World, view: &impl Read, chunks: &BTreeMap<ChunkId, Vec<ServerId>>, away: ServerId) {
     let mut rng = world.rng("rot");
     for (chunk, homes) in chunks.iter().filter(|(_, homes)| homes.contains(&away)) {

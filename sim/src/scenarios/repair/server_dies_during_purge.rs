@@ -1,7 +1,8 @@
 //! A chunkserver dies while the leader, whose disk is slow, has many removed files to purge.
 //!
-//! Checked: the leader declares the server dead in time, although each round of its background work takes so long that
-//! the leader could take it for a stall of its own process (O7). Not checked: the repairs that follow (`damage_chaos`).
+//! Checked: the leader declares the server dead in time, although each round of its background work
+//! takes so long that the leader could take it for a stall of its own process (O7). Not checked:
+//! the repairs that follow (`damage_chaos`).
 
 use crate::harness::Scenario;
 use crate::oracles::liveness::within;
@@ -35,7 +36,8 @@ const FILES: usize = 200;
 const PIECES: u64 = 16;
 /// Longest time that a call of the leader's disk takes, milliseconds.
 const SLOW_MS: u64 = 300;
-/// How long the scenario waits for each of its steps: removing the files takes long while that disk is slow.
+/// How long the scenario waits for each of its steps: removing the files takes long while that disk
+/// is slow.
 const PATIENCE: Duration = Duration::from_secs(400);
 // Steps of the scenario: the files are made; the disk is slow; the files are removed.
 const MADE: u8 = 1;

@@ -1,9 +1,10 @@
-//! Two chunkservers are killed one after the other, and stay down until they are declared dead and their chunks are
-//! repaired elsewhere. Then all files are removed. One server starts again, and later the other one. They still have
-//! replicas of the deleted chunks.
+//! Two chunkservers are killed one after the other, and stay down until they are declared dead and
+//! their chunks are repaired elsewhere. Then all files are removed. One server starts again, and
+//! later the other one. They still have replicas of the deleted chunks.
 //!
-//! Checked: the masters tell each server to delete these replicas (O6), also while the other server, with a replica of
-//! the same chunk, is still down. Not checked: other faults meanwhile (`members_chaos`).
+//! Checked: the masters tell each server to delete these replicas (O6), also while the other
+//! server, with a replica of the same chunk, is still down. Not checked: other faults meanwhile
+//! (`members_chaos`).
 
 use crate::cluster::full::Cluster;
 use crate::cluster::rows::{chunks_with_data, machine};
@@ -35,7 +36,8 @@ pub const SCENARIO: Scenario = Scenario {
 };
 
 const FILES: usize = 12;
-// Steps of the scenario: the files are made; both servers are dead and their chunks repaired; the files are removed.
+// Steps of the scenario: the files are made; both servers are dead and their chunks repaired; the
+// files are removed.
 const MADE: u8 = 1;
 const REPAIRED: u8 = 2;
 const REMOVED: u8 = 3;
@@ -56,8 +58,9 @@ async fn run(seed: u64) {
     steps.wait_for(REMOVED).await;
     chunks_are_deleted(world, cluster).await;
     stats::add("replicas that outlived their chunks", outlived(world, cluster, None) as u64);
-    // The server with the higher number starts first. In the masters' tables the replicas of the other server come
-    // first, and cannot be deleted yet. They must not delay the deletion on this server.
+    // The server with the higher number starts first. In the masters' tables the replicas of the
+    // other server come first, and cannot be deleted yet. They must not delay the deletion on this
+    // server.
     let [(_, lower_machine), (higher, higher_machine)] = &homes;
     world.restart(higher_machine).await;
     replicas_are_deleted(world, cluster, *higher).await;
@@ -66,7 +69,8 @@ async fn run(seed: u64) {
     chunks::check(world, cluster).await;
 }
 
-/// O6: waits until all chunks are deleted. Open ones do not count, because a mount keeps one for its next writes.
+/// O6: waits until all chunks are deleted. Open ones do not count, because a mount keeps one for
+/// its next writes.
 async fn chunks_are_deleted(world: &World, cluster: &Cluster) {
     within("ms until no chunk was left", CONVERGED, trace::now_ns(), || {
         let view = cluster.leader_view(world)?;

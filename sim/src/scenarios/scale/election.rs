@@ -1,8 +1,8 @@
 //! The leader of a full cluster loses power while all mounts change files.
 //!
-//! Checked (O24): there is one election; calls pause for less than 2 s; the new leader soon knows all replicas, and its thread
-//! never stands still for long; idle, it uses less than a tenth of a core. Not checked: the tables, which lack the files of the
-//! chunks.
+//! Checked (O24): there is one election; calls pause for less than 2 s; the new leader soon knows
+//! all replicas, and its thread never stands still for long; idle, it uses less than a tenth of a
+//! core. Not checked: the tables, which lack the files of the chunks.
 
 use super::{MEASURED, PATIENCE, judge, measured, stock};
 use crate::cluster::rows::machine;

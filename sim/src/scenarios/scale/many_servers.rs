@@ -1,8 +1,9 @@
-//! A mount with a fast port writes and reads streams on eight chunkservers with slow ones. In other runs six mounts sync on one
-//! slow disk. The limits are those of production.
+//! A mount with a fast port writes and reads streams on eight chunkservers with slow ones. In other
+//! runs six mounts sync on one slow disk. The limits are those of production.
 //!
-//! Checked (O24): the streams get most of what all servers carry, and their extents are long; syncs do not wait for each other;
-//! the bytes are right (O3). Not checked: faults meanwhile (`everything`); a slow port of the mount (`slow_mount_links`).
+//! Checked (O24): the streams get most of what all servers carry, and their extents are long; syncs
+//! do not wait for each other; the bytes are right (O3). Not checked: faults meanwhile
+//! (`everything`); a slow port of the mount (`slow_mount_links`).
 
 use super::{MBITS, MEASURED, at_least, measured, narrow};
 use crate::failure::violation;
@@ -63,7 +64,8 @@ fn content(stream: u64, call: u64) -> Bytes {
     [stream as u8, call as u8].repeat(CALL_BYTES as usize / 2).into()
 }
 
-/// On so many servers and mounts, so many streams get these shares of the ports when written and read, per cent.
+/// On so many servers and mounts, so many streams get these shares of the ports when written and
+/// read, per cent.
 async fn streams(
     seed: u64,
     [servers, mounts, count]: [u64; 3],

@@ -1,5 +1,6 @@
-//! Speed and the masters' work as a cluster grows. Most runs here are *measured*: their machines have processors, and their disks
-//! a speed. The scenarios without seeds take minutes and gigabytes; `benches/scale.py` runs them.
+//! Speed and the masters' work as a cluster grows. Most runs here are *measured*: their machines
+//! have processors, and their disks a speed. The scenarios without seeds take minutes and
+//! gigabytes; `benches/scale.py` runs them.
 
 mod election;
 mod many_servers;

@@ -1,7 +1,8 @@
 //! The shortcuts of a large cluster must hide nothing. Seeds take turns among three of them.
 //!
-//! Checked: digests show a new leader a damaged replica, and its recovery (O21); a packed listing follows all changes (O1); the bytes
-//! that a chunkserver has copied for the mover survive a blackout (O3). Not checked: other faults meanwhile (`everything`).
+//! Checked: digests show a new leader a damaged replica, and its recovery (O21); a packed listing
+//! follows all changes (O1); the bytes that a chunkserver has copied for the mover survive a
+//! blackout (O3). Not checked: other faults meanwhile (`everything`).
 
 use super::PATIENCE;
 use crate::cluster::rows::machine;

@@ -1,5 +1,6 @@
-//! Fills a cluster with millions of sealed chunks that no mount has written. Their rows go straight into the masters' tables, and
-//! their replicas into the stocks of the disks. No file refers to them.
+//! Fills a cluster with millions of sealed chunks that no mount has written. Their rows go straight
+//! into the masters' tables, and their replicas into the stocks of the disks. No file refers to
+//! them.
 
 use crate::cluster::rows::machine;
 use crate::disk::rated::{RatedDisk, Speed, Stock};
@@ -22,7 +23,8 @@ use std::time::Duration;
 pub const LAYOUT: pb::Layout = pb::Layout { data: 4, parity: 2 };
 const SHARDS: usize = (LAYOUT.data + LAYOUT.parity) as usize;
 
-/// The chunk and the shard of each replica on a disk, by the number of its directory (docs/internals/disk-format.md).
+/// The chunk and the shard of each replica on a disk, by the number of its directory
+/// (docs/internals/disk-format.md).
 struct Replicas(BTreeMap<u8, Vec<(u64, u32)>>);
 
 impl Stock for Replicas {

@@ -1,7 +1,7 @@
 //! One mount for every three chunkservers writes three streams, and another one reads them.
 //!
-//! Checked (O24): while all streams run, they fill most of the servers' ports, and no byte is written twice. Not checked: the
-//! bytes, which are zeros; how long the last stream takes.
+//! Checked (O24): while all streams run, they fill most of the servers' ports, and no byte is
+//! written twice. Not checked: the bytes, which are zeros; how long the last stream takes.
 
 use super::{MBITS, MEASURED, PATIENCE, judge, measured, narrow, size};
 use crate::harness::Scenario;

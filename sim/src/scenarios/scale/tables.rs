@@ -1,7 +1,8 @@
 //! Tables that are too large to be read or copied in passing.
 //!
-//! Checked (O24): a restarted master reads few pages for a few names, and hardly any on its own thread for removals; a follower
-//! that is interrupted during a snapshot gets few bytes twice. Not checked: other faults meanwhile (`everything`).
+//! Checked (O24): a restarted master reads few pages for a few names, and hardly any on its own
+//! thread for removals; a follower that is interrupted during a snapshot gets few bytes twice. Not
+//! checked: other faults meanwhile (`everything`).
 
 use super::{MEASURED, PATIENCE, judge, measured, stock};
 use crate::disk::rated::{COLD_READS, COLD_READS_INLINE};

@@ -1,8 +1,8 @@
-//! A further chunkserver with a replica of each chunk is lost. After the repair the file is converted from two copies to 2+1,
-//! in a large cluster while another server is silent.
+//! A further chunkserver with a replica of each chunk is lost. After the repair the file is
+//! converted from two copies to 2+1, in a large cluster while another server is silent.
 //!
-//! Checked (O24): both are quicker than a few servers could be, and the bytes do not pass a master. Not checked: the bytes, which
-//! are zeros (`converted`).
+//! Checked (O24): both are quicker than a few servers could be, and the bytes do not pass a master.
+//! Not checked: the bytes, which are zeros (`converted`).
 
 use super::{MBITS, MEASURED, PATIENCE, judge, measured, narrow, size};
 use crate::cluster::full::set_state;

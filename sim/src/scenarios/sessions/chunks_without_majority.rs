@@ -1,9 +1,9 @@
-//! The leader is without the other masters for ten times as long as an operation may take. Meanwhile a mount's chunk
-//! has failed, and the mount asks the leader for another one again and again. When the other masters are back, the
-//! leader commits all of these requests.
+//! The leader is without the other masters for ten times as long as an operation may take.
+//! Meanwhile a mount's chunk has failed, and the mount asks the leader for another one again and
+//! again. When the other masters are back, the leader commits all of these requests.
 //!
-//! Checked: the mount can write again (O7), and soon it has at most one open chunk, because a session may have only few
-//! of them (O6). Not checked: other faults.
+//! Checked: the mount can write again (O7), and soon it has at most one open chunk, because a
+//! session may have only few of them (O6). Not checked: other faults.
 
 use crate::harness::Scenario;
 use crate::oracles::liveness::{CONVERGED, within};
@@ -47,7 +47,8 @@ async fn run(seed: u64) {
     let others = day.followers();
     if plan::strikes(FaultClass::Kill) {
         others.iter().for_each(|name| world.kill(name));
-        // A restarted chunkserver has another incarnation, so the mount gives its open chunk up (invariant A1).
+        // A restarted chunkserver has another incarnation, so the mount gives its open chunk up
+        // (invariant A1).
         for name in world.names(Role::Chunkserver) {
             world.kill(&name);
             world.restart(&name).await;

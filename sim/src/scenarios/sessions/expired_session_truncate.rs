@@ -1,8 +1,10 @@
-//! A mount is cut off from all other machines. It truncates a file, gets no answer, and gives up. Its session expires,
-//! and another mount rewrites the file before the first one is connected again.
+//! A mount is cut off from all other machines. It truncates a file, gets no answer, and gives up.
+//! Its session expires, and another mount rewrites the file before the first one is connected
+//! again.
 //!
-//! Checked: the truncation is not carried out in the mount's next session (invariant B1): the file is as the other mount
-//! left it (O3). Not checked: a truncation that reaches the masters in time (`late_truncate`); other faults.
+//! Checked: the truncation is not carried out in the mount's next session (invariant B1): the file
+//! is as the other mount left it (O3). Not checked: a truncation that reaches the masters in time
+//! (`late_truncate`); other faults.
 
 use super::expired_session_writes::{
     CONNECTED, CUT_OFF, EXPIRED, REWRITTEN, SYNCED, WRITTEN_BACK, outlives_its_session,
@@ -32,7 +34,8 @@ const BYTES: usize = 60_000;
 /// The length that the truncation asks for.
 const SIZE: u64 = 10_000;
 const NAME: &str = "file";
-/// Bytes that fill the file: at first, then from the mount that is cut off, and at last from the other mount.
+/// Bytes that fill the file: at first, then from the mount that is cut off, and at last from the
+/// other mount.
 const FIRST: u8 = 1;
 const LOST: u8 = 2;
 const LAST: u8 = 3;
@@ -53,7 +56,8 @@ async fn cuts_in_vain(machine: Machine) -> Arc<Client> {
     let (_, beside) = create(&client, "beside").await;
     machine.steps.reach(SYNCED);
     machine.steps.wait_for(CUT_OFF).await;
-    // An operation that gets no answer, so that the truncation waits behind it in the session's stream.
+    // An operation that gets no answer, so that the truncation waits behind it in the session's
+    // stream.
     calm(client.write(beside, 0, vec![LOST; 100].into()).await);
     calm(client.write(handle, 0, vec![LOST; BYTES].into()).await);
     let set = SetAttr { size: Some(SIZE), ..SetAttr::default() };

@@ -1,9 +1,10 @@
-//! A mount is cut off from all other machines until its session has expired. Meanwhile it writes to more small files
-//! than its session's stream takes, and another mount rewrites the same files. Then the first mount is connected again.
+//! A mount is cut off from all other machines until its session has expired. Meanwhile it writes to
+//! more small files than its session's stream takes, and another mount rewrites the same files.
+//! Then the first mount is connected again.
 //!
-//! Checked: the writes of the expired session are not committed in the mount's next session (invariant B1): each file holds
-//! what the other mount wrote (O3). Not checked: larger files, whose chunks belong to a session (`damage_chaos`); other
-//! faults.
+//! Checked: the writes of the expired session are not committed in the mount's next session
+//! (invariant B1): each file holds what the other mount wrote (O3). Not checked: larger files,
+//! whose chunks belong to a session (`damage_chaos`); other faults.
 
 use crate::cluster::full::Errand;
 use crate::failure::violation;
@@ -31,13 +32,15 @@ pub const SCENARIO: Scenario = Scenario {
 const FILES: usize = 300;
 /// Few enough for an inline piece, which needs no chunk.
 const BYTES: usize = 100;
-/// Bytes that fill the files: at first, then from the mount that is cut off, and at last from the other mount.
+/// Bytes that fill the files: at first, then from the mount that is cut off, and at last from the
+/// other mount.
 const FIRST: u8 = 1;
 const LOST: u8 = 2;
 const LAST: u8 = 3;
 
-/// Steps of [`outlives_its_session`]: the first mount has synced its files; it is cut off; its session has expired; the
-/// other mount has rewritten the files; the first mount is connected again; its write-backs have ended.
+/// Steps of [`outlives_its_session`]: the first mount has synced its files; it is cut off; its
+/// session has expired; the other mount has rewritten the files; the first mount is connected
+/// again; its write-backs have ended.
 pub(super) const SYNCED: u8 = 1;
 pub(super) const CUT_OFF: u8 = 2;
 pub(super) const EXPIRED: u8 = 3;
@@ -52,9 +55,9 @@ async fn run(seed: u64) {
     outlives_its_session(&day, [first, other]).await;
 }
 
-/// Cuts the first of two mounts off from all other machines until its session has expired. The other mount then
-/// rewrites the files that both know, and the first one is connected again. When its write-backs have ended, the other
-/// mount reads the files.
+/// Cuts the first of two mounts off from all other machines until its session has expired. The
+/// other mount then rewrites the files that both know, and the first one is connected again. When
+/// its write-backs have ended, the other mount reads the files.
 pub(super) async fn outlives_its_session(day: &Day, [first, other]: [Errand; 2]) {
     let Day { world, cluster, steps } = day;
     steps.wait_for(SYNCED).await;
@@ -76,7 +79,8 @@ pub(super) async fn outlives_its_session(day: &Day, [first, other]: [Errand; 2])
     cluster.converge(world).await;
 }
 
-/// Makes the files and keeps them open. Writes to them while the mount is cut off, and syncs them afterwards.
+/// Makes the files and keeps them open. Writes to them while the mount is cut off, and syncs them
+/// afterwards.
 async fn writes_in_vain(machine: Machine) -> Arc<Client> {
     let client = machine.mount().await;
     let mut files: Vec<Handle> = Vec::new();

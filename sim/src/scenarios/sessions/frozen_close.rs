@@ -1,9 +1,10 @@
-//! While the masters are down, a mount with `-o sync_close` writes a file and closes it. Its machine is frozen until
-//! the deadline of the close has passed and the session has expired.
+//! While the masters are down, a mount with `-o sync_close` writes a file and closes it. Its
+//! machine is frozen until the deadline of the close has passed and the session has expired.
 //!
-//! Checked: if close succeeds, another mount reads what was written (O3). If close fails, and an application
-//! nevertheless renames the file over another one, the other name holds one of the two files, and it is whole (O3). Not
-//! checked: errors of other descriptors (`error_reporting`); other faults.
+//! Checked: if close succeeds, another mount reads what was written (O3). If close fails, and an
+//! application nevertheless renames the file over another one, the other name holds one of the two
+//! files, and it is whole (O3). Not checked: errors of other descriptors (`error_reporting`); other
+//! faults.
 
 use crate::failure::violation;
 use crate::harness::Scenario;
@@ -81,7 +82,8 @@ async fn writes_and_closes(machine: Machine) -> Arc<Client> {
     client
 }
 
-/// Renames the file over the other one, as `prog > file; mv file other` does in a shell although the close has failed.
+/// Renames the file over the other one, as `prog > file; mv file other` does in a shell although
+/// the close has failed.
 async fn replace(client: &Arc<Client>, reader: &Arc<Client>) {
     let renamed = client.rename(ROOT, NAME.as_bytes(), ROOT, OTHER.as_bytes(), 0).await;
     let handle = open(reader, OTHER, READ_ONLY).await;

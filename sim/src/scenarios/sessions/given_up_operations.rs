@@ -1,8 +1,9 @@
-//! The masters are down for longer than a mount retries an operation. The mount begins a create, an unlink or a rename,
-//! and gives it up. The masters carry it out when they are back.
+//! The masters are down for longer than a mount retries an operation. The mount begins a create, an
+//! unlink or a rename, and gives it up. The masters carry it out when they are back.
 //!
-//! Checked: afterwards no inode is pinned for the mount except the file that it has open (O10). No query waits beyond
-//! its deadline, however many are asked at the same time (O7). Not checked: other faults.
+//! Checked: afterwards no inode is pinned for the mount except the file that it has open (O10). No
+//! query waits beyond its deadline, however many are asked at the same time (O7). Not checked:
+//! other faults.
 
 use crate::failure::violation;
 use crate::harness::Scenario;
@@ -34,10 +35,11 @@ pub const SCENARIO: Scenario = Scenario {
 const READY: u8 = 1;
 const AWAY: u8 = 2;
 const GIVEN_UP: u8 = 3;
-/// How long the scenario waits for each of its steps. A mount gives an operation up after two minutes.
+/// How long the scenario waits for each of its steps. A mount gives an operation up after two
+/// minutes.
 const PATIENCE: Duration = Duration::from_secs(300);
-/// By then the mount does not rely on the directories that it holds, because it has not heard from the masters. Before
-/// that it would not wait for them.
+/// By then the mount does not rely on the directories that it holds, because it has not heard from
+/// the masters. Before that it would not wait for them.
 const LEASES_OVER: Duration = Duration::from_millis(2_500);
 /// Queries that wait at the same time: more than the calls that a mount has under way.
 const QUERIES: u64 = 9;
@@ -53,7 +55,8 @@ async fn run(seed: u64) {
     steps.reach(AWAY);
     steps.wait_for(GIVEN_UP).await;
     day.restart(&masters).await;
-    // By then the mount has the answer to the late operation, and has unpinned its inode with the next keepalive.
+    // By then the mount has the answer to the late operation, and has unpinned its inode with the
+    // next keepalive.
     tokio::time::sleep(Duration::from_secs(4)).await;
     let nothing_kept = || {
         let leader = cluster.leader(world).ok_or("no leader")?;
@@ -107,7 +110,8 @@ async fn make(client: &Arc<Client>, name: &str) -> Result<(), Errno> {
     Ok(())
 }
 
-/// O7: sends several queries while the masters are down. Each ends at its deadline, or a few seconds later.
+/// O7: sends several queries while the masters are down. Each ends at its deadline, or a few
+/// seconds later.
 async fn queries_end(client: &Arc<Client>, deadline: Duration) {
     let asked = trace::now_ns();
     // Not at the same moment, because the client would send such queries in one call.

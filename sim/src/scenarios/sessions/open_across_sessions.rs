@@ -1,8 +1,8 @@
-//! A mount with open files is frozen until its session has expired, and continues in a new session. Then another mount
-//! removes the files.
+//! A mount with open files is frozen until its session has expired, and continues in a new session.
+//! Then another mount removes the files.
 //!
-//! Checked: the open files stay readable (O3), because the mount has pinned them anew. Not checked: bytes that were not
-//! committed before the freeze (`write_after_sleep`).
+//! Checked: the open files stay readable (O3), because the mount has pinned them anew. Not checked:
+//! bytes that were not committed before the freeze (`write_after_sleep`).
 
 use crate::failure::violation;
 use crate::harness::Scenario;
@@ -27,9 +27,11 @@ pub const SCENARIO: Scenario = Scenario {
 };
 
 const FILES: usize = 6;
-/// After this time a mount has pinned its open files, and the masters have purged removed files that no mount pins.
+/// After this time a mount has pinned its open files, and the masters have purged removed files
+/// that no mount pins.
 const A_WHILE: Duration = Duration::from_secs(12);
-// Steps: the files are open; the mount runs again; it has pinned its files in the next session; they are removed.
+// Steps: the files are open; the mount runs again; it has pinned its files in the next session;
+// they are removed.
 const OPEN: u8 = 1;
 const THAWED: u8 = 2;
 const ANEW: u8 = 3;

@@ -1,8 +1,9 @@
-//! A program clones with wrong descriptors, within one file, just after a truncation, and with a lock that its session has taken
-//! along.
+//! A program clones with wrong descriptors, within one file, just after a truncation, and with a
+//! lock that its session has taken along.
 //!
-//! Checked: each mistake gets its error; no clone goes beyond the source's end or shows cut bytes (O2); a descriptor that has lost
-//! its lock neither gives nor takes bytes (O15). Not checked: clones under faults (`everything`).
+//! Checked: each mistake gets its error; no clone goes beyond the source's end or shows cut bytes
+//! (O2); a descriptor that has lost its lock neither gives nor takes bytes (O15). Not checked:
+//! clones under faults (`everything`).
 
 use crate::failure::violation;
 use crate::harness::Scenario;

@@ -1,7 +1,9 @@
-//! A program closes files just when the mount has asked the masters to pin them, and opens them again. Later another
-//! mount removes these files. Other files are removed by the same mount while they are closed and opened again.
+//! A program closes files just when the mount has asked the masters to pin them, and opens them
+//! again. Later another mount removes these files. Other files are removed by the same mount while
+//! they are closed and opened again.
 //!
-//! Checked: open files stay readable although their last name is gone (O3). Not checked: other faults.
+//! Checked: open files stay readable although their last name is gone (O3). Not checked: other
+//! faults.
 
 use crate::failure::violation;
 use crate::harness::Scenario;
@@ -26,8 +28,8 @@ pub const SCENARIO: Scenario = Scenario {
 };
 
 const FILES: usize = 12;
-/// After this time the mount has pinned its open files, although some messages come late, and the masters have purged
-/// removed files that no mount pins.
+/// After this time the mount has pinned its open files, although some messages come late, and the
+/// masters have purged removed files that no mount pins.
 const A_WHILE: Duration = Duration::from_secs(12);
 
 async fn run(seed: u64) {
@@ -65,8 +67,8 @@ async fn removed_elsewhere(client: &Arc<Client>, other: &Arc<Client>, name: &str
     read(client, again, name).await;
 }
 
-/// Removes a file while it is closed and opened again on the same mount. Opening it may fail. If it succeeds, the file
-/// must stay readable.
+/// Removes a file while it is closed and opened again on the same mount. Opening it may fail. If it
+/// succeeds, the file must stay readable.
 async fn removed_here(client: &Arc<Client>, name: &str, mut rng: Rng) {
     let (inode, first) = open(client, name).await;
     tokio::time::sleep(Duration::from_millis(rng.range(500, 1500))).await;
@@ -89,7 +91,8 @@ async fn open(client: &Arc<Client>, name: &str) -> (InodeId, Handle) {
     (inode, calm(client.open(inode, READ_ONLY).await))
 }
 
-/// O3: reads an open file that has no name left. The mount has nothing cached, so the bytes come from the chunkservers.
+/// O3: reads an open file that has no name left. The mount has nothing cached, so the bytes come
+/// from the chunkservers.
 async fn read(client: &Arc<Client>, handle: Handle, name: &str) {
     tokio::time::sleep(A_WHILE).await;
     client.drop_caches();

@@ -1,7 +1,8 @@
-//! A mount's first call opens a session, but the answer is lost. The mount is then cut off from all other machines
-//! until that session has expired.
+//! A mount's first call opens a session, but the answer is lost. The mount is then cut off from all
+//! other machines until that session has expired.
 //!
-//! Checked: the mount has a session soon after it reaches the masters again (O7). Not checked: anything else.
+//! Checked: the mount has a session soon after it reaches the masters again (O7). Not checked:
+//! anything else.
 
 use crate::harness::Scenario;
 use crate::oracles::Applies;
@@ -63,7 +64,8 @@ async fn until(flag: &AtomicBool, bound: Duration, otherwise: &str) {
     within("ms waited for the mount", bound, trace::now_ns(), done).await;
 }
 
-/// Cuts the client machine off when the first master applies the opening of its session, before the answer is sent.
+/// Cuts the client machine off when the first master applies the opening of its session, before the
+/// answer is sent.
 struct LosesTheAnswer {
     world: Weak<World>,
     /// Whether the answer is lost.

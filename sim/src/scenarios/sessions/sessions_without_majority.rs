@@ -1,8 +1,9 @@
-//! All masters except the leader are down for longer than a session may be silent, while clients have un-synced writes.
-//! Then they start again.
+//! All masters except the leader are down for longer than a session may be silent, while clients
+//! have un-synced writes. Then they start again.
 //!
-//! Checked (O7): the leader expires no session. Without a majority it could not answer the clients, so their silence
-//! does not count. The clients can sync what they wrote before. Not checked: other faults meanwhile.
+//! Checked (O7): the leader expires no session. Without a majority it could not answer the clients,
+//! so their silence does not count. The clients can sync what they wrote before. Not checked: other
+//! faults meanwhile.
 
 use crate::failure::violation;
 use crate::harness::Scenario;
@@ -52,7 +53,8 @@ async fn run(seed: u64) {
         stats::count("masters lost under a leader");
         others.iter().for_each(|name| world.kill(name));
     }
-    // Longer than a session may be silent, and in some runs also than a proposal waits for a majority after that.
+    // Longer than a session may be silent, and in some runs also than a proposal waits for a
+    // majority after that.
     let ttl = world.limits().session_ttl;
     let more = world.rng("away").range(500, 12_000);
     tokio::time::sleep(ttl + Duration::from_millis(more)).await;

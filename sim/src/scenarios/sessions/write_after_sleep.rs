@@ -1,8 +1,9 @@
-//! A mount is frozen until its session has expired, as on a laptop that sleeps, and works as soon as it runs again.
-//! Answers to its requests for new chunks come late.
+//! A mount is frozen until its session has expired, as on a laptop that sleeps, and works as soon
+//! as it runs again. Answers to its requests for new chunks come late.
 //!
-//! Checked: what programs do after the freeze belongs to the next session, and is not lost with the old one, although
-//! the client does not know yet that this has expired (O7). Not checked: other faults (`damage_chaos`).
+//! Checked: what programs do after the freeze belongs to the next session, and is not lost with the
+//! old one, although the client does not know yet that this has expired (O7). Not checked: other
+//! faults (`damage_chaos`).
 
 use crate::failure::violation;
 use crate::harness::Scenario;
@@ -57,7 +58,8 @@ async fn writes_at_once(machine: Machine, thaw: Arc<Notify>) -> Arc<Client> {
     let (cut, _) = create(&client, "cut").await;
     calm(client.write(synced, 0, vec![6].into()).await);
     calm(client.fsync(synced, false).await);
-    // The mount has no open chunk yet, so the write-back of these bytes asks for one in the expired session.
+    // The mount has no open chunk yet, so the write-back of these bytes asks for one in the expired
+    // session.
     calm(client.write(old, 0, vec![7; BYTES].into()).await);
     let thawed = thaw.notified();
     machine.steps.reach(READY);

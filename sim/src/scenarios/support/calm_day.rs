@@ -1,6 +1,6 @@
-//! The beginning that many scenarios share. A *calm day* is a small cluster in which no fault strikes except those that
-//! the scenario causes itself. Programs on client machines use the cluster. The scenario and its programs wait for each
-//! other's steps.
+//! The beginning that many scenarios share. A *calm day* is a small cluster in which no fault
+//! strikes except those that the scenario causes itself. Programs on client machines use the
+//! cluster. The scenario and its programs wait for each other's steps.
 
 use crate::cluster::full::{Cluster, Errand, connect, errand, upgrade};
 use crate::failure::stuck;
@@ -157,7 +157,8 @@ impl CalmDay {
         self
     }
 
-    /// Sets how long the scenario waits for each step of its programs. The default is [`CONVERGED`].
+    /// Sets how long the scenario waits for each step of its programs. The default is
+    /// [`CONVERGED`].
     pub fn patience(mut self, patience: Duration) -> CalmDay {
         self.patience = patience;
         self
@@ -175,7 +176,8 @@ impl CalmDay {
         day
     }
 
-    /// A world without machines, for a scenario that has something to do before the first machine starts.
+    /// A world without machines, for a scenario that has something to do before the first machine
+    /// starts.
     pub fn prepare(self) -> Day {
         let world = World::new(self.options);
         let cluster = Cluster::default();
@@ -198,8 +200,8 @@ impl Day {
         self.cluster.form(&self.world).await;
     }
 
-    /// Runs a program on client machine `number`. The machine keeps the program's return value until the run ends. So
-    /// mounts that the program returns stay connected.
+    /// Runs a program on client machine `number`. The machine keeps the program's return value
+    /// until the run ends. So mounts that the program returns stay connected.
     pub fn program<F: Future + 'static>(
         &self,
         number: u32,
@@ -211,8 +213,8 @@ impl Day {
         })
     }
 
-    /// The machine whose master leads. For a moment there may be none, because a leader whose clock is wrong hands over
-    /// to another master.
+    /// The machine whose master leads. For a moment there may be none, because a leader whose clock
+    /// is wrong hands over to another master.
     pub async fn leader(&self) -> String {
         for _ in 0..100 {
             if let Some(leader) = self.cluster.leader_name(&self.world) {
@@ -259,7 +261,8 @@ impl Machine {
         connect(&self.context, &self.config).await
     }
 
-    /// On a day with takeovers: new processes with this configuration take the kernel's mount over, until the world has healed.
+    /// On a day with takeovers: new processes with this configuration take the kernel's mount over,
+    /// until the world has healed.
     pub fn upgrade_often(&self, kernel: &Arc<Kernel>, config: &ClientConfig, sync_close: bool) {
         let context = self.context.clone();
         let config = config.clone();
@@ -290,7 +293,8 @@ impl Machine {
     }
 }
 
-/// The step that a scenario and its programs have reached. Steps are numbered from 1 in their order.
+/// The step that a scenario and its programs have reached. Steps are numbered from 1 in their
+/// order.
 #[derive(Clone)]
 pub struct Steps {
     reached: Arc<AtomicU8>,
@@ -298,7 +302,8 @@ pub struct Steps {
 }
 
 impl Steps {
-    /// The same steps for a program, which waits for them without a bound. The waits of the scenario have one.
+    /// The same steps for a program, which waits for them without a bound. The waits of the
+    /// scenario have one.
     fn of_a_program(&self) -> Steps {
         Steps { patience: Duration::MAX, ..self.clone() }
     }
@@ -318,7 +323,8 @@ impl Steps {
     }
 }
 
-/// From now on all frames between client machine 1 and the other machines vanish. The connections stay open.
+/// From now on all frames between client machine 1 and the other machines vanish. The connections
+/// stay open.
 pub fn silence_client(world: &World) {
     silence(world, "c1");
 }

@@ -17,8 +17,8 @@ pub const READ_WRITE: i32 = 2;
 /// The length of a file that [`make`] makes: more than one block, less than two.
 pub const FILE_BYTES: usize = 5_000;
 
-/// Steps of [`makes_and_reads`]: all files are made; the scenario has damaged the cluster, and everything is repaired;
-/// all files are read.
+/// Steps of [`makes_and_reads`]: all files are made; the scenario has damaged the cluster, and
+/// everything is repaired; all files are read.
 pub const MADE: u8 = 1;
 pub const REPAIRED: u8 = 2;
 pub const READ: u8 = 3;
@@ -28,8 +28,8 @@ pub fn written(name: &str) -> Vec<u8> {
     filled(name, FILE_BYTES)
 }
 
-/// Content of this length that depends on the file's name. Shards of a file whose bytes are all equal would be equal
-/// too, and hide wrong repair.
+/// Content of this length that depends on the file's name. Shards of a file whose bytes are all
+/// equal would be equal too, and hide wrong repair.
 fn filled(name: &str, bytes: usize) -> Vec<u8> {
     let first = name.bytes().fold(1, |hash: usize, byte| hash * 31 + usize::from(byte));
     (0..bytes).map(|at| (first + at + at / 251) as u8).collect()
@@ -93,7 +93,8 @@ pub async fn read_long(client: &Arc<Client>, name: &str, bytes: usize) {
     client.release(handle).await;
 }
 
-/// A program that makes this number of files, waits until the scenario has reached [`REPAIRED`], and reads them all.
+/// A program that makes this number of files, waits until the scenario has reached [`REPAIRED`],
+/// and reads them all.
 pub async fn makes_and_reads(machine: Machine, files: usize) -> Arc<Client> {
     makes_and_reads_long(machine, files, FILE_BYTES).await
 }

@@ -1,4 +1,5 @@
-//! The parts that scenarios share. Many scenarios begin with a calm day (`calm_day`), and use the calls of `files`.
+//! The parts that scenarios share. Many scenarios begin with a calm day (`calm_day`), and use the
+//! calls of `files`.
 
 pub(super) mod calm_day;
 pub(super) mod files;

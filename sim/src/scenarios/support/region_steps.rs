@@ -1,4 +1,5 @@
-//! Steps that the scenarios with regions share: mounts in each region write and read files, and a region burns.
+//! Steps that the scenarios with regions share: mounts in each region write and read files, and a
+//! region burns.
 
 use super::calm_day::{Day, Machine};
 use super::files::{READ_ONLY, make_long, open, read_long};

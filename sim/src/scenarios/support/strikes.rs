@@ -12,8 +12,8 @@ use std::time::Duration;
 /// The leader must have raised the rules to the newest ones within this time.
 const RAISED: Duration = Duration::from_secs(10);
 
-/// Waits until the masters follow the newest rules. A mount that connects earlier does not use the features that these
-/// rules add.
+/// Waits until the masters follow the newest rules. A mount that connects earlier does not use the
+/// features that these rules add.
 pub async fn masters_know_rules(day: &Day) {
     let raised = || match day.cluster.leader(&day.world).map_or(0, |leader| leader.rules()) {
         RULES => Ok(()),
@@ -35,8 +35,8 @@ pub fn disturb(net: &mut NetOptions, calls: &[&str], rng: &mut Rng) {
     net.only = calls.iter().map(|call| (*call).to_owned()).collect();
 }
 
-/// Kills the leader, or cuts it off from all other machines, up to `times` times. Calls `note(true)` when such an
-/// outage begins, and `note(false)` when it ends.
+/// Kills the leader, or cuts it off from all other machines, up to `times` times. Calls
+/// `note(true)` when such an outage begins, and `note(false)` when it ends.
 pub async fn strike_leaders(day: &Day, times: u64, rng: &mut Rng, note: impl Fn(bool)) {
     let Day { world, cluster, .. } = day;
     for _ in 0..times {

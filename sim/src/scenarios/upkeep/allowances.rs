@@ -1,8 +1,9 @@
-//! A mount writes small files below a roomy quota. Then it closes one while the chunkservers stand still, and another mount takes
-//! all the room that is left.
+//! A mount writes small files below a roomy quota. Then it closes one while the chunkservers stand
+//! still, and another mount takes all the room that is left.
 //!
-//! Checked (O22): the quota makes few calls wait; the closed file keeps its room, also if it is written again; an idle mount
-//! gives its allowance back, and asks no more. Not checked: many mounts, and faults (`quotas`).
+//! Checked (O22): the quota makes few calls wait; the closed file keeps its room, also if it is
+//! written again; an idle mount gives its allowance back, and asks no more. Not checked: many
+//! mounts, and faults (`quotas`).
 
 use super::load::PATIENCE;
 use crate::failure::violation;
@@ -63,7 +64,8 @@ async fn store(client: &Arc<Client>, name: &str) -> bool {
     has_waited
 }
 
-/// Closes a descriptor of a new file, and at once writes more through its duplicate. The quota refuses that, sooner or later.
+/// Closes a descriptor of a new file, and at once writes more through its duplicate. The quota
+/// refuses that, sooner or later.
 async fn extend(client: Arc<Client>, name: &str) {
     let (_, handle) = create(&client, name).await;
     calm(client.write(handle, 0, written(name).into()).await);

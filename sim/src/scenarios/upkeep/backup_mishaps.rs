@@ -1,8 +1,9 @@
 //! Backups are forsaken, cut off by a power loss, damaged, and restored with wrong plans.
 //!
-//! Checked (O5): a file of a backup's name is whole; no damaged backup passes; no other file is replaced or pruned; forsaken
-//! backups make way, and slow ones do not; a refused restore leaves its directory usable; a revoked key stays out; `status` has
-//! the settings. Not checked: the restored files (`restored`, `everything`).
+//! Checked (O5): a file of a backup's name is whole; no damaged backup passes; no other file is
+//! replaced or pruned; forsaken backups make way, and slow ones do not; a refused restore leaves
+//! its directory usable; a revoked key stays out; `status` has the settings. Not checked: the
+//! restored files (`restored`, `everything`).
 
 use super::load::with_mount;
 use super::{insist, set, status};
@@ -127,7 +128,8 @@ fn open(disk: &Arc<SimDisk>) -> Result<Backup, BackupError> {
     backup.verify().map(|()| backup)
 }
 
-/// Replaces a backup, with a failed write and with a power loss at each change of the disk. Returns a disk that has it.
+/// Replaces a backup, with a failed write and with a power loss at each change of the disk. Returns
+/// a disk that has it.
 async fn interrupt(pieces: &[BackupPiece], seed: u64) -> Arc<SimDisk> {
     let disk = SimDisk::new("backups", DISK_BYTES, seed);
     let length = write(&disk, pieces).await.ok();

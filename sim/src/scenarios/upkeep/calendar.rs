@@ -1,7 +1,9 @@
-//! Minutes, hours and months pass, by setting the clocks ahead. Then snapshots meet a mount that has stopped.
+//! Minutes, hours and months pass, by setting the clocks ahead. Then snapshots meet a mount that
+//! has stopped.
 //!
-//! Checked (O23): exactly the automatic and scheduled snapshots exist that the manual promises, and others stay; a snapshot
-//! waits for a silent mount for 5 s, and names it. Not checked: what snapshots hold (`everything`).
+//! Checked (O23): exactly the automatic and scheduled snapshots exist that the manual promises, and
+//! others stay; a snapshot waits for a silent mount for 5 s, and names it. Not checked: what
+//! snapshots hold (`everything`).
 
 use super::load::PATIENCE;
 use super::{about_history, insist, set_history, status};
@@ -37,7 +39,8 @@ fn month(minute: u64) -> u64 {
         as u64
 }
 
-/// The snapshots that are kept after the leader has seen these minutes: the first one in each of the last periods.
+/// The snapshots that are kept after the leader has seen these minutes: the first one in each of
+/// the last periods.
 fn kept(seen: &[u64], schedule: pb::ScheduleRow) -> BTreeSet<(Period, u64)> {
     let firsts = |period, count: u32, of: fn(u64) -> u64| {
         Vec::from_iter(

@@ -1,8 +1,9 @@
-//! The clocks of all masters are a year ahead or behind for some seconds, once or several times. Files are written and removed
-//! before, meanwhile and afterwards. The leader may change meanwhile.
+//! The clocks of all masters are a year ahead or behind for some seconds, once or several times.
+//! Files are written and removed before, meanwhile and afterwards. The leader may change meanwhile.
 //!
-//! Checked (O23): the trash, the kept bytes and the scheduled snapshots lose nothing early, and the trash empties in the end; later
-//! changes and backups have the right time. Not checked: a clock that stays wrong for longer than the leader doubts it.
+//! Checked (O23): the trash, the kept bytes and the scheduled snapshots lose nothing early, and the
+//! trash empties in the end; later changes and backups have the right time. Not checked: a clock
+//! that stays wrong for longer than the leader doubts it.
 
 use super::load::PATIENCE;
 use super::{about_history, insist, set, set_history, status};
@@ -100,7 +101,8 @@ async fn run(seed: u64) {
     empties(&day, [removed_ns.saturating_sub(30_000_000_000), changed_ns - 20_000_000_000]).await;
 }
 
-/// No name leaves the trash before the first time has its age, and the last one not before the second has. All do in the end.
+/// No name leaves the trash before the first time has its age, and the last one not before the
+/// second has. All do in the end.
 async fn empties(day: &Day, [first_ns, last_ns]: [u64; 2]) {
     within(
         "ms until the trash was empty",
@@ -121,7 +123,8 @@ async fn empties(day: &Day, [first_ns, last_ns]: [u64; 2]) {
     .await;
 }
 
-/// Makes a file and removes it. Unless the clocks are wrong `meanwhile`, it and its directory must have the present time.
+/// Makes a file and removes it. Unless the clocks are wrong `meanwhile`, it and its directory must
+/// have the present time.
 async fn changes(day: &Day, number: u32, name: &'static str) {
     let program = move |machine: Machine| async move {
         let client = machine.mount().await;

@@ -1,8 +1,9 @@
-//! Half of an image is overwritten, but no whole block, and every second of many small files is removed. No hole can free most of that. In
-//! some runs the class has a copy in another region.
+//! Half of an image is overwritten, but no whole block, and every second of many small files is
+//! removed. No hole can free most of that. In some runs the class has a copy in another region.
 //!
-//! Checked: the chunks come down to 1.15 times their live bytes, although a mount keeps its last ones open; the files hold
-//! what was written (O3); no byte that had its copy is ever without one; O6, O10.
+//! Checked: the chunks come down to 1.15 times their live bytes, although a mount keeps its last
+//! ones open; the files hold what was written (O3); no byte that had its copy is ever without one;
+//! O6, O10.
 
 use super::load::{self, Files, PATIENCE, bytes};
 use super::set;
@@ -114,7 +115,8 @@ fn all_are_copied(day: &Day) -> Result<(), String> {
     Ok(())
 }
 
-/// Given the data shards of a stripe, each chunk may keep a stripe's padding, or garbage that is not worth a command.
+/// Given the data shards of a stripe, each chunk may keep a stripe's padding, or garbage that is
+/// not worth a command.
 fn is_compact(day: &Day, data: Option<u64>) -> Result<(), String> {
     let view = day.cluster.leader_view(&day.world)?;
     let mut stored = 0;

@@ -1,8 +1,9 @@
-//! Files go from two copies to 2+1, and then into a class of two copies that codes old data. One mount holds them open, and
-//! another one keeps changing some of them. In some runs the cluster has an identity, in some leaders fail.
+//! Files go from two copies to 2+1, and then into a class of two copies that codes old data. One
+//! mount holds them open, and another one keeps changing some of them. In some runs the cluster has
+//! an identity, in some leaders fail.
 //!
-//! Checked: the bytes get each layout and keep the last; no call fails (O7); each file holds what was written, also for a
-//! mount with old extents (O3); the mover changes no attribute; O6, O10.
+//! Checked: the bytes get each layout and keep the last; no call fails (O7); each file holds what
+//! was written, also for a mount with old extents (O3); the mover changes no attribute; O6, O10.
 
 use super::load::{self, Files, PATIENCE, bytes};
 use super::{insist, status};
@@ -93,7 +94,8 @@ async fn run(seed: u64) {
     chunks::check(world, cluster).await;
 }
 
-/// Writes files and keeps them open. Asks for each class, and reads them when the scenario has seen them converted.
+/// Writes files and keeps them open. Asks for each class, and reads them when the scenario has seen
+/// them converted.
 async fn holds(machine: Machine) -> Arc<Client> {
     let client = machine.mount().await;
     let mut rng = machine.rng("held");
@@ -153,7 +155,8 @@ async fn is_converted(day: &Day, class: u32, layout: pb::Layout) {
         .await;
 }
 
-/// Whether all bytes of the held files are in chunks of this class, and have this layout. Two stripes may stay copies.
+/// Whether all bytes of the held files are in chunks of this class, and have this layout. Two
+/// stripes may stay copies.
 fn has_layout(day: &Day, class: u32, layout: pb::Layout) -> Result<(), String> {
     let view = day.cluster.leader_view(&day.world)?;
     let names = view.range::<Dentries>(&(ROOT, b"held".to_vec()), None).flatten();

@@ -1,8 +1,8 @@
-//! The freeing of bytes is delayed. One chunk keeps getting garbage. Then files are written and removed that are, together,
-//! larger than the disks.
+//! The freeing of bytes is delayed. One chunk keeps getting garbage. Then files are written and
+//! removed that are, together, larger than the disks.
 //!
-//! Checked: holes are freed in the end; no write fails (O7); `status` says that the backup lacks bytes, and not before. Not
-//! checked: that the bytes stay for the delay (`restored`).
+//! Checked: holes are freed in the end; no write fails (O7); `status` says that the backup lacks
+//! bytes, and not before. Not checked: that the bytes stay for the delay (`restored`).
 
 use super::load::{self, Files, bytes, with_mount};
 use super::{set, status};

@@ -1,9 +1,9 @@
-//! A cluster with a trash runs out of room in three ways: on the leader's disk, on two of three chunkservers by more than the
-//! trash has there, and on these by a little.
+//! A cluster with a trash runs out of room in three ways: on the leader's disk, on two of three
+//! chunkservers by more than the trash has there, and on these by a little.
 //!
-//! Checked (O3): in the first two cases the trash stays whole. In the third no write fails; the oldest names go, but none
-//! that makes no room, and an event says so. In some runs the backups' delay is on. Not checked: automatic snapshots
-//! (`servers_full_then_freed`).
+//! Checked (O3): in the first two cases the trash stays whole. In the third no write fails; the
+//! oldest names go, but none that makes no room, and an event says so. In some runs the backups'
+//! delay is on. Not checked: automatic snapshots (`servers_full_then_freed`).
 
 use super::load::{self, Files, PATIENCE};
 use crate::failure::violation;

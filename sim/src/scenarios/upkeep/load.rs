@@ -16,7 +16,8 @@ use std::time::Duration;
 /// The content of each file in the root directory.
 pub(super) type Files = BTreeMap<String, Vec<u8>>;
 
-/// The files as they are committed while no change is under way. The scenario stops the program by taking the lock.
+/// The files as they are committed while no change is under way. The scenario stops the program by
+/// taking the lock.
 pub(super) type Model = Arc<tokio::sync::Mutex<Files>>;
 
 pub(super) const PATIENCE: Duration = Duration::from_secs(240);

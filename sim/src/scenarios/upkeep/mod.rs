@@ -54,7 +54,8 @@ pub(super) static SUBJECT: Subject = Subject {
     shares: &[],
 };
 
-/// Forms a cluster whose masters have movers and know the newest rules. With an even seed all its processes have credentials.
+/// Forms a cluster whose masters have movers and know the newest rules. With an even seed all its
+/// processes have credentials.
 async fn form_with_movers(day: &Day, seed: u64) {
     if seed.is_multiple_of(2) {
         Administrator::of(&day.world, &day.cluster, Identified::FromTheStart);

@@ -1,7 +1,8 @@
-//! `cluster_chaos` with movers, in a class that converts all data to another layout after a second or two. Half of the
-//! runs have a trash.
+//! `cluster_chaos` with movers, in a class that converts all data to another layout after a second
+//! or two. Half of the runs have a trash.
 //!
-//! Checked: all that `cluster_chaos` checks, so that no mount notices a move under any of its faults.
+//! Checked: all that `cluster_chaos` checks, so that no mount notices a move under any of its
+//! faults.
 
 use crate::cluster::full::Cluster;
 use crate::harness::Scenario;

@@ -1,7 +1,8 @@
 //! The mover meets one case after another in a quiet cluster (invariant U6).
 //!
-//! Checked (O6, O18): it moves the bytes that should move, once, in jobs of about a chunk and within the limit of speed, and no
-//! others; `status` says what waits; it leaves no session behind. Not checked: faults (`mover_chaos`, `everything`).
+//! Checked (O6, O18): it moves the bytes that should move, once, in jobs of about a chunk and
+//! within the limit of speed, and no others; `status` says what waits; it leaves no session behind.
+//! Not checked: faults (`mover_chaos`, `everything`).
 
 use super::load::{PATIENCE, with_mount};
 use super::{insist, set, status};
@@ -154,7 +155,8 @@ impl Cases {
     }
 
     async fn compactions(&self) {
-        // Each file has a chunk of its own: its blocks, those that it loses whole, and the bytes that each other one loses.
+        // Each file has a chunk of its own: its blocks, those that it loses whole, and the bytes
+        // that each other one loses.
         for (case, is_open, [blocks, whole, bytes], moved) in [
             ("holes free whole blocks", false, [60, 40, 0], 0),
             ("a seal lets holes free whole blocks", true, [60, 40, 0], 0),
@@ -171,7 +173,8 @@ impl Cases {
             .await;
             self.moves(case, moved.min(1)..=moved.min(1), moved..=moved).await;
         }
-        // While a chunk keeps losing bytes, it moves only if it is sealed and that frees more than it writes.
+        // While a chunk keeps losing bytes, it moves only if it is sealed and that frees more than
+        // it writes.
         for (case, is_open, bytes, early) in [
             ("a quarter", false, 1_024, 0),
             ("most", false, 3_072, 1),
@@ -265,7 +268,8 @@ impl Cases {
         within("blocks after a late commit", self.blocks_in(2, COPIES), 125..=125);
     }
 
-    /// The master dies just after a move, so the donor stays until its session ends. A request of that time outlasts it.
+    /// The master dies just after a move, so the donor stays until its session ends. A request of
+    /// that time outlasts it.
     async fn convert_beside_donor(&self) {
         self.prepare(false, async |client| convert(client, "stays", 2).await).await;
         set(&self.day, UNLIMITED).await;

@@ -1,8 +1,10 @@
-//! Three users in two groups write, give away and remove files on several mounts, while leaders fail. In half of the runs their
-//! quotas come while they write, so that the leader counts beside them.
+//! Three users in two groups write, give away and remove files on several mounts, while leaders
+//! fail. In half of the runs their quotas come while they write, so that the leader counts beside
+//! them.
 //!
-//! Checked: O22 after each command; that the only error is EDQUOT, and no session ends; that each file whose close has succeeded is
-//! whole (O3); that write(2) itself refuses a full user, and no other one. Not checked: mounts that know no allowances of owners.
+//! Checked: O22 after each command; that the only error is EDQUOT, and no session ends; that each
+//! file whose close has succeeded is whole (O3); that write(2) itself refuses a full user, and no
+//! other one. Not checked: mounts that know no allowances of owners.
 
 use super::insist;
 use super::load::{self, PATIENCE};
@@ -33,7 +35,8 @@ pub const SCENARIO: Scenario = Scenario {
     run: |seed| Box::pin(run(seed)),
 };
 
-/// A quota comes while closed files wait for their write-back, and is then lowered, so that only the allowance is left.
+/// A quota comes while closed files wait for their write-back, and is then lowered, so that only
+/// the allowance is left.
 pub const LOWERED: Scenario = Scenario {
     name: "quota_lowered",
     about: "a quota is set and lowered under a mount that closes files early",

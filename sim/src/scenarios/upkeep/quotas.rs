@@ -1,9 +1,11 @@
-//! Several mounts write, rename and remove files against one quota. In half of the runs it is set while they write, below what
-//! they use already; in some leaders fail.
+//! Several mounts write, rename and remove files against one quota. In half of the runs it is set
+//! while they write, below what they use already; in some leaders fail.
 //!
-//! Checked (O22): what is used never grows above the quota; the only error is EDQUOT, and no session ends; each file whose close
-//! has succeeded is whole (O3); the quota can be used up, and a removal makes room at once; a full volume refuses write(2) itself and new extended attributes; allowances go back; the sums of
-//! directories become those of the files. Not checked: mounts that know no allowances.
+//! Checked (O22): what is used never grows above the quota; the only error is EDQUOT, and no
+//! session ends; each file whose close has succeeded is whole (O3); the quota can be used up, and a
+//! removal makes room at once; a full volume refuses write(2) itself and new extended attributes;
+//! allowances go back; the sums of directories become those of the files. Not checked: mounts that
+//! know no allowances.
 
 use super::insist;
 use super::load::{self, PATIENCE};
@@ -35,7 +37,8 @@ pub const SCENARIO: Scenario = Scenario {
 };
 
 const REFUSED: &str = "calls refused by a quota";
-/// Steps: the writers have begun; they are to stop; they have stopped, and stay connected; the scenario has looked at that.
+/// Steps: the writers have begun; they are to stop; they have stopped, and stay connected; the
+/// scenario has looked at that.
 const BEGUN: u8 = 1;
 const STOP: u8 = 2;
 const STOPPED: u8 = 3;
@@ -170,7 +173,8 @@ async fn writers(machine: Machine, limit: [u64; 2]) {
     }
 }
 
-/// O22: the file `whole` has taken all the room. What adds bytes fails at once, and what adds none succeeds.
+/// O22: the file `whole` has taken all the room. What adds bytes fails at once, and what adds none
+/// succeeds.
 async fn full_volume_refuses(writer: &Writer, other: &Arc<Client>) {
     // A mount without shares may take a new name for absent until its time to live ends.
     mooseng_core::maybe!(
@@ -267,7 +271,8 @@ impl Writer {
     }
 }
 
-/// O22: after a directory has moved into another one, the sums of that one and of the root are those of the files.
+/// O22: after a directory has moved into another one, the sums of that one and of the root are
+/// those of the files.
 async fn sums_follow(client: &Arc<Client>, all: &[Writer]) {
     calm(client.rename(ROOT, b"1", all[0].dir, b"moved", 0).await);
     sleep(Duration::from_secs(5)).await;

@@ -1,8 +1,8 @@
-//! Servers that are well filled get one more, of thrice their size. In some runs leaders fail meanwhile, in some the servers
-//! stand in two racks.
+//! Servers that are well filled get one more, of thrice their size. In some runs leaders fail
+//! meanwhile, in some the servers stand in two racks.
 //!
-//! Checked: all servers come within five points, in about the time that the limit needs; no replica moves twice; no rack
-//! gets both copies (O6); the files hold what was written (O3).
+//! Checked: all servers come within five points, in about the time that the limit needs; no replica
+//! moves twice; no rack gets both copies (O6); the files hold what was written (O3).
 
 use super::load::{self, Files, PATIENCE, bytes, with_mount};
 use super::set;

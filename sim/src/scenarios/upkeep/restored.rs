@@ -1,10 +1,11 @@
-//! Two backups are made under load. Leaders fail, replicas move, and then all masters lose their directories. The newer
-//! backup is restored, in some runs after the older one. In some runs the delay of freeing is long over by then.
-//! Some have a trash and a quota.
+//! Two backups are made under load. Leaders fail, replicas move, and then all masters lose their
+//! directories. The newer backup is restored, in some runs after the older one. In some runs the
+//! delay of freeing is long over by then. Some have a trash and a quota.
 //!
-//! Checked: each file is as at the backup, and only after the delay may files give EIO, exactly the listed ones (O3); the
-//! restore is refused while a master answers; mounts can only read until it is finished; it cannot be finished without
-//! the servers' reports, or in an epoch that they know; in the end no byte of the other history is left (O6); O10.
+//! Checked: each file is as at the backup, and only after the delay may files give EIO, exactly the
+//! listed ones (O3); the restore is refused while a master answers; mounts can only read until it
+//! is finished; it cannot be finished without the servers' reports, or in an epoch that they know;
+//! in the end no byte of the other history is left (O6); O10.
 
 use super::load::{self, Files, Model, PATIENCE, with_mount};
 use super::set;
@@ -74,7 +75,8 @@ async fn run(seed: u64) {
     let mut epoch = None;
     if errs {
         restore(&day, &older, None).await;
-        // Replicas that have moved since the backup count when their servers have reported. One server is late in any case.
+        // Replicas that have moved since the backup count when their servers have reported. One
+        // server is late in any case.
         day.world.kill("s1");
         sleep(day.world.limits().server_suspect).await;
         let late = async {
@@ -234,8 +236,8 @@ async fn verify(day: &Day, files: &Files, lost: Vec<String>) {
     with_mount(day, async move |client| load::verify(&client, &files, &lost).await).await;
 }
 
-/// The other masters join again, and a mount writes. O6 knows only the holes and lengths of this history, so the restored
-/// files are removed.
+/// The other masters join again, and a mount writes. O6 knows only the holes and lengths of this
+/// history, so the restored files are removed.
 async fn go_on(day: &Day, files: Files) {
     let Day { world, cluster, .. } = day;
     for name in &world.names(Role::Master)[1..] {

@@ -1,8 +1,9 @@
-//! Three limits that only large or busy clusters reach. Small limits and tiny chunks bring them near.
+//! Three limits that only large or busy clusters reach. Small limits and tiny chunks bring them
+//! near.
 //!
-//! Checked: a missing replica is found although reports come faster than the leader compares them (O6); repair and deletion use all
-//! servers; a master catches up under a load that fills many segments during its snapshot (O7). Not checked: faults
-//! meanwhile.
+//! Checked: a missing replica is found although reports come faster than the leader compares them
+//! (O6); repair and deletion use all servers; a master catches up under a load that fills many
+//! segments during its snapshot (O7). Not checked: faults meanwhile.
 
 use crate::cluster::full::{connect, set_state};
 use crate::cluster::rows::machine;

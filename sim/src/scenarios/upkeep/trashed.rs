@@ -1,7 +1,9 @@
-//! A mount removes names before and after listings. Then a user removes a secret, opens its directories, and purges it.
+//! A mount removes names before and after listings. Then a user removes a secret, opens its
+//! directories, and purges it.
 //!
-//! Checked (O3): the trash lists names in order, and marks exactly those that no listing has seen; only its owner sees and purges
-//! the secret. Not checked: the content of the trash and its expiry (`everything`).
+//! Checked (O3): the trash lists names in order, and marks exactly those that no listing has seen;
+//! only its owner sees and purges the secret. Not checked: the content of the trash and its expiry
+//! (`everything`).
 
 use super::load::with_mount;
 use crate::failure::violation;
@@ -60,7 +62,8 @@ async fn marks_fleeting(client: &Arc<Client>) {
     stats::count(LISTED);
 }
 
-/// O3: a name that was removed below a closed directory shows only to its owner, who alone can purge it.
+/// O3: a name that was removed below a closed directory shows only to its owner, who alone can
+/// purge it.
 async fn keeps_secret(client: &Arc<Client>) {
     let owner = 1001;
     let other = 1002;

@@ -1,12 +1,14 @@
-//! A mount has opened a file several times and writes to it, but the write-back fails. Either the mount is frozen until
-//! its session has expired, or all chunkservers are away or cut off for longer than an operation may take. In the
-//! scenario `fsync_errors` an fdatasync fails on every disk, or on one.
+//! A mount has opened a file several times and writes to it, but the write-back fails. Either the
+//! mount is frozen until its session has expired, or all chunkservers are away or cut off for
+//! longer than an operation may take. In the scenario `fsync_errors` an fdatasync fails on every
+//! disk, or on one.
 //!
-//! Checked: each open file description reports a failed write-back once (O11). An fsync does not succeed while there is
-//! no chunkserver, nor if the fdatasync failed on every disk. If a disk has failed an fdatasync, its server does not
-//! ask it for another one until the server has restarted. After a successful fsync another mount reads the synced
-//! bytes, also after later failures, and without the disk if only one failed. Not checked: whether an fsync reports the
-//! failure of a single chunkserver. It need not; if it does, each description reports the failure once.
+//! Checked: each open file description reports a failed write-back once (O11). An fsync does not
+//! succeed while there is no chunkserver, nor if the fdatasync failed on every disk. If a disk has
+//! failed an fdatasync, its server does not ask it for another one until the server has restarted.
+//! After a successful fsync another mount reads the synced bytes, also after later failures, and
+//! without the disk if only one failed. Not checked: whether an fsync reports the failure of a
+//! single chunkserver. It need not; if it does, each description reports the failure once.
 
 use crate::disk::SimDisk;
 use crate::failure::{stuck, violation};
@@ -72,7 +74,8 @@ impl Loss {
         }
     }
 
-    /// The mount's limits. If disks fail, the mount gives up soon, because no server comes back while it tries.
+    /// The mount's limits. If disks fail, the mount gives up soon, because no server comes back
+    /// while it tries.
     fn limits(self, of: &Limits) -> Limits {
         match self {
             Loss::SessionOrServers => of.clone(),
@@ -81,8 +84,8 @@ impl Loss {
     }
 }
 
-// What the writer requests of the scenario: nothing; to freeze the writer's machine until its session has expired; to
-// end the run.
+// What the writer requests of the scenario: nothing; to freeze the writer's machine until its
+// session has expired; to end the run.
 const NOTHING: u8 = 0;
 const FREEZE: u8 = 1;
 const END: u8 = 2;
@@ -199,7 +202,8 @@ impl Writer {
             self.fsync_or_close(one).await;
             self.fsync_or_close(one).await;
         }
-        // A description that is opened after the failure has none to report. After its fsync the bytes are durable.
+        // A description that is opened after the failure has none to report. After its fsync the
+        // bytes are durable.
         let mut late = self.open(inode, &format!("{name}:late")).await;
         calm(self.client.write(late.handle, 0, bytes.clone().into()).await);
         self.fsync_or_close(&mut late).await;
@@ -244,8 +248,8 @@ impl Writer {
         stuck("O7", "no new session within 60 s of the end of the old one");
     }
 
-    /// Writes to the file while there is no chunkserver, so the fsync must fail. Then the servers return, and a later
-    /// fsync must store the bytes.
+    /// Writes to the file while there is no chunkserver, so the fsync must fail. Then the servers
+    /// return, and a later fsync must store the bytes.
     async fn lose_servers(&mut self, name: &str, open: &mut [Open], bytes: &[u8]) {
         let world = self.machine.world();
         let servers = world.names(Role::Chunkserver);
@@ -260,8 +264,9 @@ impl Writer {
         self.recovers(name, &mut open[0], bytes).await;
     }
 
-    /// Writes until the mount has no room for more, while it reaches no chunkserver. The write-back fails, and the
-    /// servers are back in time for the write that waits. That write or the next fsync must report the failure.
+    /// Writes until the mount has no room for more, while it reaches no chunkserver. The write-back
+    /// fails, and the servers are back in time for the write that waits. That write or the next
+    /// fsync must report the failure.
     async fn write_on_while_cut_off(&mut self, open: &mut Open, bytes: &[u8]) {
         let world = self.machine.world();
         let limits = &self.machine.config.limits;
@@ -305,8 +310,8 @@ impl Writer {
         stuck("O7", "no fsync succeeds within 600 s of the servers' return");
     }
 
-    /// Writes to the file, and lets the next fdatasync of every disk fail. A second fdatasync would succeed although
-    /// the bytes are gone, so no server may call it.
+    /// Writes to the file, and lets the next fdatasync of every disk fail. A second fdatasync would
+    /// succeed although the bytes are gone, so no server may call it.
     async fn fail_disks(&mut self, name: &str, open: &mut [Open], bytes: &[u8]) {
         let world = self.machine.world();
         let servers = world.names(Role::Chunkserver);
@@ -329,8 +334,8 @@ impl Writer {
         self.recovers(name, &mut open[0], bytes).await;
     }
 
-    /// Writes to the file, and lets the next fdatasync of one disk fail. The client may store the bytes on other disks.
-    /// If the fsync succeeds, the bytes can be read without the failed disk.
+    /// Writes to the file, and lets the next fdatasync of one disk fail. The client may store the
+    /// bytes on other disks. If the fsync succeeds, the bytes can be read without the failed disk.
     async fn fail_one_disk(&mut self, name: &str, open: &mut [Open], bytes: &[u8]) {
         let world = self.machine.world();
         let server = self.disks.pick(&world.names(Role::Chunkserver)).clone();

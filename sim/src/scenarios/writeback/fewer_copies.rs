@@ -1,9 +1,9 @@
-//! Files should have three copies, but two of the four chunkservers are down, and the disks of the other two are slow.
-//! Then the two servers start again, and the writer goes on.
+//! Files should have three copies, but two of the four chunkservers are down, and the disks of the
+//! other two are slow. Then the two servers start again, and the writer goes on.
 //!
-//! Checked: meanwhile the writer goes on with two copies and without an error, although each flush takes long (O7).
-//! Afterwards everything soon has three copies, also files that are written then (O7). Files hold what was written
-//! (O3). Not checked: other faults.
+//! Checked: meanwhile the writer goes on with two copies and without an error, although each flush
+//! takes long (O7). Afterwards everything soon has three copies, also files that are written then
+//! (O7). Files hold what was written (O3). Not checked: other faults.
 
 use crate::failure::violation;
 use crate::harness::Scenario;
@@ -37,10 +37,11 @@ const FEW_BYTES: usize = 5_000;
 const FLUSHES: u64 = 3;
 /// Longest time that a call on a slow disk takes, milliseconds.
 const SLOW_MS: u64 = 100;
-/// Pause between write and fsync. After it the chunkservers have the bytes, and the masters may have sealed the chunk.
+/// Pause between write and fsync. After it the chunkservers have the bytes, and the masters may
+/// have sealed the chunk.
 const PAUSE: Duration = Duration::from_secs(2);
-// Steps of the scenario: the client is mounted; two servers are down; the client has written with two copies;
-// everything has three copies.
+// Steps of the scenario: the client is mounted; two servers are down; the client has written with
+// two copies; everything has three copies.
 const READY: u8 = 1;
 const FEWER: u8 = 2;
 const FLUSHED: u8 = 3;

@@ -1,8 +1,8 @@
-//! While the masters are down, a program truncates a file that has uncommitted bytes, and gives up. The masters may
-//! carry out the truncation when they are back.
+//! While the masters are down, a program truncates a file that has uncommitted bytes, and gives up.
+//! The masters may carry out the truncation when they are back.
 //!
-//! Checked: the file is as it was before the truncation or as it is after it, and no mixture of both. Bytes that were
-//! written after the truncation are there (O3). Not checked: other faults.
+//! Checked: the file is as it was before the truncation or as it is after it, and no mixture of
+//! both. Bytes that were written after the truncation are there (O3). Not checked: other faults.
 
 use crate::failure::violation;
 use crate::harness::Scenario;
@@ -73,7 +73,8 @@ struct Cut {
     cut: Vec<u8>,
 }
 
-/// Truncates a file with uncommitted bytes while the masters are down. Then writes to it once more, and syncs it.
+/// Truncates a file with uncommitted bytes while the masters are down. Then writes to it once more,
+/// and syncs it.
 async fn cut_in_vain(client: &Arc<Client>, machine: &Machine) -> Cut {
     let mut rng = machine.rng("cut");
     let (attr, handle) = create(client, "file").await;
@@ -96,7 +97,8 @@ async fn cut_in_vain(client: &Arc<Client>, machine: &Machine) -> Cut {
     } else {
         stats::count("cuts given up");
     }
-    // These bytes are written after the truncation, and must be there whether it is carried out or not.
+    // These bytes are written after the truncation, and must be there whether it is carried out or
+    // not.
     let from = size + 1_000;
     let to = size + 2_000;
     calm(client.write(handle, from as u64, vec![3; to - from].into()).await);

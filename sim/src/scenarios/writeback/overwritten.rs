@@ -1,9 +1,10 @@
-//! A mount overwrites pages of an image at random and syncs each, as a database does. In half of the runs a second mount does
-//! the same with the other pages.
+//! A mount overwrites pages of an image at random and syncs each, as a database does. In half of
+//! the runs a second mount does the same with the other pages.
 //!
-//! Checked: each mount reads its own pages at all times, and a new mount reads all (O3). A lone writer sends most pages through
-//! the log. When the writers are quiet, their pieces leave the masters, the extents are merged, and the
-//! file's times stay (invariant A12). Not checked: faults; `cluster_chaos` has them.
+//! Checked: each mount reads its own pages at all times, and a new mount reads all (O3). A lone
+//! writer sends most pages through the log. When the writers are quiet, their pieces leave the
+//! masters, the extents are merged, and the file's times stay (invariant A12). Not checked: faults;
+//! `cluster_chaos` has them.
 
 use crate::failure::violation;
 use crate::harness::Scenario;

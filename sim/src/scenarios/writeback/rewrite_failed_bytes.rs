@@ -1,12 +1,14 @@
-//! A program writes a file again while its write-back fails: first the whole file, then parts of it, from two tasks and
-//! through two descriptors. In one round all chunkservers are down, so the bytes cannot be stored, and the program also
-//! truncates the file. In two rounds the masters are down, so the client gives its first commit up. In one of these the
-//! masters carry that commit out when they are back; in the other it waits behind another operation, and is never sent.
+//! A program writes a file again while its write-back fails: first the whole file, then parts of
+//! it, from two tasks and through two descriptors. In one round all chunkservers are down, so the
+//! bytes cannot be stored, and the program also truncates the file. In two rounds the masters are
+//! down, so the client gives its first commit up. In one of these the masters carry that commit out
+//! when they are back; in the other it waits behind another operation, and is never sent.
 //!
-//! Checked: while write-backs fail, the mount reads the newest bytes from its memory. After an fsync another mount
-//! reads them as well, although older bytes were put back, stored again or committed late (O3). Each description
-//! reports a failure once (O11). A write clears setuid although its first commit failed (O1). Afterwards all chunks are
-//! whole, and no garbage is left (O6). Not checked: bytes that are lost with their session (`error_reporting`,
+//! Checked: while write-backs fail, the mount reads the newest bytes from its memory. After an
+//! fsync another mount reads them as well, although older bytes were put back, stored again or
+//! committed late (O3). Each description reports a failure once (O11). A write clears setuid
+//! although its first commit failed (O1). Afterwards all chunks are whole, and no garbage is left
+//! (O6). Not checked: bytes that are lost with their session (`error_reporting`,
 //! `expired_session_writes`); a truncation that is given up (`late_truncate`).
 
 use crate::failure::{stuck, violation};
@@ -44,8 +46,8 @@ pub const SCENARIO: Scenario = Scenario {
 const NAME: &str = "file";
 /// A write-back fails after this time.
 const DEADLINE_S: u64 = 4;
-/// Length of the file: more than one append takes, so the two lanes of the mount store it in two chunks. The mount may
-/// have several times as many dirty bytes before a write waits.
+/// Length of the file: more than one append takes, so the two lanes of the mount store it in two
+/// chunks. The mount may have several times as many dirty bytes before a write waits.
 const BYTES: usize = 100_000;
 /// Most bytes of a part that is written again.
 const PART: u64 = 40_000;
@@ -65,7 +67,8 @@ enum Away {
     Servers,
     /// The masters. They carry the first commit out when they are back.
     Masters,
-    /// The masters, and the first commit waits behind another operation. The client gives it up before it is sent.
+    /// The masters, and the first commit waits behind another operation. The client gives it up
+    /// before it is sent.
     MastersAndStream,
 }
 
@@ -162,7 +165,8 @@ impl Writer {
         [Rng::new(self.rng.u64()), Rng::new(self.rng.u64())]
     }
 
-    /// Sends the masters an operation that they do not answer. Later ones wait behind it in the session's stream.
+    /// Sends the masters an operation that they do not answer. Later ones wait behind it in the
+    /// session's stream.
     async fn keeps_stream_busy(&self, away: Away) {
         if away == Away::MastersAndStream {
             let set = SetAttr { atime: Some(SetTime::Now), ..SetAttr::default() };
@@ -170,8 +174,8 @@ impl Writer {
         }
     }
 
-    /// Writes the whole file, and then parts of it. The first write comes from a process without privileges, so it
-    /// clears setuid.
+    /// Writes the whole file, and then parts of it. The first write comes from a process without
+    /// privileges, so it clears setuid.
     async fn writes_all(&self, tasks: [Rng; 2]) {
         let handle = self.open[0].handle;
         self.client.kill_priv(handle);
@@ -179,7 +183,8 @@ impl Writer {
         self.both_write(tasks).await;
     }
 
-    /// Two tasks write parts of the file at the same time, until another write-back has failed and a little longer.
+    /// Two tasks write parts of the file at the same time, until another write-back has failed and
+    /// a little longer.
     async fn both_write(&self, [one, other]: [Rng; 2]) {
         let failed = self.failed();
         let [first, second] = &self.open;
@@ -214,15 +219,16 @@ impl Writer {
         };
         let bytes = content(number, range.clone());
         calm(self.client.write(handle, range.start as u64, bytes.clone().into()).await);
-        // The client returns without a pause when it has taken the bytes. So writes of both tasks are recorded here in
-        // the order in which the client took them.
+        // The client returns without a pause when it has taken the bytes. So writes of both tasks
+        // are recorded here in the order in which the client took them.
         let mut newest = self.newest.lock();
         let len = newest.bytes.len().max(range.end);
         newest.bytes.resize(len, 0);
         newest.bytes[range].copy_from_slice(&bytes);
     }
 
-    /// Truncates the file. Before that the client waits for the write-backs that are under way, and these fail.
+    /// Truncates the file. Before that the client waits for the write-backs that are under way, and
+    /// these fail.
     async fn truncates(&mut self) {
         let size = self.rng.range(10_000, 90_000);
         let set = SetAttr { size: Some(size), ..SetAttr::default() };
@@ -231,8 +237,8 @@ impl Writer {
         stats::count("truncations while write-backs fail");
     }
 
-    /// O7, O11: an fsync through the first description soon succeeds. Until then, and at the close of the second one,
-    /// each of them reports the failures.
+    /// O7, O11: an fsync through the first description soon succeeds. Until then, and at the close
+    /// of the second one, each of them reports the failures.
     async fn syncs(&mut self) {
         for _ in 0..SYNCS {
             let synced = self.client.fsync(self.open[0].handle, false).await;
@@ -288,7 +294,8 @@ impl Writer {
     }
 }
 
-/// The bytes of a write. Those of successive writes differ at every place, and so do those of neighbouring blocks.
+/// The bytes of a write. Those of successive writes differ at every place, and so do those of
+/// neighbouring blocks.
 fn content(number: u64, range: Range<usize>) -> Vec<u8> {
     range.map(|at| (number + at as u64 % 251) as u8).collect()
 }

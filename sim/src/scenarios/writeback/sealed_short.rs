@@ -1,11 +1,12 @@
-//! Bytes are durable on both servers of a chunk, but the client cannot reach the masters to commit them. Now one of the
-//! servers loses them: a block rots, and when the server restarts, it cuts its replica off there. The server's full
-//! report does not show this, because the masters do not know of the lost bytes yet. Then the commit arrives, and later
-//! the masters seal the chunk. Limits are those of production, so the next full report comes only after ten minutes.
+//! Bytes are durable on both servers of a chunk, but the client cannot reach the masters to commit
+//! them. Now one of the servers loses them: a block rots, and when the server restarts, it cuts its
+//! replica off there. The server's full report does not show this, because the masters do not know
+//! of the lost bytes yet. Then the commit arrives, and later the masters seal the chunk. Limits are
+//! those of production, so the next full report comes only after ten minutes.
 //!
-//! Checked: the server answers the seal with the length of its replica, so that the masters soon have the replica
-//! replaced (O6). When the other server is lost, another mount reads what was written (O3). Not checked: seals that are
-//! lost on their way (`lost_reports`); other faults.
+//! Checked: the server answers the seal with the length of its replica, so that the masters soon
+//! have the replica replaced (O6). When the other server is lost, another mount reads what was
+//! written (O3). Not checked: seals that are lost on their way (`lost_reports`); other faults.
 
 use crate::harness::Scenario;
 use crate::oracles::chunks;
@@ -40,9 +41,9 @@ const FILE_BLOCKS: u64 = 2;
 const STORED: Duration = Duration::from_secs(1);
 /// By then the restarted server has registered.
 const REGISTERED: Duration = Duration::from_secs(3);
-// Steps of the scenario: the file is written; the client is cut off from the masters; it has committed the file's new
-// bytes; the scenario has compared the replica with its chunk; another file is written, and the chunk is sealed; the
-// other server is lost.
+// Steps of the scenario: the file is written; the client is cut off from the masters; it has
+// committed the file's new bytes; the scenario has compared the replica with its chunk; another
+// file is written, and the chunk is sealed; the other server is lost.
 const WRITTEN: u8 = 1;
 const CUT_OFF: u8 = 2;
 const COMMITTED: u8 = 3;
@@ -100,7 +101,8 @@ async fn writes_and_reads(machine: Machine) -> [Arc<Client>; 2] {
     calm(client.fsync(handle, false).await);
     machine.steps.reach(COMMITTED);
     machine.steps.wait_for(COMPARED).await;
-    // The server with the short replica refuses this append. So the client gives the chunk up, and the masters seal it.
+    // The server with the short replica refuses this append. So the client gives the chunk up, and
+    // the masters seal it.
     make(&client, LATER).await;
     machine.steps.reach(SEALED);
     machine.steps.wait_for(LOST).await;

@@ -1,11 +1,12 @@
-//! Chunkservers restart or lose power between an append and its sync, again and again. Then all of them are down for
-//! longer than an operation may take, while the writer has its file opened several times. At last the writer overwrites
-//! bytes whose write-back has failed.
+//! Chunkservers restart or lose power between an append and its sync, again and again. Then all of
+//! them are down for longer than an operation may take, while the writer has its file opened
+//! several times. At last the writer overwrites bytes whose write-back has failed.
 //!
-//! Checked: the client reports failed chunks to the masters, so its session has no more open chunks than it writes to
-//! (O6). While no server answers, the client does not ask for chunk after chunk (O7). Each description that can write
-//! reports a failure once (O11). If a server has answered a sync, the bytes are durable there, also if the server has
-//! restarted since the append (O13). Not checked: the content of the files (`cluster_chaos`).
+//! Checked: the client reports failed chunks to the masters, so its session has no more open chunks
+//! than it writes to (O6). While no server answers, the client does not ask for chunk after chunk
+//! (O7). Each description that can write reports a failure once (O11). If a server has answered a
+//! sync, the bytes are durable there, also if the server has restarted since the append (O13). Not
+//! checked: the content of the files (`cluster_chaos`).
 
 use crate::cluster::full::Cluster;
 use crate::disk::Outcome;
@@ -55,8 +56,9 @@ const OVERWRITES: u64 = 4;
 const SOON: Duration = Duration::from_secs(5);
 /// Most open chunks of a mount that writes files of one layout: one for each of its two lanes.
 const OPEN_MAX: usize = 2;
-/// Most chunks that the two lanes give up while no server answers. The masters offer new chunks for three seconds,
-/// because they do not suspect the servers earlier. Each lane pauses before it asks again, at last for half a second.
+/// Most chunks that the two lanes give up while no server answers. The masters offer new chunks for
+/// three seconds, because they do not suspect the servers earlier. Each lane pauses before it asks
+/// again, at last for half a second.
 const GIVEN_UP_MAX: u64 = 36;
 /// The only step of the scenario: the writer is done.
 const DONE: u8 = 1;
@@ -100,7 +102,8 @@ impl Writer {
         self.client.stats().failed_writebacks
     }
 
-    /// O6: restarts a server between write and fsync, again and again. Afterwards few chunks are open.
+    /// O6: restarts a server between write and fsync, again and again. Afterwards few chunks are
+    /// open.
     async fn writes_while_servers_restart(&mut self) {
         let world = self.machine.world();
         let (_, handle) = create(&self.client, "restarts").await;
@@ -139,8 +142,8 @@ impl Writer {
         self.client.release(handle).await;
     }
 
-    /// O7: writes bytes while no server answers, and overwrites them. The write-back fails. When the servers are back,
-    /// an fsync reports the failure, and the next one succeeds.
+    /// O7: writes bytes while no server answers, and overwrites them. The write-back fails. When
+    /// the servers are back, an fsync reports the failure, and the next one succeeds.
     async fn overwrites_failed_bytes(&mut self) {
         let world = self.machine.world();
         let (_, handle) = create(&self.client, "overtaken").await;
@@ -152,8 +155,8 @@ impl Writer {
             let failed = self.failed();
             for _ in 0..2 {
                 calm(self.client.write(handle, 0, vec![3; 5000].into()).await);
-                // By then the write-back has begun, and often the masters have answered that there is no space. From
-                // then on each write-back has its own deadline.
+                // By then the write-back has begun, and often the masters have answered that there
+                // is no space. From then on each write-back has its own deadline.
                 let pause = self.rng.range(800, 5_000);
                 tokio::time::sleep(Duration::from_millis(pause)).await;
             }
@@ -183,8 +186,8 @@ impl Writer {
         self.client.release(handle).await;
     }
 
-    /// O7, O11: writes while no server answers. The masters notice this only after a while, and offer new chunks until
-    /// then.
+    /// O7, O11: writes while no server answers. The masters notice this only after a while, and
+    /// offer new chunks until then.
     async fn writes_without_servers(&mut self) {
         let world = self.machine.world();
         let (attr, first) = create(&self.client, "away").await;

@@ -1,9 +1,10 @@
-//! Two mounts take turns with one sparse file. Writes, truncations and reads begin and end at the edges of earlier
-//! writes, or a byte or a block away from them, so that gaps and overlaps are as short as they can be.
+//! Two mounts take turns with one sparse file. Writes, truncations and reads begin and end at the
+//! edges of earlier writes, or a byte or a block away from them, so that gaps and overlaps are as
+//! short as they can be.
 //!
-//! Checked: each read returns exactly the bytes of an array that got the same changes (O2), whether the bytes are
-//! dirty, cached or evicted. This includes reads that the client answers from its caches alone. Not checked: faults;
-//! concurrent calls.
+//! Checked: each read returns exactly the bytes of an array that got the same changes (O2), whether
+//! the bytes are dirty, cached or evicted. This includes reads that the client answers from its
+//! caches alone. Not checked: faults; concurrent calls.
 
 use crate::failure::violation;
 use crate::harness::Scenario;

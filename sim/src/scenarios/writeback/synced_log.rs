@@ -1,9 +1,10 @@
-//! A mount appends lines to a file, and now and then a long record, and syncs each. Meanwhile another mount marks lines
-//! by overwriting their first byte. Later the first mount overwrites the whole file. In `appended_log` the masters
-//! choose the offsets of the lines.
+//! A mount appends lines to a file, and now and then a long record, and syncs each. Meanwhile
+//! another mount marks lines by overwriting their first byte. Later the first mount overwrites the
+//! whole file. In `appended_log` the masters choose the offsets of the lines.
 //!
-//! Checked: no mark and no line is lost (O3). Many lines share an extent, because the number of a file's extents is
-//! limited (invariant A9). A single write may replace many small extents (O7). Not checked: faults.
+//! Checked: no mark and no line is lost (O3). Many lines share an extent, because the number of a
+//! file's extents is limited (invariant A9). A single write may replace many small extents (O7).
+//! Not checked: faults.
 
 use crate::failure::violation;
 use crate::harness::Scenario;
@@ -42,27 +43,30 @@ const NAME: &str = "log";
 /// Bytes of a line.
 const LINE: usize = 100;
 const LINES: u64 = 300;
-/// One line in this many is a long record, which goes into a chunk. The client must store the short lines before it
-/// there as well: later it would not find them, because it looks for inline pieces only shortly before a write.
+/// One line in this many is a long record, which goes into a chunk. The client must store the short
+/// lines before it there as well: later it would not find them, because it looks for inline pieces
+/// only shortly before a write.
 const LONG_EVERY: u64 = 20;
 /// Bytes of a long record.
 const LONG: usize = 10_000;
 /// One line in this many is marked.
 const MARKED_EVERY: u64 = 5;
-/// A mark replaces a byte inside an extent, so that three extents remain. Apart from that at least four lines share
-/// one.
+/// A mark replaces a byte inside an extent, so that three extents remain. Apart from that at least
+/// four lines share one.
 const EXTENTS_MAX: u64 = LINES / MARKED_EVERY * 2 + LINES / 4;
-/// The byte of a mark, and the byte with which the whole file is overwritten. The bytes of lines are lower.
+/// The byte of a mark, and the byte with which the whole file is overwritten. The bytes of lines
+/// are lower.
 const MARK: u8 = 255;
 const ANEW: u8 = 254;
 
-// Steps of the scenario: all lines are written and marked; the extents are counted; the file is overwritten.
+// Steps of the scenario: all lines are written and marked; the extents are counted; the file is
+// overwritten.
 const MARKED: u8 = 1;
 const COUNTED: u8 = 2;
 const REWRITTEN: u8 = 3;
 
-/// Whether marks come at random times, so that the commits of the two mounts cross. Each crossing keeps some lines from
-/// being joined, so only the other runs count extents.
+/// Whether marks come at random times, so that the commits of the two mounts cross. Each crossing
+/// keeps some lines from being joined, so only the other runs count extents.
 fn crosses(seed: u64) -> bool {
     !seed.is_multiple_of(2)
 }
@@ -89,7 +93,8 @@ async fn run(seed: u64, at_end: bool) {
     cluster.converge(world).await;
 }
 
-/// Appends the lines, with O_APPEND if `at_end` is set. Overwrites the whole file when its extents have been counted.
+/// Appends the lines, with O_APPEND if `at_end` is set. Overwrites the whole file when its extents
+/// have been counted.
 async fn appends(machine: Machine, synced: Arc<AtomicU64>, at_end: bool) -> Arc<Client> {
     let client = machine.mount().await;
     let (_, handle) = create(&client, NAME).await;

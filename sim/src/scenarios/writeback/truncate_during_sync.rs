@@ -1,6 +1,7 @@
 //! A program truncates a file while another one syncs it, on the same mount.
 //!
-//! Checked: both calls end soon, and without an error (O7, O11). Not checked: the content of the file.
+//! Checked: both calls end soon, and without an error (O7, O11). Not checked: the content of the
+//! file.
 
 use crate::failure::violation;
 use crate::harness::Scenario;

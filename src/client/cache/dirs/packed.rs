@@ -1,5 +1,5 @@
-//! Consecutive pages of a listing without attributes. Most programs that list a large directory in this way look no name up, so
-//! the names get an index only when one does.
+//! Consecutive pages of a listing without attributes. Most programs that list a large directory in
+//! this way look no name up, so the names get an index only when one does.
 
 use super::{Listed, Target};
 use crate::cache::cookies::Next;

@@ -1,7 +1,7 @@
 //! Which answers of a follower the client believes (invariant L3).
 //!
-//! Names and attributes may be a second old in any case. But an open must find a file that another mount has just
-//! closed, so only an answer without an age shows that a name is absent.
+//! Names and attributes may be a second old in any case. But an open must find a file that another
+//! mount has just closed, so only an answer without an age shows that a name is absent.
 
 use mooseng_core::ids::InodeId;
 use mooseng_core::seam::{Mono, Mutex};
@@ -37,7 +37,8 @@ impl Followers {
         Duration::from_nanos(self.open_age_ns.load(Ordering::Relaxed))
     }
 
-    /// Whether a name that the caches lack counts as absent, even if the leader has not lately shown its directory.
+    /// Whether a name that the caches lack counts as absent, even if the leader has not lately
+    /// shown its directory.
     pub fn trusts_absence(&self, now: Mono) -> bool {
         now.0 >= self.cached_until.load(Ordering::Relaxed) || !self.open_age().is_zero()
     }

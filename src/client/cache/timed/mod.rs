@@ -1,5 +1,5 @@
-//! Times to live (invariant E4). They make the answers valid that come without a share: all answers if the leader grants
-//! this mount none, and those of followers.
+//! Times to live (invariant E4). They make the answers valid that come without a share: all answers
+//! if the leader grants this mount none, and those of followers.
 
 mod followers;
 
@@ -45,8 +45,8 @@ impl Cache {
         asked + self.limits.attr_ttl
     }
 
-    /// [`Cache::usable_for`] for a cache that takes no notice of changes. Under shares a lease does not count, because
-    /// it may end before the kernel asks again.
+    /// [`Cache::usable_for`] for a cache that takes no notice of changes. Under shares a lease does
+    /// not count, because it may end before the kernel asks again.
     pub fn timed_for(&self, parent: Option<InodeId>, id: InodeId) -> Duration {
         let all_count = !self.shares.are_granted() && self.timed.is_allowed();
         self.usable_for(parent, id, if all_count { Reasons::until } else { |reasons| reasons.ttl })

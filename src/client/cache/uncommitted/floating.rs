@@ -1,7 +1,8 @@
-//! Appended bytes that *float*: they have an order, but no offset until the masters apply their commit (invariant K1).
+//! Appended bytes that *float*: they have an order, but no offset until the masters apply their
+//! commit (invariant K1).
 //!
-//! The uncommitted bytes of a file either all float, or all have offsets. Floating bytes lie in the dirty map too,
-//! without gaps, at offsets that say nothing but their order.
+//! The uncommitted bytes of a file either all float, or all have offsets. Floating bytes lie in the
+//! dirty map too, without gaps, at offsets that say nothing but their order.
 
 use super::{Flight, Uncommitted};
 use crate::types::Handle;
@@ -10,7 +11,8 @@ use mooseng_core::{guard, mark};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// The client remembers the ends of floating writes at least this many bytes apart, which bounds their memory.
+/// The client remembers the ends of floating writes at least this many bytes apart, which bounds
+/// their memory.
 const ENDS_APART: u64 = 4096;
 /// How long the client waits for the second part of an append that the kernel may have split.
 const CONTINUED_WITHIN: Duration = Duration::from_millis(200);
@@ -24,7 +26,8 @@ pub(super) struct Appends {
     size: u64,
     /// Offsets in the dirty map at which a write ends, in order. A flight may end only there.
     ends: VecDeque<u64>,
-    /// The last write may be the first part of a record: its open file, and until when the rest may come.
+    /// The last write may be the first part of a record: its open file, and until when the rest may
+    /// come.
     unfinished: Option<(Handle, Mono)>,
     /// Where the search for inline pieces in the middle of the file goes on.
     swept_to: u64,
@@ -55,7 +58,8 @@ impl Uncommitted {
         self.floating_size().is_some()
     }
 
-    /// The least size that the file has once its floating bytes are committed; `None` if it has none.
+    /// The least size that the file has once its floating bytes are committed; `None` if it has
+    /// none.
     pub fn floating_size(&self) -> Option<u64> {
         let appends = self.appends.as_ref().filter(|appends| appends.floating);
         appends.filter(|_| self.is_dirty()).map(|appends| appends.size)
@@ -70,7 +74,8 @@ impl Uncommitted {
         !mixes && (self.barred[placing as usize] == 0 || self.is_unfinished())
     }
 
-    /// Keeps such writes out until [`Uncommitted::unbar`], so that a wait for the end of their bytes ends.
+    /// Keeps such writes out until [`Uncommitted::unbar`], so that a wait for the end of their
+    /// bytes ends.
     pub fn bar(&mut self, placing: Placing) {
         self.barred[placing as usize] += 1;
     }
@@ -80,9 +85,10 @@ impl Uncommitted {
         self.barred[placing as usize] -= 1;
     }
 
-    /// Must be called before a write of `len` bytes enters the dirty map. `off` is its offset in the file, or for a
-    /// floating write the size that the file has at least. `unfinished` names the open file if the rest of the record
-    /// may follow (invariant K5). Returns the write's offset in the dirty map.
+    /// Must be called before a write of `len` bytes enters the dirty map. `off` is its offset in
+    /// the file, or for a floating write the size that the file has at least. `unfinished` names
+    /// the open file if the rest of the record may follow (invariant K5). Returns the write's
+    /// offset in the dirty map.
     pub fn make_place(
         &mut self,
         placing: Placing,
@@ -117,15 +123,16 @@ impl Uncommitted {
         unfinished.is_some_and(|(_, until)| !self.dirty.is_empty() && seam::now() < until)
     }
 
-    /// Records that no write through this open file is under way in the kernel; with `None`, through any. Returns
-    /// whether flights had to wait for such a write.
+    /// Records that no write through this open file is under way in the kernel; with `None`,
+    /// through any. Returns whether flights had to wait for such a write.
     pub fn finish_record(&mut self, through: Option<Handle>) -> bool {
         let ends = |(handle, _): &mut (Handle, Mono)| through.is_none_or(|done| done == *handle);
         self.appends.as_mut().and_then(|appends| appends.unfinished.take_if(ends)).is_some()
     }
 
-    /// How many bytes a flight takes at a time that should consist of whole stripes of this length. Floating bytes
-    /// leave the dirty map only with their whole writes, so the flight reaches to the end of a write behind its stripes.
+    /// How many bytes a flight takes at a time that should consist of whole stripes of this length.
+    /// Floating bytes leave the dirty map only with their whole writes, so the flight reaches to
+    /// the end of a write behind its stripes.
     pub(super) fn unit_of_flight(&mut self, stripe: u64) -> u64 {
         let bytes = self.dirty.bytes() as u64;
         let end = self.dirty.end();
@@ -146,7 +153,8 @@ impl Uncommitted {
         appends.ends.retain(|end| *end > flight.end());
     }
 
-    /// Takes the flights behind a failed floating one back into the dirty map, so that none overtakes it (invariant K2).
+    /// Takes the flights behind a failed floating one back into the dirty map, so that none
+    /// overtakes it (invariant K2).
     pub(super) fn recall_flights_behind(&mut self, failed: &Flight) {
         while let Some(flight) = self.flights.pop_back_if(|flight| flight.number > failed.number) {
             mark!("appends wait behind failed ones");

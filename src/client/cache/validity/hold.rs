@@ -1,4 +1,5 @@
-//! This mount's lease of one inode: how it begins and ends, and what it lets the mount do without the masters.
+//! This mount's lease of one inode: how it begins and ends, and what it lets the mount do without
+//! the masters.
 
 use super::{Fact, Valid};
 use crate::cache::Cache;
@@ -24,10 +25,11 @@ pub(super) struct Hold {
     taken_in: u64,
     /// Until when other mounts may have cached names of this directory for a time to live.
     seen_until: Mono,
-    /// The directory that has the only name of this file, if this mount holds that directory too. Then no other mount
-    /// can rename or remove the file.
+    /// The directory that has the only name of this file, if this mount holds that directory too.
+    /// Then no other mount can rename or remove the file.
     held_dir: Option<InodeId>,
-    /// Whether the cached attributes are those that the masters have when all queued operations are applied.
+    /// Whether the cached attributes are those that the masters have when all queued operations are
+    /// applied.
     pub predicted: bool,
     /// The client is giving the inode back.
     leaving: bool,
@@ -46,8 +48,8 @@ impl Hold {
         if self.predicted && !self.leaving { self.lease.until() } else { Mono(0) }
     }
 
-    /// Whether no other mount can have changed the inode. If the leader has not answered for long, it may have ended
-    /// the session.
+    /// Whether no other mount can have changed the inode. If the leader has not answered for long,
+    /// it may have ended the session.
     fn is_alone(&self) -> bool {
         !self.leaving && seam::now() < self.lease.until()
     }
@@ -59,23 +61,23 @@ impl InodeState {
         self.validity.hold.as_ref().is_some_and(|hold| now < hold.serves_until())
     }
 
-    /// Whether only this mount can change the attributes. Another mount can change the link count and ctime of a held
-    /// file if it can reach one of the file's names.
+    /// Whether only this mount can change the attributes. Another mount can change the link count
+    /// and ctime of a held file if it can reach one of the file's names.
     pub fn is_changed_alone(&self) -> bool {
         let is_dir = |attr: &Attr| attr.kind() == FileKind::Directory;
         let has_held_dir = self.validity.hold.as_ref().is_some_and(|hold| hold.held_dir.is_some());
         self.attr.is_some_and(|attr| is_dir(&attr) || (attr.nlink == 1 && has_held_dir))
     }
 
-    /// Whether this mount holds the file and the directory `held_dir`, which has its only name. Then no other mount can
-    /// change the file in any way.
+    /// Whether this mount holds the file and the directory `held_dir`, which has its only name.
+    /// Then no other mount can change the file in any way.
     pub fn is_only_in(&self, held_dir: InodeId, now: Mono) -> bool {
         let there = self.validity.hold.as_ref().is_some_and(|hold| hold.held_dir == Some(held_dir));
         there && self.is_held(now) && self.attr.is_some_and(|attr| attr.nlink == 1)
     }
 
-    /// The lease under which an operation that changes this inode may be answered early; `None` if the operation must
-    /// wait for the masters.
+    /// The lease under which an operation that changes this inode may be answered early; `None` if
+    /// the operation must wait for the masters.
     pub fn may_answer(&self, now: Mono) -> Option<Arc<Lease>> {
         let lease = &self.validity.hold.as_ref().filter(|hold| hold.is_known())?.lease;
         let unsure = guard!(EARLY_ANSWER_AFTER_UNKNOWN_OP, self.ahead.unknown > 0);
@@ -89,8 +91,8 @@ impl InodeState {
         self.validity.hold.as_ref().is_some_and(Hold::is_alone)
     }
 
-    /// Whether the inode is held, and its cached attributes are those that the masters have when all queued operations
-    /// are applied.
+    /// Whether the inode is held, and its cached attributes are those that the masters have when
+    /// all queued operations are applied.
     pub(in crate::cache) fn is_predicted(&self) -> bool {
         self.validity.hold.as_ref().is_some_and(|hold| hold.predicted)
     }
@@ -110,20 +112,22 @@ impl InodeState {
         self.validity.hold.as_ref().is_none_or(|hold| now < hold.seen_until)
     }
 
-    /// Whether close(2) need not wait for the commit: other mounts must recall the file before they use it, and the
-    /// masters have space.
+    /// Whether close(2) need not wait for the commit: other mounts must recall the file before they
+    /// use it, and the masters have space.
     pub fn may_close_early(&self) -> bool {
         let may = |hold: &Hold| hold.closes_early && hold.is_known() && hold.lease.has_space();
         self.validity.hold.as_ref().is_some_and(may) && self.is_held(seam::now())
     }
 
-    /// Whether this mount has held the inode since creating it, so that no other mount has ever seen it.
+    /// Whether this mount has held the inode since creating it, so that no other mount has ever
+    /// seen it.
     pub fn is_held_since_made(&self, now: Mono) -> bool {
         self.validity.hold.as_ref().is_some_and(|hold| hold.born) && self.is_held(now)
     }
 
-    /// Whether no other mount can use the file before bytes are committed that are written now in `session`: that
-    /// session has held the file since creating it, and has not begun to give it back.
+    /// Whether no other mount can use the file before bytes are committed that are written now in
+    /// `session`: that session has held the file since creating it, and has not begun to give it
+    /// back.
     pub fn keeps_others_out(&self, session: NthSession) -> bool {
         self.validity.hold.as_ref().is_some_and(|hold| {
             let is_recalled = guard!(APPEND_PLACED_DURING_RECALL, !hold.born);
@@ -131,14 +135,16 @@ impl InodeState {
         })
     }
 
-    /// When this mount last changed the inode; `None` if it does not hold the inode, or is giving it back.
+    /// When this mount last changed the inode; `None` if it does not hold the inode, or is giving
+    /// it back.
     pub fn last_use(&self) -> Option<Mono> {
         self.validity.hold.as_ref().filter(|hold| !hold.leaving).map(|hold| hold.used)
     }
 
     // ---- changes ----
 
-    /// Records that the masters have granted this mount the inode's lease. The cached attributes must be current.
+    /// Records that the masters have granted this mount the inode's lease. The cached attributes
+    /// must be current.
     pub fn begin_hold(&mut self, lease: &Arc<Lease>, born: bool, now: Mono) {
         self.validity.made_here |= born;
         self.validity.hold = Some(Hold {
@@ -154,8 +160,8 @@ impl InodeState {
         });
     }
 
-    /// The client is about to give the inode back. The cached attributes and names stay valid as if the client had just
-    /// fetched them.
+    /// The client is about to give the inode back. The cached attributes and names stay valid as if
+    /// the client had just fetched them.
     pub fn leave(&mut self, now: Mono, valid: impl Into<Valid>) {
         if now < self.reasons(Fact::Attributes).lease {
             let valid = valid.into();
@@ -169,8 +175,8 @@ impl InodeState {
         }
     }
 
-    /// Drops the lease, because its session is over or the masters did not grant it. Other mounts may have changed the
-    /// file since.
+    /// Drops the lease, because its session is over or the masters did not grant it. Other mounts
+    /// may have changed the file since.
     pub fn lose_hold(&mut self) {
         if self.validity.hold.take().is_some()
             && let Some(file) = &mut self.file
@@ -180,7 +186,8 @@ impl InodeState {
         }
     }
 
-    /// Forgets the lease and keeps the extents. The masters have ended the lease, or the caller invalidates the cache.
+    /// Forgets the lease and keeps the extents. The masters have ended the lease, or the caller
+    /// invalidates the cache.
     pub fn end_hold(&mut self) {
         self.validity.hold = None;
     }
@@ -192,15 +199,16 @@ impl InodeState {
         }
     }
 
-    /// Records the held directory that has the only name of this held file; `None` if there is none.
+    /// Records the held directory that has the only name of this held file; `None` if there is
+    /// none.
     pub fn set_held_dir(&mut self, held_dir: Option<InodeId>) {
         if let Some(hold) = &mut self.validity.hold {
             hold.held_dir = held_dir;
         }
     }
 
-    /// Forgets the file's held directory if it is one of `dirs`. Returns true if it was, and the client is not
-    /// giving the file back already.
+    /// Forgets the file's held directory if it is one of `dirs`. Returns true if it was, and the
+    /// client is not giving the file back already.
     pub fn leave_held_dir(&mut self, dirs: &BTreeSet<InodeId>) -> bool {
         let Some(hold) = &mut self.validity.hold else { return false };
         hold.held_dir.take_if(|held_dir| dirs.contains(held_dir)).is_some() && !hold.leaving
@@ -216,9 +224,10 @@ impl InodeState {
 }
 
 impl Cache {
-    /// Records the lease that the masters have granted in answer to `op`, on the inode with these attributes. `seen` is
-    /// true for a directory whose names other mounts may have cached for a time to live. `batch` is the number of the
-    /// answer if it has left notices open, and otherwise 0.
+    /// Records the lease that the masters have granted in answer to `op`, on the inode with these
+    /// attributes. `seen` is true for a directory whose names other mounts may have cached for a
+    /// time to live. `batch` is the number of the answer if it has left notices open, and
+    /// otherwise 0.
     pub fn held(&self, op: &op::Op, attr: &Attr, (seen, batch): (bool, u64), leases: &Leases) {
         let id = InodeId(attr.inode);
         let lease = leases.current();
@@ -243,8 +252,8 @@ impl Cache {
         let born = matches!(op, op::Op::Create(_));
         state.begin_hold(&lease, born, now);
         if !born && state.ahead.early > 0 {
-            // A file may be renamed early without a lease. Then the cache has not taken these attributes, and may
-            // lack another mount's change.
+            // A file may be renamed early without a lease. Then the cache has not taken these
+            // attributes, and may lack another mount's change.
             state.outdate();
             state.file.iter_mut().for_each(|file| file.extents.reset(attr.change));
         }
@@ -259,8 +268,8 @@ impl Cache {
             if seen {
                 hold.seen_until = now + self.limits.name_use_max();
             }
-            // If the first answer to `op` was lost, a recall may have arrived before this one. Then the client is
-            // already giving the inode back.
+            // If the first answer to `op` was lost, a recall may have arrived before this one. Then
+            // the client is already giving the inode back.
             hold.leaving = leases.is_wanted(id);
         }
         drop(state);

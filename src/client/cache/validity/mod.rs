@@ -1,7 +1,9 @@
-//! Whether a cached fact about an inode is valid. There are three reasons: this mount shares the inode, it holds the
-//! inode, or the fact's time to live has not ended. [`InodeState::reasons`] tells until when each of them holds.
+//! Whether a cached fact about an inode is valid. There are three reasons: this mount shares the
+//! inode, it holds the inode, or the fact's time to live has not ended. [`InodeState::reasons`]
+//! tells until when each of them holds.
 //!
-//! **Invariant:** only this module reads and changes an inode's lease and the expiry of its attributes.
+//! **Invariant:** only this module reads and changes an inode's lease and the expiry of its
+//! attributes.
 
 mod hold;
 
@@ -28,8 +30,8 @@ pub enum Fact {
     Names,
 }
 
-/// Until when each reason makes a fact valid; `Mono(0)` for a reason that does not apply. The leader's answers prolong
-/// shares and leases, and a notice or a recall ends them early.
+/// Until when each reason makes a fact valid; `Mono(0)` for a reason that does not apply. The
+/// leader's answers prolong shares and leases, and a notice or a recall ends them early.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Reasons {
     /// This mount shares the inode.
@@ -51,13 +53,15 @@ impl Reasons {
         now < self.until()
     }
 
-    /// Whether the fact shows every change whose call has returned. A time to live does not promise that.
+    /// Whether the fact shows every change whose call has returned. A time to live does not promise
+    /// that.
     pub fn is_current(self, now: Mono) -> bool {
         now < self.share || now < self.lease
     }
 }
 
-/// Until when the leases of a session, or the shares of a generation, may be relied on. The leader's answers renew it.
+/// Until when the leases of a session, or the shares of a generation, may be relied on. The
+/// leader's answers renew it.
 #[derive(Debug, Default)]
 pub(super) struct Reliance {
     /// Nanoseconds of the monotonic clock.
@@ -146,8 +150,8 @@ impl InodeState {
         if self.reasons(Fact::Attributes).is_valid(now) { self.view() } else { None }
     }
 
-    /// The attributes of a file if they are current and all its extents are cached. An open need not ask the masters
-    /// about such a file.
+    /// The attributes of a file if they are current and all its extents are cached. An open need
+    /// not ask the masters about such a file.
     pub fn current_content(&self, now: Mono) -> Option<Attr> {
         let complete = self.file.as_ref().is_some_and(|file| file.extents.is_complete());
         self.attr.filter(|_| complete && self.reasons(Fact::Attributes).is_current(now))
@@ -196,11 +200,13 @@ impl InodeState {
                 // Other mounts can only have renamed the file.
                 file.extents.change = attr.change;
             }
-            // Otherwise this mount may have changed the content. The answer to its operation brings the extents.
+            // Otherwise this mount may have changed the content. The answer to its operation brings
+            // the extents.
         }
     }
 
-    /// Caches attributes that an operation has just given to the inode, which has not changed otherwise.
+    /// Caches attributes that an operation has just given to the inode, which has not changed
+    /// otherwise.
     pub fn set_attr(&mut self, attr: Attr, valid: &Valid) {
         self.attr = Some(attr);
         self.validity.attr.extend(valid.clone());
@@ -215,8 +221,8 @@ impl InodeState {
         self.validity.attr = valid;
     }
 
-    /// Another mount has changed the inode, or holds it. The next answer shows by its change counter whether the cached
-    /// names and extents are still right.
+    /// Another mount has changed the inode, or holds it. The next answer shows by its change
+    /// counter whether the cached names and extents are still right.
     pub(super) fn noticed(&mut self, now: Mono) {
         self.validity.attr = Valid::default();
         self.validity.noticed = Some(now);
@@ -240,8 +246,8 @@ impl Cache {
         self.table.get(id).map(|inode| inode.lock().reasons(fact)).unwrap_or_default()
     }
 
-    /// For how long the inode's attributes stay valid, and with `parent` also the names of that directory. `until`
-    /// chooses the reasons that count.
+    /// For how long the inode's attributes stay valid, and with `parent` also the names of that
+    /// directory. `until` chooses the reasons that count.
     pub fn usable_for(
         &self,
         parent: Option<InodeId>,

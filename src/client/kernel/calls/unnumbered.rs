@@ -1,9 +1,11 @@
-//! Tells the attempts of system calls apart for threads without a number. The kernel gives the number 0 to all threads
-//! outside the mount's PID namespace, so a mount in a container cannot see which request repeats a call.
+//! Tells the attempts of system calls apart for threads without a number. The kernel gives the
+//! number 0 to all threads outside the mount's PID namespace, so a mount in a container cannot see
+//! which request repeats a call.
 //!
-//! It need not. The second attempt differs from the first only in that its path was just looked up anew. So for a
-//! moment after each ESTALE, the mount makes that true of all calls: it asks the masters for each name, and does not let
-//! the kernel cache the answer. Every request about an inode that was found in this way counts as a second attempt.
+//! It need not. The second attempt differs from the first only in that its path was just looked up
+//! anew. So for a moment after each ESTALE, the mount makes that true of all calls: it asks the
+//! masters for each name, and does not let the kernel cache the answer. Every request about an
+//! inode that was found in this way counts as a second attempt.
 
 use super::{Kind, SECOND_ATTEMPT_MAX, way};
 use crate::{Attempt, Way};
@@ -22,7 +24,8 @@ pub(super) const REPEATED_WITHIN: Duration = Duration::from_millis(500);
 const LOOKED_UP_WITHIN: Duration = Duration::from_millis(50);
 /// An open that waits for another thread's lookup checks this often whether it has come.
 const LOOKUP_CHECKED: Duration = Duration::from_millis(10);
-/// If ESTALE prolongs a period again and again, the period forgets its inodes when it has this many.
+/// If ESTALE prolongs a period again and again, the period forgets its inodes when it has this
+/// many.
 const INODES_MAX: usize = 100_000;
 
 /// A time in which the kernel may be repeating calls.
@@ -34,8 +37,9 @@ pub(super) struct Period {
     lookups: u64,
     /// Inodes that these lookups have found.
     found: BTreeSet<InodeId>,
-    /// Inodes whose requests got ESTALE, with the number of lookups at that moment. The kernel reaches such an inode
-    /// again without a lookup if it is the working directory, or the path is that of a descriptor in `/proc`.
+    /// Inodes whose requests got ESTALE, with the number of lookups at that moment. The kernel
+    /// reaches such an inode again without a lookup if it is the working directory, or the path is
+    /// that of a descriptor in `/proc`.
     stale: BTreeMap<InodeId, u64>,
 }
 
@@ -103,9 +107,10 @@ impl Unnumbered {
         if is_second == Some(true) { Attempt::Second } else { Attempt::First }
     }
 
-    /// Whether an open that counts as a first attempt repeats one without a lookup. It may instead come from another
-    /// thread by the same outdated name, and must not get the replaced file. Then the first thread is about to look the
-    /// name up, so this waits for as long as a repetition may take: on a busy machine that thread may stall.
+    /// Whether an open that counts as a first attempt repeats one without a lookup. It may instead
+    /// come from another thread by the same outdated name, and must not get the replaced file. Then
+    /// the first thread is about to look the name up, so this waits for as long as a repetition may
+    /// take: on a busy machine that thread may stall.
     pub async fn reopens(&self, ino: InodeId) -> bool {
         let lookups = || self.during(|period| period.unchanged_since(ino)).flatten();
         let Some(before) = lookups() else { return false };

@@ -1,5 +1,6 @@
-//! Keeps the kernel from counting the removal of a name twice. It lowers a file's link count by itself when the removing thread
-//! gets its answer. If other answers had lowered that count before, link(2) would take a file with one name for one with none.
+//! Keeps the kernel from counting the removal of a name twice. It lowers a file's link count by
+//! itself when the removing thread gets its answer. If other answers had lowered that count before,
+//! link(2) would take a file with one name for one with none.
 
 use super::Files;
 use crate::cache::truncated_tail::APPLIED_AFTER;
@@ -10,7 +11,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// The files of which the kernel has yet to count a removal, each with its former link count. Answers wait for the sender's end.
+/// The files of which the kernel has yet to count a removal, each with its former link count.
+/// Answers wait for the sender's end.
 pub(super) type Uncounted = BTreeMap<InodeId, (u32, watch::Sender<()>)>;
 
 /// A removal whose answer is sent after this is dropped.
@@ -42,7 +44,8 @@ impl Files {
         })
     }
 
-    /// A request has come for which the kernel has locked the file, so it has counted earlier removals.
+    /// A request has come for which the kernel has locked the file, so it has counted earlier
+    /// removals.
     pub fn has_counted(&self, ino: InodeId) {
         self.uncounted.lock().remove(&ino);
     }
@@ -53,7 +56,8 @@ impl Files {
         all.get(&InodeId(attr.inode)).filter(|it| attr.nlink < it.0).map(|it| it.1.subscribe())
     }
 
-    /// Waits for that count, and then takes the newest attributes. The wait is short, because its request may hold the file's lock.
+    /// Waits for that count, and then takes the newest attributes. The wait is short, because its
+    /// request may hold the file's lock.
     pub(super) async fn await_count(&self, attr: &mut Attr) {
         let counted = async {
             while let Some(mut removal) = self.uncounted_in(attr) {

@@ -10,7 +10,8 @@ use prost::Message;
 
 /// Read this extended attribute for the volume's quota, as the message `AdminAnswer`.
 pub const QUOTA: &str = "mooseng.quota";
-/// Read it, with the id of a snapshot or 0 at its end, for the volume's next snapshots, as the message `AdminAnswer`.
+/// Read it, with the id of a snapshot or 0 at its end, for the volume's next snapshots, as the
+/// message `AdminAnswer`.
 pub const SNAPSHOTS_AFTER: &str = "mooseng.snapshots.";
 
 /// A question about a volume.
@@ -35,7 +36,8 @@ impl VolumeQuestion {
 }
 
 impl Client {
-    /// Answers a question about the inode's volume. EOPNOTSUPP while older masters are in the group; ENODATA in a snapshot.
+    /// Answers a question about the inode's volume. EOPNOTSUPP while older masters are in the
+    /// group; ENODATA in a snapshot.
     pub async fn about_volume(
         &self,
         ino: InodeId,

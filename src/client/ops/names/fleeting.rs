@@ -1,4 +1,5 @@
-//! Tells which names are *fleeting*: this mount has made them, and removes them before it has listed their directory (invariant X7).
+//! Tells which names are *fleeting*: this mount has made them, and removes them before it has
+//! listed their directory (invariant X7).
 
 use crate::Client;
 use crate::cache::inode::InodeState;
@@ -20,14 +21,16 @@ impl Client {
         }
     }
 
-    /// Records that a program lists the directory. Opening it does not count, because a database does that to sync it.
+    /// Records that a program lists the directory. Opening it does not count, because a database
+    /// does that to sync it.
     pub(in crate::ops) fn lists_names(&self, dir: InodeId) {
         if let Some(dir) = self.cache.table.peek(dir) {
             dir.lock().unlisted = None;
         }
     }
 
-    /// Records that a name is about to go. Returns the `writer` of its removal, which is 0 unless the name is fleeting.
+    /// Records that a name is about to go. Returns the `writer` of its removal, which is 0 unless
+    /// the name is fleeting.
     pub(super) fn takes_name(&self, dir: InodeId, name: &[u8]) -> u32 {
         let crc = crc32c(name);
         let is_fleeting = (self.cache.table.peek(dir))

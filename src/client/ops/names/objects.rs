@@ -1,4 +1,5 @@
-//! The calls of a gateway of S3. Each asks the leader, which follows whole paths and checks the permissions.
+//! The calls of a gateway of S3. Each asks the leader, which follows whole paths and checks the
+//! permissions.
 
 use crate::cache::inode::Inode;
 use crate::operations::create_op;
@@ -33,7 +34,8 @@ impl Client {
         data(self.queries.ask(Query::AccessKey(id.to_owned())).await?)
     }
 
-    /// Follows a path. With `opens` a readable file at its end is opened, and no read shows an older content.
+    /// Follows a path. With `opens` a readable file at its end is opened, and no read shows an
+    /// older content.
     pub async fn find_object(
         &self,
         query: pb::ObjectQuery,
@@ -59,7 +61,8 @@ impl Client {
         }
     }
 
-    /// Makes a directory unless there is one, and returns its attributes. ENOTDIR if another kind of inode has the name.
+    /// Makes a directory unless there is one, and returns its attributes. ENOTDIR if another kind
+    /// of inode has the name.
     pub async fn ensure_dir(
         &self,
         parent: InodeId,
@@ -84,8 +87,9 @@ impl Client {
         self.session.run(Op::Setattr(op)).await.map(drop)
     }
 
-    /// Makes a file with these bytes, and the object of it, in two durable steps instead of four. The directory must just have been
-    /// found. Except after EIO no object has changed if this fails, and the error may hide that of an earlier step.
+    /// Makes a file with these bytes, and the object of it, in two durable steps instead of four.
+    /// The directory must just have been found. Except after EIO no object has changed if this
+    /// fails, and the error may hide that of an earlier step.
     pub async fn put_object(
         &self,
         op: pb::ObjectOp,

@@ -1,4 +1,5 @@
-//! The way into snapshots and the trash: the name `.snapshots`, and the names in that directory (invariants X5, X7).
+//! The way into snapshots and the trash: the name `.snapshots`, and the names in that directory
+//! (invariants X5, X7).
 
 use crate::Client;
 use mooseng_core::errno::{Errno, refuse_if};
@@ -11,7 +12,8 @@ use mooseng_core::posix::{
 use std::time::Duration;
 
 impl Client {
-    /// Whether a lookup of this name leads into snapshots, at least if the directory has no such entry.
+    /// Whether a lookup of this name leads into snapshots, at least if the directory has no such
+    /// entry.
     pub(super) fn enters_snapshots(&self, dir: InodeId, name: &[u8]) -> bool {
         (PAST_DIRS.map(str::as_bytes).contains(&name) && !dir.is_past())
             || self.queries.views.lists_snapshots(dir)
@@ -37,8 +39,8 @@ impl Client {
             Errno::ENOENT,
         )?;
         let id = InodeId(self.queries.views.snapshots_in(dir.get(), door)?);
-        // The cache keeps the attributes of a directory that has gone, with its last snapshot in this case. An empty
-        // `.snapshots` would only be in the way of a real one.
+        // The cache keeps the attributes of a directory that has gone, with its last snapshot in
+        // this case. An empty `.snapshots` would only be in the way of a real one.
         let exists =
             |attr: &Attr| attr.nlink > 0 && (door != SNAPSHOTS_DIR || attr.nlink != NLINK_OF_EMPTY);
         let mut listing = self.getattr(id).await;
@@ -53,7 +55,8 @@ impl Client {
         }
     }
 
-    /// Finds a snapshot or the trash. Always asks the leader: no notice tells that a name leads to another snapshot by now.
+    /// Finds a snapshot or the trash. Always asks the leader: no notice tells that a name leads to
+    /// another snapshot by now.
     async fn enter_view(&self, listing: InodeId, name: &[u8]) -> Result<Attr, Errno> {
         // A user who has just removed a name must find it in the trash.
         if name == trash::NAME.as_bytes() {
@@ -81,8 +84,9 @@ impl Client {
         refuse_if(!self.masters.may_enter(&[dir], WRITE), Errno::EACCES)
     }
 
-    /// Removes a name from a directory of the past. Only the trash allows that, to the inode's owner, and only by the second
-    /// name: a script that removes a `.snapshots` of its own must not empty the trash.
+    /// Removes a name from a directory of the past. Only the trash allows that, to the inode's
+    /// owner, and only by the second name: a script that removes a `.snapshots` of its own must not
+    /// empty the trash.
     pub(super) async fn discard(&self, dir: InodeId, name: &[u8]) -> Result<(), Errno> {
         let past = self.queries.views.past(dir)?;
         let is_purged = past.snapshot == trash::SNAPSHOT && past.door == HISTORY_DIR;

@@ -1,4 +1,5 @@
-//! The client's part of a takeover: it makes all changes durable, gives its leases back, and hands over what is left (invariant J1).
+//! The client's part of a takeover: it makes all changes durable, gives its leases back, and hands
+//! over what is left (invariant J1).
 
 use crate::Client;
 use crate::cache::dirty::Untold;
@@ -24,7 +25,8 @@ impl Client {
         let _ = self.write_back_all().await;
     }
 
-    /// [`Client::unload`] while no program makes requests. It also ends what only this process could use.
+    /// [`Client::unload`] while no program makes requests. It also ends what only this process
+    /// could use.
     pub(crate) async fn wind_up(&self) {
         if guard!(SUCCESSOR_LACKS_DIRTY_BYTES, true) {
             self.unload().await;
@@ -36,7 +38,8 @@ impl Client {
         self.session.settled().await;
     }
 
-    /// Stops the client without ending the session with this nonce. `None` if work is left; the client then goes on.
+    /// Stops the client without ending the session with this nonce. `None` if work is left; the
+    /// client then goes on.
     pub(crate) fn hand_over(&self, nonce: u64) -> Option<Handover> {
         let leases = &self.session.leases;
         let now = seam::now();

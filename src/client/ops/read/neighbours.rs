@@ -1,5 +1,5 @@
-//! Programs such as grep, tar and compilers read small files in about the order in which they were made. The client then
-//! fetches the extents and the bytes of the next ones together.
+//! Programs such as grep, tar and compilers read small files in about the order in which they were
+//! made. The client then fetches the extents and the bytes of the next ones together.
 
 use crate::Client;
 use crate::cache::inode::Inode;
@@ -18,8 +18,9 @@ const SMALL_BYTES: u64 = 128 << 10;
 const NEIGHBOURS: u64 = 48;
 
 impl Client {
-    /// Must be called when an open asks the masters. If the last such open was of an inode shortly before, this loads the
-    /// extents of the next small files. The mount must share these, so that no other mount holds them and the answers last.
+    /// Must be called when an open asks the masters. If the last such open was of an inode shortly
+    /// before, this loads the extents of the next small files. The mount must share these, so that
+    /// no other mount holds them and the answers last.
     pub(crate) fn load_neighbours(&self, ino: InodeId) {
         let last = self.last_loaded.swap(ino.get(), Ordering::Relaxed);
         if !(1..=NEIGHBOURS * 2).contains(&ino.get().wrapping_sub(last)) || ino.is_past() {

@@ -1,5 +1,5 @@
-//! Who may enter a snapshot or a trash (invariants X5, X7). If the mount cannot see the caller's groups, the kernel judges in
-//! its place (invariant X11).
+//! Who may enter a snapshot or a trash (invariants X5, X7). If the mount cannot see the caller's
+//! groups, the kernel judges in its place (invariant X11).
 
 use crate::Client;
 use crate::masters::caller::Person;
@@ -11,8 +11,9 @@ use mooseng_core::posix::rights::{Guarded, UNSEEN_GROUPS, WRITE, groups_of, may_
 const DEPTH_MAX: usize = 2048;
 
 impl Client {
-    /// Refuses the trash of this directory to a caller who may not write it. Returns the user and the groups for whom the
-    /// trash must be shown; `None` for root. A group behind [`UNSEEN_GROUPS`] is one that the kernel must demand.
+    /// Refuses the trash of this directory to a caller who may not write it. Returns the user and
+    /// the groups for whom the trash must be shown; `None` for root. A group behind
+    /// [`UNSEEN_GROUPS`] is one that the kernel must demand.
     pub(crate) fn permit_trash(&self, dirs: &[Guarded]) -> Result<Option<Person>, Errno> {
         let Some(Person { uid, groups }) = self.masters.ordinary_caller() else { return Ok(None) };
         let allows = |groups: &Vec<u32>| dirs.iter().all(|dir| may_enter(dir, uid, groups, WRITE));
@@ -22,7 +23,8 @@ impl Client {
         Ok(Some(Person { uid, groups: found.ok_or(Errno::EACCES)? }))
     }
 
-    /// Refuses a snapshot of the directory `dir` to a caller who could not pass the closed directories `above` it then.
+    /// Refuses a snapshot of the directory `dir` to a caller who could not pass the closed
+    /// directories `above` it then.
     pub(crate) async fn permit_snapshot(
         &self,
         dir: InodeId,
@@ -32,7 +34,8 @@ impl Client {
         let mut closed = Vec::from_iter(above.iter().filter(|it| !may_enter(it, uid, &groups, 0)));
         let mut at = dir;
         let is_unseen = groups.contains(&UNSEEN_GROUPS);
-        // The kernel has let the caller pass the directories that still lie above with the same rights.
+        // The kernel has let the caller pass the directories that still lie above with the same
+        // rights.
         for _ in 0..DEPTH_MAX {
             if closed.is_empty() || !is_unseen || at == self.root() {
                 break;

@@ -1,5 +1,5 @@
-//! Refuses a write for which a quota has no room, so that write(2) fails and not only close(2) (invariant Q5). The commit
-//! remains the last check.
+//! Refuses a write for which a quota has no room, so that write(2) fails and not only close(2)
+//! (invariant Q5). The commit remains the last check.
 
 use crate::Client;
 use crate::cache::allowances::Payer;
@@ -31,8 +31,8 @@ fn growth(state: &mut InodeState, (off, len): Span) -> (u64, u64) {
     })
 }
 
-/// Whether a close has promised uncommitted bytes of the file. A quota refuses a commit as a whole, so later bytes must not
-/// join these (invariant Q2).
+/// Whether a close has promised uncommitted bytes of the file. A quota refuses a commit as a whole,
+/// so later bytes must not join these (invariant Q2).
 fn has_promise(state: &mut InodeState) -> bool {
     guard!(WRITE_JOINS_PROMISED_BYTES, state.file().uncommitted.promised() > 0)
 }
@@ -47,8 +47,9 @@ impl Client {
         self.session.leases.current().allowances.payer(&attr)
     }
 
-    /// Whether a change of attributes must wait for the file's commits and for the masters, because of its owner (invariant Q6). The new
-    /// group may lack the room, and promised bytes draw on the old owner's allowance.
+    /// Whether a change of attributes must wait for the file's commits and for the masters, because
+    /// of its owner (invariant Q6). The new group may lack the room, and promised bytes draw on the
+    /// old owner's allowance.
     pub(crate) fn moves_quota(&self, inode: &Inode, set: &crate::SetAttr) -> bool {
         let Some(old) = set.uid.or(set.gid).and_then(|_| self.payer(inode).owner()) else {
             return false;
@@ -59,7 +60,8 @@ impl Client {
         }
     }
 
-    /// Whether the write fits the room that this mount has lately heard of. Takes its bytes from that.
+    /// Whether the write fits the room that this mount has lately heard of. Takes its bytes from
+    /// that.
     pub(super) fn fits_quota(&self, open: &OpenFile, span: Span) -> bool {
         let lease = self.session.leases.current();
         if !guard!(WRITE_IGNORES_QUOTA, lease.allowances.are_needed()) || !open.writable() {
@@ -110,7 +112,8 @@ impl Client {
         Ok(())
     }
 
-    /// What the write adds, and what the quota has left, after all that this mount has written and removed.
+    /// What the write adds, and what the quota has left, after all that this mount has written and
+    /// removed.
     async fn measure(
         &self,
         inode: &Arc<Inode>,

@@ -1,5 +1,5 @@
-//! A directory of the local file system. All access is relative to its open descriptor, so renaming the directory
-//! or mounting something over it does not redirect a running process.
+//! A directory of the local file system. All access is relative to its open descriptor, so renaming
+//! the directory or mounting something over it does not redirect a running process.
 
 use super::super::disk::{Device, Disk, DiskFile, DiskLock, OpenMode, Space, check_path};
 use super::file::RealFile;
@@ -24,8 +24,8 @@ pub struct RealDisk {
 }
 
 impl RealDisk {
-    /// Opens an existing directory. A missing one is an error (`NotFound`) and is never created, because an
-    /// unmounted disk must not look like an empty one.
+    /// Opens an existing directory. A missing one is an error (`NotFound`) and is never created,
+    /// because an unmounted disk must not look like an empty one.
     pub fn open(path: impl AsRef<Path>) -> io::Result<Arc<RealDisk>> {
         let path = path.as_ref().to_path_buf();
         let root = rustix::fs::open(
@@ -42,8 +42,8 @@ impl RealDisk {
         RealDisk::open(path)
     }
 
-    /// [`RealDisk::create`] for a directory in which other users may make files. It opens no file that another user
-    /// could have open, or that has a second name (`PermissionDenied`).
+    /// [`RealDisk::create`] for a directory in which other users may make files. It opens no file
+    /// that another user could have open, or that has a second name (`PermissionDenied`).
     pub fn create_shared(path: impl AsRef<Path>) -> io::Result<Arc<RealDisk>> {
         let made = RealDisk::create(path)?;
         Ok(Arc::new(RealDisk {
@@ -54,8 +54,8 @@ impl RealDisk {
         }))
     }
 
-    /// The same directory as that of a daemon. If root runs the daemon there, new files belong to the directory's owner,
-    /// so that the service can open them later.
+    /// The same directory as that of a daemon. If root runs the daemon there, new files belong to
+    /// the directory's owner, so that the service can open them later.
     pub fn for_its_owner(&self) -> io::Result<Arc<RealDisk>> {
         let stat = rustix::fs::fstat(&self.root)?;
         let owner = (rustix::process::geteuid().is_root() && stat.st_uid != 0)
@@ -72,12 +72,14 @@ impl RealDisk {
         }
     }
 
-    /// Opens a file, and judges what was opened, because the name may lead to another file a moment later.
+    /// Opens a file, and judges what was opened, because the name may lead to another file a moment
+    /// later.
     fn open_file(&self, path: &str, flags: OFlags) -> io::Result<OwnedFd> {
         check_path(path)?;
         let flags = flags | OFlags::CLOEXEC | OFlags::NOFOLLOW;
         let open = |flags| rustix::fs::openat(&self.root, path, flags, FILE_MODE);
-        // A chunkserver's start reads every replica, and their new access times would hold up all syncs of the file system.
+        // A chunkserver's start reads every replica, and their new access times would hold up all
+        // syncs of the file system.
         let fd = match open(flags | OFlags::NOATIME) {
             // Only a file's owner may keep its access time.
             Err(Errno::PERM) => open(flags),
@@ -208,8 +210,8 @@ impl Disk for RealDisk {
     fn sync_dir(&self, dir: &str) -> io::Result<()> {
         check_dir(dir)?;
         let open = self.open_dir(dir)?;
-        // Callers repeat a call that failed with ENOMEM, because then the directory was not opened (`is_out_of_files`).
-        // A failed fsync must not be repeated, so it gives another error.
+        // Callers repeat a call that failed with ENOMEM, because then the directory was not opened
+        // (`is_out_of_files`). A failed fsync must not be repeated, so it gives another error.
         rustix::fs::fsync(open).map_err(|error| match error {
             Errno::NOMEM => Errno::IO.into(),
             error => error.into(),
@@ -255,8 +257,8 @@ impl Disk for RealDisk {
     }
 }
 
-/// Sets the flag NOCOW on a directory and all directories below. New files inherit it; a file that has content
-/// already cannot take it.
+/// Sets the flag NOCOW on a directory and all directories below. New files inherit it; a file that
+/// has content already cannot take it.
 fn keep_blocks(dir: &OwnedFd) -> io::Result<()> {
     let changed = rustix::fs::ioctl_getflags(dir).and_then(|flags| {
         if flags.contains(IFlags::NOCOW) {
@@ -315,8 +317,8 @@ mod tests {
         assert_eq!(accessed, std::time::UNIX_EPOCH);
     }
 
-    /// With TMPDIR on btrfs this tests that new files get the flag; on other file systems, that the call does no
-    /// harm.
+    /// With TMPDIR on btrfs this tests that new files get the flag; on other file systems, that the
+    /// call does no harm.
     #[test]
     #[allow(clippy::disallowed_methods)]
     fn new_files_overwrite_in_place() {

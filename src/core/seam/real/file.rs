@@ -15,7 +15,8 @@ const VECTORS_MAX: usize = 1024;
 pub(super) struct RealFile {
     fd: OwnedFd,
     writable: bool,
-    /// The same file opened with O_DIRECT, at the first direct write; `None` if that is not possible.
+    /// The same file opened with O_DIRECT, at the first direct write; `None` if that is not
+    /// possible.
     direct: OnceLock<Option<OwnedFd>>,
 }
 
@@ -36,8 +37,8 @@ impl RealFile {
         self.direct.get_or_init(open).as_ref()
     }
 
-    /// Replaces hole punching where the file system has none: the range reads as zeros, but its blocks are not
-    /// freed.
+    /// Replaces hole punching where the file system has none: the range reads as zeros, but its
+    /// blocks are not freed.
     fn write_zeros(&self, offset: u64, len: u64) -> io::Result<()> {
         let zeros = [0; 16 << 10];
         let end = offset.saturating_add(len).min(self.len()?);
@@ -136,8 +137,8 @@ impl DiskFile for RealFile {
 
     fn writeback_hint(&self, offset: u64, len: u64) {
         let (Ok(offset), Ok(len)) = (i64::try_from(offset), i64::try_from(len)) else { return };
-        // SAFETY: a system call on a descriptor that `self` keeps open; it accesses no memory of this process. Its
-        // result is ignored, because the call is a hint.
+        // SAFETY: a system call on a descriptor that `self` keeps open; it accesses no memory of
+        // this process. Its result is ignored, because the call is a hint.
         unsafe {
             libc::sync_file_range(self.fd.as_raw_fd(), offset, len, libc::SYNC_FILE_RANGE_WRITE);
         }
@@ -181,16 +182,17 @@ impl DiskFile for RealFile {
         if len == 0 {
             return Ok(Bytes::new());
         }
-        // SAFETY: mapped bytes must not change or be cut off while the mapping lives. `DiskFile::map` requires that
-        // of its callers: they map only replica data, which is never rewritten, and a file that readers may hold is
-        // removed, never truncated.
+        // SAFETY: mapped bytes must not change or be cut off while the mapping lives.
+        // `DiskFile::map` requires that of its callers: they map only replica data, which is never
+        // rewritten, and a file that readers may hold is removed, never truncated.
         let mapping = unsafe { MmapOptions::new().offset(offset).len(len).map(&self.fd) };
         let loaded = |mapping: &Mmap| mapping.advise(Advice::PopulateRead).is_ok();
         if let Some(mapping) = mapping.ok().filter(loaded) {
             return Ok(Bytes::from_owner(mapping));
         }
-        // A page cannot be read, or the kernel cannot load the pages of a mapping (Linux before 5.14), or the file
-        // system cannot map. A bad sector in a mapping would raise SIGBUS, whereas a copy gets the error.
+        // A page cannot be read, or the kernel cannot load the pages of a mapping (Linux before
+        // 5.14), or the file system cannot map. A bad sector in a mapping would raise SIGBUS,
+        // whereas a copy gets the error.
         let mut copy = vec![0; len];
         let got = self.read_at(offset, &mut copy)?;
         copy.truncate(got);
@@ -201,7 +203,8 @@ impl DiskFile for RealFile {
         let mut buf = vec![0; len];
         let mut into = [IoSliceMut::new(&mut buf)];
         let got = rustix::io::preadv2(&self.fd, &mut into, offset, ReadWriteFlags::NOWAIT).ok()?;
-        // A short read that does not end at the end of the file ends at a page that is not in the page cache.
+        // A short read that does not end at the end of the file ends at a page that is not in the
+        // page cache.
         if got < len && offset + got as u64 != self.len().ok()? {
             return None;
         }
@@ -214,8 +217,8 @@ impl DiskFile for RealFile {
 mod tests {
     use super::*;
 
-    /// From now on madvise fails with EINVAL in this thread, as MADV_POPULATE_READ does before Linux 5.14. Returns
-    /// `false` if the kernel has no seccomp.
+    /// From now on madvise fails with EINVAL in this thread, as MADV_POPULATE_READ does before
+    /// Linux 5.14. Returns `false` if the kernel has no seccomp.
     fn forget_madvise() -> bool {
         let step = |code: u32, jf, k| libc::sock_filter { code: code as u16, jt: 0, jf, k };
         let mut steps = [

@@ -6,10 +6,12 @@ use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 
 const FUSE_NOTIFY_STORE: u32 = 4;
 
-/// Makes the kernel take the file with the number `node` for at least `size` bytes long, which must be above 0.
+/// Makes the kernel take the file with the number `node` for at least `size` bytes long, which must
+/// be above 0.
 ///
-/// FUSE_NOTIFY_STORE raises the size before it copies its bytes into the pages. Here that copy fails, so no page changes,
-/// and the caller need not know the last byte. The error is ENOENT if the kernel has not cached the inode.
+/// FUSE_NOTIFY_STORE raises the size before it copies its bytes into the pages. Here that copy
+/// fails, so no page changes, and the caller need not know the last byte. The error is ENOENT if
+/// the kernel has not cached the inode.
 pub fn raise_fuse_size(device: BorrowedFd, node: u64, size: u64) -> io::Result<()> {
     let pair = |first: u32, second: u32| [first.to_ne_bytes(), second.to_ne_bytes()].concat();
     let word = |value: u64| value.to_ne_bytes().to_vec();
@@ -28,8 +30,8 @@ pub fn raise_fuse_size(device: BorrowedFd, node: u64, size: u64) -> io::Result<(
     if error.raw_os_error() == Some(libc::EFAULT) { Ok(()) } else { Err(error) }
 }
 
-/// Another descriptor of a mount's connection. The connection lasts while one is open. When a descriptor is closed, the kernel fails
-/// the unanswered requests that were read from it.
+/// Another descriptor of a mount's connection. The connection lasts while one is open. When a
+/// descriptor is closed, the kernel fails the unanswered requests that were read from it.
 pub fn clone_fuse_device(device: BorrowedFd) -> io::Result<OwnedFd> {
     let new = rustix::fs::open("/dev/fuse", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty())?;
     let fuse_dev_ioc_clone = libc::_IOR::<u32>(229, 0);
@@ -39,7 +41,8 @@ pub fn clone_fuse_device(device: BorrowedFd) -> io::Result<OwnedFd> {
     if is_done { Ok(new) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Makes the descriptor `old` refer to the file of `new`, for an owner that offers no way to exchange it.
+/// Makes the descriptor `old` refer to the file of `new`, for an owner that offers no way to
+/// exchange it.
 pub fn replace_descriptor(old: BorrowedFd, new: OwnedFd) -> io::Result<()> {
     // SAFETY: the call takes no pointers, and `old` is open at every moment.
     let is_done = unsafe { libc::dup3(new.as_raw_fd(), old.as_raw_fd(), libc::O_CLOEXEC) } >= 0;

@@ -9,7 +9,8 @@ pub fn is_own_user(uid: u32) -> bool {
     uid == 0 || uid == rustix::process::geteuid().as_raw()
 }
 
-/// A random text that all processes under this kernel share, also those in containers; empty if it is hidden.
+/// A random text that all processes under this kernel share, also those in containers; empty if it
+/// is hidden.
 pub fn boot_id() -> String {
     std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned()
 }
@@ -51,7 +52,8 @@ fn parse(text: &str) -> Option<(IpAddr, u16)> {
     Some((ip.to_canonical(), u16::from_str_radix(port, 16).ok()?))
 }
 
-/// The addresses of this machine's network interfaces that are up. Those with a link come first, and IPv4 before IPv6.
+/// The addresses of this machine's network interfaces that are up. Those with a link come first,
+/// and IPv4 before IPv6.
 pub fn interfaces() -> Vec<IpAddr> {
     let mut list = std::ptr::null_mut();
     let mut found = Vec::new();
@@ -65,7 +67,8 @@ pub fn interfaces() -> Vec<IpAddr> {
         next = entry.ifa_next;
         let address = entry.ifa_addr;
         let has = |flag: i32| entry.ifa_flags & flag as u32 != 0;
-        // SAFETY: an entry's address is null or points to a socket address of the family that it names.
+        // SAFETY: an entry's address is null or points to a socket address of the family that it
+        // names.
         let ip = unsafe {
             match address.as_ref().map(|address| i32::from(address.sa_family)) {
                 Some(libc::AF_INET) => {

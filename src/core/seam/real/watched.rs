@@ -1,4 +1,5 @@
-//! A real disk for unit tests, which records calls, may seem smaller than it is, and may wrap its files.
+//! A real disk for unit tests, which records calls, may seem smaller than it is, and may wrap its
+//! files.
 
 use crate::seam::{Disk, DiskFile, DiskLock, Mutex, OpenMode, Space};
 use std::io;

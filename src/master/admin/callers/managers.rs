@@ -1,4 +1,5 @@
-//! The calls that the key of an export with `--manage` may make: those about the volumes inside its own (invariant H6).
+//! The calls that the key of an export with `--manage` may make: those about the volumes inside its
+//! own (invariant H6).
 
 use crate::Shared;
 use crate::admin::failure::Failure;
@@ -32,7 +33,8 @@ impl<'a> Manager<'a> {
         Ok(export.map(|it| Manager { shared, view, grant: it.grant.unwrap_or_default() }))
     }
 
-    /// Refuses the call, or makes sure that it reaches nothing else. Each call that is not named here is refused.
+    /// Refuses the call, or makes sure that it reaches nothing else. Each call that is not named
+    /// here is refused.
     pub(super) fn confine(&self, call: &mut Call) -> Result<(), Failure> {
         use snapshot_cmd::Kind::{Delete, History, Schedule, Take};
         let within = |page: &mut pb::Page| page.within = self.grant.volume;
@@ -72,7 +74,8 @@ impl<'a> Manager<'a> {
                     )?;
                     self.vet_path(it.base, &it.path)?;
                 }
-                // The masters change the export only if it still is the old one, and never its volume.
+                // The masters change the export only if it still is the old one, and never its
+                // volume.
                 Access::SetExport(it) => self.vet_export(it.old.clone().unwrap_or_default())?,
                 Access::RemoveExport(it) => {
                     demand(!it.now)?;
@@ -121,8 +124,8 @@ impl<'a> Manager<'a> {
         demand(false)
     }
 
-    /// For a call about the volume that has a path. The manager could replace that volume by a plain directory meanwhile, and so
-    /// reach its own. Hence the call gets the volume's number.
+    /// For a call about the volume that has a path. The manager could replace that volume by a
+    /// plain directory meanwhile, and so reach its own. Hence the call gets the volume's number.
     fn fix_volume(&self, base: &mut u64, path: &mut Bytes) -> Result<(), Failure> {
         self.vet_path(*base, path)?;
         let Walk::End(at) = walk(self.shared, &self.view, *base, path, false)? else {

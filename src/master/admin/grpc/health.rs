@@ -1,5 +1,5 @@
-//! The standard health service of gRPC, for probes and load balancers. A master is SERVING while a read through it is
-//! answered, by itself or by the leader.
+//! The standard health service of gRPC, for probes and load balancers. A master is SERVING while a
+//! read through it is answered, by itself or by the leader.
 
 use super::Service;
 use crate::admin::Admin;
@@ -22,9 +22,11 @@ pub(super) mod v1 {
 use v1::health_check_response::ServingStatus;
 use v1::{HealthCheckRequest, HealthCheckResponse};
 
-/// Deadline of the read. It is below one second, because probes usually wait that long for an answer.
+/// Deadline of the read. It is below one second, because probes usually wait that long for an
+/// answer.
 const DEADLINE: Duration = Duration::from_millis(800);
-/// For how long the result of a read answers further probes, so that many probes cost the masters only one read.
+/// For how long the result of a read answers further probes, so that many probes cost the masters
+/// only one read.
 const FRESH: Duration = Duration::from_millis(500);
 /// Pause between two checks for the clients of `Watch`.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
@@ -33,8 +35,8 @@ const WATCH_EVERY: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub(super) struct Health {
     admin: Admin,
-    /// When the last read ended, and whether it was answered. This stays locked during a read, so that further probes
-    /// wait for the same result.
+    /// When the last read ended, and whether it was answered. This stays locked during a read, so
+    /// that further probes wait for the same result.
     last: Arc<Mutex<Option<(Mono, bool)>>>,
     stopped: watch::Receiver<bool>,
 }
@@ -78,7 +80,8 @@ impl Health {
     }
 }
 
-/// Whether a client may ask for the health of this service. The empty name stands for the whole server.
+/// Whether a client may ask for the health of this service. The empty name stands for the whole
+/// server.
 fn is_known(service: &str) -> bool {
     service.is_empty() || service == Service::<Admin>::NAME
 }

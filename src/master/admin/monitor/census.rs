@@ -1,5 +1,6 @@
-//! Counts the chunks by their state. In a small cluster `status` reads the row of each. In a large one it shows the last count of
-//! the background work, which takes the totals from the tables and reads only the chunks that may lack a replica.
+//! Counts the chunks by their state. In a small cluster `status` reads the row of each. In a large
+//! one it shows the last count of the background work, which takes the totals from the tables and
+//! reads only the chunks that may lack a replica.
 
 use crate::Shared;
 use crate::chunks::replicas::shard_len;
@@ -58,7 +59,8 @@ fn is_small(shared: &Shared, view: &View) -> bool {
     }
 }
 
-/// The newest numbers that are to be had quickly; `None` until a large cluster was counted once in this term.
+/// The newest numbers that are to be had quickly; `None` until a large cluster was counted once in
+/// this term.
 pub(super) async fn latest(shared: &Shared, view: &View) -> Result<Option<Census>, Refusal> {
     if is_small(shared, view) {
         return count(shared, view, None).await.map(Some);
@@ -82,8 +84,8 @@ pub(super) async fn run(shared: &Shared) {
     }
 }
 
-/// The servers, with those alive that a new leader has yet to hear from. Also whether the leader knows the replicas of
-/// all that are alive.
+/// The servers, with those alive that a new leader has yet to hear from. Also whether the leader
+/// knows the replicas of all that are alive.
 fn servers(shared: &Shared) -> Result<(Servers, bool), TableError> {
     let mut servers = chunkservers::views(shared)?;
     let mut is_informed = true;
@@ -132,7 +134,8 @@ async fn count(
     Ok(census)
 }
 
-/// `returning` are the servers as they will be after their maintenance. `lost` are the bad replicas that cannot be read.
+/// `returning` are the servers as they will be after their maintenance. `lost` are the bad replicas
+/// that cannot be read.
 fn visit(
     (census, auditor, returning, lost): &mut (Census, Auditor, Servers, Lost),
     chunk: &pb::Chunk,

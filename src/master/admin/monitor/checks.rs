@@ -1,5 +1,5 @@
-//! The one list of what can be wrong with a cluster. `status`, `health`, events, metrics, alerts and the page all show its
-//! findings. Each check is a pure function of the status.
+//! The one list of what can be wrong with a cluster. `status`, `health`, events, metrics, alerts
+//! and the page all show its findings. Each check is a pure function of the status.
 
 use super::disk_checks::*;
 use mooseng_core::limits::Limits;
@@ -29,7 +29,8 @@ pub struct Check {
 
 macro_rules! checks {
     ($($name:ident, $severity:ident, $meaning:literal;)*) => {
-        /// All checks. Of two findings with one severity, the earlier is more likely the cause of the other.
+        /// All checks. Of two findings with one severity, the earlier is more likely the cause of
+        /// the other.
         pub const CHECKS: &[Check] = &[$(Check {
             name: stringify!($name),
             severity: Severity::$severity,
@@ -106,7 +107,8 @@ pub(super) fn whole(is_found: bool, text: String, remedy: &str) -> Vec<Found> {
     Vec::from_iter(is_found.then(|| [String::new(), text, remedy.to_owned()]))
 }
 
-/// The findings about masters. `find` returns the end of a sentence that begins with the master, and the remedy.
+/// The findings about masters. `find` returns the end of a sentence that begins with the master,
+/// and the remedy.
 fn of_masters(
     status: &StatusReply,
     find: impl Fn(&pb::MasterStatus) -> Option<(String, String)>,
@@ -219,7 +221,8 @@ fn master_without_vote(status: &StatusReply, _: &Limits) -> Vec<Found> {
     })
 }
 
-/// Clocks are compared with their median, so that a wrong leader is named instead of all the others.
+/// Clocks are compared with their median, so that a wrong leader is named instead of all the
+/// others.
 fn wrong_clock(status: &StatusReply, limits: &Limits) -> Vec<Found> {
     let of_server = |server: &ServerStatus| server.clock_ahead_ms.filter(|_| server.alive);
     let masters = status.masters.iter().filter_map(|master| master.clock_ahead_ms);
@@ -273,8 +276,8 @@ fn is_missed(server: &ServerStatus) -> bool {
     server.silent_ms > 0 && server.maintenance_ms == 0 && server.state() != ServerState::Removed
 }
 
-/// Whether a maintenance, or the silence or death of its server, may be all that keeps the checks from finding this earlier
-/// problem, which is not over then.
+/// Whether a maintenance, or the silence or death of its server, may be all that keeps the checks
+/// from finding this earlier problem, which is not over then.
 pub(super) fn is_excused(status: &StatusReply, problem: &pb::Problem) -> bool {
     let mut off = status.servers.iter().filter(|it| it.silent_ms > 0 && it.maintenance_ms > 0);
     let is_subject =

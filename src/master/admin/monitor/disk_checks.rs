@@ -5,8 +5,8 @@ use mooseng_core::guard;
 use mooseng_core::limits::Limits;
 use mooseng_core::pb::{self, DiskStatus, DrainWait, ServerState, ServerStatus, StatusReply};
 
-/// The findings about the disks of chunkservers that answer. `find` returns the end of a sentence that begins with the disk, and
-/// the remedy.
+/// The findings about the disks of chunkservers that answer. `find` returns the end of a sentence
+/// that begins with the disk, and the remedy.
 fn of_disks(
     status: &StatusReply,
     find: impl Fn(&ServerStatus, &DiskStatus) -> Option<(String, String)>,
@@ -21,7 +21,8 @@ fn of_disks(
     alive.flat_map(|it| it.disks.iter().map(move |disk| (it, disk))).filter_map(found).collect()
 }
 
-/// How the disk leaves its server. A server that does not probe its disks may be too old for the command.
+/// How the disk leaves its server. A server that does not probe its disks may be too old for the
+/// command.
 fn removal(server: &ServerStatus, disk: &DiskStatus) -> String {
     if disk.is_missing || disk.latency_us.is_some() {
         return format!("run `mooseng chunkserver remove-disk s{} {}`", server.server, disk.id());

@@ -1,7 +1,8 @@
 //! Tells the administrator the truth: gathers the status, judges it, and records what changes.
 //!
-//! Every master checks the cluster regularly. The leader logs each problem that begins or ends, commits it as an event,
-//! and commits a sample of space and load each minute. Other masters only notice that there is no leader.
+//! Every master checks the cluster regularly. The leader logs each problem that begins or ends,
+//! commits it as an event, and commits a sample of space and load each minute. Other masters only
+//! notice that there is no leader.
 
 pub(crate) mod census;
 pub mod checks;
@@ -25,7 +26,8 @@ use std::time::Duration;
 
 /// Time between two samples.
 const SAMPLED_EVERY: Duration = Duration::from_secs(60);
-/// The log tells of a missing leader at this check in a row. A removed master takes a moment to learn of its removal.
+/// The log tells of a missing leader at this check in a row. A removed master takes a moment to
+/// learn of its removal.
 const UNHEARD_CHECKS: u64 = 3;
 /// Most events in one command, and most that wait for one.
 const EVENTS_AT_ONCE: usize = 64;
@@ -83,7 +85,8 @@ fn event(kind: EventKind, problem: &Problem) -> EventRow {
     EventRow { time_ns: 0, kind: kind.into(), problem: Some(problem) }
 }
 
-/// The problems that have begun and not ended. A change counts when two checks in a row have shown it.
+/// The problems that have begun and not ended. A change counts when two checks in a row have shown
+/// it.
 #[derive(Default)]
 struct Open {
     problems: BTreeMap<Key, Problem>,

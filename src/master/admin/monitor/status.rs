@@ -73,9 +73,11 @@ pub(in crate::admin) async fn of_cluster(shared: &Shared) -> Result<pb::StatusRe
     Ok(status)
 }
 
-/// What this master knows by itself. It is the answer if the leader does not answer, for the reason `why`.
+/// What this master knows by itself. It is the answer if the leader does not answer, for the reason
+/// `why`.
 pub(in crate::admin) async fn own(shared: &Shared, why: &str) -> Result<pb::StatusReply, Failure> {
-    // Such a master hears no leader however healthy the cluster is, and must not recommend `--alone`.
+    // Such a master hears no leader however healthy the cluster is, and must not recommend
+    // `--alone`.
     if survey::is_removed(shared).await {
         let text = format!("master {} was removed from its group: stop it", shared.raft.node());
         return Err(Failure::new(tonic::Code::Unavailable, text));
@@ -239,7 +241,8 @@ fn mounts(shared: &Shared, view: &View) -> Result<Vec<pb::MountStatus>, TableErr
     Ok(mounts)
 }
 
-/// Active servers whose full report of their current boot has not arrived, or has not been compared to its end.
+/// Active servers whose full report of their current boot has not arrived, or has not been compared
+/// to its end.
 pub(crate) fn unreported(shared: &Shared) -> Vec<ServerId> {
     // If a table can not be read, the next access that reports the error ends this master.
     let rows = chunkservers::rows(shared).unwrap_or_default().into_iter();

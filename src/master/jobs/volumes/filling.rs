@@ -1,7 +1,8 @@
-//! Makes the tree of a snapshot again in a new volume, whose files refer to the same bytes (invariant Y4).
+//! Makes the tree of a snapshot again in a new volume, whose files refer to the same bytes
+//! (invariant Y4).
 //!
-//! The walk through a snapshot always has the same steps. After an interruption it begins anew, only looks up what the recorded
-//! steps have made, and repeats the others.
+//! The walk through a snapshot always has the same steps. After an interruption it begins anew,
+//! only looks up what the recorded steps have made, and repeats the others.
 
 use super::{Entries, PAGE, ask, row_of, set_stage};
 use crate::jobs::snapshots;
@@ -18,7 +19,8 @@ use mooseng_core::posix::acl;
 use mooseng_core::{fault, guard, maybe, shrunk};
 use std::collections::BTreeMap;
 
-/// The mode of an inode until it is complete. Such a directory passes nothing on, and keeps users out.
+/// The mode of an inode until it is complete. Such a directory passes nothing on, and keeps users
+/// out.
 const CLOSED: u32 = 0o700;
 
 /// A directory on the way to the present entry.
@@ -41,7 +43,8 @@ struct Walk<'a, 'b> {
     classes: (u32, u32),
     /// The targets of the files that have further names, and how many of these are left.
     linked: BTreeMap<u64, (u64, u32)>,
-    /// The operations that wait: those for names and bytes, and those for attributes, which the former would change.
+    /// The operations that wait: those for names and bytes, and those for attributes, which the
+    /// former would change.
     making: Vec<Op>,
     finishing: Vec<Op>,
 }

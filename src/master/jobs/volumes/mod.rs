@@ -1,5 +1,5 @@
-//! Fills cloned volumes and empties removed ones (invariants Y4 and Y6). Each has a task, which uses the operations of a mount. The
-//! tables say what is left to do, so another leader goes on.
+//! Fills cloned volumes and empties removed ones (invariants Y4 and Y6). Each has a task, which
+//! uses the operations of a mount. The tables say what is left to do, so another leader goes on.
 
 mod filling;
 mod removing;

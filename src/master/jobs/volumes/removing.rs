@@ -1,4 +1,5 @@
-//! Removes the files of a volume as `rm -r` would, and the volume itself when no snapshot needs its directory (invariant Y6).
+//! Removes the files of a volume as `rm -r` would, and the volume itself when no snapshot needs its
+//! directory (invariant Y6).
 
 use super::{Entries, PAGE, row_of, set_stage, user_of};
 use crate::jobs::snapshots;
@@ -13,8 +14,8 @@ use mooseng_namespace::snapshots_of;
 use mooseng_namespace::tables::{Dentries, Inodes};
 use mooseng_tables::{Read, TableError, View};
 
-/// The names of the snapshots that go with the volume, and whether others stay: those that an administrator has taken, and those
-/// that other volumes use.
+/// The names of the snapshots that go with the volume, and whether others stay: those that an
+/// administrator has taken, and those that other volumes use.
 fn snapshots_to_go(view: &View, volume: u64) -> Result<(Vec<Bytes>, bool), TableError> {
     let mut names = Vec::new();
     let mut others_stay = false;
@@ -70,7 +71,8 @@ async fn empty(session: &mut OwnSession<'_>, volume: u64) -> Result<(), Stop> {
                     Some(Op::Rmdir(pb::RmdirOp { parent, name, writer: 0 })),
                 )),
                 Some(inner) => {
-                    // It gets a task of its own, and the directories above it wait for a later pass.
+                    // It gets a task of its own, and the directories above it wait for a later
+                    // pass.
                     open.iter_mut().for_each(|(_, rmdir)| *rmdir = None);
                     if inner.stage() != VolumeStage::Removing {
                         set_stage(session.shared, inode, VolumeStage::Removing, None).await?;

@@ -31,7 +31,8 @@ impl Actor<'_> {
 
     pub fn write(&mut self, step: &Step) -> Verdict {
         let way = match (step.way, step.file) {
-            // The manual promises appends of several mounts only for O_APPEND, which sendfile and splice refuse.
+            // The manual promises appends of several mounts only for O_APPEND, which sendfile and
+            // splice refuse.
             (Way::RwfAppend, _) | (Way::Sendfile | Way::Splice, IN_LOG) => Way::Positioned,
             (way, _) => way,
         };
@@ -155,7 +156,8 @@ impl Actor<'_> {
         }
     }
 
-    /// Copies a part of the pattern from `source` to `data`, or from `data` to a file of this actor.
+    /// Copies a part of the pattern from `source` to `data`, or from `data` to a file of this
+    /// actor.
     pub fn copy(&mut self, step: &Step) -> Verdict {
         let trace = self.trace;
         let at = self.offset(step);

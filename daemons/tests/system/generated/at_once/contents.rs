@@ -1,8 +1,9 @@
 //! What the files may contain, in whichever order the calls take effect.
 //!
-//! The file `data` begins with a page for each actor, in which only this actor writes a record: a rising number. Behind
-//! them every write puts the same byte at the same offset, the pattern. Truncations and holes spare the first bytes of
-//! the pattern, and may leave zeros in the rest. The file `log` gets only appends, of numbered lines.
+//! The file `data` begins with a page for each actor, in which only this actor writes a record: a
+//! rising number. Behind them every write puts the same byte at the same offset, the pattern.
+//! Truncations and holes spare the first bytes of the pattern, and may leave zeros in the rest. The
+//! file `log` gets only appends, of numbered lines.
 
 use crate::generated::program::{ACTORS, PAGE, text};
 use crate::generated::trace::{Trace, Verdict};
@@ -56,7 +57,8 @@ impl Board {
     }
 
     fn all(&self) -> &[[Progress; ACTORS]; 2] {
-        // SAFETY: the page is aligned, large enough, began as zeros, and is used only through these atomics.
+        // SAFETY: the page is aligned, large enough, began as zeros, and is used only through these
+        // atomics.
         unsafe { &*self.0.as_ptr().cast() }
     }
 
@@ -69,7 +71,8 @@ impl Board {
         &self.all()[1][actor]
     }
 
-    /// `read` reads `data` from its start. No record may be older than the one that was synced before.
+    /// `read` reads `data` from its start. No record may be older than the one that was synced
+    /// before.
     pub fn check_records(
         &self,
         trace: &Trace,
@@ -92,7 +95,8 @@ impl Board {
         Ok(found)
     }
 
-    /// `read` reads the whole log. It must show the lines of each actor in order, and all that were synced before.
+    /// `read` reads the whole log. It must show the lines of each actor in order, and all that were
+    /// synced before.
     pub fn check_log(&self, trace: &Trace, read: impl FnOnce() -> Verdict<Vec<u8>>) -> Verdict {
         let synced: [usize; ACTORS] = std::array::from_fn(|a| self.lines(a).synced.load(SeqCst));
         let mut seen = [0; ACTORS];

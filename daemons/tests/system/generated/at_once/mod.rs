@@ -1,5 +1,5 @@
-//! Processes on one mount or two repeat their steps at the same time. No call may hang or fail without a reason, and
-//! every read must show what `contents` allows.
+//! Processes on one mount or two repeat their steps at the same time. No call may hang or fail
+//! without a reason, and every read must show what `contents` allows.
 
 mod actor;
 mod bytes;

@@ -91,7 +91,8 @@ impl Turns<'_> {
         Ok(())
     }
 
-    /// Filesystems differ in which zeros they call a hole. But no hole has other bytes, and the last one is the end.
+    /// Filesystems differ in which zeros they call a hole. But no hole has other bytes, and the
+    /// last one is the end.
     pub fn seek_in_holes(&mut self, step: &Step) -> Verdict {
         let index = self.pick(step, None)?;
         let content = self.content(step.file);

@@ -1,5 +1,6 @@
-//! Writes that fail. How far such a write gets differs between filesystems, so it is made only on the mount. It may
-//! change nothing but its own range, and the local file then takes over what the third mount shows.
+//! Writes that fail. How far such a write gets differs between filesystems, so it is made only on
+//! the mount. It may change nothing but its own range, and the local file then takes over what the
+//! third mount shows.
 
 use super::{FILES, Turns};
 use crate::generated::program::{Handover, PAGE, Step, Verb, allows};

@@ -1,7 +1,9 @@
-//! Two mounts take turns, and each call is also made in a local directory and must have the same result there.
+//! Two mounts take turns, and each call is also made in a local directory and must have the same
+//! result there.
 //!
-//! Before a mount touches a file, the other one hands its written bytes over by a call that the manual names. Nothing
-//! else is put between the steps: a stat or a pause could hide that a kernel has an old size or old pages.
+//! Before a mount touches a file, the other one hands its written bytes over by a call that the
+//! manual names. Nothing else is put between the steps: a stat or a pause could hide that a kernel
+//! has an old size or old pages.
 
 mod bytes;
 mod descriptors;
@@ -26,7 +28,8 @@ pub fn run(stage: &mut Stage, program: &Program) -> std::result::Result<(), Fail
     stage.in_new_dir(is_tight, |stage, dirs| {
         stage.watch(vec![Box::new(|trace| {
             match Turns::new(trace, dirs).run(program) {
-                // The manual lets a write fail before the limit, while another mount has room set aside.
+                // The manual lets a write fail before the limit, while another mount has room set
+                // aside.
                 Err(fault) if is_tight && fault.kind.ends_with("gives EDQUOT") => {
                     println!("A program ends without a verdict: {}", fault.kind);
                     Ok(())

@@ -1,4 +1,5 @@
-//! A client program that makes its own calls, whatever its rights are, and shows O17 all that succeeds.
+//! A client program that makes its own calls, whatever its rights are, and shows O17 all that
+//! succeeds.
 
 use super::{CALM, Stage, Volume};
 use crate::cluster::full::Cluster;
@@ -248,7 +249,8 @@ impl Intruder {
         }
     }
 
-    /// Reads with all tickets of this key, which must have had the right to that at or after `since`.
+    /// Reads with all tickets of this key, which must have had the right to that at or after
+    /// `since`.
     pub async fn read_all(&self, since: u64) {
         let tickets = self.stage.loot.lock().tickets.clone();
         for (_, ticket) in tickets.iter().filter(|((key, ..), _)| *key == self.key) {
@@ -268,7 +270,8 @@ impl Intruder {
         }
     }
 
-    /// Uses a ticket for reading to write. The server must refuse that before it looks at the request.
+    /// Uses a ticket for reading to write. The server must refuse that before it looks at the
+    /// request.
     async fn write(&self, ticket: Ticket) {
         let request = pb::SyncRequest {
             replica: ticket.read.replica,
@@ -415,7 +418,8 @@ impl Intruder {
         }
     }
 
-    /// An operation that the mode of root's inodes denies to all other users. It leaves `secret` its bytes and name.
+    /// An operation that the mode of root's inodes denies to all other users. It leaves `secret`
+    /// its bytes and name.
     fn draw_op_on_roots(
         &mut self,
         Volume { root, secret, closed, .. }: Volume,

@@ -1,10 +1,11 @@
-//! An administrator keeps creating, changing and removing exports, admitting further keys to them and rotating the
-//! root, while machines fail. A client program that ignores its rights tries every key, session and ticket that it has
-//! ever seen on every file, also on those that only root may use.
+//! An administrator keeps creating, changing and removing exports, admitting further keys to them
+//! and rotating the root, while machines fail. A client program that ignores its rights tries every
+//! key, session and ticket that it has ever seen on every file, also on those that only root may
+//! use.
 //!
-//! Checked: O17; that tickets of a removed export end after two periods, and with `--now` at once; O4 and O10.
-//! Not checked: the keys of masters and chunkservers (`old_keys`); programs that keep to their rights
-//! (`identity_chaos`).
+//! Checked: O17; that tickets of a removed export end after two periods, and with `--now` at once;
+//! O4 and O10. Not checked: the keys of masters and chunkservers (`old_keys`); programs that keep
+//! to their rights (`identity_chaos`).
 
 mod intruder;
 
@@ -73,7 +74,8 @@ struct Volume {
 struct Stage {
     grants: Grants,
     volumes: Arc<Mutex<Vec<Volume>>>,
-    /// Every credential that an export has ever had. Each names its export, as a mount of an open one does.
+    /// Every credential that an export has ever had. Each names its export, as a mount of an open
+    /// one does.
     credentials: Arc<Mutex<Vec<Credential>>>,
     /// For each key that was admitted like an export, the export's own key.
     tied: Arc<Mutex<BTreeMap<Bytes, Bytes>>>,
@@ -259,7 +261,8 @@ impl Exports {
         Rights { volume, write: self.rng.chance(2, 3), root: self.rng.chance(1, 3) }
     }
 
-    /// Makes an export with these rights, or with random ones. Names are used again, with other keys and volumes.
+    /// Makes an export with these rights, or with random ones. Names are used again, with other
+    /// keys and volumes.
     async fn create(&mut self, slot: usize, rights: Option<Rights>) -> Credential {
         let name = format!("export{slot}");
         let volume = *self.rng.pick(&VOLUMES);
@@ -302,7 +305,8 @@ fn with(mut export: pb::ExportRow, rights: Rights) -> pb::ExportRow {
     export
 }
 
-/// Faults let few calls through. So afterwards the intruder learns all chunks as root, and tries again as squashed.
+/// Faults let few calls through. So afterwards the intruder learns all chunks as root, and tries
+/// again as squashed.
 async fn calm_attempts(day: &Day, exports: &mut Exports) {
     let volume = *exports.rng.pick(&VOLUMES);
     for (volume, root) in [("/", true), (volume, false)] {

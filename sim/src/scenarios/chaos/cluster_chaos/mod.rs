@@ -1,14 +1,14 @@
-//! A whole cluster stores files while machines crash, lose power (also all at once) and the network splits.
-//! Each client creates, writes, syncs, reads, reopens and removes files of its own. It also reads other
-//! clients' files and keeps some of them open while they change. A client that died comes back as a new
-//! process, which also reads the files that the old one left.
+//! A whole cluster stores files while machines crash, lose power (also all at once) and the network
+//! splits. Each client creates, writes, syncs, reads, reopens and removes files of its own. It also
+//! reads other clients' files and keeps some of them open while they change. A client that died
+//! comes back as a new process, which also reads the files that the old one left.
 //!
-//! Checked: O2 and O3 (blocks and names), O4, O5, O6 (chunks), O10 (the namespace), O12, O13 (log, votes,
-//! chunks), and by O7 that every error has a cause. After healing O7 requires that a master leads, every
-//! client is served and all chunks become fully redundant; meanwhile a new mount reads every file. Then all
-//! clients work again, now without an error, and each of them writes, syncs and reads a new file from the
-//! servers. Everything converges again and is read once more. Not checked: names that two clients write;
-//! times.
+//! Checked: O2 and O3 (blocks and names), O4, O5, O6 (chunks), O10 (the namespace), O12, O13 (log,
+//! votes, chunks), and by O7 that every error has a cause. After healing O7 requires that a master
+//! leads, every client is served and all chunks become fully redundant; meanwhile a new mount reads
+//! every file. Then all clients work again, now without an error, and each of them writes, syncs
+//! and reads a new file from the servers. Everything converges again and is read once more. Not
+//! checked: names that two clients write; times.
 
 mod audit;
 
@@ -90,8 +90,8 @@ struct Sizes {
 }
 
 impl Sizes {
-    /// Small sizes for copies. With erasure coding writes are up to two stripes long, because only whole
-    /// stripes are erasure-coded.
+    /// Small sizes for copies. With erasure coding writes are up to two stripes long, because only
+    /// whole stripes are erasure-coded.
     fn of(options: &Options) -> Sizes {
         match options.data as usize {
             1 => Sizes { file: 160, write: 80, drops_caches: false },
@@ -103,7 +103,8 @@ impl Sizes {
     }
 }
 
-/// A client works on at most this many files at a time, and keeps at most as many others open for reading.
+/// A client works on at most this many files at a time, and keeps at most as many others open for
+/// reading.
 const OPEN_MAX: usize = 4;
 /// Operations that need an answer of the masters, or a lease.
 const MASTERS_ANSWER: [&str; 3] = ["create", "reopen", "unlink"];
@@ -118,8 +119,8 @@ async fn run(seed: u64, chaos_ms: Option<u64>) {
     work(Options { chaos_ms: chaos_ms.unwrap_or(drawn.chaos_ms), ..drawn }).await;
 }
 
-/// Options of the run. A quarter of the runs uses erasure coding if there are enough servers; the others keep
-/// one to three copies.
+/// Options of the run. A quarter of the runs uses erasure coding if there are enough servers; the
+/// others keep one to three copies.
 pub fn options(seed: u64) -> Options {
     let options = Options::draw(seed).with_points().with_deadline();
     let (data, parity) = match seed % 4 {
@@ -171,17 +172,17 @@ pub async fn work_with(options: Options, more: impl FnOnce(&Arc<World>, &Cluster
     world.count_disk_faults();
 }
 
-/// How much longer than usual clients may wait to be served. A machine that lost its disk takes no new chunks
-/// until the masters have declared its former server dead and it registers again under a new number. Until
-/// then there may be too few servers, if others are being drained.
+/// How much longer than usual clients may wait to be served. A machine that lost its disk takes no
+/// new chunks until the masters have declared its former server dead and it registers again under a
+/// new number. Until then there may be too few servers, if others are being drained.
 fn until_enough_servers(world: &World) -> Duration {
     let replaced = [DamageKind::LoseDisk, DamageKind::OldDisk];
     let struck = replaced.iter().any(|kind| stats::get(kind.counter()) > 0);
     if struck { world.limits().server_dead + REFUSED_PAUSE } else { Duration::ZERO }
 }
 
-/// Waits until everything is fully redundant again. If a chunkserver is being drained, it must become empty
-/// first, and the time for the rest counts from then.
+/// Waits until everything is fully redundant again. If a chunkserver is being drained, it must
+/// become empty first, and the time for the rest counts from then.
 async fn recovers(world: &World, cluster: &Cluster, healed: u64) {
     let since = cluster.empties(world).await.unwrap_or(healed);
     cluster.converge_since(world, since).await;
@@ -204,8 +205,8 @@ async fn work_again(world: &World, program: &Program, clients: &[String]) {
 struct Program {
     ledger: Ledger,
     liveness: Liveness,
-    /// Clients that have shown, after everything was fully redundant again, that they can write, sync and
-    /// read a new file.
+    /// Clients that have shown, after everything was fully redundant again, that they can write,
+    /// sync and read a new file.
     proofs: Liveness,
     /// The clients do not work while this is set.
     paused: Arc<AtomicBool>,
@@ -289,7 +290,8 @@ type Ended = Result<(), Failed>;
 struct Held {
     name: String,
     handle: Handle,
-    /// The oldest writes that a read may show: those from when it was opened, raised by every read since.
+    /// The oldest writes that a read may show: those from when it was opened, raised by every read
+    /// since.
     floors: Floors,
 }
 
@@ -316,8 +318,8 @@ struct Worker {
     files: u32,
     /// The last known number of failed write-backs and of losses.
     failures: u64,
-    /// Whether it has shown, after everything was fully redundant again, that it can write, sync and read a
-    /// new file.
+    /// Whether it has shown, after everything was fully redundant again, that it can write, sync
+    /// and read a new file.
     proven: bool,
     /// When it last began one of [`MASTERS_ANSWER`].
     asked_ns: u64,
@@ -372,9 +374,10 @@ impl Worker {
         }
     }
 
-    /// Whether the client only looks up names now. Sometimes it does so for some seconds, with two names. The
-    /// answer to any other request could tell the mount that the directory has changed, and the mount would
-    /// drop its old entries. So only such a phase tests how long the mount uses them.
+    /// Whether the client only looks up names now. Sometimes it does so for some seconds, with two
+    /// names. The answer to any other request could tell the mount that the directory has changed,
+    /// and the mount would drop its old entries. So only such a phase tests how long the mount uses
+    /// them.
     fn only_looks(&mut self) -> bool {
         let world = self.context.world.upgrade().expect("the world outlives its machines");
         if world.frames.is_quiet() {
@@ -410,8 +413,9 @@ impl Worker {
         Failed { errno, about, name: name.to_owned(), since, removed }
     }
 
-    /// Whether the faults have ended and the client has drawn none of [`MASTERS_ANSWER`] for long. O7 waits for such
-    /// an operation, and could not tell a client that asks nothing from one that is not served.
+    /// Whether the faults have ended and the client has drawn none of [`MASTERS_ANSWER`] for long.
+    /// O7 waits for such an operation, and could not tell a client that asks nothing from one that
+    /// is not served.
     fn owes_a_call(&self) -> bool {
         let world = self.context.world.upgrade().expect("the world outlives its machines");
         world.frames.is_quiet() && trace::now_ns() - self.asked_ns > ASKS_EVERY_NS
@@ -492,7 +496,8 @@ impl Worker {
         self.stop_using_if_failed(&name, synced, About::Writing, since)
     }
 
-    /// After a failure the client cannot know which un-synced writes are lost, so it stops using the file.
+    /// After a failure the client cannot know which un-synced writes are lost, so it stops using
+    /// the file.
     fn stop_using_if_failed(
         &mut self,
         name: &str,
@@ -558,8 +563,8 @@ impl Worker {
         format!("{}-{}-", self.context.name, self.context.incarnation)
     }
 
-    /// Tells the ledger if write-backs have failed since the last call. When a session ends, un-synced writes
-    /// are lost at once, before the next fsync reports it.
+    /// Tells the ledger if write-backs have failed since the last call. When a session ends,
+    /// un-synced writes are lost at once, before the next fsync reports it.
     fn notice_failures(&mut self) {
         let failures = self.client.stats().failed_writebacks + self.client.losses();
         if std::mem::replace(&mut self.failures, failures) != failures {
@@ -637,8 +642,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Reads a file that is kept open. It must show the data from when it was opened or newer, even if the file
-    /// has been removed since.
+    /// Reads a file that is kept open. It must show the data from when it was opened or newer, even
+    /// if the file has been removed since.
     async fn read_held(&mut self) -> Ended {
         if self.held.is_empty() {
             return Ok(());
@@ -698,7 +703,8 @@ impl Worker {
                 if self.sync_close {
                     open.unsynced = None;
                 }
-                // Otherwise the close may still be writing back, and a later fsync reports if that fails.
+                // Otherwise the close may still be writing back, and a later fsync reports if that
+                // fails.
                 Ok(())
             }
             Err(errno) => self.stop_using_if_failed(&name, Err(errno), About::Name, since),
@@ -713,8 +719,8 @@ impl Worker {
         let removed = self.client.unlink(ROOT, name.as_bytes()).await;
         match removed {
             Ok(()) => self.ledger.removed(&name),
-            // The name may still exist, but this process never syncs the file again. So its un-synced writes
-            // may be lost.
+            // The name may still exist, but this process never syncs the file again. So its
+            // un-synced writes may be lost.
             Err(_) => self.ledger.failed(&name),
         }
         self.client.release(handle).await;

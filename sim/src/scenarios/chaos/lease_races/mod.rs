@@ -1,12 +1,13 @@
-//! Two mounts race for a few names in one directory, again and again. Each race has a new directory and lasts for a
-//! fraction of a second, so recalls meet writes, closes, renames and removals that are only milliseconds old. In some
-//! runs write-backs fail, frames are late, or masters apply their log late. No machine fails.
+//! Two mounts race for a few names in one directory, again and again. Each race has a new directory
+//! and lasts for a fraction of a second, so recalls meet writes, closes, renames and removals that
+//! are only milliseconds old. In some runs write-backs fail, frames are late, or masters apply
+//! their log late. No machine fails.
 //!
-//! Checked: the masters' answers (O1, O16) and the early ones (O14); what `promises` says about closed, renamed and
-//! removed files (O3); each error has a cause, and no session ends (O7).
+//! Checked: the masters' answers (O1, O16) and the early ones (O14); what `promises` says about
+//! closed, renamed and removed files (O3); each error has a cause, and no session ends (O7).
 //!
-//! Not checked: the kernel's caches and lost mounts (`leases`); truncations of closed bytes; how often an error is reported
-//! (`error_reporting`).
+//! Not checked: the kernel's caches and lost mounts (`leases`); truncations of closed bytes; how
+//! often an error is reported (`error_reporting`).
 
 mod orders;
 mod promises;
@@ -54,7 +55,8 @@ pub const SCENARIO: Scenario = Scenario {
 
 /// Races of one run.
 const RACES: u32 = 16;
-/// A race ends within this time. It is shorter than the minute after which a mount gives up a failing write-back.
+/// A race ends within this time. It is shorter than the minute after which a mount gives up a
+/// failing write-back.
 const ENDED: Duration = Duration::from_secs(50);
 const FILE: NewNode = NewNode { kind: FileKind::Regular, mode: 0o755, uid: 0, gid: 0, rdev: 0 };
 
@@ -82,7 +84,8 @@ fn options(seed: u64, rng: &mut Rng) -> Options {
     let mut options = day.clients(3).chunkservers(2).latency_us(200, 2_000).options();
     options.no_leader_lease = seed.is_multiple_of(12);
     if rng.chance(2, 3) {
-        // A query then overtakes an operation or its answer, and a recall comes after the inode was given back.
+        // A query then overtakes an operation or its answer, and a recall comes after the inode was
+        // given back.
         let net = &mut options.net;
         net.delay = Ratio::one_in(4);
         net.delay_ms_max = rng.range(40, 150);
@@ -130,7 +133,8 @@ async fn run(seed: u64) {
 }
 
 impl Track {
-    /// Two racers on one mount begin. A rival on the other mount joins them after one of their calls.
+    /// Two racers on one mount begin. A rival on the other mount joins them after one of their
+    /// calls.
     async fn race(&self, number: u32, rng: &mut Rng) {
         let first = rng.index(2);
         let owner = &self.racing[first];

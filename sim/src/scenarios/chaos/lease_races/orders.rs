@@ -19,8 +19,9 @@ pub(super) async fn run(track: &Track) {
     }
 }
 
-/// Another mount moves a directory to a name that this mount has cached as absent. This mount gets the directory's
-/// lease, and then renames it and changes its mode at once. An early answer to the second call would lack the first.
+/// Another mount moves a directory to a name that this mount has cached as absent. This mount gets
+/// the directory's lease, and then renames it and changes its mode at once. An early answer to the
+/// second call would lack the first.
 async fn lease_meets_old_name(track: &Track) {
     let Track { day, racing: [owner, _], bystander, .. } = track;
     let (dir, inner) = bystander.run(day, |client| make_directory(client, RACES, 0)).await;
@@ -36,8 +37,9 @@ async fn lease_meets_old_name(track: &Track) {
     calm(owner.run(day, changes).await);
 }
 
-/// A mount renames a directory that it has made, in one that another mount reads. That mount then removes a held file
-/// in it, without a lookup that would recall the file. O3: the holder sees that the file has no name.
+/// A mount renames a directory that it has made, in one that another mount reads. That mount then
+/// removes a held file in it, without a lookup that would recall the file. O3: the holder sees that
+/// the file has no name.
 async fn renamed_home_loses_file(track: &Track) {
     let Track { day, racing: [owner, _], bystander, .. } = track;
     let (dir, _) = bystander.run(day, |client| make_directory(client, RACES + 2, 0)).await;
@@ -55,7 +57,8 @@ async fn renamed_home_loses_file(track: &Track) {
     }
 }
 
-/// A held file loses one of two names while its truncation is under way. O3: the bytes that were cut off stay away.
+/// A held file loses one of two names while its truncation is under way. O3: the bytes that were
+/// cut off stay away.
 async fn unlink_meets_truncation(client: Arc<Client>) -> Result<(), Errno> {
     const BYTES: usize = 100;
     let (dir, _) = make_directory(client.clone(), RACES + 1, 0).await;

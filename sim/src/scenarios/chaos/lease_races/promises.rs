@@ -1,9 +1,13 @@
-//! O3 for files that only grow. Sources: the racers' calls, and the masters' results in the log. The log shows a broken
-//! promise at once, while a program would have to look in the right millisecond.
+//! O3 for files that only grow. Sources: the racers' calls, and the masters' results in the log.
+//! The log shows a broken promise at once, while a program would have to look in the right
+//! millisecond.
 //!
-//! - A mount gives a file back only after the masters have all bytes that it has closed (invariant G2).
-//! - A rename that was answered early is applied after all bytes that its mount wrote before (invariant B5).
-//! - An open finds all bytes that were closed before, and a read returns only bytes that were written.
+//! - A mount gives a file back only after the masters have all bytes that it has closed (invariant
+//!   G2).
+//! - A rename that was answered early is applied after all bytes that its mount wrote before
+//!   (invariant B5).
+//! - An open finds all bytes that were closed before, and a read returns only bytes that were
+//!   written.
 //! - No open finds a file after the call that removed its last name has returned (invariant G6).
 
 use crate::cluster::full::Cluster;
@@ -62,7 +66,8 @@ impl File {
     }
 }
 
-/// An unlink or a rename: the session, the directory, the name, and the new name, which is empty for an unlink.
+/// An unlink or a rename: the session, the directory, the name, and the new name, which is empty
+/// for an unlink.
 type Naming = (u64, u64, Vec<u8>, Vec<u8>);
 
 struct Call {
@@ -107,8 +112,8 @@ impl Promises {
         work(self.state.lock().files.entry(inode.get()).or_default())
     }
 
-    /// Makes the caller the file's only writer, and returns the offset of its first write. `None` if the file has a
-    /// writer or is damaged. An empty file begins with a hole of `hole` bytes.
+    /// Makes the caller the file's only writer, and returns the offset of its first write. `None`
+    /// if the file has a writer or is damaged. An empty file begins with a hole of `hole` bytes.
     pub fn begins_writing(&self, inode: InodeId, hole: u64) -> Option<u64> {
         self.file(inode, |file| {
             if file.is_damaged || std::mem::replace(&mut file.has_writer, true) {
@@ -146,8 +151,8 @@ impl Promises {
         self.file(inode, |file| file.opened_ns = file.opened_ns.max(Some(began_ns)));
     }
 
-    /// Checks the whole content of a file. It must have `least` bytes. Later ones may be zeros if `has_gaps`, because
-    /// a flight can succeed after an earlier one has failed.
+    /// Checks the whole content of a file. It must have `least` bytes. Later ones may be zeros if
+    /// `has_gaps`, because a flight can succeed after an earlier one has failed.
     pub fn read(&self, host: &str, inode: InodeId, found: &[u8], least: u64, has_gaps: bool) {
         let Some(start) = self.file(inode, |file| file.is_kept().then_some(file.start)) else {
             return;
@@ -164,8 +169,8 @@ impl Promises {
         stats::add(READ, least);
     }
 
-    /// An unlink or a rename begins on this machine. Returns the number of the call; `None` if an equal call is under
-    /// way, because the log would not tell the two apart.
+    /// An unlink or a rename begins on this machine. Returns the number of the call; `None` if an
+    /// equal call is under way, because the log would not tell the two apart.
     pub fn begins(&self, host: &str, dir: InodeId, name: &[u8], new_name: &[u8]) -> Option<usize> {
         let naming = (self.sessions.session_of(host), dir.get(), name.to_vec(), new_name.to_vec());
         let calls = &mut self.state.lock().calls;

@@ -1,5 +1,5 @@
-//! A thread that makes random calls in the directory of a race, with hardly a pause. It calls the client without a
-//! kernel, so the client also meets calls that the kernel would refuse or delay.
+//! A thread that makes random calls in the directory of a race, with hardly a pause. It calls the
+//! client without a kernel, so the client also meets calls that the kernel would refuse or delay.
 
 use super::Mount;
 use super::promises::{Promises, byte_at};
@@ -101,7 +101,8 @@ pub struct Racer {
     race: Arc<Race>,
     rng: Rng,
     open: Option<Open>,
-    /// The kinds of steps that the racer makes. With few kinds it reaches rare sequences more often.
+    /// The kinds of steps that the racer makes. With few kinds it reaches rare sequences more
+    /// often.
     habits: Vec<Step>,
     last: Step,
 }
@@ -241,7 +242,8 @@ impl Racer {
         Ok(())
     }
 
-    /// Appends to the open file and cuts that off again. Other threads meanwhile sync the file and rename it.
+    /// Appends to the open file and cuts that off again. Other threads meanwhile sync the file and
+    /// rename it.
     async fn resizes(&mut self, open: Open) -> Result<(), Errno> {
         let client = self.mount.client.clone();
         let others = async {

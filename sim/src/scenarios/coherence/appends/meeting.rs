@@ -1,9 +1,11 @@
-//! An append that is not committed yet meets a synced one of another mount, and then another call on its own mount.
-//! Other appends meet the recall of their file. Afterwards both mounts append and sync many short records at once.
+//! An append that is not committed yet meets a synced one of another mount, and then another call
+//! on its own mount. Other appends meet the recall of their file. Afterwards both mounts append and
+//! sync many short records at once.
 //!
-//! Checked: O19. A read on the appender's mount finds the record, and stat counts it. A write at an offset and a
-//! truncation take effect after it (O3). A record stays whole although the kernel splits it at a page. Many short
-//! records share an extent (O6), also if long records have left inline pieces behind. Not checked: faults.
+//! Checked: O19. A read on the appender's mount finds the record, and stat counts it. A write at an
+//! offset and a truncation take effect after it (O3). A record stays whole although the kernel
+//! splits it at a page. Many short records share an extent (O6), also if long records have left
+//! inline pieces behind. Not checked: faults.
 
 use super::{content, kernel_of};
 use crate::failure::violation;
@@ -29,10 +31,12 @@ pub const SCENARIO: Scenario = Scenario {
     run: |seed| Box::pin(run(seed)),
 };
 
-/// Bytes of a short record, and of a long one, behind which a mount does not look for inline pieces.
+/// Bytes of a short record, and of a long one, behind which a mount does not look for inline
+/// pieces.
 const SHORT: usize = 40;
 const LONG: usize = 10_000;
-/// So many inline pieces of this length lie between long records. They leave no room for a short one.
+/// So many inline pieces of this length lie between long records. They leave no room for a short
+/// one.
 const LEFT_BEHIND: (usize, usize) = (4, 510);
 /// Short records that each mount syncs.
 const SYNCED: u64 = 120;
@@ -74,7 +78,8 @@ async fn meet(machine: Machine) -> [Arc<Kernel>; 2] {
     kernels
 }
 
-/// The second mount opens a file that the first one has just made. After `delay` the first one appends its last record.
+/// The second mount opens a file that the first one has just made. After `delay` the first one
+/// appends its last record.
 async fn recall(kernels: &[Arc<Kernel>; 2], path: &str, delay: Duration) {
     let mut holder = kernels[0].process();
     let mut other = kernels[1].process();
@@ -130,7 +135,8 @@ impl File {
         self.log.synced(id);
     }
 
-    /// The first mount appends the returned record, and the second one overtakes it. So the file gets three records.
+    /// The first mount appends the returned record, and the second one overtakes it. So the file
+    /// gets three records.
     async fn overtaken(&self) -> Vec<u8> {
         let (_, record) = self.append(0, SHORT).await;
         self.synced(1, SHORT).await;

@@ -1,10 +1,12 @@
-//! Programs on two to four mounts append records to one file through the model of the kernel, and read its end. The
-//! first mount holds the file at first, and is recalled while it appends. Then random faults strike masters,
-//! chunkservers and the network. In the end one long outage may follow: of the masters or the chunkservers until calls
-//! reach their deadline, or of one mount until its session has ended.
+//! Programs on two to four mounts append records to one file through the model of the kernel, and
+//! read its end. The first mount holds the file at first, and is recalled while it appends. Then
+//! random faults strike masters, chunkservers and the network. In the end one long outage may
+//! follow: of the masters or the chunkservers until calls reach their deadline, or of one mount
+//! until its session has ended.
 //!
-//! Checked: O19. After the faults each program can append and sync again (O7). Not checked: the causes of errors during
-//! the faults; what a mount reads after it has lost written bytes, because its kernel may still count these.
+//! Checked: O19. After the faults each program can append and sync again (O7). Not checked: the
+//! causes of errors during the faults; what a mount reads after it has lost written bytes, because
+//! its kernel may still count these.
 
 mod meeting;
 mod parts;
@@ -54,7 +56,8 @@ const PATH: &str = "log";
 /// Steps of the scenario: all mounts are connected and the file is made; the programs may end.
 const MADE: u8 = 1;
 const OVER: u8 = 2;
-/// Records that the maker of the file appends without a pause, so that the recall comes between two of them.
+/// Records that the maker of the file appends without a pause, so that the recall comes between two
+/// of them.
 const FIRST_RECORDS: u64 = 150;
 /// A program appends long records until it has appended this many bytes.
 const LONG_BYTES_MAX: usize = 400 << 10;
@@ -205,7 +208,8 @@ impl Mount {
         }
     }
 
-    /// O3: a program that calls the client itself gets from its caches no content that ends before their size.
+    /// O3: a program that calls the client itself gets from its caches no content that ends before
+    /// their size.
     async fn check_cached_end(&self, ino: InodeId) {
         let Ok(handle) = self.client.open(ino, O_RDONLY).await else { return };
         if let Some(attr) = self.client.getattr_cached(ino).filter(|attr| attr.size > 0)
@@ -247,7 +251,8 @@ struct Writer<'a> {
     mount: &'a Mount,
     process: Process,
     rng: Rng,
-    /// The records that the next sync covers, each with the mount's number of losses before its write.
+    /// The records that the next sync covers, each with the mount's number of losses before its
+    /// write.
     unsynced: Vec<(RecordId, u64)>,
     bytes: usize,
 }
@@ -317,7 +322,8 @@ impl Writer<'_> {
         is_synced
     }
 
-    /// A call has reported a failure. Unless the mount has lost bytes, it still has the records and tries again.
+    /// A call has reported a failure. Unless the mount has lost bytes, it still has the records and
+    /// tries again.
     fn failed(&mut self) {
         stats::count("appends or syncs that failed");
         let losses = self.mount.client.losses();

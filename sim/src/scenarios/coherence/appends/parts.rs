@@ -1,8 +1,9 @@
-//! Programs on two mounts take turns with long asynchronous appends, whose parts reach the mount in any order. In between
-//! they append in one piece, truncate the file, and ask for its size, so that the kernel's size is often outdated.
+//! Programs on two mounts take turns with long asynchronous appends, whose parts reach the mount in
+//! any order. In between they append in one piece, truncate the file, and ask for its size, so that
+//! the kernel's size is often outdated.
 //!
-//! Checked: the file has all bytes in order, and no part follows one that has failed (O3). Not checked: faults, and appends
-//! of both mounts at once.
+//! Checked: the file has all bytes in order, and no part follows one that has failed (O3). Not
+//! checked: faults, and appends of both mounts at once.
 
 use super::{content, kernel_of};
 use crate::failure::violation;

@@ -1,18 +1,20 @@
-//! Programs on two to four mounts change a few names and files in a few directories, and look at them, often at the
-//! moment at which a change has returned. Bursts of changes make a mount take the lease of a directory. Two mounts
-//! remove names of one directory at once. Now and then all programs are idle for some seconds.
+//! Programs on two to four mounts change a few names and files in a few directories, and look at
+//! them, often at the moment at which a change has returned. Bursts of changes make a mount take
+//! the lease of a directory. Two mounts remove names of one directory at once. Now and then all
+//! programs are idle for some seconds.
 //!
-//! In most runs faults strike meanwhile: the leader is killed or cut off, frames are lost and late, and mounts
-//! are killed, stopped or cut off. If a session ends that may have lost changes, the programs begin a new tree.
+//! In most runs faults strike meanwhile: the leader is killed or cut off, frames are lost and late,
+//! and mounts are killed, stopped or cut off. If a session ends that may have lost changes, the
+//! programs begin a new tree.
 //!
 //! Checked:
 //! - A call sees every change whose call returned before it began (O20).
-//! - Without a fault no call waits until the leader gives up a notice. No call waits 3 s for a mount that only shares
-//!   (O7).
+//! - Without a fault no call waits until the leader gives up a notice. No call waits 3 s for a
+//!   mount that only shares (O7).
 //! - While nothing changes, repeated looks send no query (O7).
 //!
-//! Not checked: two changes of one name at once (`programs`); appends; locks (`locks`); a removed file that
-//! a mount had just opened when a fault struck it.
+//! Not checked: two changes of one name at once (`programs`); appends; locks (`locks`); a removed
+//! file that a mount had just opened when a fault struck it.
 
 mod changes;
 mod program;
@@ -79,7 +81,8 @@ const CALLS: [&str; 5] = ["Watch", "Settled", "Recall", "SubmitBatch", "Query"];
 const ENDED: Duration = Duration::from_secs(90);
 /// Without a fault each call ends before the leader would give up a notice.
 const CALM_CALL: Duration = Duration::from_millis(2_400);
-/// Each call ends within this time if the only fault is the absence of another mount that holds nothing.
+/// Each call ends within this time if the only fault is the absence of another mount that holds
+/// nothing.
 const CALL_BESIDE_ABSENT_SHARER: Duration = Duration::from_secs(3);
 
 /// The faults of a run.
@@ -148,7 +151,8 @@ impl Work {
         if !rng.fork("open files").chance(1, 5) {
             return work;
         }
-        // Busy programs keep a few files open, so that reads, writes and truncations meet on each of them.
+        // Busy programs keep a few files open, so that reads, writes and truncations meet on each
+        // of them.
         use changes::Kind::{Create, Remove, Truncate, Write};
         let kinds = [vec![Create, Remove], [Write, Write, Truncate].repeat(12)].concat();
         Work { kinds, keeps: Ratio::ALWAYS, pause_ms_max: 60, ..work }
@@ -230,7 +234,8 @@ pub(super) async fn run(seed: u64, twist: Twist) {
     let faults = Faults::draw(&mut rng);
     let mounts = rng.range(2, 5) as u32;
     let masters = if faults.leaders > 0 { 3 } else { 1 };
-    // Keep the clock skew small: a leader with a wrong clock would transfer leadership, which stalls all programs.
+    // Keep the clock skew small: a leader with a wrong clock would transfer leadership, which
+    // stalls all programs.
     let day =
         twist(CalmDay::new(seed)).shares(true).masters(masters).drawn_limits().clocks_off_ms(1_000);
     let mut day = day.clients(mounts).latency_us(200, *rng.pick(&[500, 3_000, 10_000]));
@@ -302,7 +307,8 @@ async fn strike(day: &Day, shared: &Shared, rng: &mut Rng) {
     );
 }
 
-/// Kills, stops or cuts off a mount. Most often it has synced its changes before, so that the tree stays known.
+/// Kills, stops or cuts off a mount. Most often it has synced its changes before, so that the tree
+/// stays known.
 async fn strike_mount(day: &Day, shared: &Shared, rng: &mut Rng) {
     let hosts: Vec<_> = shared.stops.iter().collect();
     let world = &day.world;
@@ -420,8 +426,8 @@ impl Mount {
         }
     }
 
-    /// O7: carries out a system call, and checks how long it takes. The futures of calls are boxed, because their copies
-    /// would overflow the stack of a build without optimisation.
+    /// O7: carries out a system call, and checks how long it takes. The futures of calls are boxed,
+    /// because their copies would overflow the stack of a build without optimisation.
     fn timed<T>(&self, name: &str, call: impl Future<Output = T>) -> impl Future<Output = T> {
         self.within_bound(name, Box::pin(call))
     }
@@ -450,7 +456,8 @@ impl Mount {
     }
 }
 
-/// Runs one to three programs on a mount. Then the mount looks at the whole tree, which no longer changes.
+/// Runs one to three programs on a mount. Then the mount looks at the whole tree, which no longer
+/// changes.
 async fn use_files(machine: Machine, shared: Arc<Shared>) -> Arc<Mount> {
     let context = &machine.context;
     let mut rng = machine.rng(&format!("exact caches {} {}", context.name, context.incarnation));

@@ -125,7 +125,8 @@ impl Program {
 
     // ---- looks ----
 
-    /// Looks at what a change has just changed: its path, or the directory above or a name below that.
+    /// Looks at what a change has just changed: its path, or the directory above or a name below
+    /// that.
     async fn look_after(&mut self, paths: &[Path]) {
         if paths.is_empty() || self.rng.chance(1, 4) {
             for at in (0..self.kept.len()).rev() {
@@ -243,7 +244,8 @@ impl Program {
         }
     }
 
-    /// Whether the masters may have purged an open file, because its mount was struck before it could pin the file.
+    /// Whether the masters may have purged an open file, because its mount was struck before it
+    /// could pin the file.
     fn is_lost(&self, kept: Kept, tree: &Tree) -> bool {
         tree.newest(Cell::Links(kept.node)) == 0 && self.was_unpinned(kept.opened_ns)
     }
@@ -284,8 +286,8 @@ impl Program {
         self.enforce(&what, outcome.err(), verdict);
     }
 
-    /// Reads blocks of a file, or lists a directory. The attributes come last: asking for them might make the kernel
-    /// drop outdated content.
+    /// Reads blocks of a file, or lists a directory. The attributes come last: asking for them
+    /// might make the kernel drop outdated content.
     async fn read(&mut self, fd: Fd, with_attr: bool) -> Result<Seen, Errno> {
         let bytes = self.round.tree.lock().block_bytes;
         let is_whole = self.mount.steps.is_reached(OVER) || self.rng.chance(2, 3);
@@ -327,7 +329,8 @@ impl Program {
         }
     }
 
-    /// Ends the run if the verdict is bad and nothing excuses it. Returns the value of a good verdict.
+    /// Ends the run if the verdict is bad and nothing excuses it. Returns the value of a good
+    /// verdict.
     fn enforce<T>(
         &self,
         what: &str,
@@ -357,7 +360,8 @@ impl Program {
 
     // ---- changes ----
 
-    /// Makes a change of one of these kinds, in the directory `within` or anywhere. Returns whether one was possible.
+    /// Makes a change of one of these kinds, in the directory `within` or anywhere. Returns whether
+    /// one was possible.
     async fn change(&mut self, kinds: &[Kind], within: Option<&Path>) -> bool {
         let mount = self.mount.clone();
         let round = self.round.clone();
@@ -448,7 +452,8 @@ impl Program {
         }
     }
 
-    /// Opens a file, writes to it and closes it. After a synchronous write the close waits for the next step.
+    /// Opens a file, writes to it and closes it. After a synchronous write the close waits for the
+    /// next step.
     async fn write_file(
         &mut self,
         path: &str,

@@ -1,21 +1,25 @@
-//! Programs on one to four mounts unpack trees of files, rename, link, rewrite and remove them. Most of the time each
-//! program works in a directory of its own, so that its mount holds what the program uses, and answers before the
-//! masters do. Now and then a program looks at the files of another one, or puts a file beside them.
+//! Programs on one to four mounts unpack trees of files, rename, link, rewrite and remove them.
+//! Most of the time each program works in a directory of its own, so that its mount holds what the
+//! program uses, and answers before the masters do. Now and then a program looks at the files of
+//! another one, or puts a file beside them.
 //!
-//! In two thirds of the runs faults strike meanwhile: the leader or a chunkserver is killed or cut off, frames are lost
-//! and late, the masters' disks are full for a moment, and mounts are killed, stopped or cut off, often until their
-//! session has ended. In some runs a mount of an older version joins, which knows nothing of held inodes. In a third of
-//! the runs all mounts are killed at the end.
+//! In two thirds of the runs faults strike meanwhile: the leader or a chunkserver is killed or cut
+//! off, frames are lost and late, the masters' disks are full for a moment, and mounts are killed,
+//! stopped or cut off, often until their session has ended. In some runs a mount of an older
+//! version joins, which knows nothing of held inodes. In a third of the runs all mounts are killed
+//! at the end.
 //!
 //! Checked:
-//! - The masters' answers match the model (O1), and each early answer matches the masters' later result (O14).
-//! - After a session is lost, a prefix of the mount's work survives, at least up to the last fsync (O14). If the mount
-//!   still runs, fsync reports lost names once (O11).
-//! - Programs see their own work at once, and that of others when caches expire. File content has close-to-open
-//!   consistency (O3).
+//! - The masters' answers match the model (O1), and each early answer matches the masters' later
+//!   result (O14).
+//! - After a session is lost, a prefix of the mount's work survives, at least up to the last fsync
+//!   (O14). If the mount still runs, fsync reports lost names once (O11).
+//! - Programs see their own work at once, and that of others when caches expire. File content has
+//!   close-to-open consistency (O3).
 //! - No call waits longer for another mount than docs/reference/sharing.md says (O7).
 //!
-//! Not checked: locks (`locks`); more dirty data than a mount may have; names that several programs use (`programs`).
+//! Not checked: locks (`locks`); more dirty data than a mount may have; names that several programs
+//! use (`programs`).
 
 mod program;
 mod sight;
@@ -96,8 +100,8 @@ const OVER: u8 = 2;
 
 /// The calls that leases need. Only frames of these are lost and late.
 const CALLS: [&str; 4] = ["Watch", "Recall", "SubmitBatch", "Query"];
-/// When no fault strikes any more, the programs must end within this time, and so must a new mount that reads all
-/// files.
+/// When no fault strikes any more, the programs must end within this time, and so must a new mount
+/// that reads all files.
 const ENDED: Duration = Duration::from_secs(60);
 /// A mount of an older version must be served within this time.
 const SERVED: Duration = Duration::from_secs(90);
@@ -155,9 +159,11 @@ struct Shared {
     waits: Arc<Waits>,
     /// Programs that have made their directories.
     made: Arc<AtomicUsize>,
-    /// The machine on which a program last completed an fsync, a synchronous close, or a rename over a file.
+    /// The machine on which a program last completed an fsync, a synchronous close, or a rename
+    /// over a file.
     told: Arc<watch::Sender<String>>,
-    /// The file that was last closed in a directory that always exists, and the journal of its program.
+    /// The file that was last closed in a directory that always exists, and the journal of its
+    /// program.
     closed: Arc<watch::Sender<Option<Closed>>>,
 }
 
@@ -177,8 +183,8 @@ pub(super) async fn run(seed: u64, twist: Twist) {
     let faults = Faults::draw(&mut rng);
     let mounts = rng.range(1, 5) as u32;
     let masters = if faults.leaders > 0 { 3 } else { 1 };
-    // Keep the clock skew small. If the masters' clocks were more than 5 s behind, the masters would store earlier
-    // timestamps than a mount has given in its early answers.
+    // Keep the clock skew small. If the masters' clocks were more than 5 s behind, the masters
+    // would store earlier timestamps than a mount has given in its early answers.
     let day = twist(CalmDay::new(seed).masters(masters)).clocks_off_ms(1_000);
     let mut day = day.clients(mounts).latency_us(200, 3_000);
     if faults.frames {
@@ -265,8 +271,8 @@ async fn strike_servers(day: &Day, times: u64, shared: &Shared, rng: &mut Rng) {
     }
 }
 
-/// Nearly fills the masters' disks for a moment, `times` times. Meanwhile the leader refuses operations that mounts
-/// have already answered early.
+/// Nearly fills the masters' disks for a moment, `times` times. Meanwhile the leader refuses
+/// operations that mounts have already answered early.
 async fn strike_space(day: &Day, times: u64, shared: &Shared, rng: &mut Rng) {
     let world = &day.world;
     let segment = world.limits().wal_segment_bytes;
@@ -365,8 +371,9 @@ impl Shared {
         }
     }
 
-    /// Waits until a program completes one of the calls that set `told`, and returns its machine; `None` on timeout.
-    /// Killing the mount at that moment tests the guarantee that the call has just given.
+    /// Waits until a program completes one of the calls that set `told`, and returns its machine;
+    /// `None` on timeout. Killing the mount at that moment tests the guarantee that the call has
+    /// just given.
     async fn next_told(&self) -> Option<String> {
         let mut told = self.told.subscribe();
         let changed = tokio::time::timeout(MOMENT_WITHIN, told.changed()).await;
@@ -399,7 +406,8 @@ impl Mount {
     }
 }
 
-/// Runs the programs of a mount. After a restart of the machine they continue with the files that have survived.
+/// Runs the programs of a mount. After a restart of the machine they continue with the files that
+/// have survived.
 async fn use_files(machine: Machine, shared: Shared) -> Arc<Mount> {
     let (mount, rng) = Mount::new(&machine, shared).await;
     let start = machine.context.incarnation;
@@ -426,7 +434,8 @@ async fn work(mount: &Mount, mut program: Program, is_first: bool) {
     program.run().await;
 }
 
-/// A mount of an older version makes directories beside the files of the programs. None of its calls may fail.
+/// A mount of an older version makes directories beside the files of the programs. None of its
+/// calls may fail.
 async fn use_old_version(machine: Machine, shared: Shared) {
     let limits = machine.config.limits.clone();
     let masters = machine.world().options.masters;
@@ -452,7 +461,8 @@ async fn use_old_version(machine: Machine, shared: Shared) {
     stats::count("mounts of an older version served");
 }
 
-/// A new mount reads all files. If the other mounts were killed, it finds the state at one moment of their work.
+/// A new mount reads all files. If the other mounts were killed, it finds the state at one moment
+/// of their work.
 async fn read_files(machine: Machine, shared: Shared, all_died: bool) -> Arc<Mount> {
     let (mount, rng) = Mount::new(&machine, shared).await;
     // By then the masters have applied what the dead mounts had sent.

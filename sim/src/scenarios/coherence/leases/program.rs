@@ -12,8 +12,8 @@ use mooseng_core::pb::FileKind;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// After this time a mount must have seen the changes of another one: the time to live of 1 s, and the time by which a
-/// thread of the kernel may run late.
+/// After this time a mount must have seen the changes of another one: the time to live of 1 s, and
+/// the time by which a thread of the kernel may run late.
 pub const SEEN_AFTER: Duration = Duration::from_millis(1_200);
 /// Most names of one program. When there are more, it removes some.
 const NAMES_MAX: usize = 24;
@@ -22,7 +22,8 @@ const DEPTH_MAX: usize = 4;
 /// Longest file, bytes.
 const BYTES_MAX: usize = 12_000;
 
-/// The mount has lost its session, or the masters had no space. The program does not know what is left of its work.
+/// The mount has lost its session, or the masters had no space. The program does not know what is
+/// left of its work.
 pub struct Lost;
 
 pub struct Program {
@@ -116,8 +117,9 @@ impl Program {
         self.mount.kernel.stats().sessions_lost > self.sessions_lost
     }
 
-    /// O7: the result of a call that began at `began_ns`. It takes no longer than the faults explain, and fails only if
-    /// the mount has lost its session since the process began, or if the masters have no space.
+    /// O7: the result of a call that began at `began_ns`. It takes no longer than the faults
+    /// explain, and fails only if the mount has lost its session since the process began, or if the
+    /// masters have no space.
     pub(super) fn judge<T>(
         &self,
         call: &str,
@@ -174,7 +176,8 @@ impl Program {
         Ok(fd)
     }
 
-    /// Appends a record to the file, or overwrites all of it with a longer content. Returns the new version.
+    /// Appends a record to the file, or overwrites all of it with a longer content. Returns the new
+    /// version.
     async fn writes(&mut self, fd: Fd, path: &str) -> Result<(Number, usize), Lost> {
         let value = self.rng.range(1, 256) as u8;
         let len = self.rng.range(1, 3_000) as usize;
@@ -197,7 +200,8 @@ impl Program {
         Ok(version)
     }
 
-    /// Closes a file or a directory. `version` is the newest one of a file that the program has written.
+    /// Closes a file or a directory. `version` is the newest one of a file that the program has
+    /// written.
     async fn closes(&mut self, fd: Fd, version: Option<(Number, usize)>) -> Result<(), Lost> {
         let began_ns = trace::now_ns();
         let session = self.journal.session();
@@ -223,8 +227,9 @@ impl Program {
         Ok(())
     }
 
-    /// Records a successful fsync or synchronous close. This version of the file is now durable, and so are all changes
-    /// of names and attributes that programs on this mount had completed in `session` before `began_ns`.
+    /// Records a successful fsync or synchronous close. This version of the file is now durable,
+    /// and so are all changes of names and attributes that programs on this mount had completed in
+    /// `session` before `began_ns`.
     fn all_is_stored(&self, version: Option<(Number, usize)>, (session, began_ns): (u64, u64)) {
         version.into_iter().for_each(|version| self.journal.is_durable(version));
         let here = |journal: &&Arc<Journal>| journal.host == self.mount.host;
@@ -233,7 +238,8 @@ impl Program {
         self.tells_moment();
     }
 
-    /// Tells the scenario that now is a good moment to kill the mount, to test the guarantee of the last call.
+    /// Tells the scenario that now is a good moment to kill the mount, to test the guarantee of the
+    /// last call.
     fn tells_moment(&self) {
         self.mount.shared.told.send_replace(self.mount.host.clone());
     }
@@ -248,8 +254,8 @@ impl Program {
 
     // ---- what the program does ----
 
-    /// A new path: in most cases in the program's own directory or below, otherwise beside the files of another
-    /// program.
+    /// A new path: in most cases in the program's own directory or below, otherwise beside the
+    /// files of another program.
     fn new_path(&mut self) -> String {
         let journals = self.mount.shared.journals.clone();
         let dir = if self.rng.chance(1, 10) {
@@ -287,7 +293,8 @@ impl Program {
                 self.makes_file(&path).await?;
             }
             if self.rng.chance(1, 8) {
-                // The listing must show the new name, although the masters may not know the name yet.
+                // The listing must show the new name, although the masters may not know the name
+                // yet.
                 self.finds_in_listing(&path).await?;
             }
         }
@@ -387,7 +394,8 @@ impl Program {
         Ok(())
     }
 
-    /// Makes a directory, and syncs some file or directory that has not changed. That makes the new name durable too.
+    /// Makes a directory, and syncs some file or directory that has not changed. That makes the new
+    /// name durable too.
     async fn syncs_names(&mut self) -> Result<(), Lost> {
         let new = self.new_path();
         self.changes(Change::Make(FileKind::Directory, new)).await?;
@@ -421,8 +429,8 @@ impl Program {
         }
     }
 
-    /// O14: checks which part of the program's work has survived, and continues from there. `mount_lives` is false if
-    /// the mount was killed and restarted.
+    /// O14: checks which part of the program's work has survived, and continues from there.
+    /// `mount_lives` is false if the mount was killed and restarted.
     pub async fn finds_rest(&mut self, mount_lives: bool) -> End {
         loop {
             let keeps_session = mount_lives && !self.has_lost_session();
@@ -432,7 +440,8 @@ impl Program {
             while self.mount.shared.waits.lacks_space() {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
-            // The journal takes what it finds for durable, but after ENOSPC the mount may still hold it unwritten.
+            // The journal takes what it finds for durable, but after ENOSPC the mount may still
+            // hold it unwritten.
             mooseng_core::maybe!(keeps_session, "program starts anew within its session");
             while keeps_session && self.mount.kernel.write_back_all().await.is_err() {
                 tokio::time::sleep(Duration::from_millis(100)).await;
@@ -446,8 +455,8 @@ impl Program {
         }
     }
 
-    /// O11: if names were lost in a directory, the next fsync of that directory fails. Each loss is reported only once,
-    /// so no file or directory may fail two fsyncs in a row.
+    /// O11: if names were lost in a directory, the next fsync of that directory fails. Each loss is
+    /// reported only once, so no file or directory may fail two fsyncs in a row.
     async fn hears_of_loss(&mut self, end: &End) -> Result<(), Lost> {
         let was_told = std::mem::take(&mut self.was_told);
         let tree = self.journal.tree();

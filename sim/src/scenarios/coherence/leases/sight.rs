@@ -142,7 +142,8 @@ impl Program {
         Some(Look::new(journal, path))
     }
 
-    /// Waits until another program closes a file. That program's mount may not have committed the written bytes yet.
+    /// Waits until another program closes a file. That program's mount may not have committed the
+    /// written bytes yet.
     async fn awaits_close(&self) -> Option<Look> {
         let mut closed = self.mount.shared.closed.subscribe();
         let changed = tokio::time::timeout(CLOSED_WITHIN, closed.changed()).await;
@@ -150,8 +151,8 @@ impl Program {
         (journal.program != self.journal.program).then(|| Look::new(journal, path))
     }
 
-    /// The inodes to which the path may have resolved during the look; `None` if the other mount has lost its session
-    /// or met full disks, and so perhaps lost some of its work.
+    /// The inodes to which the path may have resolved during the look; `None` if the other mount
+    /// has lost its session or met full disks, and so perhaps lost some of its work.
     fn allowed(&self, look: &Look) -> Option<BTreeSet<Option<Number>>> {
         let has_ended = self.mount.shared.early.has_ended(look.session);
         if has_ended || look.journal.restarts() != look.restarts {

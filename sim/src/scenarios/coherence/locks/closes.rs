@@ -1,8 +1,10 @@
-//! Programs on two mounts take turns with a file, as those do that use HDF5: each locks it with flock(2) without
-//! waiting, closes it without an unlock, and then tells the other one. Both mounts are busy with other work.
+//! Programs on two mounts take turns with a file, as those do that use HDF5: each locks it with
+//! flock(2) without waiting, closes it without an unlock, and then tells the other one. Both mounts
+//! are busy with other work.
 //!
-//! Checked: no program is refused its lock, although the kernel reports a close only after close(2) has returned (invariant
-//! F7), and each reads what the other one wrote (O3). Not checked: faults and far mounts, with which the lock may stay.
+//! Checked: no program is refused its lock, although the kernel reports a close only after close(2)
+//! has returned (invariant F7), and each reads what the other one wrote (O3). Not checked: faults
+//! and far mounts, with which the lock may stay.
 
 use crate::failure::violation;
 use crate::harness::Scenario;
@@ -95,7 +97,8 @@ fn path(turn: u64) -> String {
     format!("file{}", turn / TURNS_OF_FILE)
 }
 
-/// One turn of each file adds nothing. The kernel reports the close of a read-only descriptor by RELEASE alone.
+/// One turn of each file adds nothing. The kernel reports the close of a read-only descriptor by
+/// RELEASE alone.
 fn writes(turn: u64) -> bool {
     turn % TURNS_OF_FILE != 2
 }
@@ -117,7 +120,8 @@ async fn uses(process: &mut Process, fd: Fd, turn: u64, rng: &mut Rng) {
     if writes(turn) {
         calm(process.pwrite(fd, found.len() as u64, &[turn as u8]).await);
     } else {
-        // The lock ends only after the commit of these bytes, for which the close of a read-only descriptor does not wait.
+        // The lock ends only after the commit of these bytes, for which the close of a read-only
+        // descriptor does not wait.
         let writer = calm(process.open(&path(turn), O_RDWR).await);
         calm(process.pwrite(writer, 0, &found).await);
     }

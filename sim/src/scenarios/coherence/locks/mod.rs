@@ -1,14 +1,16 @@
-//! Programs on two to four mounts lock ranges of a few files: shared and exclusive, for a process or for an open file
-//! description, with and without waiting. They change their locks, fork, end, lock a second file, and get signals. In
-//! two thirds of the runs faults strike meanwhile: the leader is killed or cut off, frames are lost and late, or a
-//! mount is cut off until its session has ended, and then comes back. In half of the runs each mount keeps to one file
-//! and only visits the others, so that it holds its file, keeps the locks there, and hands them over to visitors.
+//! Programs on two to four mounts lock ranges of a few files: shared and exclusive, for a process
+//! or for an open file description, with and without waiting. They change their locks, fork, end,
+//! lock a second file, and get signals. In two thirds of the runs faults strike meanwhile: the
+//! leader is killed or cut off, frames are lost and late, or a mount is cut off until its session
+//! has ended, and then comes back. In half of the runs each mount keeps to one file and only visits
+//! the others, so that it holds its file, keeps the locks there, and hands them over to visitors.
 //!
-//! Checked: O15, in the log and by the results of the programs' calls. Each locked range contains counters, called
-//! numbers. A program reads them, and increments them if its lock is exclusive. They are always exact (O3): a program
-//! that gets a lock sees all earlier writes, and a program that has lost its lock writes nothing more. At the end each
-//! file can be locked as a whole (O7). Not checked: locks on directories, which the kernel handles locally; masters
-//! that do not support locks yet.
+//! Checked: O15, in the log and by the results of the programs' calls. Each locked range contains
+//! counters, called numbers. A program reads them, and increments them if its lock is exclusive.
+//! They are always exact (O3): a program that gets a lock sees all earlier writes, and a program
+//! that has lost its lock writes nothing more. At the end each file can be locked as a whole (O7).
+//! Not checked: locks on directories, which the kernel handles locally; masters that do not support
+//! locks yet.
 
 pub mod closes;
 mod numbers;
@@ -76,8 +78,8 @@ pub const SPREAD: Scenario = Scenario {
     ..SCENARIO
 };
 
-/// Steps of the scenario: the files are made; a program on the first mount has a lock; this mount is cut off and its
-/// session has ended; the mount is connected again; the programs may end.
+/// Steps of the scenario: the files are made; a program on the first mount has a lock; this mount
+/// is cut off and its session has ended; the mount is connected again; the programs may end.
 const MADE: u8 = 1;
 const LOCKED: u8 = 2;
 const EXPIRED: u8 = 3;
@@ -138,7 +140,8 @@ struct Mount {
     kernel: Arc<Kernel>,
     steps: Steps,
     shared: Shared,
-    /// For each error that has reported a loss in a closed file, how many bytes the mount had lost by then.
+    /// For each error that has reported a loss in a closed file, how many bytes the mount had lost
+    /// by then.
     reported: Mutex<Vec<u64>>,
 }
 
@@ -146,12 +149,14 @@ pub(super) async fn run(seed: u64, twist: Twist) {
     let mut rng = Rng::new(seed).fork("locks");
     let faults = Faults::draw(&mut rng);
     let mounts = rng.range(2, 5) as u32;
-    // Keep the clock skew small: a leader with a wrong clock would transfer leadership, which stalls all programs.
+    // Keep the clock skew small: a leader with a wrong clock would transfer leadership, which
+    // stalls all programs.
     let day = twist(CalmDay::new(seed).masters(3)).clocks_off_ms(1_000);
     let mut day = day.clients(mounts).latency_us(200, 5_000);
     if faults.frames {
         day = day.frames(|options| disturb(options, &CALLS, &mut rng));
-        // The first steps take dozens of calls, up to a third of which are lost. No speed is promised meanwhile.
+        // The first steps take dozens of calls, up to a third of which are lost. No speed is
+        // promised meanwhile.
         day = day.patience(Duration::from_secs(240));
     }
     let day = day.prepare();
@@ -256,8 +261,9 @@ impl Mount {
         self.shared.are_apart.then_some((number - 1) % numbers::FILES)
     }
 
-    /// O11: whether a close or fsync may report bytes that were lost with a session after a close that did not wait.
-    /// The next descriptor of each file does so once, also in a process that began later. Counts the report.
+    /// O11: whether a close or fsync may report bytes that were lost with a session after a close
+    /// that did not wait. The next descriptor of each file does so once, also in a process that
+    /// began later. Counts the report.
     fn reports_loss(&self) -> bool {
         let stats = self.kernel.stats();
         let mut reported = self.reported.lock();
@@ -287,7 +293,8 @@ async fn use_files(machine: Machine, shared: Shared) -> Arc<Mount> {
     mount
 }
 
-/// A program holds a lock while its mount is cut off. When the mount reconnects, the program has lost the lock.
+/// A program holds a lock while its mount is cut off. When the mount reconnects, the program has
+/// lost the lock.
 async fn outlive_lock(mount: Arc<Mount>, rng: Rng) {
     let mut program = Program::new(&mount, rng);
     let section = loop {

@@ -1,5 +1,5 @@
-//! The numbers in the locked files, and what a program must find there. Each file has two pages, and several numbers in
-//! each of them.
+//! The numbers in the locked files, and what a program must find there. Each file has two pages,
+//! and several numbers in each of them.
 
 use super::Mount;
 use crate::failure::violation;
@@ -59,15 +59,16 @@ impl Numbers {
         for file in 0..FILES {
             let fd = calm(process.open(&path(file), O_RDWR | O_CREAT).await);
             calm(process.write(fd, &vec![0; (NUMBERS * DISTANCE) as usize]).await);
-            // The close of a new file does not wait for its data, which could be lost with the session.
+            // The close of a new file does not wait for its data, which could be lost with the
+            // session.
             calm(process.fsync(fd).await);
             calm(process.close(fd).await);
         }
         process.exit().await;
     }
 
-    /// O3: a program that has a lock on this number has read `found`. It has not written the number itself since it got
-    /// the lock.
+    /// O3: a program that has a lock on this number has read `found`. It has not written the number
+    /// itself since it got the lock.
     pub fn read(&self, at: Place, found: u64) {
         let mut all = self.all.lock();
         let number = all.entry(at).or_default();

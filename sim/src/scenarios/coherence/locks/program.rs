@@ -94,7 +94,8 @@ impl Program {
         let file = own.filter(|_| self.rng.chance(7, 8)).unwrap_or_else(|| self.rng.index(FILES));
         let open = self.open(file).await?;
         if own.is_some_and(|own| own != file) {
-            // Meanwhile the other mount may get the lease again, because an open file is not pinned at once.
+            // Meanwhile the other mount may get the lease again, because an open file is not pinned
+            // at once.
             self.sleep(250).await;
         }
         self.uses(open).await?;
@@ -148,8 +149,8 @@ impl Program {
 
     // ---- calls ----
 
-    /// O7: checks the result of a call. It may fail only if the mount has lost its session since the process began,
-    /// or to report an earlier loss.
+    /// O7: checks the result of a call. It may fail only if the mount has lost its session since
+    /// the process began, or to report an earlier loss.
     fn judge<T>(&self, what: &str, outcome: Result<T, Errno>) -> Result<T, Lost> {
         match outcome {
             Ok(value) => Ok(value),
@@ -220,7 +221,8 @@ impl Program {
         Ok(())
     }
 
-    /// Asks for a lock. `None` if the call is refused or interrupted, or if the session has ended meanwhile.
+    /// Asks for a lock. `None` if the call is refused or interrupted, or if the session has ended
+    /// meanwhile.
     async fn lock(
         &mut self,
         open: Open,
@@ -254,7 +256,8 @@ impl Program {
         Ok(None)
     }
 
-    /// Calls flock(2) or fcntl(2). Sometimes a signal arrives while the call waits; then the second value is true.
+    /// Calls flock(2) or fcntl(2). Sometimes a signal arrives while the call waits; then the second
+    /// value is true.
     async fn waits_for(
         &mut self,
         fd: Fd,
@@ -297,8 +300,8 @@ impl Program {
         Ok(hold.map(|hold| Section { open, lock, hold, in_use, numbers, written, sessions_lost }))
     }
 
-    /// Waits for a lock together with a child. Both use one open file description, so they get one lock. O7: the calls
-    /// of both return.
+    /// Waits for a lock together with a child. Both use one open file description, so they get one
+    /// lock. O7: the calls of both return.
     async fn enters_with_child(
         &mut self,
         open: Open,
@@ -316,7 +319,8 @@ impl Program {
             tokio::join!(self.enter(open, lock, true), child.enter(open, lock, true));
         child.process.exit().await;
         stats::count("locks for which a child waited too");
-        // If a signal has interrupted the parent, the child's call may still have locked their shared description.
+        // If a signal has interrupted the parent, the child's call may still have locked their
+        // shared description.
         Ok(own?.or(other?))
     }
 
@@ -406,7 +410,8 @@ impl Program {
         Ok(())
     }
 
-    /// Writes a number. O15: that fails if the mount knows that the session which had the lock has ended.
+    /// Writes a number. O15: that fails if the mount knows that the session which had the lock has
+    /// ended.
     async fn writes(&mut self, section: &Section, nth: u64, value: u64) -> Result<(), Lost> {
         let is_lost = self.knows_of_loss(section);
         let at = nth * DISTANCE;
@@ -419,8 +424,8 @@ impl Program {
         self.judge("write", written)
     }
 
-    /// O15: the session that had this lock has ended, and the mount is cut off. Even if it held the file, it must not
-    /// give the lock again.
+    /// O15: the session that had this lock has ended, and the mount is cut off. Even if it held the
+    /// file, it must not give the lock again.
     pub async fn locks_again(&mut self, section: &Section) {
         stats::count("locks asked for on a mount that was cut off");
         if self.process.lock(section.open.fd, section.lock, false).await.is_ok() {
@@ -431,8 +436,8 @@ impl Program {
         }
     }
 
-    /// O15: the mount knows that the session which had this lock has ended. So the descriptor can only be closed; every
-    /// other call fails.
+    /// O15: the mount knows that the session which had this lock has ended. So the descriptor can
+    /// only be closed; every other call fails.
     pub async fn is_shut_out(&mut self, section: &Section) {
         let fd = section.open.fd;
         let written = self.process.pwrite(fd, 0, &u64::MAX.to_le_bytes()).await;
@@ -467,7 +472,8 @@ impl Program {
         }
     }
 
-    /// Changes a shared lock to an exclusive one. If that is refused, the program keeps the shared one.
+    /// Changes a shared lock to an exclusive one. If that is refused, the program keeps the shared
+    /// one.
     async fn upgrades(&mut self, section: &mut Section) -> Result<(), Lost> {
         let lock = FileLock { kind: Some(LockKind::Exclusive), ..section.lock };
         let waits = self.rng.chance(2, 3);
@@ -498,7 +504,8 @@ impl Program {
         self.works(section).await
     }
 
-    /// Forks. O15: the child does not have the lock of its parent, and the parent keeps it when the child ends.
+    /// Forks. O15: the child does not have the lock of its parent, and the parent keeps it when the
+    /// child ends.
     async fn forks(&mut self, section: &mut Section) -> Result<(), Lost> {
         let child = self.process.fork();
         if section.open.writes {
@@ -536,7 +543,8 @@ impl Program {
         Ok(())
     }
 
-    /// Locks a file with flock(2) and with fcntl(2), as some databases do. O15: the program does not wait for itself.
+    /// Locks a file with flock(2) and with fcntl(2), as some databases do. O15: the program does
+    /// not wait for itself.
     async fn locks_twice(&mut self, section: &mut Section) -> Result<(), Lost> {
         let lock = FileLock { call: LockCall::Process, ..section.lock };
         match self.enter(section.open, lock, false).await? {
@@ -588,7 +596,8 @@ impl Program {
                 self.files[file] = None;
                 let closed = self.process.close(fd).await;
                 self.judge("close", closed)?;
-                // Only an F_SETLK lock through a writable descriptor is certain to be gone when close(2) returns.
+                // Only an F_SETLK lock through a writable descriptor is certain to be gone when
+                // close(2) returns.
                 if writes && section.lock.call == LockCall::Process {
                     self.has_none(&section, "closing the file");
                 }

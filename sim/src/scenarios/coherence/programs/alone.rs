@@ -1,10 +1,10 @@
-//! A program works in a directory of its own. Nothing else changes the names and files there, so the result of each
-//! call is certain.
+//! A program works in a directory of its own. Nothing else changes the names and files there, so
+//! the result of each call is certain.
 //!
-//! Checked (O1): names that are too long are refused. `.` and `..` are the directory and its parent. A file loses
-//! setuid and setgid when another user than root changes its content, and its capabilities at each change of its
-//! content. stat and getxattr show that at once. Not checked: a group that may not execute the file, which then keeps
-//! setgid.
+//! Checked (O1): names that are too long are refused. `.` and `..` are the directory and its
+//! parent. A file loses setuid and setgid when another user than root changes its content, and its
+//! capabilities at each change of its content. stat and getxattr show that at once. Not checked: a
+//! group that may not execute the file, which then keeps setgid.
 
 use crate::failure::violation;
 use crate::kernel::{Fd, Kernel, O_CREAT, O_RDONLY, O_RDWR, O_WRONLY, Process};

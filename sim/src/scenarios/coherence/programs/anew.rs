@@ -1,9 +1,10 @@
-//! A program makes a file, a symbolic link and a directory, and makes them anew later: it removes them and makes others
-//! under the same names, or renames new files over the old ones. Another program has used the names before, on the same
-//! mount or on another one, so its kernel has cached them.
+//! A program makes a file, a symbolic link and a directory, and makes them anew later: it removes
+//! them and makes others under the same names, or renames new files over the old ones. Another
+//! program has used the names before, on the same mount or on another one, so its kernel has cached
+//! them.
 //!
-//! Checked (O1): the other program's next calls succeed, and act on the new inodes. Not checked: calls while a name is
-//! missing (`names`).
+//! Checked (O1): the other program's next calls succeed, and act on the new inodes. Not checked:
+//! calls while a name is missing (`names`).
 
 use super::SEEN_AFTER;
 use crate::failure::violation;
@@ -76,7 +77,8 @@ const IN_DIRECTORY: [InDirectory; 5] = [
     InDirectory::Unlink,
 ];
 
-/// A process on the kernel `making` creates the names, and a process on the kernel `using` uses them.
+/// A process on the kernel `making` creates the names, and a process on the kernel `using` uses
+/// them.
 pub async fn program(making: Arc<Kernel>, using: Arc<Kernel>, mut rng: Rng) {
     let mut maker = making.process();
     let mut user = using.process();
@@ -85,8 +87,8 @@ pub async fn program(making: Arc<Kernel>, using: Arc<Kernel>, mut rng: Rng) {
     for version in 1..=VERSIONS {
         tokio::time::sleep(SEEN_AFTER).await;
         use_some(&user, &mut rng).await;
-        // Let the mount finish reading the directory. Otherwise it could cache the names as absent while the maker
-        // recreates them.
+        // Let the mount finish reading the directory. Otherwise it could cache the names as absent
+        // while the maker recreates them.
         tokio::time::sleep(Duration::from_millis(rng.range(50, 200))).await;
         make_anew(&mut maker, version, &mut rng).await;
         let call = *rng.pick(&IN_DIRECTORY);
@@ -99,8 +101,8 @@ pub async fn program(making: Arc<Kernel>, using: Arc<Kernel>, mut rng: Rng) {
     user.exit().await;
 }
 
-/// O1: checks the outcome of a call on a recreated name. The value in `Ok` says whether the call acted on the new
-/// inode.
+/// O1: checks the outcome of a call on a recreated name. The value in `Ok` says whether the call
+/// acted on the new inode.
 fn check(call: impl Debug, outcome: Result<bool, Errno>) {
     stats::count("calls on names made anew");
     match outcome {

@@ -1,9 +1,10 @@
-//! A mount that only the programs of this module use. Its cache has room for all names and attributes, so the mount can
-//! answer the calls that are counted here by itself, although it has no leases.
+//! A mount that only the programs of this module use. Its cache has room for all names and
+//! attributes, so the mount can answer the calls that are counted here by itself, although it has
+//! no leases.
 //!
-//! Checked (O7): the mount sends the masters at most [`QUERIES_MAX`] queries for many calls of one kind: for names that
-//! do not exist, for positions of a listing, and for writes. Not checked: calls whose answers the mount does not know
-//! (`QUERIES_PER_CALL` bounds their cost).
+//! Checked (O7): the mount sends the masters at most [`QUERIES_MAX`] queries for many calls of one
+//! kind: for names that do not exist, for positions of a listing, and for writes. Not checked:
+//! calls whose answers the mount does not know (`QUERIES_PER_CALL` bounds their cost).
 
 use super::SEEN_AFTER;
 use crate::cluster::full::connect;
@@ -43,7 +44,8 @@ pub async fn program(kernel: Arc<Kernel>) {
     process.exit().await;
 }
 
-/// O7: the mount has sent at most `QUERIES_MAX` queries since [`Kernel::queries`] returned `before`.
+/// O7: the mount has sent at most `QUERIES_MAX` queries since [`Kernel::queries`] returned
+/// `before`.
 fn check(kernel: &Kernel, before: u64, calls: &str) {
     let queries = kernel.queries() - before;
     if queries > QUERIES_MAX {
@@ -51,8 +53,9 @@ fn check(kernel: &Kernel, before: u64, calls: &str) {
     }
 }
 
-/// Changes the directory again and again. Meanwhile another program lists the parent, which other mounts change too. So
-/// a listing may bring the directory's new attributes before the reply to the change that caused them arrives.
+/// Changes the directory again and again. Meanwhile another program lists the parent, which other
+/// mounts change too. So a listing may bring the directory's new attributes before the reply to the
+/// change that caused them arrives.
 async fn change_and_list_parent(kernel: &Arc<Kernel>, process: &Process) {
     let is_over = Cell::new(false);
     let changes = async {
@@ -113,8 +116,8 @@ async fn seek_in_listing(kernel: &Kernel, process: &mut Process) {
     calm(process.closedir(dir).await);
 }
 
-/// Before each write the kernel asks whether the file has capabilities. After `kernel.forget()` the mount no longer
-/// knows that the new file has none, so the mount must ask the masters once.
+/// Before each write the kernel asks whether the file has capabilities. After `kernel.forget()` the
+/// mount no longer knows that the new file has none, so the mount must ask the masters once.
 async fn write_and_sync(kernel: &Kernel, process: &mut Process) {
     let fd = calm(process.open(&format!("{TOP}/written"), O_RDWR | O_CREAT).await);
     calm(process.pwrite(fd, 0, b"w").await);

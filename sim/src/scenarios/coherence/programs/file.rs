@@ -1,13 +1,15 @@
-//! One program overwrites a file, appends to it and truncates it. Meanwhile others read it, on the same mount and on
-//! another one.
+//! One program overwrites a file, appends to it and truncates it. Meanwhile others read it, on the
+//! same mount and on another one.
 //!
-//! Checked (O3): a read without a change at the same time returns exactly the content of the file. On the other mount
-//! that holds for a file that is opened after the change was committed by fsync or close. All other reads return only
-//! bytes that a write has put in this place, and no zeros, although the file is truncated and grows meanwhile. On the
-//! same mount the times of the file stay as they are until its next change, and st_blocks covers its content (O1).
+//! Checked (O3): a read without a change at the same time returns exactly the content of the file.
+//! On the other mount that holds for a file that is opened after the change was committed by fsync
+//! or close. All other reads return only bytes that a write has put in this place, and no zeros,
+//! although the file is truncated and grows meanwhile. On the same mount the times of the file stay
+//! as they are until its next change, and st_blocks covers its content (O1).
 //!
-//! Not checked: zeros on the other mount in a file that is also truncated. If the old bytes are gone, that mount can
-//! only answer that the file is shorter, and Linux does not always take in the new size before the program reads on.
+//! Not checked: zeros on the other mount in a file that is also truncated. If the old bytes are
+//! gone, that mount can only answer that the file is shorter, and Linux does not always take in the
+//! new size before the program reads on.
 
 use crate::failure::violation;
 use crate::kernel::{Fd, Kernel, O_APPEND, O_CREAT, O_RDONLY, O_RDWR, O_TRUNC, O_WRONLY, Process};
@@ -140,7 +142,8 @@ impl Log {
         }
     }
 
-    /// Truncates the file. Sometimes its beginning is read just before, as by logrotate, which copies a file first.
+    /// Truncates the file. Sometimes its beginning is read just before, as by logrotate, which
+    /// copies a file first.
     async fn cut(&self, process: &mut Process, kept: Fd, rng: &mut Rng) {
         if rng.chance(1, 3) {
             calm(process.pread(kept, 0, 100).await);
@@ -176,8 +179,8 @@ impl Log {
                 None => calm(process.open(PATH, O_RDONLY).await),
             };
             open = Some(fd);
-            // While the file only grows, two reads at the same time find out more: Linux takes in a new size before it
-            // drops the page with the old end.
+            // While the file only grows, two reads at the same time find out more: Linux takes in a
+            // new size before it drops the page with the old end.
             if rng.chance(1, if self.cuts { 8 } else { 2 }) {
                 // Both processes use the same open file.
                 let child = process.fork();
@@ -197,8 +200,8 @@ impl Log {
         process.exit().await;
     }
 
-    /// The number of changes so far, if the content is certain for a read that begins now. `is_new` tells whether the
-    /// reader is about to open the file.
+    /// The number of changes so far, if the content is certain for a read that begins now. `is_new`
+    /// tells whether the reader is about to open the file.
     fn quiet(&self, reader: Reader, is_new: bool) -> Option<u64> {
         let state = self.state.lock();
         let seen = match reader {
@@ -208,8 +211,8 @@ impl Log {
         (seen && state.began == state.ended).then_some(state.ended)
     }
 
-    /// O1: the file has the same times as after its last change, although that may have been committed since. Its
-    /// blocks cover its content.
+    /// O1: the file has the same times as after its last change, although that may have been
+    /// committed since. Its blocks cover its content.
     async fn check_times(&self, process: &Process, fd: Fd) {
         let quiet = self.quiet(Reader::OnSameMount, false);
         let attr = calm(process.fstat(fd).await);

@@ -1,9 +1,9 @@
-//! Programs list a directory in parts, and some of them rename the files that they find. Meanwhile other programs add
-//! and remove names, and rename files over those that stay.
+//! Programs list a directory in parts, and some of them rename the files that they find. Meanwhile
+//! other programs add and remove names, and rename files over those that stay.
 //!
-//! Checked (O1): each listing ends. It has no name twice, and each name that stays exactly once. A file that its reader
-//! renames during the listing comes once, under its old name. `.` and `..` are the directory and its parent. Not
-//! checked: which of the other names a listing shows.
+//! Checked (O1): each listing ends. It has no name twice, and each name that stays exactly once. A
+//! file that its reader renames during the listing comes once, under its old name. `.` and `..` are
+//! the directory and its parent. Not checked: which of the other names a listing shows.
 
 use crate::failure::violation;
 use crate::kernel::{DirEntry, Fd, Kernel, O_CREAT, O_WRONLY, Process};
@@ -71,8 +71,8 @@ pub async fn list(kernel: Arc<Kernel>, reader: u64, mut rng: Rng) {
     process.exit().await;
 }
 
-/// Reads a listing to its end. With `renaming`, renames this reader's files as they come. Their new names have this
-/// number.
+/// Reads a listing to its end. With `renaming`, renames this reader's files as they come. Their new
+/// names have this number.
 async fn read(
     process: &Process,
     dir: Fd,
@@ -130,7 +130,8 @@ fn check(found: &[DirEntry], reader: u64) {
     }
 }
 
-/// Checks `.` and `..` in a listing of the directory with this inode number, whose parent is the root.
+/// Checks `.` and `..` in a listing of the directory with this inode number, whose parent is the
+/// root.
 fn check_dots(found: &[DirEntry], inode: u64) {
     let dots = found.iter().filter(|entry| matches!(entry.name.as_str(), "." | ".."));
     let dots: Vec<(&str, u64)> = dots.map(|entry| (entry.name.as_str(), entry.ino.get())).collect();
@@ -139,7 +140,8 @@ fn check_dots(found: &[DirEntry], inode: u64) {
     }
 }
 
-/// Adds and removes names, and renames files over those that stay. `mount` makes its names differ from those of others.
+/// Adds and removes names, and renames files over those that stay. `mount` makes its names differ
+/// from those of others.
 pub async fn change(kernel: Arc<Kernel>, mount: u64, mut rng: Rng) {
     let mut process = kernel.process();
     for number in 0..CHANGES {

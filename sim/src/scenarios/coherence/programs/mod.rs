@@ -1,5 +1,5 @@
-//! Programs race on one or two mounts of a calm cluster, through the model of the Linux kernel (`crate::kernel`). Each
-//! seed draws how many programs there are, and which calls they make.
+//! Programs race on one or two mounts of a calm cluster, through the model of the Linux kernel
+//! (`crate::kernel`). Each seed draws how many programs there are, and which calls they make.
 //!
 //! | module | what its programs do |
 //! |---|---|
@@ -13,12 +13,13 @@
 //! | `cost` | make calls whose answers the mount knows |
 //! | `outage` | wait for the masters, in some runs |
 //!
-//! Checked: each call fails only with errors that ext4 gives in such a race, never with ESTALE, EIO or EAGAIN (O7).
-//! What the programs see is what POSIX and docs/reference/semantics.md allow (O1, O3); the modules say more. When all
-//! programs have ended and the time to live is over, both mounts show the same names and attributes (O1). What a mount
-//! answers before the masters is what they answer later (O14). With the limits of production, a mount sends the masters
-//! at most [`QUERIES_PER_CALL`] queries for each system call on average (O7). Not checked: faults; two mounts that
-//! write to one file.
+//! Checked: each call fails only with errors that ext4 gives in such a race, never with ESTALE, EIO
+//! or EAGAIN (O7). What the programs see is what POSIX and docs/reference/semantics.md allow (O1,
+//! O3); the modules say more. When all programs have ended and the time to live is over, both
+//! mounts show the same names and attributes (O1). What a mount answers before the masters is what
+//! they answer later (O14). With the limits of production, a mount sends the masters at most
+//! [`QUERIES_PER_CALL`] queries for each system call on average (O7). Not checked: faults; two
+//! mounts that write to one file.
 
 mod alone;
 mod anew;
@@ -78,19 +79,21 @@ pub const GROWING: Scenario = Scenario {
 
 /// Programs that read the growing file.
 const READERS: u64 = 8;
-/// Files that grow one after the other. A read meets the moment of a new size only in one of about twenty.
+/// Files that grow one after the other. A read meets the moment of a new size only in one of about
+/// twenty.
 const GROWN_FILES: u32 = 5;
 
-/// Most queries to the masters for each system call, with one mount and with two. If two mounts change a directory,
-/// each must ask again for what the other one may have changed.
+/// Most queries to the masters for each system call, with one mount and with two. If two mounts
+/// change a directory, each must ask again for what the other one may have changed.
 const QUERIES_PER_CALL: [u64; 2] = [2, 4];
 /// Queries that do not count, because a mount needs some before it has cached anything.
 const QUERIES_AT_FIRST: u64 = 100;
-/// After this time a mount must have seen the changes of another one: the time to live of 1 s, and the time by which a
-/// thread of the kernel may run late.
+/// After this time a mount must have seen the changes of another one: the time to live of 1 s, and
+/// the time by which a thread of the kernel may run late.
 const SEEN_AFTER: Duration = Duration::from_millis(1_200);
 
-/// By then the masters have raised the apply rules, so that removed files linger and written ones keep their times.
+/// By then the masters have raised the apply rules, so that removed files linger and written ones
+/// keep their times.
 const RULES_RAISED: Duration = Duration::from_secs(3);
 /// One run in this many has an outage.
 const OUTAGE_ONE_IN: u32 = 6;

@@ -1,8 +1,8 @@
-//! Programs make random calls on a few names, so that these collide. Each name may be a file or a symbolic link, and
-//! some also a directory.
+//! Programs make random calls on a few names, so that these collide. Each name may be a file or a
+//! symbolic link, and some also a directory.
 //!
-//! Checked (O7): a call succeeds, or gives one of the errors that it gives in such a race on ext4. Not checked: the
-//! results of calls that succeed.
+//! Checked (O7): a call succeeds, or gives one of the errors that it gives in such a race on ext4.
+//! Not checked: the results of calls that succeed.
 
 use crate::failure::violation;
 use crate::kernel::{Kernel, O_APPEND, O_CREAT, O_EXCL, O_RDONLY, O_TRUNC, O_WRONLY, Process};
@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub const NAMES: [&str; 10] = ["a", "b", "c", "d", "a/x", "a/y", "b/x", "b/y", "c/x", "d/y"];
-/// So many of the first names may also be directories. They are never moved to another directory: if another mount has
-/// done that, Linux itself gives ESTALE while the directory is in use.
+/// So many of the first names may also be directories. They are never moved to another directory:
+/// if another mount has done that, Linux itself gives ESTALE while the directory is in use.
 const DIRECTORIES: usize = 4;
 /// Calls of each program.
 const CALLS_EACH: u32 = 120;
@@ -42,7 +42,8 @@ pub enum Call {
     Setxattr,
 }
 
-/// Calls, and the errors that they may give. `daemons/tests/system/races.rs` checks these errors on ext4.
+/// Calls, and the errors that they may give. `daemons/tests/system/races.rs` checks these errors on
+/// ext4.
 const CALLS: [(Call, &[Errno]); 18] = [
     (Call::Append, &ON_FILE),
     (Call::Write, &ON_FILE),
@@ -105,7 +106,8 @@ fn check(call: Call, errno: Errno, at: &str, to: &str) {
     }
 }
 
-/// Carries out a call on the path `at`. Some calls need a second path, or a name that is not used otherwise.
+/// Carries out a call on the path `at`. Some calls need a second path, or a name that is not used
+/// otherwise.
 async fn carry_out(
     process: &mut Process,
     call: Call,

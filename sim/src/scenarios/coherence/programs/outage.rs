@@ -1,8 +1,8 @@
-//! The masters cannot be reached for a moment. Meanwhile more programs wait for an answer than fit into the mount's
-//! queue of queries.
+//! The masters cannot be reached for a moment. Meanwhile more programs wait for an answer than fit
+//! into the mount's queue of queries.
 //!
-//! Checked (O7): each of their calls succeeds when the masters are back. Not checked: longer outages, in which sessions
-//! end.
+//! Checked (O7): each of their calls succeeds when the masters are back. Not checked: longer
+//! outages, in which sessions end.
 
 use super::{SEEN_AFTER, file};
 use crate::kernel::Kernel;
@@ -21,8 +21,8 @@ const OUTAGE: Duration = Duration::from_millis(300);
 
 /// Cuts the machine off from the masters, while all programs ask for the attributes of a file.
 pub async fn strike(machine: &Machine, kernel: &Arc<Kernel>) {
-    // Wait until the kernel's cache and the mount's lease on the closed file have expired, so that the calls need the
-    // masters.
+    // Wait until the kernel's cache and the mount's lease on the closed file have expired, so that
+    // the calls need the masters.
     tokio::time::sleep(SEEN_AFTER * 3).await;
     let world = machine.world();
     let here = [machine.context.name.clone()];

@@ -1,8 +1,9 @@
 //! Programs whose reads depend on which pages the kernel keeps.
 //!
-//! Checked (O3): a mapping shows what a write on the same mount has put there, whichever of the two descriptors was
-//! opened first, and later what another mount has written. A program that keeps a file open reads what another mount has written, also after that mount has
-//! renamed the file over a cached name. A reader finds an append at the end of the file, although its kernel knew an
+//! Checked (O3): a mapping shows what a write on the same mount has put there, whichever of the two
+//! descriptors was opened first, and later what another mount has written. A program that keeps a
+//! file open reads what another mount has written, also after that mount has renamed the file over
+//! a cached name. A reader finds an append at the end of the file, although its kernel knew an
 //! older end. Not checked: stores through a mapping (the tests on real mounts do).
 
 use super::SEEN_AFTER;
@@ -99,7 +100,8 @@ async fn a_renamed_file_is_read_anew(reader: &mut Process, other: &mut Process) 
     calm(other.pwrite(fd, 0, b"new").await);
     calm(other.close(fd).await);
     calm(other.utimens(second, Some(1_000)).await);
-    // The read comes as soon as the change shows, and so before the mount's periodic check of open files.
+    // The read comes as soon as the change shows, and so before the mount's periodic check of open
+    // files.
     for _ in 0..POLLS {
         if calm(reader.stat(second).await).change != old {
             break;

@@ -1,10 +1,10 @@
-//! A program replaces a file again and again: it writes a new version and renames it over the old one, on all mounts in
-//! random order. Other programs use the file by its name, and keep it open for a while. Another file has a single user,
-//! which opens it all the time.
+//! A program replaces a file again and again: it writes a new version and renames it over the old
+//! one, on all mounts in random order. Other programs use the file by its name, and keep it open
+//! for a while. Another file has a single user, which opens it all the time.
 //!
-//! Checked: each call succeeds, because the name always exists (O7). open(2) finds the newest version or a later one.
-//! The open file keeps its content, and can be written and synced, although it may have been replaced since (O3). Not
-//! checked: what other programs see of these writes.
+//! Checked: each call succeeds, because the name always exists (O7). open(2) finds the newest
+//! version or a later one. The open file keeps its content, and can be written and synced, although
+//! it may have been replaced since (O3). Not checked: what other programs see of these writes.
 
 use crate::failure::violation;
 use crate::kernel::{Fd, Kernel, O_CREAT, O_RDWR, O_WRONLY, Process};
@@ -17,12 +17,14 @@ use std::time::Duration;
 
 const PATHS: [&str; 2] = ["replaced", "reopened"];
 const VERSIONS: u8 = 20;
-/// The versions alternate between these sizes in bytes. The first fits into an inline piece, the second does not.
+/// The versions alternate between these sizes in bytes. The first fits into an inline piece, the
+/// second does not.
 const BYTES: [usize; 2] = [100, 6_000];
-/// From this offset on, which is past the end of every version, each program writes one byte of its own.
+/// From this offset on, which is past the end of every version, each program writes one byte of its
+/// own.
 const OWN_BYTES: u64 = 8_000;
-/// For how long a program has the file open at most, milliseconds. Sometimes that is longer than the masters keep a
-/// removed file that no mount has open.
+/// For how long a program has the file open at most, milliseconds. Sometimes that is longer than
+/// the masters keep a removed file that no mount has open.
 const SHORT_MS: u64 = 400;
 const LONG_MS: u64 = 6_000;
 
@@ -68,16 +70,17 @@ impl Replaced {
         }
     }
 
-    /// Opens and closes the file all the time until it has its last version. So some calls of open(2) run while the
-    /// file is replaced, and no other descriptor keeps the old version. O3: a descriptor that was opened just then
-    /// keeps its content for a long time, and can be written.
+    /// Opens and closes the file all the time until it has its last version. So some calls of
+    /// open(2) run while the file is replaced, and no other descriptor keeps the old version. O3: a
+    /// descriptor that was opened just then keeps its content for a long time, and can be written.
     pub async fn reopen(self: Arc<Replaced>, kernel: Arc<Kernel>) {
         let mut process = kernel.process();
         let mut late = Vec::new();
         while self.version() < VERSIONS {
             let fd = calm(process.open(self.path, O_RDWR).await);
             let version = calm(process.pread(fd, 0, 1).await)[0];
-            // The file may have been replaced already: give the rename time to return and update `self.version`.
+            // The file may have been replaced already: give the rename time to return and update
+            // `self.version`.
             tokio::time::sleep(Duration::from_millis(1)).await;
             if version < self.version() {
                 late.push((fd, version));

@@ -1,5 +1,6 @@
-//! Two mounts play short stories, each of a race in which a cache could stay out of date. Chance brings these races about
-//! only rarely. The seed chooses the kernels, the latencies, and which threads run late.
+//! Two mounts play short stories, each of a race in which a cache could stay out of date. Chance
+//! brings these races about only rarely. The seed chooses the kernels, the latencies, and which
+//! threads run late.
 //!
 //! Checked: the look at the end of a story shows the change that has returned before (O20).
 
@@ -128,7 +129,8 @@ async fn pause(ms: u64) {
     tokio::time::sleep(Duration::from_millis(ms)).await;
 }
 
-/// One machine's view of the stories. Each step begins when the one before has ended on both machines.
+/// One machine's view of the stories. Each step begins when the one before has ended on both
+/// machines.
 struct Stage {
     is_a: bool,
     turns: Arc<Barrier>,
@@ -150,7 +152,8 @@ impl Stage {
         calm(self.mount.q.chdir(&format!("/{story}")).await);
     }
 
-    /// Begins a story about the file `f` of `len` bytes. Returns the descriptors of `p` and of `q` on each machine.
+    /// Begins a story about the file `f` of `len` bytes. Returns the descriptors of `p` and of `q`
+    /// on each machine.
     async fn begin_with_file(&mut self, story: &'static str, len: usize) -> (Fd, Fd) {
         self.begin(story).await;
         self.a(async |a| a.put("f", len).await).await;

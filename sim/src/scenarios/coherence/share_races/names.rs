@@ -63,7 +63,8 @@ async fn asks_for_lease(mount: &Mount) {
     }
 }
 
-/// Makes the directory `full`, and the files `a` and `b`. Both mounts have listed them, and hold none.
+/// Makes the directory `full`, and the files `a` and `b`. Both mounts have listed them, and hold
+/// none.
 async fn furnish(s: &mut Stage) {
     s.a(async |a| {
         calm(a.p.mkdir("full").await);
@@ -163,7 +164,8 @@ async fn removed_on_both(s: &mut Stage) {
     s.both(async |a| removes(a, "a").await, async |b| removes(b, "b").await).await;
 }
 
-/// B's rename keeps the directory locked while it stores the file, so B cannot drop the name that A removes.
+/// B's rename keeps the directory locked while it stores the file, so B cannot drop the name that A
+/// removes.
 async fn opened_in_locked_directory(s: &mut Stage) {
     s.begin("opened in a locked directory").await;
     furnish(s).await;
@@ -268,7 +270,8 @@ async fn cut_off(s: &mut Stage) {
     s.both(heals, async |b| b.sees(b.mode("a").await, 0o600)).await;
 }
 
-/// A gets the answer to its change only when its shares have lapsed, and B has changed the directory too.
+/// A gets the answer to its change only when its shares have lapsed, and B has changed the
+/// directory too.
 async fn repeated_late(s: &mut Stage) {
     s.begin("repeated late").await;
     furnish(s).await;

@@ -92,7 +92,8 @@ async fn written_without_share(s: &mut Stage) {
     }
 }
 
-/// A's writes to another page make B drop its pages, while one program there writes a page and another one reads it.
+/// A's writes to another page make B drop its pages, while one program there writes a page and
+/// another one reads it.
 async fn written_beside_reads(s: &mut Stage) {
     let (p, q) = s.begin_with_file("written beside reads", 2 * PAGE as usize).await;
     let disturbs = async |a: &mut Mount| {

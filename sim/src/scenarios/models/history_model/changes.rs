@@ -86,7 +86,8 @@ impl Run {
         }
     }
 
-    /// Removes a name, at times with all below it. A volume stays while it has a snapshot that is not automatic.
+    /// Removes a name, at times with all below it. A volume stays while it has a snapshot that is
+    /// not automatic.
     fn remove(&mut self) {
         let now = self.now();
         let all = now.tree.paths(ROOT);
@@ -167,7 +168,8 @@ impl Run {
         expect("an expiry of one byte", self.history(0, Kind::Expire(1)), Ok(count as u64));
     }
 
-    /// O22: an allowance is at most a sixteenth of the room, and counts as promised until the next request gives it back.
+    /// O22: an allowance is at most a sixteenth of the room, and counts as promised until the next
+    /// request gives it back.
     fn reserve(&mut self, volume: u64) {
         let now = self.now();
         let want = pb::Amount::new(self.rng.below(9_000), self.rng.below(3));
@@ -200,7 +202,8 @@ impl Run {
 
     /// O22: when all is summed up, the root counts each inode with a name once.
     fn compare_sums(&mut self) {
-        // One step sums up what earlier proposals of its command have left, so it would do more there.
+        // One step sums up what earlier proposals of its command have left, so it would do more
+        // there.
         self.end_command();
         while self.usage(Usage::SumUp(true)) == Ok(1) {
             self.end_command();
@@ -220,7 +223,8 @@ impl Run {
         );
     }
 
-    /// O22: statfs(2) shows a volume's use, and the least room of the quotas around it. A mount knows if it may meet a quota.
+    /// O22: statfs(2) shows a volume's use, and the least room of the quotas around it. A mount
+    /// knows if it may meet a quota.
     pub fn compare_usage(&mut self) {
         let inode = self.draw_inode(true);
         let view = self.view();

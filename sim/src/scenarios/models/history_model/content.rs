@@ -81,7 +81,8 @@ impl Run {
         new
     }
 
-    /// Reads a file from an offset on, in the present or in a snapshot, and compares it with this content.
+    /// Reads a file from an offset on, in the present or in a snapshot, and compares it with this
+    /// content.
     pub fn compare_bytes(&mut self, snapshot: Option<u64>, inode: u64, right: &Content) {
         let asker = pb::Query { snapshot, ..Default::default() };
         let from = self.rng.below(2) * self.rng.below(FILE);
@@ -110,7 +111,8 @@ impl Run {
         }
     }
 
-    /// Clones from the present or a snapshot, or punches. Only a mistake, a quota or a bound of the file may refuse that.
+    /// Clones from the present or a snapshot, or punches. Only a mistake, a quota or a bound of the
+    /// file may refuse that.
     pub fn clone_into(&mut self, file: u64) {
         let now = self.now();
         let other = self.draw_inode(false);
@@ -176,8 +178,9 @@ impl Run {
         self.compare_bytes(None, inode, &self.now().tree.node(inode).content);
     }
 
-    /// Copies a range of a chunk into a donor, in two pieces, and moves all references there. The masters refuse a donor that
-    /// lacks bytes, is of another volume, is an ordinary file, or has ended.
+    /// Copies a range of a chunk into a donor, in two pieces, and moves all references there. The
+    /// masters refuse a donor that lacks bytes, is of another volume, is an ordinary file, or has
+    /// ended.
     pub fn move_bytes(&mut self) {
         let Some((_, old)) = self.pick(rows::<Chunks>(&self.masters)) else { return };
         let chunk = old.id;

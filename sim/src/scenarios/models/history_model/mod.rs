@@ -1,9 +1,10 @@
-//! The masters' state machine runs random commands on files, volumes, snapshots, the trash and quotas. There is no cluster, so a
-//! run makes far more of them than one of `everything`, with users, modes and mistakes too. Both have the same model.
+//! The masters' state machine runs random commands on files, volumes, snapshots, the trash and
+//! quotas. There is no cluster, so a run makes far more of them than one of `everything`, with
+//! users, modes and mistakes too. Both have the same model.
 //!
-//! Checked: O22 and O23; O10; what each user finds in `.snapshots` and in the trash; which clones, moves and removals are refused;
-//! that the history which gives way makes its room; that proposals do the same alone and together in one command. Not
-//! checked: ACLs; the leader's jobs; clients.
+//! Checked: O22 and O23; O10; what each user finds in `.snapshots` and in the trash; which clones,
+//! moves and removals are refused; that the history which gives way makes its room; that proposals
+//! do the same alone and together in one command. Not checked: ACLs; the leader's jobs; clients.
 
 mod changes;
 mod content;
@@ -261,7 +262,8 @@ impl Run {
             .unwrap_or_else(|why| violation("O10", why.to_string()));
         expect_same(together, std::mem::take(&mut self.outcomes));
         expect_same(rows::<Inodes>(&self.twin), rows::<Inodes>(&self.masters));
-        // A command writes its directory last, so past rows have other numbers, and a deleted snapshot may keep fewer.
+        // A command writes its directory last, so past rows have other numbers, and a deleted
+        // snapshot may keep fewer.
         let living = self.now().history.snapshots;
         for (key, alone) in rows::<Past>(&self.masters)
             .into_iter()
@@ -324,7 +326,8 @@ impl Run {
         Errno::check(result.errno).map(|()| result)
     }
 
-    /// Lists a directory of the past in small pages. A mount's cached listing holds until the counter of changes rises.
+    /// Lists a directory of the past in small pages. A mount's cached listing holds until the
+    /// counter of changes rises.
     fn list(
         &mut self,
         by: (pb::Grant, &pb::Query),

@@ -1,4 +1,5 @@
-//! After a restore the chunkservers report replicas that the lost masters have moved (invariant U3).
+//! After a restore the chunkservers report replicas that the lost masters have moved (invariant
+//! U3).
 
 use super::{Run, SERVERS, expect, rows};
 use mooseng_core::errno::Errno;
@@ -9,7 +10,8 @@ use mooseng_namespace::tables::{Chunks, Doomed, Servers};
 use mooseng_tables::Read;
 
 impl Run {
-    /// A replica of the old epoch takes its shard's place once, and the one that it replaces is doomed for good.
+    /// A replica of the old epoch takes its shard's place once, and the one that it replaces is
+    /// doomed for good.
     pub fn inherit_replicas(&mut self) {
         let mut heirs = Vec::new();
         for (_, old) in rows::<Chunks>(&self.masters).into_iter().take(12) {

@@ -1,4 +1,5 @@
-//! The search for history that makes room, against copies of the masters that really give it up (invariant X9).
+//! The search for history that makes room, against copies of the masters that really give it up
+//! (invariant X9).
 
 use super::{Run, SERVERS, copy_of, expect, rows};
 use crate::failure::stuck;
@@ -47,7 +48,8 @@ fn blocks(masters: &Namespace, place: Place) -> BTreeSet<[u64; 3]> {
 }
 
 impl Run {
-    /// The search finds exactly the room that all history would make, and gives up less for less room.
+    /// The search finds exactly the room that all history would make, and gives up less for less
+    /// room.
     pub fn search_room(&mut self) {
         self.end_command();
         while let Some(step) = purges(&self.masters).pop() {

@@ -1,4 +1,5 @@
-//! A snapshot answers each query as the tables did when it was taken, and `.snapshots` shows the right ones.
+//! A snapshot answers each query as the tables did when it was taken, and `.snapshots` shows the
+//! right ones.
 
 use super::{FULL, Run, expect, path_in};
 use crate::oracles::truth::{Moment, ROOT, Snapshot};
@@ -120,7 +121,8 @@ impl Run {
         }
     }
 
-    /// What the lookup of a snapshot gives: its id, the closed directories up to the nearest of `tops`, and the directory.
+    /// What the lookup of a snapshot gives: its id, the closed directories up to the nearest of
+    /// `tops`, and the directory.
     fn looked_up(&self, id: u64, dir: u64, tops: [u64; 2]) -> (u64, Vec<pb::Attr>, pb::Attr) {
         let path = path_in(&self.taken[&id].view, dir);
         let top = path.iter().position(|at| at.inode == ROOT || tops.contains(&at.inode));
@@ -128,7 +130,8 @@ impl Run {
         (id, above.filter(|at| at.mode & 0o111 != 0o111).copied().collect(), path[0])
     }
 
-    /// Compares the `.snapshots` of a directory. A snapshot of an inner volume hides an outer one of its name.
+    /// Compares the `.snapshots` of a directory. A snapshot of an inner volume hides an outer one
+    /// of its name.
     fn compare_listing(&mut self, now: &Moment, dir: u64) {
         let volumes = Vec::from_iter(now.tree.outwards(now.tree.node(dir).volume));
         let grant = pb::Grant {

@@ -27,8 +27,8 @@ fn may(user: Owner, at: &Attr, wanted: u32) -> bool {
 }
 
 impl Removal {
-    /// Whether the user could reach the name. Its owner can open a directory. One that the user has `passed` does not count, and
-    /// stands for those above it with its rights.
+    /// Whether the user could reach the name. Its owner can open a directory. One that the user has
+    /// `passed` does not count, and stands for those above it with its rights.
     fn admits(&self, user: Owner, passed: impl Fn(&Attr) -> bool) -> bool {
         self.path.iter().enumerate().all(|(nth, at)| {
             let is_repeated = self.path[..nth].iter().any(|inner| rights(inner) == rights(at));
@@ -141,7 +141,8 @@ impl Run {
         right.is_ok()
     }
 
-    /// Lists the names that were removed from a directory as some user of some export, and looks each one up.
+    /// Lists the names that were removed from a directory as some user of some export, and looks
+    /// each one up.
     fn compare_names(&mut self, now: &Moment, dir: u64) {
         let attr = row_in(self.view(), dir).attr.unwrap_or_default();
         let entered = path_in(self.view(), if attr.nlink > 0 { dir } else { ROOT });
