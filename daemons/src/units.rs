@@ -91,7 +91,8 @@ fn is_plain(words: &[&str], nth: usize) -> bool {
     let is_unit = |word: &str| UNITS.split(' ').any(|it| it == word.trim_end_matches('s'));
     let shape: String =
         words[nth].chars().map(|c| if c.is_ascii_digit() { '9' } else { c }).collect();
-    let (shape, rest) = (shape.as_str(), shape.trim_start_matches('9'));
+    let shape = shape.as_str();
+    let rest = shape.trim_start_matches('9');
     let is_offset = |it: &str| {
         it.strip_prefix(['+', '-']).is_some_and(|it| ["99", "9999", "99:99"].contains(&it))
     };

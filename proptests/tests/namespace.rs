@@ -159,7 +159,7 @@ mod on_disk {
                     drop(ns.db_mut().finish_checkpoint(finished));
                     check(ns.db()).expect("all invariants");
                 } else if draw.chance(1, 60) && restarts < 20 {
-                    restarts = restarts + 1;
+                    restarts += 1;
                     pending = None;
                     drop(ns);
                     (ns, applied) = open(&disk);

@@ -35,7 +35,8 @@ fn draw_op(rng: &mut Rng, ino: u64) -> FsOp {
         },
         2 => FsOp::Unlink { parent, name: name(rng) },
         3 => {
-            let (name, new_name, flags) = (name(rng), name(rng), rng.below(3) as u32);
+            let [name, new_name] = [(); 2].map(|()| name(rng));
+            let flags = rng.below(3) as u32;
             FsOp::Rename { parent, name, new_parent: parent, new_name, flags }
         }
         4 => FsOp::Readdir { ino: ROOT },

@@ -296,7 +296,7 @@ impl Keeper {
         let disks = self.process.disks.iter().map(Uuid::bytes).collect();
         let new = Credential { disks, ..Credential::draw(NodeRole::Chunkserver) };
         own.successor = Some(Box::new(new.clone()));
-        own.serial = own.serial + 1;
+        own.serial += 1;
         self.write(own.clone()).await.map_err(NotAdmitted::Unreachable)?;
         self.trust().install(own);
         Ok(new)

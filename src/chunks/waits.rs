@@ -213,10 +213,10 @@ impl Waits {
             if *time >= usual + usual.max(late_by) {
                 let late_us = (*time - usual).as_micros() as u64;
                 let row = rows.entry(server).or_default();
-                wait.late = wait.late + 1;
-                wait.late_us = wait.late_us + late_us;
-                row.calls = row.calls + 1;
-                row.late_us = row.late_us + late_us;
+                wait.late += 1;
+                wait.late_us += late_us;
+                row.calls += 1;
+                row.late_us += late_us;
             } else {
                 rows.remove(&server);
             }

@@ -52,7 +52,7 @@ impl Drive {
             let mut bytes = 0;
             while let page @ [.., end] = &store.list(last, 1024)[..] {
                 last = Some(end.id);
-                bytes = bytes + page.iter().map(|it| it.length).sum::<u64>();
+                bytes += page.iter().map(|it| it.length).sum::<u64>();
             }
             self.state.lock().stored_bytes = bytes;
         }

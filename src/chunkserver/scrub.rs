@@ -59,7 +59,7 @@ async fn pass(shared: &Shared, drive: &Drive, mut after: Option<ReplicaId>) {
             replica(shared, store, status.id).await;
             let record = &mut drive.state.lock().record;
             record.scrubbed_last = Some(status.id.to_pb());
-            record.scrubbed = record.scrubbed + 1;
+            record.scrubbed += 1;
         }
     }
     let state = &mut drive.state.lock();

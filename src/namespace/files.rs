@@ -134,7 +134,7 @@ impl State<'_> {
             let remains = i64::from(extent.file_off < from) + i64::from(end_of(&extent) > to);
             let bytes = end_of(&extent).min(to) - extent.file_off.max(from);
             lost.extents = lost.extents + 1 - remains;
-            lost.bytes = lost.bytes + bytes;
+            lost.bytes += bytes;
             if matches!(extent.source, Some(Source::Inline(_))) {
                 lost.inline += bytes;
             }

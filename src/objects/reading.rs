@@ -103,7 +103,8 @@ impl Object {
     /// The parts that it was uploaded in; none if it came in one request, or if a mount has changed
     /// it or their list.
     pub async fn parts(&self) -> Result<Vec<pb::Part>> {
-        let (Some(open), mut all) = (&self.open, Vec::new()) else { return Ok(Vec::new()) };
+        let Some(open) = &self.open else { return Ok(Vec::new()) };
+        let mut all = Vec::new();
         for nth in 0..(self.about.parts.min(super::PARTS_MAX) as usize).div_ceil(PARTS_PER_XATTR) {
             match as_gateway(open.client().getxattr(open.inode, &parts_xattr(nth))).await {
                 Err(Errno::ENODATA) => break,

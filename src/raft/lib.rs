@@ -588,10 +588,9 @@ async fn has_led_others(
     if !vote.is_some_and(|vote| vote.committed && vote.node == config.node) {
         return Ok(false);
     }
-    let (mut log, mut applier) = (
-        log.clone(),
-        Applier { shared: shared.clone(), log: log.clone(), rehearsal: Default::default() },
-    );
+    let mut log = log.clone();
+    let mut applier =
+        Applier { shared: shared.clone(), log: log.clone(), rehearsal: Default::default() };
     let members = openraft::StorageHelper::new(&mut log, &mut applier).get_membership().await;
     let members = members.map_err(|error| start_error(shared, error.to_string()))?;
     Ok(members.effective().nodes().count() > 1)

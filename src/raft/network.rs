@@ -456,7 +456,7 @@ impl Link {
                 let (piece, last) = cut(view.clone(), from, bytes).await?;
                 let this = pb::RaftSnapshotRequest { done: last.is_none(), ..request.clone() };
                 after = last;
-                request.offset = request.offset + piece.len() as u64;
+                request.offset += piece.len() as u64;
                 // The leader waits for the follower as long as a new snapshot would take to come
                 // this far.
                 let until = seam::now() + seam::now().since(began);

@@ -277,7 +277,7 @@ impl Blocks {
                 self.fault.note(self.file.read_exact_at(block_offset(block), now))?;
                 self.verify(block, now)?;
             }
-            block = block + run / BLOCK;
+            block += run / BLOCK;
             rest = later;
         }
         Ok(())
@@ -311,7 +311,7 @@ impl Blocks {
             {
                 self.state.lock().set_aside(block, now);
             }
-            block = block + run / BLOCK;
+            block += run / BLOCK;
             rest = later;
         }
         Ok(())

@@ -531,7 +531,7 @@ impl Task {
                 Poll::Ready(Ok(bytes)) => {
                     self.conn.alive();
                     self.pinged = None;
-                    arrived = arrived + bytes;
+                    arrived += bytes;
                     self.frames()?;
                     continue;
                 }

@@ -81,7 +81,8 @@ impl Parent {
     /// Takes over the running mounts of other parents, one after the other. Returns whether none is
     /// left.
     fn adopt(&self) -> bool {
-        let (Ok(table), mut is_done) = (mountinfo::read(), true) else { return false };
+        let Ok(table) = mountinfo::read() else { return false };
+        let mut is_done = true;
         for record in self.shelf.all() {
             let runs = |device| socket::path(device).and_then(UnixStream::connect).is_ok();
             if self.children.lock().contains(&record.export)

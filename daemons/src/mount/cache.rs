@@ -36,7 +36,8 @@ impl Options {
 
     /// Gives the client its cache, if it should have one. Makes the directory if it is missing.
     pub(super) async fn open(&self, client: &Client) -> Result<(), Fail> {
-        let (Some(dir), size) = (&self.dir, self.check()?) else { return Ok(()) };
+        let size = self.check()?;
+        let Some(dir) = &self.dir else { return Ok(()) };
         let opened = async { client.set_cache(RealDisk::create_shared(dir)?, size).await };
         opened.await.map_err(|error| {
             let dir = dir.display();

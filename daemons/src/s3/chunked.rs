@@ -116,7 +116,7 @@ mod tests {
                 let (size, after) = rest.split_once("\r\n").unwrap();
                 let (chunk, after) = after.split_at(usize::from_str_radix(size, 16).unwrap());
                 assert!(chunk.len() <= piece);
-                content = content + chunk;
+                content += chunk;
                 rest = after.strip_prefix("\r\n").unwrap();
             }
             assert_eq!(content, chunks.concat());

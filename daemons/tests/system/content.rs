@@ -71,8 +71,8 @@ fn no_zeros_while_a_file_is_cut() {
                 is_cut.store(true, Ordering::Relaxed);
                 reader.join().unwrap()
             });
-            zeros = zeros + found;
-            reads = reads + count;
+            zeros += found;
+            reads += count;
         }
         assert_eq!(zeros, 0, "{name}: reads that gave zeros, of {reads}");
     }

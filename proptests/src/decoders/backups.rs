@@ -41,7 +41,8 @@ pub(super) fn run(input: &[u8]) {
         !corrects || opened.as_ref().is_ok_and(|it| it.verify().is_ok()),
         "a new backup is whole"
     );
-    let (Ok(backup), mut db) = (opened, Db::memory()) else { return };
+    let Ok(backup) = opened else { return };
+    let mut db = Db::memory();
     if backup.install(&mut db, pb::RaftLogId::default()).is_ok() {
         assert_eq!(db.hash(), backup.head.state_hash);
         mooseng_namespace::violations(mooseng_tables::Read::levels(&db));

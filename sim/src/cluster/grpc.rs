@@ -43,7 +43,8 @@ impl Console {
         if masters.is_empty() {
             return Err("no master is up".to_owned());
         }
-        let master = self.world.address(self.rng.lock().pick(&masters));
+        let master = self.rng.lock().pick(&masters).clone();
+        let master = self.world.address(&master);
         let calling = async move {
             let endpoint = Endpoint::from_shared(format!("http://{master}:{GRPC_PORT}"));
             let channel = endpoint.expect("a valid address").connect().await;

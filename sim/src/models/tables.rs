@@ -123,7 +123,8 @@ impl ModelledTables {
         let (_, model) =
             point.ok_or(format!("the disk holds checkpoint {index}, expected one of {known:?}"))?;
         compare(&db.view(), model)?;
-        let (model, acknowledged) = (model.clone(), (index, model.clone()));
+        let model = model.clone();
+        let acknowledged = (index, model.clone());
         Ok(ModelledTables { disk, limits, db, model, acknowledged, attempted: None })
     }
 
@@ -633,7 +634,8 @@ fn reopen(
     if !right_or_refused(&db.view(), model)? {
         return Ok(None);
     }
-    let (model, acknowledged) = (model.clone(), (index, model.clone()));
+    let model = model.clone();
+    let acknowledged = (index, model.clone());
     Ok(Some(ModelledTables { disk, limits, db, model, acknowledged, attempted: None }))
 }
 

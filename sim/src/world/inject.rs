@@ -319,7 +319,8 @@ fn down_inside(
     (disk, changes): (usize, u64),
     back_ms: u64,
 ) {
-    let (world, disk) = (world.clone(), world.disks(&node)[disk].clone());
+    let world = world.clone();
+    let disk = world.disks(&node)[disk].clone();
     disk.die_after(changes);
     seam::spawn(async move {
         for _ in 0..MID_CALL_MS {
@@ -364,7 +365,8 @@ where
 /// Starts a machine again, unless healing has done that. The scenario may have switched it off
 /// since.
 pub(super) fn restart_later(world: &Arc<World>, name: String, ms: u64) {
-    let (world, struck) = (world.clone(), world.incarnation(&name));
+    let world = world.clone();
+    let struck = world.incarnation(&name);
     later(ms, async move {
         let is_healed = world.frames.is_quiet() && world.incarnation(&name) != struck;
         mooseng_core::maybe!(

@@ -112,7 +112,7 @@ impl ExtentMap {
             let at = *at;
             let (before, left) = self.remove(at);
             off = at;
-            len = before + len;
+            len += before;
             source = left;
         }
         let end = off.saturating_add(len);

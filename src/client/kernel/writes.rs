@@ -214,7 +214,8 @@ impl Frontend {
 
     /// The result of a write for the kernel, when the kernel may get it.
     pub async fn answer(&self, written: Written) -> Result<usize, Errno> {
-        let (ino, Some((write, mut spoiled))) = (written.ino, written.held) else {
+        let ino = written.ino;
+        let Some((write, mut spoiled)) = written.held else {
             return written.outcome;
         };
         let _waiting = self.files.waits(ino, Wait::Write, 0..0);

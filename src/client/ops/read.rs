@@ -101,7 +101,7 @@ impl Client {
             let is_short = attempts == 0 && len <= SHORT_BYTES;
             // The range may have any number of extents, so their next page is no new attempt.
             let is_next_page = asked.is_some() && unknown > asked;
-            attempts = attempts + u32::from(!is_next_page);
+            attempts += u32::from(!is_next_page);
             asked = unknown;
             if let Some(at) = unknown {
                 if !guard!(WRITER_STARVES_READER, attempts >= ATTEMPTS_MAX / 2 && at > off) {
@@ -253,7 +253,8 @@ impl Client {
         if from >= to {
             return;
         }
-        let (Some(me), inode) = (self.me.upgrade(), open.inode.clone()) else { return };
+        let Some(me) = self.me.upgrade() else { return };
+        let inode = open.inode.clone();
         self.runtime.spawn(async move {
             // If this fails, the reader that needs the bytes reads them again and gets the error.
             let _ = me.read_range(&inode, from, to - from).await;

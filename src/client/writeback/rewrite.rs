@@ -162,7 +162,8 @@ impl WriteBack {
         work.is_running = true;
         self.runtime.spawn(async move {
             loop {
-                let (Some(mount), began) = (mount.upgrade(), seam::now()) else { return };
+                let Some(mount) = mount.upgrade() else { return };
+                let began = seam::now();
                 let merged = mount.write_back().merge_page(&inode, &mut range).await;
                 runs = merged.map_or(0, |bytes| runs.saturating_sub(bytes / SHORT_BYTES));
                 let is_done = runs == 0 || range.is_empty();

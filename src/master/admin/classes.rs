@@ -116,7 +116,7 @@ pub(super) async fn remove_class(shared: &Shared, name: String) -> Result<u64, F
     let mut one = 0;
     let count = |inode: InodeId, row: pb::InodeRow| {
         if row.attr.is_some_and(|attr| u64::from(attr.class) == id && attr.nlink > 0) {
-            users = users + 1;
+            users += 1;
             one = inode.get();
         }
         InodeId(inode.get() + 1)

@@ -96,7 +96,7 @@ impl Watching {
             tracing::info!(%node, done, "a region that comes earlier in the order is asked to lead");
             let pause = shared.limits.server_dead / 4 * (1 << self.failures.min(DOUBLINGS_MAX));
             self.next_attempt = seam::now() + pause;
-            self.failures = self.failures + 1;
+            self.failures += 1;
             return;
         }
     }

@@ -311,8 +311,8 @@ async fn give_up(shared: &Arc<Shared>, need: &Need, losses: &Losses) -> Result<(
     {
         let untold = &mut shared.leader_state().room_made.untold;
         untold.places.extend(need.lacks.iter().map(|lack| named(lack.place)));
-        untold.names = untold.names + times.len();
-        untold.bytes = untold.bytes + bytes;
+        untold.names += times.len();
+        untold.bytes += bytes;
         untold.newest_ns = untold.newest_ns.max(times.last().copied().unwrap_or(0));
     }
     delete_snapshots(shared, |key| losses.snapshots.contains(key)).await?;

@@ -34,7 +34,8 @@ pub(crate) async fn submit(shared: &Arc<Shared>, mut batch: pb::Batch) -> Answer
     let settles = std::mem::take(&mut batch.settles);
     let sealing: Vec<ChunkId> = batch.ops.iter().filter_map(sealed_by).collect();
     seals::expect_seals(shared, &sealing);
-    let (wanted, locks) = (directory_readers::wanted(&batch.ops), lock_waits::wanted(&batch.ops));
+    let wanted = directory_readers::wanted(&batch.ops);
+    let locks = lock_waits::wanted(&batch.ops);
     let began = mooseng_core::seam::now();
     let (term, index, outcome) =
         shared.propose(pb::proposal::Kind::Batch(batch)).await.map_err(refusal)?;

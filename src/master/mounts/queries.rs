@@ -101,8 +101,8 @@ async fn answer(
             authority::add_tickets(&key, &asked.pass.key, chunks, Right::Read);
         }
         statfs::fill(shared, &view, result)?;
-        bytes = bytes + result.encoded_len();
-        kept = kept + 1;
+        bytes += result.encoded_len();
+        kept += 1;
     }
     results.truncate(kept);
     // After the clock was set back a little, commands keep the time from before (invariant B3), and

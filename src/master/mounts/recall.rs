@@ -249,15 +249,13 @@ fn search(shared: &Shared) -> Result<(Vec<u64>, Option<Cleared>), TableError> {
     let cleared = shared.leader_state().cleared;
     let Some((holds, from)) = cleared.continues(given) else { return Ok((Vec::new(), None)) };
     let mut held = Vec::new();
-    let mut looked = 0;
     let mut next = None;
-    for row in view.range::<Inodes>(&from, None) {
+    for (looked, row) in view.range::<Inodes>(&from, None).enumerate() {
         let (inode, row) = row?;
         if looked == shrunk!(RECALLED_MAX) {
             next = Some(inode);
             break;
         }
-        looked += 1;
         if row.holder != 0 {
             held.push(inode.get());
         }

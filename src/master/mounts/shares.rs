@@ -303,7 +303,7 @@ impl Shares {
                 sharer.queue(notice, now);
                 block.state &= !bit;
                 block.inside &= !(inside & bit);
-                block.told = block.told | bit;
+                block.told |= bit;
                 block.told_in = sharer.last;
                 crowded.extend((sharer.open.len() > shrunk!(OPEN_MAX)).then_some(*session));
             }

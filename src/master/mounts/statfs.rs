@@ -97,8 +97,8 @@ fn room(servers: &[Candidate], layout: pb::Layout) -> u64 {
         }
         // This server can hold a shard of every stripe. The other shards are spread over the other
         // servers.
-        sum = sum - free;
-        left = left - 1;
+        sum -= free;
+        left -= 1;
     }
     u64::try_from(sum / left * u128::from(layout.data.max(1))).unwrap_or(u64::MAX)
 }

@@ -59,7 +59,7 @@ pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
         tally.due(XATTR, id, inode.row.xattrs.into());
         tally.due(XATTR_BYTES, id, inode.row.xattr_bytes);
         tally.due(ORPHAN, id, (inode.awaits_purge() || !cuts.is_empty()).into());
-        count = count + 1;
+        count += 1;
         bytes = bytes.saturating_add(inode.attr.allocated);
     }
     for row in next.map(Ok).into_iter().chain(extents) {

@@ -50,7 +50,8 @@ fn a_snapshot_shows_its_volume_and_those_inside_also_after_their_removal() {
     let [outer, other] = ["a", "b"].map(|name| rig.volume(ROOT, name));
     let inner = rig.volume(outer, "c");
     let [file, foreign] = [inner, other].map(|dir| rig.file(dir, "f"));
-    let (id, _) = (rig.take(outer, "s").unwrap(), rig.take(inner, "s").unwrap());
+    let id = rig.take(outer, "s").unwrap();
+    rig.take(inner, "s").unwrap();
     rig.unlink(other, "f", false).unwrap();
     rig.free(foreign);
     assert_eq!(rig.rows::<Past>(), 0, "no snapshot keeps rows of another volume");

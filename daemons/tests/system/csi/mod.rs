@@ -46,7 +46,8 @@ fn shell(dir: &Path, line: &str) -> String {
 
 #[test]
 fn pods_share_a_claim_within_its_size() {
-    let (_turn, Some(driver)) = (turn(), Driver::start("claim")) else { return };
+    let _turn = turn();
+    let Some(driver) = Driver::start("claim") else { return };
     driver.ask("CreateVolume", claim("a", 1 << 20)).unwrap();
     assert_eq!(
         driver.ask("CreateVolume", claim("a", 2 << 20)).unwrap_err().code(),
@@ -120,7 +121,8 @@ fn pods_share_a_claim_within_its_size() {
 
 #[test]
 fn a_snapshot_outlives_its_claim_and_becomes_others() {
-    let (_turn, Some(driver)) = (turn(), Driver::start("restore")) else { return };
+    let _turn = turn();
+    let Some(driver) = Driver::start("restore") else { return };
     driver.ask("CreateVolume", claim("a", 1 << 30)).unwrap();
     let first = driver.pod("first", "a", capability(MultiNodeMultiWriter));
     tree::make(&first.target.dir, 60);
@@ -187,7 +189,8 @@ fn a_snapshot_outlives_its_claim_and_becomes_others() {
 
 #[test]
 fn a_pod_outlives_each_process_of_the_driver() {
-    let (_turn, Some(mut driver)) = (turn(), Driver::start("outlive")) else { return };
+    let _turn = turn();
+    let Some(mut driver) = Driver::start("outlive") else { return };
     driver.ask("CreateVolume", claim("a", 1 << 30)).unwrap();
     let pod = driver.pod("pod", "a", capability(MultiNodeMultiWriter));
     let outside = driver.cluster.mount("outside");

@@ -173,7 +173,8 @@ impl Tenant {
 
     /// A new process takes the mount over, with its open files and their dirty bytes.
     async fn upgrade(&mut self) {
-        let (Some(kernel), (config, export)) = (&self.mount.kernel, &self.settings) else { return };
+        let Some(kernel) = &self.mount.kernel else { return };
+        let (config, export) = &self.settings;
         self.stage.logs.lock().remove(&self.context.name);
         if upgrade((&self.context, config, export), kernel, |_| {}).await {
             self.mount.client = kernel.client();

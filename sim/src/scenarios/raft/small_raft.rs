@@ -88,7 +88,8 @@ impl Case {
         let number = (seed.wrapping_sub(1) % CASES) * 13_349 % CASES;
         let rest = number / FATES;
         let fate = (number % FATES) as usize;
-        let (rest, change) = (rest / CHANGES, rest % CHANGES);
+        let change = rest % CHANGES;
+        let rest = rest / CHANGES;
         let program = rest / MACHINES;
         let machine = (rest % MACHINES) as usize;
         Case { program: PROGRAMS[program as usize], machine, change, fate }

@@ -339,8 +339,8 @@ fn silent_labels(status: &StatusReply, are_regions: bool) -> Vec<(String, usize)
                 (false, _) => format!("{label} in {region}"),
             };
             let (all, missed) = labels.entry(name).or_default();
-            *all = *all + 1;
-            *missed = *missed + usize::from(is_missed(server));
+            *all += 1;
+            *missed += usize::from(is_missed(server));
         }
     }
     let least = if are_regions { 1 } else { 2 };

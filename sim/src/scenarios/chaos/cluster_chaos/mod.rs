@@ -15,7 +15,6 @@ mod audit;
 pub use audit::audit;
 
 use crate::cluster::full::{Cluster, connect, mount};
-use crate::failure::{stuck, violation};
 use crate::harness::Scenario;
 use crate::oracles::chunks;
 use crate::oracles::errors::{About, Failed, Since};
@@ -33,7 +32,7 @@ use mooseng_client::{Client, ClientConfig, Handle, NewFile};
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::{InodeId, ROOT};
 use mooseng_core::limits::CELL_BYTES;
-use mooseng_core::seam::{self, Mutex};
+use mooseng_core::seam;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;

@@ -230,9 +230,8 @@ impl Run {
         let view = self.view();
         let now = &self.truth.model().now;
         let account = |volume| mooseng_namespace::account(view, volume).expect("tables");
-        let (volume, used) = (now.tree.node(inode).volume, |volume| {
-            account(volume).used.unwrap_or_default().parts()
-        });
+        let volume = now.tree.node(inode).volume;
+        let used = |volume| account(volume).used.unwrap_or_default().parts();
         let room = [0, 1].map(|nth| {
             let limited = now.tree.outwards(volume).filter(|it| now.quota(*it)[nth] > 0);
             limited.map(|it| now.quota(it)[nth].saturating_sub(used(it)[nth])).min()
