@@ -225,6 +225,18 @@ fn the_bank_prints_and_writes_its_table_and_continues_where_it_ended() {
     assert_eq!(program(&["bank", "--only", "M99"]).0, 2);
 }
 
+#[test]
+fn changes_are_drawn_from_a_seed_and_found_again_by_their_labels() {
+    let (code, drawn) = program(&["changes", "--draw", "7", "--count", "3", "--list"]);
+    assert_eq!((code, drawn.lines().count()), (0, 3), "{drawn}");
+    let last = drawn.lines().last().expect("a change");
+    let (label, _) = last.split_once(" src/").expect("a label and a file");
+    assert_eq!(program(&["changes", "--only", label, "--list"]), (0, format!("{last}\n")));
+    assert_eq!(program(&["changes", "--only", "C07"]).0, 2);
+    assert_eq!(program(&["changes", "--count", "0"]).0, 2);
+    assert_eq!(program(&["run", "toy_journal", "--bug", "C000000000000"]).0, 2);
+}
+
 /// A class of faults that is left out does not strike; the others still do.
 #[test]
 fn a_class_of_faults_is_left_out() {

@@ -138,8 +138,8 @@ macro_rules! guard {
     };
 }
 
-/// Whether this planted bug is switched on; constant false without the feature `sim`. Only `guard!`
-/// and the patches in `sim/planted` and `sim/changes` use it.
+/// Whether this planted bug is switched on; constant false without the feature `sim`. Only
+/// `guard!`, the patches in `sim/planted` and the changes that `mooseng-sim changes` draws use it.
 #[macro_export]
 macro_rules! planted {
     ($bug:ident) => {{

@@ -6,6 +6,7 @@ use mooseng_sim::harness::{
     classes as harness_classes, files, former_names, pairs as harness_pairs, rotation,
 };
 use mooseng_sim::scenarios;
+use std::num::NonZeroUsize;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -151,11 +152,20 @@ pub fn bank(args: &BankArgs) -> Result<i32, String> {
 /// Settings of the hunts for mechanical changes.
 #[derive(clap::Args)]
 pub struct ChangesArgs {
+    /// The seed from which the changes are drawn.
+    #[arg(long, value_name = "SEED", default_value_t = 1)]
+    draw: u64,
+    /// How many changes to draw.
+    #[arg(long, default_value = "100")]
+    count: NonZeroUsize,
+    /// Print the label and the key of each change, and hunt none.
+    #[arg(long, conflicts_with_all = ["state", "write"])]
+    list: bool,
     /// Seeds for each change, in all general scenarios together.
     #[arg(long, default_value_t = 500)]
     seeds: usize,
-    /// Try only this change.
-    #[arg(long)]
+    /// Try only the change with this label, whichever draw it is from.
+    #[arg(long, value_name = "LABEL")]
     only: Option<String>,
     /// Keep finished hunts in this file, and continue from there.
     #[arg(long)]
@@ -167,21 +177,30 @@ pub struct ChangesArgs {
 
 pub fn changes(args: &ChangesArgs) -> Result<i32, String> {
     let settings = harness_changes::Settings {
+        draw: args.draw,
+        count: args.count.get(),
         seeds: args.seeds,
         only: args.only.clone(),
         state: args.state.clone(),
     };
-    let rows = harness_changes::run(&scenarios::ALL, &settings)?;
-    if rows.is_empty() {
-        return Err("no change fits; `sim/changes` has a patch file for each".to_owned());
+    if args.list {
+        for change in settings.changes()? {
+            println!("{} {}", change.label, change.key());
+        }
+        return Ok(0);
     }
+    let rows = harness_changes::run(&scenarios::ALL, &settings)?;
     print!("{}\n{}", harness_changes::table(&rows), harness_changes::summary(&rows));
+    println!("to repeat these hunts: {}", settings.command());
     if let Some(path) = &args.write {
         files::write(path, &harness_changes::page(&rows, &settings))?;
     }
     let enough = harness_changes::is_enough(&rows);
     if !enough {
-        println!("too many real faults survived");
+        let notes = harness_changes::NOTES;
+        println!(
+            "too many real faults survived; a change that is no fault needs a note in {notes}"
+        );
     }
     Ok(i32::from(!enough))
 }

@@ -69,7 +69,7 @@ enum Command {
     },
     /// Hunts each planted bug and counts the seeds that it takes to catch it.
     Bank(many::BankArgs),
-    /// Tries which mechanical changes of the sources the general scenarios miss.
+    /// Draws mechanical changes of the sources, and tries which of them the scenarios miss.
     Changes(many::ChangesArgs),
     /// Measures which classes of faults are needed to catch the planted bugs.
     Classes(many::ClassesArgs),

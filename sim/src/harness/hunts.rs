@@ -4,11 +4,11 @@
 //! planted bugs it reaches. A bug whose site is not reached changes nothing, so its hunt skips the
 //! seed. A seed that fails even without a bug does not count as catching one.
 
-use super::child::Outcome;
 use super::kept::Kept;
-use super::{Job, Report, patched, pool};
+use super::{Job, Report, changes, patched, pool};
 use crate::failure::Failure;
 use indicatif::{ProgressBar, ProgressStyle};
+use mooseng_core::checksum::crc32c;
 use mooseng_core::seam::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -160,10 +160,18 @@ pub(super) fn carry_out(
     let kept = Kept::<(HuntId, Hunt)>::load(state, &format!("{settings}, patches {patches}"))?;
     let done: BTreeSet<&HuntId> = kept.done().iter().map(|(id, _)| id).collect();
     let left: Vec<&HuntId> = wanted.iter().filter(|id| !done.contains(id)).collect();
-    let run = runner(&left)?;
-    let run = |job: &Job| run(job).report;
+    // A run records only the sites that its program has. So the program has the drawn changes of
+    // finished hunts too, and the kept runs hold only for these changes.
+    let mut bugs = Vec::from_iter(wanted.iter().map(|id| &*id.bug));
+    bugs.retain(|bug| changes::is_label(bug));
+    let sites = format!("patches {patches}, changes {:08x}", crc32c(bugs.concat().as_bytes()));
+    if bugs.is_empty() || left.is_empty() {
+        bugs = left.iter().map(|id| &*id.bug).collect();
+    }
+    let program = patched::program_with(&bugs)?;
+    let run = |job: &Job| pool::run_in(&program, job).report;
     let runs = state.map(|path| path.with_extension("runs.json"));
-    let known = Known::new(&run, Kept::load(runs.as_deref(), &format!("patches {patches}"))?);
+    let known = Known::new(&run, Kept::load(runs.as_deref(), &sites)?);
     let bar = ProgressBar::new(left.len() as u64);
     let style = "{wide_bar} {pos}/{len} hunts, {elapsed} gone, {eta} to go  {msg}";
     bar.set_style(ProgressStyle::with_template(style).expect("a template"));
@@ -182,19 +190,6 @@ pub(super) fn carry_out(
     let kept = kept.into_inner();
     let found: BTreeMap<&HuntId, &Hunt> = kept.done().iter().map(|(id, h)| (id, h)).collect();
     Ok(wanted.iter().map(|id| found[id].clone()).collect())
-}
-
-/// Returns a function that runs all jobs, with and without a bug, in one executable. If one of the
-/// bugs is a patch, that is the patched executable.
-fn runner(hunts: &[&HuntId]) -> Result<impl Fn(&Job) -> Outcome + Sync + use<>, String> {
-    let mut patch = None;
-    for id in hunts {
-        if patched::is_patch(&id.bug)? {
-            patch = Some(id.bug.as_str());
-        }
-    }
-    let program = patched::program(patch)?;
-    Ok(move |job: &Job| pool::run_in(&program, job))
 }
 
 #[cfg(test)]

@@ -1,10 +1,12 @@
-//! Planted bugs that need code of their own are patches in `sim/planted`. Mechanical changes
-//! ([`super::changes`]) are patches in `sim/changes`. All of them are applied to one copy of the
-//! sources, and each is off until its label is planted. The program built from that copy runs seeds
-//! with such bugs and changes.
+//! Builds the simulator from changed copies of the sources. One copy has all patches in
+//! `sim/planted`, which are the planted bugs that need code of their own. Another one has the
+//! mechanical changes of a draw ([`super::changes`]). Each bug or change is off until its label is
+//! planted.
 
+use super::changes::{self, sources};
 use super::files;
-use std::collections::BTreeMap;
+use mooseng_core::seam::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -13,10 +15,11 @@ use std::sync::OnceLock;
 
 /// The directory of the planted bugs, relative to the root of the sources.
 const PLANTED: &str = "sim/planted";
-/// The directory of the mechanical changes, relative to the root of the sources.
-const CHANGES: &str = "sim/changes";
-/// The directory of the patched copy and its build, relative to the root of the sources.
-const COPY: &str = "target/planted";
+/// The directory of the copy with the patches and of its build, relative to the root of the
+/// sources.
+const PLANTED_COPY: &str = "target/planted";
+/// The same for the copy with mechanical changes.
+const CHANGED_COPY: &str = "target/changes";
 /// Directories at the root that cargo needs to build the simulator.
 const COPIED: [&str; 8] =
     [".cargo", "daemons", "docs/examples", "fuse", "proptests", "proto", "sim", "src"];
@@ -34,10 +37,10 @@ struct PatchFile {
     text: String,
 }
 
-/// The patch files of a directory, in the order of their names.
-fn patches_in(dir: &str) -> Result<Vec<PatchFile>, String> {
+/// The patch files, in the order of their names.
+fn read_patches() -> Result<Vec<PatchFile>, String> {
     let mut found = Vec::new();
-    let dir = root().join(dir);
+    let dir = root().join(PLANTED);
     // The patched copy has no such directory, because the patches are in its sources.
     if !dir.is_dir() {
         return Ok(found);
@@ -55,8 +58,7 @@ fn patches_in(dir: &str) -> Result<Vec<PatchFile>, String> {
 /// with a bug asks for them.
 fn patches() -> Result<&'static [PatchFile], String> {
     static ALL: OnceLock<Result<Vec<PatchFile>, String>> = OnceLock::new();
-    let read = || Ok(patches_in(PLANTED)?.into_iter().chain(patches_in(CHANGES)?).collect());
-    ALL.get_or_init(read).as_deref().map_err(String::clone)
+    ALL.get_or_init(read_patches).as_deref().map_err(String::clone)
 }
 
 /// Identifies the texts of all patches. Results with other patches do not hold for these.
@@ -65,43 +67,19 @@ pub fn identity() -> Result<String, String> {
     Ok(format!("{:08x}", mooseng_core::checksum::crc32c(texts.concat().as_bytes())))
 }
 
-/// A mechanical change of the sources.
-#[derive(Clone, Debug)]
-pub struct Change {
-    /// Its label, for instance C07.
-    pub label: String,
-    /// The source file that it changes.
-    pub file: String,
-    /// What the changed code does wrong, from the first line of the patch file.
-    pub about: String,
-    /// Why the change is no fault, from a line of the patch file that begins with `# no fault: `.
-    /// `None` for a real fault.
-    pub harmless: Option<String>,
-}
-
-/// The mechanical changes, in the order of their labels.
-pub fn changes() -> Result<Vec<Change>, String> {
-    let change = |patch: PatchFile| {
-        let after = |start: &str| patch.text.lines().find_map(|line| line.strip_prefix(start));
-        let [file, about] =
-            ["--- a/", "# "].map(|start| after(start).unwrap_or_default().to_owned());
-        let harmless = after("# no fault: ").map(str::to_owned);
-        Change { label: patch.labels, file, about, harmless }
-    };
-    let mut changes: Vec<Change> = patches_in(CHANGES)?.into_iter().map(change).collect();
-    // By their names, C100 would come before C11.
-    changes.sort_by_key(|change| change.label.len());
-    Ok(changes)
-}
-
-/// Whether the bug is a patch, and not a `guard!` in the sources that this program was built from.
+/// Whether the bug is a patch or a mechanical change, and not a `guard!` in the sources that this
+/// program was built from.
 pub fn is_patch(bug: &str) -> Result<bool, String> {
-    Ok(patches()?.iter().any(|patch| patch.labels.split('-').any(|label| label == bug)))
+    if is_patched() {
+        return Ok(false);
+    }
+    let is_named = |patch: &PatchFile| patch.labels.split('-').any(|label| label == bug);
+    Ok(patches()?.iter().any(is_named) || sources::with_label(bug)?.is_some())
 }
 
-/// Whether this program was built with the patches. It cannot list them then.
+/// Whether this program was built from a copy. It cannot list the labels that the copy has added.
 pub fn is_patched() -> bool {
-    root().parent().is_some_and(|dir| dir.ends_with(COPY))
+    root().parent().is_some_and(|dir| dir.ends_with(PLANTED_COPY) || dir.ends_with(CHANGED_COPY))
 }
 
 /// The new text of each file that a patch changes, by path relative to the root of the sources.
@@ -131,14 +109,52 @@ fn one_file(part: &str) -> Option<String> {
     Some(part[from..].trim_end_matches("diff --git ").to_owned())
 }
 
-/// The program that runs seeds with this bug planted. For a patch it is built from the patched
-/// copy, otherwise it is this program.
+/// The program that runs seeds with this bug planted. For a patch or a mechanical change it is
+/// built from a copy, otherwise it is this program.
 pub fn program(bug: Option<&str>) -> Result<PathBuf, String> {
-    static BUILT: OnceLock<Result<PathBuf, String>> = OnceLock::new();
-    match bug {
-        Some(bug) if is_patch(bug)? => BUILT.get_or_init(build).clone(),
-        _ => std::env::current_exe().map_err(|error| format!("own executable: {error}")),
+    program_with(bug.as_slice())
+}
+
+/// The program that can plant each of these bugs. They are either all mechanical changes, or none
+/// is.
+pub(super) fn program_with(bugs: &[&str]) -> Result<PathBuf, String> {
+    static WITH_PATCHES: OnceLock<Result<PathBuf, String>> = OnceLock::new();
+    for bug in bugs {
+        if is_patch(bug)? {
+            if changes::is_label(bug) {
+                return program_with_changes(bugs);
+            }
+            return WITH_PATCHES.get_or_init(|| build(PLANTED_COPY, &patched()?)).clone();
+        }
     }
+    own_program()
+}
+
+/// Builds the copy with these mechanical changes. If the last copy had them all, its other changes
+/// stay too, so that repeating one change of a draw compiles nothing.
+fn program_with_changes(labels: &[&str]) -> Result<PathBuf, String> {
+    /// The labels of the copy that this process has built last, and its program.
+    static BUILT: Mutex<Option<(String, PathBuf)>> = Mutex::new(None);
+    let has_all = |list: &str| {
+        let listed = BTreeSet::from_iter(list.lines());
+        labels.iter().all(|label| listed.contains(label))
+    };
+    let mut built = BUILT.lock();
+    if let Some((_, program)) = built.as_ref().filter(|(list, _)| has_all(list)) {
+        return Ok(program.clone());
+    }
+    let file = root().join(CHANGED_COPY).join("labels.txt");
+    let last = files::read_if_there(&file)?.filter(|list| has_all(list));
+    let list = last.unwrap_or_else(|| labels.join("\n"));
+    let wanted = BTreeSet::from_iter(list.lines());
+    let program = build(CHANGED_COPY, &sources::changed(|label| wanted.contains(label))?)?;
+    files::write(&file, &list)?;
+    *built = Some((list, program.clone()));
+    Ok(program)
+}
+
+fn own_program() -> Result<PathBuf, String> {
+    std::env::current_exe().map_err(|error| format!("own executable: {error}"))
 }
 
 /// If the bug is a patch, replaces this process with the patched program, run with the same
@@ -153,26 +169,26 @@ pub fn go_on(bug: Option<&str>) -> Result<(), String> {
     Err(format!("{}: {error}", program.display()))
 }
 
-/// Brings the copy up to date and builds the simulator from it, in the profile of this program.
-fn build() -> Result<PathBuf, String> {
-    let copy = root().join(COPY).join("sources");
-    let texts = patched()?;
+/// Brings the copy in `place` up to date, with these texts instead of their files, and builds the
+/// simulator from it. The profile is `release` if this program is a release, and otherwise `test`,
+/// because hunts are bound by the processor.
+fn build(place: &str, texts: &BTreeMap<PathBuf, String>) -> Result<PathBuf, String> {
+    let copy = root().join(place).join("sources");
     let mut sources = vec![PathBuf::from("Cargo.toml"), PathBuf::from("Cargo.lock")];
     for dir in COPIED {
         sources.extend(files::below(root(), Path::new(dir))?);
     }
-    sources.retain(|path| !path.starts_with(PLANTED) && !path.starts_with(CHANGES));
+    sources.retain(|path| !path.starts_with(PLANTED));
     for path in &sources {
         match texts.get(path) {
             Some(text) => files::write_if_changed(&copy.join(path), text.as_bytes())?,
             None => files::write_if_changed(&copy.join(path), &files::bytes(&root().join(path))?)?,
         }
     }
-    let own = std::env::current_exe().map_err(|error| format!("own executable: {error}"))?;
-    let release = own.components().any(|part| part.as_os_str() == "release");
+    let release = own_program()?.components().any(|part| part.as_os_str() == "release");
     let (profile, dir) = if release { ("release", "release") } else { ("test", "debug") };
-    let target = root().join(COPY).join("build");
-    eprintln!("building the simulator with the patches of {PLANTED} and {CHANGES}");
+    let target = root().join(place).join("build");
+    eprintln!("building the simulator from the changed sources in {place}");
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.args([
         "build",
@@ -187,7 +203,7 @@ fn build() -> Result<PathBuf, String> {
     cargo.current_dir(&copy).env("CARGO_TARGET_DIR", &target);
     let done = cargo.status().map_err(|error| format!("cargo does not start: {error}"))?;
     if !done.success() {
-        return Err(format!("the sources with all patches do not build: {done}"));
+        return Err(format!("the changed sources in {place} do not build: {done}"));
     }
     Ok(target.join(dir).join("mooseng-sim"))
 }
@@ -207,13 +223,6 @@ mod tests {
                     "no patched file contains {switch}"
                 );
             }
-        }
-    }
-
-    #[test]
-    fn every_change_says_what_it_does() {
-        for change in changes().expect("patches") {
-            assert!(change.file.starts_with("src/") && !change.about.is_empty(), "{change:?}");
         }
     }
 }
