@@ -48,10 +48,10 @@ fn fields(source: &str, name: &str) -> Vec<Field> {
     fields
 }
 
-/// A docstring without the tags of rules and the names of constants, which users do not know.
+/// A docstring without the tags of invariants and the names of constants, which users do not know.
 fn for_users(docstring: &str) -> String {
     let mut text = docstring.replace("CHUNK_BYTES_MAX", &format!("{} MiB", CHUNK_BYTES_MAX >> 20));
-    while let Some(start) = text.find(" (rule") {
+    while let Some(start) = text.find(" (invariant") {
         let length = text[start..].find(')').expect("a closing bracket");
         text.replace_range(start..=start + length, "");
     }
@@ -65,7 +65,8 @@ fn sections(page: &mut Page) {
         let title = format!("`[{}]`", section.name);
         let (_, about) = source.split_once(&format!("/// {title}: ")).expect("its docstring");
         page.heading(2, &title);
-        page.paragraph(&format!("This section describes {}", about.lines().next().unwrap()));
+        let (about, _) = about.split_once("\n#[").expect("the attributes of its struct");
+        page.paragraph(&format!("This section describes {}", about.replace("\n///", "")));
         page.list(fields(&source, &section.kind).iter().map(|key| {
             let kind = if key.kind.starts_with("Vec<") { " (a list)" } else { "" };
             format!("`{}`{kind}: {}", key.name, key.docstring)
