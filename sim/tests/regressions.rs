@@ -75,4 +75,6 @@ pub const ALL: &[(&str, &str, u64, Branch)] = &[
     ("the_kernel_counts_a_removed_name_once", "linked_after_unlink", 1, Bug("REMOVAL_COUNTS_TWICE")),
     ("a_promise_from_before_a_quota_takes_no_allowance", "owner_quotas", 268, Bug("OLD_PROMISE_TAKES_NEW_ALLOWANCE")),
     ("a_truncated_file_lingers_after_its_removal", "cut_then_removed", 1, Bug("PURGE_OF_CUTS_ENDS_LINGERING")),
+    ("a_linked_file_may_count_outside_a_directory", "later_features", 5, Mark("file counts at a name elsewhere")),
+    ("the_administrator_repeats_a_forgotten_removal_of_a_disk", "later_features", 41, Mark("removed disk is missing again")),
 ];

@@ -295,22 +295,35 @@ impl Audit<'_> {
         Ok(())
     }
 
-    /// O22: the sums of a directory become those of the files below it. No file there has a name
-    /// elsewhere.
+    /// O22: the sums of a directory become those of the files below it. A file that also has a name
+    /// elsewhere counts in only one of its directories (invariant Q4), which may lie outside.
     async fn sums(&mut self, path: &str, dir: u64) -> Step {
         self.at = (path.to_owned(), dir);
         let tree = self.visitor.truth.model().now.tree.clone();
         let below: BTreeSet<u64> = tree.paths(dir).into_iter().map(|(_, ino)| ino).collect();
-        let right = format!(
-            " {} {}",
-            below.iter().map(|ino| tree.node(*ino).content.stored()).sum::<u64>(),
-            below.len() + 1
-        );
+        let inside = format!("{path}/");
+        let outside = tree.paths(ROOT).into_iter().filter(|(name, _)| !name.starts_with(&inside));
+        let outside: BTreeSet<u64> = outside.map(|(_, ino)| ino).collect();
+        // The stored bytes and the inodes that are possible.
+        let mut right = BTreeSet::from([(0, 1)]);
+        for ino in &below {
+            let stored = tree.node(*ino).content.stored();
+            let counted = right.iter().map(|(bytes, inodes)| (bytes + stored, inodes + 1));
+            let counted: BTreeSet<(u64, u64)> = counted.collect();
+            right = if outside.contains(ino) { &right | &counted } else { counted };
+        }
         let mount = &*self.visitor.mount;
-        let mut found = Default::default();
+        let mut found = bytes::Bytes::new();
         for _ in 0..30 {
             found = mount.client.computed_xattr(mount.find(path).await?, SUMS.as_bytes()).await?;
-            if found.ends_with(right.as_bytes()) {
+            let is_found = |(bytes, inodes): &(u64, u64)| {
+                found.ends_with(format!(" {bytes} {inodes}").as_bytes())
+            };
+            if right.iter().any(is_found) {
+                mooseng_core::maybe!(
+                    !right.last().is_some_and(is_found),
+                    "file counts at a name elsewhere"
+                );
                 return Ok(());
             }
             purges_pause().await;
@@ -318,7 +331,7 @@ impl Audit<'_> {
         Err(Trouble::Wrong(
             dir,
             format!(
-                "{path:?} has the sums {found:?}, where the stored bytes and inodes{right} are right"
+                "{path:?} has the sums {found:?}, where the stored bytes and inodes {right:?} are right"
             ),
         ))
     }

@@ -44,7 +44,16 @@ impl Stage {
         };
         self.insist(call(Change::Remove(id))).await;
         world.swap_disk(name, 1, SimDisk::new("new", DISK_BYTES, world.options.seed));
-        self.insist(call(Change::Add(mount_point(1)))).await;
+        while let Err(why) = self.ask(call(Change::Add(mount_point(1)))).await {
+            trace::line("world", &format!("the administrator tries again: {why}"));
+            // A server without a working disk cannot record a removal, and forgets it at a restart.
+            if why.contains("run `remove-disk` first") {
+                mooseng_core::mark!("removed disk is missing again");
+                let (_, id) = self.second_disk(name).await;
+                self.insist(call(Change::Remove(id))).await;
+            }
+            sleep(Duration::from_millis(200)).await;
+        }
         world.absences.end(name, &Why::Replaced);
         Feature::ReplacedDisks.took_effect();
     }
