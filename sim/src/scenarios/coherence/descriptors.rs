@@ -110,7 +110,7 @@ impl Program {
                     calm(self.process.set_flags(open.fd, flags));
                     self.open[at as usize].flags = open.flags & !(O_APPEND | O_DIRECT) | flags;
                 }
-                _ if call % 2 == 0 && open.flags & O_WRONLY == 0 => {
+                _ if call.is_multiple_of(2) && open.flags & O_WRONLY == 0 => {
                     self.look(call / 2, open, range, content).await;
                 }
                 _ if open.flags & (O_WRONLY | O_RDWR) != 0 => {

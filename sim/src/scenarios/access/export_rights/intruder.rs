@@ -341,8 +341,8 @@ impl Intruder {
             });
             self.stage.grants.check(&self.key, since, needed, &batch);
             stats::count("changes achieved");
-            opened.first_inode = opened.first_inode + 1;
-            opened.inode_count = opened.inode_count - 1;
+            opened.first_inode += 1;
+            opened.inode_count -= 1;
         }
         self.session = (opened.inode_count > 0).then_some((opened, done + 1));
         Some(())

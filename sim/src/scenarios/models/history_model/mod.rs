@@ -239,7 +239,7 @@ impl Run {
         let before = self.view().clone();
         let last = &mut self.batches[session];
         last.acked_seq = last.first_seq;
-        last.first_seq = last.first_seq + 1;
+        last.first_seq += 1;
         let ops = vec![pb::Op { op: Some(op.clone()), ..Default::default() }];
         let batch = pb::Batch { ops, ..*last };
         let Some(outcome::Kind::Batch(reply)) = self.propose(Kind::Batch(batch)).kind else {
