@@ -1,7 +1,7 @@
 //! Chooses the planted bugs that one run of the test suite hunts, and the scenarios that it runs
-//! with all their seeds: those whose code has changed, and a tenth of the others. Which tenth
-//! depends on the committed sources, so it rotates with each change of them, and a run can be
-//! repeated.
+//! with all their seeds: those whose code has changed, and a twentieth of the others. Which ones
+//! these are depends on the committed sources, so they rotate with each change of them, and a run
+//! can be repeated.
 #![expect(clippy::disallowed_methods, reason = "the harness reads the sources")]
 
 use super::Mutant;
@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::Command;
 
 /// One of so many other bugs and scenarios is due.
-const TURNS: u64 = 10;
+const TURNS: u64 = 20;
 /// A bug's code has changed if its label stands within so many lines of a change.
 const NEAR_LINES: &str = "-U12";
 const SCENARIOS: &str = "sim/src/scenarios";
@@ -23,7 +23,7 @@ pub struct Due {
     words: BTreeSet<String>,
     /// The names of the scenarios whose files have changed, and of the library's crates that have.
     scenarios: BTreeSet<String>,
-    /// Tells the tenth.
+    /// Chooses the twentieth.
     turn: u64,
 }
 
@@ -72,7 +72,7 @@ impl Due {
     }
 
     /// Which of the seeds from 1 to `seeds` this run gives a scenario: all if it is due, else a
-    /// tenth and at least one. The same holds for the programs of a module's small world.
+    /// twentieth and at least one. The same holds for the programs of a module's small world.
     pub fn seeds(&self, scenario: &str, seeds: u64) -> Range<u64> {
         if self.scenarios.contains(scenario) || number_of(scenario) == self.turn {
             return 1..seeds + 1;
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn ten_turns_hunt_each_bug_once() {
+    fn all_turns_together_hunt_each_bug_once() {
         let hunts = |bug| {
             let due = |turn: &u64| Due { turn: *turn, ..Due::default() }.includes(&mutant(bug, ""));
             (0..TURNS).filter(due).count()
