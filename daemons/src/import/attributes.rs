@@ -12,7 +12,7 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
 
-/// On the top of a target into which files were moved.
+/// On each directory into which files were moved, because a mount may show none of those above it.
 pub const MOVED: &str = "user.mooseng.moved";
 
 /// The error of a comparison.
@@ -47,6 +47,17 @@ pub fn xattrs(path: &Path, found: &Stat) -> io::Result<Xattrs> {
         all => all?,
     };
     all.retain(|name, _| is_kept(name));
+    with_acls(all, path, found)
+}
+
+/// Whether two inodes of one mode have the same ACLs.
+pub fn has_same_acls(source: (&Path, &Stat), target: (&Path, &Stat)) -> io::Result<bool> {
+    let acls = |(path, found)| with_acls(Xattrs::new(), path, found);
+    Ok(acls(source)? == acls(target)?)
+}
+
+/// Gives these attributes of an inode its ACLs in one form.
+fn with_acls(mut all: Xattrs, path: &Path, found: &Stat) -> io::Result<Xattrs> {
     // Filesystems write one ACL in several ways, and some show the mode as one.
     let kinds = usize::from(!found.is_symlink()) + usize::from(found.is_dir());
     for name in [acl::ACCESS, acl::DEFAULT].into_iter().take(kinds) {
@@ -82,11 +93,6 @@ pub fn looks_alike(one: &Stat, other: &Stat) -> bool {
     shape(one) == shape(other)
         && (one.uid, one.gid) == (other.uid, other.gid)
         && (one.mode == other.mode || one.is_symlink())
-}
-
-/// Gives the target, whose attributes are `is`, those of the source.
-pub fn copy((source, found): (&Path, &Stat), (target, is): (&Path, &Stat)) -> io::Result<()> {
-    set(target, (is, &xattrs(target, is)?), (found, &xattrs(source, found)?))
 }
 
 /// Changes the target's attributes from the first pair to the second.

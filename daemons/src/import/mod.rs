@@ -5,8 +5,11 @@
 //! goes only after its copy is durable.
 
 mod attributes;
+mod conflicts;
 mod content;
+mod deleting;
 mod entry;
+mod excluded;
 mod ledger;
 mod moosefs;
 mod names;
@@ -22,7 +25,10 @@ use crate::api::Locator;
 use crate::cli::out::{self, say};
 use crate::cli::wait;
 use crate::fail::Fail;
+use conflicts::Conflicts;
+use deleting::Preview;
 use entry::Entry;
+use excluded::Excluded;
 use ledger::{Key, Ledger, Record};
 use mooseng_core::seam::paths::{Entered, Stat, system};
 use mooseng_core::seam::{Mutex, wall_ns};
@@ -45,7 +51,7 @@ pub(crate) struct Args {
     source: PathBuf,
     /// A directory on a MooseNG mount that gets the source's entries; made if it is missing
     target: PathBuf,
-    /// Only print the plan
+    /// Only print the plan, and the names that --delete would remove
     #[arg(long, short = 'n')]
     dry_run: bool,
     /// The mfsexports.cfg of the source's master
@@ -63,6 +69,17 @@ pub(crate) struct Args {
     /// Change nothing, but compare all bytes and attributes of both sides
     #[arg(long, group = "manner")]
     verify: bool,
+    /// For the last pass: also compare the bytes of files whose times have not changed, so that
+    /// exit code 0 means that both sides are equal
+    #[arg(long, conflicts_with_all = ["verify", "move"])]
+    exact: bool,
+    /// Also replace and remove what has changed in the target, and let --delete remove most of a
+    /// target that no earlier pass is on record for
+    #[arg(long, conflicts_with = "verify")]
+    force: bool,
+    /// Neither copy nor remove the names that match, such as '*.tmp' or /scratch; can be repeated
+    #[arg(long, value_name = "PATTERN")]
+    exclude: Vec<String>,
     /// Do one of several parts, such as 2/3; other machines do the others
     #[arg(long, value_name = "K/N", default_value = "1/1", value_parser = part)]
     part: (u32, u32),
@@ -93,10 +110,11 @@ struct Source {
     filesystem: String,
     /// Its path from MooseFS's root on, if that is to be asked.
     in_moosefs: Option<PathBuf>,
+    excluded: Excluded,
 }
 
 impl Source {
-    fn at(args: &Args) -> io::Result<Source> {
+    fn at(args: &Args, excluded: Excluded) -> io::Result<Source> {
         let real = args.source.canonicalize()?;
         let top = hold(&real)?;
         let mount = mooseng_fuse::mountinfo::containing(&real)?.ok_or(io::ErrorKind::NotFound)?;
@@ -129,6 +147,7 @@ impl Source {
             real,
             top,
             in_moosefs,
+            excluded,
         })
     }
 }
@@ -191,8 +210,8 @@ fn open_ledger(args: &Args, source: &Source, target: &Path) -> Result<Ledger, Fa
         "import-{}",
         hex(&fingerprint(id().map_err(|e| Fail::at(target, e))?.as_bytes())[..8])
     ));
-    Ledger::open(Some(&*file).filter(|it| it.exists() || !args.verify)).map_err(|error| match error
-    {
+    let is_kept = file.exists() || !(args.verify || args.dry_run);
+    Ledger::open(is_kept.then_some(&file)).map_err(|error| match error {
         redb::Error::DatabaseAlreadyOpen => {
             Fail::at(target, "the same import is running: wait for its end")
         }
@@ -248,10 +267,56 @@ fn known_plan(args: &Args, source: &Source, ledger: &Ledger) -> Result<Option<Pl
     }
 }
 
+/// Prints what `--delete` would remove, and with `--json` the plan.
+fn end_dry_run(
+    args: &Args,
+    json: bool,
+    plan: &Plan,
+    (source, target): (&Source, &Path),
+) -> Result<(), Fail> {
+    let of_target = |e| Fail::at(&args.target, e);
+    if !args.delete || !target.exists() {
+        json.then(|| out::json(&serde_json::json!({ "plan": plan })));
+        return Ok(());
+    }
+    // A running import has locked its ledger. Without that the list has the conflicts too.
+    let ledger = open_ledger(args, source, target)
+        .or_else(|_| Ledger::open(None).map_err(|e| Fail::at(&args.target, e)))?;
+    let preview =
+        Preview::of(args, (&source.top, target), &ledger, &source.excluded).map_err(of_target)?;
+    match json {
+        true => out::json(&serde_json::json!({ "plan": plan, "delete": preview })),
+        false => say!("delete    {} of the target's {} names", preview.deleted, preview.names),
+    }
+    Ok(())
+}
+
+/// Records when the first pass began. Refuses a `--delete` that would empty another source's
+/// target, which is how a mount point without its filesystem looks.
+fn begin(args: &Args, (source, target): (&Source, &Path), ledger: &Ledger) -> io::Result<()> {
+    if args.verify {
+        return Ok(());
+    }
+    if ledger.get(Key::Vetted).is_none() {
+        let is_empty = target.read_dir()?.next().is_none();
+        if args.delete && !args.force && !is_empty {
+            Preview::of(args, (&source.top, target), ledger, &source.excluded)?.vet()?;
+        }
+        if args.delete || is_empty {
+            ledger.put(Key::Vetted, Record::default());
+        }
+    }
+    if ledger.get(Key::Begun).is_none() {
+        ledger.put(Key::Begun, Record { ctime_ns: wall_ns().cast_signed(), ..Record::default() });
+    }
+    Ok(())
+}
+
 pub(crate) fn run(locator: &Locator, json: bool, args: &Args) -> Result<(), Fail> {
     let of_source = |e| Fail::at(&args.source, e);
     let of_target = |e| Fail::at(&args.target, e);
-    let source = Source::at(args).map_err(of_source)?;
+    let excluded = Excluded::parse(&args.exclude, &args.source).map_err(Fail::usage)?;
+    let source = Source::at(args, excluded).map_err(of_source)?;
     let clock = Clock::new();
     let (target, is_moved) = vet_target(args, &source).map_err(of_target)?;
     let ledger = (target.exists() && !args.dry_run)
@@ -278,11 +343,11 @@ pub(crate) fn run(locator: &Locator, json: bool, args: &Args) -> Result<(), Fail
     }
     (is_new && !json).then(|| plan.print(&args.target));
     if args.dry_run {
-        json.then(|| out::json(&serde_json::json!({ "plan": plan })));
-        return Ok(());
+        return end_dry_run(args, json, &plan, (&source, &target));
     }
     std::fs::create_dir_all(&target).map_err(of_target)?;
     let ledger = ledger.map_or_else(|| open_ledger(args, &source, &target), Ok)?;
+    begin(args, (&source, &target), &ledger).map_err(of_target)?;
     let save = |plan: &Plan| {
         ledger.put(Key::Plan, Record { data: serde_json::to_vec(plan)?, ..Record::default() });
         ledger.commit(&target)
@@ -295,6 +360,8 @@ pub(crate) fn run(locator: &Locator, json: bool, args: &Args) -> Result<(), Fail
         args,
         plan: &plan,
         ledger: &ledger,
+        conflicts: Conflicts::new(args, &ledger),
+        excluded: &source.excluded,
         clock: &clock,
         source: &source.top,
         target: hold(&target).map_err(of_target)?,
@@ -324,19 +391,14 @@ impl Pass<'_> {
     fn run(self, is_moved: bool) -> io::Result<Counts> {
         let source = &self.source.path;
         let target = &self.target.path;
-        if self.args.r#move {
-            system().set_xattr(target, attributes::MOVED.as_bytes(), Some(b"1"))?;
-        }
         let mut top = Entry::new(".".into(), system().stat(source)?);
         if !self.is_recorded(&top.found, &system().stat(target)?) {
             std::thread::sleep(self.clock.saw(top.found.ctime_ns));
             top.class =
                 (self.plan.classes.len() > 1).then(|| moosefs::class_of(source)).transpose()?;
         }
-        let top = pass::Copy {
-            is_moved: is_moved || self.args.r#move,
-            ..self.enter(top, target, false, None)?
-        };
+        let mut top = self.enter(top, target, false, None)?;
+        top.is_moved |= is_moved;
         self.clean((Path::new(""), source), &top)?;
         std::thread::scope(|scope| {
             let (_running, ended) = std::sync::mpsc::channel::<()>();
@@ -372,11 +434,17 @@ fn print(args: &Args, it: &Counts) {
     }
 }
 
-fn verdict(args: &Args, Counts { failed, changed, stopped, .. }: &Counts) -> Result<(), Fail> {
+fn verdict(args: &Args, counts: &Counts) -> Result<(), Fail> {
+    let Counts { failed, changed, conflicts, stopped, .. } = counts;
     Err(Fail::new(match stopped {
         Some(why) => {
             format!("the import has stopped: {why}; the same command goes on when that is mended")
         }
+        None if *conflicts > 0 => format!(
+            "{conflicts} names have changed in the target and stay, and {} others need another pass: \
+             move the conflicts away or --exclude them, or let --force replace them",
+            failed + changed
+        ),
         None if failed + changed == 0 => return Ok(()),
         None if args.verify => format!(
             "{} names differ or cannot be read: remove their copies, and import again",

@@ -17,8 +17,12 @@ use std::{fs, sync::atomic::Ordering::Relaxed};
 
 impl Pass<'_> {
     /// Whether the ledger says that the target's inode is a copy of the source's, as that is now.
+    /// It says nothing about ACLs.
     pub fn is_recorded(&self, found: &Stat, is: &Stat) -> bool {
-        looks_alike(found, is)
+        // MooseFS leaves both times as they are when a file with an mtime in the future is written.
+        let times_tell = found.mtime_ns <= found.ctime_ns && !self.args.exact;
+        times_tell
+            && looks_alike(found, is)
             && self
                 .ledger
                 .get(Key::Copy(is.ino))
@@ -38,6 +42,9 @@ impl Pass<'_> {
         let source = dir.source.path.join(&entry.name);
         let found = &entry.found;
         if self.is_recorded(found, is) {
+            if !attributes::has_same_acls((&source, found), (target, is))? {
+                self.conflicts.copy_attributes((&source, found), (target, is))?;
+            }
             return Ok(true);
         }
         let known = self.ledger.get(Key::Copy(is.ino));
@@ -48,7 +55,7 @@ impl Pass<'_> {
         if !is_own || shape(found) != shape(is) || !self.has_content((&source, entry), target)? {
             return Ok(false);
         }
-        attributes::copy((&source, found), (target, is))?;
+        self.conflicts.copy_attributes((&source, found), (target, is))?;
         if let Some(class) = self.own_class(dir, entry) {
             let number = crate::api::class_number(target, &class).map_err(io::Error::other)?;
             system().set_xattr(target, CONVERT.as_bytes(), Some(number.to_string().as_bytes()))?;
@@ -93,6 +100,9 @@ impl Pass<'_> {
                 "it would replace a file that --move may have moved: rename or remove one of the two",
             ));
         }
+        if let Some(old) = old.as_ref().filter(|_| !is_right) {
+            self.conflicts.vet((&target, old), Some(&entry.found))?;
+        }
         let mut slot = None;
         for key in (0..).map(|nth| Key::Linked(entry.found.ino, nth)).take_while(|_| is_linked) {
             let Some(first) = self.ledger.get(key) else {
@@ -111,7 +121,7 @@ impl Pass<'_> {
                 ),
             }
         }
-        let put = || self.put(dir, entry, |new| self.make(dir, entry, new));
+        let put = || self.put(dir, entry, old.is_some(), |new| self.make(dir, entry, new));
         let copy = match old.as_ref().filter(|_| is_right).map_or_else(put, |it| Ok(it.ino)) {
             // The source's quota has room for only one of the two versions.
             Err(error)
@@ -120,6 +130,7 @@ impl Pass<'_> {
                         .as_ref()
                         .is_some_and(|it| self.ledger.get(Key::Copy(it.ino)).is_some()) =>
             {
+                self.conflicts.vet((&target, &system().stat(&target)?), Some(&entry.found))?;
                 fs::remove_file(&target).and_then(|()| put())?
             }
             copy => copy?,
@@ -149,7 +160,7 @@ impl Pass<'_> {
         let Some(is) = present(&first)?.filter(is_of_it) else { return Ok(false) };
         let is_right = self.adopt(dir, entry, (&first, &is))?;
         if is_right && old.is_none_or(|old| old.ino != is.ino) {
-            self.put(dir, entry, |new| system().link(&first, new))?;
+            self.put(dir, entry, old.is_some(), |new| system().link(&first, new))?;
         }
         Ok(is_right)
     }
@@ -159,6 +170,7 @@ impl Pass<'_> {
         &self,
         dir: &Place,
         entry: &Entry,
+        had_copy: bool,
         make: impl FnOnce(&Path) -> io::Result<T>,
     ) -> io::Result<T> {
         let new = dir.own.target.path.join(format!(
@@ -166,8 +178,16 @@ impl Pass<'_> {
             self.unfinished,
             self.next_name.fetch_add(1, Relaxed)
         ));
-        let made = make(&new)
-            .and_then(|it| fs::rename(&new, dir.own.target.path.join(&entry.name)).map(|()| it));
+        let target = dir.own.target.path.join(&entry.name);
+        // A user may have made or changed the name while the bytes were copied.
+        let rename = || {
+            let old = if had_copy { present(&target)? } else { None };
+            if let Some(old) = &old {
+                self.conflicts.vet((&target, old), Some(&entry.found))?;
+            }
+            system().rename(&new, &target, old.is_some())
+        };
+        let made = make(&new).and_then(|it| rename().map(|()| it));
         made.inspect(|_| self.tally.counts.lock().copied += 1)
             .inspect_err(|_| drop(fs::remove_file(&new)))
     }
@@ -206,6 +226,8 @@ impl Pass<'_> {
             || vet_unchanged(&source, found),
             |from| attributes::vet_open(&from, found),
         )?;
+        self.conflicts.claim(is.ino, found)?;
+        self.conflicts.leave(is.ino, found, &wanted);
         self.record(found, is.ino, false);
         Ok(is.ino)
     }

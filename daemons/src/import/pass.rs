@@ -1,9 +1,10 @@
-//! One pass over the source: decides which names need work, and makes, cleans and finishes the
-//! directories.
+//! One pass over the source: decides which names need work, and makes and finishes the directories.
 
 use super::Args;
-use super::attributes::{self, differs, is_moved, vet_unchanged};
+use super::attributes::{self, differs, vet_unchanged};
+use super::conflicts::Conflicts;
 use super::entry::Entry;
+use super::excluded::Excluded;
 use super::ledger::{Key, Ledger, Record};
 use super::moosefs::{self, CHUNK_BYTES};
 use super::pace::{Clock, Rate, Room, Turns};
@@ -14,7 +15,6 @@ use mooseng_core::posix::xattrs::CLASS;
 use mooseng_core::seam::paths::{Entered, Stat, system};
 use mooseng_trees::walk::{self, Dir, Visitor};
 use mooseng_trees::{hold, present};
-use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -31,6 +31,8 @@ pub struct Pass<'a> {
     pub args: &'a Args,
     pub plan: &'a Plan,
     pub ledger: &'a Ledger,
+    pub conflicts: Conflicts<'a>,
+    pub excluded: &'a Excluded,
     pub clock: &'a Clock,
     /// The tops.
     pub source: &'a Entered,
@@ -69,7 +71,7 @@ impl Pass<'_> {
     }
 
     /// Whether this machine works on what these bytes name.
-    fn is_mine(&self, name: &[u8]) -> bool {
+    pub fn is_mine(&self, name: &[u8]) -> bool {
         let (nth, of) = self.args.part;
         of == 1
             || mooseng_core::trust::fingerprint(name)
@@ -107,7 +109,11 @@ impl Pass<'_> {
             self.ledger.put(Key::Copy(is.ino), new);
         }
         found.mtime_ns = mtime_ns.unwrap_or(found.mtime_ns);
-        let is_moved = has(attributes::MOVED.as_bytes()) || above.is_some_and(|it| it.is_moved);
+        let is_marked = has(attributes::MOVED.as_bytes());
+        if self.args.r#move && !is_marked {
+            system().set_xattr(&target.path, attributes::MOVED.as_bytes(), Some(b"1"))?;
+        }
+        let is_moved = is_marked || self.args.r#move || above.is_some_and(|it| it.is_moved);
         // Another machine may finish the directory first.
         let passes_acl_on = has(acl::DEFAULT) || self.args.part.1 > 1;
         Ok(Copy { target, found, class, is_new, is_moved, passes_acl_on })
@@ -122,82 +128,16 @@ impl Pass<'_> {
                 Err(io::Error::other("the target has a mount point there"))
             }
             Some(old) if old.is_dir() != entry.found.is_dir() => {
-                match self.args.delete && !dir.own.is_moved {
-                    true => self.delete(&target, old.dev).map(|()| None),
-                    false => Err(differs(
-                        "the target has another kind of file there: move that away, or use --delete",
-                    )),
+                let may_delete = self.args.delete && !dir.own.is_moved;
+                if may_delete && self.delete(&dir.path.join(&entry.name), &target, old.dev)? {
+                    return Ok(None);
                 }
+                Err(differs(
+                    "the target has another kind of file there: move that away, or use --delete",
+                ))
             }
             old => Ok(old),
         }
-    }
-
-    fn delete(&self, target: &Path, device: u64) -> io::Result<()> {
-        let is = system().stat(target)?;
-        if is.dev != device || is.is_dir() && is_moved(target)? {
-            return Err(io::Error::other(
-                "the source lacks it, but it has a mount point or files of --move, which stay",
-            ));
-        }
-        if is.is_dir() {
-            let dir = hold(target)?;
-            dir.path.read_dir()?.try_for_each(|it| self.delete(&it?.path(), device))?;
-        }
-        system().remove(target, is.is_dir()).map(|()| self.tally.counts.lock().deleted += 1)
-    }
-
-    /// Removes the half copies of earlier passes, and removes or reports the names that the source
-    /// lacks.
-    pub fn clean(&self, (path, source): (&Path, &Path), copy: &Copy) -> io::Result<()> {
-        let minds = (self.args.delete || self.args.verify)
-            && !copy.is_moved
-            && self.is_mine(path.as_os_str().as_bytes());
-        let source = hold(source)?;
-        let device = system().stat(&copy.target.path)?.dev;
-        // A listing brings the answers about many names at once.
-        let listed =
-            minds.then(|| source.path.read_dir()).transpose()?.into_iter().flatten().take(10_000);
-        let listed = std::collections::BTreeSet::from_iter(
-            listed.map_while(Result::ok).map(|it| it.file_name()),
-        );
-        for entry in copy.target.path.read_dir()? {
-            let name = entry?.file_name();
-            let target = copy.target.path.join(&name);
-            let begins = |with: &str| name.as_bytes().starts_with(with.as_bytes());
-            let is_half = begins(if self.args.part.1 == 1 { UNFINISHED } else { &self.unfinished });
-            let is_gone = || {
-                !listed.contains(&name)
-                    && system()
-                        .stat(&source.path.join(&name))
-                        .is_err_and(|it| it.kind() == ErrorKind::NotFound)
-            };
-            let done = match (is_half || minds && !begins(UNFINISHED)) && is_gone() {
-                false => Ok(()),
-                true if self.args.verify => Err(differs("only the target has it")),
-                true if is_half => fs::remove_file(target),
-                // A source that has vanished lacks every name.
-                true => self
-                    .vet_source()
-                    .and_then(|()| self.delete(&target, device))
-                    .map(|()| self.miss_volumes(&path.join(&name))),
-            };
-            done.unwrap_or_else(|error| self.failed(&path.join(&name), error));
-        }
-        Ok(())
-    }
-
-    fn miss_volumes(&self, deleted: &Path) {
-        for path in self.plan.volumes.keys().map(Path::new).filter(|it| it.starts_with(deleted)) {
-            self.tally.list("note", path, "its volume is deleted; if it was renamed, the new directory has no quota and no export");
-        }
-    }
-
-    fn vet_source(&self) -> io::Result<()> {
-        let first = self.source.path.read_dir()?.next();
-        first
-            .ok_or_else(|| io::Error::new(ErrorKind::NotConnected, "the source has become empty"))?
-            .map(drop)
     }
 
     /// Asks MooseFS what stat(2) does not tell.
@@ -258,6 +198,19 @@ impl Pass<'_> {
         })
     }
 
+    /// Whether an entry needs no work. A directory's rights are compared when it is finished.
+    fn is_done(&self, dir: &Place, Entry { name, found, .. }: &Entry) -> io::Result<bool> {
+        let source = dir.source.path.join(name);
+        let target = dir.own.target.path.join(name);
+        let is = system().stat(&target)?;
+        let is_recorded = self.is_recorded(found, &is);
+        if !is_recorded || found.is_dir() {
+            return Ok(is_recorded);
+        }
+        // MooseFS leaves the ctime as it is when an ACL changes.
+        Ok(found.nlink == is.nlink && attributes::has_same_acls((&source, found), (&target, &is))?)
+    }
+
     /// Brings the small files up to date. Returns the entries that need a turn of their own.
     fn visit_batch(&self, dir: &Place, entries: Vec<walk::Entry>) -> io::Result<Vec<Entry>> {
         let has_dir = self.is_mine(dir.path.as_os_str().as_bytes());
@@ -266,16 +219,13 @@ impl Pass<'_> {
         for entry in entries.into_iter().map(|it| Entry::new(it.name, it.found)) {
             let found = &entry.found;
             self.clock.saw(found.ctime_ns);
+            if self.excluded.has(&dir.path, &entry.name, found.is_dir()) {
+                continue;
+            }
             let is_mine = found.is_dir()
                 || if found.nlink > 1 { self.is_mine(&found.ino.to_le_bytes()) } else { has_dir };
             let may_skip = !(dir.own.is_new || self.args.verify || self.args.r#move);
-            let is_done = |is: Stat| {
-                self.is_recorded(found, &is) && (found.is_dir() || found.nlink == is.nlink)
-            };
-            match !is_mine
-                || may_skip
-                    && system().stat(&dir.own.target.path.join(&entry.name)).is_ok_and(is_done)
-            {
+            match !is_mine || may_skip && self.is_done(dir, &entry).unwrap_or(false) {
                 _ if found.dev != dir.own.found.dev && found.is_dir() => self.tally.list(
                     "note",
                     &dir.path.join(&entry.name),
@@ -331,8 +281,10 @@ impl Pass<'_> {
             return self
                 .compare((source, &Entry::new(Default::default(), found.clone())), target)
                 .map(drop);
-        } else if !self.is_recorded(found, &is) {
-            attributes::copy((source, found), (target, &is))?;
+        } else if !self.is_recorded(found, &is)
+            || !attributes::has_same_acls((source, found), (target, &is))?
+        {
+            self.conflicts.copy_attributes((source, found), (target, &is))?;
             let old = self.ledger.get(Key::Copy(is.ino)).unwrap_or_default();
             self.ledger.put(
                 Key::Copy(is.ino),
@@ -372,7 +324,7 @@ impl Visitor for Pass<'_> {
     }
 
     fn is_exact(&self) -> bool {
-        self.args.delete || self.args.r#move || self.args.verify
+        self.args.delete || self.args.r#move || self.args.verify || self.args.exact
     }
 
     fn has_stopped(&self) -> bool {

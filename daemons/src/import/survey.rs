@@ -28,6 +28,7 @@ impl Visitor for Survey<'_> {
     type Single = Entry;
 
     fn batch(&self, dir: &Dir<()>, mut entries: Vec<Entry>) -> io::Result<Vec<Entry>> {
+        entries.retain(|it| !self.source.excluded.has(&dir.path, &it.name, it.found.is_dir()));
         for Entry { found, .. } in &entries {
             self.clock.saw(found.ctime_ns);
             self.tally.passed(found, 0);
@@ -165,7 +166,7 @@ pub fn run(args: &Args, source: &Source, cluster: &Cluster, clock: &Clock) -> io
         lines
             .into_iter()
             .flatten()
-            .try_for_each(|(number, line)| plan.add_export((&source.top, prefix), number, line))?;
+            .try_for_each(|(number, line)| plan.add_export((source, prefix), number, line))?;
         plan.add_flags(top)?;
     }
     let may_split = linked > 0 && plan.volumes.keys().any(|path| !path.is_empty());
@@ -290,13 +291,17 @@ impl Plan {
     /// `prefix` is the source's path in MooseFS.
     fn add_export(
         &mut self,
-        (top, prefix): (&Entered, &Path),
+        (source, prefix): (&Source, &Path),
         number: usize,
         line: exports::Line,
     ) -> io::Result<()> {
         let lost = match line.path.as_ref().map(|it| it.strip_prefix(prefix)) {
             None => vec!["all of it, because the trash needs no mount here".to_owned()],
-            Some(Ok(path)) if self.volume(top, path)?.is_some() => {
+            Some(_) if let Some(why) = line.refusal => vec![format!("all of it, because {why}")],
+            Some(Ok(path)) if source.excluded.covers(path) => {
+                vec!["all of it, because its directory is excluded".to_owned()]
+            }
+            Some(Ok(path)) if self.volume(&source.top, path)?.is_some() => {
                 // The name stays when lines are added to the file.
                 let hash = hex(&fingerprint(
                     format!("{} {:?} {:?}", self.filesystem, line.path, line.rights).as_bytes(),

@@ -28,6 +28,8 @@ pub struct Counts {
     pub changed: u64,
     /// Names with an error, or for `--verify` with a difference.
     pub failed: u64,
+    /// Names that have changed in the target, and stay as they are.
+    pub conflicts: u64,
     /// The error that has ended the pass.
     pub stopped: Option<String>,
 }
@@ -82,6 +84,10 @@ impl Tally {
         if matches!(error.kind(), Interrupted | NotFound | UnexpectedEof) {
             self.counts.lock().changed += 1;
             return self.list("changed", path, "it has changed or gone meanwhile");
+        }
+        if error.kind() == super::conflicts::CONFLICT {
+            self.counts.lock().conflicts += 1;
+            return self.list("conflict", path, "it was made or changed in the target, and stays");
         }
         self.counts.lock().failed += 1;
         self.list(if error.kind() == InvalidData { "differs" } else { "failed" }, path, &error);

@@ -1,4 +1,5 @@
-//! Reads `mfsexports.cfg`. No result or error has a password.
+//! Reads `mfsexports.cfg` as MooseFS does, so that no export gets more rights than it had. No result
+//! or error has a password.
 
 use crate::units;
 use ipnet::{Ipv4Net, Ipv4Subnets};
@@ -8,7 +9,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
 /// The options that have no counterpart here.
-const LOST: [&str; 13] = [
+const LOST: [&str; 12] = [
     "admin",
     "canchangequota",
     "ignoregid",
@@ -21,7 +22,6 @@ const LOST: [&str; 13] = [
     "maxtrashtime",
     "mintrashretention",
     "maxtrashretention",
-    "disable",
 ];
 
 #[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
@@ -40,6 +40,8 @@ pub struct Line {
     pub path: Option<PathBuf>,
     pub rights: Rights,
     pub lost: Vec<String>,
+    /// Why any export for this line would give more rights than MooseFS did.
+    pub refusal: Option<&'static str>,
 }
 
 /// Each line that is no comment, with its number.
@@ -47,12 +49,8 @@ pub fn parse(file: &[u8]) -> Vec<(usize, Result<Line, String>)> {
     let lines =
         file.strip_prefix("\u{feff}".as_bytes()).unwrap_or(file).split(|byte| *byte == b'\n');
     let one = |(number, text): (usize, &[u8])| {
-        let words = Vec::from_iter(
-            text.split(u8::is_ascii_whitespace)
-                .filter(|it| !it.is_empty())
-                .take_while(|it| it[0] != b'#'),
-        );
-        (!words.is_empty()).then(|| (number, line(&words)))
+        let words = Vec::from_iter(text.split(u8::is_ascii_whitespace).filter(|it| !it.is_empty()));
+        words.first().is_some_and(|it| it[0] != b'#').then(|| (number, line(&words)))
     };
     (1..).zip(lines).filter_map(one).collect()
 }
@@ -94,20 +92,35 @@ fn line(words: &[&[u8]]) -> Result<Line, String> {
     let mut rights =
         Rights { from: from.iter().map(Ipv4Net::to_string).collect(), ..Rights::default() };
     let mut lost = Vec::new();
-    for (nth, option) in (1..)
-        .zip(String::from_utf8_lossy(&options.join(&b',')).split(',').filter(|it| !it.is_empty()))
-    {
+    let mut refusal = None;
+    let mut is_in_comment = false;
+    // Only commas part the options, and a comment counts as a part of the option before it.
+    let options = options.join(&b' ');
+    let options = String::from_utf8_lossy(&options);
+    for (nth, option) in (1..).zip(options.split(',').map(str::trim).filter(|it| !it.is_empty())) {
+        let follows_comment = is_in_comment;
+        is_in_comment |= option.starts_with('#') || option.contains(" #");
         match option.split_once('=').unwrap_or((option, "")) {
+            _ if option.starts_with('#') => {}
+            (name, _) if name.contains(' ') && !follows_comment => {
+                lost.push(format!("option number {nth}, which MooseFS ignores for its blank"))
+            }
+            ("password", _) => rights.has_password = true,
+            ("disable", _) => refusal = Some("it disables operations"),
+            (_, value) if value.contains(' ') => {
+                refusal = Some("MooseFS refuses a value with a blank or a comment")
+            }
             ("ro" | "readonly", "") => rights.writes = false,
             ("rw" | "readwrite", "") => rights.writes = true,
             ("alldirs" | "dynamicip", "") => {}
-            ("password" | "md5pass", _) => rights.has_password = true,
+            ("md5pass", _) => rights.has_password = true,
             ("maproot", user) if matches!(user.split(':').next(), Some("0" | "root")) => {
                 rights.root = true
             }
             ("maproot", _) => lost.push(format!("{option} (root counts as uid 65534)")),
             ("mapall", user) => rights.all_as = Some(owner(user)?),
             (name, _) if LOST.contains(&name) => lost.push(option.to_owned()),
+            _ if follows_comment => {}
             _ => return Err(format!("its option number {nth} is unknown")),
         }
     }
@@ -125,7 +138,8 @@ fn line(words: &[&[u8]]) -> Result<Line, String> {
     if names.clone().any(|it| it == b"..") {
         return Err("its directory has `..`".to_owned());
     }
-    Ok(Line { path: (*path != b".").then(|| names.map(OsStr::from_bytes).collect()), rights, lost })
+    let path = (*path != b".").then(|| names.map(OsStr::from_bytes).collect());
+    Ok(Line { path, rights, lost, refusal })
 }
 
 #[cfg(test)]
@@ -134,7 +148,7 @@ mod tests {
 
     #[test]
     fn a_file_is_read_as_people_keep_it() {
-        let file = "\u{feff}# all\r\n\r\n 10.0.0.0-10.0.0.005\t/a//b/  rw, maproot=root,password=x#y,umask=022 # why\r\n* .\r\n10.1.2.3/255.255.0.0 / mapall=7:8";
+        let file = "\u{feff}# all\r\n\r\n 10.0.0.0-10.0.0.005\t/a//b/  rw, maproot=root,umask=022,password=x#y # why, not\r\n* .\r\n10.1.2.3/255.255.0.0 / mapall=7:8";
         let (numbers, lines): (Vec<_>, Vec<_>) = parse(file.as_bytes())
             .into_iter()
             .map(|(number, line)| (number, line.unwrap()))
@@ -143,13 +157,32 @@ mod tests {
         let rights = Rights { writes: true, root: true, all_as: None, has_password: true, from };
         assert_eq!(
             lines[0],
-            Line { path: Some("a/b".into()), rights, lost: vec!["umask=022".into()] }
+            Line {
+                path: Some("a/b".into()),
+                rights,
+                lost: vec!["umask=022".into()],
+                refusal: None
+            }
         );
         assert_eq!((numbers, &lines[1].path), (vec![3, 4, 5], &None));
         assert_eq!(
             lines[2].rights,
             Rights { all_as: Some((7, 8)), from: vec!["10.1.0.0/16".into()], ..Rights::default() }
         );
+    }
+
+    #[test]
+    fn a_line_gives_no_more_than_moosefs_did() {
+        let read = |options| parse(format!("* / {options}").as_bytes()).remove(0).1.unwrap();
+        for options in ["rw maproot=0", "rw # note", "password=my secret rw", "rw password=secret"]
+        {
+            let line = read(options);
+            assert!(!line.rights.writes && !line.rights.root, "{options}");
+            assert!(!format!("{line:?}").contains("secret"), "{options}");
+        }
+        for options in ["rw,maproot=0 # note", "rw,disable=unlink"] {
+            assert!(read(options).refusal.is_some(), "{options}");
+        }
     }
 
     #[test]
@@ -161,7 +194,6 @@ mod tests {
             "10.0.0.0/33 /",
             "* /.. rw",
             "* / pasword=secret",
-            "* / password=my secret",
         ] {
             assert!(
                 parse(text.as_bytes())[0].1.as_ref().is_err_and(|why| !why.contains("secret")),

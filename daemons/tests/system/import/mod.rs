@@ -24,6 +24,7 @@ fn run(name: &str, lines: &str) {
     let _mounts = ["ours", "witness"].map(|name| cluster.mount(name));
     let mut bash = Command::new("bash");
     bash.env("MOOSENG", program("mooseng"))
+        .env("MANUAL", concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guide/moosefs.md"))
         .env("TREE", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/import/tree.py"));
     let output = bash
         .args(["-euc", &[FUNCTIONS, lines].concat()])
@@ -61,6 +62,7 @@ list source > before; mkdir ours/top
 for time in 0.3 0.5 0.7 0.9; do killed $time source ours/top/new --move; done
 import source ours/top/new --move; test -z "$(find source ! -type d)"
 fails 'leave out --delete' source ours/top/new --delete
+/usr/bin/python3 -c 'import os; os.getxattr("witness/top/new/c", "user.mooseng.moved")'
 fails 'files of --move' source ours/top --delete
 echo later > source/first; fails 'may have moved' source ours/top/new --move
 list witness/top/new | diff before -
@@ -88,4 +90,62 @@ as_user touch witness/new/more || true; grep -q 'quota exceeded' out
 as_user ./copy quota witness/new; grep -q 'user 1234 .* 3 *3$' out; test "$(grep -c 'user 0' out)" = 0
 chown 0 ours/new/setuid; as_user touch witness/new/more"#;
     run("full", lines);
+}
+
+#[test]
+fn the_work_of_the_targets_users_stays() {
+    let lines = r#"
+import source ours/new
+echo work >> witness/new/a/1; echo work > saved; mv saved witness/new/a/2; echo work > witness/new/a/b/own
+chmod 600 witness/new/a/3; chmod 700 witness/new/a; echo work >> witness/new/a/b/4
+echo later > source/a/2; echo later > source/c/5; rm -r source/a/b
+import source ours/new --delete --dry-run; grep -q 'conflict: ours/new/a/b/own' out
+fails '6 names have changed in the target' source ours/new --delete
+cmp source/c/5 witness/new/c/5; test "$(ls witness/new/a/b | xargs)" = '4 own'
+test "$(cat witness/new/a/{1,2,b/4,b/own} | grep -ac work)" = 4; test "$(stat -c %a witness/new/a{,/3} | xargs)" = '700 600'
+import source ours/new --delete --exclude /a
+import source ours/new --delete --force; diff <(list source) <(list witness/new)
+echo work >> witness/new/c/6; rm -r state; fails 'conflict: source/c/6' source ours/new
+fails 'source/c/6' source ours/new --move; test -e source/c/6; grep -q work witness/new/c/6"#;
+    run("conflicts", lines);
+}
+
+#[test]
+fn delete_has_a_preview_and_spares_the_target_of_another_source() {
+    let lines = r#"
+import source ours/new --exclude '*.snap*' --exclude /a/b/; test ! -e witness/new/a/b
+import source ours/new; list source > before; mv source away; mkdir -p source/logs; rm -r state
+import source ours/new --delete --dry-run; grep -q 'would delete: ours/new/a/b/7' out
+fails 'whether the source is mounted' source ours/new --delete
+import source ours/new; fails 'whether the source is mounted' source ours/new --delete
+test -e witness/new/a/b/7
+import source ours/new --delete --force --exclude 7; test "$(find witness/new -type f | wc -l)" = 3
+fails 'give a pattern' source ours/new --exclude '[a'"#;
+    run("preview", lines);
+}
+
+#[test]
+fn changes_that_leave_the_times_alone_are_found() {
+    let lines = r#"
+truncate -s 9000 source/c/{1,2}
+coproc /usr/bin/python3 "$TREE" map source/c/1 source/c/2; read -u "${COPROC[0]}"
+touch -d tomorrow source/c/1; import source ours/new
+echo >&"${COPROC[1]}"; read -u "${COPROC[0]}"
+import source ours/new; cmp source/c/1 witness/new/c/1
+touch witness/new/more; fails 'only the target has it' source ours/new --exact; rm witness/new/more
+import source ours/new --exact; diff <(list source) <(list witness/new)"#;
+    run("times", lines);
+}
+
+#[test]
+fn the_manuals_way_back_keeps_the_files_that_were_not_moved() {
+    if !is_installed("rsync", "command -v rsync") {
+        return;
+    }
+    let lines = r#"
+list source | grep -c . > before
+import source ours/new --move --exclude c
+eval "$(grep -o -m 1 'rsync [^/]*' "$MANUAL") ours/new/ source/"
+list source | grep -c . | cmp before -"#;
+    run("back", lines);
 }

@@ -1,5 +1,5 @@
 """Makes, changes and lists trees for the trials of `mooseng import`, with which it shares no code. Needs root."""
-import os, random, socket, stat, struct, sys, time, zlib
+import mmap, os, random, socket, stat, struct, sys, time, zlib
 from pathlib import Path
 
 ACLS = ["system.posix_acl_access", "system.posix_acl_default"]
@@ -44,6 +44,15 @@ def change(top):
             pass
 
 
+def mapped(*paths):
+    """Writes through mappings now, and again after a line of input. The second write leaves the times alone."""
+    maps = [mmap.mmap(os.open(path, os.O_RDWR), 0) for path in paths]
+    for word in b"first", b"later":
+        for it in maps:
+            it[:5] = word
+        print(flush=True), sys.stdin.readline()
+
+
 def attribute(path, name):
     try:
         value = os.getxattr(path, name, follow_symlinks=False)
@@ -63,4 +72,4 @@ def listing(top):
         print(ascii([*shown, content, [(name, attribute(path, name)) for name in names]]))
 
 
-{"small": small, "make": make, "change": change, "list": listing}[sys.argv[1]](*sys.argv[2:])
+{"small": small, "make": make, "change": change, "map": mapped, "list": listing}[sys.argv[1]](*sys.argv[2:])

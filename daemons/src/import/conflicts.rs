@@ -1,0 +1,113 @@
+//! Tells the import's own copies from the work of the target's users, which no pass may revert.
+
+use super::attributes;
+use super::ledger::{Key, Ledger, Record};
+use mooseng_core::seam::paths::Stat;
+use mooseng_core::trust::fingerprint;
+use mooseng_trees::Xattrs;
+use std::io;
+use std::path::Path;
+
+/// The error for a name that has changed in the target.
+pub const CONFLICT: io::ErrorKind = io::ErrorKind::AlreadyExists;
+
+fn digest(bytes: &[u8]) -> u64 {
+    fingerprint(bytes)[..8].iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte))
+}
+
+/// A digest of what stat(2) shows of the content. The entries of a directory are judged one by one.
+fn content_of(it: &Stat) -> u64 {
+    let size = if it.is_file() { it.size } else { 0 };
+    let mtime_ns = if it.is_dir() { 0 } else { it.mtime_ns.cast_unsigned() };
+    digest([size, mtime_ns].map(u64::to_le_bytes).as_flattened())
+}
+
+/// A digest of the owner, the mode and the extended attributes, with the ACLs.
+fn rights_of(it: &Stat, xattrs: &Xattrs) -> u64 {
+    let mode = if it.is_symlink() { 0 } else { it.mode };
+    let mut bytes = [mode, it.uid, it.gid].map(u32::to_le_bytes).concat();
+    for (name, value) in xattrs {
+        bytes.extend([digest(name), digest(value)].map(u64::to_le_bytes).as_flattened());
+    }
+    digest(&bytes)
+}
+
+pub struct Conflicts<'a> {
+    ledger: &'a Ledger,
+    is_forced: bool,
+    /// When the first pass began, if no other part makes copies.
+    alone_since_ns: Option<i64>,
+}
+
+impl<'a> Conflicts<'a> {
+    pub fn new(args: &super::Args, ledger: &'a Ledger) -> Conflicts<'a> {
+        let begun = ledger.get(Key::Begun).filter(|_| args.part.1 == 1);
+        Conflicts { ledger, is_forced: args.force, alone_since_ns: begun.map(|it| it.ctime_ns) }
+    }
+
+    /// Claims an inode of the target whose rights are about to change, or that is about to get its
+    /// name. So the next pass does not take the work of a killed one for a user's.
+    pub fn claim(&self, copy: u64, found: &Stat) -> io::Result<()> {
+        self.ledger.claim(copy, content_of(found))
+    }
+
+    /// Records that an inode of the target has these attributes.
+    pub fn leave(&self, copy: u64, found: &Stat, xattrs: &Xattrs) {
+        let left = Record {
+            content: content_of(found),
+            rights: Some(rights_of(found, xattrs)),
+            ..Record::default()
+        };
+        self.ledger.put(Key::Left(copy), left);
+    }
+
+    /// Fails with [`CONFLICT`] if a user has made or changed this inode of the target. `found` is
+    /// the source's inode of the same name.
+    pub fn vet(&self, (target, is): (&Path, &Stat), found: Option<&Stat>) -> io::Result<()> {
+        let has_changed = match self.ledger.get(Key::Left(is.ino)) {
+            _ if self.is_forced => false,
+            Some(left) if left.content != content_of(is) => true,
+            Some(Record { rights: Some(rights), .. }) => {
+                rights != rights_of(is, &attributes::xattrs(target, is)?)
+            }
+            Some(_) => false,
+            None => !is.is_dir() && self.seems_changed(is, found),
+        };
+        if has_changed { Err(CONFLICT.into()) } else { Ok(()) }
+    }
+
+    /// Judges a file of which the ledger does not know how a pass has left it.
+    fn seems_changed(&self, is: &Stat, found: Option<&Stat>) -> bool {
+        let is_newer = found.is_some_and(|found| is.mtime_ns > found.mtime_ns);
+        match self.ledger.get(Key::Copy(is.ino)) {
+            // Version 0.4.0 has made the copy.
+            Some(copy) => match found {
+                Some(found) if (found.ino, found.ctime_ns) == (copy.source, copy.ctime_ns) => {
+                    !attributes::looks_alike(found, is)
+                }
+                _ => is_newer,
+            },
+            None => is_newer || self.alone_since_ns.is_some_and(|since| is.ctime_ns > since),
+        }
+    }
+
+    /// Gives an inode of the target the source's attributes, unless a user has changed it.
+    pub fn copy_attributes(
+        &self,
+        (source, found): (&Path, &Stat),
+        (target, is): (&Path, &Stat),
+    ) -> io::Result<()> {
+        let wanted = attributes::xattrs(source, found)?;
+        let present = attributes::xattrs(target, is)?;
+        let has_rights = rights_of(found, &wanted) == rights_of(is, &present);
+        if !has_rights {
+            self.vet((target, is), Some(found))?;
+            self.claim(is.ino, found)?;
+        }
+        if !has_rights || is.mtime_ns != found.mtime_ns {
+            attributes::set(target, (is, &present), (found, &wanted))?;
+        }
+        self.leave(is.ino, found, &wanted);
+        Ok(())
+    }
+}

@@ -1,0 +1,239 @@
+//! The names that only the target has: removes them, reports them, or counts them beforehand.
+
+use super::Args;
+use super::attributes::{differs, is_moved};
+use super::conflicts::Conflicts;
+use super::excluded::Excluded;
+use super::ledger::{Key, Ledger};
+use super::pass::{Copy, Pass, UNFINISHED};
+use super::tally::Tally;
+use mooseng_core::seam::Mutex;
+use mooseng_core::seam::paths::{Entered, system};
+use mooseng_trees::walk::{self, Dir, Entry, Visitor};
+use mooseng_trees::{hold, present};
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::io::{self, ErrorKind};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+/// So many names of a source directory are taken from its listing. Others are looked up.
+const LISTED_MAX: usize = 10_000;
+
+fn begins(name: &OsStr, with: &str) -> bool {
+    name.as_bytes().starts_with(with.as_bytes())
+}
+
+impl Pass<'_> {
+    /// Removes a name of the target with all below it, except for conflicts and excluded names.
+    /// `path` begins at the top. Returns whether the name is gone.
+    pub fn delete(&self, path: &Path, target: &Path, device: u64) -> io::Result<bool> {
+        let is = system().stat(target)?;
+        if self.excluded.has(Path::new(""), path, is.is_dir()) {
+            return Ok(false);
+        }
+        if is.dev != device || is.is_dir() && is_moved(target)? {
+            return Err(io::Error::other(
+                "the source lacks it, but it has a mount point or files of --move, which stay",
+            ));
+        }
+        let mut is_empty = true;
+        if is.is_dir() {
+            let dir = hold(target)?;
+            for entry in dir.path.read_dir()? {
+                let entry = entry?;
+                let path = path.join(entry.file_name());
+                let deleted = self.delete(&path, &entry.path(), device);
+                is_empty &= deleted.map_err(|error| self.failed(&path, error)).unwrap_or(false);
+            }
+        } else if !begins(path.file_name().unwrap_or_default(), UNFINISHED) {
+            self.conflicts.vet((target, &is), None)?;
+        }
+        if is_empty {
+            system().remove(target, is.is_dir())?;
+            self.tally.counts.lock().deleted += 1;
+            self.miss_volume(path);
+        }
+        Ok(is_empty)
+    }
+
+    /// Removes the half copies of earlier passes, and removes or reports the names that the source
+    /// lacks.
+    pub fn clean(&self, (path, source): (&Path, &Path), copy: &Copy) -> io::Result<()> {
+        let minds = (self.args.delete || self.args.verify || self.args.exact)
+            && !copy.is_moved
+            && self.is_mine(path.as_os_str().as_bytes());
+        let source = hold(source)?;
+        let device = system().stat(&copy.target.path)?.dev;
+        // A listing brings the answers about many names at once.
+        let listing = minds.then(|| source.path.read_dir()).transpose()?;
+        let listed = listing.into_iter().flatten().take(LISTED_MAX).map_while(Result::ok);
+        let listed = BTreeSet::from_iter(listed.map(|it| it.file_name()));
+        let own_halves = if self.args.part.1 == 1 { UNFINISHED } else { &self.unfinished };
+        for entry in copy.target.path.read_dir()? {
+            let entry = entry?;
+            let name = entry.file_name();
+            let is_half = begins(&name, own_halves);
+            let is_gone = || {
+                !listed.contains(&name)
+                    && system()
+                        .stat(&source.path.join(&name))
+                        .is_err_and(|it| it.kind() == ErrorKind::NotFound)
+            };
+            if !(is_half || minds && !begins(&name, UNFINISHED)) || !is_gone() {
+                continue;
+            }
+            let done = if is_half && !self.args.verify {
+                std::fs::remove_file(entry.path())
+            } else if self.excluded.has(path, &name, entry.file_type()?.is_dir()) {
+                Ok(())
+            } else if self.args.delete {
+                // A source that has vanished lacks every name.
+                let delete = |()| self.delete(&path.join(&name), &entry.path(), device);
+                self.vet_source().and_then(delete).map(drop)
+            } else {
+                Err(differs("only the target has it"))
+            };
+            done.unwrap_or_else(|error| self.failed(&path.join(&name), error));
+        }
+        Ok(())
+    }
+
+    fn miss_volume(&self, deleted: &Path) {
+        if deleted.to_str().is_some_and(|path| self.plan.volumes.contains_key(path)) {
+            let text = "its volume is deleted; if it was renamed, the new directory has no quota and no export";
+            self.tally.list("note", deleted, text);
+        }
+    }
+
+    fn vet_source(&self) -> io::Result<()> {
+        let first = self.source.path.read_dir()?.next();
+        first
+            .ok_or_else(|| io::Error::new(ErrorKind::NotConnected, "the source has become empty"))?
+            .map(drop)
+    }
+}
+
+/// What `--delete` would do.
+#[derive(Default, serde::Serialize)]
+pub struct Preview {
+    /// Of the target, with its directories.
+    pub names: u64,
+    /// Those that the source lacks.
+    pub deleted: u64,
+    /// Those of them that no recorded pass has made.
+    pub unrecorded: u64,
+}
+
+impl Preview {
+    /// Walks the target. A dry run lists each name that would go.
+    pub fn of(
+        args: &Args,
+        (source, target): (&Entered, &Path),
+        ledger: &Ledger,
+        excluded: &Excluded,
+    ) -> io::Result<Preview> {
+        let counter = Counter {
+            is_listing: args.dry_run,
+            device: system().stat(target)?.dev,
+            ledger,
+            excluded,
+            conflicts: Conflicts::new(args, ledger),
+            tally: Tally::new(&args.target, 0, 0),
+            preview: Mutex::default(),
+        };
+        walk::run(&counter, target, Some(source.clone()), args.threads.into())?;
+        counter.tally.bar.finish_and_clear();
+        let stopped = counter.tally.counts.lock().stopped.take();
+        let preview = std::mem::take(&mut *counter.preview.lock());
+        stopped.map_or(Ok(preview), |why| Err(io::Error::other(why)))
+    }
+
+    /// Fails if most of the target would go although no record says that it came from this source.
+    pub fn vet(&self) -> io::Result<()> {
+        if self.unrecorded * 2 <= self.names {
+            return Ok(());
+        }
+        Err(io::Error::other(format!(
+            "--delete would remove {} of its {} names, and no earlier pass is on record for them: \
+             see whether the source is mounted; --dry-run lists them, and --force removes them",
+            self.unrecorded, self.names
+        )))
+    }
+}
+
+struct Counter<'a> {
+    is_listing: bool,
+    device: u64,
+    ledger: &'a Ledger,
+    excluded: &'a Excluded,
+    conflicts: Conflicts<'a>,
+    tally: Tally,
+    preview: Mutex<Preview>,
+}
+
+impl Counter<'_> {
+    /// Whether the source has this entry of the target, as the same kind.
+    fn is_in_source(dir: &Dir<Option<Entered>>, entry: &Entry) -> io::Result<bool> {
+        let Some(source) = &dir.own else { return Ok(false) };
+        let found = present(&source.join(&entry.name))?;
+        Ok(found.is_some_and(|it| it.is_dir() == entry.found.is_dir()))
+    }
+
+    fn count(&self, dir: &Dir<Option<Entered>>, entry: &Entry) -> io::Result<()> {
+        let is = &entry.found;
+        self.preview.lock().names += 1;
+        if Self::is_in_source(dir, entry)? {
+            return Ok(());
+        }
+        if self.is_listing {
+            if !is.is_dir() {
+                self.conflicts.vet((&dir.source.join(&entry.name), is), None)?;
+            }
+            self.tally.list("would delete", &dir.path.join(&entry.name), "the source lacks it");
+        }
+        let is_recorded = self.ledger.get(Key::Copy(is.ino)).is_some();
+        let mut preview = self.preview.lock();
+        preview.deleted += 1;
+        preview.unrecorded += u64::from(!is_recorded);
+        Ok(())
+    }
+}
+
+impl Visitor for Counter<'_> {
+    /// The source's directory of the same path.
+    type Own = Option<Entered>;
+    type Single = Entry;
+
+    fn batch(&self, dir: &Dir<Self::Own>, mut entries: Vec<Entry>) -> io::Result<Vec<Entry>> {
+        entries.retain(|it| {
+            it.found.dev == self.device
+                && !begins(&it.name, UNFINISHED)
+                && !self.excluded.has(&dir.path, &it.name, it.found.is_dir())
+        });
+        for entry in entries.iter().filter(|it| !it.found.is_dir()) {
+            let path = || dir.path.join(&entry.name);
+            self.count(dir, entry).unwrap_or_else(|error| self.failed(&path(), error));
+        }
+        entries.retain(|it| it.found.is_dir());
+        Ok(entries)
+    }
+
+    fn single(&self, dir: &Dir<Self::Own>, entry: Entry) -> io::Result<Option<Self::Own>> {
+        if is_moved(&dir.source.join(&entry.name))? {
+            return Ok(None);
+        }
+        self.count(dir, &entry)?;
+        let is_in_source = Self::is_in_source(dir, &entry)?;
+        let source = dir.own.as_ref().filter(|_| is_in_source);
+        source.map(|it| hold(&it.join(&entry.name))).transpose().map(Some)
+    }
+
+    fn failed(&self, path: &Path, error: io::Error) {
+        self.tally.failed(path, error);
+    }
+
+    fn has_stopped(&self) -> bool {
+        self.tally.has_stopped()
+    }
+}
