@@ -1,7 +1,6 @@
 //! A client whose files are closed, and whose session ends, when the values for them are dropped.
 
-use crate::{Client, Handle, Manner};
-use bytes::Bytes;
+use crate::{Client, Handle};
 use futures_util::future::{Shared, join_all};
 use futures_util::{FutureExt, StreamExt};
 use mooseng_core::errno::Errno;
@@ -51,12 +50,17 @@ pub struct Connection {
     pub client: Arc<Client>,
     /// It holds at most the open handles.
     dropped: mpsc::UnboundedSender<Handle>,
-    /// By their handles, the accepted writes that wait for room in the client, or whose errors were
-    /// not reported yet.
+    /// By their handles, the steps of files that are under way, or whose errors were not reported
+    /// yet.
     behind: Arc<Mutex<BTreeMap<Handle, Behind>>>,
 }
 
-type Behind = Shared<BoxFuture<'static, Result<(), Errno>>>;
+/// A step that goes on without its caller.
+struct Behind {
+    ended: Shared<BoxFuture<'static, Result<(), Errno>>>,
+    /// The file whose content it changes; none for a step that only writes back.
+    changes: Option<InodeId>,
+}
 
 impl Connection {
     pub fn new(client: Arc<Client>) -> Connection {
@@ -77,13 +81,27 @@ impl Connection {
         OwnedFile { connection: self.clone(), inode: InodeId(inode), handle }
     }
 
-    /// Waits until the client has all accepted writes. Returns the first error that no file has
-    /// reported.
-    pub async fn settled(&self) -> Result<(), Errno> {
-        let all = Vec::from_iter(self.behind.lock().values().cloned());
-        let ended = join_all(all.clone()).await;
-        self.behind.lock().retain(|_, write| !all.iter().any(|it| it.ptr_eq(write)));
-        ended.into_iter().collect()
+    /// Waits for the steps that are under way.
+    pub async fn settled(&self) {
+        let all = Vec::from_iter(self.behind.lock().values().map(|it| it.ended.clone()));
+        join_all(all).await;
+    }
+
+    /// Waits for the steps that change this file, so that none comes after a later call. Returns
+    /// whether there were any.
+    pub async fn changed(&self, file: InodeId) -> bool {
+        let of_file = |it: &Behind| (it.changes == Some(file)).then(|| it.ended.clone());
+        let all = Vec::from_iter(self.behind.lock().values().filter_map(of_file));
+        !join_all(all).await.is_empty()
+    }
+
+    /// Takes the errors of steps that no file has reported, and returns the first one.
+    pub fn take_error(&self) -> Result<(), Errno> {
+        let mut first = Ok(());
+        self.behind.lock().retain(|_, step| {
+            step.ended.peek().inspect(|ended| first = first.and(**ended)).is_none()
+        });
+        first
     }
 }
 
@@ -99,21 +117,22 @@ impl OwnedFile {
         &self.connection.client
     }
 
-    /// Starts a write that goes on when the file is dropped. The last one must have ended.
-    pub fn write_behind(
+    /// Starts a step that goes on when its caller gives up, or when the file is dropped. `changes`
+    /// tells whether it changes the content. The last step must have ended.
+    pub fn begin_step<W: Future<Output = Result<(), Errno>> + Send + 'static>(
         self: Arc<OwnedFile>,
-        at: u64,
-        bytes: Bytes,
-        manner: Manner,
-    ) -> impl Future<Output = Result<(), Errno>> {
+        changes: bool,
+        work: W,
+    ) -> impl Future<Output = Result<(), Errno>> + use<W> {
         let (tell, told) = tokio::sync::oneshot::channel();
         let all = self.connection.behind.clone();
         let handle = self.handle;
         let ended = told.map(|told| told.unwrap_or(Err(Errno::EIO))).boxed().shared();
-        all.lock().insert(handle, ended.clone());
-        seam::spawn(async move {
-            let written = self.client().write_with(handle, at, bytes, manner).await;
-            let _ = tell.send(written.map(|_| drop(self.connection.behind.lock().remove(&handle))));
+        let changes = changes.then_some(self.inode);
+        all.lock().insert(handle, Behind { ended: ended.clone(), changes });
+        self.connection.client.runtime.clone().spawn_eager(async move {
+            let done = work.await;
+            let _ = tell.send(done.map(|()| drop(self.connection.behind.lock().remove(&handle))));
         });
         ended.inspect(move |_| drop(all.lock().remove(&handle)))
     }

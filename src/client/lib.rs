@@ -39,6 +39,7 @@ pub use ops::commands::volumes::{QUOTA, SNAPSHOTS_AFTER, VolumeQuestion};
 pub use ops::listing::{ListedEntry, OpenDir};
 pub use ops::locks::{LockFound, LockRequest};
 pub use ops::moving::{Destination, Donor};
+pub use ops::names::objects::commit_window;
 pub use ops::syncing::NotDurable;
 pub use types::*;
 
@@ -72,6 +73,8 @@ use writeback::{Mount, WriteBack};
 const RELEASED_EVERY: Duration = Duration::from_millis(500);
 /// How long [`Client::connect`] waits for the first session.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(30);
+/// Most small objects that are stored at once, with those whose requests were given up.
+const SMALL_OBJECTS_MAX: usize = 1024;
 
 /// The client side of one mount.
 pub struct Client {
@@ -100,6 +103,8 @@ pub struct Client {
     dir: OnceLock<String>,
     /// Whether it serves S3 instead.
     is_gateway: AtomicBool,
+    /// Bounds the small objects whose bytes are on their way.
+    small_objects: Arc<tokio::sync::Semaphore>,
     /// The directory that takes the place of the export's root.
     subdir: OnceLock<mooseng_core::ids::InodeId>,
     tasks: Mutex<Vec<tokio::task::JoinHandle<()>>>,
@@ -258,6 +263,7 @@ impl Client {
             sync_close: AtomicBool::new(false),
             dir: OnceLock::new(),
             is_gateway: AtomicBool::new(false),
+            small_objects: Arc::new(tokio::sync::Semaphore::new(SMALL_OBJECTS_MAX)),
             subdir: OnceLock::new(),
             tasks: Mutex::default(),
             keeping: Mutex::new(keeping),
@@ -317,6 +323,16 @@ impl Client {
         self.pool.close();
     }
 
+    /// Runs work to its end, also if the returned future is dropped or no longer polled.
+    pub fn detached<T: Send + 'static, W: Future<Output = Result<T, Errno>> + Send + 'static>(
+        &self,
+        work: W,
+    ) -> impl Future<Output = Result<T, Errno>> + use<T, W> {
+        let (tell, told) = tokio::sync::oneshot::channel();
+        self.runtime.spawn_eager(async move { _ = tell.send(work.await) });
+        async { told.await.unwrap_or(Err(Errno::EIO)) }
+    }
+
     /// The cluster that this client is connected to; all zeros if neither a master nor the
     /// configuration has named it.
     pub fn cluster(&self) -> Uuid {
@@ -354,6 +370,20 @@ impl Client {
         let cache = seam::blocking(move || DiskCache::open(&*disk, bytes_max, cluster)).await?;
         self.fetcher.disk.get_or_init(|| Arc::new(cache));
         Ok(())
+    }
+
+    /// Takes the cache on a disk from a stopped client of this process, which gives its memory up.
+    pub fn inherit_cache(&self, stopped: &Client) {
+        stopped.drop_caches();
+        if let Some(disk) = stopped.fetcher.disk.get() {
+            self.fetcher.disk.get_or_init(|| disk.clone());
+        }
+    }
+
+    /// Sets whether every change waits for the masters, and so is durable when its call returns.
+    /// Written bytes still need fsync.
+    pub fn set_sync_names(&self, waits: bool) {
+        self.masters.answers_late.store(waits, Ordering::Relaxed);
     }
 
     /// Drops all cached attributes, names, extents and data except uncommitted bytes, for

@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite, AsyncWriteExt, ReadBuf};
 /// How a step of a file has ended.
 enum Done {
     Read(Vec<Bytes>),
-    Written,
+    Changed,
     Flushed,
     /// The position is this one now.
     Moved(u64),
@@ -53,7 +53,8 @@ pub struct File {
     caller: Arc<Caller>,
     appends: bool,
     position: u64,
-    /// The step under way, whose caller may have given up. The lock only makes the file `Sync`.
+    /// The outcome of the step under way, whose caller may have given up. The step has a task of
+    /// its own, so that it holds nothing while no caller polls. The lock only makes the file `Sync`.
     step: Mutex<Option<BoxFuture<'static, Result<Done, Errno>>>>,
 }
 
@@ -69,11 +70,25 @@ impl File {
         }
     }
 
+    /// Begins a step whose outcome only this file needs.
     fn begin<F: Future<Output = Result<Done, Errno>> + Send + 'static>(
         &mut self,
         step: impl FnOnce(Arc<OwnedFile>) -> F,
     ) {
-        *self.step.get_mut() = Some(Box::pin(self.caller.runs(step(self.open.clone()))));
+        let step = self.caller.runs(step(self.open.clone()));
+        *self.step.get_mut() = Some(Box::pin(self.open.client().detached(step)));
+    }
+
+    /// Begins a step that changes the file or writes it back. If the file is dropped, its
+    /// filesystem reports an error of that step.
+    fn begin_writing<F: Future<Output = Result<(), Errno>> + Send + 'static>(
+        &mut self,
+        done: Done,
+        step: impl FnOnce(Arc<OwnedFile>) -> F,
+    ) {
+        let step = self.caller.runs(step(self.open.clone()));
+        let ended = self.open.clone().begin_step(matches!(done, Done::Changed), step);
+        *self.step.get_mut() = Some(Box::pin(async { ended.await.map(|()| done) }));
     }
 
     /// Ends the step under way; `None` if there is none.
@@ -103,24 +118,29 @@ impl File {
         refuse_if(!self.is_writable, Errno::EINVAL)?;
         let set =
             SetAttr { size: Some(size), kill_priv: self.caller.uid != 0, ..SetAttr::default() };
-        Ok(self
-            .caller
-            .runs(Box::pin(self.open.client().setattr(self.open.inode, set)))
-            .await
-            .map(drop)?)
+        self.begin_writing(Done::Changed, |open| async move {
+            open.client().setattr(open.inode, set).await.map(drop)
+        });
+        self.settle().await
     }
 
     /// Makes the file's bytes and its name durable, as fsync(2) does.
     pub async fn sync_all(&mut self) -> io::Result<()> {
         self.settle().await?;
-        Ok(self.open.client().fsync(self.open.handle, false).await?)
+        self.begin_writing(Done::Flushed, |open| async move {
+            open.client().fsync(open.handle, false).await
+        });
+        self.settle().await
     }
 
     /// Closes the file, and reports errors as close(2) does.
     pub async fn close(mut self) -> io::Result<()> {
         let flushed = self.flush().await;
-        self.open.client().release(self.open.handle).await;
-        flushed
+        self.begin(|open| async move {
+            open.client().release(open.handle).await;
+            Ok(Done::Flushed)
+        });
+        flushed.and(self.settle().await)
     }
 }
 
@@ -171,8 +191,10 @@ impl AsyncWrite for File {
             open.client().kill_priv(open.handle);
         }
         if open.client().write_buffered(open.handle, at, bytes, manner).transpose()?.is_none() {
-            let written = open.write_behind(at, Bytes::copy_from_slice(bytes), manner);
-            self.begin(|_| async { written.await.map(|()| Done::Written) });
+            let bytes = Bytes::copy_from_slice(bytes);
+            self.begin_writing(Done::Changed, |open| async move {
+                open.client().write_with(open.handle, at, bytes, manner).await.map(drop)
+            });
         }
         self.position = at + bytes.len() as u64;
         Poll::Ready(Ok(bytes.len()))
@@ -180,8 +202,8 @@ impl AsyncWrite for File {
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !matches!(ready!(self.poll_step(context))?, Some(Done::Flushed)) {
-            self.begin(|open| async move {
-                open.client().flush(open.handle).await.map(|()| Done::Flushed)
+            self.begin_writing(Done::Flushed, |open| async move {
+                open.client().flush(open.handle).await
             });
         }
         Poll::Ready(Ok(()))

@@ -5,6 +5,9 @@
 //! absolute targets of symbolic links. Calls fail as the system calls of Linux do, and
 //! [`io::Error::raw_os_error`] has their errno. EIO means that the cluster has not answered in
 //! time, or that the session has ended; the call may then have taken effect.
+//!
+//! Every call can be cancelled. Each of its steps is then whole or absent, and takes effect before
+//! the later calls with that path or that [`File`].
 
 mod attributes;
 mod caller;
@@ -110,16 +113,19 @@ impl Filesystem {
     /// # }
     /// ```
     pub async fn sync_all(&self) -> io::Result<()> {
-        let written = self.connection.settled().await;
-        Ok(self.client().sync_all().await.map_err(|lost| lost.errno).and(written)?)
+        self.connection.settled().await;
+        let synced = self.client().sync_all().await.map_err(|lost| lost.errno);
+        Ok(synced.and(self.connection.take_error())?)
     }
 
     /// [`Filesystem::sync_all`], and then ends the session of all clones. A program that exits
     /// without it may lose its latest changes, and others wait up to 10 s for the files that it has
     /// made.
     pub async fn close(self) -> io::Result<()> {
-        let written = self.connection.settled().await;
-        Ok(self.client().end().await.map_err(|lost| lost.errno).and(written)?)
+        self.connection.settled().await;
+        let client = self.connection.client.clone();
+        let end = async move { client.end().await.map_err(|lost| lost.errno) };
+        Ok(self.client().detached(end).await.and(self.connection.take_error())?)
     }
 
     fn client(&self) -> &Client {

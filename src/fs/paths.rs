@@ -95,6 +95,11 @@ impl Filesystem {
                     refuse_if(links > LINKS_MAX, Errno::ELOOP)?;
                     end.take(&client.readlink(InodeId(attr.inode)).await?, &mut left);
                 }
+                FileKind::Regular if left.is_empty() => {
+                    if self.connection.changed(InodeId(attr.inode)).await {
+                        end.attr = Some(client.getattr(InodeId(attr.inode)).await?);
+                    }
+                }
                 _ if left.is_empty() => {}
                 FileKind::Directory => end.above.push(std::mem::replace(&mut end.dir, attr)),
                 _ => return Err(Errno::ENOTDIR),

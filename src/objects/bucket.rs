@@ -106,6 +106,11 @@ impl Bucket {
         Bucket { path: [&self.path, key].concat(), ..self.clone() }
     }
 
+    /// Tells a key of this bucket from those of all buckets.
+    pub(super) fn place(&self, key: &str) -> (InodeId, String) {
+        (self.top, [&self.path, key].concat())
+    }
+
     /// Refuses all changes of a snapshot, and those of an anonymous caller.
     pub(super) fn vet_change(&self) -> Result<()> {
         refuse_if(self.is_anonymous, Errno::EACCES)?;
@@ -168,7 +173,7 @@ impl Bucket {
         self.describe(&attr, About { tags, ..about }).await
     }
 
-    async fn describe(&self, attr: &Attr, about: About) -> Result<()> {
+    pub(super) async fn describe(&self, attr: &Attr, about: About) -> Result<()> {
         self.vet_change()?;
         let inode = InodeId(attr.inode);
         let value = about.encode_to_vec();

@@ -5,7 +5,7 @@ use mooseng_core::errno::Errno;
 /// The outcome of an operation on objects.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// No object has changed, except perhaps after [`Error::Failed`] with EIO.
+/// No object has changed, except perhaps after [`Error::Late`], or [`Error::Failed`] with EIO.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum Error {
@@ -39,6 +39,8 @@ pub enum Error {
         "other clients have changed the object or its directories meanwhile: repeat the request"
     )]
     Changed,
+    #[error("the cluster has not stored the change within 25 s: repeat the request")]
+    Late,
     #[error("{0}")]
     Failed(Errno),
 }
@@ -49,6 +51,7 @@ impl From<Errno> for Error {
             Errno::EEXIST => Error::PreconditionFailed,
             Errno::ENODATA => Error::NoSuchKey,
             Errno::EISDIR | Errno::ENOTDIR => Error::Conflict,
+            Errno::ETIMEDOUT => Error::Late,
             other => Error::Failed(other),
         }
     }

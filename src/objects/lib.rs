@@ -1,4 +1,4 @@
-//! What the operations of S3 mean for files, without HTTP (invariants W1 to W4). A bucket is a
+//! What the operations of S3 mean for files, without HTTP (invariants W1 to W5). A bucket is a
 //! directory in the root of an export, and an object is a file below it.
 //!
 //! **Invariant:** a gateway keeps no state that matters. It takes no leases and no shares, so it
@@ -48,6 +48,15 @@ const UMASK: u32 = 0o022;
 /// Runs calls of the client as root, which the export may take for another user.
 fn as_gateway<'a, T>(calls: impl Future<Output = T> + Send + 'a) -> BoxFuture<'a, T> {
     Box::pin(as_user(0, calls))
+}
+
+/// The last step of a change is given up after this time (invariant W5). A proxy or a cut network
+/// may hide that the client has left, which SDKs do after 60 s.
+pub const STORED_WITHIN: std::time::Duration = std::time::Duration::from_secs(25);
+
+/// Runs the last step of a change.
+async fn in_time<T>(step: impl Future<Output = Result<T>>) -> Result<T> {
+    tokio::time::timeout(STORED_WITHIN, step).await.unwrap_or(Err(Error::Late))
 }
 
 /// Whether a directory of this name is a bucket.

@@ -33,6 +33,8 @@ pub struct Object {
     pub about: About,
     /// `None` for a directory.
     pub(super) open: Option<OwnedFile>,
+    /// See [`Bucket::place`].
+    pub(super) place: (mooseng_core::ids::InodeId, String),
 }
 
 impl Bucket {
@@ -45,7 +47,8 @@ impl Bucket {
         let (found, open) = self.follow(key, true).await?;
         let attr = found.attr.filter(|_| !found.etag.is_empty()).ok_or(Error::NoSuchKey)?;
         refuse_if(!found.is_readable, Errno::EACCES)?;
-        Ok(Object { attr, about: about(found.about, &found.etag), etag: found.etag, open })
+        let about = about(found.about, &found.etag);
+        Ok(Object { attr, about, etag: found.etag, open, place: self.place(key) })
     }
 }
 

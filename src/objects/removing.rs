@@ -3,7 +3,7 @@
 
 use super::bucket::vet_key;
 use super::writing::operation;
-use super::{ATTEMPTS_MAX, Bucket, Error, Listing, Result, Store, as_gateway};
+use super::{ATTEMPTS_MAX, Bucket, Error, Listing, Result, Store, as_gateway, in_time};
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{self, Condition, ObjectAction};
@@ -17,7 +17,7 @@ impl Bucket {
     pub async fn delete(&self, key: &str, condition: Condition) -> Result<()> {
         self.vet_change()?;
         match vet_key(key) {
-            Ok(()) => self.delete_any(key, condition).await,
+            Ok(()) => in_time(self.delete_any(key, condition)).await,
             Err(_) => self.head().await.and_then(|_| Ok(condition.vet("")?)),
         }
     }

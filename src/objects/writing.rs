@@ -2,7 +2,7 @@
 //! One operation of the masters then gives it its key (invariant W1).
 
 use super::bucket::vet_new_key;
-use super::{ATTEMPTS_MAX, Bucket, Error, Object, Result, UMASK, as_gateway};
+use super::{ATTEMPTS_MAX, Bucket, Error, Object, Result, UMASK, as_gateway, in_time};
 use bytes::Bytes;
 use mooseng_client::connection::OwnedFile;
 use mooseng_client::{Manner, NewFile, with_umask};
@@ -97,6 +97,16 @@ impl Bucket {
         about: About,
         condition: Condition,
     ) -> Result<Stored> {
+        in_time(self.put_small(key, bytes, about, condition)).await
+    }
+
+    async fn put_small(
+        &self,
+        key: &str,
+        bytes: Bytes,
+        about: About,
+        condition: Condition,
+    ) -> Result<Stored> {
         vet_new_key(key)?;
         self.vet_change()?;
         let found = self.place_of(key).await?;
@@ -149,7 +159,7 @@ impl Bucket {
     }
 
     /// Copies an object. Within one volume and class no bytes move. The copy has the headers, tags
-    /// and checksum of `about`.
+    /// and checksum of `about`. An object that is copied to its own key stays the same file.
     pub async fn copy(
         &self,
         source: &mut Object,
@@ -157,9 +167,41 @@ impl Bucket {
         about: About,
         condition: Condition,
     ) -> Result<Stored> {
+        let about = About { etag: source.etag.clone(), ..about };
+        if source.open.is_some() && source.place == self.place(key) {
+            return in_time(self.redescribe(source, key, about, condition)).await;
+        }
         let writer = self.begin(key, condition).await?;
         writer.copy_from(source, 0..source.attr.size, 0).await?;
-        writer.finish(About { etag: source.etag.clone(), ..about }).await
+        writer.finish(about).await
+    }
+
+    /// Replaces only the description, so that the file keeps its mode, its owner and its writers.
+    async fn redescribe(
+        &self,
+        object: &Object,
+        key: &str,
+        about: About,
+        condition: Condition,
+    ) -> Result<Stored> {
+        self.vet_change()?;
+        let client = self.store.client();
+        if !client.describes_objects() {
+            condition.vet(&object.etag)?;
+            self.describe(&object.attr, about.clone()).await?;
+            return Ok(Stored::new(object.attr, about));
+        }
+        let dir =
+            *self.find(key).await?.dirs.get(key.matches('/').count()).ok_or(Error::Changed)?;
+        let name = key.rsplit('/').next().unwrap_or(key);
+        let op = pb::ObjectOp {
+            inode: object.attr.inode,
+            ..self.described(operation(ObjectAction::Describe, dir, name), &about, &condition)
+        };
+        match as_gateway(client.change_object(op)).await {
+            Err(Errno::ENOENT | Errno::ESTALE) => Err(Error::Changed),
+            result => Ok(Stored::new(result?.attr.ok_or(Errno::EIO)?, about)),
+        }
     }
 }
 
@@ -209,7 +251,7 @@ impl Writer {
     /// Gives the object its key, with the ETag in `about`. Every gateway and mount finds it
     /// afterwards.
     pub fn finish(mut self, mut about: About) -> BoxFuture<'static, Result<Stored>> {
-        as_gateway(async move {
+        as_gateway(in_time(async move {
             match &self.file {
                 // A gateway that dies while it stores the bytes must leave no directory.
                 Some(file) if self.dirs.len() <= self.key.matches('/').count() => {
@@ -223,7 +265,7 @@ impl Writer {
                 self.bucket.prune(&self.key, &self.dirs).await;
             }
             Ok(Stored::new(named?, about))
-        })
+        }))
     }
 
     /// The deletion of another key may prune the directories of this one at any time.

@@ -38,6 +38,7 @@ pub fn refusal(error: Error) -> S3Error {
         Error::InvalidPartOrder => (400, "InvalidPartOrder"),
         Error::PartTooSmall => (400, "EntityTooSmall"),
         Error::Changed => (503, "SlowDown"),
+        Error::Late => (503, "ServiceUnavailable"),
         Error::Failed(errno) => return failure(errno),
     };
     custom(status, code, error)

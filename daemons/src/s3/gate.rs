@@ -219,13 +219,18 @@ impl Caller {
     /// URL, and these return.
     pub fn of<T>(request: &mut S3Request<T>) -> S3Result<Caller> {
         if in_query(&request.uri, "X-Amz-Signature").is_some() {
-            let is_header = |name: &str| {
-                name.starts_with(headers::META) || is_in("x-amz-acl x-amz-tagging", name)
-            };
-            for (name, value) in
-                query(&request.uri).filter(|(name, _)| is_header(&name.to_ascii_lowercase()))
-            {
-                headers::set(&mut request.headers, &name, value);
+            let has_default = in_query(&request.uri, "x-amz-sdk-checksum-algorithm").is_some();
+            for (name, value) in query(&request.uri) {
+                let name = name.to_ascii_lowercase();
+                // The SDK for JavaScript signs the CRC of an empty body when it is given none.
+                let is_default =
+                    has_default && name == "x-amz-checksum-crc32" && value == "AAAAAA==";
+                if name.starts_with(headers::META)
+                    || name.starts_with(headers::CHECKSUM) && !is_default
+                    || is_in("content-md5 x-amz-acl x-amz-tagging", &name)
+                {
+                    headers::set(&mut request.headers, &name, value);
+                }
             }
         }
         request.extensions.remove().ok_or_else(|| s3_error!(AccessDenied))

@@ -141,12 +141,11 @@ impl Connection {
         };
         let mut http = http1::Builder::new();
         let mut stops = self.stops.clone();
-        // With half_close a request goes on when its client leaves, so that no change stops between
-        // two steps.
+        // Without half_close a request is dropped when its client leaves (invariant W5).
         http.timer(TokioTimer::new())
             .header_read_timeout(SILENCE_MAX)
             .max_buf_size(BUFFER_BYTES)
-            .half_close(true);
+            .half_close(false);
         let service = hyper::service::service_fn(|request| Box::pin(self.clone().answer(request)));
         let mut served = std::pin::pin!(http.serve_connection(TokioIo::new(stream), service));
         tokio::select! {

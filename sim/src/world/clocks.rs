@@ -17,11 +17,13 @@ struct NodeClock {
     mono_ns: u64,
     wall_ns: u64,
     drift_ppm: i64,
+    /// The sum of the wall clock's offset and steps, without their signs.
+    stepped_ms: u64,
 }
 
 impl NodeClock {
     fn new() -> NodeClock {
-        NodeClock { anchor_ns: 0, mono_ns: 0, wall_ns: EPOCH_NS, drift_ppm: 0 }
+        NodeClock { anchor_ns: 0, mono_ns: 0, wall_ns: EPOCH_NS, drift_ppm: 0, stepped_ms: 0 }
     }
 
     /// How far the clocks have advanced since the anchor, nanoseconds.
@@ -82,7 +84,13 @@ pub fn step_wall(node: NodeId, by_ms: i64) {
     with(node, |clock| {
         clock.move_anchor(now);
         clock.wall_ns = clock.wall_ns.saturating_add_signed(by_ms * 1_000_000);
+        clock.stepped_ms += by_ms.unsigned_abs();
     });
+}
+
+/// A bound on how wrong the node's wall clock has been without its drift, milliseconds.
+pub fn stepped_ms(node: NodeId) -> u64 {
+    with(node, |clock| clock.stepped_ms)
 }
 
 /// What the node's wall clock shows, milliseconds since 1970.

@@ -332,6 +332,11 @@ impl World {
         clocks::step_wall(self.node(name).id(), by_ms);
     }
 
+    /// A bound on how far the time of the leaders has gone back or stood still, milliseconds.
+    pub fn masters_clocks_differ_ms(&self) -> u64 {
+        self.names(Role::Master).iter().map(|name| clocks::stepped_ms(self.node(name).id())).sum()
+    }
+
     /// From now on the machine's clocks are too fast by this many parts per million.
     pub fn drift_clock(&self, name: &str, ppm: i64) {
         clocks::drift(self.node(name).id(), ppm);

@@ -4,6 +4,7 @@
 use super::Masters;
 use mooseng_core::pb::op::Op;
 use mooseng_core::posix::rights::{Guarded, UNSEEN_GROUPS, User, may_enter};
+use std::sync::atomic::Ordering::Relaxed;
 
 /// The thread that makes a system call.
 #[derive(Clone, Copy, Debug)]
@@ -92,8 +93,9 @@ impl Masters {
         }
     }
 
-    /// Whether the export certainly allows the operation, so that the client may answer it early.
+    /// Whether the client may answer the operation early: the mount's options allow that, and the
+    /// export certainly allows the operation.
     pub fn is_certain(&self, op: &Op) -> bool {
-        !matches!(self.user(), Some(User::Mapped(_))) && self.grant().vet(op, false).is_ok()
+        !self.answers_late.load(Relaxed) && !matches!(self.user(), Some(User::Mapped(_))) && self.grant().vet(op, false).is_ok()
     }
 }

@@ -17,7 +17,7 @@ use mooseng_core::{fault, mark, pb};
 use mooseng_wire::{Call, CallError, Direction, Pool, RefusalCode, calls};
 use nearest::Nearest;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Longest wait for one attempt before another master is called. The masters recognise a repeated
@@ -137,6 +137,8 @@ pub struct Masters {
     grant: Mutex<pb::Grant>,
     /// Whether the session was opened while the cluster was being restored, and so can only read.
     pub restoring: Mutex<bool>,
+    /// Whether the mount's options forbid early answers.
+    pub answers_late: AtomicBool,
     targets: Mutex<Targets>,
     closed: Mutex<bool>,
     retries: AtomicU64,
@@ -155,6 +157,7 @@ impl Masters {
             session: AtomicU64::new(0),
             grant: Mutex::default(),
             restoring: Mutex::default(),
+            answers_late: AtomicBool::new(false),
             targets: Mutex::new(targets),
             closed: Mutex::new(false),
             retries: 0.into(),

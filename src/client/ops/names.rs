@@ -1,7 +1,7 @@
 //! Operations on names: lookup, create, link, remove, rename.
 
 mod fleeting;
-mod objects;
+pub mod objects;
 mod snapshots;
 
 use super::opening::is_open;

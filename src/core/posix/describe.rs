@@ -114,7 +114,9 @@ pub fn describe(op: &Op) -> Description<'_> {
             (created(op), Grows, to_create(op), needs, UnlessRestoring)
         }
         Op::Object(op) => {
-            (of_object(op), grows_if(op.puts()), free, Some(Feature::Objects), UnlessRestoring)
+            let describes = op.action() == ObjectAction::Describe;
+            let needs = if describes { Feature::ObjectDeadlines } else { Feature::Objects };
+            (of_object(op), grows_if(op.puts()), free, Some(needs), UnlessRestoring)
         }
         Op::Link(op) => {
             (named(op.parent, inode(op.inode, Touch::Name)), Grows, free, ALWAYS, UnlessRestoring)
@@ -216,9 +218,12 @@ fn created(op: &CreateOp) -> [Option<Touched<'_>>; 4] {
 }
 
 impl ObjectOp {
-    /// Whether it makes an object.
+    /// Whether it makes an object, or gives one a description.
     pub fn puts(&self) -> bool {
-        matches!(self.action(), ObjectAction::Put | ObjectAction::PutFolder)
+        matches!(
+            self.action(),
+            ObjectAction::Put | ObjectAction::PutFolder | ObjectAction::Describe
+        )
     }
 }
 

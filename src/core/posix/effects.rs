@@ -66,7 +66,7 @@ impl Moment {
     }
 
     /// Sets the times for new content: other bytes of a file, or other names in a directory.
-    fn renew(self, attr: &mut Attr) {
+    pub fn renew(self, attr: &mut Attr) {
         if !Feature::Times.is_in(self.rules) {
             attr.mtime_ns = self.at_ns;
             attr.ctime_ns = self.at_ns;

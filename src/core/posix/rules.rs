@@ -99,6 +99,8 @@ pub enum Feature {
     WholeVolumes,
     /// Users and groups can have quotas.
     OwnerQuotas,
+    /// A change of an object can have a deadline, and can replace only the description.
+    ObjectDeadlines,
 }
 
 impl Feature {
@@ -113,6 +115,7 @@ impl Feature {
             }
             PrivateTrash | Room | RisingCtime | LateConversion | Digests | CookieTargets
             | DefaultMoveLimit | Disks | Clocks | Objects | WholeVolumes | OwnerQuotas => RULES_0_4,
+            ObjectDeadlines => RULES_0_5,
         }
     }
 

@@ -21,6 +21,8 @@ impl State<'_> {
     /// directory has changed.
     pub(crate) fn object(&mut self, op: &ObjectOp) -> Outcome<OpResult> {
         use ObjectAction::*;
+        let is_late = op.deadline_ns != 0 && self.now > op.deadline_ns;
+        refuse_if(guard!(LATE_OBJECT_APPLIED, is_late), Errno::ETIMEDOUT)?;
         let dir = self.live_dir(op.parent)?;
         vet_name(&op.name)?;
         // The holder of a file may have closed it with bytes that its ETag does not show yet.
@@ -29,7 +31,7 @@ impl State<'_> {
             None => None,
         };
         let (kind, wrong) = match op.action() {
-            Put | Delete => (FileKind::Regular, Errno::EISDIR),
+            Put | Delete | Describe => (FileKind::Regular, Errno::EISDIR),
             _ => (FileKind::Directory, Errno::ENOTDIR),
         };
         refuse_if(old.as_ref().is_some_and(|(entry, _)| entry.kind() != kind), wrong)?;
@@ -45,6 +47,10 @@ impl State<'_> {
                 let mut folder = self.describe(folder, op)?;
                 EMPTY_ETAG.clone_into(&mut folder.row.etag);
                 self.save_folder(folder)
+            }
+            (Describe, old) => {
+                let same = old.filter(|(entry, _)| entry.inode == op.inode && etag == op.etag);
+                self.describe_file(same.ok_or(Errno::ESTALE)?.1, op)
             }
             (_, None) => Err(Errno::ENODATA.into()),
             (DeleteFolder, _) if etag.is_empty() => Err(Errno::ENODATA.into()),
@@ -67,6 +73,14 @@ impl State<'_> {
         self.setxattr(&pb::SetxattrOp { inode, name: ABOUT.into(), value, flags: 0 })?;
         self.counters.has_objects = true;
         self.inode(inode)
+    }
+
+    /// The mtime is the object's time of modification, by which caches learn of new headers.
+    fn describe_file(&mut self, file: Inode, op: &ObjectOp) -> Outcome<OpResult> {
+        let mut file = self.describe(file, op)?;
+        file.row.etag = op.etag.clone();
+        self.at.renew(&mut file.attr);
+        Ok(OpResult { attr: Some(self.save(file)?), ..OpResult::default() })
     }
 
     fn save_folder(&mut self, mut folder: Inode) -> Outcome<OpResult> {

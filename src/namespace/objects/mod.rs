@@ -1,4 +1,4 @@
-//! Files and directories as the objects of S3 (invariants W1 to W4).
+//! Files and directories as the objects of S3 (invariants W1 to W5).
 
 mod access_keys;
 mod changes;

@@ -72,6 +72,11 @@ pub(super) fn operation(op: &Op, rules: u32) -> Result<Cow<'_, Op>, Errno> {
         Op::Setattr(op) if op.converts && lacks(Feature::Moves) => {
             Cow::Owned(Op::Setattr(pb::SetattrOp { converts: false, ..*op }))
         }
+        Op::Object(op) if lacks(Feature::ObjectDeadlines) => {
+            let is_known = op.action() != pb::ObjectAction::Describe;
+            let action = if is_known { op.action } else { pb::ObjectAction::Unspecified.into() };
+            Cow::Owned(Op::Object(pb::ObjectOp { action, deadline_ns: 0, ..op.clone() }))
+        }
         Op::MakeVolume(_) if lacks(Feature::Access) => return Err(Errno::EINVAL),
         _ => Cow::Borrowed(op),
     };

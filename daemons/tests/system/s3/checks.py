@@ -6,15 +6,19 @@ import http.client
 import io
 import json
 import os
+import re
+import signal
 import socket
 import subprocess
 import sys
 import time
 import traceback
+from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from urllib.parse import quote
 
 import boto3
 from botocore.config import Config
@@ -164,6 +168,51 @@ def check_checksums_are_compared(one, two, home):
             assert code(bucket.put_object, "b", Body=b"other", **wrong) == "BadDigest"
         assert code(bucket.put_object, "b", Body=b"other", ContentMD5="A" * 22 + "==") == "BadDigest"
     assert os.listdir(home) == ["a"]
+
+
+def check_checksums_in_urls_are_compared(one, two, home):
+    signer = Bucket(one.name, client(KEY))
+    query = "?x-amz-checksum-sha256=" + quote(b64encode(hashlib.sha256(b"right").digest()), "")
+    signer.s3.meta.events.register("before-sign.s3", lambda request, **_: setattr(request, "url", request.url + query))
+    assert b"BadDigest" in raw("PUT", signer.url("put_object", "a"), b"wrong")[1] and os.listdir(home) == []
+    assert raw("PUT", signer.url("put_object", "a"), b"right")[0] == 200
+    query = "?x-amz-checksum-crc32=AAAAAA%3D%3D&x-amz-sdk-checksum-algorithm=CRC32"
+    assert raw("PUT", signer.url("put_object", "a"), b"any")[0] == 200
+
+
+def check_new_metadata_keeps_the_file(one, two, home):
+    (home / "a").write_text("one")
+    (home / "a").chmod(0o600)
+    before, etag = (home / "a").stat(), one.head_object("a")["ETag"]
+    with open(home / "a", "a") as log:
+        one.copy_object("a", CopySource=f"{one.name}/a", MetadataDirective="REPLACE", Metadata={"mtime": "1"})
+        head, after = two.head_object("a"), (home / "a").stat()
+        assert (head["ETag"], head["Metadata"]) == (etag, {"mtime": "1"})
+        assert (after.st_ino, after.st_mode) == (before.st_ino, before.st_mode) and after.st_mtime > before.st_mtime
+        log.write(" two")
+    assert two.read("a") == b"one two" and two.head_object("a")["ETag"] != etag
+
+
+def check_a_request_ends_with_its_client(one, two, home):
+    one.put_object("a", Body=b"old")
+    stalled = [int(pid) for pid in os.environ["CHUNKSERVERS"].split()]
+    connections = lambda: int(re.search(rb"s3_connections (\d+)", raw("GET", "/metrics", port=PORT + 2)[1])[1])
+    before = connections()
+    try:
+        for pid in stalled:
+            os.kill(pid, signal.SIGSTOP)
+        for length in 20_000, 200_000:
+            with socket.create_connection(("127.0.0.1", PORT), 60) as sender:
+                sender.sendall(f"PUT {one.url('put_object', 'a')} HTTP/1.1\r\nhost: 127.0.0.1:{PORT}\r\n".encode())
+                sender.sendall(b"content-length: %d\r\n\r\n" % length + os.urandom(length))
+                time.sleep(0.3)
+        assert any(connections() <= before or time.sleep(0.1) for _ in range(100)), "departed clients keep their connections"
+        two.put_object("a", Body=b"new")
+    finally:
+        for pid in stalled:
+            os.kill(pid, signal.SIGCONT)
+    one.put_object("later", Body=os.urandom(200_000))
+    assert two.read("a") == b"new"
 
 
 def check_impossible_keys_are_refused(one, two, home):

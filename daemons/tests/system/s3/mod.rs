@@ -55,6 +55,8 @@ fn two_gateways_and_a_mount_show_the_same_files() {
     ];
     let mut python = Command::new(PYTHON);
     python.arg(CHECKS).arg(program("mooseng")).arg(&mount.dir).arg(port.to_string());
+    let chunkservers = cluster.chunkservers.iter().flatten().map(|it| it.pid().to_string());
+    python.env("CHUNKSERVERS", Vec::from_iter(chunkservers).join(" "));
     succeeds(python.env("MOOSENG_CLUSTER__MASTERS", cluster.masters_flag()).current_dir(dir));
     until("each gateway shows for each export", 30, || {
         (count(&cluster.admin("mounts"), |it| it["gateway"] == true) == 6).then_some(())

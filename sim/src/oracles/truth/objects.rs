@@ -60,6 +60,10 @@ impl Model {
                 self.now.tree.change(dir).is_folder = true;
                 (dir, self.set_xattr(dir, ABOUT.to_owned(), about))
             }
+            (ObjectAction::Describe, Some((file, _))) if file == op.inode => {
+                (file, self.set_xattr(file, ABOUT.to_owned(), about))
+            }
+            (ObjectAction::Describe, _) => self.wrong(op.inode, "a gateway describes another file"),
             (ObjectAction::DeleteFolder, Some((dir, node))) if !node.entries.is_empty() => {
                 self.now.tree.change(dir).is_folder = false;
                 (dir, "deletes the folder's object".to_owned())

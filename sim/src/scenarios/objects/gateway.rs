@@ -1,18 +1,20 @@
 //! The requests that a gateway gets, each compared with the states that the bucket has had
 //! meanwhile.
 
+use super::departures::give_up;
 use super::{KEYS, Process, STORED};
 use crate::oracles::truth::objects::{BUCKET, Version};
 use crate::rng::Rng;
 use crate::scenarios::everything::noise;
-use crate::stats;
+use crate::{stats, trace};
 use bytes::Bytes;
 use mooseng_core::errno::Errno;
 use mooseng_core::pb::{About, Condition};
 use mooseng_core::trust::hex;
 use mooseng_objects::checksums::Hasher;
 use mooseng_objects::{
-    Bucket, Completion, Error, Listing, Object, Part, Result, Store, Stored, Sweeper, Writer,
+    Bucket, Completion, Error, Listing, Object, Part, Result, STORED_WITHIN, Store, Stored,
+    Sweeper, Writer,
 };
 use std::time::Duration;
 
@@ -48,8 +50,10 @@ fn is_content(version: Option<&Version>, bytes: Option<&Bytes>) -> bool {
 pub(super) async fn run(process: &Process) {
     let gateway = Gateway::new(process).await;
     let step = async |mut rng: Rng, key| {
+        let began = mooseng_core::seam::now();
         let (what, done) = match rng.below(20) {
             _ if gateway.now() == 0 => ("begin", gateway.begin().await),
+            _ if process.departs(&rng) => ("give up", gateway.abandon(&mut rng, key).await),
             0..9 => ("write", gateway.write(&mut rng, key).await),
             9..11 => ("delete", gateway.delete(&mut rng, key).await),
             11..17 => ("get", gateway.get(key, rng.below(40)).await.map(drop)),
@@ -57,6 +61,9 @@ pub(super) async fn run(process: &Process) {
         };
         match done {
             Ok(()) | Err(Error::Changed) => (what, Ok(())),
+            Err(Error::Late) if mooseng_core::seam::now().since(began) >= STORED_WITHIN => {
+                (what, Ok(()))
+            }
             Err(Error::Failed(errno)) => (what, Err(errno)),
             Err(other) => {
                 crate::failure::violation("O25", format!("{what} {key} fails with {other:?}"))
@@ -64,6 +71,7 @@ pub(super) async fn run(process: &Process) {
         }
     };
     process.repeat(step).await;
+    process.users.departures.lock().vet(process);
 }
 
 /// Reads and lists everything, lets the uploads expire, and deletes all keys and the bucket. No
@@ -224,15 +232,42 @@ impl Gateway<'_> {
         }
     }
 
+    /// Makes a request whose client leaves.
+    async fn abandon(&self, rng: &mut Rng, key: &str) -> Result<()> {
+        let from = self.now();
+        let len = *rng.pick(&[40, 300, 9_000, 45_000]);
+        let bytes = noise(rng, len);
+        let kind = if key.ends_with('/') { 0 } else { rng.below(8) };
+        let mut own = rng.fork("request");
+        let request = async {
+            let any = Condition::default();
+            match kind {
+                0 => self.bucket.delete(key, any).await,
+                1 => self.get(key, 0).await.map(drop),
+                2 => self.upload(&mut own, key, &bytes, any).await.map(drop),
+                3 => self.put(key, &bytes, any).await.map(drop),
+                _ => self.bucket.put(key, bytes.clone(), About::default(), any).await.map(drop),
+            }
+        };
+        let ended = give_up(rng, request).await;
+        if ended.is_none() {
+            self.process.users.departures.lock().abandon(key, bytes, from);
+        }
+        ended.unwrap_or(Ok(())).or_else(|error| self.refused(key, &Demand::default(), error))
+    }
+
     /// Puts, copies or uploads an object.
     async fn write(&self, rng: &mut Rng, key: &str) -> Result<()> {
         let demand = self.draw_demand(rng, key).await?;
         let from = self.now();
+        let began_ns = trace::now_ns();
         let len =
             if key.ends_with('/') { 0 } else { *rng.pick(&[40, 300, 300, 9_000, 9_000, 45_000]) };
         let mut bytes = noise(rng, len);
         let condition = demand.condition.clone();
         let mut is_unique = len > 0;
+        // A folder stays the same inode, and so does a file that is copied to itself.
+        let mut keeps_inode = len == 0;
         let stored = match rng.below(5) {
             0 if len > 0 => self.upload(rng, key, &bytes, condition).await,
             1 if len > 0 => {
@@ -240,6 +275,7 @@ impl Gateway<'_> {
                 let Some((mut source, content)) = self.get(other, 20).await? else { return Ok(()) };
                 bytes = content;
                 is_unique = false;
+                keeps_inode = other == key;
                 self.bucket
                     .copy(&mut source, key, About::default(), condition)
                     .await
@@ -259,7 +295,7 @@ impl Gateway<'_> {
             Err(error) => {
                 let has_effect = is_unique && versions.iter().flatten().any(|it| it.has(&bytes));
                 self.process.demand(
-                    !has_effect || error == Error::Failed(Errno::EIO),
+                    !has_effect || matches!(error, Error::Late | Error::Failed(Errno::EIO)),
                     key,
                     &format!("{error:?} has stored the object"),
                 );
@@ -268,7 +304,7 @@ impl Gateway<'_> {
         };
         let is_new = |it: &Option<Version>| it.as_ref().is_some_and(|it| it.0 == stored.attr.inode);
         let is_write = |two: &[Option<Version>]| {
-            let is_first = if len == 0 { two[0] != two[1] } else { !is_new(&two[0]) };
+            let is_first = if keeps_inode { two[0] != two[1] } else { !is_new(&two[0]) };
             is_first
                 && is_new(&two[1])
                 && is_content(two[1].as_ref(), Some(&bytes))
@@ -277,7 +313,9 @@ impl Gateway<'_> {
         let at = versions.windows(2).position(is_write);
         self.process.demand(at.is_some(), key, "the log lacks an acknowledged object, or it has come in pieces or against its condition");
         self.process.users.truth.model().objects.tagged(&stored.etag, &bytes);
-        self.process.users.acknowledged.lock().insert(key.to_owned(), from + at.unwrap_or(0) + 1);
+        let state = from + at.unwrap_or(0) + 1;
+        self.process.users.acknowledged.lock().insert(key.to_owned(), state);
+        self.process.users.departures.lock().acknowledge(began_ns, state);
         stats::count(STORED);
         Ok(())
     }

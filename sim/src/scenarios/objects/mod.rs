@@ -1,11 +1,12 @@
 //! Two gateways and two mounts use the same few keys through all faults. The gateways put, copy,
 //! upload in parts, get, list and delete, with and without conditions. The mounts replace files,
-//! write them in place, and make and remove directories.
+//! write them in place, and make and remove directories. In half of the runs callers give calls up.
 //!
 //! Checked: O25; that each error has a cause (O7); that nothing stays of uploads and dead gateways,
 //! in the trash either; O5, O10, O13, O22 and O23. Not checked: HTTP, signatures and permissions,
 //! which tests with real daemons have.
 
+mod departures;
 mod gateway;
 mod mount;
 mod mutants;
@@ -26,6 +27,7 @@ use crate::world::damage::damage;
 use crate::world::inject::{Budget, chaos};
 use crate::world::{NodeContext, Options, World};
 use crate::{plan, stats, trace};
+use departures::Departures;
 use mooseng_client::{Client, ClientConfig};
 use mooseng_core::errno::Errno;
 use mooseng_core::seam::{self, Mutex};
@@ -52,6 +54,8 @@ const SCENARIO: Scenario = Scenario {
         "conditions refused",
         "uploads completed",
         "objects seen by mounts",
+        departures::GIVEN_UP,
+        "abandoned objects stored",
     ],
     run: |seed| Box::pin(run(seed)),
 };
@@ -72,6 +76,8 @@ pub struct Users {
     acknowledged: Mutex<BTreeMap<String, usize>>,
     /// For a key: an inode that a mount's program has given it, and that mount's host.
     renamed: Mutex<BTreeMap<&'static str, (u64, String)>>,
+    has_departures: bool,
+    departures: Mutex<Departures>,
     /// The programs are to stop, and these have.
     pub stops: AtomicBool,
     pub stopped: Mutex<BTreeSet<String>>,
@@ -93,6 +99,8 @@ impl Users {
             truth: truth.clone(),
             acknowledged,
             renamed,
+            has_departures: world.rng("departures").chance(1, 2),
+            departures: Mutex::default(),
             stops,
             stopped,
         })
@@ -186,6 +194,11 @@ impl Process {
                 ),
             }
         }
+    }
+
+    /// Draws whether the next step gives a call up.
+    fn departs(&self, rng: &Rng) -> bool {
+        self.users.has_departures && rng.fork("departs").chance(1, 3)
     }
 
     fn demand(&self, holds: bool, key: &str, what: &str) {

@@ -1,6 +1,7 @@
 //! A program that uses the bucket as a directory, through `mooseng::fs`.
 
 use super::Process;
+use super::departures::give_up;
 use crate::oracles::truth::Model;
 use crate::oracles::truth::objects::{BUCKET, Version};
 use crate::rng::Rng;
@@ -10,7 +11,7 @@ use mooseng::fs::{Caller, Filesystem, OpenOptions};
 use mooseng_core::errno::Errno;
 use std::io;
 use std::time::Duration;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Works until the programs are to stop.
 pub(super) async fn run(process: &Process) {
@@ -20,6 +21,8 @@ pub(super) async fn run(process: &Process) {
         let path = format!("{BUCKET}/{key}");
         let (what, done) = match rng.below(12) {
             _ if process.users.truth.model().objects.now() == 0 => ("wait", Ok(())),
+            0..8 if process.departs(&rng) => ("give up", abandon(process, &files, &mut rng).await),
+            _ if process.departs(&rng) => ("leave", leave(&files, &mut rng, &path).await),
             0..5 if key.ends_with('/') => ("mkdir", files.create_dir(path).await),
             _ if key.ends_with('/') => ("rmdir", files.remove_dir(path).await),
             0..2 => ("replace", replace(process, &files, &mut rng, key).await),
@@ -71,6 +74,70 @@ async fn overwrite(files: &Filesystem, rng: &mut Rng, path: &str) -> io::Result<
     } else {
         Ok(())
     }
+}
+
+/// Gives up a call with a path that others use too. The oracles of all later calls judge it.
+async fn leave(files: &Filesystem, rng: &mut Rng, path: &str) -> io::Result<()> {
+    let kind = rng.below(5);
+    let call = async {
+        match kind {
+            _ if path.ends_with('/') => files.create_dir_all(path).await,
+            0 => files.remove_file(path).await,
+            1 => files.read(path).await.map(drop),
+            2 => files.set_times(path, Some(std::time::UNIX_EPOCH), None).await,
+            3 => files.set_xattr(path, "user.left", "1").await,
+            _ => files.read_dir(BUCKET).await?.next_entry().await.map(drop),
+        }
+    };
+    give_up(rng, call).await.unwrap_or(Ok(()))
+}
+
+/// O25: gives up a call on a file that only this program writes. The call must be whole or absent,
+/// hinder no other one, and not come after the next one.
+async fn abandon(process: &Process, files: &Filesystem, rng: &mut Rng) -> io::Result<()> {
+    let key = format!("own-{}", process.host);
+    let path = format!("{BUCKET}/{key}");
+    let before = process.client.stats();
+    let old = noise(rng, 20_000);
+    let options = OpenOptions::new().read(true).write(true).create(true).truncate(true);
+    let mut file = files.open_with(&path, options).await?;
+    // A part of the bytes is committed, and a part is dirty.
+    file.write_all(&old[..9_000]).await?;
+    file.sync_all().await?;
+    file.write_all(&old[9_000..]).await?;
+    let mut possible = vec![old.clone()];
+    let mut reader = None;
+    let ended = match rng.below(5) {
+        0 | 1 => {
+            possible.push(old.slice(..100));
+            give_up(rng, file.set_len(100)).await
+        }
+        2 => give_up(rng, file.sync_all()).await,
+        3 => {
+            process.client.drop_caches();
+            let reader = reader.insert(files.open(&path).await?);
+            give_up(rng, reader.read_exact(&mut [0; 9_000])).await.map(|it| it.map(drop))
+        }
+        _ => {
+            file.flush().await?;
+            let [lost, new] = [9_000, 300].map(|len| noise(rng, len));
+            give_up(rng, files.write(&path, lost)).await.transpose()?;
+            possible = vec![new.clone()];
+            Some(files.write(&path, new).await)
+        }
+    };
+    ended.transpose()?;
+    give_up(rng, file.close()).await.transpose()?;
+    let first = files.read(&path).await?;
+    files.sync_all().await?;
+    process.client.drop_caches();
+    let later = files.read(&path).await?;
+    let now = process.client.stats();
+    let has_loss = (now.sessions_lost, now.lost_bytes) != (before.sessions_lost, before.lost_bytes);
+    let is_whole = possible.iter().any(|it| *it == first);
+    process.demand(has_loss || is_whole, &key, "a call that was given up has applied by half");
+    process.demand(has_loss || first == later, &key, "a call that was given up comes late");
+    Ok(())
 }
 
 /// O25: a mount finds an acknowledged object at once, or what has followed it.

@@ -21,6 +21,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "a listing has the keys below `a/` before `a-1`";
     PAGE_FORGETS_WAITING_DIR in [objects 20]:
         "the page after `a-1` lacks the keys below `a/`";
+    LATE_OBJECT_APPLIED in [objects 400]:
+        "the masters apply the write of a client that has left long ago";
     PARTS_FILL_TRASH in [objects 20]:
         "the parts of a finished upload go to the trash";
 };

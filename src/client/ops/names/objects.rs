@@ -2,6 +2,7 @@
 //! permissions.
 
 use crate::cache::inode::Inode;
+use crate::chunks::writers::{Placed, Writers};
 use crate::operations::create_op;
 use crate::ops::attributes::data;
 use crate::session::Operation;
@@ -11,9 +12,27 @@ use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{self, Attr, op::Op, query::Query, query_result::Result as Found};
 use mooseng_core::posix::Feature;
-use mooseng_core::{fault, seam};
+use mooseng_core::{fault, mark, seam, shrunk};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// See [`commit_window`].
+const COMMIT_WINDOW: Duration = Duration::from_secs(5);
+
+/// The masters refuse a change of an object that takes longer to reach them (invariant W5).
+pub fn commit_window() -> Duration {
+    shrunk!(COMMIT_WINDOW, Duration::from_secs(1))
+}
+
+/// The stored bytes of a small object. Their chunks stay open until this is dropped.
+struct Placements(Vec<Placed>, Arc<Writers>);
+
+impl Drop for Placements {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|part| self.1.release(part));
+    }
+}
 
 impl Client {
     /// Makes this the client of the gateway at this URL. Returns whether the masters know objects.
@@ -102,34 +121,64 @@ impl Client {
             |dir: &Arc<Inode>| dir.lock().attr.is_some_and(|attr| self.classes.knows(attr.class));
         let dir =
             self.cache.table.get(InodeId(op.parent)).filter(knows_class).ok_or(Errno::EAGAIN)?;
-        let (mut commit, placed) = self.writeback.store_ahead(&dir, bytes).await?;
+        let (mut commit, _placements) = self.store_small(dir.clone(), bytes).await?;
         if fault!("client: commit of a small object refused") {
             commit.epochs.clear();
         }
-        let mut outcome = Err(Errno::EAGAIN);
-        if let Some(inode) = self.session.take_id(session) {
-            let new =
-                self.owned(NewNode { kind: pb::FileKind::Regular, mode, uid: 0, gid: 0, rdev: 0 });
-            // No caller hears of the pin, so the session gives it back.
-            let create =
-                pb::CreateOp { inode, nameless: true, ..create_op(dir.id, &[], new, &[], true) };
-            self.session.submit_lazy(Operation::of(session, Op::Create(create)));
-            self.session
-                .submit_lazy(Operation::of(session, Op::Commit(pb::CommitOp { inode, ..commit })));
-            outcome = self
-                .session
-                .run(Operation::of(session, Op::Object(pb::ObjectOp { inode, size, ..op })))
-                .await;
-        }
-        placed.iter().for_each(|part| self.writers.release(part));
-        outcome
+        let inode = self.session.take_id(session).ok_or(Errno::EAGAIN)?;
+        let new =
+            self.owned(NewNode { kind: pb::FileKind::Regular, mode, uid: 0, gid: 0, rdev: 0 });
+        // No caller hears of the pin, so the session gives it back.
+        let create =
+            pb::CreateOp { inode, nameless: true, ..create_op(dir.id, &[], new, &[], true) };
+        self.session.submit_lazy(Operation::of(session, Op::Create(create)));
+        self.session
+            .submit_lazy(Operation::of(session, Op::Commit(pb::CommitOp { inode, ..commit })));
+        let op = self.with_deadline(pb::ObjectOp { inode, size, ..op });
+        self.session.run(Operation::of(session, op)).await
     }
 
-    /// Changes an object. The bytes of a new one are committed first (invariant B5).
+    /// Stores the bytes of a file that will be made in `dir`; EAGAIN if too many are on their way.
+    async fn store_small(
+        &self,
+        dir: Arc<Inode>,
+        bytes: Bytes,
+    ) -> Result<(pb::CommitOp, Placements), Errno> {
+        let turn = self.small_objects.clone().try_acquire_owned().map_err(|_| Errno::EAGAIN)?;
+        let writeback = self.writeback.clone();
+        let writers = self.writers.clone();
+        self.detached(async move {
+            let (commit, placed) = writeback.store_ahead(&dir, bytes).await?;
+            drop(turn);
+            Ok((commit, Placements(placed, writers)))
+        })
+        .await
+    }
+
+    fn with_deadline(&self, op: pb::ObjectOp) -> Op {
+        let deadline_ns = self.time_ns().saturating_add(commit_window().as_nanos() as i64);
+        Op::Object(pb::ObjectOp { deadline_ns, ..op })
+    }
+
+    /// Changes an object. The bytes of a new one are committed first (invariant B5). If the future
+    /// is dropped, the change happens within [`commit_window`] or never.
     pub async fn change_object(&self, op: pb::ObjectOp) -> Result<pb::OpResult, Errno> {
         if let Some(inode) = self.cache.table.get(InodeId(op.inode)) {
             self.writeback.commit_to_name(&inode).await?;
         }
-        self.session.run(Op::Object(op)).await
+        let until = seam::now() + self.limits.operation_deadline;
+        loop {
+            match self.session.run(self.with_deadline(op.clone())).await {
+                Err(Errno::ETIMEDOUT) if seam::now() < until => {
+                    mark!("late change of an object repeated");
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// Whether the masters can replace the description of an object.
+    pub fn describes_objects(&self) -> bool {
+        self.session.masters_have(Feature::ObjectDeadlines)
     }
 }

@@ -508,13 +508,13 @@ pub struct ObjectOp {
     pub name: ::prost::bytes::Bytes,
     #[prost(enumeration = "ObjectAction", tag = "3")]
     pub action: i32,
-    /// PUT: a nameless file that the session has made
+    /// PUT: a nameless file that the session has made. DESCRIBE: ESTALE unless it has the name
     #[prost(uint64, tag = "4")]
     pub inode: u64,
-    /// PUT: holds until the content changes; may be empty
+    /// PUT: holds until the content changes; may be empty. DESCRIBE: ESTALE unless the file has it
     #[prost(string, tag = "5")]
     pub etag: ::prost::alloc::string::String,
-    /// PUT, PUT_FOLDER: the value of the extended attribute with an About
+    /// PUT, PUT_FOLDER, DESCRIBE: the value of the extended attribute with an About
     #[prost(bytes = "bytes", tag = "6")]
     pub about: ::prost::bytes::Bytes,
     #[prost(message, optional, tag = "7")]
@@ -528,6 +528,9 @@ pub struct ObjectOp {
     /// PUT: ECANCELED if the file has another size, because a commit just before has failed
     #[prost(uint64, optional, tag = "10")]
     pub size: ::core::option::Option<u64>,
+    /// ETIMEDOUT if the leader gets the operation later, by its clock; 0 for none
+    #[prost(int64, tag = "11")]
+    pub deadline_ns: i64,
 }
 /// Lists of ETags without their quotes, separated by commas. `*` stands for any.
 #[allow(clippy::all)]
@@ -684,6 +687,8 @@ pub enum ObjectAction {
     DeleteFolder = 4,
     /// removes an empty directory that a gateway has made and that is no object; else ENOTEMPTY
     Prune = 5,
+    /// the file gets another About and a new mtime, and keeps its ETag
+    Describe = 6,
 }
 impl ObjectAction {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -698,6 +703,7 @@ impl ObjectAction {
             Self::PutFolder => "OBJECT_ACTION_PUT_FOLDER",
             Self::DeleteFolder => "OBJECT_ACTION_DELETE_FOLDER",
             Self::Prune => "OBJECT_ACTION_PRUNE",
+            Self::Describe => "OBJECT_ACTION_DESCRIBE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -709,6 +715,7 @@ impl ObjectAction {
             "OBJECT_ACTION_PUT_FOLDER" => Some(Self::PutFolder),
             "OBJECT_ACTION_DELETE_FOLDER" => Some(Self::DeleteFolder),
             "OBJECT_ACTION_PRUNE" => Some(Self::Prune),
+            "OBJECT_ACTION_DESCRIBE" => Some(Self::Describe),
             _ => None,
         }
     }
