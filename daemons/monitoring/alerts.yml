@@ -77,6 +77,16 @@ groups:
         for: 15s
         labels: { severity: warning }
         annotations: { summary: "A disk of a chunkserver has failed, is missing or does not answer. `mooseng health` names the remedy." }
+      - alert: MooseNGDiskAiling
+        expr: max without (instance) (mooseng_cluster_problems{check="disk_ailing"}) > 0
+        for: 15s
+        labels: { severity: warning }
+        annotations: { summary: "A disk still takes writes, but has damaged many replicas. `mooseng health` names the remedy." }
+      - alert: MooseNGDiskSlow
+        expr: max without (instance) (mooseng_cluster_problems{check="disk_slow"}) > 0
+        for: 15s
+        labels: { severity: warning }
+        annotations: { summary: "A disk has needed more than half a second for each call during several probes. `mooseng health` names the remedy." }
       - alert: MooseNGDiskOutOfInodes
         expr: max without (instance) (mooseng_cluster_problems{check="disk_out_of_inodes"}) > 0
         for: 15s

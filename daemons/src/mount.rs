@@ -15,14 +15,15 @@ use crate::signals::{self, Stop};
 use crate::{credentials, files, logging, metrics, nodes};
 use clap::Parser;
 use mooseng_admission::Admission;
-use mooseng_client::{Client, ClientConfig};
+use mooseng_client::{Client, ClientConfig, ConnectError};
+use mooseng_core::backoff::Backoff;
 use mooseng_fuse::{MountConfig, MountError, Mounted};
 use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
-use takeover::{Door, Predecessor};
+use takeover::{Door, Left, Predecessor};
 
 const NAME: &str = "mooseng-mount";
 /// The option that changes an existing mount.
@@ -281,68 +282,110 @@ fn is_known(option: &str) -> bool {
     option == REMOUNT || flags.take(&option) || mooseng_fuse::check_options(&[option]).is_ok()
 }
 
-async fn serve(config: &Config, plan: Plan, predecessor: Option<Predecessor>) -> Result<(), Fail> {
-    let mut stop = Stop::catch()?;
-    signals::reopen_log_at_hangup(plan.flags.config.as_deref(), config.log.clone())?;
-    let greeting = predecessor.as_ref().map(|it| it.greeted.greeting);
-    let inherits = predecessor.as_ref().is_some_and(Predecessor::runs);
-    let listen = || metrics::listen(plan.flags.metrics.as_deref(), "the option metrics=");
-    let mut listener = if inherits { None } else { listen().await? };
-    let client = tokio::select! {
-        biased;
-        signal = stop.wait() => return Err(Fail::new(format!("stopped by {signal} before the mount was up"))),
-        client = connect(config, plan.admission, &plan.masters, greeting) => client?,
-    };
-    if let Some(region) = &plan.flags.region {
-        client.set_region(region).await;
-    }
-    if !inherits && let Err(fail) = prepare(&client, &plan.flags).await {
-        let _ = client.end().await;
-        return Err(fail);
-    }
-    let mount = MountConfig {
-        dir: plan.mount,
-        masters: plan.masters,
-        ttl: config.limits.limits()?.attr_ttl,
-        allow_other: None,
-        options: plan.options,
-        threads: plan.flags.threads,
-    };
-    let remember = || tokio::spawn(predecessors::remember(client.clone()));
-    let remembering = (!inherits).then(remember);
-    let mounted = match predecessor {
-        Some(predecessor) => predecessor.replace(client.clone(), &mount).await?,
-        None => mooseng_fuse::mount(client.clone(), &mount, tokio::runtime::Handle::current())
-            .map_err(Fail::new)?,
-    };
-    let remembering = remembering.unwrap_or_else(remember);
-    if inherits {
-        let lacks = |fail: &Fail| tracing::warn!("the mount goes on without an option: {fail}");
-        listener = listen().await.inspect_err(lacks).unwrap_or_default();
-        let _ = plan.flags.cache.open(&client).await.inspect_err(lacks);
-    }
-    let is_in_background = matches!(plan.detach, Detach::BeforeLogging | Detach::AfterLogging);
-    let door = Door::open(&mounted, greeting.unwrap_or_default().crashes, is_in_background);
-    announce(&mounted, &client, plan.detach, greeting.is_some())?;
-    let requests = mounted.requests();
-    let sample =
-        || Sample { client: client.stats(), open_files: client.open_files(), requests: requests() };
-    let is_handed_over = tokio::select! {
-        is = serve_until_unmounted(mounted, door, &client, &mut stop) => is,
-        never = metrics::serve(listener, METRICS, sample) => match never {},
-    };
-    let outcome = if is_handed_over { Ok(()) } else { client.end().await };
-    remembering.abort();
-    // The file of this mount is removed by then.
-    let _ = remembering.await;
-    outcome.map_err(|e| Fail::new(format!("not all changes reached the cluster: {e}")))
+/// What a process keeps when it takes its own mount over.
+struct Process<'a> {
+    config: &'a Config,
+    plan: Plan,
+    stop: Stop,
+    /// Its first working directory, if it runs in the background.
+    started_in: Option<PathBuf>,
+    /// The client that it has stopped for a successor.
+    stopped: Option<Arc<Client>>,
 }
 
+async fn serve(
+    config: &Config,
+    plan: Plan,
+    mut predecessor: Option<Predecessor>,
+) -> Result<(), Fail> {
+    let stop = Stop::catch()?;
+    signals::reopen_log_at_hangup(plan.flags.config.as_deref(), config.log.clone())?;
+    let is_in_background = matches!(plan.detach, Detach::BeforeLogging | Detach::AfterLogging);
+    let started_in = is_in_background.then(|| std::env::current_dir().unwrap_or("/".into()));
+    let mut process = Process { config, plan, stop, started_in, stopped: None };
+    while let Left::Returned(own) = process.serve(predecessor).await? {
+        predecessor = Some(own);
+        process.plan.detach = Detach::Never;
+    }
+    Ok(())
+}
+
+impl Process<'_> {
+    /// Serves the mount with one client.
+    async fn serve(&mut self, predecessor: Option<Predecessor>) -> Result<Left, Fail> {
+        let Process { config, plan, stop, .. } = self;
+        let greeting = predecessor.as_ref().map(|it| it.greeted.greeting);
+        let inherits = predecessor.as_ref().is_some_and(Predecessor::has_session);
+        let listen = || metrics::listen(plan.flags.metrics.as_deref(), "the option metrics=");
+        let mut listener = if inherits { None } else { listen().await? };
+        let client = tokio::select! {
+            biased;
+            signal = stop.wait() => return Err(Fail::new(format!("stopped by {signal} before the mount was up"))),
+            client = connect(config, plan.admission.clone(), &plan.masters, greeting, self.stopped.is_some()) => client?,
+        };
+        if let Some(region) = &plan.flags.region {
+            client.set_region(region).await;
+        }
+        if !inherits && let Err(fail) = prepare(&client, &plan.flags).await {
+            let _ = client.end().await;
+            return Err(fail);
+        }
+        let mount = MountConfig {
+            dir: plan.mount.clone(),
+            masters: plan.masters.clone(),
+            ttl: config.limits.limits()?.attr_ttl,
+            allow_other: None,
+            options: plan.options.clone(),
+            threads: plan.flags.threads,
+        };
+        let remember = || tokio::spawn(predecessors::remember(client.clone()));
+        let remembering = (!inherits).then(remember);
+        let mounted = match predecessor {
+            Some(predecessor) => predecessor.replace(client.clone(), &mount).await?,
+            None => mooseng_fuse::mount(client.clone(), &mount, tokio::runtime::Handle::current())
+                .map_err(Fail::new)?,
+        };
+        let remembering = remembering.unwrap_or_else(remember);
+        if inherits {
+            let lacks = |fail: &Fail| tracing::warn!("the mount goes on without an option: {fail}");
+            listener = listen().await.inspect_err(lacks).unwrap_or_default();
+            match self.stopped.take() {
+                Some(stopped) => client.inherit_cache(&stopped),
+                None => _ = plan.flags.cache.open(&client).await.inspect_err(lacks),
+            }
+        }
+        let crashes = greeting.unwrap_or_default().crashes;
+        let door = Door::open(&mounted, crashes, self.started_in.clone());
+        announce(&mounted, &client, plan.detach, greeting.is_some())?;
+        let requests = mounted.requests();
+        let sample = || Sample {
+            client: client.stats(),
+            open_files: client.open_files(),
+            requests: requests(),
+        };
+        let left = tokio::select! {
+            left = serve_until_unmounted(mounted, door, &client, stop) => left,
+            never = metrics::serve(listener, METRICS, sample) => match never {},
+        };
+        let is_over = matches!(left, Ok(Left::Unmounted) | Err(_));
+        let ended = if is_over { client.end().await } else { Ok(()) };
+        remembering.abort();
+        // The file of this mount is removed by then.
+        let _ = remembering.await;
+        self.stopped = Some(client);
+        ended.map_err(|e| Fail::new(format!("not all changes reached the cluster: {e}")))?;
+        left.map_err(|e| Fail::new(format!("the connection to the kernel has failed: {e}")))
+    }
+}
+
+/// A process that `insists` has a paused mount, which would end with it. So it waits for the masters
+/// without a deadline.
 async fn connect(
     config: &Config,
     admission: Admission,
     masters: &[String],
     predecessor: Option<mooseng_core::pb::Greeting>,
+    insists: bool,
 ) -> Result<Arc<Client>, Fail> {
     let (admission, report) = waiting::watched(admission, masters);
     let settings = ClientConfig {
@@ -351,9 +394,22 @@ async fn connect(
         host: host_name(),
         limits: Arc::new(config.limits.limits()?),
     };
+    let connecting = async {
+        let mut backoff = Backoff::constant(Duration::from_secs(1));
+        loop {
+            let admission = Some(admission.clone());
+            match Client::connect_after(settings.clone(), admission, predecessor).await {
+                Err(error @ ConnectError::Unreachable { .. }) if insists => {
+                    tracing::warn!(%error, "the mount stays paused, and tries again");
+                    backoff.wait().await;
+                }
+                outcome => return outcome,
+            }
+        }
+    };
     tokio::select! {
         biased;
-        client = Client::connect_after(settings, Some(admission), predecessor) => client.map_err(Fail::new),
+        client = connecting => client.map_err(Fail::new),
         never = report => match never {},
     }
 }
@@ -402,24 +458,25 @@ async fn prepare(client: &Arc<Client>, flags: &OptionFlags) -> Result<(), Fail> 
     Ok(())
 }
 
-/// Serves the mount until umount(8) has removed it, or a signal makes this process unmount. Returns
-/// `true` if a successor has it.
+/// Serves the mount until umount(8) has removed it, or a signal makes this process unmount, or it
+/// is handed over.
 async fn serve_until_unmounted(
     mut mounted: Mounted,
     door: Door,
     client: &Client,
     stop: &mut Stop,
-) -> bool {
+) -> std::io::Result<Left> {
     let signal = tokio::select! {
         biased;
         signal = stop.wait() => signal,
         outcome = door.wait(&mut mounted) => {
             match &outcome {
-                Ok(true) => tracing::info!("another process serves the mount now"),
-                Ok(false) => tracing::info!("unmounted"),
+                Ok(Left::Returned(_)) => tracing::warn!("the new process has failed: this one goes on"),
+                Ok(Left::HandedOver) => tracing::info!("another process serves the mount now"),
+                Ok(Left::Unmounted) => tracing::info!("unmounted"),
                 Err(error) => tracing::error!(%error, "the connection to the kernel failed: the mount ends"),
             }
-            return outcome.unwrap_or(false);
+            return outcome;
         }
     };
     drop(door);
@@ -430,7 +487,7 @@ async fn serve_until_unmounted(
     if let Err(error) = mounted.unmount(PATIENCE).await {
         tracing::warn!(%error, "the unmount is not complete: the process ends all the same");
     }
-    false
+    Ok(Left::Unmounted)
 }
 
 /// Identifies this mount in the masters' list of sessions.

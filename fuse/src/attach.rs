@@ -153,7 +153,10 @@ fn mount_by_helper(point: &Path, source: &str, options: &Options) -> io::Result<
     let mut list = format!("fsname={source},subtype={subtype}");
     let other = options.allow_other.is_some_and(|other| other).then_some("allow_other");
     let checks = (!options.one_user).then_some("default_permissions");
-    for option in options.for_fusermount().chain(checks).chain(other) {
+    let security = options.security.iter().map(String::as_str);
+    for option in
+        security.chain(options.for_fusermount().map(|it| it as &str)).chain(checks).chain(other)
+    {
         list.push(',');
         list.push_str(option);
     }

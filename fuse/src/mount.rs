@@ -3,9 +3,10 @@
 use crate::attach::{self, Place};
 use crate::filesystem::MooseFilesystem;
 use crate::notifier::{KernelNotifier, Link};
-use crate::options::{Options, split_options};
+use crate::options::Options;
 use crate::point::{check_mount_point, clear_dead, open_mooseng};
 use crate::shared::Shared;
+use crate::syncing::Synced;
 use fuser::{Config, Session, SessionACL};
 use mooseng_client::Client;
 use mooseng_client::kernel::Frontend;
@@ -100,14 +101,14 @@ impl Mounted {
     pub(crate) fn serve(
         mut self,
         session: Session<MooseFilesystem>,
-        prepare: impl FnOnce(&Shared),
+        prepare: impl FnOnce(&Shared) -> io::Result<()>,
     ) -> io::Result<Mounted> {
         let shared = self.shared.upgrade().expect("the session has a reference");
         let device = session.as_fd().try_clone_to_owned()?;
         let place = self.place.clone();
         let link = Link { notifier: session.notifier(), device, root: shared.root, place };
         let _ = shared.kernel.link.set(Arc::new(link));
-        prepare(&shared);
+        prepare(&shared)?;
         let (end, ended) = oneshot::channel();
         let builder = std::thread::Builder::new().name("fuse-session".into());
         self.thread = Some(builder.spawn(move || drop(end.send(session.run())))?);
@@ -216,7 +217,7 @@ pub fn mount(
     // If a later step fails, dropping this value unmounts.
     let mounted = Mounted::new(&shared, place, true);
     let mounted = mounted
-        .serve(session(&shared, runtime, device, config).map_err(failed)?, |_| {})
+        .serve(session(&shared, runtime, device, config).map_err(failed)?, |_| Ok(()))
         .map_err(failed)?;
     raise_read_ahead(&mounted.place);
     Ok(mounted)
@@ -236,6 +237,7 @@ pub(crate) fn shared(
     }
     client.set_mount_point(&dir.to_string_lossy());
     client.set_sync_close(options.sync_close);
+    client.set_sync_names(options.syncs_names());
     client.set_open_age(options.open_age);
     if options.exact {
         client.set_exact();
@@ -269,7 +271,7 @@ fn about(client: &Client, config: &MountConfig, dir: &Path) -> String {
     .to_string()
 }
 
-fn threads(config: &MountConfig) -> usize {
+pub(crate) fn threads(config: &MountConfig) -> usize {
     let processors = || std::thread::available_parallelism().map_or(1, usize::from);
     if config.threads == 0 { processors() } else { config.threads }
 }
@@ -308,16 +310,20 @@ fn raise_read_ahead(place: &Place) {
 pub fn remount(dir: &Path, options: &[String]) -> Result<(), MountError> {
     let failed = |e: io::Error| MountError::Failed(dir.to_owned(), e.to_string());
     let (root, entry) = open_mooseng(dir).map_err(failed)?;
-    let mut current = Options::none();
-    for option in split_options(&entry.options) {
-        // The mount table also has options that only the kernel understands, such as `fd=3`.
-        let _ = current.take(&option);
-    }
+    let current = Options::present(&entry);
     let changes: Vec<String> = options.iter().filter(|o| *o != "remount").cloned().collect();
     let wanted = Options::change(current.flags, &changes)?;
     attach::remount(&root, wanted.flags).map_err(|e| match e {
         rustix::io::Errno::BUSY => MountError::InUse(dir.to_owned()),
         rustix::io::Errno::PERM => MountError::NoRights,
         e => failed(e.into()),
-    })
+    })?;
+    if wanted.syncs_names() == current.syncs_names() {
+        return Ok(());
+    }
+    // The mount's process reads its flags again when it is asked to make all durable.
+    match crate::syncing::ask(&root).map_err(failed)? {
+        Synced::Missing(what) => Err(failed(io::Error::other(what))),
+        _ => Ok(()),
+    }
 }

@@ -1,6 +1,7 @@
 //! Parses the mount options after `-o`, which are those of mount(8).
 
 use crate::mount::MountError;
+use crate::mountinfo::MountEntry;
 use rustix::mount::MountFlags;
 use std::time::Duration;
 
@@ -96,6 +97,22 @@ impl Options {
         Ok(out)
     }
 
+    /// The flags of a mount in the mount table.
+    pub(crate) fn present(entry: &MountEntry) -> Options {
+        let mut present = Options::none();
+        for option in split_options(&entry.options) {
+            // The mount table also has options that only the kernel understands, such as `fd=3`.
+            let _ = present.take(&option);
+        }
+        present
+    }
+
+    /// Whether changes of names must be durable when they return. The kernel leaves that to the
+    /// filesystem.
+    pub(crate) fn syncs_names(&self) -> bool {
+        self.flags.intersects(MountFlags::SYNCHRONOUS | MountFlags::DIRSYNC)
+    }
+
     pub(crate) fn none() -> Options {
         let flags = MountFlags::empty();
         let source = None;
@@ -152,10 +169,11 @@ impl Options {
         true
     }
 
-    /// The flags as options for fusermount3. It refuses options that it does not know, so these are
-    /// left out. It adds `nosuid,nodev` itself.
+    /// The flags as options for fusermount3. It refuses options that it does not know, so those are
+    /// left out that have no effect here. It adds `nosuid,nodev` itself.
     pub(crate) fn for_fusermount(&self) -> impl Iterator<Item = &'static str> {
-        const KNOWN: [&str; 6] = ["ro", "noexec", "sync", "dirsync", "noatime", "nodiratime"];
+        const KNOWN: [&str; 7] =
+            ["ro", "noexec", "sync", "dirsync", "noatime", "nodiratime", "nosymfollow"];
         let flags = self.flags;
         FLAGS
             .into_iter()

@@ -5,7 +5,9 @@
 //! - umount(8) without that helper calls statfs(2) to find the type of the filesystem, unless it
 //!   has the flag `-c`, `-f` or `-l`. The mount delays its answer.
 
+use crate::attach::Place;
 use crate::callers;
+use crate::options::Options;
 use crate::shared::Shared;
 use mooseng_client::kernel::Caller;
 use mooseng_core::errno::Errno;
@@ -41,8 +43,18 @@ impl Shared {
         })
     }
 
+    /// Reads the mount's flags from the mount table, because the kernel tells of no remount.
+    pub(crate) fn follow_flags(&self) {
+        let Some(device) = self.place.get().map(Place::device) else { return };
+        let all = crate::mountinfo::read().unwrap_or_default();
+        if let Some(entry) = all.iter().find(|it| it.device == device) {
+            self.client.set_sync_names(Options::present(entry).syncs_names());
+        }
+    }
+
     /// The value of [`SYNC`].
     pub(crate) async fn sync_report(&self) -> String {
+        self.follow_flags();
         // The helper of umount(8) runs right after its statfs(2), and prints why that has failed.
         let refusal = self.refusal.lock().take();
         match refusal {

@@ -3,7 +3,7 @@
 use crate::attach::Place;
 use crate::filesystem::MooseFilesystem;
 use crate::gate::Pausing;
-use crate::mount::{MountConfig, MountError, Mounted, session, shared};
+use crate::mount::{MountConfig, MountError, Mounted, session, shared, threads};
 use crate::options::Options;
 use crate::shared::Shared;
 use fuser::Session;
@@ -12,7 +12,7 @@ use mooseng_core::pb::{Greeting, Handover};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixDatagram;
-use std::sync::Arc;
+use std::sync::{Arc, RwLock};
 
 const FUSE_INIT: u32 = 26;
 /// The kernel queues all requests again that have no answer; since Linux 6.9.
@@ -46,7 +46,7 @@ impl Mounted {
     }
 
     /// Stops serving for the successor that has joined the session with this nonce. The mount then
-    /// stays when this value is dropped, and the process must end. After an error, which is a line
+    /// stays when this value is dropped, and only a [`Successor`] can serve it. After an error, which is a line
     /// for the user, the process goes on serving.
     pub async fn hand_over(&mut self, nonce: u64) -> Result<Handover, &'static str> {
         let (shared, root) = self
@@ -66,6 +66,27 @@ impl Mounted {
     }
 }
 
+/// The size of the buffer that each thread of fuser reads requests into, bytes.
+const BUFFER_BYTES: usize = 17 << 20;
+/// The descriptors that a mount needs besides one for each thread.
+const FURTHER_DESCRIPTORS: usize = 8;
+
+/// Takes the descriptors, threads and memory for so many threads of fuser, and frees them. fuser
+/// itself takes them only when it begins to read requests, after which there is no way back.
+fn rehearse(threads: usize, device: &OwnedFd) -> io::Result<()> {
+    let descriptors = (0..threads + FURTHER_DESCRIPTORS).map(|_| device.try_clone());
+    let _descriptors = descriptors.collect::<io::Result<Vec<_>>>()?;
+    let all_began = RwLock::new(());
+    let mut buffers = Vec::new();
+    std::thread::scope(|scope| {
+        let _beginning = all_began.write();
+        (0..=threads).try_for_each(|_| {
+            buffers.push_mut(Vec::<u8>::new()).try_reserve_exact(BUFFER_BYTES)?;
+            std::thread::Builder::new().spawn_scoped(scope, || drop(all_began.read())).map(drop)
+        })
+    })
+}
+
 /// A process that is ready to serve the mount of another one. Nothing has changed if it is dropped.
 pub struct Successor {
     session: Session<MooseFilesystem>,
@@ -83,6 +104,12 @@ impl Successor {
         (greeting, device): (&Greeting, OwnedFd),
     ) -> Result<Successor, MountError> {
         let failed = |e: io::Error| MountError::Failed(config.dir.clone(), e.to_string());
+        rehearse(threads(config), &device).map_err(|error| {
+            let threads = threads(config);
+            failed(io::Error::other(format!(
+                "cannot start {threads} threads: {error}; raise the process's limits, or lower --threads"
+            )))
+        })?;
         let shared = shared(client, config, &Options::parse(&config.options)?, &config.dir);
         let present = crate::mountinfo::at(&config.dir)
             .map_err(failed)?
@@ -114,17 +141,28 @@ impl Successor {
         Ok(Successor { session, shared, place: Place::at(&config.dir).map_err(failed)? })
     }
 
-    /// Serves the mount that a predecessor has handed over.
-    pub fn take_over(self, from: &Handover) -> io::Result<Mounted> {
-        Mounted::new(&self.shared, self.place, false)
-            .serve(self.session, |shared| shared.frontend.take_over(from))
+    /// Serves the mount that a predecessor has handed over. Nothing has changed until `confirm`
+    /// succeeds.
+    pub fn take_over(
+        self,
+        from: &Handover,
+        confirm: impl FnOnce() -> io::Result<()>,
+    ) -> io::Result<Mounted> {
+        Mounted::new(&self.shared, self.place, false).serve(self.session, |shared| {
+            shared.follow_flags();
+            shared.frontend.take_in(from);
+            confirm().map(|()| shared.frontend.go_on(from))
+        })
     }
 
     /// Serves a mount of which so many processes have crashed.
     pub fn follow_crashes(self, crashes: u32) -> io::Result<Mounted> {
         notify(&self.session, FUSE_NOTIFY_INC_EPOCH);
         let _ = self.session.notifier().inval_inode(fuser::INodeNo::ROOT, -1, 0);
-        Mounted::new(&self.shared, self.place, false)
-            .serve(self.session, |shared| shared.frontend.follow_crashes(crashes))
+        Mounted::new(&self.shared, self.place, false).serve(self.session, |shared| {
+            shared.follow_flags();
+            shared.frontend.follow_crashes(crashes);
+            Ok(())
+        })
     }
 }

@@ -36,3 +36,5 @@ pub const OPERATIONS: &str = "operations";
 pub const FSYNCS: &str = "fsyncs acked";
 /// The counter of mounts that a new process has taken over.
 pub const TAKEOVERS: &str = "takeovers";
+/// Mounts that the old process has taken back from a successor that failed.
+pub const TAKEN_BACK: &str = "mounts taken back";

@@ -13,6 +13,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{Notify, watch};
 
+/// A disk ails after so many errors since the start. Single replicas rot on healthy disks too.
+const AILING_ERRORS: u64 = 8;
+/// A disk is slow after so many slow probes in a row.
+const SLOW_PROBES: u32 = 3;
+
 /// An open disk.
 pub(super) struct Drive {
     pub writer: Arc<Writer>,
@@ -37,6 +42,8 @@ pub(super) struct State {
     /// These are from the last probe.
     pub latency_us: Option<u64>,
     pub errors: u64,
+    /// How many probes in a row have found the disk's calls slow.
+    pub slow_probes: u32,
     pub stored_bytes: u64,
     /// While the disk is being drained: the last replica that a heartbeat has named.
     pub draining: Option<Option<ReplicaId>>,
@@ -50,6 +57,15 @@ impl Drive {
 
     pub fn kind(&self) -> String {
         self.state.lock().kind.clone()
+    }
+
+    fn ails(&self) -> bool {
+        guard!(AILING_DISK_LOOKS_FINE, self.store().errors() >= AILING_ERRORS)
+    }
+
+    /// Whether the disk is a first choice for new replicas.
+    pub fn is_sound(&self) -> bool {
+        !self.ails() && self.state.lock().slow_probes < SLOW_PROBES
     }
 
     /// Bytes that new replicas may take.
@@ -88,6 +104,8 @@ impl Drive {
             errors: state.errors,
             stored_bytes: state.stored_bytes,
             filesystem: self.filesystem,
+            is_ailing: self.ails(),
+            is_slow: state.slow_probes >= SLOW_PROBES,
             ..Default::default()
         }
     }
@@ -129,7 +147,7 @@ impl Drives {
     }
 
     /// A disk for a new replica, chosen at random, weighted by free space. The choice is among the
-    /// disks of the kind that answer promptly and have `wanted` bytes free. Failing that it is
+    /// sound disks of the kind that answer promptly and have `wanted` bytes free. Failing that it is
     /// among those with that much room, then among other kinds unless the wish is strict, and then
     /// in the same order among those with any room.
     ///
@@ -158,7 +176,7 @@ impl Drives {
             some.retain(|(it, free)| {
                 *free >= bytes
                     && (!needs_kind || is_kind(it))
-                    && !(needs_prompt && it.store().lags())
+                    && (!needs_prompt || it.is_sound() && !it.store().lags())
             });
             // In units of 1 MiB, so that the sum cannot overflow.
             let sum: u64 = some.iter().map(|(_, free)| free.div_ceil(1 << 20)).sum();

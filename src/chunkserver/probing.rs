@@ -11,6 +11,8 @@ use tokio::sync::watch;
 
 /// Each probe of a disk with fewer replicas adds up their lengths. Larger disks do that less often.
 const SUMMED_EACH_TIME: u64 = 16 << 10;
+/// Even a busy hard disk answers in a fraction of this time.
+const SLOW: Duration = Duration::from_millis(500);
 
 impl Drive {
     /// Recovers a disk and probes it, so that no heartbeat calls it fine before that. `kind` is
@@ -61,7 +63,9 @@ impl Drive {
 
     fn note_probe(&self) {
         let state = &mut self.state.lock();
-        state.latency_us = Some(self.store().take_latency().as_micros() as u64);
+        let latency = self.store().take_latency();
+        state.latency_us = Some(latency.as_micros() as u64);
+        state.slow_probes = if latency > SLOW { state.slow_probes.saturating_add(1) } else { 0 };
         state.errors = state.record.errors + self.store().errors();
     }
 }

@@ -45,6 +45,8 @@ struct Source {
     address: String,
     ticket: Bytes,
     fault: Option<Fault>,
+    /// It has failed in a block that a salvage has taken from other sources.
+    was_corrupt: bool,
 }
 
 struct Rebuild<'a> {
@@ -64,6 +66,8 @@ struct Rebuild<'a> {
     sources: Vec<Source>,
     codec: Codec,
     wish: pb::DiskWish,
+    /// If sources are known to be damaged: the offset up to which the blocks are read one by one.
+    salvages_to: Option<u64>,
 }
 
 /// Carries out a Rebuild command. The reply names the sources that are corrupt. Its length is 0 if
@@ -85,7 +89,7 @@ pub(super) async fn rebuild(
     let corrupt: Vec<pb::ReplicaId> = work
         .sources
         .iter()
-        .filter(|source| source.fault == Some(Fault::Corrupt))
+        .filter(|source| source.was_corrupt || source.fault == Some(Fault::Corrupt))
         .map(|source| source.id.to_pb())
         .collect();
     match built {
@@ -131,6 +135,7 @@ fn check<'a>(
             address: source.address.clone(),
             ticket: source.ticket.clone(),
             fault: None,
+            was_corrupt: false,
         };
         sources.insert((id.shard, id.generation.0), source);
     }
@@ -147,6 +152,7 @@ fn check<'a>(
         sources: sources.into_values().collect(),
         codec: Codec::new(layout),
         wish: request.wish.clone().unwrap_or_default(),
+        salvages_to: request.salvages.then_some(0),
     })
 }
 
@@ -177,8 +183,12 @@ impl Rebuild<'_> {
         writer.verify(id).await.is_ok_and(|bad| bad.is_empty())
     }
 
-    /// The replica of the target's shard on this server, with its disk. It moves to another disk.
+    /// The replica of the target's shard on this server, with its disk. It moves to another disk,
+    /// unless it is salvaged.
     fn replaced(&self) -> Option<(ReplicaId, Arc<Drive>)> {
+        if self.salvages_to.is_some() {
+            return None;
+        }
         let mut twins = self.sources.iter().filter(|source| source.id.shard == self.target.shard);
         twins.find_map(|twin| Some((twin.id, self.shared.drives().of(twin.id)?.clone())))
     }
@@ -279,10 +289,41 @@ impl Rebuild<'_> {
         Ok(Chosen { sources, combination })
     }
 
-    /// Reads and verifies the same piece of each chosen source. If a source fails, `chosen` gets
-    /// another one in its place, which is also used for all later pieces.
+    /// Reads the next piece. If too few damaged sources have all of it, a salvage goes through it
+    /// block by block.
     async fn fetch(&mut self, chosen: &mut Chosen, at: u64) -> Result<Vec<Piece>, Refusal> {
         let len = self.piece_bytes(chosen, at);
+        let Some(salvages_to) = self.salvages_to else {
+            return self.fetch_whole(chosen, at, len).await;
+        };
+        if at >= salvages_to {
+            self.forgive();
+            if let Ok(pieces) = self.fetch_whole(chosen, at, len).await {
+                return Ok(pieces);
+            }
+            mark!("chunkserver: piece salvaged block by block");
+            self.salvages_to = Some(at + len as u64);
+        }
+        self.forgive();
+        *chosen = self.choose()?;
+        self.fetch_whole(chosen, at, len.min(BLOCK_BYTES)).await
+    }
+
+    /// Lets damaged sources try again, because their next blocks may be good.
+    fn forgive(&mut self) {
+        for source in &mut self.sources {
+            source.was_corrupt |= source.fault.take_if(|it| *it == Fault::Corrupt).is_some();
+        }
+    }
+
+    /// Reads and verifies the same piece of each chosen source. If a source fails, `chosen` gets
+    /// another one in its place, which is also used for all later pieces.
+    async fn fetch_whole(
+        &mut self,
+        chosen: &mut Chosen,
+        at: u64,
+        len: usize,
+    ) -> Result<Vec<Piece>, Refusal> {
         if len == 0 {
             return Ok(Vec::new());
         }

@@ -107,7 +107,7 @@ impl Shared {
             return Default::default();
         }
         // A disk without inodes looks full, and would look empty again after its first move.
-        let takes_part = |it: &&Arc<Drive>| it.status().takes_replicas();
+        let takes_part = |it: &&Arc<Drive>| it.status().takes_replicas() && it.is_sound();
         for drive in drives.open.iter().filter(takes_part) {
             kinds.entry(self.has_tiers().then(|| drive.kind())).or_default().push(drive);
         }

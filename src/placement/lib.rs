@@ -14,6 +14,7 @@ mod domains;
 mod layouts;
 mod regions;
 mod repair;
+mod salvage;
 pub mod tiers;
 
 pub use choose::{Candidate, NoRoom, RESERVE_BYTES, choose, choose_one, has_room, writable};

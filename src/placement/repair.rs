@@ -39,6 +39,8 @@ pub struct ServerView {
     pub spare_bytes: u64,
     /// The same for each kind of its working disks.
     pub kinds: std::sync::Arc<[Room]>,
+    /// All these disks have had many errors, so the server is the last choice.
+    pub is_ailing: bool,
 }
 
 impl ServerView {
@@ -60,7 +62,7 @@ impl ServerView {
             };
         let kept = if guard!(DRAIN_TAKES_LAST_ROOM, can_wait) { spare_bytes } else { 0 };
         Candidate {
-            free_bytes,
+            free_bytes: if self.is_ailing { 0 } else { free_bytes },
             room_bytes: room_bytes.saturating_sub(kept),
             ..self.candidate(server)
         }
@@ -71,7 +73,7 @@ impl ServerView {
         Candidate {
             server,
             labels: self.labels.clone(),
-            free_bytes: self.free_bytes,
+            free_bytes: if self.is_ailing { 0 } else { self.free_bytes },
             room_bytes: self.room_bytes,
             alive: self.alive && self.state == pb::ServerState::Active,
             draining: self.state == pb::ServerState::Draining,

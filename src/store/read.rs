@@ -155,6 +155,8 @@ impl Store {
         let replica = self.found(id)?;
         if replica.progress().fault == Fault::Seen {
             mark!("store: doubted replica is good");
+            // The disk has the right bytes, so a reader may have got wrong ones from the page cache.
+            Store::file_if_open(&replica).inspect(|file| file.forget_cached());
             replica.update(|progress| progress.fault = Fault::None);
             self.lock_bad().remove(&id);
         }
@@ -196,19 +198,19 @@ impl Store {
 }
 
 /// Indexes of the blocks in `[at, to)` that cannot be read or do not match their CRCs. The CRCs are
-/// read after the data, as in [`read_span`].
+/// read after the data, as in [`read_span`]. The page cache may still hold what the disk has lost.
 fn bad_blocks(file: &dyn DiskFile, id: ReplicaId, at: u64, to: u64) -> Vec<u32> {
     let blocks = to.saturating_sub(at) / BLOCK;
     let mut data = vec![0; (blocks * BLOCK) as usize];
-    let all_read = file.read_exact_at(id.data_start() + at, &mut data).is_ok();
+    let all_read = file.read_uncached_at(id.data_start() + at, &mut data).is_ok();
     // If the range cannot be read at once, its blocks are read one by one.
     let read: Vec<bool> = (at..)
         .step_by(BLOCK as usize)
         .zip(data.chunks_mut(BLOCK as usize))
-        .map(|(at, block)| all_read || file.read_exact_at(id.data_start() + at, block).is_ok())
+        .map(|(at, block)| all_read || file.read_uncached_at(id.data_start() + at, block).is_ok())
         .collect();
     let mut table = vec![0; (blocks * 4) as usize];
-    let table_read = file.read_exact_at(id.crc_at(at), &mut table).is_ok();
+    let table_read = file.read_uncached_at(id.crc_at(at), &mut table).is_ok();
     let crcs = format::decode_crcs(&table);
     let is_good = |i: usize, block: &[u8]| {
         let index = (at / BLOCK) as u32 + i as u32;

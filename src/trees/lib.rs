@@ -73,6 +73,11 @@ pub enum What {
     Missing,
     /// The file makes way for another version. Both are given by their mtime.
     Replaced { present_ns: i64, version_ns: i64 },
+    /// The file that made way lies in the trash, at `version`.
+    Displaced {
+        #[serde(serialize_with = "lossy")]
+        version: PathBuf,
+    },
     /// The snapshot lacks the name, which is removed.
     Deleted,
     /// The snapshot lacks the name, which stays.

@@ -60,12 +60,17 @@ fn make_plan(plan: &mut Plan, path: &Path, named: Option<Removed>) -> io::Result
     let name = path.file_name().unwrap_or_default();
     let is_dir = is.as_ref().is_some_and(Stat::is_dir);
     let is_named = named.is_some();
-    let around =
+    let mut around =
         match named.as_ref().map_or_else(|| plan.removed_from(directory_of(path)), Removed::beside)
         {
             Err(_) if is_dir || is_named => Default::default(),
             around => around?,
         };
+    if !is_named && !around.contains_key(name) {
+        // The directories above the path may have been removed and made anew.
+        let dirs = paths::dirs_on_mount(directory_of(path)).unwrap_or_default();
+        around = plan.removed_from_earlier(&dirs);
+    }
     let last = named.or(around.get(name).cloned().filter(|_| path.file_name().is_some()));
     if is_dir {
         if is_named && last.as_ref().is_some_and(|it| !it.is_dir) {
@@ -142,10 +147,21 @@ pub fn undo(typed: &Path, asked: Asked) -> io::Result<(PathBuf, Report)> {
     }
     if report.errors().any(|(at, _)| at == path) {
         report.notes.retain(|note| note.path != *path || !matches!(note.what, What::Back { .. }));
-    } else {
+    } else if !plan.replaced.is_empty() {
+        if !asked.is_dry && !has_stopped {
+            plan.replaced.extend(displaced(&plan, path));
+        }
         plan.replaced.into_iter().for_each(|what| report.note(path, what));
     }
     Ok((typed.to_owned(), report.of_undo((path, typed), has_stopped)))
+}
+
+/// Where the trash has the file that the undo has replaced. After `mv a b` that is the only copy of
+/// `a`.
+fn displaced(plan: &Plan, path: &Path) -> Option<What> {
+    let last = plan.removed_from(directory_of(path)).ok()?.remove(path.file_name()?)?;
+    let is_new = plan.missing.iter().all(|(restored, _)| restored.time_ns < last.time_ns);
+    is_new.then(|| What::Displaced { version: last.shown() })
 }
 
 /// Makes each missing name under another one first, so that a repeated undo can tell what an

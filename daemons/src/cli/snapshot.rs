@@ -182,4 +182,10 @@ fn list(found: &Snapshots) {
         "all snapshots of the cluster keep at most {} that files no longer have",
         out::size(found.past_bytes)
     );
+    if found.trash_bytes > 0 && !found.snapshots.is_empty() {
+        say!(
+            "the trash keeps {} more; what a snapshot has of these is freed only by deleting that and by `mooseng history / --empty-trash`",
+            out::size(found.trash_bytes)
+        );
+    }
 }

@@ -37,6 +37,9 @@ fn text(what: &What) -> String {
         What::Replaced { present_ns, version_ns } => {
             format!("the version of {} replaces that of {}", date(*version_ns), date(*present_ns))
         }
+        What::Displaced { version } => {
+            format!("the replaced file is in the trash now; to keep it, copy {}", shown(version))
+        }
         What::Deleted => "newer than the snapshot, and removed".into(),
         What::Newer => "newer than the snapshot, and stays; --delete removes it".into(),
         What::StaysClosed => {

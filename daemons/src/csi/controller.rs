@@ -5,7 +5,7 @@ use super::pb::controller_service_capability::{Rpc, rpc};
 use super::pb::validate_volume_capabilities_response::Confirmed;
 use super::pb::volume_content_source::Type as Source;
 use super::pb::{self, *};
-use super::{Result, given, if_found};
+use super::{ONE_NODE, Result, given, if_found};
 use crate::api::volumes::{Details, WAIT_MS};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as TOKEN, Engine};
 use mooseng_core::pb::{self as masters, History, VolumeStage, volume_request::Kind};
@@ -151,7 +151,12 @@ impl Controller {
             )));
         }
         let content_source = request.volume_content_source;
-        let volume = Volume { capacity_bytes: bytes, volume_id: id, content_source };
+        let is_exclusive =
+            request.volume_capabilities.iter().all(VolumeCapability::is_for_one_node);
+        let volume_context =
+            is_exclusive.then(|| (ONE_NODE.to_owned(), "true".to_owned())).into_iter().collect();
+        let volume =
+            Volume { capacity_bytes: bytes, volume_id: id, volume_context, content_source };
         Ok(CreateVolumeResponse { volume: Some(volume) })
     }
 
@@ -221,7 +226,7 @@ impl Controller {
                 volume: Some(Volume {
                     capacity_bytes: size(it),
                     volume_id: claims.id_of(it),
-                    content_source: None,
+                    ..Volume::default()
                 }),
             }));
             from = page.next;

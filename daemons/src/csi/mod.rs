@@ -23,6 +23,7 @@ mod controller;
 mod keeper;
 mod mounts;
 mod node;
+mod options;
 mod snapshots;
 mod staged;
 
@@ -52,6 +53,9 @@ type Result<T, E = Status> = std::result::Result<T, E>;
 
 /// Longest time for a call. Kubernetes repeats it.
 const CALL_DEADLINE: Duration = Duration::from_secs(50);
+/// With the value `true` in a volume's context: only one node may have the volume at a time.
+/// Volumes of version 0.4.0 lack it, and their pods may run on several nodes.
+const ONE_NODE: &str = "oneNode";
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -123,28 +127,37 @@ pub(crate) fn run(locator: Locator, Args { name, part }: Args) -> Result<(), Fai
                 return mounts::run(staged::Shelf::of(&name)?, ready, stop).await;
             }
             Part::Controller { socket } => {
-                (Routes::new(ControllerServer::new(controller::Controller(cluster()?))), socket)
+                let controller = controller::Controller(cluster()?);
+                (Routes::new(ControllerServer::new(controller)), path_of(socket))
             }
             Part::Node { socket, node } => {
                 let cluster = Arc::new(cluster()?);
+                let socket = path_of(socket);
+                let identity = node::identity(&socket).map_err(|e| unusable(&socket, &e))?;
                 let keeper = keeper::Keeper::start(staged::Shelf::of(&name)?);
-                (Routes::new(NodeServer::new(node::Node { name: node, cluster, keeper })), socket)
+                let node = node::Node { name: node, identity, cluster, keeper };
+                (Routes::new(NodeServer::new(node)), socket)
             }
         };
-        let socket =
-            socket.strip_prefix("unix:").map_or(socket.clone(), |path| Path::new("/").join(path));
         serve(routes.add_service(IdentityServer::new(Identity { name })), &socket, stop).await
     });
     runtime.shutdown_timeout(Duration::from_secs(1));
     outcome
 }
 
+/// The path of a socket, which may be given as a URL.
+fn path_of(socket: PathBuf) -> PathBuf {
+    socket.strip_prefix("unix:").map_or(socket.clone(), |path| Path::new("/").join(path))
+}
+
+fn unusable(socket: &Path, error: &std::io::Error) -> Fail {
+    Fail::at(socket, format!("cannot listen: {error}; name a socket in a writable directory"))
+}
+
 async fn serve(routes: Routes, path: &Path, mut stop: Stop) -> Result<(), Fail> {
     let listener =
         path.parent().map_or(Ok(()), std::fs::create_dir_all).and_then(|()| socket::listen(path));
-    let listener = listener.map_err(|e| {
-        Fail::at(path, format!("cannot listen: {e}; name a socket in a writable directory"))
-    })?;
+    let listener = listener.map_err(|e| unusable(path, &e))?;
     let incoming = futures_util::stream::poll_fn(move |context| {
         listener.poll_accept(context).map_ok(|it| it.0).map(Some)
     });
@@ -182,6 +195,10 @@ impl pb::VolumeCapability {
     fn only_reads(&self) -> bool {
         let mode = self.access_mode.unwrap_or_default().mode();
         matches!(mode, Mode::SingleNodeReaderOnly | Mode::MultiNodeReaderOnly)
+    }
+
+    fn is_for_one_node(&self) -> bool {
+        self.access_mode.unwrap_or_default().mode() == Mode::SingleNodeWriter
     }
 
     fn mount(&self) -> Result<&MountVolume> {

@@ -1,5 +1,6 @@
 //! `csi mounts`: the parent of a node's mount processes. The newest one has the socket, and takes
-//! the mounts of the others over. An older one ends with its last child.
+//! the mounts of the others over. An older one ends with its last child. If the newest one ends
+//! first, as in a rollback, the one before it gets the socket and the mounts back.
 
 use super::staged::{Shelf, outcome};
 use crate::fail::Fail;
@@ -13,9 +14,10 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 /// How often it looks for the mounts of others, and for the end of its own.
@@ -27,32 +29,76 @@ struct Parent {
     program: PathBuf,
     /// The exports of its processes.
     children: Arc<Mutex<BTreeSet<String>>>,
+    is_ending: Arc<AtomicBool>,
+}
+
+/// One parent's turn at the node's socket.
+struct Door {
+    path: PathBuf,
+    /// A further name for the socket of the parent before.
+    before: PathBuf,
+    inode: u64,
+    serving: tokio::task::JoinHandle<()>,
+}
+
+fn answers(socket: &Path) -> bool {
+    UnixStream::connect(socket).is_ok()
+}
+
+impl Door {
+    fn open(parent: &Parent) -> Result<Door, Fail> {
+        let path = parent.shelf.socket();
+        let before = path.with_extension("before");
+        let open = || {
+            if answers(&path) {
+                let _ = std::fs::remove_file(&before);
+                std::fs::hard_link(&path, &before)?;
+            }
+            io::Result::Ok((socket::listen(&path)?, path.metadata()?.ino()))
+        };
+        let (listener, inode) = open().map_err(|e| Fail::at(&path, e))?;
+        Ok(Door { path, before, inode, serving: tokio::spawn(parent.clone().serve(listener)) })
+    }
+
+    fn is_open(&self) -> bool {
+        self.path.metadata().is_ok_and(|it| it.ino() == self.inode)
+    }
+
+    /// Gives the socket back to the parent before, if that still runs.
+    fn give_back(&self) {
+        if self.is_open()
+            && answers(&self.before)
+            && std::fs::rename(&self.before, &self.path).is_ok()
+        {
+            tracing::info!("the pod before this one gets the mounts of the node back");
+        }
+    }
 }
 
 pub async fn run(shelf: Shelf, mut ready: Option<PathBuf>, mut stop: Stop) -> Result<(), Fail> {
-    let path = shelf.socket();
-    let listener = socket::listen(&path).map_err(|e| Fail::at(&path, e))?;
-    let inode = || path.metadata().ok().map(|it| it.ino());
     let program = std::env::current_exe().map_err(Fail::new)?.with_file_name("mooseng-mount");
-    let parent = Parent { shelf, program, children: Arc::default() };
-    let own = inode();
-    tokio::spawn(parent.clone().serve(listener));
+    let parent = Parent { shelf, program, children: Arc::default(), is_ending: Arc::default() };
+    let mut door = Door::open(&parent)?;
     let adopting = async {
         loop {
+            // A newer parent has been killed.
+            if !door.is_open() && !answers(&door.path) {
+                std::mem::replace(&mut door, Door::open(&parent)?).serving.abort();
+            }
             let parent = parent.clone();
-            if inode() == own
+            if door.is_open()
                 && blocking(move || parent.adopt()).await
                 && let Some(file) = ready.take()
             {
-                if let Err(error) = std::fs::write(&file, "") {
-                    return Fail::at(&file, error);
-                }
+                std::fs::write(&file, "").map_err(|error| Fail::at(&file, error))?;
                 tracing::info!("all mounts of the node run here");
             }
             tokio::time::sleep(LOOKED_EVERY).await;
         }
     };
-    let outcome = tokio::select! { fail = adopting => Err(fail), _ = stop.wait() => Ok(()) };
+    let outcome = tokio::select! { failed = adopting => failed, _ = stop.wait() => Ok(()) };
+    parent.is_ending.store(true, Relaxed);
+    door.give_back();
     tracing::info!(
         mounts = parent.children.lock().len(),
         "this process ends when its mounts are unstaged or taken over"
@@ -83,7 +129,7 @@ impl Parent {
     fn adopt(&self) -> bool {
         let Ok(table) = mountinfo::read() else { return false };
         let mut is_done = true;
-        for record in self.shelf.all() {
+        for record in self.shelf.all().into_iter().take_while(|_| !self.is_ending.load(Relaxed)) {
             let runs = |device| socket::path(device).and_then(UnixStream::connect).is_ok();
             if self.children.lock().contains(&record.export)
                 || !record.among(&table).is_some_and(|it| runs(&it.device))

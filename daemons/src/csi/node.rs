@@ -6,17 +6,18 @@
 
 use super::cluster::{Cluster, SNAPSHOTS, digest, exports_of, viewed};
 use super::keeper::Keeper;
+use super::options::Options;
 use super::pb::node_service_capability::{Rpc, rpc};
 use super::pb::volume_usage::Unit;
 use super::pb::{self, *};
 use super::staged::Record;
-use super::{Result, given};
+use super::{ONE_NODE, Result, given};
 use crate::api::exports::RightsChange;
 use crate::credentials;
 use crate::mount::unmounting;
 use mooseng_core::posix::HISTORY_DIR;
 use mooseng_fuse::mountinfo::{self, MountEntry};
-use mooseng_fuse::{KIND, is_dead, split_options};
+use mooseng_fuse::{KIND, is_dead};
 use rustix::fs::CWD;
 use rustix::mount::{MountFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags};
 use std::fs;
@@ -31,6 +32,8 @@ use tonic::Status;
 #[derive(Clone)]
 pub struct Node {
     pub name: String,
+    /// See [`identity`].
+    pub identity: String,
     pub cluster: Arc<Cluster>,
     pub keeper: Arc<Keeper>,
 }
@@ -45,6 +48,24 @@ service! { pb::node_server::Node, Node:
     node_get_volume_stats(NodeGetVolumeStatsRequest) -> NodeGetVolumeStatsResponse;
 }
 
+/// A random text that tells this node from those of its name in other clusters of Kubernetes. It is
+/// kept beside the socket, in the kubelet's directory, so that it outlasts a reboot.
+pub fn identity(socket: &Path) -> io::Result<String> {
+    let file = socket.with_added_extension("identity");
+    match fs::read_to_string(&file) {
+        Err(error) if error.kind() == ErrorKind::NotFound => {}
+        known => return known,
+    }
+    let dir = file.parent().unwrap_or(Path::new(""));
+    fs::create_dir_all(dir)?;
+    let identity = mooseng_core::trust::hex(&mooseng_core::seam::rng::random_bytes(16));
+    let new = tempfile::NamedTempFile::new_in(dir)?;
+    fs::write(&new, &identity)?;
+    new.as_file().sync_all()?;
+    new.persist(file)?;
+    Ok(identity)
+}
+
 fn failed<E: std::fmt::Display>(path: &Path) -> impl Fn(E) -> Status {
     move |error| Status::internal(format!("{}: {error}", path.display()))
 }
@@ -54,6 +75,10 @@ fn point(path: &str) -> PathBuf {
     let path = Path::new(path);
     let real = || Some(fs::canonicalize(path.parent()?).ok()?.join(path.file_name()?));
     real().unwrap_or_else(|| path.to_owned())
+}
+
+fn has(entry: &MountEntry, option: &str) -> bool {
+    entry.options.split(',').any(|it| it == option)
 }
 
 fn is_of(entry: &MountEntry, volume: &str) -> bool {
@@ -149,6 +174,7 @@ impl Node {
             volume_id: request.volume_id.clone(),
             staging_target_path: request.staging_target_path.clone(),
             volume_capability: request.volume_capability.clone(),
+            volume_context: request.volume_context.clone(),
         };
         let staged = self
             .alone(staging.staging_target_path.clone(), move |node| node.stage(&staging))
@@ -164,7 +190,12 @@ impl Node {
         let volume = given(&request.volume_id, "volume")?.to_owned();
         let dir = point(given(&request.target_path, "target")?);
         self.alone(request.target_path, move |_| {
-            while mount_at(&dir, &volume)?.is_some() {
+            while let Some(mount) = mount_at(&dir, &volume)? {
+                // A drain waits only for this call, and the node may be switched off right after.
+                if !has(&mount, "ro") {
+                    unmounting::make_durable(&dir)
+                        .map_err(|why| Status::unavailable(why.to_string()))?;
+                }
                 detach(&dir)?;
             }
             match fs::remove_dir(&dir) {
@@ -203,13 +234,55 @@ impl Node {
         })
     }
 
-    fn export_for(&self, volume: &str, staged: &str) -> Result<String> {
-        Ok(exports_of(given(volume, "volume")?)
-            + &digest(&format!("{} {}", self.name, given(staged, "staging path")?), 24))
+    /// The record of a staged volume.
+    fn record_of(&self, volume: &str, staged: &str) -> Option<Record> {
+        let dir = point(staged);
+        let is_it = |it: &Record| it.dir == dir && it.export.starts_with(&exports_of(volume));
+        self.keeper.shelf.all().into_iter().find(is_it)
     }
 
-    /// Makes sure that the volume is mounted at its staging path.
+    /// Version 0.4.0 has named exports without the node's identity, so a record counts first.
+    fn export_for(&self, volume: &str, staged: &str) -> Result<String> {
+        let volume = given(volume, "volume")?;
+        let place = format!("{} {} {}", self.name, self.identity, given(staged, "staging path")?);
+        let known = self.record_of(volume, staged).map(|it| it.export);
+        Ok(known.unwrap_or_else(|| exports_of(volume) + &digest(&place, 24)))
+    }
+
+    /// Makes sure that the volume is mounted at its staging path, and that this node may have it.
     fn stage(&self, request: &NodeStageVolumeRequest) -> Result<MountEntry> {
+        let volume = &request.volume_id;
+        let staged = &request.staging_target_path;
+        let mount = self.mount(request)?;
+        if request.volume_context.get(ONE_NODE).is_none_or(|it| it != "true") {
+            return Ok(mount);
+        }
+        if Handle::current().block_on(self.is_alone(volume, &self.export_for(volume, staged)?))? {
+            return Ok(mount);
+        }
+        self.unstage(volume, staged)?;
+        Err(Status::failed_precondition(format!(
+            "volume {volume} is ReadWriteOnce, and another node has it: end the pods there, or use ReadWriteMany"
+        )))
+    }
+
+    /// Whether no other node has the volume. This node has mounted it already, so of two that ask at
+    /// once at least one finds the other. A node whose session has ended loses its export, so that
+    /// it cannot come back beside this one.
+    async fn is_alone(&self, volume: &str, own: &str) -> Result<bool> {
+        let found = self.cluster.claims().await?.get(volume).await?;
+        let is_other = |name: &&String| name.starts_with(&exports_of(volume)) && *name != own;
+        let others = Vec::from_iter(found.exports.iter().filter(is_other));
+        if !others.iter().all(|name| found.idle_exports.contains(name)) {
+            return Ok(false);
+        }
+        for name in others {
+            self.cluster.remove_export(name).await?;
+        }
+        Ok(true)
+    }
+
+    fn mount(&self, request: &NodeStageVolumeRequest) -> Result<MountEntry> {
         let volume = &request.volume_id;
         let staged = &request.staging_target_path;
         let export = self.export_for(volume, staged)?;
@@ -220,22 +293,16 @@ impl Node {
             .as_ref()
             .ok_or_else(|| Status::invalid_argument("the request names no access mode"))?
             .mount()?;
+        let wanted = Options::parse(&mount.mount_flags)?;
         match mount_at(&dir, volume)? {
-            Some(found) if !is_dead(&dir) => return Ok(found),
+            Some(found) if !is_dead(&dir) => {
+                let record = self.record_of(volume, staged);
+                return record.map_or(Ok(()), |it| wanted.vet_beside(&it.options)).map(|()| found);
+            }
             Some(_) => detach(&dir)?,
             None => fs::create_dir_all(&dir).map_err(failed(&dir))?,
         }
-        let mut options = Vec::from_iter(mount.mount_flags.iter().flat_map(|it| split_options(it)));
-        if let Some(own) = options.iter().find(|it| {
-            matches!(
-                it.split('=').next(),
-                Some("credential" | "export" | "remount" | "cache_dir" | "metrics")
-            )
-        }) {
-            return Err(Status::invalid_argument(format!(
-                "the mount option {own} is not for claims: remove it"
-            )));
-        }
+        let mut options = wanted.shared;
         options.extend(Handle::current().block_on(self.make_export(volume, &export))?);
         let dir = point(staged);
         shelf
@@ -292,23 +359,26 @@ impl Node {
             }
             match is_dead(&dir) {
                 true => detach(&dir)?,
-                false => drop(unmounting::unmount(&dir, unmounting::Manner::default())?),
+                // A process that has outlived its pod would keep the mount, and so block the next.
+                false => unmounting::end(&dir)?,
             }
         }
         // The process closes its session by itself, and would log the loss of its export.
         (0..200)
             .take_while(|_| shelf.has_process(&export))
             .for_each(|_| std::thread::sleep(Duration::from_millis(10)));
+        Handle::current().block_on(self.cluster.remove_export(&export))?;
         shelf.remove(&export);
-        Handle::current().block_on(self.cluster.remove_export(&export))
+        Ok(())
     }
 }
 
 fn publish(staged: &MountEntry, request: &NodePublishVolumeRequest) -> Result<()> {
     let capability = request.volume_capability.clone().unwrap_or_default();
     let dir = point(&request.target_path);
-    let has = |entry: &MountEntry, option| entry.options.split(',').any(|it| it == option);
-    let read_only = request.readonly || capability.only_reads() || has(staged, "ro");
+    let asks_read_only = Options::parse(&capability.mount()?.mount_flags)?.read_only;
+    let read_only =
+        request.readonly || capability.only_reads() || asks_read_only || has(staged, "ro");
     let group = &capability.mount()?.volume_mount_group;
     if !group.is_empty() && !read_only {
         let group = group

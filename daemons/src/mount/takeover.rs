@@ -3,12 +3,13 @@
 use super::socket::{self, Greeted};
 use crate::fail::Fail;
 use mooseng_client::Client;
-use mooseng_core::pb::{Greeting, TakeoverReply, TakeoverRequest};
+use mooseng_core::pb::{Greeting, Handover, TakeoverReply, TakeoverRequest};
 use mooseng_core::seam::blocking;
 use mooseng_fuse::{KIND, MountConfig, Mounted, Successor, mountinfo};
 use rustix::net::RecvFlags;
 use std::ffi::OsStr;
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
+use std::net::Shutdown;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
@@ -42,7 +43,7 @@ pub(super) fn upgrade(dir: &Path) -> Result<(), Fail> {
     let (.., stream) = reach(dir)?;
     let asked = || {
         let program = std::env::current_exe()?.as_os_str().as_bytes().to_vec().into();
-        socket::send(&stream, &TakeoverRequest { program })?;
+        socket::send(&stream, &TakeoverRequest { program, confirms: false })?;
         io::read_to_string(&stream)
     };
     // The successor has this socket as its output until it serves.
@@ -56,8 +57,15 @@ pub(super) fn upgrade(dir: &Path) -> Result<(), Fail> {
 /// The process whose mount this one is to serve.
 pub(super) struct Predecessor {
     pub greeted: Greeted,
-    /// `None` if it has crashed.
-    stream: Option<UnixStream>,
+    kind: Kind,
+}
+
+enum Kind {
+    /// Another process, which runs.
+    Running(UnixStream),
+    Crashed,
+    /// This process, whose successor has failed.
+    Own(Box<Handover>),
 }
 
 impl Predecessor {
@@ -65,7 +73,7 @@ impl Predecessor {
     pub(super) fn at(dir: &mut PathBuf) -> Result<Predecessor, Fail> {
         let (point, greeted, stream) = reach(dir)?;
         *dir = point;
-        Ok(Predecessor { greeted, stream: Some(stream) })
+        Ok(Predecessor { greeted, kind: Kind::Running(stream) })
     }
 
     /// A process that has crashed, whose greeting comes on the standard input.
@@ -75,11 +83,12 @@ impl Predecessor {
         let mut greeted =
             received.map_err(|e| Fail::new(format!("the standard input has no mount: {e}")))?;
         greeted.greeting.nonce = 0;
-        Ok(Predecessor { greeted, stream: None })
+        Ok(Predecessor { greeted, kind: Kind::Crashed })
     }
 
-    pub(super) fn runs(&self) -> bool {
-        self.stream.is_some()
+    /// Whether its session goes on.
+    pub(super) fn has_session(&self) -> bool {
+        !matches!(self.kind, Kind::Crashed)
     }
 
     /// Serves the mount. Returns when the predecessor has ended, and so has left its port and its
@@ -94,10 +103,15 @@ impl Predecessor {
         let successor =
             Successor::new(client, config, tokio::runtime::Handle::current(), (&greeting, device))
                 .map_err(Fail::new)?;
-        let Some(mut stream) = self.stream else {
-            return successor.follow_crashes(greeting.crashes).map_err(failed);
+        let mut stream = match self.kind {
+            Kind::Running(stream) => stream,
+            Kind::Crashed => return successor.follow_crashes(greeting.crashes).map_err(failed),
+            Kind::Own(handover) => {
+                return successor.take_over(&handover, || Ok(())).map_err(failed);
+            }
         };
-        socket::send(&stream, &TakeoverRequest::default()).map_err(failed)?;
+        let request = TakeoverRequest { confirms: true, ..TakeoverRequest::default() };
+        socket::send(&stream, &request).map_err(failed)?;
         let reply = socket::receive::<TakeoverReply>(&stream);
         let reply = reply.map_err(|e| {
             Fail::at(&config.dir, format!("the mount has ended, or has another successor: {e}"))
@@ -108,14 +122,45 @@ impl Predecessor {
                 format!("the old process goes on, because {}; try again", reply.refusal),
             )
         };
-        let mounted =
-            successor.take_over(reply.handover.as_ref().ok_or_else(refused)?).map_err(failed)?;
+        let handover = reply.handover.as_ref().ok_or_else(refused)?;
+        let mounted = successor.take_over(handover, || confirm(&stream)).map_err(failed)?;
         let _ = blocking(move || {
             stream.set_read_timeout(Some(PATIENCE)).and_then(|()| stream.read(&mut [0]))
         })
         .await;
         Ok(mounted)
     }
+}
+
+/// Tells the predecessor that this process serves. Fails if the predecessor has taken the mount
+/// back, which it says by a byte. One of version 0.4.0 has ended without waiting.
+fn confirm(mut stream: &UnixStream) -> io::Result<()> {
+    if stream.write_all(&[1]).is_err() && has_byte(stream) {
+        return Err(io::Error::other("the old process goes on, because this one was too slow"));
+    }
+    Ok(())
+}
+
+/// Waits for [`confirm`]. After `false` the successor cannot confirm any more (invariant J4).
+fn is_confirmed(mut stream: &UnixStream) -> bool {
+    if stream.set_read_timeout(Some(PATIENCE)).is_ok() && has_byte(stream) {
+        return true;
+    }
+    let _ = stream.write_all(&[0]);
+    let _ = stream.shutdown(Shutdown::Read);
+    has_byte(stream)
+}
+
+fn has_byte(mut stream: &UnixStream) -> bool {
+    stream.read_exact(&mut [0]).is_ok()
+}
+
+/// How a process has stopped to serve its mount.
+pub(super) enum Left {
+    Unmounted,
+    HandedOver,
+    /// The successor has failed before it served, so this process takes the mount over itself.
+    Returned(Predecessor),
 }
 
 /// The socket of this process's mount. It is removed when this value is dropped.
@@ -128,33 +173,32 @@ pub(super) struct Door {
 }
 
 impl Door {
-    pub(super) fn open(mounted: &Mounted, crashes: u32, is_in_background: bool) -> Door {
+    pub(super) fn open(mounted: &Mounted, crashes: u32, started_in: Option<PathBuf>) -> Door {
         let listener =
             socket::path(&mounted.device()).and_then(|path| Ok((socket::listen(&path)?, path)));
         let listener = listener.inspect_err(
             |error| tracing::info!(%error, "this mount cannot be upgraded without an unmount"),
         );
-        let started_in = is_in_background.then(|| std::env::current_dir().unwrap_or("/".into()));
         Door { listener: listener.ok(), crashes, started_in }
     }
 
-    /// Returns when the mount has ended, or with `true` when a successor serves it. Cancel safe.
-    pub(super) async fn wait(&self, mounted: &mut Mounted) -> io::Result<bool> {
+    /// Returns when this process no longer serves the mount. Cancel safe.
+    pub(super) async fn wait(&self, mounted: &mut Mounted) -> io::Result<Left> {
         let mut visitors = JoinSet::new();
         loop {
             tokio::select! {
-                ended = mounted.ended() => return ended.map(|()| false),
+                ended = mounted.ended() => return ended.map(|()| Left::Unmounted),
                 Some(stream) = async { Some(socket::accept(&self.listener.as_ref()?.0).await) } => {
                     let Ok((greeting, device)) = mounted.greeting() else { continue };
                     let greeted = Greeted { greeting: Greeting { crashes: self.crashes, ..greeting }, device };
                     visitors.spawn_blocking(move || greet(greeted, stream));
                 }
                 Some(visitor) = visitors.join_next() => {
-                    let Ok(Ok((nonce, request, stream))) = visitor else { continue };
+                    let Ok(Ok((greeted, request, stream))) = visitor else { continue };
                     if !request.program.is_empty() {
                         self.start(OsStr::from_bytes(&request.program), stream);
-                    } else if hand_over(mounted, nonce, stream).await {
-                        return Ok(true);
+                    } else if let Some(left) = hand_over(mounted, greeted, request.confirms, stream).await {
+                        return Ok(left);
                     }
                 }
             }
@@ -181,7 +225,7 @@ impl Door {
         };
         match started() {
             Ok(mut child) => drop(std::thread::spawn(move || child.wait())),
-            Err(error) => drop(io::Write::write_all(
+            Err(error) => drop(Write::write_all(
                 &mut &output,
                 format!("cannot upgrade: {error}\n").as_bytes(),
             )),
@@ -195,15 +239,24 @@ impl Drop for Door {
     }
 }
 
-fn greet(greeted: Greeted, stream: UnixStream) -> io::Result<(u64, TakeoverRequest, UnixStream)> {
+fn greet(
+    greeted: Greeted,
+    stream: UnixStream,
+) -> io::Result<(Greeted, TakeoverRequest, UnixStream)> {
     stream.set_read_timeout(Some(READY_WITHIN))?;
     stream.set_write_timeout(Some(PATIENCE))?;
     greeted.send(&stream)?;
-    Ok((greeted.greeting.nonce, socket::receive(&stream)?, stream))
+    Ok((greeted, socket::receive(&stream)?, stream))
 }
 
-/// Returns whether the mount is the successor's now.
-async fn hand_over(mounted: &mut Mounted, nonce: u64, stream: UnixStream) -> bool {
+/// `None` if this process has kept the mount. It blocks after the handover, so that no signal ends
+/// the process while it is not known which one serves.
+async fn hand_over(
+    mounted: &mut Mounted,
+    greeted: Greeted,
+    confirms: bool,
+    stream: UnixStream,
+) -> Option<Left> {
     let has_left = async {
         // A successor sends nothing more, so this can only find the end of the stream.
         while rustix::net::recv(&stream, &mut [0], RecvFlags::DONTWAIT).err()
@@ -215,17 +268,19 @@ async fn hand_over(mounted: &mut Mounted, nonce: u64, stream: UnixStream) -> boo
     let outcome = tokio::select! {
         biased;
         () = has_left => Err("the new process has ended"),
-        outcome = mounted.hand_over(nonce) => outcome,
+        outcome = mounted.hand_over(greeted.greeting.nonce) => outcome,
     };
     let refusal = outcome.as_ref().err().copied().unwrap_or_default().to_owned();
     let reply = TakeoverReply { refusal, handover: outcome.ok() };
-    match (socket::send(&stream, &reply), &reply.handover) {
-        (_, None) => tracing::warn!("this process keeps the mount, because {}", reply.refusal),
-        (Err(error), _) => {
-            tracing::error!(%error, "the new process has failed; all written data is durable, but the mount ends")
-        }
-        // The successor learns of the end of this process from the end of the stream.
-        (Ok(()), _) => std::mem::forget(stream),
+    let is_sent = socket::send(&stream, &reply).is_ok();
+    let Some(handover) = reply.handover else {
+        tracing::warn!("this process keeps the mount, because {}", reply.refusal);
+        return None;
+    };
+    if !is_sent || confirms && !is_confirmed(&stream) {
+        return Some(Left::Returned(Predecessor { greeted, kind: Kind::Own(handover.into()) }));
     }
-    reply.handover.is_some()
+    // The successor learns of the end of this process from the end of the stream.
+    std::mem::forget(stream);
+    Some(Left::HandedOver)
 }

@@ -63,6 +63,18 @@ pub(crate) fn unmount(dir: &Path, Manner { lazy, force }: Manner) -> Result<Path
     Ok(point)
 }
 
+/// Waits until all changes of the mount at this real path are durable.
+pub(crate) fn make_durable(point: &Path) -> Result<(), Fail> {
+    let mount = Unmounting::open(point).map_err(|e| Fail::at(point, e))?;
+    sync(&mount).map(drop).map_err(|why| Fail::at(point, why))
+}
+
+/// Ends the mount at this real path when all is durable, also for processes that still use it.
+pub(crate) fn end(point: &Path) -> Result<(), Fail> {
+    make_durable(point)?;
+    unmount(point, Manner { lazy: true, force: true }).map(drop)
+}
+
 fn sync(mount: &Unmounting) -> Result<Synced, String> {
     match mount.sync() {
         Ok(Synced::Missing(what)) => Err(format!("not all is durable: {what}")),

@@ -205,6 +205,12 @@ fn privileges_go_with_a_write() {
     new_program(0o6777);
     as_nobody("truncate -s 10 \"$1\"", &path);
     assert_eq!(mode(&path), 0o777);
+    for range in ["-l 10", "-n -l 1M", "-l 1M"] {
+        new_program(0o6777);
+        as_nobody(&format!("fallocate {range} \"$1\""), &path);
+        pause(1_100);
+        assert_eq!(mode(&path), 0o777, "fallocate {range}");
+    }
     new_program(0o4755);
     OpenOptions::new().append(true).open(&path).unwrap().write_all(b"x").unwrap();
     assert_eq!(mode(&path), 0o4755, "a write by root keeps them");

@@ -3,9 +3,14 @@
 
 use crate::common::cluster::{Cluster, Mount, Options};
 use crate::common::{Stop, knob, need_fuse, noise, ok, one_line, pause, turn, until};
+use mooseng_core::pb::{TakeoverReply, TakeoverRequest};
+use prost::Message;
 use std::fs::{self, File};
-use std::io::Write;
-use std::os::unix::fs::FileExt;
+use std::io::{Read, Write};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 fn open(mount: &Mount, name: &str) -> File {
@@ -109,4 +114,71 @@ fn upgrade_needs_only_the_mount_point() {
     }
     assert!(before.is_array() && features() == before, "{before} has become {}", mount.stats());
     assert_eq!(fs::read(in_front.path("file")).unwrap(), b"abab");
+}
+
+#[test]
+fn a_successor_without_descriptors_leaves_the_mount_to_the_old_process() {
+    let _turn = turn();
+    let cluster = Cluster::start("takeover-limits", Options::new(1, 2));
+    let mut mount = cluster.mount("here");
+    let mut file = open(&mount, "file");
+    let own = cluster.command("mooseng-mount");
+    for descriptors in [16, 20, 24, 28] {
+        let mut command = Command::new("prlimit");
+        command.envs(own.get_envs().filter_map(|(name, value)| Some((name, value?))));
+        command.arg(format!("--nofile={descriptors}")).arg(own.get_program()).args(own.get_args());
+        command.arg(cluster.masters_flag()).arg(&mount.dir);
+        command.args(["--foreground", "--takeover", "--threads=16"]);
+        let output = command.output().unwrap();
+        assert!(!output.status.success(), "{output:?}");
+        file.write_all(b"x").and_then(|()| file.sync_all()).unwrap();
+        assert!(mount.daemon.as_mut().unwrap().running());
+    }
+}
+
+/// Acts as a successor that gets the handover and ends before it serves.
+fn fail_after_handover(mount: &Mount) {
+    let device = fs::metadata(&mount.dir).unwrap().dev();
+    let name = format!("{}:{}.socket", rustix::fs::major(device), rustix::fs::minor(device));
+    let mut stream = UnixStream::connect(Path::new("/run/mooseng").join(name)).unwrap();
+    let receive = |stream: &mut UnixStream| {
+        let mut len = [0; 8];
+        stream.read_exact(&mut len).unwrap();
+        let mut bytes = vec![0; u64::from_le_bytes(len) as usize];
+        stream.read_exact(&mut bytes).unwrap();
+        bytes
+    };
+    mooseng_fuse::receive_descriptor(&stream).unwrap().unwrap();
+    receive(&mut stream);
+    let request = TakeoverRequest { confirms: true, ..Default::default() }.encode_to_vec();
+    stream.write_all(&[&(request.len() as u64).to_le_bytes(), &*request].concat()).unwrap();
+    let reply = TakeoverReply::decode(&*receive(&mut stream)).unwrap();
+    assert!(reply.handover.is_some(), "{}", reply.refusal);
+}
+
+#[test]
+fn the_old_process_goes_on_if_its_successor_ends_after_the_handover() {
+    let _turn = turn();
+    if !rustix::process::geteuid().is_root() {
+        return mooseng_proptests::skipped("needs root");
+    }
+    let cluster = Cluster::start("takeover-back", Options::new(1, 2));
+    let mut here = cluster.mount("here");
+    let there = cluster.mount("there");
+    let mut file = open(&here, "file");
+    file.lock().unwrap();
+    for round in 1..=2 {
+        file.write_all(b"a").unwrap();
+        fail_after_handover(&here);
+        file.write_all(b"b").and_then(|()| file.sync_all()).unwrap();
+        assert!(open(&there, "file").try_lock().is_err());
+        until("the old process listens again", 30, || {
+            (here.daemon.as_ref()?.log().matches(" mounted").count() > round).then_some(())
+        });
+    }
+    take_over(&cluster, &mut here);
+    file.write_all(b"c").unwrap();
+    assert_eq!(fs::read(there.path("file")).unwrap(), b"ababc");
+    drop(file);
+    here.unmount();
 }

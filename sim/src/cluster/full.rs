@@ -724,23 +724,33 @@ pub async fn connect_to(context: &NodeContext, config: &ClientConfig, export: &s
     }
 }
 
-/// Starts a new process for the mount of this kernel, which `prepare` gives its settings. Returns
-/// whether it has taken over.
+/// Starts a new process for the mount of this kernel, which `prepare` gives its settings. One that
+/// `fails` ends after the handover. Returns whether the mount has a new client.
 pub async fn upgrade(
     (context, config, export): (&NodeContext, &ClientConfig, &str),
     kernel: &crate::kernel::Kernel,
     prepare: impl Fn(&Client),
+    fails: bool,
 ) -> bool {
     let admission = context.admission().map(|it| Admission { export: export.to_owned(), ..it });
     let nonce = kernel.client().session_nonce();
     let root = kernel.client().root().get();
     let began_ns = crate::trace::now_ns();
     let greeting = pb::Greeting { nonce, root, ..Default::default() };
-    let Ok(client) = Client::connect_after(config.clone(), admission, Some(greeting)).await else {
-        return false;
-    };
+    let connect = || Client::connect_after(config.clone(), admission.clone(), Some(greeting));
+    let Ok(client) = connect().await else { return false };
     prepare(&client);
-    let outcome = kernel.hand_over(client.clone()).await;
+    let way_back = async {
+        loop {
+            if let Ok(own) = connect().await {
+                prepare(&own);
+                return own;
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    };
+    let outcome = kernel.hand_over(client, fails.then_some(way_back)).await;
+    let client = kernel.client();
     context.did(began_ns, "takeover", &format!("{outcome:?}"));
     outcome.map(|()| seam::spawn(remember(context.clone(), Arc::downgrade(&client)))).is_ok()
 }

@@ -148,11 +148,25 @@ impl Kernel {
     }
 
     /// Hands the mount to a client that has joined its session. After an error the old one goes on.
-    pub async fn hand_over(&self, to: Arc<Client>) -> Result<(), &'static str> {
+    ///
+    /// With a `way_back` the successor ends before it has confirmed the handover, and the old
+    /// process takes the mount over with the client that this gives (invariant J4).
+    pub async fn hand_over(
+        &self,
+        mut to: Arc<Client>,
+        way_back: Option<impl Future<Output = Arc<Client>>>,
+    ) -> Result<(), &'static str> {
         let began_ns = trace::now_ns();
-        let new = frontend(&to, self.connection.ttl, &self.cache, self.is_old);
+        let mut new = frontend(&to, self.connection.ttl, &self.cache, self.is_old);
         let all = self.frontend().hand_over(to.session_nonce(), self).await?;
         self.dawdle().await;
+        if let Some(way_back) = way_back {
+            new.take_in(&all);
+            drop((new, to));
+            to = way_back.await;
+            new = frontend(&to, self.connection.ttl, &self.cache, self.is_old);
+            stats::count(stats::TAKEN_BACK);
+        }
         let counted = self.stats();
         *self.connection.earlier.lock() = counted;
         new.take_over(&all);

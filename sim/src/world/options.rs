@@ -56,6 +56,9 @@ pub struct Options {
     /// New processes take the mounts over, in scenarios that provide for it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub takeovers: bool,
+    /// Half of these processes end after the handover.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub successors_fail: bool,
     /// The leader thins out no snapshots for half a minute after its clock has jumped. Otherwise
     /// scenarios can let time pass so.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -252,6 +255,7 @@ impl Options {
             monitored: false,
             tiered: false,
             takeovers: false,
+            successors_fail: false,
             doubts_clocks: false,
             measured: None,
             trash_s: 0,

@@ -30,7 +30,12 @@ impl Frontend {
         let outcome = match mode & !FALLOC_FL_KEEP_SIZE {
             0 => {
                 changed = if clears_setid { client.kill_priv(handle) } else { None };
-                client.allocate(handle, off, len, keep_size).await
+                let allocated = client.allocate(handle, off, len, keep_size).await;
+                // Only a commit clears the bits, and a file that keeps its size has had none.
+                match allocated {
+                    Ok(()) if changed.is_some() => client.touch(handle).await,
+                    other => other,
+                }
             }
             FALLOC_FL_PUNCH_HOLE | FALLOC_FL_ZERO_RANGE => {
                 changed = Some(call.ino).filter(|_| clears_setid && self.has_setid(call));

@@ -181,6 +181,12 @@ impl Frontend {
     /// Goes on with the mount of a predecessor, for which the client has connected. Must be called
     /// before the first request.
     pub fn take_over(&self, from: &Handover) {
+        self.take_in(from);
+        self.go_on(from);
+    }
+
+    /// The first part of [`Frontend::take_over`], which changes only this process's memory.
+    pub fn take_in(&self, from: &Handover) {
         from.records.iter().for_each(|record| self.view.take_over(record));
         for dir in &from.dirs {
             self.directories.go_on_at(dir.handle);
@@ -194,7 +200,10 @@ impl Frontend {
             .lock()
             .extend(from.real_dirs.iter().map(|(old, real)| (InodeId(*old), InodeId(*real))));
         self.claims.layers.lock().extend(from.layers.iter().copied().map(InodeId));
-        // The client acknowledges notices from now on, so it comes last.
+    }
+
+    /// The rest of it. The client uses the session and acknowledges notices from now on.
+    pub fn go_on(&self, from: &Handover) {
         self.client.take_over(from);
     }
 

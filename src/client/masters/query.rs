@@ -196,6 +196,7 @@ impl Queries {
             snapshot,
             by_time,
             viewer: viewer.map(Box::new),
+            names_viewers: snapshot == Some(mooseng_core::posix::trash::SNAPSHOT),
         };
         let begin = {
             let mut state = self.state(to);

@@ -107,6 +107,11 @@ impl Client {
         state.view().ok_or(Errno::EIO)
     }
 
+    /// Commits a change of an open file that leaves its bytes and its size as they are.
+    pub(crate) async fn touch(&self, handle: Handle) -> Result<(), Errno> {
+        self.grow(&self.handles.get(handle)?.inode, 0).await
+    }
+
     /// Makes a file longer by a commit without extents: setting the size would truncate a file that
     /// another mount has made longer meanwhile.
     async fn grow(&self, inode: &Arc<Inode>, size: u64) -> Result<(), Errno> {

@@ -126,6 +126,11 @@ pub trait DiskFile: Send + Sync + 'static {
         }
         Err(io::ErrorKind::UnexpectedEof.into())
     }
+    /// As [`read_exact_at`](DiskFile::read_exact_at), but from the disk, whatever the page cache
+    /// holds.
+    fn read_uncached_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
+        self.read_exact_at(offset, buf)
+    }
     /// Writes all of `buf` and extends the file as needed.
     fn write_at(&self, offset: u64, buf: &[u8]) -> io::Result<()>;
     /// Writes the buffers one after another, in one system call where possible, and extends the

@@ -13,7 +13,7 @@ use mooseng_core::pb::{self, VolumeReply, VolumeRow, VolumeStage, op::Op, volume
 use mooseng_core::posix::Feature;
 use mooseng_core::seam;
 use mooseng_namespace::Covers;
-use mooseng_namespace::tables::{Counters, Exports, Snapshots, Volumes};
+use mooseng_namespace::tables::{Counters, Exports, Sessions, Snapshots, Volumes};
 use mooseng_namespace::{account, snapshots_of};
 use mooseng_tables::{Read, TableError, View};
 use std::sync::Arc;
@@ -65,8 +65,10 @@ pub(super) async fn carry_out(
         };
         let is_stuck = row.filling.is_some_and(|it| it.errno != 0);
         if seam::now() >= until || is_stuck || !volumes::has_work(&view, &row).map_err(broken)? {
+            let exports = exports_within(&view, volume).map_err(broken)?;
             let info = pb::VolumeInfo {
-                exports: exports_within(&view, volume).map_err(broken)?,
+                idle_exports: without_session(&view, exports.clone()).map_err(broken)?,
+                exports,
                 ..info(&view, row).map_err(broken)?
             };
             return Ok(VolumeReply { volumes: vec![info], ..Default::default() });
@@ -88,7 +90,7 @@ async fn find(shared: &Shared, (base, path): (u64, &[u8])) -> Result<VolumeRow, 
 fn info(view: &View, row: VolumeRow) -> Result<pb::VolumeInfo, TableError> {
     let pb::AccountRow { used, limit, .. } = account(view, row.volume)?;
     let snapshots = snapshots_of(view, row.volume)?;
-    Ok(pb::VolumeInfo { row: Some(row), used, limit, snapshots, exports: Vec::new() })
+    Ok(pb::VolumeInfo { row: Some(row), used, limit, snapshots, ..Default::default() })
 }
 
 /// The names of the exports of this volume and of those inside it.
@@ -102,6 +104,17 @@ fn exports_within(view: &View, volume: u64) -> Result<Vec<String>, TableError> {
         );
     }
     Ok(names)
+}
+
+/// Those of these exports through which no client has a session.
+fn without_session(view: &View, mut exports: Vec<String>) -> Result<Vec<String>, TableError> {
+    let mut sessions = view.range::<Sessions>(&Default::default(), None);
+    while !exports.is_empty()
+        && let Some((_, session)) = sessions.next().transpose()?
+    {
+        exports.retain(|name| session.ended || *name != session.export);
+    }
+    Ok(exports)
 }
 
 async fn list(shared: &Shared, page: &pb::Page, snapshot: &[u8]) -> Result<VolumeReply, Failure> {

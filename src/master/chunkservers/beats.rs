@@ -241,6 +241,8 @@ impl Beats {
             room_bytes: all.room_bytes,
             spare_bytes: all.spare_bytes,
             kinds: beat.map(|beat| beat.kinds.clone()).unwrap_or_default(),
+            is_ailing: all.room_bytes > 0
+                && beat.is_some_and(|beat| beat.takers().all(|disk| disk.is_ailing)),
         }
     }
 

@@ -126,7 +126,9 @@ fn groups(shared: &Shared, servers: &Servers) -> BTreeMap<(String, Vec<String>),
         .values_mut()
         .for_each(|given| given.retain(|(at, _)| seam::now().since(*at) < delay));
     let mut groups = BTreeMap::<_, Fills>::new();
-    for (id, view) in servers.iter().filter(|(id, view)| view.candidate(**id).alive) {
+    for (id, view) in
+        servers.iter().filter(|(id, view)| view.candidate(**id).alive && !view.is_ailing)
+    {
         let total = leader.beats.get(*id).map_or(0, |beat| beat.total_bytes());
         let used =
             total.saturating_sub(view.free_bytes).saturating_sub(leader.balance.delayed_on(*id));

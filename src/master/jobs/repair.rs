@@ -59,6 +59,8 @@ pub(crate) struct RepairState {
     /// When the drain of each server or of its disks has last found no room for a replica, and when
     /// it has last found some.
     drains: BTreeMap<ServerId, [Option<Mono>; 2]>,
+    /// When the last salvage of a chunk began, unless it has succeeded.
+    salvaged: BTreeMap<u64, Mono>,
 }
 
 impl RepairState {
@@ -82,6 +84,12 @@ impl RepairState {
             [false, false] if is_delayed => pb::DrainWait::Delay,
             _ => pb::DrainWait::None,
         }
+    }
+
+    /// A salvage reads all replicas and mostly fails again, so it is repeated only rarely.
+    fn may_salvage(&mut self, chunk: u64, limits: &mooseng_core::limits::Limits) -> bool {
+        self.salvaged.retain(|_, began| clock().since(*began) < limits.server_dead);
+        !self.salvaged.contains_key(&chunk)
     }
 
     /// For how long this leader has known that an open chunk has fewer copies than the cluster
@@ -178,6 +186,12 @@ fn next_step(
             (Repair::Blocked, Some(replica), _) if is_last_resort() => {
                 mark!("replica rescued from a failed disk");
                 regions.vacate((chunk, &lost), replica, false, seed)
+            }
+            (Repair::Blocked, None, _)
+                if guard!(DAMAGED_COPIES_NOT_JOINED, !lost.is_empty() && is_last_resort())
+                    && leader.repair.may_salvage(chunk.id, &shared.limits) =>
+            {
+                regions.salvage(chunk, bad, seed)
             }
             (Repair::Nothing | Repair::Blocked, _, Some(replica)) => {
                 regions.vacate((chunk, bad), &replica, true, seed)
@@ -497,7 +511,15 @@ pub(super) async fn ask_to_build(
     let class = class.map_err(|error| shared.broken(&error).to_string())?.unwrap_or_default();
     let age = Duration::from_nanos(shared.raft.clock_ns().saturating_sub(chunk.opened_ns));
     let wish = Wish::of(&class, chunk.layout, age);
+    let salvages = {
+        let leader = &mut *shared.leader_state();
+        let lost = leader.bad.lost(chunk.id);
+        let salvages = sources.iter().any(|source| lost.contains(&source.key()));
+        leader.repair.salvaged.extend(salvages.then(|| (chunk.id, clock())));
+        salvages
+    };
     let request = pb::RebuildRequest {
+        salvages,
         wish: Wish { is_strict: wish.is_strict || *is_move, ..wish }.to_pb(),
         target: Some(replica_id(chunk, &replica)),
         layout: chunk.layout,
@@ -563,6 +585,7 @@ async fn carry_out(shared: &Shared, claim: &Claim, work: &Rebuild) -> Result<(),
     Errno::check(outcome.errno)
         .map_err(|errno| format!("the chunk has changed since the rebuild began: {errno}"))?;
     mark!("replica rebuilt");
+    shared.leader_state().repair.salvaged.remove(&chunk.id);
     if let Some(old) = old {
         forget_bad(shared, chunk.id, ReplicaKey { generation: old, shard });
     }

@@ -14,7 +14,7 @@ use mooseng_core::trust::ticket::Right;
 use mooseng_core::{guard, pb};
 use mooseng_namespace::tables::Classes;
 use mooseng_placement::tiers::Wish;
-use mooseng_placement::{Domains, NoRoom, Regions, ServerView};
+use mooseng_placement::{Candidate, Domains, NoRoom, Regions, ServerView};
 use mooseng_tables::{Read, TableError};
 use mooseng_wire::{Outgoing, Refusal, RefusalCode, calls};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -161,9 +161,14 @@ fn choose(
         }
     }
     let taken = shared.leader_state().streams.of_others(request.session);
-    let roomy = prefer_idle(&mut views, request, (&taken, &of_kind));
-    let regions = Regions { policy, servers: &views, domains: &Domains::of(&views), wish };
     let layout = request.layout.unwrap_or_default();
+    let needed = needed_by_all(&views, layout, &of_kind);
+    let roomy = prefer_idle(&mut views, request, (&taken, &of_kind));
+    // Idleness must not cost room that statfs has promised.
+    for (server, free_bytes) in needed {
+        views.entry(server).and_modify(|view| view.free_bytes = free_bytes);
+    }
+    let regions = Regions { policy, servers: &views, domains: &Domains::of(&views), wish };
     let avoid: Vec<ServerId> = request.avoid.iter().map(|s| ServerId(*s)).collect();
     // A repeated request has the same seed, so that the same servers are chosen.
     let seed = request.session.rotate_left(32) ^ request.request;
@@ -192,6 +197,29 @@ fn choose(
         leader.streams.note(request.session, &chosen, roomy.len());
         (chosen, servers)
     }))
+}
+
+/// The servers that must get a shard of every chunk if their space is ever to be used up, each with
+/// its free bytes. If some servers are `of_kind`, only they count.
+fn needed_by_all(
+    views: &BTreeMap<ServerId, ServerView>,
+    layout: pb::Layout,
+    of_kind: &BTreeSet<ServerId>,
+) -> Vec<(ServerId, u64)> {
+    let counts =
+        |it: &Candidate| it.can_take(0) && (of_kind.is_empty() || of_kind.contains(&it.server));
+    let all = views.iter().map(|(server, view)| view.candidate(*server)).filter(counts);
+    let mut all = Vec::from_iter(all.map(|it| (it.server, it.free_bytes)));
+    all.sort_by_key(|(_, free)| std::cmp::Reverse(*free));
+    let width = (layout.data + layout.parity) as usize;
+    let has_choice = guard!(IDLENESS_WASTES_ROOM, all.len() > width);
+    let mut sum: u128 = all.iter().map(|(_, free)| u128::from(*free)).sum();
+    let is_needed = |(left, (_, free)): &(usize, (ServerId, u64))| {
+        let is_needed = u128::from(*free) * *left as u128 >= sum;
+        sum -= u128::from(*free);
+        has_choice && is_needed
+    };
+    (1..=width).rev().zip(all).take_while(is_needed).map(|(_, server)| server).collect()
 }
 
 /// Lowers the weights of the servers that the writer keeps busy (invariant N4). Returns those that

@@ -64,10 +64,12 @@ pub(crate) fn free_bytes(shared: &Shared, view: &View) -> Result<u64, Refusal> {
 fn fitting(shared: &Shared, view: &View, part: fn(u64) -> u64) -> Result<u64, Refusal> {
     let class = view.get::<Classes>(&0).map_err(shared.stops())?;
     let class = class.unwrap_or_default();
-    let views = chunkservers::views(shared).map_err(shared.stops())?;
+    let mut views = chunkservers::views(shared).map_err(shared.stops())?;
     let layout = class.layout.unwrap_or_default();
     let wish = Wish::of(&class, class.layout, Duration::ZERO);
     let kind = if wish.is_strict { wish.kind } else { "" };
+    // Files get the room of ailing disks when no other is left.
+    views.values_mut().for_each(|view| view.is_ailing = false);
     let mut servers =
         Vec::from_iter(views.iter().map(|(server, view)| view.offer(*server, kind, false)));
     // The free remains of full disks do not count, because such a server gets no new shards.

@@ -61,6 +61,7 @@ impl State<'_> {
 pub(super) struct Judge {
     /// `None` for root, and for a mount that does not name its users.
     viewer: Option<Viewer>,
+    names_viewers: bool,
     /// The directories from the entered one upwards as they are now, and whether each lies outside
     /// of the export. They are read when the first name needs them.
     entered: Option<Vec<(ClosedDir, bool)>>,
@@ -74,9 +75,15 @@ impl Judge {
         let mapped = mapped.map(|user| Viewer { uid: user.uid, groups: vec![user.gid], top });
         Judge {
             viewer: mapped.or(query.viewer.as_deref().cloned()),
+            names_viewers: query.names_viewers,
             entered: None,
             export: grant.volume,
         }
+    }
+
+    /// Whether the user owns the file, or is root.
+    pub fn owns(&self, file: &Attr) -> bool {
+        self.viewer.as_ref().map_or(self.names_viewers, |viewer| viewer.uid == file.uid)
     }
 
     /// Whether the user could reach a name of the directory `dir` whose path had these closed

@@ -106,7 +106,7 @@ fn entry(time_ns: u64, row: &pb::TrashRow, dir_removed_by: u32) -> trash::Entry<
 }
 
 /// The inode of a removed name. What was written to a file through its other names afterwards is
-/// not for the users of this one.
+/// only for its owner, and not for the other users of this name.
 fn shown(
     grant: &Grant,
     then: &Then<'_>,
@@ -118,7 +118,8 @@ fn shown(
     }
     let attr = inode_then(then, InodeId(row.inode))?.0.attr;
     let is_same = row.mtime_ns.is_none_or(|mtime_ns| mtime_ns == attr.mtime_ns);
-    Ok((is_same && grant.covers(then, attr.volume)?).then_some(attr))
+    let is_shown = is_same || judge.owns(&attr);
+    Ok((is_shown && grant.covers(then, attr.volume)?).then_some(attr))
 }
 
 fn list(

@@ -246,6 +246,24 @@ impl Plan {
         list(Listing { entered: Entered::plain(top.clone()).enter(), shown: top })
     }
 
+    /// What was removed from the earlier directories of a path. `dirs` are the path and the
+    /// directories above it, the innermost first. A trash that the caller may not read adds
+    /// nothing.
+    pub fn removed_from_earlier(&self, dirs: &[&Path]) -> Removals {
+        let merge = |all: &mut Removals, more: io::Result<Removals>| {
+            more.into_iter().flatten().for_each(|(name, one)| keep_later(all, name, one));
+        };
+        let mut all = Removals::new();
+        for (dir, parent) in dirs.iter().zip(dirs.iter().skip(1)).rev() {
+            merge(&mut all, self.removed_from(parent));
+            let last = all.remove(dir.file_name().unwrap_or_default());
+            all.clear();
+            let versions = last.iter().flat_map(|last| last.former.iter().chain([last]));
+            versions.filter(|it| it.is_dir).for_each(|it| merge(&mut all, it.inside()));
+        }
+        all
+    }
+
     fn add(&mut self, candidate: Candidate) {
         self.candidates.insert((candidate.removed.time_ns, candidate.removed.time_ns), candidate);
     }

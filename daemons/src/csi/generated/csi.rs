@@ -352,13 +352,19 @@ pub mod volume_content_source {
     }
 }
 #[allow(clippy::all)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Volume {
     /// The volume's quota; 0 for none.
     #[prost(int64, tag = "1")]
     pub capacity_bytes: i64,
     #[prost(string, tag = "2")]
     pub volume_id: ::prost::alloc::string::String,
+    /// Kubernetes keeps it in the PersistentVolume, and passes it to the nodes.
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub volume_context: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     #[prost(message, optional, tag = "4")]
     pub content_source: ::core::option::Option<VolumeContentSource>,
 }
@@ -381,7 +387,7 @@ pub struct CreateVolumeRequest {
     pub volume_content_source: ::core::option::Option<VolumeContentSource>,
 }
 #[allow(clippy::all)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateVolumeResponse {
     #[prost(message, optional, tag = "1")]
     pub volume: ::core::option::Option<Volume>,
@@ -442,7 +448,7 @@ pub struct ListVolumesResponse {
 /// Nested message and enum types in `ListVolumesResponse`.
 pub mod list_volumes_response {
     #[allow(clippy::all)]
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    #[derive(Clone, PartialEq, ::prost::Message)]
     pub struct Entry {
         #[prost(message, optional, tag = "1")]
         pub volume: ::core::option::Option<super::Volume>,
@@ -625,7 +631,7 @@ pub struct NodeGetInfoResponse {
 }
 /// A node mounts a volume once, at the staging path.
 #[allow(clippy::all)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeStageVolumeRequest {
     #[prost(string, tag = "1")]
     pub volume_id: ::prost::alloc::string::String,
@@ -633,6 +639,11 @@ pub struct NodeStageVolumeRequest {
     pub staging_target_path: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "4")]
     pub volume_capability: ::core::option::Option<VolumeCapability>,
+    #[prost(btree_map = "string, string", tag = "6")]
+    pub volume_context: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 #[allow(clippy::all)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -650,7 +661,7 @@ pub struct NodeUnstageVolumeRequest {
 pub struct NodeUnstageVolumeResponse {}
 /// The node binds the staged mount to the target path of each pod.
 #[allow(clippy::all)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodePublishVolumeRequest {
     #[prost(string, tag = "1")]
     pub volume_id: ::prost::alloc::string::String,
@@ -662,6 +673,11 @@ pub struct NodePublishVolumeRequest {
     pub volume_capability: ::core::option::Option<VolumeCapability>,
     #[prost(bool, tag = "6")]
     pub readonly: bool,
+    #[prost(btree_map = "string, string", tag = "8")]
+    pub volume_context: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 #[allow(clippy::all)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

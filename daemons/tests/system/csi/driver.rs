@@ -11,6 +11,8 @@ pub struct Driver {
     /// The controller, the node's driver, and the parent of the mounts.
     pub parts: Vec<Daemon>,
     name: String,
+    /// How often the node has changed.
+    node: u32,
     pub credential: String,
     pub cluster: Cluster,
 }
@@ -54,11 +56,22 @@ impl Driver {
         let mut new = Driver {
             parts: Vec::new(),
             name: format!("{name}.{}", std::process::id()),
+            node: 0,
             credential,
             cluster,
         };
         new.parts = ["controller", "node", "mounts"].map(|part| new.run(part)).into();
         Some(new)
+    }
+
+    /// Replaces the node's driver by that of another node with the same name. The mounts of the
+    /// first node go on.
+    pub fn change_node(&mut self) {
+        self.parts.remove(1).kill();
+        std::fs::remove_file(self.file("node.identity")).unwrap();
+        self.node += 1;
+        let node = self.run("node");
+        self.parts.insert(1, node);
     }
 
     fn file(&self, part: &str) -> PathBuf {
@@ -124,25 +137,38 @@ impl Driver {
     }
 
     pub fn pod(&self, name: &str, volume: &str, capability: VolumeCapability) -> Pod {
-        let mounts = [name, &format!("staged-{volume}")]
-            .map(|name| Mount { dir: self.file(name), daemon: None });
-        let [target, staged] = mounts.each_ref().map(|it| it.dir.to_str().unwrap().to_owned());
+        let volume = Volume { volume_id: volume.into(), ..Volume::default() };
+        self.try_pod(name, &volume, capability).unwrap()
+    }
+
+    /// Stages a volume, and publishes it for a pod.
+    pub fn try_pod(
+        &self,
+        name: &str,
+        volume: &Volume,
+        capability: VolumeCapability,
+    ) -> Result<Pod, Status> {
+        let Volume { volume_id, volume_context, .. } = volume;
+        let dirs = [name, &format!("staged{}-{volume_id}", self.node)].map(|name| self.file(name));
+        let [target, staged] = dirs.each_ref().map(|it| it.to_str().unwrap().to_owned());
         let request = NodePublishVolumeRequest {
-            volume_id: volume.into(),
+            volume_id: volume_id.clone(),
+            volume_context: volume_context.clone(),
             staging_target_path: staged.clone(),
             target_path: target,
             volume_capability: Some(capability.clone()),
             readonly: false,
         };
         let staging = NodeStageVolumeRequest {
-            volume_id: volume.into(),
+            volume_id: volume_id.clone(),
+            volume_context: volume_context.clone(),
             staging_target_path: staged,
             volume_capability: Some(capability),
         };
-        self.ask("NodeStageVolume", staging).unwrap();
-        self.ask("NodePublishVolume", request.clone()).unwrap();
-        let [target, staged] = mounts;
-        Pod { target, staged, request }
+        self.ask("NodeStageVolume", staging)?;
+        self.ask("NodePublishVolume", request.clone())?;
+        let [target, staged] = dirs.map(|dir| Mount { dir, daemon: None });
+        Ok(Pod { target, staged, request })
     }
 
     /// Ends a pod, and tries to end its staged mount.

@@ -2,6 +2,7 @@
 //! `daemons/packaging/kubernetes/trial` has a real node.
 
 mod driver;
+mod nodes;
 
 use crate::common::cluster::mounted;
 use crate::common::{noise, one_line, text, tree, turn, until};

@@ -157,3 +157,34 @@ fn a_writer_continues_after_a_restart_of_every_daemon() {
         assert!(have == source[..SHELL_BYTES], "{name} was synced and has other bytes");
     }
 }
+
+#[test]
+fn with_sync_or_dirsync_no_change_of_a_name_returns_before_the_masters_have_it() {
+    let _turn = turn();
+    need_fuse();
+    let cluster = Cluster::start("dirsync", Options::new(1, 2));
+    let master = cluster.masters[0].as_ref().unwrap();
+    for option in ["sync", "dirsync"] {
+        let mount = cluster.mount_with(option, &[&cluster.masters_flag(), "-o", option]);
+        // A mount answers early in directories that it has made.
+        let dirs =
+            ["mkdir", "rename", "unlink"].map(|call| mount.path(&format!("{option}-{call}")));
+        for dir in &dirs {
+            std::fs::create_dir(dir).unwrap();
+            File::create(dir.join("old")).unwrap().sync_all().unwrap();
+        }
+        master.signal(rustix::process::Signal::STOP);
+        std::thread::scope(|scope| {
+            let calls = [
+                scope.spawn(|| std::fs::create_dir(dirs[0].join("new")).unwrap()),
+                scope.spawn(|| std::fs::rename(dirs[1].join("old"), dirs[1].join("new")).unwrap()),
+                scope.spawn(|| std::fs::remove_file(dirs[2].join("old")).unwrap()),
+            ];
+            pause(700);
+            let have_returned = calls.each_ref().map(|call| call.is_finished());
+            master.signal(rustix::process::Signal::CONT);
+            assert_eq!(have_returned, [false; 3], "-o {option}");
+        });
+        mount.unmount();
+    }
+}

@@ -264,3 +264,29 @@ fn refused_chunkserver(cluster: &Cluster, dir: &Path) -> String {
     command.args(["--masters", &cluster.masters_flag()]);
     refused("mooseng-chunkserver", &mut command, 1)
 }
+
+#[test]
+fn copies_that_are_damaged_at_different_places_are_joined() {
+    let _turn = turn();
+    need_fuse();
+    let cluster = Cluster::start("joined", options());
+    store(&cluster, "two", None, 1);
+    let mount = cluster.mount("look");
+    let before = chunk(&mount, "two/0");
+    for (server, at) in [(0, DATA + BLOCK), (1, DATA + FILE_BYTES / 2)] {
+        let replica = replica_on(&cluster, &before, server);
+        Damage::flip(at).apply(&replica_file(&cluster, &before, replica));
+    }
+    for server in ["s1", "s2"] {
+        cluster.admin(&format!("chunkserver scrub {server}"));
+    }
+    until("both copies are whole again", 90, || {
+        let now = chunk(&mount, "two/0");
+        let is_whole = |replica: &&Value| {
+            let bytes = std::fs::read(replica_file(&cluster, &now, replica)).unwrap_or_default();
+            bytes.get(DATA..DATA + FILE_BYTES) == Some(&contents(0))
+        };
+        (now["replicas"].as_array()?.iter().filter(is_whole).count() == 2).then_some(())
+    });
+    mount.unmount();
+}

@@ -155,3 +155,28 @@ fn an_undo_that_a_quota_stops_names_its_part_and_goes_on_there() {
     assert_says(&said, &["t: not back yet", part.trim()]);
     desk.run("rm other; mooseng undo t; sha1sum -c sums; ! ls -d .mooseng-undo-*");
 }
+
+#[test]
+fn a_path_comes_back_below_directories_that_were_made_anew() {
+    let desk = Desk::new("undo-anew");
+    for (nth, (anew, path)) in
+        [("b/c", "b/c/f"), ("", "b"), ("b/c", "b"), ("b", "b/c")].into_iter().enumerate()
+    {
+        let said = desk.run(&format!(
+            "a=a{nth}; mkdir -p $a/b/c; echo work > $a/b/c/f; rm -r $a; mkdir $a; rmdir $a
+            mkdir -p $a/{anew}; mooseng undo $a/{path} > /dev/null; cat $a/b/c/f"
+        ));
+        assert_eq!(said, "work\n", "{path} below {anew}");
+    }
+}
+
+#[test]
+fn the_owner_gets_hard_links_back_whose_files_were_touched_since() {
+    let desk = Desk::new("undo-hard-links");
+    for (nth, user) in [super::ANN, super::ROOT].into_iter().enumerate() {
+        let remove = "mkdir store; seq 10 | split -l 1 - store/; cp -al store tree; sync store/*
+            rm -r tree; touch -d 2020-01-01 store/*";
+        desk.run_as(super::ANN, &format!("mkdir {nth}; cd {nth}; {remove}"));
+        desk.run_as(user, &format!("cd {nth}; mooseng undo tree; diff -r store tree"));
+    }
+}

@@ -139,3 +139,12 @@ fn a_mistyped_name_and_an_ambiguous_zone_choose_no_snapshot() {
         "export TZ=CST-8; mooseng undo f --to \"$(date +'%F %T %Z')\" > /dev/null; cat f";
     assert_eq!(desk.run(own_zone), "old\n");
 }
+
+#[test]
+fn undo_says_where_the_file_went_that_it_has_replaced() {
+    let desk = Desk::new("undo-displaced");
+    let said = desk.run("echo of a > a; echo of b > b; mv a b; mooseng undo b");
+    let (_, rest) = said.split_once("to keep it, copy ").expect(&said);
+    let version = rest.lines().next().unwrap();
+    assert_eq!(desk.run(&format!("cat b {version}")), "of b\nof a\n");
+}

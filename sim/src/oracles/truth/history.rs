@@ -42,7 +42,7 @@ pub struct Removed {
     pub dir: u64,
     pub name: String,
     pub ino: u64,
-    /// The file had other names, so a later change of it hides this one.
+    /// The file had other names, so a later change of it hides this one from all but its owner.
     pub had_others: bool,
     /// When the first master applied the removal, simulated nanoseconds.
     pub removed_ns: u64,

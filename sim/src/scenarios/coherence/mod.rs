@@ -49,6 +49,7 @@ pub(super) static SUBJECT: Subject = Subject {
         locks::SPREAD,
         leases::SPREAD,
         takeovers::SCENARIO,
+        takeovers::FAILED,
         cut_then_removed::SCENARIO,
         linked_after_unlink::SCENARIO,
     ],

@@ -6,7 +6,7 @@
 
 use super::{descriptors, exact_caches, leases, locks};
 use crate::harness::Scenario;
-use crate::scenarios::support::calm_day::CalmDay;
+use crate::scenarios::support::calm_day::{CalmDay, Twist};
 use crate::stats;
 use std::time::Duration;
 
@@ -16,10 +16,23 @@ pub const SCENARIO: Scenario = Scenario {
     seeds: 16,
     limit: Duration::from_secs(900),
     must_count: &[stats::TAKEOVERS, "locks taken over", "waits for a lock sent again"],
-    run: |seed| match seed % 4 {
-        0 => Box::pin(descriptors::run(seed, CalmDay::takeovers)),
-        1 => Box::pin(locks::run(seed, CalmDay::takeovers)),
-        2 => Box::pin(leases::run(seed, CalmDay::takeovers)),
-        _ => Box::pin(exact_caches::run(seed, CalmDay::takeovers)),
-    },
+    run: |seed| Box::pin(run(seed, CalmDay::takeovers)),
 };
+
+pub const FAILED: Scenario = Scenario {
+    name: "failed_takeovers",
+    about: "the same, and half of the successors end after the handover",
+    seeds: 4,
+    must_count: &[stats::TAKEN_BACK],
+    run: |seed| Box::pin(run(seed, CalmDay::failed_takeovers)),
+    ..SCENARIO
+};
+
+async fn run(seed: u64, takeovers: Twist) {
+    match seed % 4 {
+        0 => descriptors::run(seed, takeovers).await,
+        1 => locks::run(seed, takeovers).await,
+        2 => leases::run(seed, takeovers).await,
+        _ => exact_caches::run(seed, takeovers).await,
+    }
+}

@@ -1,5 +1,6 @@
 //! Disks rot, hang, are slow, are lost, or move to other machines.
 
+mod ailing_disks;
 mod bad_disks;
 mod drained_disk;
 mod duties;
@@ -33,6 +34,7 @@ pub(super) static SUBJECT: Subject = Subject {
         local_cache::SCENARIO,
         unmounted_disks::SCENARIO,
         bad_disks::SCENARIO,
+        ailing_disks::SCENARIO,
         duties::SCENARIO,
         tiers::SCENARIO,
     ],

@@ -17,6 +17,8 @@ pub(super) const ALL: &[Planted] = planted! {
     DISK_REMOVED_WITH_REPLICAS in [bad_disks 7]: "a disk that has replicas is removed without force";
     NEW_DISK_STAYS_EMPTY in [bad_disks 7]: "replicas never move to an emptier disk of their server";
     FULL_SERVER_NOT_NAMED in [bad_disks 7]: "the status does not name a server without room";
+    AILING_DISK_LOOKS_FINE in [ailing_disks 4]: "a disk that damages one replica after the other is not named";
+    DAMAGED_COPIES_NOT_JOINED in [ailing_disks 4]: "a chunk whose replicas each have another bad block is never repaired";
     MACHINE_IS_NO_DOMAIN in [disk_duties 5]: "two servers of one machine get both copies of a chunk";
     SCRUB_STARTS_OVER in [disk_duties 5]: "a scrub begins anew at each start";
     DRAIN_BEGINS_WITHOUT_ROOM in [disk_duties 5]: "a drain that cannot fit begins without a word";

@@ -56,7 +56,7 @@ pub enum Feature {
 }
 
 /// The seeds up to this one catch planted bugs, and would lose them with each new feature.
-const HUNTED_SEEDS: u64 = 100;
+pub const HUNTED_SEEDS: u64 = 100;
 /// The features that these seeds lack. The scenario `later_features` always has them.
 pub const LATER: &[Feature] = &[
     Feature::ReplacedDisks,

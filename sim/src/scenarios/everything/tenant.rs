@@ -176,7 +176,9 @@ impl Tenant {
         let Some(kernel) = &self.mount.kernel else { return };
         let (config, export) = &self.settings;
         self.stage.logs.lock().remove(&self.context.name);
-        if upgrade((&self.context, config, export), kernel, |_| {}).await {
+        let is_hunted = self.stage.world.options.seed <= super::features::HUNTED_SEEDS;
+        let fails = !is_hunted && self.rng.fork("successor").chance(1, 3);
+        if upgrade((&self.context, config, export), kernel, |_| {}, fails).await {
             self.mount.client = kernel.client();
             Feature::Takeovers.took_effect();
         }

@@ -5,6 +5,7 @@ mod master_full;
 mod mutants;
 mod servers_full;
 mod servers_full_then_freed;
+mod uneven_servers;
 
 use super::Subject;
 
@@ -15,6 +16,7 @@ pub(super) static SUBJECT: Subject = Subject {
         master_full::TIGHT,
         leader_full::SCENARIO,
         servers_full_then_freed::SCENARIO,
+        uneven_servers::SCENARIO,
     ],
     planted: mutants::ALL,
     shares: &[],

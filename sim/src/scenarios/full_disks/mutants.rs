@@ -9,4 +9,6 @@ pub(super) const ALL: &[Planted] = planted! {
         "a leader with a full disk does not hand over to a master that has room";
     FULL_LEADER_REFUSES_AT_ONCE in [leader_full 6]:
         "a leader with a full disk refuses new files before it has tried to hand over";
+    IDLENESS_WASTES_ROOM in [uneven_servers 4]:
+        "new chunks go to idle servers although only the busy one has room for all of them";
 };

@@ -157,6 +157,12 @@ impl CalmDay {
         self
     }
 
+    /// [`CalmDay::takeovers`], in half of which the successor ends after the handover.
+    pub fn failed_takeovers(mut self) -> CalmDay {
+        self.options.successors_fail = true;
+        self.takeovers()
+    }
+
     /// Sets how long the scenario waits for each step of its programs. The default is
     /// [`CONVERGED`].
     pub fn patience(mut self, patience: Duration) -> CalmDay {
@@ -276,8 +282,9 @@ impl Machine {
                 if world.frames.is_quiet() {
                     return;
                 }
-                upgrade((&context, &config, ""), &kernel, |new| new.set_sync_close(sync_close))
-                    .await;
+                let fails = world.options.successors_fail && rng.chance(1, 2);
+                let prepare = |new: &Client| new.set_sync_close(sync_close);
+                upgrade((&context, &config, ""), &kernel, prepare, fails).await;
             }
         };
         self.world().options.takeovers.then(|| mooseng_core::seam::spawn(upgrades));

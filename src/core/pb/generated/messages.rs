@@ -2790,6 +2790,9 @@ pub struct Query {
     /// with snapshot 0: each snapshot has its time as its name, and the trash is left out
     #[prost(bool, tag = "21")]
     pub by_time: bool,
+    /// the client sets `viewer` for all users but root
+    #[prost(bool, tag = "22")]
+    pub names_viewers: bool,
     #[prost(
         oneof = "query::Query",
         tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 14, 15, 16"
@@ -4253,13 +4256,16 @@ pub struct Greeting {
     pub kernel_flags: u64,
 }
 /// With a program, the mount starts that as its successor. Otherwise the sender is the successor, and ready.
+/// confirms: it sends one byte when it has taken the handover in, and before it changes anything (invariant J4).
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TakeoverRequest {
     #[prost(bytes = "bytes", tag = "1")]
     pub program: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "2")]
+    pub confirms: bool,
 }
-/// After a refusal the mount goes on. After a handover it ends.
+/// After a refusal the mount goes on. After a handover it ends, unless it misses the confirmation.
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TakeoverReply {
@@ -4966,6 +4972,9 @@ pub struct RebuildRequest {
     pub slice_bytes: u64,
     #[prost(message, optional, tag = "7")]
     pub wish: ::core::option::Option<DiskWish>,
+    /// sources are damaged: the server takes each block from those that have it
+    #[prost(bool, tag = "8")]
+    pub salvages: bool,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5212,6 +5221,12 @@ pub struct DiskStatus {
     /// from the leader: further disks on its file system. In a status it has its share of the space
     #[prost(uint32, tag = "19")]
     pub sharers: u32,
+    /// it has had many errors since the server's start, and is the last choice for new replicas
+    #[prost(bool, tag = "20")]
+    pub is_ailing: bool,
+    /// its calls have been slow during several probes
+    #[prost(bool, tag = "21")]
+    pub is_slow: bool,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6182,7 +6197,7 @@ pub struct VolumeReply {
     #[prost(bytes = "bytes", tag = "3")]
     pub within: ::prost::bytes::Bytes,
 }
-/// A list has no exports.
+/// A list has no exports. idle_exports: those without a session.
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeInfo {
@@ -6196,6 +6211,8 @@ pub struct VolumeInfo {
     pub snapshots: ::prost::alloc::vec::Vec<SnapshotRow>,
     #[prost(string, repeated, tag = "5")]
     pub exports: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "6")]
+    pub idle_exports: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// An enrolment, with what the master that took it knows of the connection.
 #[allow(clippy::all)]

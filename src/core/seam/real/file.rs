@@ -26,15 +26,33 @@ impl RealFile {
     }
 
     fn direct(&self) -> Option<&OwnedFd> {
-        let open = || {
-            if !self.writable {
-                return None;
-            }
-            let again = format!("/proc/self/fd/{}", self.fd.as_raw_fd());
-            let flags = OFlags::WRONLY | OFlags::DIRECT | OFlags::CLOEXEC;
-            rustix::fs::open(again, flags, Mode::empty()).ok()
-        };
+        let open = || self.writable.then(|| self.open_direct(OFlags::WRONLY))?;
         self.direct.get_or_init(open).as_ref()
+    }
+
+    fn open_direct(&self, access: OFlags) -> Option<OwnedFd> {
+        let again = format!("/proc/self/fd/{}", self.fd.as_raw_fd());
+        rustix::fs::open(again, access | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty()).ok()
+    }
+
+    /// Reads the whole aligned blocks around a range with O_DIRECT. `None` if the file system
+    /// refuses that.
+    fn read_direct(&self, offset: u64, buf: &mut [u8]) -> Option<io::Result<()>> {
+        let direct = self.open_direct(OFlags::RDONLY)?;
+        let before = offset as usize % DIRECT_ALIGN;
+        let len = (before + buf.len()).next_multiple_of(DIRECT_ALIGN);
+        let mut room = vec![0; len + DIRECT_ALIGN];
+        let start = room.as_ptr().align_offset(DIRECT_ALIGN);
+        let blocks = &mut room[start..start + len];
+        match retry(|| rustix::io::pread(&direct, &mut *blocks, offset - before as u64)) {
+            Err(error) if error.raw_os_error() == Some(libc::EINVAL) => None,
+            Err(error) => Some(Err(error)),
+            Ok(got) if got < before + buf.len() => Some(Err(io::ErrorKind::UnexpectedEof.into())),
+            Ok(_) => {
+                buf.copy_from_slice(&blocks[before..before + buf.len()]);
+                Some(Ok(()))
+            }
+        }
     }
 
     /// Replaces hole punching where the file system has none: the range reads as zeros, but its
@@ -75,6 +93,13 @@ impl DiskFile for RealFile {
             }
         }
         Ok(done)
+    }
+
+    fn read_uncached_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
+        self.read_direct(offset, buf).unwrap_or_else(|| {
+            self.forget_cached();
+            self.read_exact_at(offset, buf)
+        })
     }
 
     fn write_at(&self, offset: u64, buf: &[u8]) -> io::Result<()> {
@@ -233,6 +258,22 @@ mod tests {
             libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0
                 && libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &filter) == 0
         }
+    }
+
+    #[test]
+    fn a_read_past_the_page_cache_takes_any_range() {
+        let flags = OFlags::RDWR | OFlags::TMPFILE;
+        let fd = rustix::fs::open(std::env::temp_dir(), flags, Mode::RWXU).unwrap();
+        let file = RealFile::new(fd, true);
+        let bytes = Vec::from_iter((0..10_000).map(|at| (at % 251) as u8));
+        file.write_at(0, &bytes).unwrap();
+        for range in [0..4096, 1..2, 4000..8200, 8192..10_000] {
+            let mut found = vec![0; range.len()];
+            file.read_uncached_at(range.start as u64, &mut found).unwrap();
+            assert!(found == bytes[range]);
+        }
+        let error = file.read_uncached_at(9_000, &mut [0; 1_001]).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
     }
 
     #[test]

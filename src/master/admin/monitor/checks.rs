@@ -56,6 +56,8 @@ checks! {
     server_dead, Warning, "A chunkserver was declared dead, and is not removed.";
     class_too_wide, Warning, "Too few chunkservers serve for new files of another class than the default.";
     disk_failed, Warning, "A disk of a chunkserver has failed, is missing or does not answer.";
+    disk_ailing, Warning, "A disk still takes writes, but has damaged many replicas.";
+    disk_slow, Warning, "A disk has needed more than half a second for each call during several probes.";
     disk_out_of_inodes, Warning, "The file system of a disk has no inodes left for new replicas.";
     server_full, Warning, "No disk of a chunkserver has room for new replicas.";
     kind_full, Warning, "Too few chunkservers have room on the kind of disk that a class wants.";
@@ -289,9 +291,8 @@ pub(super) fn is_excused(status: &StatusReply, problem: &pb::Problem) -> bool {
             let is_dead = subject.is_some_and(|it| it.state() == ServerState::Dead);
             guard!(DEATH_ENDS_SILENCE, is_dead) || off.any(|it| is_subject(&it))
         }
-        "disk_failed" | "disk_out_of_inodes" | "server_full" | "server_slow" | "drain_stuck" => {
-            subject.is_some_and(|it| !it.alive)
-        }
+        "disk_failed" | "disk_ailing" | "disk_slow" | "disk_out_of_inodes" | "server_full"
+        | "server_slow" | "drain_stuck" => subject.is_some_and(|it| !it.alive),
         "rack_silent" | "region_silent" => off.next().is_some(),
         "chunks_under_replicated" => status.in_maintenance > 0,
         _ => false,
@@ -480,13 +481,25 @@ fn class_too_wide(status: &StatusReply, _: &Limits) -> Vec<Found> {
     status.classes.iter().filter(|_| has_heard_all(status)).filter_map(found).collect()
 }
 
+/// A removed file that is both in the trash and in a snapshot keeps its space until it has left both.
+fn way_to_room(status: &StatusReply) -> String {
+    let history = status.history.unwrap_or_default();
+    let trash =
+        (history.trash_bytes > 0).then_some("empty the trash (`mooseng history / --empty-trash`)");
+    let snapshots = (history.snapshots > 0).then_some("delete snapshots (`mooseng snapshot list`)");
+    match Vec::from_iter(trash.into_iter().chain(snapshots)).join(" and ") {
+        none if none.is_empty() => "remove files, or add disks".to_owned(),
+        ways => format!("remove files, or add disks; to free the space of removed files, {ways}"),
+    }
+}
+
 fn disks_full(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let (have, needed) = servers_for_files(status, status.default_layout);
     let text = "the chunkservers have no room for new files: writes fail with ENOSPC".to_owned();
     whole(
         has_heard_all(status) && have >= needed && status.free_bytes == 0,
         text,
-        "remove files, or add disks",
+        &way_to_room(status),
     )
 }
 
@@ -499,11 +512,7 @@ fn space_low(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let (free, all): (u128, u128) = disks.filter(|disk| !disk.failed).fold((0, 0), sums);
     let percent = (free * 100).checked_div(all).unwrap_or(100);
     let is_low = has_heard_all(status) && status.free_bytes > 0 && percent < LOW_PERCENT;
-    whole(
-        is_low,
-        format!("{percent} % of the chunkservers' disks are free"),
-        "remove files, or add disks",
-    )
+    whole(is_low, format!("{percent} % of the chunkservers' disks are free"), &way_to_room(status))
 }
 
 fn chunks_unreadable(status: &StatusReply, _: &Limits) -> Vec<Found> {

@@ -62,6 +62,26 @@ pub(super) fn disk_failed(status: &StatusReply, _: &Limits) -> Vec<Found> {
     })
 }
 
+fn retirement(server: &ServerStatus, disk: &DiskStatus) -> String {
+    let drain = format!("mooseng chunkserver drain s{} --disk {}", server.server, disk.id());
+    format!("check the device and its cable; to replace it, run `{drain}`")
+}
+
+pub(super) fn disk_ailing(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    of_disks(status, |server, disk| {
+        let text =
+            format!("has had {} errors, and gets new replicas only as a last resort", disk.errors);
+        (disk.is_ailing && !disk.failed).then(|| (text, retirement(server, disk)))
+    })
+}
+
+pub(super) fn disk_slow(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    of_disks(status, |server, disk| {
+        let text = format!("needs {} ms for each call", disk.latency_us? / 1000);
+        (disk.is_slow && !disk.failed).then(|| (text, retirement(server, disk)))
+    })
+}
+
 pub(super) fn disk_out_of_inodes(status: &StatusReply, _: &Limits) -> Vec<Found> {
     of_disks(status, |_, disk| {
         let remedy =

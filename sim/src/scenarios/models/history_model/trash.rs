@@ -154,7 +154,10 @@ impl Run {
         let user = grant.all_as.or((uid > 0).then_some(Owner { uid, gid }));
         let viewer =
             user.map(|_| Box::new(pb::Viewer { uid, groups: vec![gid], top: entered[0].inode }));
-        let by = (grant, &pb::Query { snapshot: Some(SNAPSHOT), viewer, ..Default::default() });
+        let names_viewers = self.rng.below(4) > 0;
+        let query =
+            pb::Query { snapshot: Some(SNAPSHOT), viewer, names_viewers, ..Default::default() };
+        let by = (grant, &query);
         let may_list = |user| {
             (attr.uid == USER.uid || may(user, &attr, 4))
                 && (attr.nlink == 0 || may(user, &attr, 2))
@@ -189,6 +192,8 @@ impl Run {
             stats::add(HIDDEN, (!is_admitted).into());
             let is_same =
                 !it.had_others || row.attr.is_some_and(|is| is.mtime_ns == then.attr.mtime_ns);
+            let owner = row.attr.unwrap_or_default().uid;
+            let is_same = is_same || user.map_or(names_viewers, |user| user.uid == owner);
             // A removed volume lies in no export, unless a snapshot still has its place.
             let is_inside = grant.volume == 0 || then.attr.volume != it.ino || found.is_some();
             let right = (is_admitted && is_same && is_inside).then_some((it.ino, row.xattrs == 0));

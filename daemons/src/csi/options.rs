@@ -1,0 +1,50 @@
+//! The mount options of a PersistentVolume. The kubelet stages a volume once on a node, even if
+//! several PersistentVolumes with different options name it.
+
+use super::Result;
+use mooseng_core::posix::HISTORY_DIR;
+use mooseng_fuse::split_options;
+use std::collections::BTreeSet;
+use tonic::Status;
+
+/// The options that the driver sets itself, or that only one mount of a node could have.
+const REFUSED: [&str; 5] = ["credential", "export", "remount", "cache_dir", "metrics"];
+
+pub struct Options {
+    /// This one holds for the pod's own mount.
+    pub read_only: bool,
+    /// Those of the staged mount, which all pods of the node share.
+    pub shared: Vec<String>,
+}
+
+impl Options {
+    pub fn parse(flags: &[String]) -> Result<Options> {
+        let all = flags.iter().flat_map(|it| split_options(it));
+        let (access, shared): (Vec<_>, Vec<_>) = all.partition(|it| it == "ro" || it == "rw");
+        let is_refused = |it: &&String| REFUSED.contains(&it.split('=').next().unwrap_or(it));
+        if let Some(own) = shared.iter().find(is_refused) {
+            return Err(Status::invalid_argument(format!(
+                "the mount option {own} is not for claims: remove it"
+            )));
+        }
+        Ok(Options { read_only: access.last().is_some_and(|it| it == "ro"), shared })
+    }
+
+    /// Fails unless a mount that was staged with these options gives a pod what it asks for.
+    pub fn vet_beside(&self, staged: &[String]) -> Result<()> {
+        let of_snapshot = format!("subdir=\"{HISTORY_DIR}/");
+        let present = Options::parse(staged)?;
+        let asked = |it: &&String| !it.starts_with(&of_snapshot);
+        let [own, other] =
+            [self, &present].map(|it| BTreeSet::from_iter(it.shared.iter().filter(asked)));
+        // Version 0.4.0 has staged volumes with `ro`.
+        if own == other && (self.read_only || !present.read_only) {
+            return Ok(());
+        }
+        Err(Status::failed_precondition(format!(
+            "pods on this node have the volume with the options {:?}: give all its \
+             PersistentVolumes the same mountOptions except for ro, and use subPath for subdir",
+            staged.join(",")
+        )))
+    }
+}
