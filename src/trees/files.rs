@@ -17,7 +17,7 @@ pub(super) fn open(path: &Path) -> io::Result<Box<dyn OpenFile>> {
 /// part of it is left.
 pub(super) fn make((source, found): Found, target: &Path) -> io::Result<u64> {
     let filled = if found.is_file() {
-        content(&*open(source)?, system().open(target, Purpose::Create)?)
+        content(&*open(source)?, system().open(target, Purpose::Create(0o600))?)
     } else if found.is_symlink() {
         Ok(system().symlink(&system().read_link(source)?, target).map(|()| 0)?)
     } else {
@@ -54,7 +54,7 @@ fn content(from: &dyn OpenFile, to: Box<dyn OpenFile>) -> io::Result<u64> {
     while at < size {
         let Some(start) = (if is_dense { Some(at) } else { from.next_data(at)? }) else { break };
         let end = if is_dense { size } else { from.next_hole(start)? };
-        match from.copy_to(&*to, start, end.saturating_sub(start).min(1 << 30))? {
+        match from.copy_to(start, &*to, start, end.saturating_sub(start).min(1 << 30))? {
             0 => break,
             done => (at, bytes) = (start + done, bytes + done),
         }

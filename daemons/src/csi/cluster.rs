@@ -6,18 +6,13 @@
 use super::{Result, given, if_found};
 use crate::api::{Locator, Masters, Target};
 use mooseng_core::pb::{self, VolumeInfo, VolumeStage, access_request::Kind};
-use mooseng_core::trust::{fingerprint, hex};
+use mooseng_staging::digest;
 use tonic::Status;
 
 /// Stands between the volume and the name in the id of a snapshot.
 pub const SNAPSHOTS: &str = "/.snapshots/";
 /// With two such names the id of a snapshot has less than the 128 bytes that CSI allows.
 const NAME_BYTES_MAX: usize = 56;
-
-/// So many hexadecimal digits of the text's hash.
-pub fn digest(text: &str, digits: usize) -> String {
-    hex(&fingerprint(text.as_bytes())[..digits / 2])
-}
 
 /// The name of the directory or snapshot for a name of Kubernetes, which may be any text.
 pub fn file_name(name: &str) -> String {
@@ -30,11 +25,6 @@ pub fn file_name(name: &str) -> String {
         String::from_iter(name.chars().filter(|c| is_plain(*c)).take(23)),
         digest(name, 32)
     )
-}
-
-/// How the names of the exports for this volume begin. Each node that stages it has one.
-pub fn exports_of(id: &str) -> String {
-    format!("csi-{}-", digest(id, 32))
 }
 
 /// The masters. Each call reads the credential anew, because Kubernetes may replace its file.

@@ -1,6 +1,6 @@
 //! The controller's calls about volumes.
 
-use super::cluster::{Claims, Cluster, SNAPSHOTS, exports_of, file_name, size, stage, viewed};
+use super::cluster::{Claims, Cluster, SNAPSHOTS, file_name, size, stage, viewed};
 use super::pb::controller_service_capability::{Rpc, rpc};
 use super::pb::validate_volume_capabilities_response::Confirmed;
 use super::pb::volume_content_source::Type as Source;
@@ -9,6 +9,7 @@ use super::{ONE_NODE, Result, given, if_found};
 use crate::api::volumes::{Details, WAIT_MS};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as TOKEN, Engine};
 use mooseng_core::pb::{self as masters, History, VolumeStage, volume_request::Kind};
+use mooseng_staging::exports_of;
 use tonic::{Code, Status};
 
 pub struct Controller(pub Cluster);

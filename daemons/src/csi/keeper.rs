@@ -2,7 +2,7 @@
 //! after a crash (invariant J3). This runs in `csi node`, because the kernel may kill all processes
 //! of the mounts' container together.
 
-use super::staged::Shelf;
+use super::staged::{Shelf, line_of};
 use crate::mount::socket::{self, Greeted};
 use mooseng_core::seam::Mutex;
 use mooseng_fuse::mountinfo;
@@ -50,7 +50,9 @@ impl Keeper {
         let Ok(table) = mountinfo::read() else { return };
         let mut before = std::mem::take(&mut *all);
         for record in self.shelf.all() {
-            let Some(device) = record.among(&table).map(|it| it.device.clone()) else { continue };
+            let Some(device) = line_of(&record, &table).map(|it| it.device.clone()) else {
+                continue;
+            };
             let kept = before.remove(&record.export).unwrap_or_default();
             let keeper = self.clone();
             let is_due = kept

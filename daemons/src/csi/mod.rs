@@ -20,10 +20,10 @@ macro_rules! service {
 
 mod cluster;
 mod controller;
+mod host;
 mod keeper;
 mod mounts;
 mod node;
-mod options;
 mod snapshots;
 mod staged;
 
@@ -134,6 +134,7 @@ pub(crate) fn run(locator: Locator, Args { name, part }: Args) -> Result<(), Fai
                 let cluster = Arc::new(cluster()?);
                 let socket = path_of(socket);
                 let identity = node::identity(&socket).map_err(|e| unusable(&socket, &e))?;
+                let identity = format!("{node} {identity}");
                 let keeper = keeper::Keeper::start(staged::Shelf::of(&name)?);
                 let node = node::Node { name: node, identity, cluster, keeper };
                 (Routes::new(NodeServer::new(node)), socket)

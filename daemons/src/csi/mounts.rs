@@ -2,7 +2,7 @@
 //! the mounts of the others over. An older one ends with its last child. If the newest one ends
 //! first, as in a rollback, the one before it gets the socket and the mounts back.
 
-use super::staged::{Shelf, outcome};
+use super::staged::{Shelf, line_of, outcome};
 use crate::fail::Fail;
 use crate::mount::socket;
 use crate::signals::Stop;
@@ -132,7 +132,7 @@ impl Parent {
         for record in self.shelf.all().into_iter().take_while(|_| !self.is_ending.load(Relaxed)) {
             let runs = |device| socket::path(device).and_then(UnixStream::connect).is_ok();
             if self.children.lock().contains(&record.export)
-                || !record.among(&table).is_some_and(|it| runs(&it.device))
+                || !line_of(&record, &table).is_some_and(|it| runs(&it.device))
             {
                 continue;
             }

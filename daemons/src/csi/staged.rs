@@ -8,7 +8,7 @@ use crate::fail::Fail;
 use crate::mount::socket::{self, Greeted};
 use crate::mount::{READY, predecessors};
 use mooseng_fuse::{KIND, mountinfo::MountEntry};
-use serde::{Deserialize, Serialize};
+use mooseng_staging::Record;
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader};
 use std::os::unix::net::UnixStream;
@@ -18,23 +18,12 @@ use std::time::Duration;
 /// A mount gives the masters up before this time.
 const MOUNTED_WITHIN: Duration = Duration::from_secs(45);
 
-/// How a volume is mounted. A later version of the driver reads this too.
-#[derive(Clone, Serialize, Deserialize)]
-pub struct Record {
-    /// It is also the source in the mount table.
-    pub export: String,
-    pub dir: PathBuf,
-    pub options: Vec<String>,
-}
-
-impl Record {
-    /// Its line in the mount table, unless another mount covers it.
-    pub fn among<'a>(&self, table: &'a [MountEntry]) -> Option<&'a MountEntry> {
-        table
-            .iter()
-            .rfind(|it| it.point == self.dir)
-            .filter(|it| it.kind == KIND && it.source == self.export)
-    }
+/// The line of a record in the mount table, unless another mount covers it.
+pub fn line_of<'a>(record: &Record, table: &'a [MountEntry]) -> Option<&'a MountEntry> {
+    table
+        .iter()
+        .rfind(|it| it.point == record.dir)
+        .filter(|it| it.kind == KIND && it.source == record.export)
 }
 
 /// The directory of one driver.

@@ -1,23 +1,10 @@
-//! `mooseng import`: copies a tree of any mounted filesystem into a mount, in passes that can be
-//! killed and repeated.
-//!
-//! **Invariant:** a name of the target has a whole copy of one state of its source, and a source
-//! goes only after its copy is durable.
+//! `mooseng import`: the command line, the plan, and the tools of MooseFS. The crate
+//! `mooseng-import` makes the passes.
 
-mod attributes;
-mod conflicts;
-mod content;
-mod deleting;
-mod entry;
-mod excluded;
-mod ledger;
+mod bar;
 mod moosefs;
-mod names;
-mod pace;
-mod pass;
 mod plan;
 mod survey;
-mod tally;
 
 pub use moosefs::parse_as_all;
 
@@ -25,25 +12,15 @@ use crate::api::Locator;
 use crate::cli::out::{self, say};
 use crate::cli::wait;
 use crate::fail::Fail;
-use conflicts::Conflicts;
-use deleting::Preview;
-use entry::Entry;
-use excluded::Excluded;
-use ledger::{Key, Ledger, Record};
+use bar::Bar;
 use mooseng_core::seam::paths::{Entered, Stat, system};
-use mooseng_core::seam::{Mutex, wall_ns};
+use mooseng_core::seam::real::RealDisk;
 use mooseng_core::trust::{fingerprint, hex};
-use mooseng_trees::{hold, walk};
-use pace::{Clock, Rate};
-use pass::Pass;
+use mooseng_import::{Clock, Counts, Excluded, Import, Ledger, Manner, Options};
+use mooseng_trees::hold;
 use plan::Plan;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
-use tally::{Counts, Tally};
-
-/// After a kill, the next pass compares the copies of about this time with their sources.
-const RECORDED_EVERY: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -92,6 +69,20 @@ pub(crate) struct Args {
     /// Directory for the record of what is done [default: ~/.local/state/mooseng]
     #[arg(long, value_name = "DIR")]
     state: Option<PathBuf>,
+}
+
+impl Args {
+    fn import<'a>(&self, source: &'a Source, target: &'a Path, ledger: &'a Ledger) -> Import<'a> {
+        let manner = match self {
+            Args { delete: true, .. } => Manner::Delete,
+            Args { r#move: true, .. } => Manner::Move,
+            Args { verify: true, .. } => Manner::Verify,
+            _ => Manner::Copy,
+        };
+        let Args { exact, force, part, limit, .. } = *self;
+        let options = Options { manner, exact, force, part, limit, threads: self.threads.into() };
+        Import { options, source: &source.top, target, excluded: &source.excluded, ledger }
+    }
 }
 
 fn part(text: &str) -> Result<(u32, u32), &'static str> {
@@ -160,8 +151,9 @@ fn vet_target(args: &Args, source: &Source) -> io::Result<(PathBuf, bool)> {
             .skip((!real.exists() && !args.verify).into())
             .take_while(|it| mooseng_trees::is_on_mount(it)),
     );
-    let is_moved =
-        dirs.iter().try_fold(false, |any, dir| attributes::is_moved(dir).map(|is| is || any))?;
+    let is_moved = dirs
+        .iter()
+        .try_fold(false, |any, dir| mooseng_import::is_moved(dir).map(|is| is || any))?;
     let why = match dirs.first() {
         None => "name a directory on a MooseNG mount, or a new one in such a directory",
         Some(dir)
@@ -206,16 +198,19 @@ fn open_ledger(args: &Args, source: &Source, target: &Path) -> Result<Ledger, Fa
             (&source.real, cluster_of(target)?, system().stat(target)?.ino, args.part)
         ))
     };
-    let file = dir.join(format!(
-        "import-{}",
-        hex(&fingerprint(id().map_err(|e| Fail::at(target, e))?.as_bytes())[..8])
-    ));
-    let is_kept = file.exists() || !(args.verify || args.dry_run);
-    Ledger::open(is_kept.then_some(&file)).map_err(|error| match error {
-        redb::Error::DatabaseAlreadyOpen => {
+    let id = id().map_err(|e| Fail::at(target, e))?;
+    let name = format!("import-{}", hex(&fingerprint(id.as_bytes())[..8]));
+    let file = dir.join(&name);
+    if !file.exists() && (args.verify || args.dry_run) {
+        return Ok(Ledger::in_memory());
+    }
+    // The parts of one import may make the directory at the same time.
+    let disk = std::fs::create_dir_all(&dir).and_then(|()| RealDisk::open(&dir));
+    disk.and_then(|disk| Ledger::open(&*disk, &name)).map_err(|error| match error.kind() {
+        io::ErrorKind::WouldBlock => {
             Fail::at(target, "the same import is running: wait for its end")
         }
-        other => Fail::at(&file, format!("{other}; remove this file, or choose another --state")),
+        _ => Fail::at(&file, format!("{error}; remove this file, or choose another --state")),
     })
 }
 
@@ -249,7 +244,7 @@ async fn about_cluster(
 
 /// The plan of an earlier pass.
 fn known_plan(args: &Args, source: &Source, ledger: &Ledger) -> Result<Option<Plan>, Fail> {
-    match ledger.get(Key::Plan).and_then(|it| serde_json::from_slice::<Plan>(&it.data).ok()) {
+    match ledger.plan().and_then(|it| serde_json::from_slice::<Plan>(&it).ok()) {
         Some(old) if old.filesystem != source.filesystem => {
             let now = &source.filesystem;
             let before = old.filesystem;
@@ -280,34 +275,12 @@ fn end_dry_run(
         return Ok(());
     }
     // A running import has locked its ledger. Without that the list has the conflicts too.
-    let ledger = open_ledger(args, source, target)
-        .or_else(|_| Ledger::open(None).map_err(|e| Fail::at(&args.target, e)))?;
-    let preview =
-        Preview::of(args, (&source.top, target), &ledger, &source.excluded).map_err(of_target)?;
+    let ledger = open_ledger(args, source, target).unwrap_or_else(|_| Ledger::in_memory());
+    let import = args.import(source, target, &ledger);
+    let preview = import.preview(&Bar::new(&args.target, 0, 0), true).map_err(of_target)?;
     match json {
         true => out::json(&serde_json::json!({ "plan": plan, "delete": preview })),
         false => say!("delete    {} of the target's {} names", preview.deleted, preview.names),
-    }
-    Ok(())
-}
-
-/// Records when the first pass began. Refuses a `--delete` that would empty another source's
-/// target, which is how a mount point without its filesystem looks.
-fn begin(args: &Args, (source, target): (&Source, &Path), ledger: &Ledger) -> io::Result<()> {
-    if args.verify {
-        return Ok(());
-    }
-    if ledger.get(Key::Vetted).is_none() {
-        let is_empty = target.read_dir()?.next().is_none();
-        if args.delete && !args.force && !is_empty {
-            Preview::of(args, (&source.top, target), ledger, &source.excluded)?.vet()?;
-        }
-        if args.delete || is_empty {
-            ledger.put(Key::Vetted, Record::default());
-        }
-    }
-    if ledger.get(Key::Begun).is_none() {
-        ledger.put(Key::Begun, Record { ctime_ns: wall_ns().cast_signed(), ..Record::default() });
     }
     Ok(())
 }
@@ -317,7 +290,7 @@ pub(crate) fn run(locator: &Locator, json: bool, args: &Args) -> Result<(), Fail
     let of_target = |e| Fail::at(&args.target, e);
     let excluded = Excluded::parse(&args.exclude, &args.source).map_err(Fail::usage)?;
     let source = Source::at(args, excluded).map_err(of_source)?;
-    let clock = Clock::new();
+    let clock = Clock::start();
     let (target, is_moved) = vet_target(args, &source).map_err(of_target)?;
     let ledger = (target.exists() && !args.dry_run)
         .then(|| open_ledger(args, &source, &target))
@@ -347,33 +320,16 @@ pub(crate) fn run(locator: &Locator, json: bool, args: &Args) -> Result<(), Fail
     }
     std::fs::create_dir_all(&target).map_err(of_target)?;
     let ledger = ledger.map_or_else(|| open_ledger(args, &source, &target), Ok)?;
-    begin(args, (&source, &target), &ledger).map_err(of_target)?;
-    let save = |plan: &Plan| {
-        ledger.put(Key::Plan, Record { data: serde_json::to_vec(plan)?, ..Record::default() });
-        ledger.commit(&target)
-    };
+    let import = args.import(&source, &target, &ledger);
+    import.begin(&Bar::new(&args.target, 0, 0)).map_err(of_target)?;
+    let save = |plan: &Plan| ledger.save_plan(serde_json::to_vec(plan)?, &target);
     if is_new {
         wait(plan.prepare(locator, &target))?;
         save(&plan).map_err(of_target)?;
     }
-    let pass = Pass {
-        args,
-        plan: &plan,
-        ledger: &ledger,
-        conflicts: Conflicts::new(args, &ledger),
-        excluded: &source.excluded,
-        clock: &clock,
-        source: &source.top,
-        target: hold(&target).map_err(of_target)?,
-        tally: Tally::new(&args.source, plan.names, plan.bytes),
-        rate: Rate(args.limit, Mutex::new(Instant::now())),
-        room: Default::default(),
-        turns: Default::default(),
-        moving: Default::default(),
-        unfinished: format!("{}{}-", pass::UNFINISHED, args.part.0),
-        next_name: wall_ns().into(),
-    };
-    let counts = pass.run(is_moved).map_err(of_target)?;
+    let counts = import
+        .pass(&plan, &clock, &Bar::new(&args.source, plan.names, plan.bytes), is_moved)
+        .map_err(of_target)?;
     if !(plan.is_carried_out || args.verify) && counts.stopped.is_none() && args.part.0 == 1 {
         wait(plan.conclude(locator, &target))?;
         plan.is_carried_out = true;
@@ -385,39 +341,6 @@ pub(crate) fn run(locator: &Locator, json: bool, args: &Args) -> Result<(), Fail
         print(args, &counts)
     }
     verdict(args, &counts)
-}
-
-impl Pass<'_> {
-    fn run(self, is_moved: bool) -> io::Result<Counts> {
-        let source = &self.source.path;
-        let target = &self.target.path;
-        let mut top = Entry::new(".".into(), system().stat(source)?);
-        if !self.is_recorded(&top.found, &system().stat(target)?) {
-            std::thread::sleep(self.clock.saw(top.found.ctime_ns));
-            top.class =
-                (self.plan.classes.len() > 1).then(|| moosefs::class_of(source)).transpose()?;
-        }
-        let mut top = self.enter(top, target, false, None)?;
-        top.is_moved |= is_moved;
-        self.clean((Path::new(""), source), &top)?;
-        std::thread::scope(|scope| {
-            let (_running, ended) = std::sync::mpsc::channel::<()>();
-            let pass = &self;
-            scope.spawn(move || {
-                while ended.recv_timeout(RECORDED_EVERY)
-                    == Err(std::sync::mpsc::RecvTimeoutError::Timeout)
-                    && pass.commit().is_ok()
-                {
-                    pass.tally.show_rate();
-                }
-            });
-            walk::run(pass, source, top, self.args.threads.into())
-        })?;
-        // The counts have the error.
-        let _ = self.tally.has_stopped() || self.commit().is_ok();
-        self.tally.bar.finish_and_clear();
-        Ok(std::mem::take(&mut *self.tally.counts.lock()))
-    }
 }
 
 fn print(args: &Args, it: &Counts) {

@@ -1,15 +1,19 @@
 //! What an import makes beside the files, and how it does that. Each step can be repeated.
 
-use super::moosefs::exports::Rights;
+use super::moosefs::{self, exports::Rights};
 use crate::api::Locator;
 use crate::api::exports::RightsChange;
 use crate::cli::out::{self, plain, say};
 use crate::credentials;
 use crate::fail::Fail;
 use mooseng_core::pb::{self, snapshot_cmd::Kind};
-use mooseng_core::seam::{paths::Stat, wall_ns};
+use mooseng_core::posix::xattrs::CONVERT;
+use mooseng_core::seam::paths::{Stat, system};
+use mooseng_core::seam::wall_ns;
+use mooseng_import::{CHUNK_BYTES, Entry, Origin};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
@@ -71,15 +75,28 @@ pub struct Export {
     pub rights: Rights,
 }
 
-impl Plan {
-    /// The class of all inodes in MooseFS, if they have one.
-    pub fn only_class(&self) -> Option<String> {
+impl Origin for Plan {
+    fn add_classes(&self, dir: &Path, entries: &mut [Entry]) -> io::Result<()> {
+        let is_asked = |it: &Stat| self.classes.len() > 1 && (it.is_file() || it.is_dir());
+        moosefs::add_classes(dir, entries.iter_mut().filter(|it| is_asked(&it.found)).collect())
+    }
+
+    fn add_chunks(&self, dir: &Path, entries: &mut [Entry]) -> io::Result<()> {
+        let least = if self.has_snapshots { INLINE_BYTES } else { CHUNK_BYTES };
+        let is_asked = |it: &Stat| !self.classes.is_empty() && it.is_file() && it.size > least;
+        moosefs::add_chunks(dir, entries.iter_mut().filter(|it| is_asked(&it.found)).collect())
+    }
+
+    fn has_snapshots(&self) -> bool {
+        self.has_snapshots
+    }
+
+    fn only_class(&self) -> Option<String> {
         self.classes.keys().next().filter(|_| self.classes.len() == 1).cloned()
     }
 
-    /// The class for an inode that has this one in MooseFS. Here age counts from the write, so an
-    /// old file gets a class of its own.
-    pub fn class_of(&self, theirs: &str, found: &Stat) -> Option<String> {
+    /// Here age counts from the write, so an old file gets a class of its own.
+    fn class_of(&self, theirs: &str, found: &Stat) -> Option<String> {
         let class = self.classes.get(theirs)?;
         let is_old = |it: &Archive| {
             let times = [('C', found.ctime_ns), ('M', found.mtime_ns), ('A', found.atime_ns)];
@@ -99,6 +116,17 @@ impl Plan {
         )
     }
 
+    fn convert(&self, target: &Path, class: &str) -> io::Result<()> {
+        let number = crate::api::class_number(target, class).map_err(io::Error::other)?;
+        system().set_xattr(target, CONVERT.as_bytes(), Some(number.to_string().as_bytes()))
+    }
+
+    fn is_volume(&self, path: &Path) -> bool {
+        path.to_str().is_some_and(|path| self.volumes.contains_key(path))
+    }
+}
+
+impl Plan {
     pub fn print(&self, target: &Path) {
         let [bytes, needed, free] = [self.bytes, self.needed_bytes, self.free_bytes].map(out::size);
         let at = |path| plain(&target.join(path).to_string_lossy());

@@ -1,14 +1,14 @@
 //! Looks at the whole source, and draws up the plan.
 
+use super::bar::Bar;
 use super::moosefs::{self, Quota, classes, exports};
-use super::pace::Clock;
 use super::plan::{Archive, Class, Export, INLINE_BYTES, Plan, Volume};
-use super::tally::Tally;
-use super::{Args, Source, attributes};
+use super::{Args, Source};
 use crate::units;
 use mooseng_core::seam::Mutex;
 use mooseng_core::seam::paths::{Entered, system};
 use mooseng_core::trust::{fingerprint, hex};
+use mooseng_import::{Clock, Tally, is_kept};
 use mooseng_trees::walk::{self, Dir, Entry, Visitor};
 use std::collections::BTreeMap;
 use std::io;
@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 struct Survey<'a> {
     source: &'a Source,
     clock: &'a Clock,
-    tally: Tally,
+    tally: Tally<'a>,
     /// The bytes of all files, those that they store, and the names of files with several.
     sums: Mutex<[u64; 3]>,
     quotas: Mutex<BTreeMap<PathBuf, Quota>>,
@@ -112,10 +112,11 @@ pub fn run(args: &Args, source: &Source, cluster: &Cluster, clock: &Clock) -> io
         free_bytes: cluster.free_bytes,
         ..Plan::default()
     };
+    let bar = Bar::new(&args.source, 0, 0);
     let survey = Survey {
         source,
         clock,
-        tally: Tally::new(&args.source, 0, 0),
+        tally: Tally::new(&bar),
         sums: Mutex::default(),
         quotas: Mutex::default(),
     };
@@ -126,7 +127,6 @@ pub fn run(args: &Args, source: &Source, cluster: &Cluster, clock: &Clock) -> io
         survey.quotas.lock().extend(own.map(|it| (PathBuf::new(), it)));
     }
     walk::run(&survey, top, (), args.threads.into())?;
-    survey.tally.bar.finish_and_clear();
     let counts = survey.tally.counts.lock();
     let [bytes, stored, linked] = *survey.sums.lock();
     let (data, parity) = cluster.layout;
@@ -140,11 +140,8 @@ pub fn run(args: &Args, source: &Source, cluster: &Cluster, clock: &Clock) -> io
             counts.failed
         )
     }));
-    let foreign = system()
-        .xattr_names(top)
-        .unwrap_or_default()
-        .into_iter()
-        .filter(|it| !attributes::is_kept(it));
+    let foreign =
+        system().xattr_names(top).unwrap_or_default().into_iter().filter(|it| !is_kept(it));
     plan.not_kept.extend(foreign.map(|name| {
         format!(
             "the attribute {}, which belongs to the source's filesystem",

@@ -82,6 +82,8 @@ pub struct Content {
     dirty: BTreeMap<u64, Dirty>,
     /// The numbers of the allocated blocks.
     blocks: BTreeSet<u64>,
+    /// The offsets of bytes whose sectors give EIO until these bytes are written again.
+    pub unreadable: BTreeSet<u64>,
 }
 
 impl Content {
@@ -124,6 +126,7 @@ impl Content {
             self.written.resize(to, 0);
         }
         self.written[from..to].copy_from_slice(bytes);
+        self.unreadable.retain(|at| !(from..to).contains(&(*at as usize)));
         self.allocate(offset, bytes.len() as u64);
     }
 

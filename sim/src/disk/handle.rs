@@ -372,6 +372,11 @@ impl OpenFile {
         let length = state.content(self.number).written().len();
         let from = length.min(usize::try_from(offset).unwrap_or(usize::MAX));
         let len = length.min(from.saturating_add(len)) - from;
+        let unreadable = &state.content(self.number).unreadable;
+        if unreadable.range(from as u64..(from + len) as u64).next().is_some() {
+            state.counters.read_eio += 1;
+            return Err(os(EIO));
+        }
         let from = state.read_from(of, from, len, length);
         Ok(Bytes::copy_from_slice(&state.content(self.number).written()[from..from + len]))
     }

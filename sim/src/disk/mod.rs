@@ -323,6 +323,15 @@ impl SimDisk {
         rotten
     }
 
+    /// As [`SimDisk::rot`], but the disk notices: each read of that byte fails with EIO.
+    pub fn break_sector(&self, path: &str, offset: u64) -> bool {
+        self.rot(path, offset, 0xff) && {
+            let mut state = self.state();
+            let number = state.file_at(path).expect("a byte of the file has just rotted");
+            state.content(number).unreadable.insert(offset)
+        }
+    }
+
     /// What the disk has done and which faults it has injected so far.
     pub fn counters(&self) -> Counters {
         self.state().counters.clone()

@@ -8,38 +8,49 @@ use super::inode::Inode;
 use super::{
     Fd, O_CREAT, O_EXCL, O_NOFOLLOW, O_RDONLY, O_TRUNC, O_WRONLY, Process, RENAME_NOREPLACE,
 };
-use futures_util::future::LocalBoxFuture;
+use futures_util::future::{FutureExt, LocalBoxFuture};
 use mooseng_client::{SetAttr, SetTime};
 use mooseng_core::errno::Errno;
 use mooseng_core::pb::{Attr, FileKind};
 use mooseng_core::seam::paths::{
     Entered, Listed, Listing, OpenFile, Purpose, SIMULATED, Stat, System, below,
 };
+use mooseng_core::seam::{self, Mono};
 use std::any::Any;
 use std::cell::OnceCell;
 use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{Sender, channel};
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 /// With a number: the beginning of a path that leads through a descriptor.
 const ENTERED: &str = "/proc/";
 
+/// The paths below this one lead through the second mount of [`Process::run_beside`].
+pub const BESIDE: &str = "/beside";
+
 /// The process of a command.
 struct Shell {
     process: Process,
+    /// The same process on a second mount.
+    beside: Option<Process>,
     /// The directories that it has entered; `None` on a machine without `/proc`.
     entered: Option<Vec<Arc<Inode>>>,
     errors: Vec<Errno>,
 }
 
 impl Shell {
+    fn on(&mut self, is_beside: bool) -> &mut Process {
+        self.beside.as_mut().filter(|_| is_beside).unwrap_or(&mut self.process)
+    }
+
     /// The process, whose working directory is where this path begins, and the path from there.
     fn at(&mut self, path: &Path) -> (&mut Process, String) {
         let path = path.to_string_lossy();
         let Some(rest) = path.strip_prefix(ENTERED) else {
-            return (&mut self.process, path.into());
+            return (self.on(path.starts_with(BESIDE)), path.into());
         };
         let (number, rest) = rest.split_once('/').unwrap_or((rest, ""));
         let entered = self.entered.as_ref().expect("the command has entered a directory");
@@ -68,6 +79,26 @@ pub fn prepare_commands() {
     });
 }
 
+/// Starts the thread of a command. Returns its system calls, which end with `None`, and a function
+/// that then gives its result.
+fn start<T: Send + 'static>(
+    command: impl FnOnce() -> T + Send + 'static,
+) -> (Receiver<Option<Call>>, impl FnOnce() -> T) {
+    let (calls, made) = channel();
+    let (done, outcome) = channel();
+    let thread = move || {
+        CALLS.with(|own| _ = own.set(calls.clone()));
+        _ = done.send(std::panic::catch_unwind(std::panic::AssertUnwindSafe(command)));
+        _ = calls.send(None);
+    };
+    STARTER.get().expect("commands are prepared").send(Box::new(thread)).expect("the starter runs");
+    let result = move || {
+        let outcome = outcome.recv().expect("the command has ended");
+        outcome.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    };
+    (made, result)
+}
+
 impl Process {
     /// Runs a command in a new process. Also returns the errors of its system calls.
     pub async fn run<T: Send + 'static>(
@@ -75,21 +106,10 @@ impl Process {
         has_proc: bool,
         command: impl FnOnce() -> T + Send + 'static,
     ) -> (T, Vec<Errno>) {
-        let (calls, made) = channel();
-        let (done, outcome) = channel();
-        let thread = move || {
-            CALLS.with(|own| _ = own.set(calls.clone()));
-            _ = done.send(std::panic::catch_unwind(std::panic::AssertUnwindSafe(command)));
-            _ = calls.send(None);
-        };
-        STARTER
-            .get()
-            .expect("commands are prepared")
-            .send(Box::new(thread))
-            .expect("the starter runs");
+        let (made, outcome) = start(command);
         let process = self.kernel.process();
         let entered = has_proc.then(Vec::new);
-        let mut shell = Shell { process, entered, errors: Vec::new() };
+        let mut shell = Shell { process, beside: None, entered, errors: Vec::new() };
         // The compiler cannot prove that the futures of the calls are `Send`.
         let errors = madsim::task::spawn_local(async move {
             while let Some::<Call>(call) = made.recv().expect("the command reports its end") {
@@ -98,8 +118,29 @@ impl Process {
             shell.errors
         });
         let errors = errors.await.expect("the task ends only with its machine");
-        let outcome = outcome.recv().expect("the command has ended");
-        (outcome.unwrap_or_else(|panic| std::panic::resume_unwind(panic)), errors)
+        (outcome(), errors)
+    }
+
+    /// Lets this process run a command that also uses a second mount. `goes_on` runs before each
+    /// system call, and kills the command by returning false.
+    pub async fn run_beside<T: Send + 'static>(
+        self,
+        beside: Process,
+        command: impl FnOnce() -> T + Send + 'static,
+        mut goes_on: impl AsyncFnMut() -> bool,
+    ) -> Option<T> {
+        let (made, outcome) = start(command);
+        let mut shell =
+            Shell { process: self, beside: Some(beside), entered: None, errors: Vec::new() };
+        while let Some(call) = made.recv().expect("the command reports its end") {
+            if !goes_on().await {
+                shell.process.exit().await;
+                shell.beside?.exit().await;
+                return None;
+            }
+            call(&mut shell).await;
+        }
+        Some(outcome())
     }
 }
 
@@ -121,7 +162,7 @@ fn call<T: Send + 'static>(
             Ok(outcome) => {
                 return outcome.map_err(|errno| io::Error::from_raw_os_error(errno.get()));
             }
-            // The command's machine was killed.
+            // The command or its machine was killed.
             Err(_) => std::thread::park(),
         }
     }
@@ -172,55 +213,76 @@ fn text(bytes: impl AsRef<std::ffi::OsStr>) -> String {
     bytes.as_ref().to_string_lossy().into_owned()
 }
 
-struct Open(Fd);
+/// A descriptor, and whether it belongs to the second mount.
+struct Open(Fd, bool);
 
 impl Drop for Open {
     fn drop(&mut self) {
-        let fd = self.0;
-        _ = call(move |shell| Box::pin(shell.process.close(fd)));
+        let Open(fd, is_beside) = *self;
+        _ = call(move |shell| Box::pin(shell.on(is_beside).close(fd)));
     }
 }
 
 impl OpenFile for Open {
     fn stat(&self) -> io::Result<Stat> {
-        let fd = self.0;
-        call(move |shell| Box::pin(shell.process.fstat(fd))).map(stat)
+        let Open(fd, is_beside) = *self;
+        call(move |shell| Box::pin(shell.on(is_beside).fstat(fd))).map(stat)
+    }
+
+    fn stat_exactly(&self) -> io::Result<Stat> {
+        self.stat()
+    }
+
+    fn has_no_xattrs(&self) -> bool {
+        false
+    }
+
+    fn forget_cached(&self) -> io::Result<()> {
+        let is_beside = self.1;
+        call(move |shell| Box::pin(shell.on(is_beside).kernel.reclaim().map(Ok)))
     }
 
     fn next_data(&self, at: u64) -> io::Result<Option<u64>> {
-        let fd = self.0;
-        match call(move |shell| Box::pin(shell.process.seek(fd, at, libc::SEEK_DATA))) {
+        let Open(fd, is_beside) = *self;
+        match call(move |shell| Box::pin(shell.on(is_beside).seek(fd, at, libc::SEEK_DATA))) {
             Err(error) if error.raw_os_error() == Some(libc::ENXIO) => Ok(None),
             found => found.map(Some),
         }
     }
 
     fn next_hole(&self, at: u64) -> io::Result<u64> {
-        let fd = self.0;
-        call(move |shell| Box::pin(shell.process.seek(fd, at, libc::SEEK_HOLE)))
+        let Open(fd, is_beside) = *self;
+        call(move |shell| Box::pin(shell.on(is_beside).seek(fd, at, libc::SEEK_HOLE)))
     }
 
     fn read(&self, at: u64, len: usize) -> io::Result<Vec<u8>> {
-        let fd = self.0;
-        let read = call(move |shell| Box::pin(shell.process.pread(fd, at, len)))?;
+        let Open(fd, is_beside) = *self;
+        let read = call(move |shell| Box::pin(shell.on(is_beside).pread(fd, at, len)))?;
         if read.len() == len { Ok(read) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
     }
 
-    fn copy_to(&self, target: &dyn OpenFile, at: u64, len: u64) -> io::Result<u64> {
+    fn write(&self, at: u64, bytes: &[u8]) -> io::Result<()> {
+        let Open(fd, is_beside) = *self;
+        let bytes = bytes.to_vec();
+        call(move |shell| Box::pin(async move { shell.on(is_beside).pwrite(fd, at, &bytes).await }))
+    }
+
+    fn copy_to(&self, from: u64, target: &dyn OpenFile, to: u64, len: u64) -> io::Result<u64> {
         let target: &Open = (target as &dyn Any).downcast_ref().expect("a file of the model");
-        let from = (self.0, at);
-        let to = (target.0, at);
-        call(move |shell| Box::pin(shell.process.copy_range(from, to, len)))
+        let Open(fd, is_beside) = *self;
+        let from = (fd, from);
+        let to = (target.0, to);
+        call(move |shell| Box::pin(shell.on(is_beside).copy_range(from, to, len)))
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        let fd = self.0;
-        call(move |shell| Box::pin(shell.process.ftruncate(fd, len)))
+        let Open(fd, is_beside) = *self;
+        call(move |shell| Box::pin(shell.on(is_beside).ftruncate(fd, len)))
     }
 
     fn close(self: Box<Self>) -> io::Result<()> {
-        let fd = std::mem::ManuallyDrop::new(*self).0;
-        call(move |shell| Box::pin(shell.process.close(fd)))
+        let Open(fd, is_beside) = *std::mem::ManuallyDrop::new(*self);
+        call(move |shell| Box::pin(shell.on(is_beside).close(fd)))
     }
 }
 
@@ -254,6 +316,25 @@ impl System for Model {
 
     fn threads(&self) -> usize {
         2
+    }
+
+    fn now(&self) -> Mono {
+        call(|_| Box::pin(async { Ok(seam::now()) })).expect("a clock does not fail")
+    }
+
+    fn wall_ns(&self) -> i64 {
+        call(|_| Box::pin(async { Ok(seam::wall_ns().cast_signed()) }))
+            .expect("a clock does not fail")
+    }
+
+    fn sleep(&self, time: Duration) {
+        _ = call(move |_| Box::pin(tokio::time::sleep(time).map(Ok)));
+    }
+
+    fn free_bytes(&self, _: &Path) -> io::Result<u64> {
+        call(|shell| {
+            Box::pin(async { Ok(shell.process.kernel.client().statfs().await?.free_bytes) })
+        })
     }
 
     fn short(&self, path: &Path) -> io::Result<Entered> {
@@ -291,6 +372,10 @@ impl System for Model {
         at!(p, path, p.lstat(&path).await).map(stat)
     }
 
+    fn stat_exactly(&self, path: &Path) -> io::Result<Stat> {
+        self.stat(path)
+    }
+
     fn stat_target(&self, path: &Path) -> io::Result<Stat> {
         at!(p, path, p.stat(&path).await).map(stat)
     }
@@ -312,11 +397,14 @@ impl System for Model {
 
     fn open(&self, path: &Path, purpose: Purpose) -> io::Result<Box<dyn OpenFile>> {
         let flags = match purpose {
-            Purpose::Read => O_RDONLY,
-            Purpose::Create => O_WRONLY | O_CREAT | O_EXCL,
+            Purpose::Read | Purpose::Peek => O_RDONLY,
+            Purpose::Create(_) => O_WRONLY | O_CREAT | O_EXCL,
             Purpose::Overwrite => O_WRONLY | O_TRUNC,
         };
-        Ok(Box::new(Open(at!(p, path, p.open(&path, flags | O_NOFOLLOW).await)?)))
+        Ok(Box::new(Open(
+            at!(p, path, p.open(&path, flags | O_NOFOLLOW).await)?,
+            path.starts_with(BESIDE),
+        )))
     }
 
     fn mkdir(&self, path: &Path) -> io::Result<()> {

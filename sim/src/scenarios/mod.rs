@@ -26,6 +26,7 @@ mod coherence;
 mod disks;
 mod everything;
 mod full_disks;
+mod imports;
 mod models;
 mod networks;
 mod objects;
@@ -70,6 +71,7 @@ static SUBJECTS: &[&Subject] = &[
     &scale::SUBJECT,
     &objects::SUBJECT,
     &claims::SUBJECT,
+    &imports::SUBJECT,
 ];
 
 /// Every scenario.

@@ -238,7 +238,7 @@ pub async fn damage(world: Arc<World>, operator: Arc<dyn Operator>, time: Durati
 }
 
 /// The files of replicas on a disk.
-fn replicas(disk: &SimDisk) -> Vec<String> {
+pub fn replicas(disk: &SimDisk) -> Vec<String> {
     let mut paths = disk.paths();
     paths.retain(|path| path.ends_with(".dat"));
     paths

@@ -25,8 +25,8 @@ pub use memory::{return_memory, reuse_buffers};
 pub use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 pub use pulse::Pulse;
 pub use work::{
-    BoxFuture, Spawner, blocking, blocking_briefly, blocking_here, concurrently, poll_once, settle,
-    spawn, spawn_eager,
+    BoxFuture, Spawner, blocking, blocking_briefly, blocking_here, concurrently, in_new_thread,
+    poll_once, settle, spawn, spawn_eager,
 };
 #[cfg(feature = "sim")]
 pub use work::{on_stall, owe, owed};

@@ -2,11 +2,13 @@
 //! fails as that of Linux does. None follows a symbolic link at the end of its path, unless it says
 //! so.
 
+use super::Mono;
 use std::any::Any;
 use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// What lstat(2) returns. Times are nanoseconds since 1970.
 #[derive(Clone, Debug)]
@@ -104,8 +106,10 @@ impl std::ops::Deref for Entered {
 pub enum Purpose {
     /// To read it.
     Read,
-    /// To write a new file of mode 600.
-    Create,
+    /// To read it without a change of its atime, where the caller may.
+    Peek,
+    /// To write a new file of this mode.
+    Create(u32),
     /// To write a file that exists, from empty.
     Overwrite,
 }
@@ -114,15 +118,24 @@ pub enum Purpose {
 pub trait OpenFile: Any {
     /// fstat(2).
     fn stat(&self) -> io::Result<Stat>;
+    /// The same, for which a network filesystem asks its server instead of its cache.
+    fn stat_exactly(&self) -> io::Result<Stat>;
+    /// Whether the file is known to have neither an extended attribute nor an ACL. That is quicker
+    /// to learn than by a path, for which a mount asks its server about the name again.
+    fn has_no_xattrs(&self) -> bool;
+    /// Drops the file's clean pages, so that the next read asks the filesystem.
+    fn forget_cached(&self) -> io::Result<()>;
     /// The first offset from `at` on that lies in no hole.
     fn next_data(&self, at: u64) -> io::Result<Option<u64>>;
     /// The first offset from `at` on that lies in a hole, or the end.
     fn next_hole(&self, at: u64) -> io::Result<u64>;
     /// Fails if the file ends before the range does.
     fn read(&self, at: u64, len: usize) -> io::Result<Vec<u8>>;
-    /// copy_file_range(2) to the same offset of another file. Returns how many bytes it has
-    /// covered.
-    fn copy_to(&self, target: &dyn OpenFile, at: u64, len: u64) -> io::Result<u64>;
+    /// Writes all of these bytes.
+    fn write(&self, at: u64, bytes: &[u8]) -> io::Result<()>;
+    /// copy_file_range(2) from an offset of this file to one of the target. Returns how many bytes
+    /// it has covered.
+    fn copy_to(&self, from: u64, target: &dyn OpenFile, to: u64, len: u64) -> io::Result<u64>;
     /// ftruncate(2).
     fn set_len(&self, len: u64) -> io::Result<()>;
     /// close(2), which reports a write-back that has failed. Dropping the file loses that error.
@@ -146,6 +159,14 @@ pub trait System: Sync {
     fn user(&self) -> u32;
     /// How many threads may make calls at once, for which the process has descriptors.
     fn threads(&self) -> usize;
+    /// [`super::now`] for the thread of a command, which runs beside a simulation's tasks.
+    fn now(&self) -> Mono;
+    /// [`super::wall_ns`] likewise.
+    fn wall_ns(&self) -> i64;
+    /// Blocks the thread for this time.
+    fn sleep(&self, time: Duration);
+    /// The bytes that the directory's filesystem still takes.
+    fn free_bytes(&self, dir: &Path) -> io::Result<u64>;
     /// A path that the other calls take, in place of one of any length.
     fn short(&self, path: &Path) -> io::Result<Entered>;
     /// The directory by a descriptor of its own, if the process can spare one.
@@ -161,6 +182,8 @@ pub trait System: Sync {
     fn is_inside(&self, dir: &Path, top: &Stat) -> io::Result<bool>;
     /// lstat(2).
     fn stat(&self, path: &Path) -> io::Result<Stat>;
+    /// The same, for which a network filesystem asks its server instead of its cache.
+    fn stat_exactly(&self, path: &Path) -> io::Result<Stat>;
     /// stat(2), which follows a link.
     fn stat_target(&self, path: &Path) -> io::Result<Stat>;
     /// The names in a directory, each with whether it is a directory.

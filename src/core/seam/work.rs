@@ -155,6 +155,15 @@ where
     }
 }
 
+/// Does the work in a thread of its own, and waits for it. A simulation uses the caller's thread.
+pub fn in_new_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+    if cfg!(feature = "sim") {
+        return work();
+    }
+    std::thread::scope(|scope| scope.spawn(work).join())
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
 /// Must be awaited after disk calls that were made inline. In a simulation it waits for as long as
 /// the simulated disk took, and tells the simulator that the thread was blocked for this time.
 /// Otherwise it does nothing.

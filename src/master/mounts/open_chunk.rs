@@ -14,7 +14,7 @@ use mooseng_core::trust::ticket::Right;
 use mooseng_core::{guard, pb};
 use mooseng_namespace::tables::Classes;
 use mooseng_placement::tiers::Wish;
-use mooseng_placement::{Candidate, Domains, NoRoom, Regions, ServerView};
+use mooseng_placement::{Candidate, Domains, NoRoom, Regions, ServerView, writable};
 use mooseng_tables::{Read, TableError};
 use mooseng_wire::{Outgoing, Refusal, RefusalCode, calls};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -29,6 +29,8 @@ const BUSY_DIVISOR: u64 = 4096;
 const TAKEN_DIVISOR: u64 = 32;
 /// Idleness counts for servers with at least this part of the median free space.
 const ROOMY_DIVISOR: u64 = 4;
+/// The weight of a server that every chunk needs is multiplied by this, so that it is chosen.
+const NEEDED_FACTOR: u64 = 256;
 /// The leader reads at most so many of a request's busy servers.
 const BUSY_MAX: usize = 256;
 /// Shortest time between two log lines that say that there is no room.
@@ -166,7 +168,8 @@ fn choose(
     let roomy = prefer_idle(&mut views, request, (&taken, &of_kind));
     // Idleness must not cost room that statfs has promised.
     for (server, free_bytes) in needed {
-        views.entry(server).and_modify(|view| view.free_bytes = free_bytes);
+        let weight = free_bytes.saturating_mul(NEEDED_FACTOR);
+        views.entry(server).and_modify(|view| view.free_bytes = weight);
     }
     let regions = Regions { policy, servers: &views, domains: &Domains::of(&views), wish };
     let avoid: Vec<ServerId> = request.avoid.iter().map(|s| ServerId(*s)).collect();
@@ -200,7 +203,7 @@ fn choose(
 }
 
 /// The servers that must get a shard of every chunk if their space is ever to be used up, each with
-/// its free bytes. If some servers are `of_kind`, only they count.
+/// the bytes that files can fill. If some servers are `of_kind`, only they count.
 fn needed_by_all(
     views: &BTreeMap<ServerId, ServerView>,
     layout: pb::Layout,
@@ -209,7 +212,7 @@ fn needed_by_all(
     let counts =
         |it: &Candidate| it.can_take(0) && (of_kind.is_empty() || of_kind.contains(&it.server));
     let all = views.iter().map(|(server, view)| view.candidate(*server)).filter(counts);
-    let mut all = Vec::from_iter(all.map(|it| (it.server, it.free_bytes)));
+    let mut all = Vec::from_iter(all.map(|it| (it.server, writable(it.free_bytes))));
     all.sort_by_key(|(_, free)| std::cmp::Reverse(*free));
     let width = (layout.data + layout.parity) as usize;
     let has_choice = guard!(IDLENESS_WASTES_ROOM, all.len() > width);

@@ -3,14 +3,12 @@
 pub mod classes;
 pub mod exports;
 
-use super::entry::Entry;
+use mooseng_import::Entry;
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::process::Command;
-
-pub const CHUNK_BYTES: u64 = 64 << 20;
 
 fn unknown(tool: &str, text: &str) -> io::Error {
     io::Error::other(format!(

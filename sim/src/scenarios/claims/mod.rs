@@ -5,11 +5,13 @@
 //! Checked: that a clone equals its snapshot, and stays right when its source changes or goes; that
 //! snapshots outlive their volume (O23); that neither a manager nor a clone's export reaches
 //! another volume (O17); that the leader's work ends, and leaves nothing (O6, O7); O5, O10, O13 and
-//! O22. Not checked: owners, modes and times of clones, and the calls of CSI, which tests with real
-//! mounts have.
+//! O22. Not checked: owners, modes and times of clones, and the controller's calls of CSI, which
+//! tests with real mounts have.
 
 mod driver;
+mod kubelet;
 mod mutants;
+mod node;
 mod pod;
 
 use super::Subject;
@@ -59,7 +61,7 @@ const SCENARIO: Scenario = Scenario {
 };
 
 pub(super) static SUBJECT: Subject =
-    Subject { scenarios: &[SCENARIO], planted: mutants::ALL, shares: &[] };
+    Subject { scenarios: &[SCENARIO, kubelet::SCENARIO], planted: mutants::ALL, shares: &[] };
 
 /// The manager's volume, and one beside it.
 const TOP: &str = "/claims";
@@ -163,10 +165,14 @@ impl Claims {
         let manager = self.manager.get_or_init(|| Credential::draw(pb::NodeRole::Client));
         let create = |path| about_volume(path, Kind::Create(Default::default()));
         for call in [create(TOP), create(FOREIGN), export(TOP, manager)] {
-            while let Err(why) = self.cluster.ask(&self.world, call.clone()).await {
-                trace::line("world", &format!("the administrator tries again: {why}"));
-                tokio::time::sleep(Duration::from_millis(200)).await;
-            }
+            self.insist(call).await;
+        }
+    }
+
+    async fn insist(&self, call: Call) {
+        while let Err(why) = self.cluster.ask(&self.world, call.clone()).await {
+            trace::line("world", &format!("the administrator tries again: {why}"));
+            tokio::time::sleep(Duration::from_millis(200)).await;
         }
     }
 

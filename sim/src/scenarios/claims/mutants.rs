@@ -11,4 +11,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "the removal of a volume deletes the snapshots that an administrator has taken";
     MANAGER_CLONES_ANY_VOLUME in [claims 20]:
         "a manager can clone a volume outside of its own";
+    POD_GOES_BEFORE_ITS_FILES in [drained_nodes 20]:
+        "a pod counts as gone while its closed files are only in its node's memory";
+    EVICTED_MOUNT_GETS_PODS in [drained_nodes 40]:
+        "a node that has lost a ReadWriteOnce claim gives new pods its useless mount";
 };

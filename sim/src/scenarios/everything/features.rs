@@ -45,6 +45,10 @@ pub enum Feature {
     Takeovers,
     /// The administrator calls the masters by gRPC, from a machine of its own.
     Grpc,
+    /// The chunkservers have very different sizes, and are filled at the end.
+    UnevenServers,
+    /// One disk gets more and more bad sectors, or becomes slow.
+    AilingDisks,
     /// These three commands need a kernel.
     CloneCommand,
     UndoCommand,
@@ -66,6 +70,8 @@ pub const LATER: &[Feature] = &[
     Feature::OwnerQuotas,
     Feature::Grpc,
 ];
+/// They lack these too. The scenario `odd_hardware` always has them.
+pub const HARDWARE: &[Feature] = &[Feature::UnevenServers, Feature::AilingDisks];
 
 impl Feature {
     fn counter(self) -> String {
@@ -80,7 +86,12 @@ impl Feature {
     /// In how many of six runs the feature is on. Those that cost much time are rarer.
     fn sixths(self) -> u32 {
         match self {
-            Feature::Regions | Feature::ReplacedDisks | Feature::Buckets | Feature::Claims => 1,
+            Feature::Regions
+            | Feature::ReplacedDisks
+            | Feature::Buckets
+            | Feature::Claims
+            | Feature::UnevenServers
+            | Feature::AilingDisks => 1,
             Feature::Exports
             | Feature::Grpc
             | Feature::Tiers
@@ -106,7 +117,7 @@ impl Features {
     /// has.
     pub fn draw(seed: u64) -> Features {
         let is_on = |it: &Feature| {
-            (seed > HUNTED_SEEDS || !LATER.contains(it))
+            (seed > HUNTED_SEEDS || !LATER.contains(it) && !HARDWARE.contains(it))
                 && Rng::new(seed).fork(&it.counter()).chance(it.sixths(), 6)
         };
         Features(Feature::value_variants().iter().copied().filter(is_on).collect())

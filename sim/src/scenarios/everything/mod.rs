@@ -18,6 +18,7 @@ mod audit;
 mod coincidences;
 mod commands;
 mod features;
+mod hardware;
 mod mount;
 mod mutants;
 mod neighbours;
@@ -95,8 +96,17 @@ const LATER_FEATURES: Scenario = Scenario {
     ..SCENARIO
 };
 
+const ODD_HARDWARE: Scenario = Scenario {
+    name: "odd_hardware",
+    about: "the same on chunkservers of very different sizes, one of whose disks ails",
+    seeds: 3,
+    must_count: &[stats::FSYNCS],
+    run: |seed| Box::pin(run(seed, features::HARDWARE, false)),
+    ..SCENARIO
+};
+
 pub(super) static SUBJECT: Subject = Subject {
-    scenarios: &[SCENARIO, CHANGED_MODES, LATER_FEATURES, coincidences::SCENARIO],
+    scenarios: &[SCENARIO, CHANGED_MODES, LATER_FEATURES, ODD_HARDWARE, coincidences::SCENARIO],
     planted: mutants::ALL,
     shares: &[],
 };
@@ -209,6 +219,9 @@ async fn run(seed: u64, certain: &[Feature], changes_modes: bool) {
         region_chaos::disturb(world, cluster);
     }
     let time = Duration::from_millis(world.options.chaos_ms);
+    if stage.features.has(Feature::AilingDisks) {
+        seam::spawn(hardware::ail(world.clone()));
+    }
     seam::spawn(damage(world.clone(), Arc::new(log.operator(world, cluster)), time));
     chaos(world.clone(), Budget::of(world), time).await;
     let healed = world.heal().await;
@@ -240,6 +253,9 @@ async fn run(seed: u64, certain: &[Feature], changes_modes: bool) {
     stage.clear_up().await;
     cluster.converge(world).await;
     chunks::check(world, cluster).await;
+    if stage.features.has(Feature::UnevenServers) {
+        stage.fill_up(&day).await;
+    }
     world.count_disk_faults();
     features::count_effects();
 }
@@ -271,6 +287,9 @@ async fn begin(day: &Day, features: Features, changes_modes: bool) -> (Arc<Stage
     }
     if features.has(Feature::Grpc) {
         cluster.serve_grpc();
+    }
+    if features.has(Feature::UnevenServers) {
+        hardware::draw_sizes(&world, &cluster);
     }
     cluster.add(&world);
     world.frames.watch(PersistChunks::new(&world));

@@ -5,7 +5,7 @@ mod master_full;
 mod mutants;
 mod servers_full;
 mod servers_full_then_freed;
-mod uneven_servers;
+pub(super) mod uneven_servers;
 
 use super::Subject;
 

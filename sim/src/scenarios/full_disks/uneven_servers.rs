@@ -24,8 +24,8 @@ pub const SCENARIO: Scenario = Scenario {
 };
 
 /// What a server keeps free, and the room of a small one beyond that.
-const RESERVE_BYTES: u64 = 9 << 20;
-const SMALL_BYTES: u64 = 8 << 20;
+pub const RESERVE_BYTES: u64 = 9 << 20;
+pub const SMALL_BYTES: u64 = 8 << 20;
 const FILE_BYTES: usize = 512 << 10;
 const WRITERS: usize = 4;
 /// The last files of the writers fail, and chunks have headers.
@@ -46,7 +46,8 @@ async fn run(seed: u64) {
     day.program(1, fill).ends(Duration::from_secs(500), "the writers do not end").await;
 }
 
-async fn fill(machine: Machine) -> Arc<Client> {
+/// O7: writes until the cluster is full, and compares that with the promise of statfs.
+pub async fn fill(machine: Machine) -> Arc<Client> {
     let client = machine.mount().await;
     let promised = calm(client.statfs().await).free_bytes;
     let writers = (0..WRITERS).map(|writer| write_all(&client, writer));

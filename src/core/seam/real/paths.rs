@@ -2,11 +2,13 @@
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "the seam itself")]
 
 use crate::limits::XATTR_VALUE_BYTES_MAX;
+use crate::posix::acl;
+use crate::seam::Mono;
 use crate::seam::paths::{Entered, Listed, Listing, OpenFile, Purpose, Stat, System, below};
 use rustix::buffer::spare_capacity;
 use rustix::fs::{
-    AtFlags, CWD, FileType, Mode, OFlags, RenameFlags, SeekFrom, StatxFlags, Timespec, Timestamps,
-    XattrFlags,
+    Advice, AtFlags, CWD, FileType, Mode, OFlags, RenameFlags, SeekFrom, StatxFlags,
+    StatxTimestamp, Timespec, Timestamps, XattrFlags,
 };
 use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -20,6 +22,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 /// A longer path is walked once, not by each system call; bytes.
 const SHORT_MAX: usize = 512;
@@ -76,11 +79,34 @@ fn through(dir: &OwnedFd) -> PathBuf {
     format!("/proc/self/fd/{}/.", dir.as_raw_fd()).into()
 }
 
+fn ns(seconds: i64, ns: i64) -> i64 {
+    let whole = i128::from(seconds) * i128::from(SECOND_NS) + i128::from(ns);
+    whole.clamp(i64::MIN.into(), i64::MAX.into()) as i64
+}
+
+/// An empty path names `start` itself.
+fn stat_exactly(start: impl AsFd, path: &Path) -> io::Result<Stat> {
+    let how = AtFlags::SYMLINK_NOFOLLOW | AtFlags::EMPTY_PATH | AtFlags::STATX_FORCE_SYNC;
+    let found = rustix::fs::statx(start, path, how, StatxFlags::BASIC_STATS)?;
+    let time = |it: StatxTimestamp| ns(it.tv_sec, it.tv_nsec.into());
+    Ok(Stat {
+        dev: rustix::fs::makedev(found.stx_dev_major, found.stx_dev_minor),
+        ino: found.stx_ino,
+        mode: found.stx_mode.into(),
+        nlink: found.stx_nlink.into(),
+        uid: found.stx_uid,
+        gid: found.stx_gid,
+        rdev: rustix::fs::makedev(found.stx_rdev_major, found.stx_rdev_minor),
+        size: found.stx_size,
+        blocks: found.stx_blocks,
+        atime_ns: time(found.stx_atime),
+        mtime_ns: time(found.stx_mtime),
+        ctime_ns: time(found.stx_ctime),
+        born_ns: None,
+    })
+}
+
 fn stat(found: Metadata) -> Stat {
-    let ns = |seconds: i64, ns| {
-        let whole = i128::from(seconds) * i128::from(SECOND_NS) + i128::from(ns);
-        whole.clamp(i64::MIN.into(), i64::MAX.into()) as i64
-    };
     let born = found.created().ok().and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok());
     Stat {
         dev: found.dev(),
@@ -116,8 +142,7 @@ impl Listed for Named {
     fn stat(&self, is_exact: bool) -> io::Result<Stat> {
         if is_exact {
             // This call only refreshes the cache. The next one reports errors.
-            let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::STATX_FORCE_SYNC;
-            _ = rustix::fs::statx(CWD, self.1.join(self.name()), flags, StatxFlags::BASIC_STATS);
+            _ = stat_exactly(CWD, &self.1.join(self.name()));
         }
         self.0.metadata().map(stat)
     }
@@ -126,6 +151,24 @@ impl Listed for Named {
 impl OpenFile for File {
     fn stat(&self) -> io::Result<Stat> {
         self.metadata().map(stat)
+    }
+
+    fn stat_exactly(&self) -> io::Result<Stat> {
+        stat_exactly(self, Path::new(""))
+    }
+
+    fn has_no_xattrs(&self) -> bool {
+        // No name fits into one byte, so any gives ERANGE. For an empty buffer rustix would always
+        // report 0 bytes. MooseFS does not list ACLs.
+        rustix::fs::flistxattr(self, &mut [0]) == Ok(0)
+            && matches!(
+                rustix::fs::fgetxattr(self, acl::ACCESS, &mut [0]),
+                Err(Errno::NODATA | Errno::OPNOTSUPP)
+            )
+    }
+
+    fn forget_cached(&self) -> io::Result<()> {
+        Ok(rustix::fs::fadvise(self, 0, None, Advice::DontNeed)?)
     }
 
     fn next_data(&self, at: u64) -> io::Result<Option<u64>> {
@@ -144,10 +187,14 @@ impl OpenFile for File {
         self.read_exact_at(&mut piece, at).map(|()| piece)
     }
 
-    fn copy_to(&self, target: &dyn OpenFile, at: u64, len: u64) -> io::Result<u64> {
+    fn write(&self, at: u64, bytes: &[u8]) -> io::Result<()> {
+        self.write_all_at(bytes, at)
+    }
+
+    fn copy_to(&self, from: u64, target: &dyn OpenFile, to: u64, len: u64) -> io::Result<u64> {
         let target: &File = (target as &dyn Any).downcast_ref().expect("a file of Linux");
-        let from = Some(&mut { at });
-        let to = Some(&mut { at });
+        let from = Some(&mut { from });
+        let to = Some(&mut { to });
         Ok(rustix::fs::copy_file_range(self, from, target, to, len as usize)? as u64)
     }
 
@@ -172,6 +219,23 @@ impl System for Linux {
 
     fn threads(&self) -> usize {
         *DESCRIPTORS / 16
+    }
+
+    fn now(&self) -> Mono {
+        crate::seam::now()
+    }
+
+    fn wall_ns(&self) -> i64 {
+        crate::seam::wall_ns().cast_signed()
+    }
+
+    fn sleep(&self, time: Duration) {
+        std::thread::sleep(time);
+    }
+
+    fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
+        let room = rustix::fs::statvfs(dir)?;
+        Ok(room.f_bavail * room.f_frsize)
     }
 
     fn short(&self, path: &Path) -> io::Result<Entered> {
@@ -249,6 +313,10 @@ impl System for Linux {
         path.symlink_metadata().map(stat)
     }
 
+    fn stat_exactly(&self, path: &Path) -> io::Result<Stat> {
+        stat_exactly(CWD, path)
+    }
+
     fn stat_target(&self, path: &Path) -> io::Result<Stat> {
         path.metadata().map(stat)
     }
@@ -269,13 +337,17 @@ impl System for Linux {
     }
 
     fn open(&self, path: &Path, purpose: Purpose) -> io::Result<Box<dyn OpenFile>> {
-        let flags = match purpose {
-            Purpose::Read => OFlags::RDONLY,
-            Purpose::Create => OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL,
-            Purpose::Overwrite => OFlags::WRONLY | OFlags::TRUNC,
+        let open = |flags, mode| {
+            let flags = flags | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+            rustix::fs::open(path, flags, Mode::from_raw_mode(mode))
         };
-        let flags = flags | OFlags::NOFOLLOW | OFlags::NONBLOCK;
-        Ok(Box::new(File::from(rustix::fs::open(path, flags, Mode::RUSR | Mode::WUSR)?)))
+        let file = match purpose {
+            Purpose::Read => open(OFlags::RDONLY, 0),
+            Purpose::Peek => open(OFlags::NOATIME, 0).or_else(|_| open(OFlags::RDONLY, 0)),
+            Purpose::Create(mode) => open(OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL, mode),
+            Purpose::Overwrite => open(OFlags::WRONLY | OFlags::TRUNC, 0),
+        };
+        Ok(Box::new(File::from(file?)))
     }
 
     fn mkdir(&self, path: &Path) -> io::Result<()> {

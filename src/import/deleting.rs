@@ -1,12 +1,12 @@
 //! The names that only the target has: removes them, reports them, or counts them beforehand.
 
-use super::Args;
-use super::attributes::{differs, is_moved};
-use super::conflicts::Conflicts;
-use super::excluded::Excluded;
-use super::ledger::{Key, Ledger};
-use super::pass::{Copy, Pass, UNFINISHED};
-use super::tally::Tally;
+use crate::Import;
+use crate::attributes::{differs, is_moved};
+use crate::conflicts::Conflicts;
+use crate::excluded::Excluded;
+use crate::ledger::{Key, Ledger};
+use crate::pass::{Copy, Pass, UNFINISHED};
+use crate::tally::{Progress, Tally};
 use mooseng_core::seam::Mutex;
 use mooseng_core::seam::paths::{Entered, system};
 use mooseng_trees::walk::{self, Dir, Entry, Visitor};
@@ -40,10 +40,10 @@ impl Pass<'_> {
         let mut is_empty = true;
         if is.is_dir() {
             let dir = hold(target)?;
-            for entry in dir.path.read_dir()? {
-                let entry = entry?;
-                let path = path.join(entry.file_name());
-                let deleted = self.delete(&path, &entry.path(), device);
+            for entry in system().open_listing(&dir)? {
+                let name = entry?.name();
+                let path = path.join(&name);
+                let deleted = self.delete(&path, &dir.join(name), device);
                 is_empty &= deleted.map_err(|error| self.failed(&path, error)).unwrap_or(false);
             }
         } else if !begins(path.file_name().unwrap_or_default(), UNFINISHED) {
@@ -60,19 +60,19 @@ impl Pass<'_> {
     /// Removes the half copies of earlier passes, and removes or reports the names that the source
     /// lacks.
     pub fn clean(&self, (path, source): (&Path, &Path), copy: &Copy) -> io::Result<()> {
-        let minds = (self.args.delete || self.args.verify || self.args.exact)
+        let minds = (self.deletes() || self.verifies() || self.options.exact)
             && !copy.is_moved
             && self.is_mine(path.as_os_str().as_bytes());
         let source = hold(source)?;
         let device = system().stat(&copy.target.path)?.dev;
         // A listing brings the answers about many names at once.
-        let listing = minds.then(|| source.path.read_dir()).transpose()?;
+        let listing = minds.then(|| system().open_listing(&source)).transpose()?;
         let listed = listing.into_iter().flatten().take(LISTED_MAX).map_while(Result::ok);
-        let listed = BTreeSet::from_iter(listed.map(|it| it.file_name()));
-        let own_halves = if self.args.part.1 == 1 { UNFINISHED } else { &self.unfinished };
-        for entry in copy.target.path.read_dir()? {
+        let listed = BTreeSet::from_iter(listed.map(|it| it.name()));
+        let own_halves = if self.options.part.1 == 1 { UNFINISHED } else { &self.unfinished };
+        for entry in system().open_listing(&copy.target)? {
             let entry = entry?;
-            let name = entry.file_name();
+            let name = entry.name();
             let is_half = begins(&name, own_halves);
             let is_gone = || {
                 !listed.contains(&name)
@@ -83,13 +83,15 @@ impl Pass<'_> {
             if !(is_half || minds && !begins(&name, UNFINISHED)) || !is_gone() {
                 continue;
             }
-            let done = if is_half && !self.args.verify {
-                std::fs::remove_file(entry.path())
-            } else if self.excluded.has(path, &name, entry.file_type()?.is_dir()) {
+            let target = copy.target.join(&name);
+            let done = if is_half && !self.verifies() {
+                system().remove(&target, false)
+            } else if self.excluded.has(path, &name, entry.stat(false).is_ok_and(|it| it.is_dir()))
+            {
                 Ok(())
-            } else if self.args.delete {
+            } else if self.deletes() {
                 // A source that has vanished lacks every name.
-                let delete = |()| self.delete(&path.join(&name), &entry.path(), device);
+                let delete = |()| self.delete(&path.join(&name), &target, device);
                 self.vet_source().and_then(delete).map(drop)
             } else {
                 Err(differs("only the target has it"))
@@ -100,14 +102,14 @@ impl Pass<'_> {
     }
 
     fn miss_volume(&self, deleted: &Path) {
-        if deleted.to_str().is_some_and(|path| self.plan.volumes.contains_key(path)) {
+        if self.origin.is_volume(deleted) {
             let text = "its volume is deleted; if it was renamed, the new directory has no quota and no export";
             self.tally.list("note", deleted, text);
         }
     }
 
     fn vet_source(&self) -> io::Result<()> {
-        let first = self.source.path.read_dir()?.next();
+        let first = system().open_listing(self.source)?.next();
         first
             .ok_or_else(|| io::Error::new(ErrorKind::NotConnected, "the source has become empty"))?
             .map(drop)
@@ -125,32 +127,29 @@ pub struct Preview {
     pub unrecorded: u64,
 }
 
-impl Preview {
-    /// Walks the target. A dry run lists each name that would go.
-    pub fn of(
-        args: &Args,
-        (source, target): (&Entered, &Path),
-        ledger: &Ledger,
-        excluded: &Excluded,
-    ) -> io::Result<Preview> {
+impl Import<'_> {
+    /// Walks the target. If it `is_listing`, `progress` gets each name that `--delete` would remove.
+    /// Fails if either side cannot be read at all.
+    pub fn preview(&self, progress: &dyn Progress, is_listing: bool) -> io::Result<Preview> {
         let counter = Counter {
-            is_listing: args.dry_run,
-            device: system().stat(target)?.dev,
-            ledger,
-            excluded,
-            conflicts: Conflicts::new(args, ledger),
-            tally: Tally::new(&args.target, 0, 0),
+            is_listing,
+            device: system().stat(self.target)?.dev,
+            ledger: self.ledger,
+            excluded: self.excluded,
+            conflicts: Conflicts::new(&self.options, self.ledger),
+            tally: Tally::new(progress),
             preview: Mutex::default(),
         };
-        walk::run(&counter, target, Some(source.clone()), args.threads.into())?;
-        counter.tally.bar.finish_and_clear();
+        walk::run(&counter, self.target, Some(self.source.clone()), self.options.threads)?;
         let stopped = counter.tally.counts.lock().stopped.take();
         let preview = std::mem::take(&mut *counter.preview.lock());
         stopped.map_or(Ok(preview), |why| Err(io::Error::other(why)))
     }
+}
 
+impl Preview {
     /// Fails if most of the target would go although no record says that it came from this source.
-    pub fn vet(&self) -> io::Result<()> {
+    pub(crate) fn vet(&self) -> io::Result<()> {
         if self.unrecorded * 2 <= self.names {
             return Ok(());
         }
@@ -168,7 +167,7 @@ struct Counter<'a> {
     ledger: &'a Ledger,
     excluded: &'a Excluded,
     conflicts: Conflicts<'a>,
-    tally: Tally,
+    tally: Tally<'a>,
     preview: Mutex<Preview>,
 }
 

@@ -1,24 +1,25 @@
 //! One pass over the source: decides which names need work, and makes and finishes the directories.
 
-use super::Args;
-use super::attributes::{self, differs, vet_unchanged};
-use super::conflicts::Conflicts;
-use super::entry::Entry;
-use super::excluded::Excluded;
-use super::ledger::{Key, Ledger, Record};
-use super::moosefs::{self, CHUNK_BYTES};
-use super::pace::{Clock, Rate, Room, Turns};
-use super::plan::Plan;
-use super::tally::Tally;
+use crate::attributes::{self, differs, vet_unchanged};
+use crate::conflicts::Conflicts;
+use crate::excluded::Excluded;
+use crate::ledger::{Key, Ledger, Record};
+use crate::origin::{Entry, Origin};
+use crate::pace::{Clock, Rate, Room, Turns};
+use crate::tally::{Counts, Progress, Tally};
+use crate::{Import, Manner, Options};
 use mooseng_core::posix::acl;
 use mooseng_core::posix::xattrs::CLASS;
 use mooseng_core::seam::paths::{Entered, Stat, system};
+use mooseng_core::seam::{Mono, Mutex, in_new_thread};
+use mooseng_core::shrunk;
 use mooseng_trees::walk::{self, Dir, Visitor};
 use mooseng_trees::{hold, present};
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
 /// How the names of half copies begin.
 pub const UNFINISHED: &str = ".mooseng-import-";
@@ -26,10 +27,12 @@ pub const UNFINISHED: &str = ".mooseng-import-";
 const LARGE: u64 = 1 << 20;
 /// With `--move`, about so many bytes of small files lie on both sides for each thread.
 const MOVED_AT_ONCE: u64 = 1 << 20;
+/// After a kill, the next pass compares the copies of about this time with their sources.
+const RECORDED_EVERY: Duration = Duration::from_secs(1);
 
 pub struct Pass<'a> {
-    pub args: &'a Args,
-    pub plan: &'a Plan,
+    pub options: Options,
+    pub origin: &'a dyn Origin,
     pub ledger: &'a Ledger,
     pub conflicts: Conflicts<'a>,
     pub excluded: &'a Excluded,
@@ -37,7 +40,7 @@ pub struct Pass<'a> {
     /// The tops.
     pub source: &'a Entered,
     pub target: Entered,
-    pub tally: Tally,
+    pub tally: Tally<'a>,
     pub rate: Rate,
     pub room: Room,
     pub turns: Turns,
@@ -46,6 +49,8 @@ pub struct Pass<'a> {
     /// [`UNFINISHED`] with this machine's part, and the number that follows.
     pub unfinished: String,
     pub next_name: AtomicU64,
+    /// When the ledger was last written. The thread that writes it holds this lock.
+    recorded: Mutex<Mono>,
 }
 
 /// The copy of a directory.
@@ -64,7 +69,81 @@ pub struct Copy {
 
 pub type Place = Dir<Copy>;
 
+impl Import<'_> {
+    /// Makes one pass, after [`Import::begin`]. `is_moved` says whether `--move` has worked on a
+    /// directory above the target. Fails only at the tops; the counts have all other errors.
+    pub fn pass(
+        &self,
+        origin: &dyn Origin,
+        clock: &Clock,
+        progress: &dyn Progress,
+        is_moved: bool,
+    ) -> io::Result<Counts> {
+        let Import { options, source, target, excluded, ledger } = *self;
+        let pass = Pass {
+            options,
+            origin,
+            ledger,
+            conflicts: Conflicts::new(&options, ledger),
+            excluded,
+            clock,
+            source,
+            target: hold(target)?,
+            tally: Tally::new(progress),
+            rate: Rate(options.limit, Mutex::default()),
+            room: Room::default(),
+            turns: Turns::default(),
+            moving: Turns::default(),
+            unfinished: format!("{UNFINISHED}{}-", options.part.0),
+            next_name: system().wall_ns().cast_unsigned().into(),
+            recorded: Mutex::new(system().now()),
+        };
+        pass.run(is_moved)?;
+        Ok(pass.tally.counts.into_inner())
+    }
+}
+
 impl Pass<'_> {
+    pub fn deletes(&self) -> bool {
+        self.options.manner == Manner::Delete
+    }
+
+    pub fn moves(&self) -> bool {
+        self.options.manner == Manner::Move
+    }
+
+    pub fn verifies(&self) -> bool {
+        self.options.manner == Manner::Verify
+    }
+
+    fn run(&self, is_moved: bool) -> io::Result<()> {
+        let mut top = Entry::new(".".into(), system().stat(self.source)?);
+        if !self.is_recorded(&top.found, &system().stat(&self.target)?) {
+            system().sleep(self.clock.saw(top.found.ctime_ns));
+            self.origin.add_classes(self.source, std::slice::from_mut(&mut top))?;
+        }
+        let mut top = self.enter(top, &self.target, false, None)?;
+        top.is_moved |= is_moved;
+        self.clean((Path::new(""), self.source), &top)?;
+        walk::run(self, self.source, top, self.options.threads)?;
+        if !self.tally.has_stopped() {
+            // The counts have the error.
+            let _ = self.commit();
+        }
+        Ok(())
+    }
+
+    /// Lets one thread write the ledger now and then, while the others go on.
+    pub fn commit_if_due(&self) {
+        if let Some(mut recorded) = self.recorded.try_lock()
+            && system().now().since(*recorded) >= shrunk!(RECORDED_EVERY, Duration::ZERO)
+            && self.commit().is_ok()
+        {
+            self.tally.show_rate();
+            *recorded = system().now();
+        }
+    }
+
     /// An error ends the pass, because the mount does not say what it has lost.
     pub fn commit(&self) -> io::Result<()> {
         self.ledger.commit(&self.target.path).inspect_err(|error| self.tally.stop(error))
@@ -72,7 +151,7 @@ impl Pass<'_> {
 
     /// Whether this machine works on what these bytes name.
     pub fn is_mine(&self, name: &[u8]) -> bool {
-        let (nth, of) = self.args.part;
+        let (nth, of) = self.options.part;
         of == 1
             || mooseng_core::trust::fingerprint(name)
                 .iter()
@@ -94,28 +173,28 @@ impl Pass<'_> {
         let has = |name: &[u8]| xattrs.iter().any(|it| it == name);
         let old = self.ledger.get(Key::Copy(is.ino)).unwrap_or_default();
         let class = class
-            .or(self.plan.only_class())
+            .or(self.origin.only_class())
             .unwrap_or_else(|| String::from_utf8_lossy(&old.data).into_owned());
         let has_class =
             class.as_bytes() == old.data || is_new && above.is_some_and(|it| it.class == class);
         if let Some(class) =
-            self.plan.class_of(&class, &found).filter(|_| !has_class && !self.args.verify)
+            self.origin.class_of(&class, &found).filter(|_| !has_class && !self.verifies())
         {
             system().set_xattr(&target.path, CLASS.as_bytes(), Some(class.as_bytes()))?;
         }
-        let mtime_ns = old.mtime_ns.or(self.args.r#move.then_some(found.mtime_ns));
+        let mtime_ns = old.mtime_ns.or(self.moves().then_some(found.mtime_ns));
         let new = Record { data: class.clone().into(), mtime_ns, ..old };
-        if new != old && !self.args.verify {
+        if new != old && !self.verifies() {
             self.ledger.put(Key::Copy(is.ino), new);
         }
         found.mtime_ns = mtime_ns.unwrap_or(found.mtime_ns);
         let is_marked = has(attributes::MOVED.as_bytes());
-        if self.args.r#move && !is_marked {
+        if self.moves() && !is_marked {
             system().set_xattr(&target.path, attributes::MOVED.as_bytes(), Some(b"1"))?;
         }
-        let is_moved = is_marked || self.args.r#move || above.is_some_and(|it| it.is_moved);
+        let is_moved = is_marked || self.moves() || above.is_some_and(|it| it.is_moved);
         // Another machine may finish the directory first.
-        let passes_acl_on = has(acl::DEFAULT) || self.args.part.1 > 1;
+        let passes_acl_on = has(acl::DEFAULT) || self.options.part.1 > 1;
         Ok(Copy { target, found, class, is_new, is_moved, passes_acl_on })
     }
 
@@ -128,7 +207,7 @@ impl Pass<'_> {
                 Err(io::Error::other("the target has a mount point there"))
             }
             Some(old) if old.is_dir() != entry.found.is_dir() => {
-                let may_delete = self.args.delete && !dir.own.is_moved;
+                let may_delete = self.deletes() && !dir.own.is_moved;
                 if may_delete && self.delete(&dir.path.join(&entry.name), &target, old.dev)? {
                     return Ok(None);
                 }
@@ -142,24 +221,17 @@ impl Pass<'_> {
 
     /// Asks MooseFS what stat(2) does not tell.
     fn describe(&self, dir: &Place, entries: &mut [Entry]) -> io::Result<()> {
-        if self.plan.classes.len() > 1 && !self.args.verify {
-            moosefs::add_classes(
-                &dir.source.path,
-                entries.iter_mut().filter(|it| it.found.is_file() || it.found.is_dir()).collect(),
-            )?;
+        if !self.verifies() {
+            self.origin.add_classes(&dir.source, entries)?;
         }
-        let least = if self.plan.has_snapshots { super::plan::INLINE_BYTES } else { CHUNK_BYTES };
-        let chunked = entries.iter_mut().filter(|it| {
-            !self.plan.classes.is_empty() && it.found.is_file() && it.found.size > least
-        });
-        moosefs::add_chunks(&dir.source.path, chunked.collect())
+        self.origin.add_chunks(&dir.source, entries)
     }
 
     /// Copies, compares or moves entries that are no directories.
     fn files(&self, dir: &Place, entries: Vec<Entry>) -> io::Result<()> {
         let mut done = Vec::new();
         for entry in entries.into_iter().take_while(|_| !self.has_stopped()) {
-            let outcome = match self.args.verify {
+            let outcome = match self.verifies() {
                 true => self
                     .compare(
                         (&dir.source.path.join(&entry.name), &entry),
@@ -170,7 +242,7 @@ impl Pass<'_> {
             };
             self.tally.passed(&entry.found, *outcome.as_ref().unwrap_or(&0));
             match outcome {
-                Ok(_) => done.extend(self.args.r#move.then_some(entry)),
+                Ok(_) => done.extend(self.moves().then_some(entry)),
                 Err(error) => self.failed(&dir.path.join(&entry.name), error),
             }
             if done.iter().map(|it: &Entry| it.found.size).sum::<u64>() >= MOVED_AT_ONCE {
@@ -191,7 +263,7 @@ impl Pass<'_> {
             let mut new = vec![Entry::new(old.name, system().stat(&source)?)];
             // The mtime tells of a write, and the tick of the old one has passed.
             if attributes::shape(&new[0].found) != attributes::shape(&old.found) {
-                return Err(super::tally::changed());
+                return Err(crate::tally::changed());
             }
             (new[0].class, new[0].chunks) = (old.class, old.chunks);
             self.files(dir, new)
@@ -214,6 +286,7 @@ impl Pass<'_> {
     /// Brings the small files up to date. Returns the entries that need a turn of their own.
     fn visit_batch(&self, dir: &Place, entries: Vec<walk::Entry>) -> io::Result<Vec<Entry>> {
         let has_dir = self.is_mine(dir.path.as_os_str().as_bytes());
+        self.commit_if_due();
         let mut due = Vec::new();
         let mut singles = Vec::new();
         for entry in entries.into_iter().map(|it| Entry::new(it.name, it.found)) {
@@ -224,7 +297,7 @@ impl Pass<'_> {
             }
             let is_mine = found.is_dir()
                 || if found.nlink > 1 { self.is_mine(&found.ino.to_le_bytes()) } else { has_dir };
-            let may_skip = !(dir.own.is_new || self.args.verify || self.args.r#move);
+            let may_skip = !(dir.own.is_new || self.verifies() || self.moves());
             match !is_mine || may_skip && self.is_done(dir, &entry).unwrap_or(false) {
                 _ if found.dev != dir.own.found.dev && found.is_dir() => self.tally.list(
                     "note",
@@ -236,12 +309,12 @@ impl Pass<'_> {
                 false => due.push(entry),
             }
         }
-        std::thread::sleep(
+        system().sleep(
             due.iter().map(|it| self.clock.saw(it.found.ctime_ns)).max().unwrap_or_default(),
         );
         self.describe(dir, &mut due)?;
         singles.extend(due.extract_if(.., |it| {
-            it.found.is_dir() || it.found.size > LARGE || self.args.r#move && it.found.nlink > 1
+            it.found.is_dir() || it.found.size > LARGE || self.moves() && it.found.nlink > 1
         }));
         self.files(dir, due).map(|()| singles)
     }
@@ -249,7 +322,7 @@ impl Pass<'_> {
     /// Brings a file up to date, or prepares the copy of a directory.
     fn visit_single(&self, dir: &Place, entry: Entry) -> io::Result<Option<Copy>> {
         if !entry.found.is_dir() {
-            return if self.args.r#move && entry.found.nlink > 1 {
+            return if self.moves() && entry.found.nlink > 1 {
                 self.move_linked(dir, entry)
             } else {
                 self.files(dir, vec![entry])
@@ -261,7 +334,7 @@ impl Pass<'_> {
             [&dir.path, &dir.source.path, &dir.own.target.path].map(|it| it.join(&entry.name));
         let is_new = match self.of_same_kind(dir, &entry)? {
             Some(_) => false,
-            None if self.args.verify => return Err(differs("the target lacks it")),
+            None if self.verifies() => return Err(differs("the target lacks it")),
             None => system().mkdir(&target).map(|()| true).or_else(|it| {
                 if it.kind() == ErrorKind::AlreadyExists { Ok(false) } else { Err(it) }
             })?,
@@ -277,7 +350,7 @@ impl Pass<'_> {
         let target = &dir.own.target.path;
         let found = &dir.own.found;
         let is = system().stat(target)?;
-        if self.args.verify {
+        if self.verifies() {
             return self
                 .compare((source, &Entry::new(Default::default(), found.clone())), target)
                 .map(drop);
@@ -295,28 +368,23 @@ impl Pass<'_> {
     }
 }
 
-/// Does the work in a thread that has listed nothing. MooseFS answers the thread that has opened a
+/// The work is done in threads that have listed nothing. MooseFS answers the thread that has opened a
 /// listing from that listing, even for AT_STATX_FORCE_SYNC. That makes the first look at its
 /// entries quick, but would hide all later changes.
-fn afresh<T: Send>(work: impl FnOnce() -> T + Send) -> T {
-    std::thread::scope(|scope| scope.spawn(work).join())
-        .unwrap_or_else(|it| std::panic::resume_unwind(it))
-}
-
 impl Visitor for Pass<'_> {
     type Own = Copy;
     type Single = Entry;
 
     fn batch(&self, dir: &Place, entries: Vec<walk::Entry>) -> io::Result<Vec<Entry>> {
-        afresh(|| self.visit_batch(dir, entries))
+        in_new_thread(|| self.visit_batch(dir, entries))
     }
 
     fn single(&self, dir: &Place, entry: Entry) -> io::Result<Option<Copy>> {
-        afresh(|| self.visit_single(dir, entry))
+        in_new_thread(|| self.visit_single(dir, entry))
     }
 
     fn finish(&self, dir: &Place) -> io::Result<()> {
-        afresh(|| self.finish_dir(dir))
+        in_new_thread(|| self.finish_dir(dir))
     }
 
     fn failed(&self, path: &Path, error: io::Error) {
@@ -324,7 +392,7 @@ impl Visitor for Pass<'_> {
     }
 
     fn is_exact(&self) -> bool {
-        self.args.delete || self.args.r#move || self.args.verify || self.args.exact
+        self.options.manner != Manner::Copy || self.options.exact
     }
 
     fn has_stopped(&self) -> bool {

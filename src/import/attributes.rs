@@ -1,15 +1,12 @@
 //! Copies and compares all of an inode but its bytes. Unlike `clone`, an import fails where it
 //! cannot keep an attribute.
 
-use super::tally::changed;
+use crate::tally::changed;
+use mooseng_core::guard;
 use mooseng_core::posix::{CAPABILITY, acl};
-use mooseng_core::seam::paths::{Stat, system};
+use mooseng_core::seam::paths::{OpenFile, Stat, system};
 use mooseng_trees::Xattrs;
-use rustix::fs::{AtFlags, CWD, StatxFlags, fgetxattr, flistxattr, statx};
-use rustix::io::Errno;
-use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
 
 /// On each directory into which files were moved, because a mount may show none of those above it.
@@ -20,6 +17,7 @@ pub fn differs(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
+/// Whether `--move` has worked on this directory.
 pub fn is_moved(dir: &Path) -> io::Result<bool> {
     Ok(system().xattr_names(dir)?.iter().any(|name| name == MOVED.as_bytes()))
 }
@@ -30,15 +28,6 @@ pub fn is_kept(name: &[u8]) -> bool {
         || !["system.", "security.selinux", "ceph.", "lustre.", "btrfs.", MOVED]
             .iter()
             .any(|it| name.starts_with(it.as_bytes()))
-}
-
-/// Whether an open file is known to have neither an extended attribute nor an ACL. That is usual,
-/// and quicker to learn than by a path, for which a mount asks its server about the name again.
-pub fn has_no_xattrs(file: &File) -> bool {
-    // No name fits into one byte, so any gives ERANGE. For an empty buffer rustix would always
-    // report 0 bytes.
-    flistxattr(file, &mut [0]) == Ok(0)
-        && matches!(fgetxattr(file, acl::ACCESS, &mut [0]), Err(Errno::NODATA | Errno::OPNOTSUPP))
 }
 
 pub fn xattrs(path: &Path, found: &Stat) -> io::Result<Xattrs> {
@@ -64,10 +53,7 @@ fn with_acls(mut all: Xattrs, path: &Path, found: &Stat) -> io::Result<Xattrs> {
         // MooseFS does not list ACLs among the attributes.
         let value = match all.remove(name).map_or_else(|| system().xattr(path, name), Ok) {
             Err(error)
-                if matches!(
-                    Errno::from_io_error(&error),
-                    Some(Errno::NODATA | Errno::OPNOTSUPP)
-                ) =>
+                if matches!(error.raw_os_error(), Some(libc::ENODATA | libc::EOPNOTSUPP)) =>
             {
                 None
             }
@@ -138,20 +124,17 @@ pub fn set(
 
 /// Fails unless the source's own server still shows these attributes.
 pub fn vet_unchanged(source: &Path, found: &Stat) -> io::Result<()> {
-    vet_at(CWD, source, found)
+    vet_same(&system().stat_exactly(source)?, found)
 }
 
 /// The same for an open file.
-pub fn vet_open(source: &File, found: &Stat) -> io::Result<()> {
-    vet_at(source.as_fd(), Path::new(""), found)
+pub fn vet_open(source: &dyn OpenFile, found: &Stat) -> io::Result<()> {
+    vet_same(&source.stat_exactly()?, found)
 }
 
-fn vet_at(start: BorrowedFd, path: &Path, found: &Stat) -> io::Result<()> {
-    let how = AtFlags::SYMLINK_NOFOLLOW | AtFlags::EMPTY_PATH | AtFlags::STATX_FORCE_SYNC;
-    let now = statx(start, path, how, StatxFlags::BASIC_STATS)?;
-    let [ctime_ns, mtime_ns] = [now.stx_ctime, now.stx_mtime]
-        .map(|it| it.tv_sec.saturating_mul(1_000_000_000).saturating_add(it.tv_nsec.into()));
-    let is_same = (now.stx_ino, ctime_ns, mtime_ns) == (found.ino, found.ctime_ns, found.mtime_ns)
-        && (found.is_dir() || now.stx_size == found.size);
-    if is_same { Ok(()) } else { Err(changed()) }
+fn vet_same(now: &Stat, found: &Stat) -> io::Result<()> {
+    let is_same = (now.ino, now.ctime_ns, now.mtime_ns)
+        == (found.ino, found.ctime_ns, found.mtime_ns)
+        && (found.is_dir() || now.size == found.size);
+    if guard!(IMPORT_NAMES_TORN_COPY, !is_same) { Err(changed()) } else { Ok(()) }
 }

@@ -1,19 +1,25 @@
 //! Counts the work of a pass, shows its progress, and lists the names that it has left out.
 
-use crate::cli::out;
-use indicatif::{ProgressBar, ProgressStyle};
 use mooseng_core::seam::Mutex;
 use mooseng_core::seam::paths::Stat;
 use std::fmt::Display;
 use std::io::{self, ErrorKind};
-use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::path::Path;
 
-/// For the time that is left, a name weighs as much as so many bytes.
-const NAME_BYTES: u64 = 64 << 10;
+/// What the user sees while a tree is walked.
+pub trait Progress: Sync {
+    /// So many more bytes are done.
+    fn advance(&self, _bytes: u64) {}
+    /// One more name is done.
+    fn count_name(&self) {}
+    /// So many names were done and so many bytes written since the beginning.
+    fn show_rate(&self, _names: u64, _bytes: u64) {}
+    /// A line about a path from the top on. `word` is its kind, such as `failed`.
+    fn list(&self, word: &str, path: &Path, text: &str);
+}
 
-#[derive(Default, serde::Serialize)]
+/// What a pass has done. This is the field `pass` of the command's JSON.
+#[derive(Debug, Default, serde::Serialize)]
 pub struct Counts {
     /// Of the source, with its directories.
     pub names: u64,
@@ -34,11 +40,10 @@ pub struct Counts {
     pub stopped: Option<String>,
 }
 
-pub struct Tally {
+/// The counts of a walk that is under way.
+pub struct Tally<'a> {
     pub counts: Mutex<Counts>,
-    pub bar: ProgressBar,
-    source: PathBuf,
-    began: Instant,
+    pub(crate) progress: &'a dyn Progress,
 }
 
 /// The error for a source that is not as it was a moment ago.
@@ -46,36 +51,29 @@ pub fn changed() -> io::Error {
     ErrorKind::Interrupted.into()
 }
 
-impl Tally {
-    /// For a source with about so many names and bytes; 0 if these are unknown.
-    pub fn new(source: &Path, names: u64, bytes: u64) -> Tally {
-        let template = if names == 0 { "{msg}" } else { "{bar:20} {percent}%  {msg}  {eta} left" };
-        let style = ProgressStyle::with_template(template).expect("a valid template");
-        let bar = ProgressBar::new(bytes.saturating_add(names * NAME_BYTES)).with_style(style);
-        Tally { counts: Mutex::default(), bar, source: source.to_owned(), began: Instant::now() }
+impl Tally<'_> {
+    /// Begins at zero.
+    pub fn new(progress: &dyn Progress) -> Tally<'_> {
+        Tally { counts: Mutex::default(), progress }
     }
 
     /// Counts a name. So many of its bytes have moved the bar already.
     pub fn passed(&self, found: &Stat, shown: u64) {
         self.counts.lock().names += 1;
-        self.bar
-            .inc(NAME_BYTES + if found.is_file() { found.size.saturating_sub(shown) } else { 0 });
+        self.progress.count_name();
+        if found.is_file() {
+            self.progress.advance(found.size.saturating_sub(shown));
+        }
     }
 
+    /// Shows the counts so far.
     pub fn show_rate(&self) {
         let Counts { names, bytes, .. } = *self.counts.lock();
-        let [name_rate, rate] =
-            [names, bytes].map(|it| (it as f64 / self.began.elapsed().as_secs_f64()) as u64);
-        self.bar.set_message(format!("{names} names  {name_rate} names/s  {}/s", out::size(rate)));
+        self.progress.show_rate(names, bytes);
     }
 
-    pub fn list(&self, word: &str, path: &Path, text: impl Display) {
-        let line = format!(
-            "{word}: {}: {}\n",
-            out::path(self.source.join(path).as_os_str().as_bytes()),
-            out::plain(&text.to_string())
-        );
-        let _ = self.bar.suspend(|| io::Write::write_all(&mut io::stderr(), line.as_bytes()));
+    pub(crate) fn list(&self, word: &str, path: &Path, text: impl Display) {
+        self.progress.list(word, path, &text.to_string());
     }
 
     /// Only an error that all other names would meet too ends the pass.
@@ -85,7 +83,7 @@ impl Tally {
             self.counts.lock().changed += 1;
             return self.list("changed", path, "it has changed or gone meanwhile");
         }
-        if error.kind() == super::conflicts::CONFLICT {
+        if error.kind() == crate::conflicts::CONFLICT {
             self.counts.lock().conflicts += 1;
             return self.list("conflict", path, "it was made or changed in the target, and stays");
         }
@@ -96,10 +94,11 @@ impl Tally {
         }
     }
 
-    pub fn stop(&self, error: &io::Error) {
+    pub(crate) fn stop(&self, error: &io::Error) {
         self.counts.lock().stopped.get_or_insert(error.to_string());
     }
 
+    /// Whether an error has ended the walk.
     pub fn has_stopped(&self) -> bool {
         self.counts.lock().stopped.is_some()
     }

@@ -1,26 +1,26 @@
 //! Brings one name up to date that is no directory. A copy gets its name by a rename, which the
 //! masters apply only after its bytes.
 
-use super::attributes::{self, differs, looks_alike, shape, vet_unchanged};
-use super::content;
-use super::entry::Entry;
-use super::ledger::{Key, Record};
-use super::pass::{Pass, Place};
-use mooseng_core::posix::xattrs::{CLASS, CONVERT};
-use mooseng_core::seam::paths::{OpenFile, Stat, system};
+use crate::attributes::{self, differs, looks_alike, shape, vet_unchanged};
+use crate::content;
+use crate::ledger::{Key, Record};
+use crate::origin::Entry;
+use crate::pass::{Pass, Place};
+use mooseng_core::posix::xattrs::CLASS;
+use mooseng_core::seam::paths::{Purpose, Stat, system};
 use mooseng_trees::{Xattrs, present, reach};
 use std::ffi::OsStr;
 use std::io::{self, ErrorKind};
-use std::os::unix::{ffi::OsStrExt, fs::OpenOptionsExt};
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-use std::{fs, sync::atomic::Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 
 impl Pass<'_> {
     /// Whether the ledger says that the target's inode is a copy of the source's, as that is now.
     /// It says nothing about ACLs.
     pub fn is_recorded(&self, found: &Stat, is: &Stat) -> bool {
         // MooseFS leaves both times as they are when a file with an mtime in the future is written.
-        let times_tell = found.mtime_ns <= found.ctime_ns && !self.args.exact;
+        let times_tell = found.mtime_ns <= found.ctime_ns && !self.options.exact;
         times_tell
             && looks_alike(found, is)
             && self
@@ -57,8 +57,7 @@ impl Pass<'_> {
         }
         self.conflicts.copy_attributes((&source, found), (target, is))?;
         if let Some(class) = self.own_class(dir, entry) {
-            let number = crate::api::class_number(target, &class).map_err(io::Error::other)?;
-            system().set_xattr(target, CONVERT.as_bytes(), Some(number.to_string().as_bytes()))?;
+            self.origin.convert(target, &class)?;
         }
         vet_unchanged(&source, found)?;
         self.record(found, is.ino, known.map_or(dir.own.is_moved, |it| it.is_moved));
@@ -68,9 +67,9 @@ impl Pass<'_> {
     /// A file's class, unless it has that of its directory.
     fn own_class(&self, dir: &Place, entry: &Entry) -> Option<String> {
         let own = entry.class.as_ref().unwrap_or(&dir.own.class);
-        self.plan.class_of(own, &entry.found).filter(|it| {
+        self.origin.class_of(own, &entry.found).filter(|it| {
             entry.found.is_file()
-                && Some(it) != self.plan.class_of(&dir.own.class, &dir.own.found).as_ref()
+                && Some(it) != self.origin.class_of(&dir.own.class, &dir.own.found).as_ref()
         })
     }
 
@@ -131,7 +130,7 @@ impl Pass<'_> {
                         .is_some_and(|it| self.ledger.get(Key::Copy(it.ino)).is_some()) =>
             {
                 self.conflicts.vet((&target, &system().stat(&target)?), Some(&entry.found))?;
-                fs::remove_file(&target).and_then(|()| put())?
+                system().remove(&target, false).and_then(|()| put())?
             }
             copy => copy?,
         };
@@ -189,7 +188,7 @@ impl Pass<'_> {
         };
         let made = make(&new).and_then(|it| rename().map(|()| it));
         made.inspect(|_| self.tally.counts.lock().copied += 1)
-            .inspect_err(|_| drop(fs::remove_file(&new)))
+            .inspect_err(|_| drop(system().remove(&new, false)))
     }
 
     /// Returns the inode of the new copy.
@@ -197,37 +196,36 @@ impl Pass<'_> {
         let source = dir.source.path.join(&entry.name);
         let found = &entry.found;
         let from = found.is_file().then(|| content::open(&source)).transpose()?;
-        let is = if let Some(from) = &from {
+        let is = if let Some(from) = from.as_deref() {
             // No other user can enter a new directory before it is finished, so the final mode
             // shows no bytes too early.
             let mode = 0o600
                 | if dir.own.is_new && !dir.own.passes_acl_on { found.mode & 0o777 } else { 0 };
-            let to = fs::File::options().write(true).create_new(true).mode(mode).open(new)?;
+            let to = system().open(new, Purpose::Create(mode))?;
             let is = to.stat()?;
             if let Some(class) = self.own_class(dir, entry) {
                 system().set_xattr(new, CLASS.as_bytes(), Some(class.as_bytes()))?;
             }
-            self.fill((from, entry), &to)?;
-            Box::new(to).close().map(|()| is)?
+            self.fill((from, entry), &*to)?;
+            to.close().map(|()| is)?
         } else {
             if found.is_symlink() {
-                system().symlink(&source.read_link()?, new)
+                system().symlink(&system().read_link(&source)?, new)
             } else {
                 system().mknod(new, found)
             }?;
             system().stat(new)?
         };
-        let is_bare = from.as_ref().is_some_and(attributes::has_no_xattrs);
+        let is_bare = from.as_ref().is_some_and(|it| it.has_no_xattrs());
         let wanted = if is_bare { Xattrs::new() } else { attributes::xattrs(&source, found)? };
         let inherited =
             if dir.own.passes_acl_on { attributes::xattrs(new, &is)? } else { Xattrs::new() };
         attributes::set(new, (&is, &inherited), (found, &wanted))?;
         from.map_or_else(
             || vet_unchanged(&source, found),
-            |from| attributes::vet_open(&from, found),
+            |from| attributes::vet_open(&*from, found),
         )?;
-        self.conflicts.claim(is.ino, found)?;
-        self.conflicts.leave(is.ino, found, &wanted);
+        self.conflicts.claim(is.ino, found, &wanted)?;
         self.record(found, is.ino, false);
         Ok(is.ino)
     }
@@ -279,7 +277,7 @@ impl Pass<'_> {
                 compared.inspect_err(|_| {
                     self.record(&Stat { ctime_ns: 0, ..entry.found }, copy, was_moved)
                 })?;
-                fs::remove_file(&source).map(|()| self.tally.counts.lock().moved += 1)
+                system().remove(&source, false).map(|()| self.tally.counts.lock().moved += 1)
             };
             remove().unwrap_or_else(|error| self.tally.failed(&dir.path.join(&entry.name), error));
         }

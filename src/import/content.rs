@@ -1,19 +1,16 @@
 //! Copies and compares the bytes of files. Zeros become holes, and chunks that MooseFS shares
 //! become clones.
 
-use super::entry::Entry;
-use super::ledger::{Key, Record};
-use super::moosefs::CHUNK_BYTES;
-use super::pass::Pass;
-use super::tally::changed;
-use mooseng_core::seam::paths::{OpenFile, Stat, system};
+use crate::ledger::{Key, Record};
+use crate::origin::{CHUNK_BYTES, Entry};
+use crate::pass::Pass;
+use crate::tally::changed;
+use mooseng_core::seam::paths::{OpenFile, Purpose, Stat, system};
 use mooseng_trees::reach;
-use rustix::fs::{Advice, Mode, OFlags};
 use std::ffi::OsStr;
-use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::os::unix::{ffi::OsStrExt, fs::FileExt};
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 /// So many bytes are read at a time.
@@ -22,19 +19,12 @@ const PIECE: u64 = 1 << 20;
 static HOLE: [u8; 64 << 10] = [0; _];
 
 /// Reads without a change of the atime, where the caller may.
-pub fn open(path: &Path) -> io::Result<File> {
-    let with = |more| {
-        rustix::fs::open(
-            path,
-            OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC | more,
-            Mode::empty(),
-        )
-    };
-    Ok(with(OFlags::NOATIME).or_else(|_| with(OFlags::empty()))?.into())
+pub fn open(path: &Path) -> io::Result<Box<dyn OpenFile>> {
+    system().open(path, Purpose::Peek)
 }
 
 /// The next piece from `at` on that may have other bytes than zeros in the source.
-fn next_data((file, entry): (&File, &Entry), mut at: u64) -> io::Result<u64> {
+fn next_data((file, entry): (&dyn OpenFile, &Entry), mut at: u64) -> io::Result<u64> {
     while entry.chunks.get((at / CHUNK_BYTES) as usize) == Some(&0) {
         at = (at + 1).next_multiple_of(CHUNK_BYTES);
     }
@@ -49,27 +39,32 @@ fn next_data((file, entry): (&File, &Entry), mut at: u64) -> io::Result<u64> {
 }
 
 impl Pass<'_> {
-    fn read(&self, file: &File, at: u64, end: u64) -> io::Result<Vec<u8>> {
+    fn read(&self, file: &dyn OpenFile, at: u64, end: u64) -> io::Result<Vec<u8>> {
         self.rate.wait_for(PIECE.min(end - at));
+        self.commit_if_due();
         if self.tally.has_stopped() {
             Err(io::Error::other("the import has stopped"))
         } else {
-            OpenFile::read(file, at, PIECE.min(end - at) as usize)
+            file.read(at, PIECE.min(end - at) as usize)
         }
     }
 
-    fn write(&self, file: &File, at: u64, bytes: &[u8]) -> io::Result<()> {
-        if self.args.r#move {
+    fn write(&self, file: &dyn OpenFile, at: u64, bytes: &[u8]) -> io::Result<()> {
+        if self.moves() {
             let why = "the target is nearly full, so the import waits up to 30 minutes at a time for the source to free space";
             self.room.wait_for(bytes.len() as u64, &self.target.path, || {
                 self.tally.list("note", Path::new(""), why)
             })?;
         }
-        file.write_all_at(bytes, at).map(|()| self.tally.counts.lock().bytes += bytes.len() as u64)
+        file.write(at, bytes).map(|()| self.tally.counts.lock().bytes += bytes.len() as u64)
     }
 
     /// Gives an empty file the source's bytes.
-    pub fn fill(&self, (from, entry): (&File, &Entry), to: &File) -> io::Result<()> {
+    pub fn fill(
+        &self,
+        (from, entry): (&dyn OpenFile, &Entry),
+        to: &dyn OpenFile,
+    ) -> io::Result<()> {
         let size = entry.found.size;
         let mut at = 0;
         let mut written_to = 0;
@@ -81,17 +76,12 @@ impl Pass<'_> {
                 && let Some((donor, mut offset)) = self.donor((from, entry), chunk.clone())
             {
                 while at < chunk.end {
-                    let len = (chunk.end - at) as usize;
-                    if rustix::fs::copy_file_range(
-                        &donor,
-                        Some(&mut offset),
-                        to,
-                        Some(&mut at),
-                        len,
-                    )? == 0
-                    {
+                    let len = donor.copy_to(offset, to, at, chunk.end - at)?;
+                    if len == 0 {
                         return Err(changed());
                     }
+                    offset += len;
+                    at += len;
                 }
                 self.tally.counts.lock().cloned_bytes += at - chunk.start;
             } else {
@@ -113,13 +103,17 @@ impl Pass<'_> {
                     at += bytes.len() as u64;
                 }
             }
-            self.tally.bar.inc(at - before);
+            self.tally.progress.advance(at - before);
         }
         if written_to < size { to.set_len(size) } else { Ok(()) }
     }
 
     /// An earlier copy that has the bytes of this chunk, and where they begin there.
-    fn donor(&self, source: (&File, &Entry), chunk: Range<u64>) -> Option<(File, u64)> {
+    fn donor(
+        &self,
+        source: (&dyn OpenFile, &Entry),
+        chunk: Range<u64>,
+    ) -> Option<(Box<dyn OpenFile>, u64)> {
         let known = self
             .ledger
             .get(Key::Chunk(*source.1.chunks.get((chunk.start / CHUNK_BYTES) as usize)?))?;
@@ -133,13 +127,14 @@ impl Pass<'_> {
         let first = reach(self.source, path).and_then(|at| system().stat(&at));
         let is_same = first.is_ok_and(|it| {
             (it.ino, it.ctime_ns) == (known.source, known.ctime_ns) && self.is_recorded(&it, &is)
-        }) || self.has_bytes(source, chunk, (&donor, known.offset)).ok()?;
+        }) || self.has_bytes(source, chunk, (&*donor, known.offset)).ok()?;
         is_same.then_some((donor, known.offset))
     }
 
     /// Makes this copy the donor of its chunks.
     pub fn offer(&self, entry: &Entry, path: &Path, copy: u64) {
-        for (nth, id) in (0..).zip(&entry.chunks).filter(|it| *it.1 != 0 && self.plan.has_snapshots)
+        for (nth, id) in
+            (0..).zip(&entry.chunks).filter(|it| *it.1 != 0 && self.origin.has_snapshots())
         {
             let source = entry.found.ino;
             let ctime_ns = entry.found.ctime_ns;
@@ -162,9 +157,9 @@ impl Pass<'_> {
     /// are not read.
     fn has_bytes(
         &self,
-        source: (&File, &Entry),
+        source: (&dyn OpenFile, &Entry),
         range: Range<u64>,
-        (other, offset): (&File, u64),
+        (other, offset): (&dyn OpenFile, u64),
     ) -> io::Result<bool> {
         let mut at = range.start;
         while at < range.end {
@@ -175,7 +170,7 @@ impl Pass<'_> {
                     .map_or(next, |there| next.min(there - offset + range.start));
             }
             let piece = self.read(source.0, at, range.end)?;
-            if OpenFile::read(other, offset + at - range.start, piece.len())? != piece {
+            if other.read(offset + at - range.start, piece.len())? != piece {
                 return Ok(false);
             }
             at += PIECE;
@@ -188,14 +183,14 @@ impl Pass<'_> {
     pub fn has_content(&self, (source, entry): (&Path, &Entry), target: &Path) -> io::Result<bool> {
         if !entry.found.is_file() {
             return Ok(!entry.found.is_symlink()
-                || source.read_link()?.into_os_string() == target.read_link()?.into_os_string());
+                || system().read_link(source)?.into_os_string()
+                    == system().read_link(target)?.into_os_string());
         }
         let from = open(source)?;
         let to = open(target)?;
         // The kernel would answer from the pages that the copy has left.
-        [&from, &to]
-            .iter()
-            .try_for_each(|file| rustix::fs::fadvise(file, 0, None, Advice::DontNeed))?;
-        self.has_bytes((&from, entry), 0..entry.found.size, (&to, 0))
+        from.forget_cached()?;
+        to.forget_cached()?;
+        self.has_bytes((&*from, entry), 0..entry.found.size, (&*to, 0))
     }
 }

@@ -1,7 +1,8 @@
 //! Tells the import's own copies from the work of the target's users, which no pass may revert.
 
-use super::attributes;
-use super::ledger::{Key, Ledger, Record};
+use crate::attributes;
+use crate::ledger::{Key, Ledger, Record};
+use mooseng_core::guard;
 use mooseng_core::seam::paths::Stat;
 use mooseng_core::trust::fingerprint;
 use mooseng_trees::Xattrs;
@@ -40,19 +41,19 @@ pub struct Conflicts<'a> {
 }
 
 impl<'a> Conflicts<'a> {
-    pub fn new(args: &super::Args, ledger: &'a Ledger) -> Conflicts<'a> {
-        let begun = ledger.get(Key::Begun).filter(|_| args.part.1 == 1);
-        Conflicts { ledger, is_forced: args.force, alone_since_ns: begun.map(|it| it.ctime_ns) }
+    pub fn new(options: &crate::Options, ledger: &'a Ledger) -> Conflicts<'a> {
+        let begun = ledger.get(Key::Begun).filter(|_| options.part.1 == 1);
+        Conflicts { ledger, is_forced: options.force, alone_since_ns: begun.map(|it| it.ctime_ns) }
     }
 
-    /// Claims an inode of the target whose rights are about to change, or that is about to get its
-    /// name. So the next pass does not take the work of a killed one for a user's.
-    pub fn claim(&self, copy: u64, found: &Stat) -> io::Result<()> {
-        self.ledger.claim(copy, content_of(found))
+    /// Claims a copy that is about to get its name. So the next pass does not take the work of a
+    /// killed one for a user's.
+    pub fn claim(&self, copy: u64, found: &Stat, xattrs: &Xattrs) -> io::Result<()> {
+        self.ledger.claim(copy, content_of(found), Some(rights_of(found, xattrs)))
     }
 
     /// Records that an inode of the target has these attributes.
-    pub fn leave(&self, copy: u64, found: &Stat, xattrs: &Xattrs) {
+    fn leave(&self, copy: u64, found: &Stat, xattrs: &Xattrs) {
         let left = Record {
             content: content_of(found),
             rights: Some(rights_of(found, xattrs)),
@@ -73,7 +74,7 @@ impl<'a> Conflicts<'a> {
             Some(_) => false,
             None => !is.is_dir() && self.seems_changed(is, found),
         };
-        if has_changed { Err(CONFLICT.into()) } else { Ok(()) }
+        if guard!(IMPORT_REVERTS_USERS, has_changed) { Err(CONFLICT.into()) } else { Ok(()) }
     }
 
     /// Judges a file of which the ledger does not know how a pass has left it.
@@ -102,7 +103,7 @@ impl<'a> Conflicts<'a> {
         let has_rights = rights_of(found, &wanted) == rights_of(is, &present);
         if !has_rights {
             self.vet((target, is), Some(found))?;
-            self.claim(is.ino, found)?;
+            self.ledger.claim(is.ino, content_of(found), None)?;
         }
         if !has_rights || is.mtime_ns != found.mtime_ns {
             attributes::set(target, (is, &present), (found, &wanted))?;

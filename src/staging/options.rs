@@ -1,11 +1,9 @@
 //! The mount options of a PersistentVolume. The kubelet stages a volume once on a node, even if
 //! several PersistentVolumes with different options name it.
 
-use super::Result;
+use crate::Refusal;
 use mooseng_core::posix::HISTORY_DIR;
-use mooseng_fuse::split_options;
 use std::collections::BTreeSet;
-use tonic::Status;
 
 /// The options that the driver sets itself, or that only one mount of a node could have.
 const REFUSED: [&str; 5] = ["credential", "export", "remount", "cache_dir", "metrics"];
@@ -18,12 +16,12 @@ pub struct Options {
 }
 
 impl Options {
-    pub fn parse(flags: &[String]) -> Result<Options> {
-        let all = flags.iter().flat_map(|it| split_options(it));
-        let (access, shared): (Vec<_>, Vec<_>) = all.partition(|it| it == "ro" || it == "rw");
+    pub fn parse(all: &[String]) -> Result<Options, Refusal> {
+        let (access, shared): (Vec<_>, Vec<_>) =
+            all.iter().cloned().partition(|it| it == "ro" || it == "rw");
         let is_refused = |it: &&String| REFUSED.contains(&it.split('=').next().unwrap_or(it));
         if let Some(own) = shared.iter().find(is_refused) {
-            return Err(Status::invalid_argument(format!(
+            return Err(Refusal::Invalid(format!(
                 "the mount option {own} is not for claims: remove it"
             )));
         }
@@ -31,7 +29,7 @@ impl Options {
     }
 
     /// Fails unless a mount that was staged with these options gives a pod what it asks for.
-    pub fn vet_beside(&self, staged: &[String]) -> Result<()> {
+    pub fn vet_beside(&self, staged: &[String]) -> Result<(), Refusal> {
         let of_snapshot = format!("subdir=\"{HISTORY_DIR}/");
         let present = Options::parse(staged)?;
         let asked = |it: &&String| !it.starts_with(&of_snapshot);
@@ -41,7 +39,7 @@ impl Options {
         if own == other && (self.read_only || !present.read_only) {
             return Ok(());
         }
-        Err(Status::failed_precondition(format!(
+        Err(Refusal::InUse(format!(
             "pods on this node have the volume with the options {:?}: give all its \
              PersistentVolumes the same mountOptions except for ro, and use subPath for subdir",
             staged.join(",")

@@ -1,0 +1,49 @@
+//! Shows an import's progress on the terminal, and lists the names that it has left out.
+
+use crate::cli::out;
+use indicatif::{ProgressBar, ProgressStyle};
+use mooseng_import::Progress;
+use std::io::{self, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+/// For the time that is left, a name weighs as much as so many bytes.
+const NAME_BYTES: u64 = 64 << 10;
+
+/// The bar vanishes when this value is dropped.
+pub struct Bar<'a> {
+    bar: ProgressBar,
+    top: &'a Path,
+}
+
+impl Bar<'_> {
+    /// For a tree with about so many names and bytes; 0 if these are unknown.
+    pub fn new(top: &Path, names: u64, bytes: u64) -> Bar<'_> {
+        let template = if names == 0 { "{msg}" } else { "{bar:20} {percent}%  {msg}  {eta} left" };
+        let style = ProgressStyle::with_template(template).expect("a valid template");
+        let bar = ProgressBar::new(bytes.saturating_add(names * NAME_BYTES)).with_style(style);
+        Bar { bar, top }
+    }
+}
+
+impl Progress for Bar<'_> {
+    fn advance(&self, bytes: u64) {
+        self.bar.inc(bytes);
+    }
+
+    fn count_name(&self) {
+        self.bar.inc(NAME_BYTES);
+    }
+
+    fn show_rate(&self, names: u64, bytes: u64) {
+        let [name_rate, rate] =
+            [names, bytes].map(|it| (it as f64 / self.bar.elapsed().as_secs_f64()) as u64);
+        self.bar.set_message(format!("{names} names  {name_rate} names/s  {}/s", out::size(rate)));
+    }
+
+    fn list(&self, word: &str, path: &Path, text: &str) {
+        let path = out::path(self.top.join(path).as_os_str().as_bytes());
+        let line = format!("{word}: {path}: {}\n", out::plain(text));
+        let _ = self.bar.suspend(|| io::stderr().write_all(line.as_bytes()));
+    }
+}

@@ -1,0 +1,81 @@
+//! Chunkservers of very different sizes, and disks that still work, but badly.
+
+use super::Stage;
+use super::features::Feature;
+use crate::cluster::full::Cluster;
+use crate::plan::{self, FaultClass};
+use crate::scenarios::full_disks::uneven_servers::{RESERVE_BYTES, SMALL_BYTES, fill};
+use crate::scenarios::support::calm_day::Day;
+use crate::trace;
+use crate::world::absence::Why;
+use crate::world::damage::{replicas, victims};
+use crate::world::{Role, World};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// The size of a chunkserver's disks, as a multiple of the smallest.
+fn size_of(world: &World, server: &str) -> u64 {
+    *world.rng(&format!("size of {server}")).pick(&[1, 1, 1, 1, 2, 5])
+}
+
+/// Must be called before the chunkservers are added. The tenants fill none of them.
+pub fn draw_sizes(world: &World, cluster: &Cluster) {
+    let sized = |number| (number, size_of(world, &format!("s{number}")) * (128 << 20));
+    cluster.server_bytes.lock().extend((1..=world.options.chunkservers).map(sized));
+}
+
+/// Until the world heals, a server that may lose data gets bad sectors, or its disk is slow.
+pub async fn ail(world: Arc<World>) {
+    let name = victims(&world).swap_remove(0);
+    let mut rng = world.rng("ailing disk");
+    let is_slow = rng.chance(1, 3);
+    loop {
+        sleep(Duration::from_millis(rng.range(100, 1_500))).await;
+        if world.frames.is_quiet() {
+            return;
+        }
+        let disk = &world.disks(&name)[0];
+        let paths = replicas(disk);
+        if is_slow && plan::strikes(FaultClass::SlowDisk) {
+            let time = Duration::from_millis(rng.range(1_000, 8_000));
+            trace::say(trace::Kind::Disk, &name, &format!("its disk is slow for {time:?}"));
+            // Such a disk misses the small deadlines of these runs.
+            world.absences.lasts(&name, Why::Disk, time);
+            disk.set_faults(|faults| faults.hangs_ms = 760);
+            sleep(time).await;
+            disk.set_faults(|faults| faults.hangs_ms = 0);
+            return Feature::AilingDisks.took_effect();
+        } else if !is_slow && !paths.is_empty() && plan::strikes(FaultClass::EioOnRead) {
+            let path = rng.pick(&paths);
+            let at = rng.below(disk.written(path).map_or(0, |it| it.len() as u64).max(1));
+            if disk.break_sector(path, at) {
+                trace::say(trace::Kind::Disk, &name, &format!("{path} has a bad sector at {at}"));
+                Feature::AilingDisks.took_effect();
+            }
+        }
+    }
+}
+
+impl Stage {
+    /// O7: the empty cluster takes what statfs promises. statfs leaves racks and regions aside, and
+    /// the quotas of owners.
+    pub async fn fill_up(&self, day: &Day) {
+        Feature::UnevenServers.took_effect();
+        let world = &self.world;
+        let limits = [Feature::Regions, Feature::Tiers, Feature::Quotas];
+        if world.options.racks > 0 || limits.iter().any(|it| self.features.has(*it)) {
+            return;
+        }
+        // Another program takes most of each disk, so that few bytes fill the rest.
+        for name in world.names(Role::Chunkserver) {
+            let disks = world.disks(&name);
+            let room = RESERVE_BYTES + size_of(world, &name) * SMALL_BYTES;
+            for (nth, disk) in disks.iter().enumerate() {
+                disk.leave_free(if nth == 0 { room } else { 0 }, "");
+            }
+        }
+        sleep(Duration::from_secs(5)).await;
+        day.program(200, fill).ends(Duration::from_secs(200), "the writers do not end").await;
+    }
+}
