@@ -177,7 +177,7 @@ fn the_old_process_goes_on_if_its_successor_ends_after_the_handover() {
         });
     }
     take_over(&cluster, &mut here);
-    file.write_all(b"c").unwrap();
+    file.write_all(b"c").and_then(|()| file.sync_all()).unwrap();
     assert_eq!(fs::read(there.path("file")).unwrap(), b"ababc");
     drop(file);
     here.unmount();
