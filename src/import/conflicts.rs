@@ -1,6 +1,7 @@
 //! Tells the import's own copies from the work of the target's users, which no pass may revert.
 
 use crate::attributes;
+use crate::content::Sum;
 use crate::ledger::{Key, Ledger, Record};
 use mooseng_core::guard;
 use mooseng_core::seam::paths::Stat;
@@ -12,7 +13,11 @@ use std::path::Path;
 /// The error for a name that has changed in the target.
 pub const CONFLICT: io::ErrorKind = io::ErrorKind::AlreadyExists;
 
-fn digest(bytes: &[u8]) -> u64 {
+fn conflict_if(has_changed: bool) -> io::Result<()> {
+    if guard!(IMPORT_REVERTS_USERS, has_changed) { Err(CONFLICT.into()) } else { Ok(()) }
+}
+
+pub fn digest(bytes: &[u8]) -> u64 {
     fingerprint(bytes)[..8].iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte))
 }
 
@@ -48,18 +53,30 @@ impl<'a> Conflicts<'a> {
 
     /// Claims a copy that is about to get its name. So the next pass does not take the work of a
     /// killed one for a user's.
-    pub fn claim(&self, copy: u64, found: &Stat, xattrs: &Xattrs) -> io::Result<()> {
-        self.ledger.claim(copy, content_of(found), Some(rights_of(found, xattrs)))
+    pub fn claim(
+        &self,
+        copy: u64,
+        found: &Stat,
+        xattrs: &Xattrs,
+        bytes: Option<u64>,
+    ) -> io::Result<()> {
+        let rights = Some(rights_of(found, xattrs));
+        self.ledger
+            .claim(copy, Record { content: content_of(found), rights, bytes, ..Record::default() })
     }
 
-    /// Records that an inode of the target has these attributes.
-    fn leave(&self, copy: u64, found: &Stat, xattrs: &Xattrs) {
-        let left = Record {
-            content: content_of(found),
-            rights: Some(rights_of(found, xattrs)),
-            ..Record::default()
-        };
-        self.ledger.put(Key::Left(copy), left);
+    /// [`Conflicts::vet`] for a file that is to be replaced or removed. It reads the file, because
+    /// some programs keep the size and the mtime when they write.
+    pub fn vet_with_bytes(
+        &self,
+        (target, is): (&Path, &Stat),
+        found: Option<&Stat>,
+    ) -> io::Result<()> {
+        self.vet((target, is), found)?;
+        match self.ledger.get(Key::Left(is.ino)).and_then(|it| it.bytes) {
+            Some(left) if !self.is_forced => conflict_if(Sum::of_file(target, is.size)?.0 != left),
+            _ => Ok(()),
+        }
     }
 
     /// Fails with [`CONFLICT`] if a user has made or changed this inode of the target. `found` is
@@ -74,7 +91,7 @@ impl<'a> Conflicts<'a> {
             Some(_) => false,
             None => !is.is_dir() && self.seems_changed(is, found),
         };
-        if guard!(IMPORT_REVERTS_USERS, has_changed) { Err(CONFLICT.into()) } else { Ok(()) }
+        conflict_if(has_changed)
     }
 
     /// Judges a file of which the ledger does not know how a pass has left it.
@@ -101,14 +118,18 @@ impl<'a> Conflicts<'a> {
         let wanted = attributes::xattrs(source, found)?;
         let present = attributes::xattrs(target, is)?;
         let has_rights = rights_of(found, &wanted) == rights_of(is, &present);
+        let content = content_of(found);
+        let old = self.ledger.get(Key::Left(is.ino)).filter(|it| it.content == content);
+        let left = Record { content, rights: None, ..old.unwrap_or_default() };
         if !has_rights {
             self.vet((target, is), Some(found))?;
-            self.ledger.claim(is.ino, content_of(found), None)?;
+            self.ledger.claim(is.ino, left.clone())?;
         }
         if !has_rights || is.mtime_ns != found.mtime_ns {
             attributes::set(target, (is, &present), (found, &wanted))?;
         }
-        self.leave(is.ino, found, &wanted);
+        let rights = Some(rights_of(found, &wanted));
+        self.ledger.put(Key::Left(is.ino), Record { rights, ..left });
         Ok(())
     }
 }

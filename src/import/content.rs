@@ -1,10 +1,12 @@
 //! Copies and compares the bytes of files. Zeros become holes, and chunks that MooseFS shares
 //! become clones.
 
+use crate::conflicts::digest;
 use crate::ledger::{Key, Record};
 use crate::origin::{CHUNK_BYTES, Entry};
 use crate::pass::Pass;
 use crate::tally::changed;
+use mooseng_core::checksum::crc32c;
 use mooseng_core::seam::paths::{OpenFile, Purpose, Stat, system};
 use mooseng_trees::reach;
 use std::ffi::OsStr;
@@ -21,6 +23,35 @@ static HOLE: [u8; 64 << 10] = [0; _];
 /// Reads without a change of the atime, where the caller may.
 pub fn open(path: &Path) -> io::Result<Box<dyn OpenFile>> {
     system().open(path, Purpose::Peek)
+}
+
+/// A digest of a file's bytes, which is the same for holes and for zeros. It is not 0 for an empty
+/// file, because the ledger takes that for none.
+pub struct Sum(pub u64);
+
+impl Sum {
+    const EMPTY: Sum = Sum(1);
+
+    /// `at` is a multiple of [`PIECE`].
+    fn add(&mut self, at: u64, piece: &[u8]) {
+        if piece.chunks(HOLE.len()).any(|it| *it != HOLE[..it.len()]) {
+            self.0 ^= digest([at, crc32c(piece).into()].map(u64::to_le_bytes).as_flattened());
+        }
+    }
+
+    pub fn of_file(path: &Path, size: u64) -> io::Result<Sum> {
+        let file = open(path)?;
+        let mut sum = Sum::EMPTY;
+        let mut at = 0;
+        while at < size
+            && let Some(data) = file.next_data(at)?.filter(|it| *it < size)
+        {
+            at = data / PIECE * PIECE;
+            sum.add(at, &file.read(at, PIECE.min(size - at) as usize)?);
+            at += PIECE;
+        }
+        Ok(sum)
+    }
 }
 
 /// The next piece from `at` on that may have other bytes than zeros in the source.
@@ -59,13 +90,14 @@ impl Pass<'_> {
         file.write(at, bytes).map(|()| self.tally.counts.lock().bytes += bytes.len() as u64)
     }
 
-    /// Gives an empty file the source's bytes.
+    /// Gives an empty file the source's bytes. Returns their digest, unless some were cloned.
     pub fn fill(
         &self,
         (from, entry): (&dyn OpenFile, &Entry),
         to: &dyn OpenFile,
-    ) -> io::Result<()> {
+    ) -> io::Result<Option<Sum>> {
         let size = entry.found.size;
+        let mut sum = Some(Sum::EMPTY);
         let mut at = 0;
         let mut written_to = 0;
         while at < size {
@@ -84,8 +116,10 @@ impl Pass<'_> {
                     at += len;
                 }
                 self.tally.counts.lock().cloned_bytes += at - chunk.start;
+                sum = None;
             } else {
                 let piece = self.read(from, at, size)?;
+                sum.iter_mut().for_each(|it| it.add(at, &piece));
                 let zeros = Vec::from_iter(
                     piece
                         .chunks(HOLE.len())
@@ -105,7 +139,10 @@ impl Pass<'_> {
             }
             self.tally.progress.advance(at - before);
         }
-        if written_to < size { to.set_len(size) } else { Ok(()) }
+        if written_to < size {
+            to.set_len(size)?;
+        }
+        Ok(sum)
     }
 
     /// An earlier copy that has the bytes of this chunk, and where they begin there.

@@ -47,7 +47,7 @@ impl Pass<'_> {
                 is_empty &= deleted.map_err(|error| self.failed(&path, error)).unwrap_or(false);
             }
         } else if !begins(path.file_name().unwrap_or_default(), UNFINISHED) {
-            self.conflicts.vet((target, &is), None)?;
+            self.conflicts.vet_with_bytes((target, &is), None)?;
         }
         if is_empty {
             system().remove(target, is.is_dir())?;
@@ -94,7 +94,7 @@ impl Pass<'_> {
                 let delete = |()| self.delete(&path.join(&name), &target, device);
                 self.vet_source().and_then(delete).map(drop)
             } else {
-                Err(differs("only the target has it"))
+                Err(differs("only the target has it; --delete removes it unless it is a conflict"))
             };
             done.unwrap_or_else(|error| self.failed(&path.join(&name), error));
         }

@@ -29,7 +29,7 @@ pub enum Key {
     Linked(u64, u64),
     /// A chunk of MooseFS: a copy that has its bytes. `data` has the path.
     Chunk(u64),
-    /// An inode of the target: its `content` and `rights` as a pass has left them.
+    /// An inode of the target: its `content`, `rights` and `bytes` as a pass has left them.
     Left(u64),
     /// `ctime_ns` tells when the first pass began.
     Begun,
@@ -80,10 +80,13 @@ pub struct Record {
     /// A digest of the other attributes; none while a pass sets them.
     #[prost(fixed64, optional, tag = 9)]
     pub rights: Option<u64>,
+    /// A digest of the bytes, if a pass has written all of them.
+    #[prost(fixed64, optional, tag = 10)]
+    pub bytes: Option<u64>,
 }
 
-/// The number of an inode, and the digests of its content and of its rights. 0 stands for any rights.
-type Claim = [[u8; 8]; 3];
+/// The number of an inode, and its three digests. 0 stands for none.
+type Claim = [[u8; 8]; 4];
 
 /// The record of the passes from one source to one target.
 pub struct Ledger {
@@ -195,9 +198,9 @@ impl Ledger {
         claims.read_exact_at(start, &mut bytes)?;
         let mut new = BTreeMap::from([claims_up_to(end)]);
         for claim in bytes.as_chunks().0.as_chunks().0 {
-            let [copy, content, rights] = Claim::map(*claim, u64::from_le_bytes);
-            let rights = (rights != 0).then_some(rights);
-            new.insert(Key::Left(copy), Record { content, rights, ..Record::default() });
+            let [copy, content, rights, bytes] = Claim::map(*claim, u64::from_le_bytes);
+            let [rights, bytes] = [rights, bytes].map(|it| (it != 0).then_some(it));
+            new.insert(Key::Left(copy), Record { content, rights, bytes, ..Record::default() });
         }
         let file = self.file.lock();
         write(&file, &new)?;
@@ -208,13 +211,13 @@ impl Ledger {
         Ok(())
     }
 
-    /// Records at once that an inode of the target is the import's. It has no `rights` while these
-    /// change.
-    pub(crate) fn claim(&self, copy: u64, content: u64, rights: Option<u64>) -> io::Result<()> {
+    /// Records at once that an inode of the target is the import's.
+    pub(crate) fn claim(&self, copy: u64, left: Record) -> io::Result<()> {
         let mut claims = self.claims.lock();
-        self.put(Key::Left(copy), Record { content, rights, ..Record::default() });
+        let claim = [copy, left.content, left.rights.unwrap_or(0), left.bytes.unwrap_or(0)];
+        self.put(Key::Left(copy), left);
         let Some((file, len)) = &mut *claims else { return Ok(()) };
-        let claim: Claim = [copy, content, rights.unwrap_or(0)].map(u64::to_le_bytes);
+        let claim: Claim = claim.map(u64::to_le_bytes);
         file.write_at(*len, claim.as_flattened()).map_err(unwritten)?;
         *len += size_of::<Claim>() as u64;
         let (key, record) = claims_up_to(*len);

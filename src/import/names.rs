@@ -100,7 +100,7 @@ impl Pass<'_> {
             ));
         }
         if let Some(old) = old.as_ref().filter(|_| !is_right) {
-            self.conflicts.vet((&target, old), Some(&entry.found))?;
+            self.conflicts.vet_with_bytes((&target, old), Some(&entry.found))?;
         }
         let mut slot = None;
         for key in (0..).map(|nth| Key::Linked(entry.found.ino, nth)).take_while(|_| is_linked) {
@@ -196,6 +196,7 @@ impl Pass<'_> {
         let source = dir.source.path.join(&entry.name);
         let found = &entry.found;
         let from = found.is_file().then(|| content::open(&source)).transpose()?;
+        let mut sum = None;
         let is = if let Some(from) = from.as_deref() {
             // No other user can enter a new directory before it is finished, so the final mode
             // shows no bytes too early.
@@ -206,7 +207,7 @@ impl Pass<'_> {
             if let Some(class) = self.own_class(dir, entry) {
                 system().set_xattr(new, CLASS.as_bytes(), Some(class.as_bytes()))?;
             }
-            self.fill((from, entry), &*to)?;
+            sum = self.fill((from, entry), &*to)?;
             to.close().map(|()| is)?
         } else {
             if found.is_symlink() {
@@ -225,7 +226,7 @@ impl Pass<'_> {
             || vet_unchanged(&source, found),
             |from| attributes::vet_open(&*from, found),
         )?;
-        self.conflicts.claim(is.ino, found, &wanted)?;
+        self.conflicts.claim(is.ino, found, &wanted, sum.map(|it| it.0))?;
         self.record(found, is.ino, false);
         Ok(is.ino)
     }

@@ -211,9 +211,14 @@ impl Pass<'_> {
                 if may_delete && self.delete(&dir.path.join(&entry.name), &target, old.dev)? {
                     return Ok(None);
                 }
-                Err(differs(
-                    "the target has another kind of file there: move that away, or use --delete",
-                ))
+                Err(differs(match self.deletes() {
+                    true => {
+                        "the target has another kind of file there, which must stay: move it away"
+                    }
+                    false => {
+                        "the target has another kind of file there: move that away, or use --delete"
+                    }
+                }))
             }
             old => Ok(old),
         }

@@ -16,6 +16,8 @@ pub trait Progress: Sync {
     fn show_rate(&self, _names: u64, _bytes: u64) {}
     /// A line about a path from the top on. `word` is its kind, such as `failed`.
     fn list(&self, word: &str, path: &Path, text: &str);
+    /// A user has made or changed this name of the target, and it stays.
+    fn conflict(&self, path: &Path);
 }
 
 /// What a pass has done. This is the field `pass` of the command's JSON.
@@ -85,7 +87,7 @@ impl Tally<'_> {
         }
         if error.kind() == crate::conflicts::CONFLICT {
             self.counts.lock().conflicts += 1;
-            return self.list("conflict", path, "it was made or changed in the target, and stays");
+            return self.progress.conflict(path);
         }
         self.counts.lock().failed += 1;
         self.list(if error.kind() == InvalidData { "differs" } else { "failed" }, path, &error);

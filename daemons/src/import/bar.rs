@@ -14,15 +14,27 @@ const NAME_BYTES: u64 = 64 << 10;
 pub struct Bar<'a> {
     bar: ProgressBar,
     top: &'a Path,
+    target: &'a Path,
 }
 
-impl Bar<'_> {
+impl<'a> Bar<'a> {
     /// For a tree with about so many names and bytes; 0 if these are unknown.
-    pub fn new(top: &Path, names: u64, bytes: u64) -> Bar<'_> {
+    pub fn new(top: &'a Path, names: u64, bytes: u64) -> Bar<'a> {
         let template = if names == 0 { "{msg}" } else { "{bar:20} {percent}%  {msg}  {eta} left" };
         let style = ProgressStyle::with_template(template).expect("a valid template");
         let bar = ProgressBar::new(bytes.saturating_add(names * NAME_BYTES)).with_style(style);
-        Bar { bar, top }
+        Bar { bar, top, target: top }
+    }
+
+    /// The bar of a pass, which lists conflicts by their paths in this target.
+    pub fn with_target(self, target: &'a Path) -> Bar<'a> {
+        Bar { target, ..self }
+    }
+
+    fn print(&self, word: &str, path: &Path, text: &str) {
+        let path = out::path(path.as_os_str().as_bytes());
+        let line = format!("{word}: {path}: {}\n", out::plain(text));
+        let _ = self.bar.suspend(|| io::stderr().write_all(line.as_bytes()));
     }
 }
 
@@ -42,8 +54,11 @@ impl Progress for Bar<'_> {
     }
 
     fn list(&self, word: &str, path: &Path, text: &str) {
-        let path = out::path(self.top.join(path).as_os_str().as_bytes());
-        let line = format!("{word}: {path}: {}\n", out::plain(text));
-        let _ = self.bar.suspend(|| io::stderr().write_all(line.as_bytes()));
+        self.print(word, &self.top.join(path), text);
+    }
+
+    fn conflict(&self, path: &Path) {
+        let text = "it was made or changed in the target, and stays";
+        self.print("conflict", &self.target.join(path), text);
     }
 }

@@ -192,6 +192,12 @@ fn open_ledger(args: &Args, source: &Source, target: &Path) -> Result<Ledger, Fa
         .clone()
         .or_else(usual)
         .ok_or_else(|| Fail::usage("this user has no home: name a directory with --state"))?;
+    let real = system().real(&dir);
+    let is_in = |top| real.strip_prefix(top).is_ok_and(|rest| !source.excluded.covers(rest));
+    if args.r#move && is_in(&*source.real) || args.delete && is_in(target) {
+        let why = "this pass would remove its own record: choose another --state, or --exclude it";
+        return Err(Fail::at(&dir, why));
+    }
     let id = || {
         io::Result::Ok(format!(
             "{:?}",
@@ -327,9 +333,9 @@ pub(crate) fn run(locator: &Locator, json: bool, args: &Args) -> Result<(), Fail
         wait(plan.prepare(locator, &target))?;
         save(&plan).map_err(of_target)?;
     }
-    let counts = import
-        .pass(&plan, &clock, &Bar::new(&args.source, plan.names, plan.bytes), is_moved)
-        .map_err(of_target)?;
+    let bar = Bar::new(&args.source, plan.names, plan.bytes).with_target(&args.target);
+    let counts = import.pass(&plan, &clock, &bar, is_moved).map_err(of_target)?;
+    drop(bar);
     if !(plan.is_carried_out || args.verify) && counts.stopped.is_none() && args.part.0 == 1 {
         wait(plan.conclude(locator, &target))?;
         plan.is_carried_out = true;
@@ -370,7 +376,7 @@ fn verdict(args: &Args, counts: &Counts) -> Result<(), Fail> {
         ),
         None if failed + changed == 0 => return Ok(()),
         None if args.verify => format!(
-            "{} names differ or cannot be read: remove their copies, and import again",
+            "{} names differ or cannot be read: import again with --exact",
             failed + changed
         ),
         None => format!(

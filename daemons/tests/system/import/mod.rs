@@ -105,8 +105,10 @@ cmp source/c/5 witness/new/c/5; test "$(ls witness/new/a/b | xargs)" = '4 own'
 test "$(cat witness/new/a/{1,2,b/4,b/own} | grep -ac work)" = 4; test "$(stat -c %a witness/new/a{,/3} | xargs)" = '700 600'
 import source ours/new --delete --exclude /a
 import source ours/new --delete --force; diff <(list source) <(list witness/new)
-echo work >> witness/new/c/6; rm -r state; fails 'conflict: source/c/6' source ours/new
-fails 'source/c/6' source ours/new --move; test -e source/c/6; grep -q work witness/new/c/6"#;
+echo LATER > witness/new/c/5; touch -r source/c/5 witness/new/c/5
+fails 'conflict: ours/new/c/5' source ours/new --exact; grep -q LATER witness/new/c/5
+echo work >> witness/new/c/6; rm -r state; fails 'conflict: ours/new/c/6' source ours/new
+fails 'ours/new/c/6' source ours/new --move; test -e source/c/6; grep -q work witness/new/c/6"#;
     run("conflicts", lines);
 }
 

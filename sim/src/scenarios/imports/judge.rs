@@ -160,13 +160,11 @@ impl Judge {
         }
         let compares_all = pass.options.exact || matches!(manner, Manner::Verify | Manner::Move);
         for (path, file) in &self.source {
-            // Other passes do not look at the extended attributes of a recorded copy.
+            // Other passes see of a user's work on a recorded copy only what stat(2) shows.
+            let shown = |it: &File| (it.state.content.0, it.state.mtime_ns, it.state.mode);
             let is_equal = |copy: &File| {
                 copy.state == file.state
-                    || self.has_users
-                        && !compares_all
-                        && version(copy) == version(file)
-                        && copy.state.mode == file.state.mode
+                    || self.has_users && !compares_all && shown(copy) == shown(file)
             };
             if !target.get(path).is_some_and(is_equal) {
                 wrong(pass, format!("{path} is {file:?}, and its copy {:?}", target.get(path)));

@@ -106,6 +106,10 @@ impl Progress for Lines {
     fn list(&self, word: &str, path: &Path, text: &str) {
         self.0.lock().push(format!("{word}: {}: {text}", path.display()));
     }
+
+    fn conflict(&self, path: &Path) {
+        self.list("conflict", path, "it stays");
+    }
 }
 
 /// What outlives the import's machine.
@@ -165,13 +169,13 @@ async fn boot(machine: Machine, kept: Arc<Mutex<Option<Story>>>, switch: Arc<Not
     }
     let mut rng = machine.rng("habits");
     let moves_from = rng.range(0, 20) as u32;
-    let users_from = rng.range(1, 14) as u32;
+    let users_from = rng.range(1, 10) as u32;
     while story.passes < PASSES {
         let mut rng = machine.rng(&format!("pass {}", story.passes));
         for _ in 0..if story.passes == 0 { 14 } else { rng.below(5) } {
             machine.context.say(&old.change(&mut rng).await);
         }
-        for _ in 0..if story.passes >= users_from { rng.below(3) } else { 0 } {
+        for _ in 0..if story.passes >= users_from { rng.below(5) } else { 0 } {
             machine.context.say(&new.change(&mut rng).await);
             story.judge.target_has_changed(new.tree().await);
         }

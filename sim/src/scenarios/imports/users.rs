@@ -59,6 +59,7 @@ impl User {
             3 => (format!("link as {other}"), process.link(&path, &other).await),
             4 => ("chmod".to_owned(), process.chmod(&path, rng.range(0o700, 0o777) as u32).await),
             5 => ("setxattr".to_owned(), process.setxattr(&path, XATTR, &noise(rng, 4)).await),
+            6 => ("patch".to_owned(), self.patch(&path, rng).await),
             _ => ("write".to_owned(), self.write(&path, rng).await),
         };
         calm(self.kernel.client().write_back_all().await);
@@ -72,6 +73,15 @@ impl User {
         let size = *rng.pick(&SIZES);
         calm(self.process.write(fd, &noise(rng, size)).await);
         self.process.close(fd).await
+    }
+
+    /// Changes bytes, and keeps the size and the mtime.
+    async fn patch(&mut self, path: &str, rng: &mut Rng) -> Result<(), Errno> {
+        let before = self.process.stat(path).await?;
+        let fd = self.process.open(path, O_WRONLY).await?;
+        calm(self.process.write(fd, &noise(rng, SIZES[0])).await);
+        self.process.close(fd).await?;
+        self.process.utimens(path, Some(before.mtime_ns)).await
     }
 
     /// Reads all files, when they are durable.
