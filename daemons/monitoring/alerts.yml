@@ -86,7 +86,7 @@ groups:
         expr: max without (instance) (mooseng_cluster_problems{check="disk_slow"}) > 0
         for: 15s
         labels: { severity: warning }
-        annotations: { summary: "A disk has needed more than half a second for each call during several probes. `mooseng health` names the remedy." }
+        annotations: { summary: "A disk has needed more than half a second for each of several probes. `mooseng health` names the remedy." }
       - alert: MooseNGDiskOutOfInodes
         expr: max without (instance) (mooseng_cluster_problems{check="disk_out_of_inodes"}) > 0
         for: 15s

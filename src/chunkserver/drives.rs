@@ -42,7 +42,7 @@ pub(super) struct State {
     /// These are from the last probe.
     pub latency_us: Option<u64>,
     pub errors: u64,
-    /// How many probes in a row have found the disk's calls slow.
+    /// How many probes in a row were slow.
     pub slow_probes: u32,
     pub stored_bytes: u64,
     /// While the disk is being drained: the last replica that a heartbeat has named.
@@ -149,7 +149,7 @@ impl Drives {
     /// A disk for a new replica, chosen at random, weighted by free space. The choice is among the
     /// sound disks of the kind that answer promptly and have `wanted` bytes free. Failing that it is
     /// among those with that much room, then among other kinds unless the wish is strict, and then
-    /// in the same order among those with any room.
+    /// in the same order among those with any room. Each of these steps prefers sound disks.
     ///
     /// A replica that leaves the disk `from` goes to the emptiest one instead.
     fn with_room(
@@ -178,6 +178,9 @@ impl Drives {
                     && (!needs_kind || is_kind(it))
                     && (!needs_prompt || it.is_sound() && !it.store().lags())
             });
+            if some.iter().any(|(it, _)| it.is_sound()) {
+                some.retain(|(it, _)| it.is_sound());
+            }
             // In units of 1 MiB, so that the sum cannot overflow.
             let sum: u64 = some.iter().map(|(_, free)| free.div_ceil(1 << 20)).sum();
             if sum == 0 {

@@ -63,9 +63,7 @@ impl Drive {
 
     fn note_probe(&self) {
         let state = &mut self.state.lock();
-        let latency = self.store().take_latency();
-        state.latency_us = Some(latency.as_micros() as u64);
-        state.slow_probes = if latency > SLOW { state.slow_probes.saturating_add(1) } else { 0 };
+        state.latency_us = Some(self.store().take_latency().as_micros() as u64);
         state.errors = state.record.errors + self.store().errors();
     }
 }
@@ -77,7 +75,12 @@ pub(super) async fn run(drive: Arc<Drive>, period: Duration) {
         tokio::time::sleep(period).await;
         let probed = drive.clone();
         let probe = move || (probed.store().begin_call(), probed.probe(after, number));
+        let began = seam::now();
         after = seam::blocking(probe).await.1;
         drive.note_probe();
+        // The mean of all calls would hide a slow disk behind those that its cache answers.
+        let is_slow = seam::now().since(began) > SLOW;
+        let state = &mut drive.state.lock();
+        state.slow_probes = if is_slow { state.slow_probes.saturating_add(1) } else { 0 };
     }
 }

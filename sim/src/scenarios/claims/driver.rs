@@ -19,6 +19,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 pub(super) const DEADLINE: Duration = Duration::from_secs(1);
+/// The leader may work so long on a call whose caller has left, because it waits for mounts.
+const UNSURE_NS: u64 = 6_000_000_000;
 /// A driver has at most so many volumes in use.
 const CLAIMS_MAX: usize = 3;
 
@@ -110,6 +112,9 @@ impl Driver {
                 &pb::AdminCall { call: Some(call), ..Default::default() },
             )
             .await;
+        if answer.is_none() {
+            self.claims.unsure_until_ns.store(trace::now_ns() + UNSURE_NS, Relaxed);
+        }
         self.context.did(began_ns, &what, answer.as_ref().map_or("no answer", |it| &it.message));
         answer
     }

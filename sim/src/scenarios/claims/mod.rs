@@ -41,7 +41,7 @@ use mooseng_core::seam::{self, Mutex};
 use mooseng_namespace::tables::{Loans, Refs, Unready};
 use mooseng_tables::Read;
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -73,6 +73,8 @@ pub struct Claims {
     cluster: Cluster,
     truth: Truth,
     manager: OnceLock<Credential>,
+    /// Until this time a call that has got no answer may still take effect, nanoseconds.
+    unsure_until_ns: AtomicU64,
     /// The drivers are to stop, and these have.
     pub stops: AtomicBool,
     pub stopped: Mutex<BTreeSet<String>>,
@@ -155,6 +157,7 @@ impl Claims {
             cluster: cluster.clone(),
             truth: truth.clone(),
             manager,
+            unsure_until_ns: AtomicU64::new(0),
             stops,
             stopped,
         })
@@ -213,6 +216,10 @@ impl Claims {
     /// Waits for the end of all clones and removals. A clone whose source has gone, or that a quota
     /// refuses, is removed.
     pub async fn come_to_rest(&self) {
+        if let Some(left_ns) = self.unsure_until_ns.load(Relaxed).checked_sub(trace::now_ns()) {
+            mooseng_core::mark!("audit waits for a call without an answer");
+            tokio::time::sleep(Duration::from_nanos(left_ns)).await;
+        }
         self.until_done(|claim| {
             let now = &self.truth.model().now;
             let filling = claim.row.filling.unwrap_or_default();

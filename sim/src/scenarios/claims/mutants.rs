@@ -13,6 +13,6 @@ pub(super) const ALL: &[Planted] = planted! {
         "a manager can clone a volume outside of its own";
     POD_GOES_BEFORE_ITS_FILES in [drained_nodes 20]:
         "a pod counts as gone while its closed files are only in its node's memory";
-    EVICTED_MOUNT_GETS_PODS in [drained_nodes 40]:
+    EVICTED_MOUNT_GETS_PODS in [drained_nodes 20]:
         "a node that has lost a ReadWriteOnce claim gives new pods its useless mount";
 };

@@ -37,7 +37,12 @@ async fn run(seed: u64) {
     let spare = u32::from(seed % 4 != 3);
     let plan =
         CalmDay::new(seed).chunkservers(data + 1 + spare).server_disks(disks).layout(data, 1);
-    let day = stage::begin(plan.options(), seed.is_multiple_of(3), Arc::new(|_, _| {})).await;
+    let day = stage::begin(
+        plan.clocks_off_ms(1_000).options(),
+        seed.is_multiple_of(3),
+        Arc::new(|_, _| {}),
+    )
+    .await;
     stage::make(&day, "f", FILES).await;
     let victim = stage::fullest(&day).await;
     match seed % 4 {

@@ -42,8 +42,18 @@ impl Stage {
                 ..Default::default()
             })
         };
+        let is_unrecorded = rng.fork("unrecorded").chance(1, 6) && !world.frames.is_quiet();
+        if is_unrecorded {
+            trace::say(trace::Kind::Disk, name, "its first disk goes read-only until a restart");
+            world.disks(name)[0].set_faults(|faults| faults.read_only = true);
+        }
         self.insist(call(Change::Remove(id))).await;
         world.swap_disk(name, 1, SimDisk::new("new", DISK_BYTES, world.options.seed));
+        if is_unrecorded {
+            world.kill(name);
+            world.disks(name)[0].set_faults(|faults| faults.read_only = false);
+            world.restart(name).await;
+        }
         while let Err(why) = self.ask(call(Change::Add(mount_point(1)))).await {
             trace::line("world", &format!("the administrator tries again: {why}"));
             // A server without a working disk cannot record a removal, and forgets it at a restart.

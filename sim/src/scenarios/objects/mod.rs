@@ -23,7 +23,7 @@ use crate::oracles::log::Log;
 use crate::oracles::truth::objects::BUCKET;
 use crate::oracles::truth::{ROOT, Truth};
 use crate::rng::Rng;
-use crate::world::damage::damage;
+use crate::world::damage::{damage, victims};
 use crate::world::inject::{Budget, chaos};
 use crate::world::{NodeContext, Options, World};
 use crate::{plan, stats, trace};
@@ -213,6 +213,22 @@ impl Process {
     }
 }
 
+/// For the first writes only those chunkservers run that may lose data. A short write then gets
+/// fewer copies than its class wants.
+async fn leave_only_victims(world: &Arc<World>) {
+    let mut others = world.names(crate::world::Role::Chunkserver);
+    others.retain(|name| !victims(world).contains(name));
+    others.iter().for_each(|name| world.kill(name));
+    tokio::time::sleep(world.limits().server_suspect * 2).await;
+    let world = world.clone();
+    seam::spawn(async move {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        for name in others {
+            world.restart(&name).await;
+        }
+    });
+}
+
 async fn run(seed: u64) {
     let drawn = damage_chaos::options(seed);
     let mut rng = Rng::new(seed).fork("objects");
@@ -231,6 +247,9 @@ async fn run(seed: u64) {
     }
     day.form().await;
     masters_know_rules(&day).await;
+    if victims(world).len() > 1 && rng.fork("few servers").chance(1, 4) {
+        leave_only_victims(world).await;
+    }
     let users = Users::new(world, &truth);
     let time = Duration::from_millis(chaos_ms);
     (1..=4).for_each(|number| users.add(number));

@@ -57,7 +57,7 @@ checks! {
     class_too_wide, Warning, "Too few chunkservers serve for new files of another class than the default.";
     disk_failed, Warning, "A disk of a chunkserver has failed, is missing or does not answer.";
     disk_ailing, Warning, "A disk still takes writes, but has damaged many replicas.";
-    disk_slow, Warning, "A disk has needed more than half a second for each call during several probes.";
+    disk_slow, Warning, "A disk has needed more than half a second for each of several probes.";
     disk_out_of_inodes, Warning, "The file system of a disk has no inodes left for new replicas.";
     server_full, Warning, "No disk of a chunkserver has room for new replicas.";
     kind_full, Warning, "Too few chunkservers have room on the kind of disk that a class wants.";

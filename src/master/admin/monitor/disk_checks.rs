@@ -77,7 +77,7 @@ pub(super) fn disk_ailing(status: &StatusReply, _: &Limits) -> Vec<Found> {
 
 pub(super) fn disk_slow(status: &StatusReply, _: &Limits) -> Vec<Found> {
     of_disks(status, |server, disk| {
-        let text = format!("needs {} ms for each call", disk.latency_us? / 1000);
+        let text = "is slow: it needs more than half a second to sync one block".to_owned();
         (disk.is_slow && !disk.failed).then(|| (text, retirement(server, disk)))
     })
 }
