@@ -108,7 +108,7 @@ import source ours/new --delete --force; diff <(list source) <(list witness/new)
 echo LATER > witness/new/c/5; touch -r source/c/5 witness/new/c/5
 fails 'conflict: ours/new/c/5' source ours/new --exact; grep -q LATER witness/new/c/5
 echo work >> witness/new/c/6; rm -r state; fails 'conflict: ours/new/c/6' source ours/new
-fails 'ours/new/c/6' source ours/new --move; test -e source/c/6; grep -q work witness/new/c/6"#;
+fails 'source/c/6' source ours/new --move; test -e source/c/6; grep -q work witness/new/c/6"#;
     run("conflicts", lines);
 }
 
