@@ -109,7 +109,7 @@ pub struct BankArgs {
     /// bug.
     #[arg(long, conflicts_with = "no_asserts")]
     oracles_alone: bool,
-    /// Seeds after which a hunt gives up.
+    /// Seeds after which a hunt gives up, unless its bug is known to need more.
     #[arg(long, default_value_t = 100)]
     seeds: u64,
     /// Keep finished hunts in this file, and continue from there.

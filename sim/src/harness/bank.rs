@@ -48,7 +48,7 @@ impl Asserts {
 pub struct Settings {
     /// Hunts for each bug in each scenario, each with other seeds.
     pub detections: u64,
-    /// Seeds after which a hunt gives up.
+    /// Seeds after which a hunt gives up, unless its bug is known to need more.
     pub seeds_max: u64,
     /// Whether the library's own assertions are on.
     pub asserts: Asserts,
@@ -73,7 +73,7 @@ impl Settings {
             Asserts::On | Asserts::OnAndOff => "in each of its scenarios",
         };
         format!(
-            "Each bug is hunted {scenarios}: {hunts} hunts from seeds {STRIDE} apart, at most {seeds} seeds each, \
+            "Each bug is hunted {scenarios}: {hunts} hunts from seeds {STRIDE} apart, at most {seeds} seeds each or as many as the bug names, \
              with the library's own assertions {asserts}.\n"
         )
     }
@@ -162,7 +162,9 @@ fn hunt_all(chosen: &[&Mutant], settings: &Settings) -> Result<Vec<Row>, String>
     }
     let runs_of = |id: &HuntId| {
         let start = 1 + id.number * STRIDE;
-        runs(&id.scenario, start..start + settings.seeds_max, id.no_asserts)
+        let stated = chosen.iter().find(|it| it.bug == id.bug && it.scenario == id.scenario);
+        let seeds = settings.seeds_max.max(stated.map_or(0, |it| it.seeds));
+        runs(&id.scenario, start..start + seeds, id.no_asserts)
     };
     let most = format!("at most {} seeds", settings.seeds_max);
     let hunts = carry_out(&wanted, runs_of, settings.state.as_deref(), &most)?;
