@@ -162,6 +162,8 @@ impl Kernel {
         self.dawdle().await;
         if let Some(way_back) = way_back {
             new.take_in(&all);
+            let lifetime_ms = *self.rng.lock().pick(&[0, 5, 50]);
+            tokio::time::sleep(Duration::from_millis(lifetime_ms)).await;
             drop((new, to));
             to = way_back.await;
             new = frontend(&to, self.connection.ttl, &self.cache, self.is_old);

@@ -99,6 +99,8 @@ pub struct Kernel {
     pub release_late_ms: AtomicU64,
     /// The mount's thread that has dropped pages sometimes runs late too.
     pub drops_late: AtomicBool,
+    /// If not 0, the next thread that renews a name runs so late, milliseconds.
+    pub next_late_ms: AtomicU64,
 }
 
 impl Kernel {
@@ -121,6 +123,7 @@ impl Kernel {
             watch: OnceLock::new(),
             release_late_ms: AtomicU64::new(0),
             drops_late: AtomicBool::new(false),
+            next_late_ms: AtomicU64::new(0),
         });
         kernel.cache.kernel.get_or_init(|| Arc::downgrade(&kernel));
         kernel

@@ -11,6 +11,8 @@ use mooseng_core::ids::InodeId;
 use mooseng_core::pb::FileKind;
 use mooseng_core::seam::now;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 /// Most symbolic links that a path may lead through.
 const LINKS_MAX: u32 = 40;
@@ -167,6 +169,9 @@ impl Kernel {
         let asked = self.cache.version();
         match self.ask_name(thread, dir.ino, name).await {
             Ok(found) if found.attr.inode == inode.ino.get() => {
+                if let late_ms @ 1.. = self.next_late_ms.swap(0, Relaxed) {
+                    tokio::time::sleep(Duration::from_millis(late_ms)).await;
+                }
                 inode.state().lookups += 1;
                 self.cache.learn(&inode, &found, asked).await;
                 self.cache.renew_entry(dir.ino, name, inode.ino, found.ttl);

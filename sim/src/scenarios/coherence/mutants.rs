@@ -163,7 +163,9 @@ pub(super) const ALL: &[Planted] = planted! {
         "other mounts get no notice of the file that a rename has replaced";
     HOLD_KEEPS_NAMES_INSIDE in [share_races 8]:
         "other mounts keep the names in a directory whose lease a mount takes";
-    LATE_ANSWER_RENEWS_NAME in [share_races 100]:
+    UNCONFIRMED_SUCCESSOR_ACTS in [failed_takeovers 20]:
+        "a successor uses the session before it has confirmed the handover, so there is no way back";
+    LATE_ANSWER_RENEWS_NAME in [share_races 6]:
         "a name expires in the kernel before a late thread has applied the answer that renews it";
     EARLY_ANSWER_BEFORE_HOLD_SETTLED in [share_races 8]:
         "a mount answers early before the others know that it holds the directory";

@@ -13,7 +13,7 @@ use crate::cluster::full::Cluster;
 use crate::harness::Scenario;
 use crate::oracles::namespace::Namespace;
 use crate::plan::FaultClass;
-use crate::rng::Rng;
+use crate::rng::{Ratio, Rng};
 use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
 use crate::stats;
 use crate::world::{Role, World};
@@ -75,6 +75,10 @@ async fn run(seed: u64, masters: u32) {
     let day = calm.drawn_clients().drawn_limits().prepare();
     let Day { world, cluster, steps } = &day;
     let (oracle, _) = Namespace::watch(world, cluster);
+    if masters == 1 {
+        // Otherwise the master has applied its log again before the first client is back.
+        plan::choose_point("raft: entries applied late", Ratio::ALWAYS);
+    }
     day.form().await;
     for number in 1..=WRITERS + READERS {
         day.program(number, move |machine| uses_names(machine, number > WRITERS));

@@ -11,7 +11,7 @@ pub(super) const ALL: &[Planted] = planted! {
         "the client drops dirty bytes after a failed write-back";
     FSYNC_HIDES_FAILED_WRITEBACK in [error_reporting 8]:
         "fsync succeeds after a failed write-back";
-    FSYNC_RETURNS_BEFORE_COMMIT in [fsync_errors 4, cluster_chaos 60]:
+    FSYNC_RETURNS_BEFORE_COMMIT in [cluster_chaos 60]:
         "fsync returns before the extents are committed";
     APPENDS_CONFIRMED_AFTER_RESTART in [servers_fail 10]:
         "a restarted chunkserver confirms appends of its earlier start";

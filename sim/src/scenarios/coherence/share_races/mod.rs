@@ -71,7 +71,7 @@ async fn plays(machine: Machine, turns: Arc<Barrier>, empties_log: bool) -> Arc<
     let p = kernel.process();
     let q = kernel.process();
     let world = machine.world();
-    let mount = Mount { p, q, is_old: kernel.is_old(), world, rng, story: "" };
+    let mount = Mount { p, q, kernel: kernel.clone(), world, rng, story: "" };
     let mut stage = Stage { is_a: machine.context.name == A, turns, mount };
     if empties_log {
         kernel.drops_late.store(true, std::sync::atomic::Ordering::Relaxed);
@@ -88,7 +88,7 @@ async fn plays(machine: Machine, turns: Arc<Barrier>, empties_log: bool) -> Arc<
 struct Mount {
     p: Process,
     q: Process,
-    is_old: bool,
+    kernel: Arc<Kernel>,
     world: Arc<World>,
     rng: Rng,
     story: &'static str,

@@ -8,6 +8,7 @@ use crate::scenarios::support::calm_day::{Machine, silence};
 use crate::scenarios::support::files::calm;
 use crate::{plan, trace};
 use mooseng_core::errno::Errno;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// After this time a mount no longer counts an inode as busy or contended, milliseconds.
 const CALM_MS: u64 = 2_100;
@@ -50,7 +51,7 @@ async fn list_open(mount: &Mount, fd: Fd) -> Vec<String> {
 
 /// A kernel before Linux 6.2 keeps a removed name for a second.
 async fn misses(mount: &Mount, name: &str) {
-    if mount.is_old {
+    if mount.kernel.is_old() {
         pause(1_100).await;
     }
     mount.sees(mount.p.stat(name).await.err(), Some(Errno::ENOENT));
@@ -209,29 +210,24 @@ async fn held_before_known(s: &mut Stage) {
 /// A late thread renews a name after the notice of a lease has expired it.
 async fn looked_up_during_lease(s: &mut Stage) {
     s.begin("looked up during a lease").await;
-    let names: Vec<String> = (0..24).map(|number| number.to_string()).collect();
-    for name in &names {
-        s.a(async |a| calm(a.p.symlink("target", name).await)).await;
-    }
     furnish(s).await;
+    // A first lease expires the name in B's kernel, and B's lookup ends that lease.
     s.a(async |a| asks_for_lease(a).await).await;
-    for name in &names {
-        s.b(async |b| _ = b.p.lstat("absent").await).await;
-        pause(250).await;
-        let holds = async |a: &mut Mount| {
-            pause(a.rng.range(4, 24)).await;
-            asks_for_lease(a).await;
-        };
-        s.both(holds, async |b| _ = calm(b.p.lstat(name).await)).await;
-        pause(250).await;
-    }
-    for name in &names {
-        s.a(async |a| calm(a.p.rename(name, &format!("new {name}")).await)).await;
-    }
-    pause(if s.mount.is_old { 1_100 } else { 0 }).await;
-    for name in &names {
-        s.b(async |b| b.sees(b.p.lstat(name).await.err(), Some(Errno::ENOENT))).await;
-    }
+    pause(250).await;
+    s.b(async |b| _ = b.p.lstat("absent").await).await;
+    pause(CALM_MS * 3).await;
+    s.b(async |b| _ = b.p.lstat("absent").await).await;
+    let holds = async |a: &mut Mount| {
+        pause(20).await;
+        asks_for_lease(a).await;
+    };
+    let looks_up = async |b: &mut Mount| {
+        b.kernel.next_late_ms.store(150, Relaxed);
+        calm(b.p.lstat("a").await);
+    };
+    s.both(holds, looks_up).await;
+    s.a(async |a| calm(a.p.rename("a", "c").await)).await;
+    s.b(async |b| misses(b, "a").await).await;
 }
 
 /// An earlier change has ended B's share of the directory's state, but not of its names.
