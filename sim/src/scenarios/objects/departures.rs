@@ -3,7 +3,9 @@
 
 use super::Process;
 use crate::oracles::truth::objects::Version;
+use crate::plan::{self, FaultClass};
 use crate::rng::Rng;
+use crate::world::Role;
 use crate::{stats, trace};
 use bytes::Bytes;
 use std::task::Poll;
@@ -34,6 +36,22 @@ pub async fn give_up<T>(rng: &mut Rng, call: impl Future<Output = T>) -> Option<
     let ended = ended.ok().flatten();
     stats::add(GIVEN_UP, ended.is_none().into());
     ended
+}
+
+/// The usual reason why a client leaves: its gateway loses the masters or the chunkservers for a
+/// while.
+pub(super) fn cut_off(process: &Process, rng: &mut Rng) {
+    let world = process.users.world.clone();
+    if !world.frames.is_quiet() && plan::strikes(FaultClass::Partition) {
+        let gateway = [process.context.name.clone()];
+        let servers = world.names(*rng.pick(&[Role::Master, Role::Chunkserver]));
+        world.cut(&gateway, &servers);
+        let time = Duration::from_millis(rng.range(1_500, 2_500));
+        mooseng_core::seam::spawn(async move {
+            tokio::time::sleep(time).await;
+            world.join(&gateway, &servers);
+        });
+    }
 }
 
 /// A write of an object whose client has left.

@@ -1,7 +1,7 @@
 //! The requests that a gateway gets, each compared with the states that the bucket has had
 //! meanwhile.
 
-use super::departures::give_up;
+use super::departures::{cut_off, give_up};
 use super::{KEYS, Process, STORED};
 use crate::oracles::truth::objects::{BUCKET, Version};
 use crate::rng::Rng;
@@ -54,7 +54,11 @@ pub(super) async fn run(process: &Process) {
         let (what, done) = match rng.below(20) {
             _ if gateway.now() == 0 => ("begin", gateway.begin().await),
             _ if process.departs(&rng) => ("give up", gateway.abandon(&mut rng, key).await),
-            0..9 => ("write", gateway.write(&mut rng, key).await),
+            0..2 => {
+                let target = *rng.pick(&KEYS);
+                ("copy", gateway.write(&mut rng, target, Some(key)).await)
+            }
+            2..9 => ("write", gateway.write(&mut rng, key, None).await),
             9..11 => ("delete", gateway.delete(&mut rng, key).await),
             11..17 => ("get", gateway.get(key, rng.below(40)).await.map(drop)),
             _ => ("list", gateway.list_any(&mut rng).await),
@@ -249,15 +253,22 @@ impl Gateway<'_> {
                 _ => self.bucket.put(key, bytes.clone(), About::default(), any).await.map(drop),
             }
         };
-        let ended = give_up(rng, request).await;
+        let mut request = Box::pin(request);
+        let mut ended = give_up(rng, &mut request).await;
+        // The other gateway stays, and writes what the abandoned request must not replace.
+        if ended.is_none() && self.process.context.name == "c1" {
+            cut_off(self.process, rng);
+            ended = tokio::time::timeout(Duration::from_millis(50), &mut request).await.ok();
+        }
+        drop(request);
         if ended.is_none() {
             self.process.users.departures.lock().abandon(key, bytes, from);
         }
         ended.unwrap_or(Ok(())).or_else(|error| self.refused(key, &Demand::default(), error))
     }
 
-    /// Puts, copies or uploads an object.
-    async fn write(&self, rng: &mut Rng, key: &str) -> Result<()> {
+    /// Puts, copies or uploads an object. With a `source` it copies.
+    async fn write(&self, rng: &mut Rng, key: &str, source: Option<&str>) -> Result<()> {
         let demand = self.draw_demand(rng, key).await?;
         let from = self.now();
         let began_ns = trace::now_ns();
@@ -268,10 +279,11 @@ impl Gateway<'_> {
         let mut is_unique = len > 0;
         // A folder stays the same inode, and so does a file that is copied to itself.
         let mut keeps_inode = len == 0;
-        let stored = match rng.below(5) {
+        let stored = match source.map_or_else(|| rng.below(5), |_| 1) {
             0 if len > 0 => self.upload(rng, key, &bytes, condition).await,
             1 if len > 0 => {
                 let other = if rng.chance(1, 2) { key } else { *rng.pick(&KEYS) };
+                let other = source.unwrap_or(other);
                 let Some((mut source, content)) = self.get(other, 20).await? else { return Ok(()) };
                 bytes = content;
                 is_unique = false;

@@ -22,7 +22,7 @@ use crate::oracles::liveness::{CONVERGED, within};
 use crate::oracles::log::Log;
 use crate::oracles::truth::objects::BUCKET;
 use crate::oracles::truth::{ROOT, Truth};
-use crate::rng::Rng;
+use crate::rng::{Ratio, Rng};
 use crate::world::damage::{damage, victims};
 use crate::world::inject::{Budget, chaos};
 use crate::world::{NodeContext, Options, World};
@@ -57,11 +57,20 @@ const SCENARIO: Scenario = Scenario {
         departures::GIVEN_UP,
         "abandoned objects stored",
     ],
-    run: |seed| Box::pin(run(seed)),
+    run: |seed| Box::pin(run(seed, false)),
+};
+
+const ABANDONED: Scenario = Scenario {
+    name: "abandoned_writes",
+    about: "the same for longer, while callers give calls up and only one gateway's links fail",
+    seeds: 2,
+    must_count: &[STORED, departures::GIVEN_UP],
+    run: |seed| Box::pin(run(seed, true)),
+    ..SCENARIO
 };
 
 pub(super) static SUBJECT: Subject =
-    Subject { scenarios: &[SCENARIO], planted: mutants::ALL, shares: &[] };
+    Subject { scenarios: &[SCENARIO, ABANDONED], planted: mutants::ALL, shares: &[] };
 
 /// `-` and `.` sort before the slash, and `0` after it.
 const KEYS: [&str; 11] =
@@ -76,7 +85,7 @@ pub struct Users {
     acknowledged: Mutex<BTreeMap<String, usize>>,
     /// For a key: an inode that a mount's program has given it, and that mount's host.
     renamed: Mutex<BTreeMap<&'static str, (u64, String)>>,
-    has_departures: bool,
+    has_departures: AtomicBool,
     departures: Mutex<Departures>,
     /// The programs are to stop, and these have.
     pub stops: AtomicBool,
@@ -99,7 +108,7 @@ impl Users {
             truth: truth.clone(),
             acknowledged,
             renamed,
-            has_departures: world.rng("departures").chance(1, 2),
+            has_departures: world.rng("departures").chance(1, 2).into(),
             departures: Mutex::default(),
             stops,
             stopped,
@@ -198,7 +207,7 @@ impl Process {
 
     /// Draws whether the next step gives a call up.
     fn departs(&self, rng: &Rng) -> bool {
-        self.users.has_departures && rng.fork("departs").chance(1, 3)
+        self.users.has_departures.load(Relaxed) && rng.fork("departs").chance(1, 3)
     }
 
     fn demand(&self, holds: bool, key: &str, what: &str) {
@@ -229,7 +238,7 @@ async fn leave_only_victims(world: &Arc<World>) {
     });
 }
 
-async fn run(seed: u64) {
+async fn run(seed: u64, only_departures: bool) {
     let drawn = damage_chaos::options(seed);
     let mut rng = Rng::new(seed).fork("objects");
     let trash_s = *rng.pick(&[0, 600]);
@@ -242,8 +251,13 @@ async fn run(seed: u64) {
     let log = Log::watch(world, cluster);
     world.frames.watch(truth.clone());
     cluster.appliers.add(Arc::new(truth.clone()));
-    if rng.chance(1, 2) {
+    if rng.chance(1, 2) && !only_departures {
         plan::shrink_sizes();
+    } else {
+        plan::choose_point(
+            "size: mooseng_client::ops::names::objects::COMMIT_WINDOW",
+            Ratio::ALWAYS,
+        );
     }
     day.form().await;
     masters_know_rules(&day).await;
@@ -251,11 +265,16 @@ async fn run(seed: u64) {
         leave_only_victims(world).await;
     }
     let users = Users::new(world, &truth);
+    users.has_departures.fetch_or(only_departures, Relaxed);
     let time = Duration::from_millis(chaos_ms);
     (1..=4).for_each(|number| users.add(number));
     seam::spawn(world.clone().supervise());
-    seam::spawn(damage(world.clone(), Arc::new(log.operator(world, cluster)), time));
-    chaos(world.clone(), Budget::of(world), time).await;
+    if only_departures {
+        tokio::time::sleep(Duration::from_secs(40)).await;
+    } else {
+        seam::spawn(damage(world.clone(), Arc::new(log.operator(world, cluster)), time));
+        chaos(world.clone(), Budget::of(world), time).await;
+    }
     world.heal().await.is_led(|| cluster.leader(world).is_some()).await;
     tokio::time::sleep(Duration::from_secs(2)).await;
     users.stops.store(true, Relaxed);

@@ -21,8 +21,14 @@ pub(super) const ALL: &[Planted] = planted! {
         "a listing has the keys below `a/` before `a-1`";
     PAGE_FORGETS_WAITING_DIR in [objects 20]:
         "the page after `a-1` lacks the keys below `a/`";
-    LATE_OBJECT_APPLIED in [objects 400]:
+    PUT_OUTLIVES_CLIENT in [abandoned_writes 20]:
+        "a gateway goes on with a write whose client has left";
+    LATE_OBJECT_APPLIED in [abandoned_writes 6]:
         "the masters apply the write of a client that has left long ago";
+    READ_STOPS_WITH_CALLER in [objects 100]:
+        "a read that its caller has given up keeps its range, for which other readers wait";
+    TRUNCATION_STOPS_WITH_CALLER in [objects 100]:
+        "a truncation that its caller has given up applies by half";
     PARTS_FILL_TRASH in [objects 20]:
         "the parts of a finished upload go to the trash";
 };
