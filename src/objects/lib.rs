@@ -17,6 +17,7 @@ pub mod checksums;
 mod error;
 mod reading;
 mod removing;
+mod tidying;
 mod uploads;
 mod writing;
 
@@ -74,6 +75,7 @@ pub struct Store {
     connection: Connection,
     /// By their ids, the secrets of keys and when the masters were asked for them.
     secrets: Arc<Mutex<BTreeMap<String, (Bytes, Mono)>>>,
+    untidy: tidying::Queue,
     /// Least size of a part that is not the last, bytes.
     pub part_bytes_min: u64,
 }
@@ -113,6 +115,7 @@ impl Store {
         let store = Store {
             connection: Connection::new(client),
             secrets: Arc::default(),
+            untidy: tidying::start(),
             part_bytes_min: 5 << 20,
         };
         store.client().serve_objects(url).then_some(store)

@@ -2,6 +2,7 @@
 //! that a mount has made stays.
 
 use super::bucket::vet_key;
+use super::tidying::Remains;
 use super::writing::operation;
 use super::{ATTEMPTS_MAX, Bucket, Error, Listing, Result, Store, as_gateway, in_time};
 use mooseng_core::errno::Errno;
@@ -17,7 +18,10 @@ impl Bucket {
     pub async fn delete(&self, key: &str, condition: Condition) -> Result<()> {
         self.vet_change()?;
         match vet_key(key) {
-            Ok(()) => in_time(self.delete_any(key, condition)).await,
+            Ok(()) => {
+                let dirs = Remains::Dirs(key.to_owned());
+                in_time(self.tidily(dirs, self.delete_any(key, condition))).await
+            }
             Err(_) => self.head().await.and_then(|_| Ok(condition.vet("")?)),
         }
     }

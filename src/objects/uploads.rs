@@ -5,9 +5,11 @@
 use super::bucket::{about, vet_new_key};
 use super::checksums::{self, Hasher};
 use super::reading::{PARTS_PER_XATTR, parts_xattr};
+use super::tidying::Remains;
 use super::writing::operation;
 use super::{
     ATTEMPTS_MAX, Bucket, Error, Listing, Object, Result, Store, Stored, Writer, as_gateway,
+    in_time,
 };
 use futures_util::future::{join_all, try_join_all};
 use mooseng_core::errno::Errno;
@@ -15,6 +17,7 @@ use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{self, About, Attr, Checksum, Condition, ObjectAction, Origin};
 use mooseng_core::posix::objects::{EMPTY_ETAG, UPLOADS};
 use mooseng_core::seam::{self, BoxFuture};
+use mooseng_core::shrunk;
 use mooseng_core::trust::hex;
 use prost::Message;
 use std::ops::Range;
@@ -115,7 +118,7 @@ impl Bucket {
         parts
     }
 
-    async fn find_upload(&self, id: &str) -> Result<Option<Upload>> {
+    pub(super) async fn find_upload(&self, id: &str) -> Result<Option<Upload>> {
         if !(1..=64).contains(&id.len()) || !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Ok(None);
         }
@@ -149,7 +152,7 @@ impl Bucket {
     /// tags.
     pub async fn uploads(&self, prefix: &str) -> Result<Vec<Upload>> {
         let mut all = Vec::new();
-        for some in self.upload_dirs().await?.chunks(AT_ONCE) {
+        for some in self.upload_dirs().await?.chunks(shrunk!(AT_ONCE, 1)) {
             for mut upload in try_join_all(some.iter().map(|(id, _)| self.find_upload(id)))
                 .await?
                 .into_iter()
@@ -166,7 +169,8 @@ impl Bucket {
     /// Ends an upload, and frees its parts.
     pub async fn abort(&self, key: &str, id: &str) -> Result<()> {
         self.vet_change()?;
-        self.remove_upload(&self.upload(key, id).await?.id).await
+        let parts = Remains::Parts(self.upload(key, id).await?.id);
+        self.tidily(parts, self.remove_upload(id)).await
     }
 
     pub(super) async fn remove_upload(&self, id: &str) -> Result<()> {
@@ -176,7 +180,9 @@ impl Bucket {
         self.delete_any(&key, Condition::default()).await?;
         let emptied = async {
             loop {
-                let page = parts.list(Listing { limit: AT_ONCE, ..Listing::default() }).await?;
+                let page = parts
+                    .list(Listing { limit: shrunk!(AT_ONCE, 1), ..Listing::default() })
+                    .await?;
                 if page.entries.is_empty() {
                     return Ok(());
                 }
@@ -253,6 +259,17 @@ impl Bucket {
         {
             return Err(Error::InvalidPart);
         }
+        // Clients copy a large object to itself in parts, when they change its metadata.
+        let old = match self.get(key).await {
+            Err(Error::NoSuchKey | Error::Failed(Errno::EACCES)) => None,
+            found => Some(found?),
+        };
+        if let Some(old) = old.filter(|old| old.open.is_some() && are_copy_of(&parts, old)) {
+            let About { headers, tags, .. } = upload.about;
+            let etag = old.etag.clone();
+            let about = About { headers, tags, etag, upload: upload.id, ..old.about.clone() };
+            return in_time(self.redescribe(&old, key, about, completion.condition)).await;
+        }
         let writer = self.begin(key, completion.condition).await?;
         if let Ok(file) = writer.file() {
             for (nth, some) in listed.chunks(PARTS_PER_XATTR).enumerate() {
@@ -271,6 +288,22 @@ impl Bucket {
 
 fn is_same(named: &Checksum, found: Option<&Checksum>) -> bool {
     found.is_some_and(|found| (&found.algorithm, &found.value) == (&named.algorithm, &named.value))
+}
+
+/// The ETag of a part that is a copy of this range of an object.
+fn copied_etag(source: &str, range: &Range<u64>) -> String {
+    let mut md5 = Hasher::md5();
+    md5.update(format!("{source} {range:?}").as_bytes());
+    hex(&md5.finish().value)
+}
+
+/// Whether the parts are copies of all ranges of the object, in their order.
+fn are_copy_of(parts: &[Part], object: &Object) -> bool {
+    let end = parts.iter().try_fold(0, |from, part| {
+        let range = from..from + part.size;
+        (part.etag == copied_etag(&object.etag, &range)).then_some(range.end)
+    });
+    end == Some(object.attr.size)
 }
 
 /// The MD5 of the parts' MD5s, and their number.
@@ -308,10 +341,8 @@ impl Upload {
         range: Range<u64>,
     ) -> Result<Stored> {
         let part = self.begin(number).await?;
-        let mut md5 = Hasher::md5();
-        md5.update(format!("{} {range:?}", source.etag).as_bytes());
         let is_md5 = range == (0..source.attr.size) && !source.etag.contains('-');
-        let etag = if is_md5 { source.etag.clone() } else { hex(&md5.finish().value) };
+        let etag = if is_md5 { source.etag.clone() } else { copied_etag(&source.etag, &range) };
         let checksum = match &self.about.checksum {
             Some(kind) => Some(source.checksum(&kind.algorithm, range.clone()).await?),
             None => None,
@@ -380,7 +411,7 @@ impl Upload {
             end += part.size;
         }
         while !left.is_empty() {
-            let some = Vec::from_iter(left.drain(..left.len().min(AT_ONCE)));
+            let some = Vec::from_iter(left.drain(..left.len().min(shrunk!(AT_ONCE, 1))));
             let mut refused = Vec::new();
             for (outcome, one) in
                 join_all(some.iter().map(|(part, to)| self.add(writer, part, *to)))

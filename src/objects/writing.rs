@@ -2,6 +2,7 @@
 //! One operation of the masters then gives it its key (invariant W1).
 
 use super::bucket::vet_new_key;
+use super::tidying::Remains;
 use super::{ATTEMPTS_MAX, Bucket, Error, Object, Result, UMASK, as_gateway, in_time};
 use bytes::Bytes;
 use mooseng_client::connection::OwnedFile;
@@ -177,7 +178,7 @@ impl Bucket {
     }
 
     /// Replaces only the description, so that the file keeps its mode, its owner and its writers.
-    async fn redescribe(
+    pub(super) async fn redescribe(
         &self,
         object: &Object,
         key: &str,
@@ -260,7 +261,9 @@ impl Writer {
                 Some(_) => {}
                 None => EMPTY_ETAG.clone_into(&mut about.etag),
             }
-            let named = self.name_patiently(&about).await;
+            let bucket = self.bucket.clone();
+            let dirs = Remains::Dirs(self.key.clone());
+            let named = bucket.tidily(dirs, self.name_patiently(&about)).await;
             if named.is_err_and(|error| error != Error::Failed(Errno::EIO)) {
                 self.bucket.prune(&self.key, &self.dirs).await;
             }

@@ -193,6 +193,29 @@ def check_new_metadata_keeps_the_file(one, two, home):
     assert two.read("a") == b"one two" and two.head_object("a")["ETag"] != etag
 
 
+def check_a_copy_to_itself_in_parts_keeps_the_file(one, two, home):
+    content = os.urandom(9_000_000)
+    (home / "a").write_bytes(content)
+    (home / "a").chmod(0o600)
+    before = (home / "a").stat()
+    new = {"MetadataDirective": "REPLACE", "Metadata": {"mtime": "1"}}
+    one.s3.copy({"Bucket": one.name, "Key": "a"}, one.name, "a", ExtraArgs=new)
+    after = (home / "a").stat()
+    assert (after.st_ino, after.st_mode) == (before.st_ino, before.st_mode)
+    assert two.head_object("a")["Metadata"] == {"mtime": "1"} and two.read("a") == content
+
+
+def check_departed_clients_leave_no_directories(one, two, home):
+    for number in range(20):
+        key = f"{number}/x/y/z"
+        one.put_object(key)
+        with socket.create_connection(("127.0.0.1", PORT), 60) as sender:
+            sender.sendall(f"DELETE {one.url('delete_object', key)} HTTP/1.1\r\nhost: 127.0.0.1:{PORT}\r\n\r\n".encode())
+            time.sleep(number / 1000)
+        two.delete_object(key)
+    assert any(not os.listdir(home) or time.sleep(0.2) for _ in range(200)), os.listdir(home)
+
+
 def check_a_request_ends_with_its_client(one, two, home):
     one.put_object("a", Body=b"old")
     stalled = [int(pid) for pid in os.environ["CHUNKSERVERS"].split()]
