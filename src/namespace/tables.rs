@@ -6,9 +6,9 @@ use mooseng_core::pb;
 use mooseng_tables::Table;
 
 macro_rules! tables {
-    ($($(#[$doc:meta])* $name:ident = $id:literal: $key:ty => $row:ty;)*) => {
+    ($($(#[doc = $doc:literal])* $name:ident = $id:literal: $key:ty => $row:ty;)*) => {
         $(
-            $(#[$doc])*
+            $(#[doc = $doc])*
             pub struct $name;
 
             impl Table for $name {
@@ -21,6 +21,14 @@ macro_rules! tables {
 
         /// Number and name of every table, for tools and tests.
         pub const ALL: &[(u8, &str)] = &[$(($id, stringify!($name))),*];
+
+        /// What the table of this name holds, for the reports of a check.
+        pub(crate) fn meaning(name: &str) -> Option<&'static str> {
+            match name {
+                $(stringify!($name) => Some(concat!($($doc),*).trim()),)*
+                _ => None,
+            }
+        }
     };
 }
 

@@ -19,6 +19,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) const REFERENCE: &str =
     "references ((chunk, offset, inode, file offset), length, volume)";
 pub(super) const PAST_EXTENT: &str = "references that name the past extent";
+const BORROWED: &str = "the references to another volume's chunk that `Loans` counts for \
+    (chunk, borrowing volume)";
 
 type AllServers = BTreeMap<ServerId, ServerRow>;
 
@@ -138,7 +140,7 @@ pub(super) fn refers(
     (mut volume, has_lent): (u64, bool),
 ) -> Verdict {
     if has_lent && read.get::<Loans>(&(key.0, volume))?.is_some_and(|loan| loan.has(key.1, len)) {
-        tally.stored(Loans::NAME, (key.0, volume));
+        tally.stored(BORROWED, (key.0, volume));
         volume = chunk(read, key.0)?.volume;
     }
     tally.due(REFERENCE, (key, len, volume), 1);
@@ -148,7 +150,7 @@ pub(super) fn refers(
 /// Each reference lies within its chunk's committed length, and in none of its holes.
 fn references(read: &impl Read, tally: &mut Tally) -> Verdict {
     each::<Loans>(read)?
-        .try_for_each(|row| row.map(|(key, loan)| tally.due(Loans::NAME, key, loan.refs.max(1))))?;
+        .try_for_each(|row| row.map(|(key, loan)| tally.due(BORROWED, key, loan.refs.max(1))))?;
     let mut known = (None, Chunk::default(), Vec::new());
     for row in each::<Refs>(read)? {
         let (key @ (id, off, inode, at), row) = row?;

@@ -17,6 +17,14 @@ pub(super) struct Tally {
     found: Vec<Violation>,
 }
 
+/// `what` is a phrase, or the name of a table.
+fn describe(what: &str, fact: &dyn Debug) -> String {
+    match crate::tables::meaning(what) {
+        Some(meaning) => format!("the rows {fact:?} in `{what}`, which holds: {meaning}"),
+        None => format!("{what}: {fact:?}"),
+    }
+}
+
 impl Tally {
     pub fn new() -> Tally {
         Tally { sums: vec![0; 1 << 16], named: None, found: Vec::new() }
@@ -43,7 +51,7 @@ impl Tally {
         match &mut self.named {
             None => *sum = sum.wrapping_add(hash.wrapping_mul(times.cast_unsigned())),
             Some(_) if *sum == 0 => {}
-            Some(named) => match named.entry(format!("{what}: {fact:?}")) {
+            Some(named) => match named.entry(describe(what, &fact)) {
                 Entry::Vacant(new) => _ = new.insert(times),
                 Entry::Occupied(old) if old.get().wrapping_add(times) == 0 => _ = old.remove(),
                 Entry::Occupied(mut old) => *old.get_mut() = old.get().wrapping_add(times),

@@ -13,6 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Bytes and inodes.
 pub(super) type Use = [u64; 2];
 
+pub(super) fn in_words([bytes, inodes]: Use) -> String {
+    format!("{bytes} bytes and {inodes} inodes")
+}
+
 pub(super) fn parts(amount: Option<pb::Amount>) -> Use {
     amount.map_or([0; 2], |it| [it.bytes, it.inodes])
 }
@@ -131,8 +135,9 @@ impl Moment {
             let counted = parts(account(tables, volume).expect("tables").used);
             if counted[1] != inodes || !(bytes..=bytes + cut[&volume][0]).contains(&counted[0]) {
                 return Err(format!(
-                    "volume {volume} counts {counted:?} as used bytes and inodes, but its files have {:?}",
-                    [bytes, inodes]
+                    "volume {volume} counts {} as used, but its files have {}",
+                    in_words(counted),
+                    in_words([bytes, inodes])
                 ));
             }
         }
@@ -151,13 +156,11 @@ impl Moment {
             };
             let is_spared = matches!(op.op, Some(Op::Pin(_))) || (quota.is_late && is_promised);
             if (is_above(0) || is_above(1)) && !is_spared {
-                let from = before[volume];
-                let to = used[volume];
-                let limit = quota.limit;
+                let [from, to, limit] = [before[volume], used[volume], quota.limit].map(in_words);
                 violation(
                     "O22",
                     format!(
-                        "volume {volume} grows from {from:?} to {to:?} bytes and inodes, above its quota of {limit:?}"
+                        "volume {volume} grows from {from} to {to}, above its quota of {limit} (0 is no limit)"
                     ),
                 );
             }
@@ -202,13 +205,17 @@ impl Moment {
         if !self.tree.outwards(self.tree.node(ino).volume).any(may_lack)
             && !self.owner_may_lack(ino, op, need)
         {
-            let quotas = &self.accounts.quotas;
-            violation(
-                "O22",
-                format!(
-                    "{need:?} bytes and inodes for inode {ino} are refused, although they fit into {quotas:?} beside {taken:?}"
-                ),
-            );
+            let mut why =
+                format!("{} for inode {ino} are refused, although they fit", in_words(need));
+            for volume in self.tree.outwards(self.tree.node(ino).volume) {
+                let quota = in_words(self.quota(volume));
+                let [used, cut, allowed] = taken.each_ref().map(|it| in_words(it[&volume]));
+                why += &format!(
+                    "\n  volume {volume} has a quota of {quota} (0 is no limit): its files use \
+                     {used}, truncations have left {cut}, and mounts may be allowed {allowed}"
+                );
+            }
+            violation("O22", why);
         }
     }
 }

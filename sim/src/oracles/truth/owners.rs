@@ -2,7 +2,7 @@
 //! quota allows.
 
 use super::Moment;
-use super::accounts::{Use, parts};
+use super::accounts::{Use, in_words, parts};
 use crate::failure::violation;
 use crate::stats;
 use mooseng_core::pb::{self, Owner, op::Op};
@@ -94,8 +94,9 @@ impl Moment {
                 let [found, right, cut] = [&found, &owned, &cut].map(|all| part(all, key, nth));
                 if found > right + cut || limits.is_counted && found < right {
                     return Err(format!(
-                        "{} counts {found} in volume {volume}, but its files have {right}",
-                        Who(key.1)
+                        "{} counts {found} {} in volume {volume}, but its files have {right}",
+                        Who(key.1),
+                        ["bytes", "inodes"][nth]
                     ));
                 }
             }
@@ -116,8 +117,11 @@ impl Moment {
                 violation(
                     "O22",
                     format!(
-                        "{} grows to {used:?} by {:.200}, above {limits:?}",
+                        "{} grows to {} in volume {}, above its quota of {}, by {:.200}",
                         Who(key.1),
+                        in_words(used),
+                        key.0,
+                        in_words([0, 1].map(|nth| self.owners.limit(key, nth))),
                         format!("{op:?}")
                     ),
                 );
