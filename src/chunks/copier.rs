@@ -14,6 +14,7 @@ use mooseng_core::ids::{ChunkId, NthSession};
 use mooseng_core::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX, Limits};
 use mooseng_core::pb::{self, MovedRun};
 use mooseng_core::seam::{self, Mono};
+use mooseng_core::shrunk;
 use mooseng_wire::{Direction, Pool};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -121,7 +122,8 @@ impl Copier<'_> {
     async fn read(&self, range: Range<u64>, gone: &mut Vec<u32>) -> Result<Rope, Failure> {
         let parts = Vec::from_iter(MovedRun::within(self.runs, range.clone()));
         let read = |(nth, part)| async move { (nth, part, self.fetch(part).await) };
-        let mut reads = futures_util::stream::iter(parts).map(read).buffered(READS_AT_ONCE);
+        let mut reads =
+            futures_util::stream::iter(parts).map(read).buffered(shrunk!(READS_AT_ONCE, 1));
         let mut rope = Rope::default();
         let pad = |rope: &mut Rope, to: u64| match to - range.start - rope.len() {
             0 => {}

@@ -6,6 +6,7 @@ use futures_util::{FutureExt, StreamExt};
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
 use mooseng_core::seam::{self, BoxFuture, Mutex};
+use mooseng_core::shrunk;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -167,7 +168,7 @@ impl OwnedFile {
                 .read(
                     source.handle,
                     range.start + done,
-                    (len - done).min(PIECE_BYTES as u64) as usize,
+                    (len - done).min(shrunk!(PIECE_BYTES, 4096) as u64) as usize,
                 )
                 .await?;
             if pieces.iter().all(|piece| piece.is_empty()) {

@@ -6,6 +6,7 @@ use mooseng_client::connection::{OwnedFile, PIECE_BYTES};
 use mooseng_client::{Manner, SetAttr};
 use mooseng_core::errno::{Errno, refuse_if};
 use mooseng_core::seam::{BoxFuture, Mutex};
+use mooseng_core::shrunk;
 use std::io::{self, SeekFrom};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -161,7 +162,7 @@ impl AsyncRead for File {
                 break;
             }
             let at = self.position;
-            let len = buffer.remaining().min(PIECE_BYTES);
+            let len = buffer.remaining().min(shrunk!(PIECE_BYTES, 4096));
             self.begin(|open| async move {
                 // The attributes tell the client whether another one has changed the file.
                 open.client().getattr(open.inode).await?;
@@ -178,7 +179,7 @@ impl AsyncWrite for File {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let bytes = &bytes[..bytes.len().min(PIECE_BYTES)];
+        let bytes = &bytes[..bytes.len().min(shrunk!(PIECE_BYTES, 4096))];
         let manner = Manner { appends: self.appends, synchronous: false };
         refuse_if(!self.is_writable, Errno::EBADF)?;
         ready!(self.poll_step(context))?;

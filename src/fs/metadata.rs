@@ -10,6 +10,7 @@ use mooseng_core::errno::{Errno, refuse_if};
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{Attr, FileKind};
 use mooseng_core::posix::rights::{READ, SEARCH};
+use mooseng_core::shrunk;
 use std::ffi::OsStr;
 use std::fs::Permissions;
 use std::io;
@@ -205,8 +206,9 @@ impl ReadDir {
                 }));
             }
             let ReadDir { files, dir, offset, with_attrs, .. } = &*self;
-            let page =
-                files.call(|| files.client().list(dir, *offset, PAGE_ENTRIES, *with_attrs)).await?;
+            let page = files
+                .call(|| files.client().list(dir, *offset, shrunk!(PAGE_ENTRIES, 1), *with_attrs))
+                .await?;
             let Some(last) = page.last() else { return Ok(None) };
             self.offset = last.offset;
             self.page = page.into_iter();

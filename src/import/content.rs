@@ -8,6 +8,7 @@ use crate::pass::Pass;
 use crate::tally::changed;
 use mooseng_core::checksum::crc32c;
 use mooseng_core::seam::paths::{OpenFile, Purpose, Stat, system};
+use mooseng_core::shrunk;
 use mooseng_trees::reach;
 use std::ffi::OsStr;
 use std::io;
@@ -17,6 +18,10 @@ use std::path::Path;
 
 /// So many bytes are read at a time.
 const PIECE: u64 = 1 << 20;
+
+fn piece_bytes() -> u64 {
+    shrunk!(PIECE, 4096)
+}
 /// Shorter holes would cost the masters more than they save.
 static HOLE: [u8; 64 << 10] = [0; _];
 
@@ -46,9 +51,9 @@ impl Sum {
         while at < size
             && let Some(data) = file.next_data(at)?.filter(|it| *it < size)
         {
-            at = data / PIECE * PIECE;
-            sum.add(at, &file.read(at, PIECE.min(size - at) as usize)?);
-            at += PIECE;
+            at = data / piece_bytes() * piece_bytes();
+            sum.add(at, &file.read(at, piece_bytes().min(size - at) as usize)?);
+            at += piece_bytes();
         }
         Ok(sum)
     }
@@ -60,9 +65,9 @@ fn next_data((file, entry): (&dyn OpenFile, &Entry), mut at: u64) -> io::Result<
         at = (at + 1).next_multiple_of(CHUNK_BYTES);
     }
     let Stat { size, blocks, .. } = entry.found;
-    let is_sparse = size > PIECE && blocks.saturating_mul(512) < size;
+    let is_sparse = size > piece_bytes() && blocks.saturating_mul(512) < size;
     Ok(if is_sparse {
-        file.next_data(at)?.map_or(size, |next| next / PIECE * PIECE).max(at)
+        file.next_data(at)?.map_or(size, |next| next / piece_bytes() * piece_bytes()).max(at)
     } else {
         at
     }
@@ -71,12 +76,12 @@ fn next_data((file, entry): (&dyn OpenFile, &Entry), mut at: u64) -> io::Result<
 
 impl Pass<'_> {
     fn read(&self, file: &dyn OpenFile, at: u64, end: u64) -> io::Result<Vec<u8>> {
-        self.rate.wait_for(PIECE.min(end - at));
+        self.rate.wait_for(piece_bytes().min(end - at));
         self.commit_if_due();
         if self.tally.has_stopped() {
             Err(io::Error::other("the import has stopped"))
         } else {
-            file.read(at, PIECE.min(end - at) as usize)
+            file.read(at, piece_bytes().min(end - at) as usize)
         }
     }
 
@@ -210,7 +215,7 @@ impl Pass<'_> {
             if other.read(offset + at - range.start, piece.len())? != piece {
                 return Ok(false);
             }
-            at += PIECE;
+            at += piece_bytes();
         }
         Ok(true)
     }

@@ -250,7 +250,9 @@ impl Pass<'_> {
                 Ok(_) => done.extend(self.moves().then_some(entry)),
                 Err(error) => self.failed(&dir.path.join(&entry.name), error),
             }
-            if done.iter().map(|it: &Entry| it.found.size).sum::<u64>() >= MOVED_AT_ONCE {
+            if done.iter().map(|it: &Entry| it.found.size).sum::<u64>()
+                >= shrunk!(MOVED_AT_ONCE, 4096)
+            {
                 self.move_out(dir, &std::mem::take(&mut done))?;
             }
         }

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::Uuid;
 use mooseng_core::seam::Mutex;
-use mooseng_core::{guard, mark, pb, seam};
+use mooseng_core::{guard, mark, pb, seam, shrunk};
 use mooseng_tables::{Install, TableError};
 use mooseng_wire::{Call, Incoming, Outgoing, Peer, Refusal, RefusalCode, calls};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
@@ -266,7 +266,7 @@ impl Core {
         if is_next && let Some(install) = receiving.install.take() {
             let payload = incoming.payload.clone();
             let id = meta.id.clone();
-            let unsaved = self.limits.snapshot_piece_bytes as u64 * PIECES_UNSAVED_MAX;
+            let unsaved = self.limits.snapshot_piece_bytes as u64 * shrunk!(PIECES_UNSAVED_MAX, 1);
             let pushed =
                 self.shared.work.run(move || push_rows(install, &payload, &id, unsaved)).await;
             let install =

@@ -15,6 +15,7 @@ use mooseng_core::limits::{DIRS_EXAMINED_AT_ONCE, INODES_FREE_MIN, Limits};
 use mooseng_core::mark;
 use mooseng_core::seam::{self, Disk, DiskFile, OpenMode, Space};
 use mooseng_core::seam::{Mutex, MutexGuard};
+use mooseng_core::shrunk;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::ops::Bound;
@@ -456,7 +457,7 @@ impl Store {
 fn rewrite_tail(file: &dyn DiskFile, id: ReplicaId, found: &Found) -> io::Result<bool> {
     let mut at = found.recorded;
     while at < found.length {
-        let len = (found.length - at).min(PIECE_BYTES as u64);
+        let len = (found.length - at).min(shrunk!(PIECE_BYTES, 8 << 10) as u64);
         let mut piece = vec![0; len as usize];
         let mut crcs = vec![0; (len / BLOCK * 4) as usize];
         let read = file.read_exact_at(id.data_start() + at, &mut piece);
@@ -632,7 +633,8 @@ fn verify_tail(file: &dyn DiskFile, id: ReplicaId, whole: u64, found: &mut Found
     let used = crcs.iter().rposition(|crc| *crc != 0).map_or(0, |last| last + 1);
     found.table_end = from + used as u64 * BLOCK;
     let end = whole.min(found.table_end);
-    let mut buffer = vec![0; PIECE_BYTES.min((end.saturating_sub(from)) as usize)];
+    let mut buffer =
+        vec![0; shrunk!(PIECE_BYTES, 8 << 10).min((end.saturating_sub(from)) as usize)];
     while found.length < end {
         let len = (end - found.length).min(buffer.len() as u64) as usize;
         let piece = &mut buffer[..len];

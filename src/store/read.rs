@@ -173,7 +173,7 @@ impl Store {
     ) -> Result<Option<u64>, StoreError> {
         let replica = self.found(id)?;
         let length = replica.progress().length;
-        let to = length.min(at + PIECE_BYTES as u64);
+        let to = length.min(at + shrunk!(PIECE_BYTES, 8 << 10) as u64);
         if at >= to {
             return Ok(None);
         }

@@ -9,6 +9,7 @@ use mooseng_core::checksum::{block_crcs, hole_crc};
 use mooseng_core::mark;
 use mooseng_core::seam::MutexGuard;
 use mooseng_core::seam::{DiskFile, OpenMode};
+use mooseng_core::shrunk;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -217,8 +218,8 @@ impl Build {
     }
 
     fn verify(&self) -> Result<(), StoreError> {
-        let mut buffer = vec![0; PIECE_BYTES.min(self.length() as usize)];
-        let blocks_per_piece = PIECE_BYTES / BLOCK as usize;
+        let mut buffer = vec![0; shrunk!(PIECE_BYTES, 8 << 10).min(self.length() as usize)];
+        let blocks_per_piece = shrunk!(PIECE_BYTES, 8 << 10) / BLOCK as usize;
         for (piece, crcs) in self.crcs.chunks(blocks_per_piece.max(1)).enumerate() {
             let first = piece * blocks_per_piece;
             let data = &mut buffer[..crcs.len() * BLOCK as usize];

@@ -6,7 +6,7 @@
 use super::{Append, Blocks, ReplicaId, Store, StoreError};
 use mooseng_core::pb::Hole;
 use mooseng_core::seam::Mutex;
-use mooseng_core::{fault, guard, mark, seam};
+use mooseng_core::{fault, guard, mark, seam, shrunk};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -79,7 +79,7 @@ impl Queue {
     /// Begins the batch of the oldest request that need not wait. No request overtakes another one
     /// for its replica.
     fn take(&mut self) -> Option<Vec<Pending>> {
-        let has_room = guard!(DISK_SYNCS_IN_TURN, self.running.len() < BATCHES_MAX);
+        let has_room = guard!(DISK_SYNCS_IN_TURN, self.running.len() < shrunk!(BATCHES_MAX, 2));
         if !has_room && !self.running.is_empty() {
             return None;
         }
@@ -134,7 +134,7 @@ impl Writer {
     pub fn new(store: Arc<Store>) -> Arc<Writer> {
         let progress = watch::Sender::new(0);
         let idle = watch::Sender::new(());
-        let reads = Arc::new(Semaphore::new(READS_AT_ONCE));
+        let reads = Arc::new(Semaphore::new(shrunk!(READS_AT_ONCE, 2)));
         let room = Arc::new(Semaphore::new(store.limits().store_queue_bytes_max));
         Arc::new(Writer { store, queue: Mutex::default(), progress, idle, reads, room })
     }

@@ -4,11 +4,16 @@ use super::attributes::{Found, xattrs};
 use super::files::open;
 use mooseng_core::ids::InodeId;
 use mooseng_core::seam::paths::{Stat, system};
+use mooseng_core::shrunk;
 use std::io;
 use std::path::Path;
 
 /// So many bytes of each file are read at a time.
 const PIECE: u64 = 1 << 20;
+
+fn piece_bytes() -> u64 {
+    shrunk!(PIECE, 4096)
+}
 
 /// Tells inodes and their states apart, in the present and the past alike. The past keeps only the
 /// low bits of an inode's number.
@@ -46,17 +51,17 @@ fn has_same_bytes(one: &Path, other: &Path, size: u64) -> io::Result<bool> {
     let files = [open(one)?, open(other)?];
     let mut at = 0;
     while at < size {
-        if size > PIECE {
+        if size > piece_bytes() {
             at = files[0]
                 .next_data(at)?
                 .unwrap_or(size)
                 .min(files[1].next_data(at)?.unwrap_or(size));
         }
-        let len = size.saturating_sub(at).min(PIECE) as usize;
+        let len = size.saturating_sub(at).min(piece_bytes()) as usize;
         if files[0].read(at, len)? != files[1].read(at, len)? {
             return Ok(false);
         }
-        at = at.saturating_add(PIECE);
+        at = at.saturating_add(piece_bytes());
     }
     Ok(true)
 }

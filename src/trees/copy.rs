@@ -11,6 +11,7 @@ use super::place::Place;
 use super::{Report, What, files, journals};
 use mooseng_core::guard;
 use mooseng_core::seam::paths::{Stat, system};
+use mooseng_core::shrunk;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::io::{self, ErrorKind};
@@ -132,7 +133,7 @@ impl<'a> Copier<'a> {
     pub fn add(&mut self, mut pairs: Vec<Pair>, is_new: bool) {
         while !pairs.is_empty() {
             self.steps.push(Step::Names {
-                pairs: pairs.split_off(pairs.len().saturating_sub(BATCH)),
+                pairs: pairs.split_off(pairs.len().saturating_sub(shrunk!(BATCH, 2))),
                 is_new,
             });
         }

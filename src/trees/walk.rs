@@ -8,6 +8,7 @@
 use crate::place::hold;
 use mooseng_core::seam::paths::{Entered, Listed, Listing, Stat, system};
 use mooseng_core::seam::{Condvar, Mutex, concurrently};
+use mooseng_core::shrunk;
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -170,8 +171,8 @@ impl<V: Visitor> Walk<'_, V> {
     fn list(&self, dir: &Arc<Dir<V::Own>>, names: Listing) -> io::Result<()> {
         let mut rest = Some(names);
         while let Some(mut names) = rest.take().filter(|_| !self.visitor.has_stopped()) {
-            let listed = names.by_ref().take(BATCH).collect::<io::Result<Vec<_>>>()?;
-            rest = (listed.len() == BATCH).then_some(names);
+            let listed = names.by_ref().take(shrunk!(BATCH, 2)).collect::<io::Result<Vec<_>>>()?;
+            rest = (listed.len() == shrunk!(BATCH, 2)).then_some(names);
             let mut share = || rest.take().map(|names| self.add(dir, Step::List(names)));
             if self.left.lock().waiting.is_empty() {
                 share();

@@ -7,6 +7,9 @@ use crate::trace;
 use std::io;
 use std::time::Duration;
 
+/// The counter of calls that [`Faults::refusals`] has struck.
+pub const REFUSED_CALLS: &str = "system calls refused";
+
 /// Faults of a disk. A ratio is the probability that the fault strikes a call. A field `next_*` is
 /// the number of coming calls that the fault certainly strikes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -20,6 +23,9 @@ pub struct Faults {
     pub sync_eio: Ratio,
     /// A write goes to another place of its file and reports success.
     pub misdirect: Ratio,
+    /// A call that needs a descriptor, an inode or new space does not get it.
+    #[serde(default, skip_serializing_if = "is_never")]
+    pub refusals: Ratio,
     /// A call is slow.
     pub slow: Ratio,
     /// Longest time of a slow call, milliseconds.
@@ -75,6 +81,10 @@ pub struct Faults {
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde's signature")]
 fn is_zero(value: &u64) -> bool {
     *value == 0
+}
+
+fn is_never(ratio: &Ratio) -> bool {
+    ratio.hits == 0
 }
 
 /// The object of a call.
@@ -178,12 +188,18 @@ impl State {
         if incarnation < self.incarnation || dead { Err(gone()) } else { Ok(()) }
     }
 
+    fn refuses(&mut self) -> bool {
+        let refuses = self.rng.hit(self.faults.refusals);
+        refuses.then(|| crate::stats::count(REFUSED_CALLS));
+        refuses
+    }
+
     /// Called in every disk call that opens a file or a directory.
     pub(super) fn admit_open(&mut self) -> io::Result<()> {
-        if self.faults.next_emfile == 0 {
+        if self.faults.next_emfile == 0 && !self.refuses() {
             return Ok(());
         }
-        self.faults.next_emfile -= 1;
+        self.faults.next_emfile = self.faults.next_emfile.saturating_sub(1);
         self.counters.emfile += 1;
         Err(io::Error::from_raw_os_error(24)) // EMFILE
     }
@@ -196,8 +212,9 @@ impl State {
 
     /// Called before a file or a directory is made.
     pub(super) fn take_inode(&mut self) -> io::Result<()> {
-        self.counters.enospc += u64::from(self.faults.no_inodes);
-        if self.faults.no_inodes { Err(io::Error::from_raw_os_error(28)) } else { Ok(()) } // ENOSPC
+        let is_lacking = self.faults.no_inodes || self.refuses();
+        self.counters.enospc += u64::from(is_lacking);
+        if is_lacking { Err(io::Error::from_raw_os_error(28)) } else { Ok(()) } // ENOSPC
     }
 
     /// Called first in every disk call that changes the disk.
@@ -277,6 +294,7 @@ impl State {
     pub(super) fn outrun(&mut self, of: Of<'_>) -> bool {
         let taken = self.faults.next_enospc > 0 && self.aimed(of);
         self.faults.next_enospc -= u32::from(taken);
+        let taken = taken || self.refuses();
         self.counters.enospc += u64::from(taken);
         taken
     }

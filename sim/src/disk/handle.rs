@@ -4,8 +4,8 @@ use super::faults::{Fault, Of, elsewhere};
 use super::names::{Node, parent};
 use super::{Event, File, SimDisk, State, gone, no_such_file};
 use bytes::Bytes;
-use mooseng_core::seam::MutexGuard;
 use mooseng_core::seam::disk::{Device, Disk, DiskFile, DiskLock, OpenMode, Space, check_path};
+use mooseng_core::seam::{MutexGuard, before_system_call};
 use std::io;
 use std::sync::Arc;
 
@@ -37,6 +37,7 @@ impl Handle {
 
     /// Locks the disk. Fails if this incarnation has ended or the disk is dead.
     fn admitted(&self) -> io::Result<MutexGuard<'_, State>> {
+        before_system_call();
         let state = self.disk.state();
         state.admit(self.incarnation)?;
         Ok(state)
@@ -54,6 +55,7 @@ impl Handle {
         path: &str,
         work: impl FnOnce(&mut State) -> io::Result<()>,
     ) -> io::Result<()> {
+        before_system_call();
         let mut state = self.disk.state();
         state.admit_change(self.incarnation)?;
         let result = work(&mut state);
@@ -84,7 +86,7 @@ fn below_a_file(state: &State, path: &str) -> bool {
 }
 
 /// Marks that the file at `path`, if there is one, loses this name.
-fn unlink(state: &mut State, path: &str) {
+pub(super) fn unlink(state: &mut State, path: &str) {
     if let Some(Node::File(number)) = state.names.get(path)
         && let Some(file) = state.files.get_mut(&number)
     {
@@ -132,7 +134,9 @@ impl Disk for Handle {
         drop(state);
         let disk = self.disk.clone();
         let incarnation = self.incarnation;
-        Ok(Arc::new(OpenFile { disk, incarnation, number, writes: mode != OpenMode::Read }))
+        let writes = mode != OpenMode::Read;
+        let is_of_redb = path.contains(mooseng_raft::TABLES);
+        Ok(Arc::new(OpenFile { disk, incarnation, number, writes, is_of_redb }))
     }
 
     fn exists(&self, path: &str) -> io::Result<bool> {
@@ -278,12 +282,17 @@ struct OpenFile {
     number: u64,
     /// Whether it was opened for writing.
     writes: bool,
+    /// redb has locks that the simulation does not count, so its threads must not pause.
+    is_of_redb: bool,
 }
 
 impl OpenFile {
     /// Locks the disk. Fails if this incarnation has ended, the disk is dead, or a power loss has
     /// removed the file.
     fn admitted(&self) -> io::Result<MutexGuard<'_, State>> {
+        if !self.is_of_redb {
+            before_system_call();
+        }
         let state = self.disk.state();
         state.admit(self.incarnation)?;
         if state.files.contains_key(&self.number) { Ok(state) } else { Err(gone()) }

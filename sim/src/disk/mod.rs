@@ -19,7 +19,7 @@ mod recent;
 mod tests;
 
 pub use content::{BLOCK, Chosen, Outcome, SECTOR};
-pub use faults::{Counters, Event, Faults};
+pub use faults::{Counters, Event, Faults, REFUSED_CALLS};
 
 use crate::plan::{self, FaultClass};
 use crate::rng::Rng;
@@ -188,6 +188,16 @@ impl SimDisk {
     /// Makes the disk report this kind.
     pub fn set_kind(&self, kind: &'static str) {
         self.state().kind = kind;
+    }
+
+    /// Removes one file durably.
+    pub fn lose(&self, path: &str) {
+        let mut state = self.state();
+        handle::unlink(&mut state, path);
+        state.change_names(vec![(path.to_owned(), None)]);
+        state.names.sync(names::parent(path));
+        state.counters.rotten += 1;
+        state.collect();
     }
 
     /// Removes all files and directories durably, as `rm -r` does under a running process.

@@ -11,7 +11,7 @@ mod strikes;
 
 pub use classes::FaultClass;
 pub use frames::{Fate, FrameFault, FrameKey};
-pub use points::{begin_points, choose_point, shrink_sizes};
+pub use points::{begin_points, choose_point, fix_sizes, include_later_sizes, shrink_sizes};
 pub use strikes::{Planned, Strike};
 
 use crate::rng::Ratio;
@@ -43,6 +43,9 @@ pub struct Plan {
     /// By client: single operations within that range that it skips too.
     #[serde(default)]
     pub skipped: BTreeMap<String, BTreeSet<u64>>,
+    /// Each number gives another order of tasks and other latencies; 0 gives those of the seed.
+    #[serde(default)]
+    pub schedule: u64,
 }
 
 impl Plan {
@@ -70,6 +73,8 @@ struct State {
     /// The given plan's frame faults, by the key and the number of the frame.
     fates: BTreeMap<(FrameKey, u64), Fate>,
     points: points::Points,
+    /// The small sizes, if the job names them.
+    fixed_sizes: Option<BTreeSet<String>>,
     /// The world has healed.
     healed: bool,
     /// Classes of faults that this run leaves out.
@@ -110,6 +115,7 @@ pub fn give(plan: Plan) {
     let state = guard.state();
     let fates = plan.frames.iter().map(|fault| ((fault.frame.clone(), fault.nth), fault.fate));
     state.fates = fates.collect();
+    state.recorded.schedule = plan.schedule;
     state.given = Some(plan);
 }
 

@@ -11,15 +11,19 @@ use super::{FaultClass, State, lock};
 use crate::rng::{Ratio, Rng};
 use crate::{stats, trace};
 use mooseng_core::moved::former_path;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The beginning of the names of sizes.
 const SIZE: &str = "size: ";
+/// The sizes that shrink only where a scenario includes them. The seeds of planted bugs and of
+/// regressions were chosen without them.
+const LATER_SIZES: &str = include_str!("later_sizes.txt");
 /// The values of N.
 const ONE_IN: [u32; 7] = [2, 3, 5, 10, 20, 50, 100];
 /// These points are active only in scenarios that choose them, because the oracles of the others
 /// allow no such error or delay without a fault that explains it.
-const ONLY_CHOSEN: [&str; 5] = [
+const ONLY_CHOSEN: [&str; 6] = [
+    "seam: work runs as a thread",
     "master: query overtaken",
     "master: answer overtaken",
     "client: write-back fails",
@@ -33,6 +37,7 @@ pub(super) struct Points {
     on: bool,
     /// Whether each size is small, in a scenario that shrinks sizes.
     sizes: Option<BTreeMap<&'static str, bool>>,
+    has_later_sizes: bool,
     seed: u64,
     /// Points that the scenario itself made active, with their rates.
     chosen: BTreeMap<&'static str, Ratio>,
@@ -77,6 +82,16 @@ pub fn shrink_sizes() {
     lock().state().points.sizes = Some(BTreeMap::new());
 }
 
+/// Lets [`shrink_sizes`] draw from all sizes.
+pub fn include_later_sizes() {
+    lock().state().points.has_later_sizes = true;
+}
+
+/// Makes exactly these sizes small, whatever the scenario draws. Call before the run begins.
+pub fn fix_sizes(small: BTreeSet<String>) {
+    lock().state().fixed_sizes = Some(small);
+}
+
 /// Whether the point of this name fires now.
 fn fires(name: &'static str) -> bool {
     if name.starts_with(SIZE) {
@@ -97,12 +112,19 @@ fn fires(name: &'static str) -> bool {
 
 impl State {
     fn is_small(&mut self, name: &'static str) -> bool {
+        let path = &name[SIZE.len()..];
+        if let Some(small) = &self.fixed_sizes {
+            return small.contains(path);
+        }
         let Some(sizes) = &mut self.points.sizes else {
             return self.points.chosen.contains_key(name);
         };
         *sizes.entry(name).or_insert_with(|| {
+            if !self.points.has_later_sizes && LATER_SIZES.lines().any(|it| it == path) {
+                return false;
+            }
             // A seed shrinks the same sizes after their module has moved.
-            let former = former_path(&name[SIZE.len()..]).map(|path| format!("{SIZE}{path}"));
+            let former = former_path(path).map(|path| format!("{SIZE}{path}"));
             let name = former.as_deref().unwrap_or(name);
             let is_drawn = Rng::new(self.points.seed).fork(name).chance(1, 3);
             let is_small =
@@ -143,7 +165,6 @@ impl State {
 mod tests {
     use super::*;
     use crate::plan::Plan;
-    use std::collections::BTreeSet;
 
     const NAMES: [&str; 4] = ["a: b", "c: d", "e", "f"];
 

@@ -18,7 +18,7 @@ use mooseng_core::pb::query::Query;
 use mooseng_core::pb::query_result::Result as Found;
 use mooseng_core::pb::{self, Attr, FileKind};
 use mooseng_core::seam::{Mutex, MutexGuard};
-use mooseng_core::{guard, mark, seam};
+use mooseng_core::{guard, mark, seam, shrunk};
 use std::sync::Arc;
 
 /// `.` and `..` have the offsets 1 and 2. The offset of any other entry is its cookie plus this.
@@ -392,7 +392,9 @@ impl Client {
     ) -> Result<pb::ReaddirResult, Errno> {
         let mut answer = self.ask_page(ino, cookie, usize::MAX, false).await?;
         let mut first = None;
-        for _ in 1..PAGES_AT_ONCE.min(self.limits.inodes_cached_max / self.cache.page_entries()) {
+        for _ in 1..shrunk!(PAGES_AT_ONCE, 2)
+            .min(self.limits.inodes_cached_max / self.cache.page_entries())
+        {
             let Some(Found::Readdir(page)) = &answer.result.result else { break };
             let end = page.entries.last().map(|entry| entry.cookie);
             let Some(end) = end.filter(|end| !page.end && *end < last) else { break };

@@ -15,7 +15,7 @@ use futures_util::future::join_all;
 use mooseng_core::backoff::Backoff;
 use mooseng_core::errno::{Errno, refuse_if};
 use mooseng_core::ids::ChunkId;
-use mooseng_core::{guard, mark, seam};
+use mooseng_core::{guard, mark, seam, shrunk};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -238,7 +238,7 @@ impl Client {
     /// Starts reading what a sequential reader will need next.
     pub(super) fn read_ahead(&self, open: &Arc<OpenFile>, off: u64, len: usize) {
         let window = self.limits.readahead_bytes.min(self.limits.data_cache_bytes / 4) as u64;
-        let window = window.min(self.fetcher.replicas.piece() * PIECES_AHEAD_MAX);
+        let window = window.min(self.fetcher.replicas.piece() * shrunk!(PIECES_AHEAD_MAX, 1));
         let next = {
             let mut ahead = open.ahead.lock();
             ahead.read(

@@ -16,7 +16,7 @@ use mooseng_core::ids::ChunkId;
 use mooseng_core::pb::{Extent, RewriteOp, extent::Source, op::Op};
 use mooseng_core::posix::rewrites::{REWRITTEN_MAX, fingerprint};
 use mooseng_core::posix::{Feature, clip};
-use mooseng_core::{fault, maybe, seam};
+use mooseng_core::{fault, maybe, seam, shrunk};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -199,7 +199,8 @@ impl WriteBack {
     /// changed meanwhile.
     async fn rewrite(&self, inode: &Inode, units: &[Unit]) -> Result<Vec<Range<u64>>, Errno> {
         let reads: Vec<_> = units.iter().flatten().map(|extent| self.bytes_of(extent)).collect();
-        let read = stream::iter(reads).buffer_unordered(READS_AT_ONCE).try_concat().await?;
+        let read =
+            stream::iter(reads).buffer_unordered(shrunk!(READS_AT_ONCE, 1)).try_concat().await?;
         let pieces = BTreeMap::from_iter(read);
         let until = self.masters.pool.clock().now() + self.limits.operation_deadline;
         let mut placed = self.place_durably(inode, &pieces, runs(&pieces), (true, until)).await?;

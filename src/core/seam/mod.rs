@@ -17,13 +17,24 @@ pub mod work;
 pub mod real;
 pub mod testing;
 
+#[cfg(feature = "sim")]
+mod locks;
+#[cfg(feature = "sim")]
+mod threads;
+
 pub use clock::{Mono, now, wall_ns};
 pub use disk::{
     DIRECT_ALIGN, Device, Disk, DiskFile, DiskLock, OpenMode, Space, is_full, is_out_of_files,
 };
+#[cfg(feature = "sim")]
+pub use locks::{Condvar, Mutex, MutexGuard};
 pub use memory::{return_memory, reuse_buffers};
-pub use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
+pub use parking_lot::RwLock;
+#[cfg(not(feature = "sim"))]
+pub use parking_lot::{Condvar, Mutex, MutexGuard};
 pub use pulse::Pulse;
+#[cfg(feature = "sim")]
+pub use threads::before_system_call;
 pub use work::{
     BoxFuture, Spawner, blocking, blocking_briefly, blocking_here, concurrently, in_new_thread,
     poll_once, settle, spawn, spawn_eager,

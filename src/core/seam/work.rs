@@ -73,8 +73,8 @@ where
 }
 
 /// Runs disk work that may block for long, on a thread that polls no tasks. In a simulation the
-/// work takes effect at one moment, its beginning or its end, and the future waits for as long as
-/// the simulated disk took.
+/// work takes effect at its beginning, at its end, or call by call, and the future waits for as
+/// long as the simulated disk took.
 ///
 /// Dropping the future does not stop work that has begun.
 pub async fn blocking<T, F>(work: F) -> T
@@ -177,6 +177,8 @@ pub async fn settle() {
 }
 
 #[cfg(feature = "sim")]
+pub(super) use sim::take_owed;
+#[cfg(feature = "sim")]
 pub use sim::{on_stall, owe, owed};
 
 #[cfg(not(feature = "sim"))]
@@ -265,7 +267,7 @@ mod sim {
         OWED.with_borrow(|owed| owed.get(&here()).copied().unwrap_or_default())
     }
 
-    pub(super) fn take_owed() -> Duration {
+    pub fn take_owed() -> Duration {
         OWED.with_borrow_mut(|owed| owed.remove(&here()).unwrap_or_default())
     }
 
@@ -282,6 +284,12 @@ mod sim {
     /// takes effect at its end shows one that does not wait for it, because a reply or a power loss
     /// can overtake it.
     pub(super) async fn elsewhere(work: Work) -> (Done, Duration) {
+        if crate::fault!("seam: work runs as a thread") {
+            let before = take_owed();
+            let thread = madsim::task::spawn_local(crate::seam::threads::run(work));
+            let (done, owed) = thread.await.expect("the work ends only with its machine");
+            return (done, before + owed);
+        }
         let work = || crate::seam::cost::aside(work);
         if !crate::fault!("seam: work takes effect at its end") {
             return (work(), take_owed());

@@ -217,7 +217,7 @@ pub(super) fn page<T: Table<Key: Default>, M: prost::Message>(
     for (nth, row) in view.range::<T>(&from, None).enumerate() {
         let (key, row) = row.map_err(shared.stops())?;
         if nth == shrunk!(PAGE_ROWS)
-            || bytes > PAGE_BYTES
+            || bytes > shrunk!(PAGE_BYTES, 16)
             || (page.limit > 0 && all.len() == page.limit as usize)
         {
             let mut next = vec![T::ID];

@@ -43,7 +43,9 @@ pub(crate) fn step(shared: &Arc<Shared>) -> Result<(), TableError> {
         let row = view.get::<Volumes>(&id)?.unwrap_or_default();
         if !has_work(&view, &row)? {
             resting.insert(id, now + REST);
-        } else if running.values().filter(|stage| **stage == row.stage()).count() < AT_ONCE {
+        } else if running.values().filter(|stage| **stage == row.stage()).count()
+            < shrunk!(AT_ONCE, 1)
+        {
             running.insert(id, row.stage());
             seam::spawn(run(shared.clone(), id));
         }

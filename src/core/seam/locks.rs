@@ -1,0 +1,84 @@
+//! The locks of a simulation, which are counted. A simulated thread must not pause while it holds
+//! one: the next task that wants the lock would block the whole simulation.
+
+use parking_lot::lock_api::{self, GuardNoSend, RawMutex};
+use std::cell::Cell;
+
+/// As `parking_lot::Mutex`.
+pub type Mutex<T> = lock_api::Mutex<Counted, T>;
+/// As `parking_lot::MutexGuard`.
+pub type MutexGuard<'a, T> = lock_api::MutexGuard<'a, Counted, T>;
+
+thread_local! {
+    static HELD: Cell<u32> = const { Cell::new(0) };
+}
+
+pub(super) fn is_any_held() -> bool {
+    HELD.get() > 0
+}
+
+/// The lock of `parking_lot`, with a count for each real thread.
+pub struct Counted(parking_lot::RawMutex);
+
+// SAFETY: the inner lock gives the exclusion.
+unsafe impl RawMutex for Counted {
+    const INIT: Counted = Counted(parking_lot::RawMutex::INIT);
+    type GuardMarker = GuardNoSend;
+
+    fn lock(&self) {
+        self.0.lock();
+        HELD.set(HELD.get() + 1);
+    }
+
+    fn try_lock(&self) -> bool {
+        let is_taken = self.0.try_lock();
+        HELD.set(HELD.get() + u32::from(is_taken));
+        is_taken
+    }
+
+    unsafe fn unlock(&self) {
+        HELD.set(HELD.get() - 1);
+        // SAFETY: the caller holds this lock, and so the inner one.
+        unsafe { self.0.unlock() }
+    }
+}
+
+/// As `parking_lot::Condvar`, which takes only that crate's own locks.
+#[derive(Debug, Default)]
+pub struct Condvar {
+    /// Held from before a waiter unlocks until it sleeps, so that it misses no notification.
+    entering: parking_lot::Mutex<()>,
+    inner: parking_lot::Condvar,
+}
+
+impl Condvar {
+    /// One without waiters.
+    pub const fn new() -> Condvar {
+        Condvar { entering: parking_lot::Mutex::new(()), inner: parking_lot::Condvar::new() }
+    }
+
+    /// Unlocks until a notification comes.
+    pub fn wait<T>(&self, guard: &mut MutexGuard<'_, T>) {
+        let mut entering = self.entering.lock();
+        MutexGuard::unlocked(guard, move || self.inner.wait(&mut entering));
+    }
+
+    /// Waits for as long as the condition holds.
+    pub fn wait_while<T>(&self, guard: &mut MutexGuard<'_, T>, holds: impl Fn(&mut T) -> bool) {
+        while holds(guard) {
+            self.wait(guard);
+        }
+    }
+
+    /// Wakes one waiter.
+    pub fn notify_one(&self) {
+        let _entering = self.entering.lock();
+        self.inner.notify_one();
+    }
+
+    /// Wakes all waiters.
+    pub fn notify_all(&self) {
+        let _entering = self.entering.lock();
+        self.inner.notify_all();
+    }
+}
