@@ -156,6 +156,10 @@ fn a_failure_is_minimised_and_replays() {
     let (code, text) = program(&["replay", &file, "--times", "4"]);
     assert_eq!(code, 12, "{text}");
     assert!(text.contains("4 runs, all as the file says"), "{text}");
+    Recipe { hash: !recipe.hash, ..recipe }.save(Path::new(&file)).expect("saved");
+    for times in ["1", "2"] {
+        assert_eq!(program(&["replay", &file, "--quiet", "--times", times]).0, 13);
+    }
 }
 
 /// Minimising keeps the fault and the operations that a failure needs, and leaves out most of the

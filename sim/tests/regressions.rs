@@ -68,7 +68,7 @@ pub const ALL: &[(&str, &str, u64, Branch)] = &[
     ("a_read_of_many_extents_ends_beside_a_writer", "coincidences", 5, Bug("WRITER_STARVES_READER")),
     ("a_far_follower_gets_its_snapshot_in_time", "everything", 15702, Mark("raft: snapshot piece waits for its turn")),
     ("a_removal_frees_what_the_writers_need", "servers_full_then_freed", 877_846_910, Mark("half of the files would free too little")),
-    ("the_next_descriptor_of_a_library_reports_a_loss", "objects", 48, Mark("loss reported in a later step")),
+    ("the_next_descriptor_of_a_library_reports_a_loss", "objects", 257, Mark("loss reported in a later step")),
     ("a_failed_write_after_a_takeover_undoes_no_truncation", "takeovers", 4, Bug("SUCCESSOR_TRUNCATES_WITHOUT_SHARE")),
     ("a_late_piece_of_a_snapshot_delays_it_only_once", "claims", 68, Mark("raft: snapshot piece sent again")),
     ("a_successor_keeps_the_pages_of_open_files", "takeovers", 2132, Mark("successor gets a notice again")),
@@ -79,4 +79,7 @@ pub const ALL: &[(&str, &str, u64, Branch)] = &[
     ("the_reserves_of_small_servers_cost_no_promised_room", "odd_hardware", 5, Bug("IDLENESS_WASTES_ROOM")),
     ("a_linked_file_may_count_outside_a_directory", "later_features", 52, Mark("file counts at a name elsewhere")),
     ("the_administrator_repeats_a_forgotten_removal_of_a_disk", "later_features", 4, Mark("removed disk is missing again")),
+    ("a_server_without_a_working_disk_keeps_its_key", "later_features", 661_489_406, Bug("NEW_KEY_ON_NO_DISK")),
+    ("only_one_of_two_renames_succeeds", "drawn_calls", 6, Bug("BOTH_RENAMES_SUCCEED")),
+    ("the_model_knows_that_undo_goes_by_the_clock", "drawn_calls", 28, Mark("trash has names from before the clock was set back")),
 ];

@@ -306,6 +306,10 @@ impl Keeper {
     /// refuse the old key when the server has registered with the new one, so the new one is stored
     /// first.
     async fn replace_key(&mut self) -> Result<(), NotAdmitted> {
+        if guard!(NEW_KEY_ON_NO_DISK, self.process.places.is_empty()) {
+            let why = "no disk can store a new key: add a working one";
+            return Err(NotAdmitted::Unreachable(why.to_owned()));
+        }
         let new = self.successor().await?;
         let new = self.have_signed(new).await?;
         let new = Credential { serial: self.trust().credential().serial + 1, ..new };

@@ -4,6 +4,7 @@ use super::paths::End;
 use super::{FileType, Filesystem};
 use mooseng_client::NewNode;
 use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::guard;
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::FileKind;
 use mooseng_core::posix::effects::without_privileges;
@@ -195,7 +196,10 @@ impl Filesystem {
             refuse_if(new.is_below(&moved), Errno::EINVAL)?;
             refuse_if(new.attr.is_some_and(|it| old.is_below(&it)), Errno::ENOTEMPTY)?;
             if new.attr.is_some_and(|it| it.inode == moved.inode) {
-                return Ok(());
+                // Another rename between the two walks also gives both of them one inode.
+                let again = self.walk(from, false).await?.attr;
+                let is_gone = again.is_none_or(|it| it.inode != moved.inode);
+                return refuse_if(guard!(BOTH_RENAMES_SUCCEED, is_gone), Errno::ESTALE);
             }
             self.may_remove(&old.dir, &moved, is_dir).await?;
             match &new.attr {

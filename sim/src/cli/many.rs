@@ -1,9 +1,11 @@
 //! Subcommands about many runs.
 
 use mooseng_sim::harness::bank::Asserts;
+use mooseng_sim::harness::steering::Steering;
 use mooseng_sim::harness::{
     Job, Scenario, bank as harness_bank, campaign, changes as harness_changes,
     classes as harness_classes, files, former_names, pairs as harness_pairs, rotation,
+    sizes as harness_sizes,
 };
 use mooseng_sim::scenarios;
 use std::num::NonZeroUsize;
@@ -27,6 +29,9 @@ pub struct SweepArgs {
     /// Run the other seeds too after one has failed, as --all always does.
     #[arg(long)]
     keep_going: bool,
+    /// Of each 16 seeds of `everything`, run the one whose settings have gone with rare marks.
+    #[arg(long, conflicts_with = "all")]
+    steer: bool,
     /// Run fresh seeds of every scenario, and give each scenario the same time.
     #[arg(long, conflicts_with_all = ["scenario", "seeds"])]
     all: bool,
@@ -46,7 +51,7 @@ fn minutes(text: &str) -> Result<Duration, String> {
 
 pub fn sweep(args: &SweepArgs) -> Result<i32, String> {
     if let (Some(name), Some(seeds), Some(dir)) = (&args.scenario, &args.seeds, &args.state) {
-        return sweep_one(super::find(name)?, seeds.clone(), dir, args.keep_going);
+        return sweep_one(super::find(name)?, seeds.clone(), dir, args);
     }
     let all = Vec::from_iter(scenarios::ALL.iter().filter(|it| it.seeds > 0).copied());
     let done = rotation::sweep(&all, args.minutes, args.from, args.state.as_deref());
@@ -58,9 +63,13 @@ fn sweep_one(
     scenario: &Scenario,
     seeds: Range<u64>,
     dir: &Path,
-    keep_going: bool,
+    args: &SweepArgs,
 ) -> Result<i32, String> {
-    let state = campaign::sweep(scenario, seeds, dir, keep_going)?;
+    if args.steer && scenario.name != scenarios::EVERYTHING.name {
+        return Err("--steer knows only the settings of `everything`: leave it out".to_owned());
+    }
+    let steering = args.steer.then(|| Steering::new(scenarios::settings_of_everything));
+    let state = campaign::sweep(scenario, seeds, dir, args.keep_going, steering)?;
     print!("{}", state.table(scenario.must_count));
     let sum = |name: &str| state.counts.get(name).map_or(0, |total| total.sum);
     let shares = scenarios::SHARES.iter().filter(|share| share.scenario == scenario.name);
@@ -88,6 +97,14 @@ pub fn pairs(seeds: Range<u64>) -> Result<i32, String> {
     let pairs = harness_pairs::Pairs::count(scenarios::EVERYTHING.name, seeds);
     print!("{pairs}");
     Ok(pairs.exit_code())
+}
+
+pub fn sizes(names: &[String], seeds: Range<u64>) -> Result<i32, String> {
+    names.iter().try_for_each(|name| super::find(name).map(drop))?;
+    let jobs = seeds.flat_map(|seed| names.iter().map(move |name| Job::new(name, seed)));
+    let left = harness_sizes::uncrossed(jobs, |line| println!("{line}"))?;
+    left.iter().for_each(|size| println!("no run has crossed {size}"));
+    Ok(i32::from(!left.is_empty()))
 }
 
 /// Settings of the bug bank.

@@ -1,6 +1,6 @@
 //! The subcommands. If a run fails, the exit code is that of the kind of failure: 10 for a crash,
 //! 11 for missing progress, 12 for wrong behaviour. It is 1 for a sweep or bank that proves too
-//! little, and 2 for a mistake in the command.
+//! little, 13 for a replay that differs from its file, and 2 for a mistake in the command.
 
 mod conformance;
 mod many;
@@ -20,7 +20,8 @@ const KEPT_MAX: u64 = 100_000;
 #[derive(Parser)]
 #[command(
     name = "mooseng-sim",
-    after_help = "Exit codes of runs: 0 fine, 10 a crash, 11 no progress, 12 wrong behaviour."
+    after_help = "Exit codes of runs: 0 fine, 10 a crash, 11 no progress, 12 wrong behaviour, \
+        13 a replay that differs from its file."
 )]
 pub struct Args {
     #[command(subcommand)]
@@ -65,6 +66,15 @@ enum Command {
     Pairs {
         /// The seeds of the scenario `everything`, as a range without its end.
         #[arg(long, value_parser = seeds, default_value = "1..1001")]
+        seeds: Range<u64>,
+    },
+    /// Names the sizes of the library that no run crosses when they are small.
+    Sizes {
+        /// The scenarios.
+        #[arg(default_values = ["drawn_calls", "later_features", "imports"])]
+        scenarios: Vec<String>,
+        /// The seeds of each, as a range without its end.
+        #[arg(long, value_parser = seeds, default_value = "1..21")]
         seeds: Range<u64>,
     },
     /// Hunts each planted bug and counts the seeds that it takes to catch it.
@@ -171,6 +181,7 @@ impl Args {
             Command::Replay { file, times, quiet } => one::replay(&file, times, quiet),
             Command::Sweep(args) => many::sweep(&args),
             Command::Pairs { seeds } => many::pairs(seeds),
+            Command::Sizes { scenarios, seeds } => many::sizes(&scenarios, seeds.clone()),
             Command::Bank(args) => many::bank(&args),
             Command::Changes(args) => many::changes(&args),
             Command::Classes(args) => many::classes(&args),

@@ -39,16 +39,21 @@ pub fn replay(file: &Path, times: u64, quiet: bool) -> Result<i32, String> {
     let keep = trace::Keep { print: !quiet, ..trace::Keep::default() };
     let report = run_job(&recipe.job, keep)?;
     print_result(&report);
-    compare(&recipe, &report).unwrap_or_else(|why| println!("{why}"));
-    Ok(report.exit_code())
+    Ok(compare(&recipe, &report).map_or_else(mismatch, |()| report.exit_code()))
+}
+
+/// Prints why a run is not that of its file, and returns the exit code for that.
+fn mismatch(why: String) -> i32 {
+    println!("{why}");
+    13
 }
 
 fn replay_often(recipe: &Recipe, times: u64) -> Result<i32, String> {
     vet(&recipe.job)?;
     let jobs = vec![recipe.job.clone(); usize::try_from(times).unwrap_or(usize::MAX)];
     let reports = harness::map(&jobs, |job| harness::run_child(job).report);
-    for report in &reports {
-        compare(recipe, report)?;
+    if let Err(why) = reports.iter().try_for_each(|report| compare(recipe, report)) {
+        return Ok(mismatch(why));
     }
     let last = reports.last().ok_or("nothing was run")?;
     print_result(last);

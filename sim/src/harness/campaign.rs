@@ -4,6 +4,7 @@
 
 use super::child::Outcome;
 use super::recipe::Recipe;
+use super::steering::{CANDIDATES, Steering};
 use super::{Job, Scenario, files, former_names, pool};
 use crate::failure::{Failure, PROCESS};
 use crate::plan::FaultClass;
@@ -202,29 +203,41 @@ struct Running {
     first: VecDeque<u64>,
     /// The next seed after those.
     next: u64,
+    steering: Option<Steering>,
     /// The time of the runs since the state was last written.
     unsaved: Duration,
     /// Why a file could not be written.
     error: Option<String>,
 }
 
-/// Runs the seeds that are not done yet. Stops at the first failure unless `keep_going`.
+/// Runs the seeds that are not done yet. Stops at the first failure unless `keep_going`. With
+/// `steering` it runs only one seed of each group of candidates.
 pub fn sweep(
     scenario: &Scenario,
     seeds: Range<u64>,
     dir: &Path,
     keep_going: bool,
+    steering: Option<Steering>,
 ) -> Result<State, String> {
     let (state, first) = load(dir, scenario.name)?;
     let within =
         |done: &Range<u64>| done.end.min(seeds.end).saturating_sub(done.start.max(seeds.start));
-    let left = seeds.end - seeds.start - state.done.iter().map(within).sum::<u64>();
+    let wanted =
+        (seeds.end - seeds.start).div_ceil(if steering.is_some() { CANDIDATES } else { 1 });
+    let left = wanted.saturating_sub(state.done.iter().map(within).sum());
     let first: VecDeque<u64> = first.into_iter().filter(|seed| !state.is_done(*seed)).collect();
     let more = first.iter().filter(|seed| !seeds.contains(*seed)).count() as u64;
     let bar = bar(left + more);
     let seen = state.corpus.values().flatten().cloned().collect();
-    let running =
-        Running { state, seen, first, next: seeds.start, unsaved: Duration::ZERO, error: None };
+    let running = Running {
+        state,
+        seen,
+        first,
+        next: seeds.start,
+        steering,
+        unsaved: Duration::ZERO,
+        error: None,
+    };
     let running = Mutex::new(running);
     let lock = || running.lock();
     pool::each(
@@ -273,6 +286,13 @@ impl Running {
             if seed >= end {
                 return None;
             }
+            if let Some(steering) = &self.steering {
+                self.next = seed.saturating_add(CANDIDATES).min(end);
+                if (seed..self.next).any(|it| self.state.is_done(it)) {
+                    continue;
+                }
+                return steering.choose(seed..self.next);
+            }
             self.next += 1;
             if !self.state.is_done(seed) {
                 return Some(seed);
@@ -284,6 +304,9 @@ impl Running {
     /// could not be written.
     fn take(&mut self, dir: &Path, job: &Job, outcome: &Outcome) -> bool {
         self.state.take(&mut self.seen, outcome);
+        if let Some(steering) = &mut self.steering {
+            steering.learn(job.seed, outcome.report.marks.keys().cloned());
+        }
         self.unsaved += outcome.took;
         let mut saved = Ok(());
         if outcome.report.failure.is_some() {
@@ -382,6 +405,7 @@ mod tests {
         let text = serde_json::to_string(&state).expect("prints");
         let state: State = serde_json::from_str(&text).expect("parses");
         let mut running = Running {
+            steering: None,
             state,
             seen,
             first: VecDeque::from([9]),

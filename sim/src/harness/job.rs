@@ -21,6 +21,9 @@ pub struct Job {
     /// Classes of faults to leave out.
     #[serde(default)]
     pub off: BTreeSet<FaultClass>,
+    /// The sizes to make small, instead of drawn ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub small: Option<BTreeSet<String>>,
 }
 
 impl Job {
@@ -28,7 +31,15 @@ impl Job {
     /// one.
     pub fn new(scenario: &str, seed: u64) -> Job {
         let scenario = former_names::current(scenario).to_owned();
-        Job { scenario, seed, bug: None, no_asserts: false, plan: None, off: BTreeSet::new() }
+        Job {
+            scenario,
+            seed,
+            bug: None,
+            no_asserts: false,
+            plan: None,
+            off: BTreeSet::new(),
+            small: None,
+        }
     }
 
     /// The same job with a planted bug.

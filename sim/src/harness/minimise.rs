@@ -10,6 +10,11 @@ use mooseng_core::seam::Mutex;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+/// A plan without a whole kind of faults is tried with so many schedules.
+const SCHEDULES: u64 = 12;
+/// A description lists so many faults of frames at most.
+const FRAMES_LISTED_MAX: usize = 8;
+
 /// The result of a search.
 pub struct Minimised {
     /// The smallest plan that fails.
@@ -155,11 +160,12 @@ impl Search<'_> {
 /// A pass makes the plan smaller in one way.
 type Pass = fn(&Search<'_>, Plan) -> Plan;
 
-const PASSES: [(&str, Pass); 8] = [
-    ("fewer frame faults", fewer_frames),
+const PASSES: [(&str, Pass); 9] = [
+    ("fewer kinds of faults", fewer_kinds),
     ("fewer strikes", fewer_strikes),
     ("less damage", less_damage),
     ("fewer fault points", fewer_points),
+    ("fewer frame faults", fewer_frames),
     ("fewer operations", fewer_operations),
     ("single operations", single_operations),
     ("a plainer world", plainer_world),
@@ -181,6 +187,31 @@ fn is_same(a: &Failure, b: &Failure) -> bool {
         words.find(is_errno).map(str::to_owned)
     };
     a.kind == b.kind && a.oracle == b.oracle && head(a) == head(b) && errno(a) == errno(b)
+}
+
+/// Leaves out all faults of a kind. That shifts each later event, so a race may no longer happen
+/// although it needs none of these faults. The smaller plan therefore gets several schedules.
+fn fewer_kinds(search: &Search<'_>, mut plan: Plan) -> Plan {
+    let kinds: [fn(&mut Plan); 4] = [
+        |plan| plan.frames.clear(),
+        |plan| plan.strikes.iter_mut().for_each(|planned| planned.strike = None),
+        |plan| plan.damage.clear(),
+        |plan| plan.points.clear(),
+    ];
+    for leave_out in kinds {
+        let mut fewer = plan.clone();
+        leave_out(&mut fewer);
+        if fewer == plan {
+            continue;
+        }
+        let schedules = plan.schedule..plan.schedule + SCHEDULES;
+        let mut plans =
+            Vec::from_iter(schedules.map(|schedule| Plan { schedule, ..fewer.clone() }));
+        if let Some(at) = search.first_failing(&plans) {
+            plan = plans.swap_remove(at);
+        }
+    }
+    plan
 }
 
 fn fewer_frames(search: &Search<'_>, plan: Plan) -> Plan {
@@ -385,8 +416,11 @@ pub fn describe(plan: &Plan) -> String {
     for (name, fires) in &plan.points {
         text += &format!("fault point \"{name}\", once in {} times\n", fires.out_of);
     }
-    for fault in &plan.frames {
+    for fault in plan.frames.iter().take(FRAMES_LISTED_MAX) {
         text += &format!("{fault}\n");
+    }
+    if let Some(more @ 1..) = plan.frames.len().checked_sub(FRAMES_LISTED_MAX) {
+        text += &format!("{more} more faults of frames are left: give more --runs\n");
     }
     text
 }

@@ -21,6 +21,8 @@ mod recipe;
 pub mod rotation;
 mod run;
 mod share;
+pub mod sizes;
+pub mod steering;
 mod sweep;
 mod table;
 pub mod timeline;

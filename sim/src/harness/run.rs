@@ -77,9 +77,14 @@ pub fn run_here(scenario: &Scenario, job: &Job) -> Report {
     if let Some(plan) = &job.plan {
         plan::give(plan.clone());
     }
+    if let Some(small) = &job.small {
+        plan::fix_sizes(small.clone());
+    }
     crate::kernel::prepare_commands();
     let seed = job.seed;
-    let mut runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
+    let schedule = job.plan.as_ref().map_or(0, |plan| plan.schedule);
+    let mut runtime =
+        Runtime::with_seed_and_config(seed ^ (schedule << 48), madsim::Config::default());
     runtime.set_time_limit(scenario.limit);
     let run = scenario.run;
     let finished = catch_unwind(AssertUnwindSafe(|| {

@@ -67,6 +67,20 @@ enum Broken {
 /// Waits until nothing is wrong with the chunks. Fails if that takes too long, or as soon as a
 /// chunk is lost.
 pub async fn check(world: &World, cluster: &Cluster) {
+    until_right(world, cluster, look).await;
+}
+
+/// The same only for the replicas that the masters count, while garbage may still be left.
+pub async fn check_replicas(world: &World, cluster: &Cluster) {
+    until_right(world, cluster, |world, leader| look_at_replicas(world, &leader.view()).map(drop))
+        .await;
+}
+
+async fn until_right(
+    world: &World,
+    cluster: &Cluster,
+    look: fn(&World, &RaftNode) -> Result<(), Broken>,
+) {
     let mut why = String::new();
     for _ in 0..ROUNDS {
         if let Some(leader) = cluster.leader(world) {
@@ -90,10 +104,9 @@ pub fn diagnosis(world: &World, cluster: &Cluster) -> String {
     }
 }
 
-fn look(world: &World, leader: &RaftNode) -> Result<(), Broken> {
-    let view = leader.view();
-    let servers = disks(world, &view, |_| true);
-    let working = disks(world, &view, |name| !world.has_failing_disk(name));
+/// Returns the committed length of each chunk.
+fn look_at_replicas(world: &World, view: &impl Read) -> Result<BTreeMap<u64, u64>, Broken> {
+    let servers = disks(world, view, |_| true);
     let mut lengths = BTreeMap::new();
     let mut chunks = 0;
     let mut striped = 0;
@@ -107,6 +120,15 @@ fn look(world: &World, leader: &RaftNode) -> Result<(), Broken> {
             striped += u64::from(chunk.layout.is_some_and(|layout| layout.data > 1));
         }
     }
+    stats::add("O6 chunks checked", chunks);
+    stats::add("O6 chunks of k+m checked", striped);
+    Ok(lengths)
+}
+
+fn look(world: &World, leader: &RaftNode) -> Result<(), Broken> {
+    let view = leader.view();
+    let lengths = look_at_replicas(world, &view)?;
+    let working = disks(world, &view, |name| !world.has_failing_disk(name));
     check_holes(&view)?;
     super::domains::crowded(world, &view).pop().map_or(Ok(()), |why| Err(Broken::Degraded(why)))?;
     garbage::look(&view, &working).map_err(Broken::Degraded)?;
@@ -128,8 +150,6 @@ fn look(world: &World, leader: &RaftNode) -> Result<(), Broken> {
             "repairs have left {unfinished} unfinished replicas behind"
         )));
     }
-    stats::add("O6 chunks checked", chunks);
-    stats::add("O6 chunks of k+m checked", striped);
     Ok(())
 }
 

@@ -79,6 +79,7 @@ pub mod persist;
 pub mod persist_chunks;
 pub mod raft;
 pub mod reporting;
+pub mod sound_disks;
 pub mod state_hash;
 pub mod traffic;
 pub mod truth;

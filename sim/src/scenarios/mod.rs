@@ -40,7 +40,7 @@ mod upkeep;
 mod writeback;
 
 pub use coherence::conformance;
-pub use everything::SCENARIO as EVERYTHING;
+pub use everything::{SCENARIO as EVERYTHING, settings as settings_of_everything};
 
 use crate::harness::{Mutant, Planted, Scenario, Share, former_names};
 use std::sync::LazyLock;

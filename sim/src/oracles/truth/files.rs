@@ -84,7 +84,13 @@ impl Model {
         let volume = self.now.tree.node(op.parent).volume;
         self.now.tree.nodes.insert(
             op.inode,
-            Arc::new(Node { is_dir, volume, origin: op.origin(), ..Node::default() }),
+            Arc::new(Node {
+                is_dir,
+                volume,
+                target: op.target.clone(),
+                origin: op.origin(),
+                ..Node::default()
+            }),
         );
         self.now.pins.extend(op.pin.then_some((session, op.inode)));
         self.now.accounts.donors.extend(op.donor.then_some(op.inode));

@@ -99,6 +99,8 @@ pub struct Model {
     pub is_in_use: bool,
     /// What the bucket has held.
     pub objects: objects::Objects,
+    /// Whether the administrator may remove empty volumes.
+    pub removes_empty_volumes: bool,
     index: u64,
     chunks: BTreeMap<u64, Chunk>,
     /// The chunk of each inode's last commit.
@@ -385,7 +387,7 @@ impl Model {
         before.iter().for_each(|before| self.now.vet_growth(before, op));
         let node = self.now.tree.node(ino);
         let cut = self.now.accounts.cut.get(&ino).unwrap_or(&0);
-        let size = node.content.size();
+        let size = node.content.size() + node.target.len() as u64;
         let stored = node.content.stored();
         let is_right = |attr: &pb::Attr| {
             (attr.size, attr.nlink) == (size, node.names)

@@ -12,6 +12,8 @@ pub const ROOT: u64 = 1;
 #[derive(Clone, Debug, Default)]
 pub struct Node {
     pub is_dir: bool,
+    /// Empty unless it is a symbolic link.
+    pub target: Bytes,
     /// Whether a gateway has made it for keys or for an upload, and whether a directory was put as
     /// an object.
     pub origin: mooseng_core::pb::Origin,

@@ -93,6 +93,8 @@ impl Model {
             .unready
             .get(&now.tree.node(ino).volume)
             .is_some_and(|it| it.stage() == VolumeStage::Removing);
+        let is_asked =
+            is_asked || self.removes_empty_volumes && now.tree.volumes.contains_key(&ino);
         if now.sessions[&session].host == "administration" && !is_asked {
             self.wrong(ino, "the leader removes a name in a volume that is to stay");
         }

@@ -39,6 +39,7 @@ pub enum Job {
 impl Stage {
     /// Mounts on a new machine, does the job, and unmounts. No call may fail.
     pub async fn audit(self: &Arc<Stage>, job: Job) {
+        super::calls::clear_up(self).await;
         self.claims.come_to_rest().await;
         let stage = self.clone();
         let number = 100 + self.world.names(Role::Client).len() as u32;
@@ -111,7 +112,7 @@ impl Stage {
             trace::now_ns(),
             || {
                 let history = &self.truth.model().now.history;
-                for (volume, schedule) in &history.schedules {
+                for (volume, schedule) in history.schedules.iter().filter(|(_, it)| it.hourly > 0) {
                     let is_hourly =
                         |it: &&Snapshot| (it.volume, it.period) == (*volume, pb::Period::Hourly);
                     let count = history.snapshots.values().filter(is_hourly).count();

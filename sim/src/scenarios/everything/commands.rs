@@ -215,6 +215,13 @@ impl Tenant {
         let Some(since_ns) = removed.last().copied().filter(|_| removed.len() == count) else {
             return Ok(false);
         };
+        // The manual states that `undo` goes by the times in the trash, also if a clock has made
+        // an earlier removal look later.
+        let later = truth.model().now.history.trash.clone().split_off(&since_ns);
+        if later.values().any(|it| it.removed_ns < later[&since_ns].removed_ns) {
+            mooseng_core::mark!("trash has names from before the clock was set back");
+            return Ok(false);
+        }
         let asked = trash::Asked {
             since_ns: Some(since_ns),
             now_ns: mooseng_core::seam::wall_ns(),

@@ -49,6 +49,18 @@ pub enum Feature {
     UnevenServers,
     /// One disk gets more and more bad sectors, or becomes slow.
     AilingDisks,
+    /// A program draws each method of `mooseng::fs`, for several users.
+    LibraryCalls,
+    /// A gateway draws each operation on objects.
+    ObjectCalls,
+    /// A second administrator draws each command.
+    AdminCalls,
+    /// Work on blocking threads is overtaken between its system calls.
+    Threads,
+    /// Any system call of a chunkserver may lack memory or space.
+    FailingCalls,
+    /// A chunkserver starts without some of its files.
+    LostFiles,
     /// These three commands need a kernel.
     CloneCommand,
     UndoCommand,
@@ -72,6 +84,17 @@ pub const LATER: &[Feature] = &[
 ];
 /// They lack these too. The scenario `odd_hardware` always has them.
 pub const HARDWARE: &[Feature] = &[Feature::UnevenServers, Feature::AilingDisks];
+/// They lack these too. The scenario `drawn_calls` always has them.
+pub const GENERATORS: &[Feature] = &[
+    Feature::LibraryCalls,
+    Feature::ObjectCalls,
+    Feature::AdminCalls,
+    Feature::Threads,
+    Feature::FailingCalls,
+    Feature::LostFiles,
+];
+/// Regressions that would lose their rare branches with the generators.
+const REGRESSIONS: [u64; 4] = [548, 3_893, 15_702, 20_023];
 
 impl Feature {
     fn counter(self) -> String {
@@ -93,6 +116,10 @@ impl Feature {
             | Feature::UnevenServers
             | Feature::AilingDisks => 1,
             Feature::Exports
+            | Feature::ObjectCalls
+            | Feature::AdminCalls
+            | Feature::LostFiles
+            | Feature::FailingCalls
             | Feature::Grpc
             | Feature::Tiers
             | Feature::MovedDisks
@@ -100,7 +127,12 @@ impl Feature {
             | Feature::OwnerQuotas
             | Feature::Takeovers
             | Feature::Schedules => 2,
-            Feature::Volumes | Feature::Rebalancing | Feature::Drains | Feature::Quotas => 3,
+            Feature::LibraryCalls
+            | Feature::Threads
+            | Feature::Volumes
+            | Feature::Rebalancing
+            | Feature::Drains
+            | Feature::Quotas => 3,
             // These come with the features that they use.
             Feature::CloneCommand | Feature::UndoCommand | Feature::DiffCommand => 6,
             _ => 4,
@@ -116,11 +148,17 @@ impl Features {
     /// Each feature has random numbers of its own, so a new one does not change which others a seed
     /// has.
     pub fn draw(seed: u64) -> Features {
+        let has_generators = seed > HUNTED_SEEDS && !REGRESSIONS.contains(&seed);
         let is_on = |it: &Feature| {
-            (seed > HUNTED_SEEDS || !LATER.contains(it) && !HARDWARE.contains(it))
+            (has_generators || !GENERATORS.contains(it))
+                && (seed > HUNTED_SEEDS || !LATER.contains(it) && !HARDWARE.contains(it))
                 && Rng::new(seed).fork(&it.counter()).chance(it.sixths(), 6)
         };
         Features(Feature::value_variants().iter().copied().filter(is_on).collect())
+    }
+
+    pub fn has_generator(&self) -> bool {
+        GENERATORS.iter().any(|it| self.has(*it))
     }
 
     pub fn has(&self, feature: Feature) -> bool {
@@ -137,6 +175,8 @@ pub fn count_effects() {
             Feature::Conversions => stats::get(truth::CONVERTED),
             Feature::Compaction => stats::get(truth::COMPACTED),
             Feature::Rebalancing => marked("replica moves to an emptier server"),
+            Feature::Threads => marked("seam: thread overtaken"),
+            Feature::FailingCalls => stats::get(crate::disk::REFUSED_CALLS),
             Feature::Buckets => stats::get(crate::scenarios::objects::STORED),
             Feature::OwnerQuotas => stats::get(truth::OWNERS_REFUSED),
             Feature::Grpc => stats::get(crate::cluster::grpc::ANSWERED),

@@ -4,12 +4,13 @@ use super::Stage;
 use super::features::Feature;
 use crate::cluster::full::Cluster;
 use crate::plan::{self, FaultClass};
+use crate::rng::Ratio;
 use crate::scenarios::full_disks::uneven_servers::{RESERVE_BYTES, SMALL_BYTES, fill};
 use crate::scenarios::support::calm_day::Day;
 use crate::trace;
 use crate::world::absence::Why;
 use crate::world::damage::{replicas, victims};
-use crate::world::{Role, World};
+use crate::world::{Power, Role, World};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -55,6 +56,48 @@ pub async fn ail(world: Arc<World>) {
             }
         }
     }
+}
+
+/// Until the world heals, the system calls of one chunkserver after another fail now and then.
+pub async fn refuse_calls(world: Arc<World>) {
+    let mut rng = world.rng("failing calls");
+    while !world.frames.is_quiet() && plan::strikes(FaultClass::OutOfFiles) {
+        let name = rng.pick(&world.names(Role::Chunkserver)).clone();
+        let ratio = Ratio::one_in(*rng.pick(&[2, 5, 20]));
+        let time = Duration::from_millis(rng.range(100, 2_000));
+        let disk = rng.pick(&world.disks(&name)).clone();
+        trace::say(
+            trace::Kind::Disk,
+            &name,
+            &format!("lacks memory or space at times, for {time:?}"),
+        );
+        world.absences.lasts(&name, Why::Disk, time);
+        disk.set_faults(|faults| faults.refusals = ratio);
+        sleep(time).await;
+        disk.set_faults(|faults| faults.refusals = Ratio::NEVER);
+        sleep(Duration::from_millis(rng.below(2_000))).await;
+    }
+}
+
+/// A server that may lose data starts without some of its replicas, as after a repair of its file
+/// system.
+pub async fn lose_files(world: Arc<World>) {
+    let name = victims(&world).swap_remove(0);
+    let mut rng = world.rng("lost files");
+    sleep(Duration::from_millis(rng.below(world.options.chaos_ms))).await;
+    if world.power(&name) != Power::Up || !plan::strikes(FaultClass::Rot) {
+        return;
+    }
+    world.kill(&name);
+    let lost = Ratio::one_in(*rng.pick(&[1, 2, 10]));
+    for disk in world.disks(&name) {
+        for path in replicas(&disk).iter().filter(|_| rng.hit(lost)) {
+            trace::say(trace::Kind::Disk, &name, &format!("{path} is gone"));
+            disk.lose(path);
+            Feature::LostFiles.took_effect();
+        }
+    }
+    world.restart(&name).await;
 }
 
 impl Stage {

@@ -15,6 +15,7 @@
 
 mod administrator;
 mod audit;
+mod calls;
 mod coincidences;
 mod commands;
 mod features;
@@ -41,6 +42,7 @@ use crate::cluster::grpc::{self, Console};
 use crate::harness::Scenario;
 use crate::oracles::liveness::{CONVERGED, within};
 use crate::oracles::persist_chunks::PersistChunks;
+use crate::oracles::sound_disks::SoundDisks;
 use crate::oracles::truth::Truth;
 use crate::oracles::{chunks, log};
 use crate::plan::FaultClass;
@@ -105,8 +107,24 @@ const ODD_HARDWARE: Scenario = Scenario {
     ..SCENARIO
 };
 
+const DRAWN_CALLS: Scenario = Scenario {
+    name: "drawn_calls",
+    about: "the same with all generators of calls, threads that interleave, and failing system calls",
+    seeds: 4,
+    must_count: &[stats::FSYNCS, calls::JUDGED, calls::REFUSALS],
+    run: |seed| Box::pin(run(seed, features::GENERATORS, false)),
+    ..SCENARIO
+};
+
 pub(super) static SUBJECT: Subject = Subject {
-    scenarios: &[SCENARIO, CHANGED_MODES, LATER_FEATURES, ODD_HARDWARE, coincidences::SCENARIO],
+    scenarios: &[
+        SCENARIO,
+        CHANGED_MODES,
+        LATER_FEATURES,
+        ODD_HARDWARE,
+        DRAWN_CALLS,
+        coincidences::SCENARIO,
+    ],
     planted: mutants::ALL,
     shares: &[],
 };
@@ -190,6 +208,21 @@ fn options(seed: u64, features: &Features) -> Options {
     Options { chaos_ms: if is_long { 100_000 } else { rng.range(12_000, 25_000) }, ..options }
 }
 
+/// The features, the kinds of faults and the shape of the cluster that a seed draws.
+pub fn settings(seed: u64) -> Vec<String> {
+    let features = Features::draw(seed);
+    let options = options(seed, &features);
+    let mut all = vec![
+        format!("{} masters", options.masters),
+        format!("{} racks", options.racks),
+        format!("layout {}+{}", options.data, options.parity),
+    ];
+    all.extend(features.0.iter().map(|it| format!("{it:?}")));
+    all.extend(options.damage.kinds.iter().map(|it| format!("damage {it:?}")));
+    all.extend(options.faults.kinds.iter().map(|it| format!("fault {it:?}")));
+    all
+}
+
 async fn run(seed: u64, certain: &[Feature], changes_modes: bool) {
     let mut features = Features::draw(seed);
     features.0.extend(certain);
@@ -206,6 +239,9 @@ async fn run(seed: u64, certain: &[Feature], changes_modes: bool) {
     if stage.features.has(Feature::Claims) {
         stage.claims.add(world.options.clients + 3);
     }
+    calls::add_programs(&stage, world.options.clients + 4);
+    let commands =
+        stage.features.has(Feature::AdminCalls).then(|| seam::spawn(calls::command(stage.clone())));
     let backup = stage.features.has(Feature::Backups).then(|| seam::spawn(stage.clone().back_up()));
     let administrator = seam::spawn(stage.clone().administer());
     let replacing = stage
@@ -222,12 +258,21 @@ async fn run(seed: u64, certain: &[Feature], changes_modes: bool) {
     if stage.features.has(Feature::AilingDisks) {
         seam::spawn(hardware::ail(world.clone()));
     }
+    if stage.features.has(Feature::FailingCalls) {
+        seam::spawn(hardware::refuse_calls(world.clone()));
+    }
+    if stage.features.has(Feature::LostFiles) {
+        seam::spawn(hardware::lose_files(world.clone()));
+    }
     seam::spawn(damage(world.clone(), Arc::new(log.operator(world, cluster)), time));
     chaos(world.clone(), Budget::of(world), time).await;
     let healed = world.heal().await;
     healed.is_led(|| cluster.leader(world).is_some()).await;
     stop_tenants(&stage, &users).await;
     administrator.await.expect("the administrator ends");
+    if let Some(commands) = commands {
+        commands.await.expect("the second administrator ends");
+    }
     if let Some(replacing) = replacing {
         replacing.await.expect("the disk is replaced");
     }
@@ -237,6 +282,10 @@ async fn run(seed: u64, certain: &[Feature], changes_modes: bool) {
     stage.let_last_server_go().await;
     cluster.empties(world).await;
     cluster.converge(world).await;
+    if stage.features.has_generator() {
+        // The audit's reads would tell the masters of missing replicas.
+        chunks::check_replicas(world, cluster).await;
+    }
     stage.conversions_end().await;
     if stage.features.has(Feature::Tiers) {
         crate::oracles::kinds::check(world, cluster).await;
@@ -269,7 +318,10 @@ async fn begin(day: &Day, features: Features, changes_modes: bool) -> (Arc<Stage
     world.frames.watch(truth.clone());
     cluster.appliers.add(Arc::new(truth.clone()));
     let mut rng = world.rng("beginning");
-    if [Feature::Exports, Feature::Volumes, Feature::Claims].iter().any(|it| features.has(*it)) {
+    if [Feature::Exports, Feature::Volumes, Feature::Claims, Feature::AdminCalls]
+        .iter()
+        .any(|it| features.has(*it))
+    {
         Administrator::of(&world, &cluster, Identified::FromTheStart);
     }
     if features.has(Feature::Conversions) || features.has(Feature::Compaction) {
@@ -280,6 +332,12 @@ async fn begin(day: &Day, features: Features, changes_modes: bool) -> (Arc<Stage
     }
     if rng.chance(1, 2) {
         plan::shrink_sizes();
+    }
+    if features.has_generator() {
+        plan::include_later_sizes();
+    }
+    if features.has(Feature::Threads) {
+        plan::choose_point("seam: work runs as a thread", Ratio::one_in(2));
     }
     if features.has(Feature::ReplacedDisks) {
         // With settings the servers know their disks by mount points.
@@ -293,6 +351,7 @@ async fn begin(day: &Day, features: Features, changes_modes: bool) -> (Arc<Stage
     }
     cluster.add(&world);
     world.frames.watch(PersistChunks::new(&world));
+    world.frames.watch(SoundDisks::new(&world));
     cluster.form(&world).await;
     masters_know_rules(day).await;
     seam::spawn(world.clone().supervise());
@@ -316,6 +375,9 @@ async fn begin(day: &Day, features: Features, changes_modes: bool) -> (Arc<Stage
     });
     if stage.features.has(Feature::Claims) {
         stage.claims.set_up().await;
+    }
+    if stage.features.has(Feature::AdminCalls) {
+        calls::set_up(&stage).await;
     }
     stage.set_up().await;
     (stage, log)

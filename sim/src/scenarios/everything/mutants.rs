@@ -3,6 +3,16 @@
 use crate::harness::Planted;
 
 pub(super) const ALL: &[Planted] = planted! {
+    SYNC_OVERTAKES_WRITE in [drawn_calls 100]:
+        "`File::sync_all` of the library does not wait for the write in the background";
+    DIR_COUNTS_BEFORE_MKDIR in [drawn_calls 100]:
+        "a directory of replicas counts as made before its mkdir has returned";
+    DIGESTS_SKIP_EMPTY_RANGES in [drawn_calls 100]:
+        "the comparison of digests skips the ranges in which a server holds nothing";
+    NEW_KEY_ON_NO_DISK in [later_features 100]:
+        "a chunkserver without a working disk takes a new key, and is locked out after a restart";
+    BOTH_RENAMES_SUCCEED in [drawn_calls 100]:
+        "of two renames of one name through the library, both report success";
     DONOR_COUNTS_IN_QUOTA in [everything 4]:
         "the mover's copy of some bytes counts in the quota of their volume";
     RUNNING_LOG_SYNC_COUNTS in [everything 10]:

@@ -1,6 +1,7 @@
 //! The steps of a tenant outside of its home.
 
 use super::VOLUMES;
+use super::calls::DRAWN;
 use super::features::Feature;
 use super::mount::File;
 use super::own_files::noise;
@@ -22,7 +23,7 @@ impl Tenant {
     fn paths(&self) -> Vec<(String, u64, bool)> {
         let tree = &self.stage.truth.model().now.tree;
         let all = std::iter::once((String::new(), ROOT)).chain(tree.paths(ROOT));
-        all.filter(|(path, _)| self.mount.sees(path))
+        all.filter(|(path, _)| self.mount.sees(path) && !path.contains(DRAWN))
             .map(|(path, ino)| (path, ino, tree.node(ino).is_dir))
             .collect()
     }
@@ -49,8 +50,9 @@ impl Tenant {
         let all = Vec::from_iter(self.stage.truth.model().now.history.snapshots.clone());
         let Some((id, snapshot)) = self.pick(&all) else { return Ok(()) };
         let top = if self.rng.chance(1, 2) { self.volume } else { *self.rng.pick(&VOLUMES) };
-        let paths =
+        let mut paths =
             if self.mount.sees(top) { self.visitor().paths_in(top, &snapshot) } else { Vec::new() };
+        paths.retain(|(_, ino)| snapshot.tree.node(*ino).target.is_empty());
         let Some((path, ino)) = self.pick(&paths) else { return Ok(()) };
         self.calls(ino, format!("read {path}"));
         let node = snapshot.tree.node(ino);

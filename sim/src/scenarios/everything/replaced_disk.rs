@@ -50,6 +50,8 @@ impl Stage {
         self.insist(call(Change::Remove(id))).await;
         world.swap_disk(name, 1, SimDisk::new("new", DISK_BYTES, world.options.seed));
         if is_unrecorded {
+            // The server has the time to ask for a new key, which it could not store either.
+            sleep(Duration::from_secs(3)).await;
             world.kill(name);
             world.disks(name)[0].set_faults(|faults| faults.read_only = false);
             world.restart(name).await;

@@ -82,6 +82,14 @@ impl Visitor<'_> {
                 wrong(format!("the names {found:?}, where {right:?} are right"))
             };
         }
+        if !node.target.is_empty() {
+            let found = self.mount.client.readlink(self.mount.find(path).await?).await?;
+            return if found == node.target {
+                Ok(())
+            } else {
+                wrong(format!("the target {found:?}"))
+            };
+        }
         node.content.difference(&self.read(path).await?.1).map_or(Ok(()), wrong)?;
         for name in [XATTR, ACLS[0]] {
             let found = self.mount.xattr(path, name).await?;
@@ -196,7 +204,8 @@ impl Visitor<'_> {
                 ));
             }
         };
-        if truth.model().now.tree.node(removed.ino).is_dir {
+        let node = truth.model().now.tree.node(removed.ino).clone();
+        if node.is_dir || !node.target.is_empty() {
             return Ok(Some((path, Content::default())));
         }
         let Some((_, found)) = unless_gone(self.read(&path).await, may_be_gone)? else {

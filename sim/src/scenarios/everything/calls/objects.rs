@@ -1,0 +1,307 @@
+//! Draws each operation on objects, in a bucket that one gateway has to itself. The feature `Buckets`
+//! has the races between gateways and mounts.
+
+use super::{Feature, Generator, Process, Step, Trouble, digest, same};
+use crate::rng::Rng;
+use crate::scenarios::everything::noise;
+use Method::*;
+use bytes::Bytes;
+use futures_util::future::join;
+use mooseng_core::errno::Errno;
+use mooseng_core::pb::{About, Condition, Pair};
+use mooseng_core::seam;
+use mooseng_objects::checksums::Hasher;
+use mooseng_objects::{
+    Bucket, Completion, Error, Listing, Object, Part, Result, STORED_WITHIN, Store, Sweeper,
+};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+include!(concat!(env!("OUT_DIR"), "/objects.rs"));
+
+const KEYS: [&str; 3] = ["a", "b/a", "b/b"];
+
+/// What an object must have.
+#[derive(Clone, Default)]
+struct Kept {
+    bytes: Bytes,
+    tags: Vec<Pair>,
+    /// The sizes of its parts.
+    parts: Vec<u64>,
+}
+
+/// The id of an upload, and its parts with their ETags.
+struct Unfinished {
+    id: String,
+    parts: BTreeMap<u32, (String, Bytes)>,
+}
+
+pub struct Gateway {
+    store: Store,
+    name: String,
+    bucket: Bucket,
+    is_public: bool,
+    objects: BTreeMap<&'static str, Kept>,
+    uploads: BTreeMap<&'static str, Unfinished>,
+}
+
+impl From<Error> for Trouble {
+    fn from(error: Error) -> Trouble {
+        match error {
+            Error::Failed(errno) => errno.into(),
+            Error::Late => Errno::ETIMEDOUT.into(),
+            other => Trouble::Wrong(0, format!("it is refused with {other:?}")),
+        }
+    }
+}
+
+/// The call must fail with this error.
+fn refused<T>(found: Result<T>, right: Error) -> Step {
+    match found {
+        Err(error) if error != right => Err(error.into()),
+        found => same(found.err(), Some(right)),
+    }
+}
+
+fn md5(bytes: &[u8]) -> String {
+    let mut md5 = Hasher::md5();
+    md5.update(bytes);
+    mooseng_core::trust::hex(&md5.finish().value)
+}
+
+impl Generator for Gateway {
+    type Method = Method;
+    const FEATURE: Feature = Feature::ObjectCalls;
+
+    async fn begin(process: &Process, name: &str) -> Step<Gateway> {
+        let mut store =
+            Store::over(process.client.clone(), "simulated").expect("the masters know objects");
+        store.part_bytes_min = 1;
+        Ok(Gateway {
+            bucket: store.create_bucket(name).await?,
+            store,
+            name: name.to_owned(),
+            is_public: false,
+            objects: BTreeMap::new(),
+            uploads: BTreeMap::new(),
+        })
+    }
+
+    fn weight(method: Method) -> usize {
+        if matches!(method, BucketDelete | BucketCreateUpload | BucketComplete) { 3 } else { 1 }
+    }
+
+    async fn step(&mut self, method: Method, mut rng: Rng, said: &mut String) -> Step {
+        let keys = [(); 2].map(|()| *rng.pick(&KEYS));
+        *said += &format!(" {keys:?}");
+        let began = seam::now();
+        match self.call(method, keys, rng).await {
+            Err(Trouble::Failed(Errno::ETIMEDOUT)) if seam::now().since(began) < STORED_WITHIN => {
+                Err(Trouble::Wrong(0, "it is refused as late before its deadline".to_owned()))
+            }
+            done => done,
+        }
+    }
+}
+
+impl Gateway {
+    /// Opens an object, which must exist exactly if the model has it.
+    async fn get(&self, key: &str) -> Step<Option<(Object, Kept)>> {
+        let found = self.bucket.get(key).await;
+        match self.objects.get(key) {
+            Some(kept) => Ok(Some((found?, kept.clone()))),
+            None => refused(found, Error::NoSuchKey).map(|()| None),
+        }
+    }
+
+    async fn call(
+        &mut self,
+        method: Method,
+        [key, other]: [&'static str; 2],
+        mut rng: Rng,
+    ) -> Step {
+        let len = *rng.pick(&[1, 300, 9_000]);
+        let bytes = noise(&mut rng, len);
+        let about = About { etag: md5(&bytes), ..About::default() };
+        let any = Condition::default;
+        let Gateway { ref store, ref bucket, ref name, .. } = *self;
+        match method {
+            // Each process calls these. `connect` needs a real file.
+            StoreClient | StoreConnect | StoreLimits | StoreOver => {}
+            StoreSecret | StoreKnownSecret => {
+                same((store.secret(key).await?, store.known_secret(key)), (None, None))?
+            }
+            StoreBuckets => {
+                same(store.buckets().await?.iter().filter(|it| it.0 == *name).count(), 1)?
+            }
+            StoreBucket if self.is_public => _ = store.bucket(name, true).await?,
+            StoreBucket => refused(store.bucket(name, true).await, Errno::EACCES.into())?,
+            StoreCreateBucket => _ = store.create_bucket(name).await?,
+            StoreDeleteBucket if !self.objects.is_empty() => {
+                refused(store.delete_bucket(name).await, Error::BucketNotEmpty)?
+            }
+            StoreDeleteBucket => {
+                store.delete_bucket(name).await?;
+                refused(bucket.head().await, Error::NoSuchBucket)?;
+                let (first, second) =
+                    join(store.create_bucket(name), store.create_bucket(name)).await;
+                first.and(second)?;
+                self.uploads.clear();
+                self.is_public = false;
+            }
+            SweeperSweep => same(Sweeper::default().sweep(store, Duration::ZERO).await?, 0)?,
+            BucketHead | BucketIsPublic => same(bucket.is_public().await?, self.is_public)?,
+            BucketSetPublic => {
+                self.is_public = rng.chance(1, 2);
+                bucket.set_public(self.is_public).await?;
+            }
+            BucketSetTags => {
+                let tags = vec![Pair { name: other.to_owned(), value: bytes.slice(..1) }];
+                let found = bucket.set_tags(key, tags.clone()).await;
+                match self.objects.get_mut(key) {
+                    Some(kept) => kept.tags = found.and(Ok(tags))?,
+                    None => refused(found, Error::NoSuchKey)?,
+                }
+            }
+            BucketList => {
+                let page = bucket.list(Listing { limit: 10, ..Listing::default() }).await?;
+                let right = self.objects.iter().map(|(key, it)| (*key, it.bytes.len() as u64));
+                same(
+                    Vec::from_iter(page.entries.iter().map(|it| (&*it.key, it.size))),
+                    right.collect(),
+                )?;
+            }
+            BucketGet | ObjectRead | ObjectParts | ObjectChecksum => {
+                let Some((mut object, kept)) = self.get(key).await? else { return Ok(()) };
+                same(&object.about.tags, &kept.tags)?;
+                same(Vec::from_iter(object.parts().await?.iter().map(|it| it.size)), kept.parts)?;
+                // An open object outlives its key.
+                if rng.chance(1, 4) {
+                    bucket.delete(key, any()).await?;
+                    self.objects.remove(key);
+                }
+                vet_bytes(&mut object, &kept.bytes).await?;
+            }
+            BucketPut => {
+                let put = || bucket.put(key, bytes.clone(), about.clone(), any());
+                let (first, second) = join(put(), put()).await;
+                first.and(second)?;
+                self.objects.insert(key, Kept { bytes, ..Kept::default() });
+            }
+            BucketBegin | WriterWrite | WriterFinish => {
+                let mut writer = bucket.begin(key, any()).await?;
+                writer.write(bytes.clone()).await?;
+                if method != BucketBegin {
+                    writer.finish(about).await?;
+                    self.objects.insert(key, Kept { bytes, ..Kept::default() });
+                }
+            }
+            UploadCopy if !self.uploads.contains_key(key) => self.copy_to_itself(key).await?,
+            BucketCopy => {
+                let Some((mut source, kept)) = self.get(other).await? else { return Ok(()) };
+                let stored = bucket.copy(&mut source, key, About::default(), any()).await?;
+                let parts = if stored.about.parts > 0 { kept.parts } else { Vec::new() };
+                self.objects.insert(key, Kept { bytes: kept.bytes, tags: Vec::new(), parts });
+            }
+            BucketDelete => {
+                let (first, second) =
+                    join(bucket.delete(key, any()), bucket.delete(other, any())).await;
+                first.and(second)?;
+                self.objects.retain(|it, _| ![key, other].contains(it));
+            }
+            BucketCreateUpload if !self.uploads.contains_key(key) => {
+                let id = bucket.create_upload(key, About::default()).await?;
+                self.uploads.insert(key, Unfinished { id, parts: BTreeMap::new() });
+            }
+            BucketCreateUpload | BucketUploads => {
+                let found = Vec::from_iter(bucket.uploads("").await?.into_iter().map(|it| it.id));
+                same(found, self.uploads.values().map(|it| it.id.clone()).collect())?;
+            }
+            BucketAbort => match self.uploads.remove(key) {
+                Some(upload) => bucket.abort(key, &upload.id).await?,
+                None => refused(bucket.abort(key, "0").await, Error::NoSuchUpload)?,
+            },
+            BucketComplete => self.complete(key).await?,
+            BucketUpload | UploadBegin | UploadFinish | UploadCopy | UploadParts => {
+                let source = if method == UploadCopy { self.get(other).await? } else { None };
+                self.add_part(key, rng.range(1, 4) as u32, bytes, source).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores these bytes or the second half of `source` as a part, and lists the parts.
+    async fn add_part(
+        &mut self,
+        key: &str,
+        number: u32,
+        mut bytes: Bytes,
+        source: Option<(Object, Kept)>,
+    ) -> Step {
+        let Some(Unfinished { id, parts }) = self.uploads.get_mut(key) else { return Ok(()) };
+        let upload = self.bucket.upload(key, id).await?;
+        let stored = if let Some((mut source, kept)) = source {
+            let size = kept.bytes.len();
+            bytes = kept.bytes.slice(size / 2..);
+            upload.copy(number, &mut source, size as u64 / 2..size as u64).await?
+        } else {
+            let mut writer = upload.begin(number).await?;
+            writer.write(bytes.clone()).await?;
+            upload.finish(writer, md5(&bytes), None).await?
+        };
+        parts.insert(number, (stored.etag, bytes));
+        let found = upload.parts(0, 10).await?.0.into_iter().map(|it| (it.number, it.etag));
+        same(
+            Vec::from_iter(found),
+            parts.iter().map(|(number, it)| (*number, it.0.clone())).collect(),
+        )
+    }
+
+    /// Copies an object to its own key in two parts, which keeps its file.
+    async fn copy_to_itself(&mut self, key: &'static str) -> Step {
+        let found = self.get(key).await?.filter(|(object, _)| object.attr.size > 1);
+        let Some((mut object, kept)) = found else { return Ok(()) };
+        let id = self.bucket.create_upload(key, About::default()).await?;
+        let upload = self.bucket.upload(key, &id).await?;
+        let mut completion = Completion::default();
+        for (number, range) in [(1, 0..1), (2, 1..object.attr.size)] {
+            let etag = upload.copy(number, &mut object, range).await?.etag;
+            completion.parts.push(Part { number, etag, ..Part::default() });
+        }
+        let stored = self.bucket.complete(key, &id, completion).await?;
+        self.objects.insert(key, Kept { tags: Vec::new(), ..kept });
+        same(("inode", stored.attr.inode), ("inode", object.attr.inode))
+    }
+
+    /// Completes an upload twice at once, as a client does whose first request seems lost.
+    async fn complete(&mut self, key: &'static str) -> Step {
+        let Some(upload) = self.uploads.get(key).filter(|it| !it.parts.is_empty()) else {
+            return Ok(());
+        };
+        let parts = upload.parts.iter().map(|(number, it)| Part {
+            number: *number,
+            etag: it.0.clone(),
+            ..Part::default()
+        });
+        let completion = Completion { parts: parts.collect(), ..Completion::default() };
+        let complete = || self.bucket.complete(key, &upload.id, completion.clone());
+        let (first, second) = join(complete(), complete()).await;
+        same(first?.etag, second?.etag)?;
+        let pieces = Vec::from_iter(upload.parts.values().map(|it| it.1.clone()));
+        let parts = pieces.iter().map(|it| it.len() as u64).collect();
+        self.objects.insert(key, Kept { bytes: pieces.concat().into(), tags: Vec::new(), parts });
+        self.uploads.remove(key);
+        Ok(())
+    }
+}
+
+async fn vet_bytes(object: &mut Object, right: &[u8]) -> Step {
+    let mut range = 0..object.attr.size;
+    let sum = object.checksum("crc32c", range.clone()).await?;
+    let mut pieces = Vec::new();
+    while !range.is_empty() {
+        pieces.extend(object.read(&mut range).await?);
+    }
+    same(digest(&pieces.concat()), digest(right))?;
+    same(&sum.value[..], &mooseng_core::checksum::crc32c(right).to_be_bytes())
+}
