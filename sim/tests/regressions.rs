@@ -82,4 +82,5 @@ pub const ALL: &[(&str, &str, u64, Branch)] = &[
     ("a_server_without_a_working_disk_keeps_its_key", "later_features", 661_489_406, Bug("NEW_KEY_ON_NO_DISK")),
     ("only_one_of_two_renames_succeeds", "drawn_calls", 6, Bug("BOTH_RENAMES_SUCCEED")),
     ("the_model_knows_that_undo_goes_by_the_clock", "drawn_calls", 28, Mark("trash has names from before the clock was set back")),
+    ("no_volume_is_made_inside_an_unfinished_clone", "everything", 239, Mark("volume refused in one that is not ready")),
 ];

@@ -38,7 +38,9 @@ pub(super) async fn create_volume(
     if let (Err(Failure { code: Code::NotFound, .. }), Some((name, above))) =
         (found, names.split_last())
     {
-        let parent = files::resolve(shared, request.base, &above.join(&b'/')).await?.1.inode;
+        let (view, dir) = files::resolve(shared, request.base, &above.join(&b'/')).await?;
+        vet_surroundings(shared, &view, &dir)?;
+        let parent = dir.inode;
         let name = Bytes::copy_from_slice(name);
         let kind = pb::FileKind::Directory.into();
         files::one_operation(
@@ -48,12 +50,9 @@ pub(super) async fn create_volume(
         )
         .await?;
     }
-    let (view, pb::Attr { inode, .. }) =
-        files::resolve(shared, request.base, &request.path).await?;
-    view.get::<Volumes>(&InodeId(inode))
-        .map_err(shared.stops())?
-        .iter()
-        .try_for_each(super::volumes::vet_ready)?;
+    let (view, dir) = files::resolve(shared, request.base, &request.path).await?;
+    vet_surroundings(shared, &view, &dir)?;
+    let inode = dir.inode;
     let above = path_of(&view, InodeId(request.base)).map_err(shared.stops())?;
     let path = Bytes::from([&above[..], &names.join(&b'/')].join(&b'/'));
     let made = files::one_operation(
@@ -76,6 +75,14 @@ pub(super) async fn create_volume(
     Ok(AccessReply {
         volumes: vec![pb::VolumeRow { volume: inode, path, ..Default::default() }],
         ..Default::default()
+    })
+}
+
+/// Refuses a directory in a volume that the leader fills or removes.
+fn vet_surroundings(shared: &Shared, view: &View, dir: &pb::Attr) -> Result<(), Failure> {
+    let row = view.get::<Volumes>(&InodeId(dir.volume)).map_err(shared.stops())?;
+    row.iter().try_for_each(super::volumes::vet_ready).inspect_err(|_| {
+        mooseng_core::mark!("volume refused in one that is not ready");
     })
 }
 
