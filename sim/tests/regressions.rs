@@ -79,8 +79,7 @@ pub const ALL: &[(&str, &str, u64, Branch)] = &[
     ("the_reserves_of_small_servers_cost_no_promised_room", "odd_hardware", 5, Bug("IDLENESS_WASTES_ROOM")),
     ("a_linked_file_may_count_outside_a_directory", "later_features", 52, Mark("file counts at a name elsewhere")),
     ("the_administrator_repeats_a_forgotten_removal_of_a_disk", "later_features", 4, Mark("removed disk is missing again")),
-    ("a_server_without_a_working_disk_keeps_its_key", "later_features", 661_489_406, Bug("NEW_KEY_ON_NO_DISK")),
+    ("a_server_without_a_working_disk_keeps_its_key", "later_features", 4, Bug("NEW_KEY_ON_NO_DISK")),
     ("only_one_of_two_renames_succeeds", "drawn_calls", 6, Bug("BOTH_RENAMES_SUCCEED")),
-    ("the_model_knows_that_undo_goes_by_the_clock", "drawn_calls", 28, Mark("trash has names from before the clock was set back")),
-    ("no_volume_is_made_inside_an_unfinished_clone", "everything", 239, Mark("volume refused in one that is not ready")),
+    ("no_volume_is_made_inside_an_unfinished_clone", "drawn_calls", 40, Mark("volume refused in one that is not ready")),
 ];

@@ -132,6 +132,7 @@ impl Generator for Library {
         }
     }
 
+    #[expect(clippy::too_many_lines, reason = "one arm for each method")]
     async fn step(&mut self, method: Method, mut rng: Rng, said: &mut String) -> Step {
         let user = if method == FilesystemRemoveDirAll { 0 } else { *rng.pick(&USERS) };
         let [one, other] = [(); 2].map(|()| *rng.pick(&PATHS));

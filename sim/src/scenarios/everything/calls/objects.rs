@@ -114,6 +114,7 @@ impl Gateway {
         }
     }
 
+    #[expect(clippy::too_many_lines, reason = "one arm for each method")]
     async fn call(
         &mut self,
         method: Method,
