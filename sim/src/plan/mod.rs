@@ -57,9 +57,11 @@ impl Plan {
     /// The numbers of strikes (with further damage), of frame faults and of operations.
     pub fn size(&self) -> (usize, usize, u64) {
         let strikes = self.strikes() + self.damage.len();
-        let operations: u64 = self.programs.values().map(|range| range.end - range.start).sum();
-        let skipped: usize = self.skipped.values().map(BTreeSet::len).sum();
-        (strikes, self.frames.len(), operations.saturating_sub(skipped as u64))
+        let performed = |(client, range): (&String, &Range<u64>)| {
+            let skipped = self.skipped.get(client).into_iter().flatten();
+            range.end - range.start - skipped.filter(|it| range.contains(*it)).count() as u64
+        };
+        (strikes, self.frames.len(), self.programs.iter().map(performed).sum())
     }
 }
 
