@@ -61,6 +61,10 @@ pub enum Feature {
     FailingCalls,
     /// A chunkserver starts without some of its files.
     LostFiles,
+    /// Tenants fill their caches with the homes of others, and compare them in the end.
+    Browsing,
+    /// In the end each disk must take new data.
+    LastWrites,
     /// These three commands need a kernel.
     CloneCommand,
     UndoCommand,
@@ -92,6 +96,8 @@ pub const GENERATORS: &[Feature] = &[
     Feature::Threads,
     Feature::FailingCalls,
     Feature::LostFiles,
+    Feature::Browsing,
+    Feature::LastWrites,
 ];
 /// Regressions that would lose their rare branches with the generators.
 const REGRESSIONS: [u64; 4] = [548, 3_893, 15_702, 20_023];
@@ -119,6 +125,7 @@ impl Feature {
             | Feature::ObjectCalls
             | Feature::AdminCalls
             | Feature::LostFiles
+            | Feature::LastWrites
             | Feature::FailingCalls
             | Feature::Grpc
             | Feature::Tiers
@@ -175,6 +182,7 @@ pub fn count_effects() {
             Feature::Conversions => stats::get(truth::CONVERTED),
             Feature::Compaction => stats::get(truth::COMPACTED),
             Feature::Rebalancing => marked("replica moves to an emptier server"),
+            Feature::Browsing => stats::get(super::caches::COMPARED),
             Feature::Threads => marked("seam: thread overtaken"),
             Feature::FailingCalls => stats::get(crate::disk::REFUSED_CALLS),
             Feature::Buckets => stats::get(crate::scenarios::objects::STORED),

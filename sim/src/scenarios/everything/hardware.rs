@@ -1,8 +1,12 @@
 //! Chunkservers of very different sizes, and disks that still work, but badly.
 
-use super::Stage;
 use super::features::Feature;
-use crate::cluster::full::Cluster;
+use super::{Mount, Stage, noise};
+use crate::cluster::full::{Cluster, connect, errand};
+use crate::cluster::rows::machine;
+use crate::disk::SimDisk;
+use crate::failure::violation;
+use crate::kernel::{O_CREAT, O_RDWR};
 use crate::plan::{self, FaultClass};
 use crate::rng::Ratio;
 use crate::scenarios::full_disks::uneven_servers::{RESERVE_BYTES, SMALL_BYTES, fill};
@@ -11,6 +15,7 @@ use crate::trace;
 use crate::world::absence::Why;
 use crate::world::damage::{replicas, victims};
 use crate::world::{Power, Role, World};
+use mooseng_core::pb::{self, admin_call::Call};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -100,7 +105,77 @@ pub async fn lose_files(world: Arc<World>) {
     world.restart(&name).await;
 }
 
+/// A disk that has by far the most room gets a replica of one of so many chunks.
+const LAST_CHUNKS: u32 = 60;
+
 impl Stage {
+    /// The disks of active chunkservers that have never had an error.
+    async fn sound_disks(&self) -> Vec<(String, Arc<SimDisk>)> {
+        let mut servers = self.servers().await;
+        servers.retain(|(_, row)| row.state() == pb::ServerState::Active);
+        // Chunks stay in the region of their writer.
+        servers.retain(|_| !self.features.has(Feature::Regions));
+        let mut all = Vec::new();
+        for (id, _) in servers {
+            let name = machine(&self.world, &self.cluster.calm_view(&self.world), id);
+            all.extend(self.world.disks(&name).into_iter().map(|disk| (name.clone(), disk)));
+        }
+        all.retain(|(name, _)| {
+            !victims(&self.world).contains(name) && !self.world.has_failing_disk(name)
+        });
+        all
+    }
+
+    /// O7: each sound disk takes new data. Another program nearly fills each disk that has done so,
+    /// which sends the next chunks to the others.
+    pub async fn disks_take_data(&self) {
+        let class = "anywhere".to_owned();
+        let layout = Some(pb::Layout { data: 1, parity: 1 });
+        let request = pb::CreateClassRequest { name: class.clone(), layout, ..Default::default() };
+        self.insist(Call::CreateClass(request)).await;
+        self.insist(Call::SetClass(pb::SetClassRequest { path: "/".into(), class, base: 0 })).await;
+        let disks = self.sound_disks().await.into_iter();
+        let mut idle = Vec::from_iter(disks.map(|(name, disk)| (name, replicas(&disk), disk)));
+        for nth in 0..LAST_CHUNKS {
+            self.write_chunk(nth).await;
+            idle.retain(|(_, old, disk)| replicas(disk).iter().all(|it| old.contains(it)));
+            if idle.is_empty() {
+                return Feature::LastWrites.took_effect();
+            }
+            for disk in
+                self.world.names(Role::Chunkserver).iter().flat_map(|it| self.world.disks(it))
+            {
+                if !idle.iter().any(|(_, _, other)| Arc::ptr_eq(other, &disk)) {
+                    disk.leave_free(RESERVE_BYTES * 2, "");
+                }
+            }
+            sleep(self.world.limits().server_heartbeat).await;
+        }
+        let names = Vec::from_iter(idle.iter().map(|(name, ..)| name));
+        violation(
+            "O7",
+            format!("a sound disk of {names:?} takes none of {LAST_CHUNKS} new chunks"),
+        );
+    }
+
+    /// A new mount writes a few bytes, for which it opens a new chunk.
+    async fn write_chunk(&self, nth: u32) {
+        let bytes = noise(&mut self.world.rng("last chunk"), 3_000);
+        let write = move |context, config| {
+            let bytes = bytes.clone();
+            async move {
+                let mut mount = Mount::new(connect(&context, &config).await, "");
+                let file = mount.open("/last", O_RDWR | O_CREAT).await.expect("a new file");
+                mount.write(file, 0, &bytes).await.expect("a write without faults");
+                mount.fsync(file).await.expect("an fsync without faults");
+                let _ = mount.client.shutdown().await;
+            }
+        };
+        errand(&self.world, 130 + nth, write)
+            .ends(Duration::from_secs(60), "a write does not end")
+            .await;
+    }
+
     /// O7: the empty cluster takes what statfs promises. statfs leaves racks and regions aside, and
     /// the quotas of owners.
     pub async fn fill_up(&self, day: &Day) {

@@ -15,6 +15,7 @@
 
 mod administrator;
 mod audit;
+mod caches;
 mod calls;
 mod coincidences;
 mod commands;
@@ -61,7 +62,7 @@ pub(super) use mount::Mount;
 pub(super) use own_files::noise;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 pub(super) use visits::{Step, Trouble, Visitor, XATTR};
 
@@ -167,6 +168,8 @@ pub struct Stage {
     /// The tenants are to stop, and these have.
     stops: AtomicBool,
     stopped: Mutex<BTreeSet<String>>,
+    /// So many tenants have made their last change.
+    resting: AtomicU32,
 }
 
 fn options(seed: u64, features: &Features) -> Options {
@@ -302,6 +305,9 @@ async fn run(seed: u64, certain: &[Feature], changes_modes: bool) {
     stage.clear_up().await;
     cluster.converge(world).await;
     chunks::check(world, cluster).await;
+    if stage.features.has(Feature::LastWrites) {
+        stage.disks_take_data().await;
+    }
     if stage.features.has(Feature::UnevenServers) {
         stage.fill_up(&day).await;
     }
@@ -372,6 +378,7 @@ async fn begin(day: &Day, features: Features, changes_modes: bool) -> (Arc<Stage
         lockers,
         stops,
         stopped,
+        resting: AtomicU32::new(0),
     });
     if stage.features.has(Feature::Claims) {
         stage.claims.set_up().await;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use mooseng_client::{Client, Handle, NewFile, NewNode, SetAttr};
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
-use mooseng_core::pb::{FileKind, LockKind};
+use mooseng_core::pb::{Attr, FileKind, LockKind};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,6 +70,13 @@ impl Mount {
             ino = InodeId(self.client.lookup(ino, name.as_bytes()).await?.inode);
         }
         Ok(ino)
+    }
+
+    pub async fn stat(&self, path: &str) -> Result<Attr, Errno> {
+        match &self.process {
+            Some(process) => process.lstat(&self.within(path)).await,
+            None => self.client.getattr(self.find(path).await?).await,
+        }
     }
 
     async fn parent<'a>(&self, path: &'a str) -> Result<(InodeId, &'a [u8]), Errno> {

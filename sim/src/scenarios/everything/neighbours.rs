@@ -14,7 +14,7 @@ use crate::world::Power;
 use mooseng_core::errno::Errno;
 
 impl Tenant {
-    fn visitor(&mut self) -> Visitor<'_> {
+    pub fn visitor(&mut self) -> Visitor<'_> {
         Visitor { mount: &mut self.mount, truth: &self.stage.truth }
     }
 

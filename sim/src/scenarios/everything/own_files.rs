@@ -59,6 +59,7 @@ impl Tenant {
             87 if self.rng.chance(1, 4) => self.shred().await,
             88..92 if self.mount.has_kernel() => self.command().await,
             92 | 93 if has(Feature::Trash) => self.write_briefly().await,
+            94..98 if has(Feature::Browsing) => self.browse().await,
             _ => self.write().await,
         }
     }
@@ -330,7 +331,17 @@ impl Tenant {
         if self.mount.client.grant().volume != 0 || !self.mount.sees("") {
             Feature::Exports.took_effect();
         }
-        self.is_committed(at)
+        let committed = self.is_committed(at);
+        let is_owed = std::mem::replace(&mut self.home.files[at].is_owed_errors, committed.is_ok());
+        let model = self.stage.truth.model();
+        // O11: no fault excuses this, unless the file has gone with its session.
+        if let Err(Trouble::Wrong(ino, why)) = &committed
+            && is_owed
+            && model.now.tree.node(*ino).names > 0
+        {
+            model.wrong(*ino, &format!("an fsync of {} reports no error, but {why}", self.host));
+        }
+        committed
     }
 
     fn is_committed(&self, at: usize) -> Step {
@@ -359,6 +370,7 @@ impl Tenant {
         let file = own.open.take().expect("it is open");
         // A file that is removed while it is written may lack its last bytes in the trash.
         own.is_void |= !is_named;
+        own.is_owed_errors = false;
         self.calls(file.ino, "close".to_owned());
         self.mount.close(file).await?;
         self.home.files[at].is_unconfirmed = false;

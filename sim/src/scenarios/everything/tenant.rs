@@ -15,7 +15,7 @@ use crate::{stats, trace};
 use bytes::Bytes;
 use mooseng_client::ClientConfig;
 use mooseng_core::errno::Errno;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -29,6 +29,8 @@ pub struct Own {
     pub open: Option<File>,
     /// It has changes that no close or fsync has confirmed, and that a quota may still refuse.
     pub is_unconfirmed: bool,
+    /// It has stayed open since the log last had its content, so its descriptor is owed each error.
+    pub is_owed_errors: bool,
     /// The tenant does not know its content any more.
     pub is_void: bool,
 }
@@ -64,6 +66,8 @@ pub struct Tenant {
     /// The volume in which it has its homes.
     pub volume: &'static str,
     pub home: Home,
+    /// The paths about which the mount may have cached something.
+    pub browsed: BTreeSet<String>,
     /// The random numbers of the present step.
     pub rng: Rng,
     /// The last call, in words.
@@ -128,6 +132,7 @@ impl Tenant {
             settings: (config, export),
             volume,
             home: Home::default(),
+            browsed: BTreeSet::new(),
             rng,
             call: String::new(),
             subject: 0,
@@ -163,6 +168,12 @@ impl Tenant {
                 Ok(()) if is_last => break,
                 Ok(()) => stats::count(stats::OPERATIONS),
                 Err(trouble) => self.recover(trouble, began_ns).await,
+            }
+        }
+        if self.stage.features.has(Feature::Browsing) {
+            let began_ns = trace::now_ns();
+            if let Err(trouble) = self.compare_caches().await {
+                self.recover(trouble, began_ns).await;
             }
         }
         let _ = self.mount.client.shutdown().await;
