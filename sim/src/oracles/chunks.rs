@@ -76,6 +76,15 @@ pub async fn check_replicas(world: &World, cluster: &Cluster) {
         .await;
 }
 
+/// The same for chunks that may have no good replica at first.
+pub async fn become_whole(world: &World, cluster: &Cluster) {
+    until_right(world, cluster, |world, leader| match look_at_replicas(world, &leader.view()) {
+        Ok(_) => Ok(()),
+        Err(Broken::Lost(why) | Broken::Degraded(why)) => Err(Broken::Degraded(why)),
+    })
+    .await;
+}
+
 async fn until_right(
     world: &World,
     cluster: &Cluster,
@@ -130,6 +139,7 @@ fn look(world: &World, leader: &RaftNode) -> Result<(), Broken> {
     let lengths = look_at_replicas(world, &view)?;
     let working = disks(world, &view, |name| !world.has_failing_disk(name));
     check_holes(&view)?;
+    holes_are_empty(&view, &working)?;
     super::domains::crowded(world, &view).pop().map_or(Ok(()), |why| Err(Broken::Degraded(why)))?;
     garbage::look(&view, &working).map_err(Broken::Degraded)?;
     for row in view.range::<Extents>(&(InodeId(0), 0), None) {
@@ -173,6 +183,35 @@ fn check_holes(view: &impl Read) -> Result<(), Broken> {
         }
     }
     Ok(())
+}
+
+/// Fails if a disk still has the bytes of a hole.
+fn holes_are_empty(view: &impl Read, disks: &Disks) -> Result<(), Broken> {
+    for (id, row) in view.range::<Holes>(&ChunkId(0), None).flatten() {
+        let chunk = view.get::<Chunks>(&id).expect("tables").unwrap_or_default();
+        let k = chunk.layout.unwrap_or_default().data as usize;
+        for replica in chunk.stored() {
+            let path = garbage::path(&chunk, replica);
+            let sound = disks.get(&replica.server).into_iter().flatten();
+            let file = sound.filter(|it| !it.has_silent_damage()).find_map(|it| it.written(&path));
+            let data = file.as_ref().and_then(|it| it.get(data_offset(k)..)).unwrap_or_default();
+            let is_filled = |hole: &&Hole| {
+                data.get(in_shard(k, hole)).is_some_and(|bytes| bytes != vec![0; bytes.len()])
+            };
+            if let Some(hole) = row.holes.iter().find(is_filled) {
+                let server = replica.server;
+                return Err(Broken::Degraded(format!(
+                    "server {server} keeps the bytes of {hole:?} in {path}"
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Where the bytes of a shard begin in its file, after the header and the table of CRCs.
+fn data_offset(k: usize) -> usize {
+    HEADER + (shard_len(k, CHUNK_MAX) / BLOCK * 4).next_multiple_of(BLOCK)
 }
 
 /// The disks of the active servers. `wanted` chooses among them by the names of their machines.
@@ -301,8 +340,7 @@ fn shard(
     if files.next().is_some() {
         return Err("two disks of its server have it".to_owned());
     }
-    let table = (shard_len(k, CHUNK_MAX) / BLOCK * 4).next_multiple_of(BLOCK);
-    let data = file.get(HEADER + table..HEADER + table + len);
+    let data = file.get(data_offset(k)..data_offset(k) + len);
     let data = data.ok_or_else(|| format!("its file is too short: {} bytes", file.len()))?;
     let seed = if k == 1 { 0 } else { replica.shard as u8 };
     let mut bytes = data.to_vec();
@@ -317,7 +355,7 @@ fn shard(
             return Err(format!("block {index} does not match its CRC"));
         }
     }
-    let surplus = file.len() - HEADER - table - len;
+    let surplus = file.len() - data_offset(k) - len;
     Ok(Found { bytes, surplus, sealed: is_sealed(&file) })
 }
 

@@ -1,6 +1,7 @@
 //! O13 for chunkservers: when a chunkserver sends its reply to Append with sync, or to Sync, the
 //! replica is durable up to the requested length, so that a power loss at that moment would not
-//! shorten it. Source: the chunkservers' frames and disks.
+//! shorten it. A client commits only bytes that each replica has promised in this way. Source: the
+//! frames, and the chunkservers' disks.
 //!
 //! Not checked are replicas that a master has asked to seal or delete: bytes behind the sealed
 //! length may be cut off, and no commit will ever name them. Nor are disks with rotten bytes or
@@ -15,7 +16,7 @@ use crate::world::frames::Watcher;
 use mooseng_core::pb;
 use mooseng_core::seam::Mutex;
 use mooseng_store::{ReplicaId, inspect_replica};
-use mooseng_wire::calls::{Append, Delete, Seal, Sync};
+use mooseng_wire::calls::{Append, Delete, Seal, SubmitBatch, Sync};
 use mooseng_wire::frame::Kind;
 use mooseng_wire::hook::FrameInfo;
 use mooseng_wire::{Call, Role};
@@ -28,6 +29,8 @@ pub struct PersistChunks {
     world: Weak<World>,
     /// By machine and request id: the replica and the length that a reply to this request promises.
     asked: Mutex<BTreeMap<(String, u64), (ReplicaId, u64)>>,
+    /// By chunk: the replicas that have got appends, and the length that each has promised.
+    promised: Mutex<BTreeMap<u64, BTreeMap<ReplicaId, u64>>>,
     /// By machine: replicas that a master has asked to seal or delete.
     cut: Mutex<BTreeSet<(String, ReplicaId)>>,
 }
@@ -38,6 +41,7 @@ impl PersistChunks {
         PersistChunks {
             world: Arc::downgrade(world),
             asked: Mutex::default(),
+            promised: Mutex::default(),
             cut: Mutex::default(),
         }
     }
@@ -68,6 +72,31 @@ impl PersistChunks {
         self.cut.lock()
     }
 
+    fn promises(&self, id: ReplicaId, length: u64) {
+        let mut all = self.promised.lock();
+        let known = all.entry(id.chunk.get()).or_default().entry(id).or_default();
+        *known = length.max(*known);
+    }
+
+    fn vet_commit(&self, node: &str, commit: &pb::CommitOp) {
+        let all = self.promised.lock();
+        for extent in &commit.extents {
+            let Some(pb::extent::Source::Chunk(range)) = &extent.source else { continue };
+            let end = range.off + extent.len;
+            let mut replicas = all.get(&range.chunk).into_iter().flatten();
+            if let Some((id, length)) =
+                replicas.find(|(id, it)| **it * u64::from(id.data_shards) < end)
+            {
+                violation(
+                    "O13",
+                    format!(
+                        "{node} commits a chunk up to {end}, but {id:?} has synced only {length} bytes"
+                    ),
+                );
+            }
+        }
+    }
+
     fn check(&self, node: &str, id: ReplicaId, wanted: u64) {
         let Some(world) = self.world.upgrade() else { return };
         let disks = world.disks(node);
@@ -93,13 +122,25 @@ impl PersistChunks {
 
 impl Watcher for PersistChunks {
     fn sent(&self, node: &str, frame: &FrameInfo<'_>) {
+        if frame.is_request && frame.method == SubmitBatch::METHOD {
+            for op in pb::Batch::decode(frame.body).unwrap_or_default().ops {
+                if let Some(pb::op::Op::Commit(commit)) = &op.op {
+                    self.vet_commit(node, commit);
+                }
+            }
+        } else if frame.is_request && frame.method == Append::METHOD {
+            let replica = pb::AppendRequest::decode(frame.body).unwrap_or_default().replica;
+            replica.as_ref().and_then(ReplicaId::from_pb).inspect(|id| self.promises(*id, 0));
+        }
         let chunk_call = frame.method == Append::METHOD || frame.method == Sync::METHOD;
         if !chunk_call || frame.from.role != Role::Chunkserver || frame.is_request {
             return;
         }
         let key = (node.to_owned(), frame.request_id);
-        let asked = self.asked.lock().remove(&key);
-        if let (Kind::Reply, Some((id, wanted))) = (frame.kind, asked) {
+        // A doubled request may be refused once, and answered the other time.
+        let asked = (frame.kind == Kind::Reply).then(|| self.asked.lock().remove(&key)).flatten();
+        if let Some((id, wanted)) = asked {
+            self.promises(id, wanted);
             self.check(node, id, wanted);
         }
     }

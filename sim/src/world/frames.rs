@@ -39,6 +39,8 @@ pub struct Frames {
     watchers: RwLock<Vec<Box<dyn Watcher>>>,
     /// Links (sending machine, receiving address) on which every frame vanishes.
     holes: Mutex<BTreeSet<(String, String)>>,
+    /// Until when a machine gets no request and no reply of a call, in simulated nanoseconds.
+    deaf: Mutex<BTreeMap<(String, u16), u64>>,
     /// Links on which every frame is late, and by how much.
     late: Mutex<BTreeMap<(String, String), Duration>>,
     /// Links (dialling machine, address) of which at least one direction is cut: no handshake on
@@ -84,6 +86,7 @@ impl Frames {
             quiet: AtomicBool::new(false),
             watchers: RwLock::new(Vec::new()),
             holes: Mutex::default(),
+            deaf: Mutex::default(),
             late: Mutex::default(),
             cut: Mutex::default(),
             dark: Mutex::default(),
@@ -104,6 +107,20 @@ impl Frames {
     /// Whether faults of frames are over.
     pub fn is_quiet(&self) -> bool {
         self.quiet.load(Ordering::Relaxed)
+    }
+
+    /// For this time the machine gets no request and no reply of this call. Its other calls go on,
+    /// so that the call can miss its deadline while sessions and connections live.
+    pub fn deafen(&self, node: &str, method: u16, time: Duration) {
+        self.deaf
+            .lock()
+            .insert((node.to_owned(), method), trace::now_ns() + time.as_nanos() as u64);
+    }
+
+    fn is_deaf(&self, node: String, frame: &FrameInfo<'_>) -> bool {
+        matches!(frame.kind, Kind::Request | Kind::Reply)
+            && !self.is_quiet()
+            && self.deaf.lock().get(&(node, frame.method)).is_some_and(|ns| *ns > trace::now_ns())
     }
 
     /// Changes the set of links on which every frame vanishes. Connections on them stay open.
@@ -324,6 +341,9 @@ impl Hook for FrameHook {
     fn on_recv(&self, frame: &FrameInfo<'_>) -> Verdict {
         let node = node::here();
         record("receive", &node, frame);
+        if self.0.is_deaf(node.clone(), frame) {
+            return counted(lost(frame), Verdict::Drop);
+        }
         self.0.show(|watcher| watcher.received(&node, frame));
         Verdict::Deliver
     }

@@ -51,6 +51,7 @@ pub struct Removed {
     marks: u64,
     /// An administrator has emptied the trash since.
     is_emptied: bool,
+    steady_ns: u64,
 }
 
 /// What is kept of the past.
@@ -66,6 +67,8 @@ pub struct History {
     pub(super) trash_time: Duration,
     /// The latest time of a command, nanoseconds.
     pub(super) time_ns: u64,
+    /// The same without the jumps of the clock.
+    pub(super) steady_ns: u64,
     /// The leader's disk is nearly full.
     pub(super) is_frugal: bool,
     pub(super) settings: BTreeMap<u64, pb::History>,
@@ -117,6 +120,7 @@ impl History {
                 had_others,
                 removed_ns: trace::now_ns(),
                 time_ns,
+                steady_ns: self.steady_ns,
                 marks,
                 is_emptied: false,
             };
@@ -205,7 +209,9 @@ impl History {
         else {
             violation("O23", "the masters take more names out of the trash than it has")
         };
-        let age = Duration::from_nanos(self.time_ns - gone.time_ns);
+        let age = Duration::from_nanos(
+            (self.time_ns - gone.time_ns).max(self.steady_ns - gone.steady_ns),
+        );
         let marks = self.marks - gone.marks;
         if !gone.is_emptied && (age < self.trash_time || marks < MARKS) {
             let name = gone.name;

@@ -186,6 +186,8 @@ impl Model {
             history.set_back(command.time_ns);
         }
         history.time_ns = history.time_ns.max(command.time_ns);
+        let steady_ns = command.time_ns.saturating_add_signed(-command.skew_ns);
+        history.steady_ns = history.steady_ns.max(steady_ns);
         history.is_frugal = command.frugal;
         for (proposal, outcome) in
             command.proposals.iter().zip(outcomes).filter(|(_, it)| it.errno == 0)
@@ -322,7 +324,14 @@ impl Model {
             }
             (Kind::Stage(command), _) => self.set_stage(command),
             (Kind::PurgeInode(_), _) => stats::add(PURGED, number),
-            (Kind::Snapshot(command), _) => self.now.history.obey(&self.now.tree, command, number),
+            (Kind::Snapshot(command), _) => {
+                self.vet_deletion(command, number);
+                self.now.history.obey(&self.now.tree, command, number);
+                // A removal that has overtaken a schedule ignores it.
+                if self.is_removing(command.volume) {
+                    self.now.history.schedules.remove(&command.volume);
+                }
+            }
             (Kind::Usage(command), _) => match &command.kind {
                 Some(pb::usage_cmd::Kind::Limit(limit)) => {
                     self.now.owners.set_limit(limit, self.is_in_use);

@@ -80,6 +80,27 @@ impl Model {
         stats::count(CLONED);
     }
 
+    pub(super) fn is_removing(&self, volume: u64) -> bool {
+        self.now.unready.get(&volume).is_some_and(|it| it.stage() == VolumeStage::Removing)
+    }
+
+    /// The removal of a volume spares each snapshot that a clone or a view uses.
+    pub(super) fn vet_deletion(&self, command: &pb::SnapshotCmd, snapshot: u64) {
+        let unready = &self.now.unready;
+        let is_removal = matches!(command.kind, Some(pb::snapshot_cmd::Kind::Delete(_)))
+            && self.is_removing(command.volume)
+            && self
+                .now
+                .history
+                .snapshots
+                .get(&snapshot)
+                .is_some_and(|it| it.period != pb::Period::Unspecified);
+        let uses = |it: &pb::VolumeRow| it.filling.is_some_and(|it| it.snapshot == snapshot);
+        if is_removal && unready.values().any(uses) {
+            self.wrong(command.volume, "a removal deletes a snapshot that another volume uses");
+        }
+    }
+
     /// Must be called before an operation is followed.
     pub(super) fn vet_removal(&self, session: u64, op: &Op) {
         let (Op::Unlink(pb::UnlinkOp { parent, name, .. })
@@ -89,10 +110,7 @@ impl Model {
         };
         let now = &self.now;
         let Some(ino) = now.tree.find(*parent, &super::files::text(name)) else { return };
-        let is_asked = now
-            .unready
-            .get(&now.tree.node(ino).volume)
-            .is_some_and(|it| it.stage() == VolumeStage::Removing);
+        let is_asked = self.is_removing(now.tree.node(ino).volume);
         let is_asked =
             is_asked || self.removes_empty_volumes && now.tree.volumes.contains_key(&ino);
         if now.sessions[&session].host == "administration" && !is_asked {

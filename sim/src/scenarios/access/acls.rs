@@ -90,6 +90,8 @@ impl Listed {
 struct Node {
     id: InodeId,
     is_dir: bool,
+    /// The bits setuid and sticky, which no ACL changes.
+    special: u32,
     access: Listed,
     default: Option<Listed>,
 }
@@ -97,7 +99,8 @@ struct Node {
 async fn changes(machine: Machine) -> impl Sized {
     let mounts = [machine.mount().await, machine.mount().await];
     let mut rng = machine.rng("acls");
-    let root = Node { id: ROOT, is_dir: true, access: Listed::of_mode(0o755), default: None };
+    let root =
+        Node { id: ROOT, is_dir: true, special: 0, access: Listed::of_mode(0o755), default: None };
     let mut nodes = vec![root];
     let mut turn = 0;
     for nth in 0..150 {
@@ -111,7 +114,8 @@ async fn changes(machine: Machine) -> impl Sized {
         reach(client, &mounts[turn ^ 1], node.id).await;
         match rng.below(8) {
             0 => {
-                let set = SetAttr { mode: Some(new.mode()), ..SetAttr::default() };
+                node.special = *rng.fork(&nth.to_string()).pick(&[0, 0o1000, 0o4000, 0o5000]);
+                let set = SetAttr { mode: Some(new.mode() | node.special), ..SetAttr::default() };
                 calm(client.setattr(node.id, set).await);
                 node.access = node.access.chmod(new.mode());
             }
@@ -173,7 +177,13 @@ async fn create(client: &Client, dir: Node, name: &str, rng: &mut Rng) -> Node {
     };
     let access =
         dir.default.map_or(Listed::of_mode(mode & !umask), |acl| acl.chmod(acl.mode() & mode));
-    Node { id: InodeId(calm(made).inode), is_dir, access, default: dir.default.filter(|_| is_dir) }
+    Node {
+        id: InodeId(calm(made).inode),
+        is_dir,
+        special: 0,
+        access,
+        default: dir.default.filter(|_| is_dir),
+    }
 }
 
 async fn compare(client: &Client, node: Node) {
@@ -185,7 +195,7 @@ async fn compare(client: &Client, node: Node) {
         let found = client.getxattr(node.id, name).await.map(|value| value.to_vec());
         if found != wanted.map(Listed::value).ok_or(Errno::ENODATA)
             || names.iter().any(|listed| listed == name) != wanted.is_some()
-            || mode != node.access.mode()
+            || mode != node.access.mode() | node.special
         {
             violation(
                 "O1",

@@ -65,6 +65,12 @@ pub enum Feature {
     Browsing,
     /// In the end each disk must take new data.
     LastWrites,
+    /// Machines miss some kinds of calls for seconds.
+    Deafness,
+    /// All replicas of a chunk rot, each in another block.
+    ScatteredRot,
+    /// A program's calls miss their deadlines, while its session lives.
+    MissedDeadlines,
     /// These three commands need a kernel.
     CloneCommand,
     UndoCommand,
@@ -98,6 +104,9 @@ pub const GENERATORS: &[Feature] = &[
     Feature::LostFiles,
     Feature::Browsing,
     Feature::LastWrites,
+    Feature::Deafness,
+    Feature::ScatteredRot,
+    Feature::MissedDeadlines,
 ];
 /// Regressions that would lose their rare branches with the generators.
 const REGRESSIONS: [u64; 4] = [548, 3_893, 15_702, 20_023];
@@ -119,6 +128,7 @@ impl Feature {
             | Feature::ReplacedDisks
             | Feature::Buckets
             | Feature::Claims
+            | Feature::ScatteredRot
             | Feature::UnevenServers
             | Feature::AilingDisks => 1,
             Feature::Exports
@@ -126,6 +136,8 @@ impl Feature {
             | Feature::AdminCalls
             | Feature::LostFiles
             | Feature::LastWrites
+            | Feature::Deafness
+            | Feature::MissedDeadlines
             | Feature::FailingCalls
             | Feature::Grpc
             | Feature::Tiers

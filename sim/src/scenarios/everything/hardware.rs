@@ -7,6 +7,7 @@ use crate::cluster::rows::machine;
 use crate::disk::SimDisk;
 use crate::failure::violation;
 use crate::kernel::{O_CREAT, O_RDWR};
+use crate::oracles::{chunks, garbage};
 use crate::plan::{self, FaultClass};
 use crate::rng::Ratio;
 use crate::scenarios::full_disks::uneven_servers::{RESERVE_BYTES, SMALL_BYTES, fill};
@@ -15,7 +16,11 @@ use crate::trace;
 use crate::world::absence::Why;
 use crate::world::damage::{replicas, victims};
 use crate::world::{Power, Role, World};
+use mooseng_core::limits::BLOCK_BYTES;
 use mooseng_core::pb::{self, admin_call::Call};
+use mooseng_namespace::tables::Chunks;
+use mooseng_tables::Read;
+use mooseng_wire::calls;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -84,6 +89,26 @@ pub async fn refuse_calls(world: Arc<World>) {
     }
 }
 
+/// Until the world heals, one machine after another misses some kinds of calls. Rare calls are struck
+/// as often as frequent ones.
+pub async fn deafen(world: Arc<World>) {
+    let mut rng = world.rng("deafness");
+    while !world.frames.is_quiet() && plan::strikes(FaultClass::RequestLost) {
+        let name = rng.pick(&world.all_names()).clone();
+        let time = Duration::from_millis(rng.range(300, 4_000));
+        let all = (0..=u8::MAX.into()).filter_map(|method| Some((method, calls::name(method)?)));
+        let (methods, names): (Vec<u16>, Vec<_>) = all.filter(|_| rng.chance(1, 4)).unzip();
+        trace::line(&name, &format!("misses these calls for {time:?}: {names:?}"));
+        methods.into_iter().for_each(|method| world.frames.deafen(&name, method, time));
+        // A deaf master may miss the heartbeats of each server.
+        let servers = world.names(Role::Chunkserver);
+        let absent = if servers.contains(&name) { vec![name] } else { servers };
+        absent.iter().for_each(|name| world.absences.lasts(name, Why::Disk, time));
+        Feature::Deafness.took_effect();
+        sleep(time + Duration::from_millis(rng.below(3_000))).await;
+    }
+}
+
 /// A server that may lose data starts without some of its replicas, as after a repair of its file
 /// system.
 pub async fn lose_files(world: Arc<World>) {
@@ -109,6 +134,40 @@ pub async fn lose_files(world: Arc<World>) {
 const LAST_CHUNKS: u32 = 60;
 
 impl Stage {
+    /// O6: parity protects each stripe by itself. So all replicas of some chunks get a bad block, each
+    /// at another place, and repair must make them whole.
+    pub async fn scatter_rot(&self) {
+        let world = &self.world;
+        chunks::check_replicas(world, &self.cluster).await;
+        let Ok(view) = self.cluster.leader_view(world) else { return };
+        let mut rng = world.rng("scattered rot");
+        let mut all = Vec::from_iter(view.range::<Chunks>(&Default::default(), None).flatten());
+        all.retain(|(_, it)| {
+            it.state() == pb::ChunkState::Sealed && it.committed_len >= 8 * BLOCK_BYTES as u64
+        });
+        rng.shuffle(&mut all);
+        for (_, chunk) in all.iter().take(3).filter(|_| plan::strikes(FaultClass::Rot)) {
+            let mut blocks = Vec::from_iter(1..=8);
+            rng.shuffle(&mut blocks);
+            for (replica, block) in chunk.replicas.iter().zip(blocks) {
+                let path = garbage::path(chunk, replica);
+                let name = machine(world, &view, mooseng_core::ids::ServerId(replica.server));
+                trace::say(
+                    trace::Kind::Disk,
+                    &name,
+                    &format!("{path} rots in block {block} from its end"),
+                );
+                for disk in world.disks(&name) {
+                    let len = disk.written(&path).map_or(0, |bytes| bytes.len());
+                    disk.rot(&path, len.saturating_sub(block * BLOCK_BYTES) as u64, 1);
+                }
+            }
+            Feature::ScatteredRot.took_effect();
+        }
+        drop(view);
+        chunks::become_whole(world, &self.cluster).await;
+    }
+
     /// The disks of active chunkservers that have never had an error.
     async fn sound_disks(&self) -> Vec<(String, Arc<SimDisk>)> {
         let mut servers = self.servers().await;

@@ -264,6 +264,9 @@ async fn run(seed: u64, certain: &[Feature], changes_modes: bool) {
     if stage.features.has(Feature::FailingCalls) {
         seam::spawn(hardware::refuse_calls(world.clone()));
     }
+    if stage.features.has(Feature::Deafness) {
+        seam::spawn(hardware::deafen(world.clone()));
+    }
     if stage.features.has(Feature::LostFiles) {
         seam::spawn(hardware::lose_files(world.clone()));
     }
@@ -293,7 +296,12 @@ async fn run(seed: u64, certain: &[Feature], changes_modes: bool) {
     if stage.features.has(Feature::Tiers) {
         crate::oracles::kinds::check(world, cluster).await;
     }
+    // A drawn view keeps its snapshot beyond the schedule.
+    calls::clear_up(&stage).await;
     stage.schedules_are_followed().await;
+    if stage.features.has(Feature::ScatteredRot) {
+        stage.scatter_rot().await;
+    }
     stage.audit(Job::Compare).await;
     match backup {
         Some(backup) => stage.restore(backup.await.expect("the backup ends")).await,
@@ -341,6 +349,9 @@ async fn begin(day: &Day, features: Features, changes_modes: bool) -> (Arc<Stage
     }
     if features.has_generator() {
         plan::include_later_sizes();
+        if rng.chance(1, 2) {
+            plan::choose_point("copier: run is gone", Ratio::one_in(8));
+        }
     }
     if features.has(Feature::Threads) {
         plan::choose_point("seam: work runs as a thread", Ratio::one_in(2));

@@ -127,7 +127,7 @@ fn striped(seed: u64) -> bool {
 }
 
 /// A model with the rules that the masters follow.
-fn empty_model() -> ModelFs {
+pub fn empty_model() -> ModelFs {
     let mut model = ModelFs::new(0);
     model.rules = mooseng_core::limits::RULES;
     model.frugal = true;

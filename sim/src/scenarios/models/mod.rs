@@ -4,6 +4,7 @@ mod client_model;
 mod disk_model;
 mod erasure_model;
 mod history_model;
+mod mounts_in_turns;
 mod mutants;
 mod namespace_model;
 mod placement_model;
@@ -26,6 +27,7 @@ pub(super) static SUBJECT: Subject = Subject {
         history_model::SCENARIO,
         client_model::SCENARIO,
         client_model::CHAOS,
+        mounts_in_turns::SCENARIO,
         erasure_model::SCENARIO,
         placement_model::SCENARIO,
     ],

@@ -5,6 +5,7 @@
 use super::{DRAWN, Feature, JUDGED, Stage, commands};
 use crate::failure::{stuck, violation};
 use crate::oracles::truth::ROOT;
+use crate::rng::Rng;
 use crate::scenarios::everything::about_history;
 use crate::{plan, stats, trace};
 use futures_util::future::join_all;
@@ -149,6 +150,7 @@ pub async fn command(stage: Arc<Stage>) {
         }
         sleep(Duration::from_millis(*rng.pick(&[1, 1, 30, 300]))).await;
         let mut calls = vec![commands::draw(&mut rng)];
+        name_existing_snapshot(&stage, &mut calls[0], &mut rng);
         match rng.below(4) {
             0 => calls.push(calls[0].clone()),
             1 => calls.push(commands::draw(&mut rng)),
@@ -157,6 +159,30 @@ pub async fn command(stage: Arc<Stage>) {
         if !plan::skips("administrator") && step(&stage, &calls).await.is_none() {
             settle(&stage).await;
         }
+    }
+}
+
+/// No alphabet has the names that the leader gives, so half of the clones take their source from the
+/// snapshots that exist.
+fn name_existing_snapshot(stage: &Stage, call: &mut Call, rng: &mut Rng) {
+    let Call::Volume(pb::VolumeRequest { kind: Some(Volume::Create(new)), .. }) = call else {
+        return;
+    };
+    let now = &stage.truth.model().now;
+    let mut sources = Vec::new();
+    for (path, ino) in now
+        .tree
+        .paths(ROOT)
+        .iter()
+        .filter(|it| it.0.starts_with(commands::TOP) && it.0 != commands::TOP)
+    {
+        for snapshot in now.history.snapshots.values().filter(|it| it.volume == *ino) {
+            let name = snapshot.name.clone().into();
+            sources.push(pb::Descent { path: path.clone().into(), name, volume: 0 });
+        }
+    }
+    if !sources.is_empty() && rng.chance(1, 2) {
+        new.source = Some(rng.pick(&sources).clone());
     }
 }
 

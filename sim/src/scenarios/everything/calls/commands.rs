@@ -127,7 +127,7 @@ fn volume(rng: &mut Rng) -> pb::VolumeRequest {
     let new = pb::NewVolume {
         class: if rng.chance(1, 4) { name(rng) } else { String::new() },
         source: rng.chance(1, 2).then_some(source),
-        is_view: rng.chance(1, 6),
+        is_view: rng.chance(1, 4),
         ..Default::default()
     };
     let kind = one_of! { rng, volume_request::Kind:
@@ -143,7 +143,7 @@ fn snapshot(rng: &mut Rng) -> pb::SnapshotRequest {
     let kind = one_of! { rng, snapshot_cmd::Kind:
         5 Take(new),
         4 Delete(name(rng).into()),
-        1 Schedule(Default::default()),
+        3 Schedule(pb::ScheduleRow { hourly: rng.below(3) as u32, ..Default::default() }),
         1 History(pb::History::Off.into()),
         1 EmptyTrash(true),
         // Only the leader gives these.

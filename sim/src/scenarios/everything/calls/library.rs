@@ -242,6 +242,9 @@ impl Generator for Library {
                     found => judge(found, right),
                 }
             }
+            FilesystemWrite if delays.len() > 1 && rng.chance(1, 2) => {
+                self.race_for(one, path).await
+            }
             FilesystemWrite => {
                 let bytes = noise(&mut rng, len);
                 at_once(delays, || files.write(path, &bytes), || model.write(one, &bytes).map(drop))
@@ -298,6 +301,21 @@ impl Generator for Library {
 }
 
 impl Library {
+    /// Two users create a private file at once. The results must be those of one order.
+    async fn race_for(&mut self, name: &str, path: &str) -> Step {
+        let create = async |user| {
+            let files = self.files.as_caller(Caller::new(user, user).umask(0o077));
+            (user, files.write(path, b"").await)
+        };
+        let mut all = join_all([1, 2].map(|user| create(user))).await;
+        all.sort_by_key(|(_, found)| found.is_err());
+        all.into_iter().try_for_each(|(user, found)| {
+            self.model.user = user;
+            let node = self.model.open(name, WRITE, Some(0o600));
+            judge(found, node.map(|node| self.model.change(node).clear()))
+        })
+    }
+
     /// Drops the open file for a new one.
     async fn keep(&mut self, opened: Option<(File, usize)>, access: u32, appends: bool) -> Step {
         if let Some((mut file, node)) = opened {

@@ -7,6 +7,7 @@
 
 mod admin;
 mod commands;
+mod deadlines;
 mod expected;
 mod library;
 mod objects;
@@ -24,6 +25,7 @@ use crate::{stats, trace};
 use clap::ValueEnum;
 use mooseng_client::{Client, ClientConfig};
 use mooseng_core::errno::Errno;
+use mooseng_core::limits::Limits;
 use std::fmt::Debug;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -49,6 +51,18 @@ trait Generator: Sized {
     fn is_closed(&self) -> bool {
         false
     }
+    /// The limits of its client.
+    fn limits(usual: &Limits) -> Limits {
+        usual.clone()
+    }
+    /// Checks what must hold after the last call, before the client ends.
+    async fn end(&mut self) -> Step {
+        Ok(())
+    }
+    /// Whether its results must be right also after a failed write-back.
+    fn is_strict() -> bool {
+        false
+    }
     /// How often the method is drawn, before the run's own preference.
     fn weight(method: Self::Method) -> usize;
 }
@@ -71,6 +85,7 @@ fn digest(bytes: &[u8]) -> String {
 pub fn add_programs(stage: &Arc<Stage>, first: u32) {
     add::<library::Library>(stage, first);
     add::<objects::Gateway>(stage, first + 1);
+    add::<deadlines::Impatient>(stage, first + 2);
 }
 
 fn add<G: Generator + 'static>(stage: &Arc<Stage>, number: u32) {
@@ -83,9 +98,7 @@ fn add<G: Generator + 'static>(stage: &Arc<Stage>, number: u32) {
 }
 
 async fn run<G: Generator>(stage: Arc<Stage>, context: NodeContext, mut config: ClientConfig) {
-    if G::FEATURE == Feature::ObjectCalls {
-        config.limits = Arc::new(mooseng_objects::Store::limits(&config.limits));
-    }
+    config.limits = Arc::new(G::limits(&config.limits));
     for nth in (0..).take_while(|_| !stage.stops.load(Relaxed)) {
         config.host = format!("{}-{}-{nth}", context.name, context.incarnation);
         let mut process = Process {
@@ -97,7 +110,7 @@ async fn run<G: Generator>(stage: Arc<Stage>, context: NodeContext, mut config: 
             story: Vec::new(),
         };
         if let Err(trouble) = process.work::<G>().await {
-            process.excuse(&trouble);
+            process.excuse(&trouble, G::is_strict());
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
         let _ = process.client.shutdown().await;
@@ -146,11 +159,11 @@ impl Process {
             stats::count(JUDGED);
             G::FEATURE.took_effect();
         }
-        Ok(())
+        generator.end().await
     }
 
     /// Fails the run unless a fault or a quota explains the trouble.
-    fn excuse(&self, trouble: &Trouble) {
+    fn excuse(&self, trouble: &Trouble, is_strict: bool) {
         let world = &self.stage.world;
         let counted = self.client.stats();
         let has_ended =
@@ -165,7 +178,9 @@ impl Process {
             Trouble::Failed(Errno::EDQUOT) if has_quotas => return,
             // The gateway's deadline has passed, which its generator has checked.
             Trouble::Failed(Errno::ETIMEDOUT) => return,
-            _ if counted.failed_writebacks > 0 && (lacks_servers || has_quotas) => return,
+            _ if !is_strict && counted.failed_writebacks > 0 && (lacks_servers || has_quotas) => {
+                return;
+            }
             Trouble::Failed(errno) => format!("it fails with {errno:?}, which no fault explains"),
             Trouble::Wrong(_, why) => why.clone(),
         };

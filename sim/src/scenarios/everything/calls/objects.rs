@@ -8,6 +8,7 @@ use Method::*;
 use bytes::Bytes;
 use futures_util::future::join;
 use mooseng_core::errno::Errno;
+use mooseng_core::limits::Limits;
 use mooseng_core::pb::{About, Condition, Pair};
 use mooseng_core::seam;
 use mooseng_objects::checksums::Hasher;
@@ -87,8 +88,16 @@ impl Generator for Gateway {
         })
     }
 
+    fn limits(usual: &Limits) -> Limits {
+        Store::limits(usual)
+    }
+
     fn weight(method: Method) -> usize {
-        if matches!(method, BucketDelete | BucketCreateUpload | BucketComplete) { 3 } else { 1 }
+        if matches!(method, BucketDelete | BucketCreateUpload | BucketComplete | UploadCopy) {
+            3
+        } else {
+            1
+        }
     }
 
     async fn step(&mut self, method: Method, mut rng: Rng, said: &mut String) -> Step {
@@ -197,7 +206,7 @@ impl Gateway {
                     self.objects.insert(key, Kept { bytes, ..Kept::default() });
                 }
             }
-            UploadCopy if !self.uploads.contains_key(key) => self.copy_to_itself(key).await?,
+            UploadCopy if !self.uploads.contains_key(key) => self.copy_to_itself(key, rng).await?,
             BucketCopy => {
                 let Some((mut source, kept)) = self.get(other).await? else { return Ok(()) };
                 let stored = bucket.copy(&mut source, key, About::default(), any()).await?;
@@ -258,20 +267,26 @@ impl Gateway {
         )
     }
 
-    /// Copies an object to its own key in two parts, which keeps its file.
-    async fn copy_to_itself(&mut self, key: &'static str) -> Step {
-        let found = self.get(key).await?.filter(|(object, _)| object.attr.size > 1);
+    /// Copies two ranges of an object to its own key. If they make up the object, it keeps its file.
+    async fn copy_to_itself(&mut self, key: &'static str, mut rng: Rng) -> Step {
+        let found = self.get(key).await?.filter(|(object, _)| object.attr.size > 2);
         let Some((mut object, kept)) = found else { return Ok(()) };
         let id = self.bucket.create_upload(key, About::default()).await?;
         let upload = self.bucket.upload(key, &id).await?;
+        let size = object.attr.size;
+        let ranges = [0..1, *rng.pick(&[0, 1, 1, 1])..size - rng.below(2)];
         let mut completion = Completion::default();
-        for (number, range) in [(1, 0..1), (2, 1..object.attr.size)] {
+        for (number, range) in (1..).zip(ranges.clone()) {
             let etag = upload.copy(number, &mut object, range).await?.etag;
             completion.parts.push(Part { number, etag, ..Part::default() });
         }
         let stored = self.bucket.complete(key, &id, completion).await?;
-        self.objects.insert(key, Kept { tags: Vec::new(), ..kept });
-        same(("inode", stored.attr.inode), ("inode", object.attr.inode))
+        let is_whole = ranges[1] == (1..size);
+        let pieces = ranges.map(|it| kept.bytes.slice(it.start as usize..it.end as usize));
+        let parts =
+            if is_whole { kept.parts } else { pieces.iter().map(|it| it.len() as u64).collect() };
+        self.objects.insert(key, Kept { bytes: pieces.concat().into(), tags: Vec::new(), parts });
+        same(("same file", stored.attr.inode == object.attr.inode), ("same file", is_whole))
     }
 
     /// Completes an upload twice at once, as a client does whose first request seems lost.
