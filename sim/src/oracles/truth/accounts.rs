@@ -84,7 +84,10 @@ impl Moment {
         self.unready.remove(&ino).inspect(|_| crate::stats::count(super::REMOVED));
         self.accounts.quotas.remove(&ino);
         self.owners.0.remove(&ino);
-        self.history.snapshots.retain(|_, it| it.volume != ino);
+        self.history
+            .snapshots
+            .retain(|_, it| it.volume != ino && it.name != format!("for-clone-{ino}"));
+        self.history.schedules.remove(&ino);
     }
 
     /// Adds each amount to its volume and to those around it.

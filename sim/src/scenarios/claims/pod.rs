@@ -7,7 +7,7 @@ use crate::disk::SimDisk;
 use crate::failure::violation;
 use crate::kernel::{O_CREAT, O_RDWR};
 use crate::rng::Rng;
-use crate::scenarios::everything::{Mount, Step, Trouble, Visitor, XATTR, noise};
+use crate::scenarios::everything::{HUNTED_SEEDS, Mount, Step, Trouble, Visitor, XATTR, noise};
 use crate::{stats, trace};
 use mooseng_admission::Admission;
 use mooseng_client::{Client, ClientConfig};
@@ -53,7 +53,7 @@ pub(super) async fn run(
             stats::count("files of pods compared");
         }
         match rng {
-            Some(rng) => change(&mut mount, rng).await,
+            Some(rng) => change(&mut mount, rng, world.options.seed > HUNTED_SEEDS).await,
             None => {
                 pry(driver, claim, &credential, &paths).await;
                 Ok(())
@@ -90,7 +90,7 @@ pub(super) async fn run(
     done.ok()
 }
 
-async fn change(mount: &mut Mount, rng: &mut Rng) -> Step {
+async fn change(mount: &mut Mount, rng: &mut Rng, links_all: bool) -> Step {
     let tolerated =
         |done| if matches!(done, Err(Errno::EEXIST | Errno::ENOENT)) { Ok(()) } else { done };
     for dir in ["/d", "/d/e"] {
@@ -107,6 +107,10 @@ async fn change(mount: &mut Mount, rng: &mut Rng) -> Step {
         let len = *rng.pick(&[10, 5_000, 9_000, 70_000]);
         mount.write(file, *rng.pick(&[0, 0, 3_000, 20_000]), &noise(rng, len)).await?;
         mount.close(file).await?;
+        if links_all {
+            // The two names lie far apart in the walk of a clone.
+            tolerated(mount.link(path, &format!("/z{}", rng.below(6))).await)?;
+        }
         tolerated(match rng.below(5) {
             0 => mount.link(path, other).await,
             1 => mount.remove(other, false).await,

@@ -8,7 +8,7 @@ use super::visits::{Step, Trouble, Visitor, trash_of};
 use super::{Stage, VOLUMES};
 use crate::cluster::full::{connect, errand};
 use crate::oracles::liveness::within;
-use crate::oracles::truth::{Moment, PURGED, ROOT, Snapshot};
+use crate::oracles::truth::{PURGED, ROOT, Snapshot};
 use crate::plan::{self, FaultClass};
 use crate::world::Role;
 use crate::{stats, trace};
@@ -111,11 +111,8 @@ impl Stage {
             Duration::from_secs(60),
             trace::now_ns(),
             || {
-                let Moment { history, tree, .. } = &self.truth.model().now;
-                let exists = |volume: u64| volume == 0 || tree.node(volume).names > 0;
-                for (volume, schedule) in
-                    history.schedules.iter().filter(|(id, it)| it.hourly > 0 && exists(**id))
-                {
+                let history = &self.truth.model().now.history;
+                for (volume, schedule) in history.schedules.iter().filter(|(_, it)| it.hourly > 0) {
                     let is_hourly =
                         |it: &&Snapshot| (it.volume, it.period) == (*volume, pb::Period::Hourly);
                     let count = history.snapshots.values().filter(is_hourly).count();

@@ -55,6 +55,7 @@ use crate::world::{Options, Role, World};
 use crate::{plan, stats, trace};
 pub(super) use administrator::about_history;
 use audit::Job;
+pub(super) use features::HUNTED_SEEDS;
 use features::{Feature, Features};
 use mooseng_client::Client;
 use mooseng_core::seam::{self, Mutex};
@@ -292,6 +293,7 @@ async fn run(seed: u64, certain: &[Feature], changes_modes: bool) {
         // The audit's reads would tell the masters of missing replicas.
         chunks::check_replicas(world, cluster).await;
     }
+    stage.disks_have_credentials().await;
     stage.conversions_end().await;
     if stage.features.has(Feature::Tiers) {
         crate::oracles::kinds::check(world, cluster).await;
@@ -351,6 +353,7 @@ async fn begin(day: &Day, features: Features, changes_modes: bool) -> (Arc<Stage
         plan::include_later_sizes();
         if rng.chance(1, 2) {
             plan::choose_point("copier: run is gone", Ratio::one_in(8));
+            plan::choose_point("master: clone of a volume interrupted", Ratio::one_in(3));
         }
     }
     if features.has(Feature::Threads) {

@@ -281,6 +281,12 @@ impl Tenant {
     }
 
     async fn set_xattr(&mut self, name: &str, value: Bytes) -> Step {
+        if self.stage.features.has_generator() && self.rng.chance(1, 3) {
+            // The steps with `clone`, `undo` and `diff` compare the attributes of directories.
+            let dir = format!("{}{}", self.home.path, self.rng.pick(&["", "/d"]));
+            self.calls(0, format!("set {name} of {dir}"));
+            return Ok(self.mount.set_xattr(&dir, name, &value).await?);
+        }
         let path = self.draw_path();
         let Some(at) = self.home.names.get(&path).copied() else { return Ok(()) };
         self.calls(self.home.files[at].ino, format!("set {name} of {path}"));

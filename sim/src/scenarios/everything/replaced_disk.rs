@@ -6,11 +6,13 @@ use super::features::Feature;
 use crate::cluster::is_chunkserver;
 use crate::cluster::servers::mount_point;
 use crate::disk::{DISK_BYTES, SimDisk};
+use crate::oracles::liveness::{CONVERGED, within};
 use crate::trace;
 use crate::world::absence::Why;
 use crate::world::damage::victims;
 use bytes::Bytes;
 use mooseng_core::pb::{self, admin_answer::Answer, admin_call::Call, change_disk_request::Change};
+use mooseng_core::trust::credential;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -68,6 +70,20 @@ impl Stage {
         }
         world.absences.end(name, &Why::Replaced);
         Feature::ReplacedDisks.took_effect();
+    }
+
+    /// O6: a new disk gets its server's credential, so that the server can lose the other disk too.
+    pub async fn disks_have_credentials(&self) {
+        if !self.features.has(Feature::ReplacedDisks) {
+            return;
+        }
+        let name = &victims(&self.world)[0];
+        within("ms until a new disk had its credential", CONVERGED, trace::now_ns(), || {
+            let has = |nth: usize| self.world.disks(name)[nth].written(credential::FILE).is_some();
+            let lacks = has(0) && !has(1) && self.world.disks(name)[1].counters().failures() == 0;
+            if lacks { Err(format!("the new disk of {name} has no credential")) } else { Ok(()) }
+        })
+        .await;
     }
 
     /// The ids of the machine's chunkserver and of its second disk.

@@ -21,7 +21,9 @@ use judge::Judge;
 use mooseng_core::seam::mem_disk::{Keep, MemDisk};
 use mooseng_core::seam::paths::Entered;
 use mooseng_core::seam::{self, Mutex};
-use mooseng_import::{Clock, Counts, Excluded, Import, Ledger, Manner, Options, Plain, Progress};
+use mooseng_import::{
+    Clock, Counts, Entry, Excluded, Import, Ledger, Manner, Options, Origin, Plain, Progress,
+};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -62,10 +64,12 @@ struct Pass {
     killed_at: Option<u64>,
     /// The mounts die with it, and the record loses what was not synced.
     loses_power: bool,
+    /// The source tells the chunks of its files.
+    has_chunks: bool,
 }
 
 impl Pass {
-    fn draw(rng: &mut Rng, may_move: bool) -> Pass {
+    fn draw(rng: &mut Rng, may_move: bool, has_chunks: bool) -> Pass {
         let last = if may_move { Manner::Move } else { Manner::Delete };
         let manner =
             *rng.pick(&[Manner::Copy, Manner::Copy, Manner::Delete, Manner::Verify, last, last]);
@@ -81,6 +85,7 @@ impl Pass {
             is_disturbed: manner != Manner::Move && rng.chance(1, 3),
             killed_at: rng.chance(1, 2).then(|| rng.below(calls)),
             loses_power: rng.chance(1, 4),
+            has_chunks,
         }
     }
 
@@ -94,7 +99,22 @@ impl Pass {
             ledger: &Ledger::open(disk, "import")?,
         };
         import.begin(lines)?;
-        import.pass(&Plain, &Clock::start(), lines, false)
+        let origin: &dyn Origin = if self.has_chunks { &Chunked } else { &Plain };
+        import.pass(origin, &Clock::start(), lines, false)
+    }
+}
+
+/// A source that writes chunks in place, as MooseFS does. So a file keeps its chunk's number.
+struct Chunked;
+
+impl Origin for Chunked {
+    fn add_chunks(&self, _: &Path, entries: &mut [Entry]) -> io::Result<()> {
+        entries.iter_mut().for_each(|entry| entry.chunks = vec![entry.found.ino]);
+        Ok(())
+    }
+
+    fn has_snapshots(&self) -> bool {
+        true
     }
 }
 
@@ -126,6 +146,7 @@ struct Story {
 async fn run(seed: u64) {
     let day = CalmDay::new(seed).shares(true).clocks_off_ms(0).prepare();
     plan::shrink_sizes();
+    plan::include_later_sizes();
     day.form().await;
     masters_know_rules(&day).await;
     let story = Story {
@@ -170,6 +191,7 @@ async fn boot(machine: Machine, kept: Arc<Mutex<Option<Story>>>, switch: Arc<Not
     let mut rng = machine.rng("habits");
     let moves_from = rng.range(0, 20) as u32;
     let users_from = rng.range(1, 10) as u32;
+    let has_chunks = rng.chance(1, 3);
     while story.passes < PASSES {
         let mut rng = machine.rng(&format!("pass {}", story.passes));
         for _ in 0..if story.passes == 0 { 14 } else { rng.below(5) } {
@@ -180,7 +202,7 @@ async fn boot(machine: Machine, kept: Arc<Mutex<Option<Story>>>, switch: Arc<Not
             story.judge.target_has_changed(new.tree().await);
         }
         story.judge.source_is(old.tree().await);
-        let pass = Pass::draw(&mut rng, story.passes >= moves_from);
+        let pass = Pass::draw(&mut rng, story.passes >= moves_from, has_chunks);
         story.passes += 1;
         machine.context.say(&format!("{pass:?}"));
         let disk =

@@ -10,7 +10,7 @@ use crate::harness::Scenario;
 use crate::oracles::liveness::{CONVERGED, within};
 use crate::plan::{self, FaultClass};
 use crate::scenarios::chaos::frame_chaos::NoneExpires;
-use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
+use crate::scenarios::support::calm_day::{CalmDay, Day, Machine, silence_client};
 use crate::scenarios::support::files::create;
 use crate::stats;
 use crate::trace;
@@ -53,12 +53,18 @@ async fn run(seed: u64) {
         stats::count("masters lost under a leader");
         others.iter().for_each(|name| world.kill(name));
     }
+    // This client returns some time after the masters, but within a whole time to live.
+    if seed.is_multiple_of(2) && plan::strikes(FaultClass::BlackHole) {
+        silence_client(world);
+    }
     // Longer than a session may be silent, and in some runs also than a proposal waits for a
     // majority after that.
     let ttl = world.limits().session_ttl;
     let more = world.rng("away").range(500, 12_000);
     tokio::time::sleep(ttl + Duration::from_millis(more)).await;
     day.restart(&others).await;
+    tokio::time::sleep(ttl / 3).await;
+    world.no_holes();
     all(&files.synced, "synced").await;
     cluster.converge(world).await;
 }

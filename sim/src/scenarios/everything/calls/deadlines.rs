@@ -8,6 +8,7 @@ use crate::kernel::{self, Fd, FileLock, Kernel, LockCall, O_CREAT, O_RDWR};
 use crate::plan::{self, FaultClass};
 use crate::rng::Rng;
 use crate::scenarios::everything::noise;
+use mooseng_client::Client;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
 use mooseng_core::limits::Limits;
@@ -28,18 +29,21 @@ const CALLS: [u16; 5] = [
     calls::Query::METHOD,
 ];
 
-/// The call that ends the work under a lock.
+/// The call that ends the work on a file.
 #[derive(Clone, Copy, Debug, PartialEq, clap::ValueEnum)]
 pub enum Ending {
     Fsync,
     Downgrade,
     Unlock,
     Close,
+    /// The masters need several steps for it.
+    Punch,
 }
 
 pub struct Impatient {
     stage: Arc<Stage>,
     machine: String,
+    client: Arc<Client>,
     program: kernel::Process,
     top: String,
     closed: Vec<InodeId>,
@@ -61,6 +65,7 @@ impl Generator for Impatient {
         Ok(Impatient {
             stage,
             machine,
+            client: process.client.clone(),
             program: kernel.process(),
             top: format!("/{name}"),
             closed: Vec::new(),
@@ -75,7 +80,10 @@ impl Generator for Impatient {
         sleep(Duration::from_millis(200)).await;
         let path = format!("{}-{:x}", self.top, rng.u64());
         let Ok(fd) = self.program.open(&path, O_RDWR | O_CREAT).await else { return Ok(()) };
-        let done = self.under_lock(fd, ending, rng, said).await;
+        let done = match ending {
+            Ending::Punch => self.punch(fd, rng).await,
+            _ => self.under_lock(fd, ending, rng, said).await,
+        };
         self.closed.push(self.program.inode(fd)?);
         let _ = self.program.close(fd).await;
         match done {
@@ -104,6 +112,29 @@ impl Generator for Impatient {
 }
 
 impl Impatient {
+    /// An ordinary user punches a setuid file of many extents, and the replies may stop half-way.
+    async fn punch(&self, fd: Fd, mut rng: Rng) -> Step {
+        const LEN: u64 = 24_000;
+        for at in (0..LEN).step_by(2_000) {
+            self.program.pwrite(fd, at, &noise(&mut rng, 600)).await?;
+        }
+        self.program.fsync(fd).await?;
+        self.program.fchmod(fd, 0o4755).await?;
+        let ino = self.program.inode(fd)?;
+        let handle = self.client.open(ino, O_RDWR).await?;
+        let (punched, ()) = tokio::join!(self.client.punch(handle, (0, LEN), true, true), async {
+            sleep(Duration::from_millis(rng.below(30))).await;
+            if rng.chance(1, 2) && plan::strikes(FaultClass::ReplyLost) {
+                self.stage.world.frames.deafen(&self.machine, CALLS[0], DEADLINE * 2);
+            }
+        });
+        self.client.release(handle).await;
+        punched?;
+        let stored = self.stage.truth.model().now.tree.node(ino.get()).content.stored();
+        same(("stored bytes", stored), ("stored bytes", 0))?;
+        same(("mode", self.client.getattr(ino).await?.mode), ("mode", 0o755))
+    }
+
     async fn under_lock(&self, fd: Fd, ending: Ending, mut rng: Rng, said: &mut String) -> Step {
         let program = &self.program;
         let call = *rng.pick(&[LockCall::Flock, LockCall::Description, LockCall::Process]);
@@ -129,7 +160,7 @@ impl Impatient {
             Ending::Fsync => program.fsync(fd).await?,
             Ending::Downgrade => lock(Some(LockKind::Shared)).await?,
             Ending::Unlock => lock(None).await?,
-            Ending::Close => return Ok(()),
+            Ending::Close | Ending::Punch => return Ok(()),
         }
         let ino = program.inode(fd)?.get();
         let logged =

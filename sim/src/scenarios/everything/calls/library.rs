@@ -108,6 +108,8 @@ impl Generator for Library {
         let top = format!("{}/{name}", rng.pick(process.stage.volumes()));
         client.set_exact();
         files.create_dir(&top).await?;
+        files.create_dir_all(format!("{top}-beside/below")).await?;
+        files.symlink("/", format!("{top}-beside/below/root")).await?;
         let truth = process.stage.truth.clone();
         Ok(Library {
             truth,
@@ -136,7 +138,7 @@ impl Generator for Library {
     async fn step(&mut self, method: Method, mut rng: Rng, said: &mut String) -> Step {
         let user = if method == FilesystemRemoveDirAll { 0 } else { *rng.pick(&USERS) };
         let [one, other] = [(); 2].map(|()| *rng.pick(&PATHS));
-        let [path, to] = &[one, other].map(|it| format!("{}/{it}", self.top));
+        let [path, to] = &[one, other].map(|it| format!("{}/{it}", self.way_to_top(&mut rng)));
         let len = *rng.pick(&LENGTHS);
         let delays = *rng.pick(&DELAYS_MS);
         *said += &format!(
@@ -301,6 +303,19 @@ impl Generator for Library {
 }
 
 impl Library {
+    /// One of the paths that lead to the directory.
+    fn way_to_top(&self, rng: &mut Rng) -> String {
+        let top = &self.top;
+        let name = top.rsplit('/').next().unwrap_or_default();
+        match rng.below(12) {
+            0 => format!("/..{top}/./"),
+            1 => format!("{top}-beside/below/root/..{top}"),
+            2 => format!("{top}-beside/below/../../{name}"),
+            3 => top[1..].to_owned(),
+            _ => top.clone(),
+        }
+    }
+
     /// Two users create a private file at once. The results must be those of one order.
     async fn race_for(&mut self, name: &str, path: &str) -> Step {
         let create = async |user| {

@@ -8,6 +8,7 @@ use Method::*;
 use bytes::Bytes;
 use futures_util::future::join;
 use mooseng_core::errno::Errno;
+use mooseng_core::ids::InodeId;
 use mooseng_core::limits::Limits;
 use mooseng_core::pb::{About, Condition, Pair};
 use mooseng_core::seam;
@@ -37,7 +38,27 @@ struct Unfinished {
     parts: BTreeMap<u32, (String, Bytes)>,
 }
 
+impl Unfinished {
+    fn completion(&self) -> Completion {
+        let parts = self.parts.iter().map(|(number, it)| Part {
+            number: *number,
+            etag: it.0.clone(),
+            ..Part::default()
+        });
+        Completion { parts: parts.collect(), ..Completion::default() }
+    }
+
+    /// The object that the completion makes.
+    fn object(&self) -> Kept {
+        let pieces = Vec::from_iter(self.parts.values().map(|it| it.1.clone()));
+        let parts = pieces.iter().map(|it| it.len() as u64).collect();
+        Kept { bytes: pieces.concat().into(), tags: Vec::new(), parts }
+    }
+}
+
 pub struct Gateway {
+    /// Whether the cluster has a second class.
+    has_classes: bool,
     store: Store,
     name: String,
     bucket: Bucket,
@@ -83,6 +104,7 @@ impl Generator for Gateway {
             store,
             name: name.to_owned(),
             is_public: false,
+            has_classes: process.stage.features.has(Feature::Conversions),
             objects: BTreeMap::new(),
             uploads: BTreeMap::new(),
         })
@@ -136,6 +158,12 @@ impl Gateway {
         let any = Condition::default;
         let Gateway { ref store, ref bucket, ref name, .. } = *self;
         match method {
+            // Objects of different classes cannot share bytes.
+            StoreClient | StoreOver if self.has_classes => {
+                let client = store.client();
+                let dir = client.lookup(client.root(), name.as_bytes()).await?.inode;
+                client.convert(InodeId(dir), rng.below(2) as u32).await?;
+            }
             // Each process calls these. `connect` needs a real file.
             StoreClient | StoreConnect | StoreLimits | StoreOver => {}
             StoreSecret | StoreKnownSecret => {
@@ -231,6 +259,9 @@ impl Gateway {
                 Some(upload) => bucket.abort(key, &upload.id).await?,
                 None => refused(bucket.abort(key, "0").await, Error::NoSuchUpload)?,
             },
+            BucketComplete if rng.chance(1, 2) => {
+                self.complete_beside_part(key, bytes, rng).await?
+            }
             BucketComplete => self.complete(key).await?,
             BucketUpload | UploadBegin | UploadFinish | UploadCopy | UploadParts => {
                 let source = if method == UploadCopy { self.get(other).await? } else { None };
@@ -289,23 +320,44 @@ impl Gateway {
         same(("same file", stored.attr.inode == object.attr.inode), ("same file", is_whole))
     }
 
+    /// Completes an upload while its last part is replaced. The object has the named part, or is refused.
+    async fn complete_beside_part(
+        &mut self,
+        key: &'static str,
+        bytes: Bytes,
+        mut rng: Rng,
+    ) -> Step {
+        let Some(old) = self.uploads.get_mut(key) else { return Ok(()) };
+        let Some(number) = old.parts.keys().last().copied() else { return Ok(()) };
+        let upload = self.bucket.upload(key, &old.id).await?;
+        let mut writer = upload.begin(number).await?;
+        writer.write(bytes.clone()).await?;
+        let replace = async {
+            tokio::time::sleep(Duration::from_millis(rng.below(20))).await;
+            upload.finish(writer, md5(&bytes), None).await
+        };
+        match join(self.bucket.complete(key, &old.id, old.completion()), replace).await {
+            (Err(Error::InvalidPart), part) => _ = old.parts.insert(number, (part?.etag, bytes)),
+            (completed, _) => {
+                completed?;
+                let kept = old.object();
+                vet_bytes(&mut self.bucket.get(key).await?, &kept.bytes).await?;
+                self.objects.insert(key, kept);
+                self.uploads.remove(key);
+            }
+        }
+        Ok(())
+    }
+
     /// Completes an upload twice at once, as a client does whose first request seems lost.
     async fn complete(&mut self, key: &'static str) -> Step {
         let Some(upload) = self.uploads.get(key).filter(|it| !it.parts.is_empty()) else {
             return Ok(());
         };
-        let parts = upload.parts.iter().map(|(number, it)| Part {
-            number: *number,
-            etag: it.0.clone(),
-            ..Part::default()
-        });
-        let completion = Completion { parts: parts.collect(), ..Completion::default() };
-        let complete = || self.bucket.complete(key, &upload.id, completion.clone());
+        let complete = || self.bucket.complete(key, &upload.id, upload.completion());
         let (first, second) = join(complete(), complete()).await;
         same(first?.etag, second?.etag)?;
-        let pieces = Vec::from_iter(upload.parts.values().map(|it| it.1.clone()));
-        let parts = pieces.iter().map(|it| it.len() as u64).collect();
-        self.objects.insert(key, Kept { bytes: pieces.concat().into(), tags: Vec::new(), parts });
+        self.objects.insert(key, upload.object());
         self.uploads.remove(key);
         Ok(())
     }
