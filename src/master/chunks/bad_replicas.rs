@@ -5,8 +5,10 @@ use super::claims::claim_chunk;
 use super::replicas::{address, replica_id, shard_len};
 use crate::Shared;
 use crate::cursor::Cursor;
-use mooseng_core::ids::{ReplicaKey, ServerId};
+use mooseng_core::ids::{ChunkId, ReplicaKey, ServerId};
 use mooseng_core::{guard, mark, pb, seam, shrunk};
+use mooseng_namespace::tables::Chunks;
+use mooseng_tables::Read;
 use mooseng_wire::calls;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -60,7 +62,7 @@ impl BadReplicas {
         self.by_chunk.len() >= shrunk!(BAD_MAX)
     }
 
-    /// Forgets the bad replicas of a chunk that no longer exists.
+    /// Forgets the bad replicas of a chunk that is deleted.
     pub(crate) fn forget_chunk(&mut self, chunk: u64) {
         for replica in self.by_chunk.remove(&chunk).unwrap_or_default() {
             self.readable.remove(&(chunk, replica));
@@ -76,6 +78,13 @@ pub(crate) fn found_bad(shared: &Shared, replica: &pb::ReplicaId) {
 
 /// The same for a replica that may be bad only because its disk takes no writes.
 pub(crate) fn found(shared: &Shared, replica: &pb::ReplicaId, is_readable: bool) {
+    // Repair leaves deleted chunks alone. With a delay of freeing they would fill the list for days,
+    // and keep the bad replicas of files out of it.
+    let chunk = shared.raft.view().get::<Chunks>(&ChunkId(replica.chunk));
+    if chunk.is_ok_and(|it| it.is_some_and(|it| it.state() == pb::ChunkState::Deleting)) {
+        mark!("bad replica of a deleted chunk");
+        return;
+    }
     let mut leader = shared.leader_state();
     if leader.bad.by_chunk.len() < shrunk!(BAD_MAX)
         || leader.bad.by_chunk.contains_key(&replica.chunk)

@@ -136,6 +136,9 @@ pub(crate) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
             shared.leader_state().due.remove(id, false);
             continue;
         };
+        if chunk.state() == pb::ChunkState::Deleting {
+            shared.leader_state().bad.forget_chunk(id);
+        }
         let bad = known_bad(shared, &chunk);
         let mut health = mooseng_placement::health(&chunk, &views, &bad);
         let regions = policies.of(&chunk, &views);
