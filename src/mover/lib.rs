@@ -260,6 +260,14 @@ impl Mover<'_> {
                 seam::now() + if is_long { self.link.limits().compact_after * 2 } else { pause };
         }
         self.watched = watched;
+        if first > ChunkId(0) || self.first.is_some() {
+            // Bytes that pay only together with chunks beyond the limit never move. As a backlog
+            // they would keep aged chunks on their old kind of disk.
+            let noted = |group: &Group| work.get(group).into_iter().flatten().map(|it| it.1).sum();
+            let groups = sums.len();
+            sums.retain(|group, _| group.layout_for(noted(group)).is_some());
+            mooseng_core::maybe!(sums.len() < groups, "noted chunks are too few for a stripe");
+        }
         self.backlog.bytes = sums.values().sum();
         self.link.report(self.backlog);
         Ok((work, busy))
