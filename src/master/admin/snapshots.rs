@@ -50,7 +50,15 @@ pub(super) async fn carry_out(
     if is_restoring(shared) {
         return refused("the cluster is being restored: run `mooseng restore finish` first");
     }
+    let row = shared.raft.view().get::<Volumes>(&InodeId(volume));
+    let row = row.map_err(shared.stops())?.unwrap_or_default();
     let (name, (outcome, silent)) = match kind {
+        // The removal would delete each snapshot that the schedule takes.
+        Kind::Schedule(kept)
+            if row.stage() == pb::VolumeStage::Removing && kept != Default::default() =>
+        {
+            return refused("the volume was removed, so it can get no schedule");
+        }
         Kind::Take(new) if new.name == trash::NAME => {
             return refused("`trash` is the name of the trash in .snapshots: choose another one");
         }
@@ -63,14 +71,7 @@ pub(super) async fn carry_out(
             );
         }
         Kind::Take(new) => {
-            super::volumes::vet_ready(
-                &shared
-                    .raft
-                    .view()
-                    .get::<Volumes>(&InodeId(volume))
-                    .map_err(shared.stops())?
-                    .unwrap_or_default(),
-            )?;
+            super::volumes::vet_ready(&row)?;
             let new = pb::SnapshotRow { name: new.name, nonce: new.nonce, ..Default::default() };
             (new.name.clone(), snapshots::take(shared, volume, new).await?)
         }

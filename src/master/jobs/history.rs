@@ -89,6 +89,12 @@ fn for_trash(shared: &Shared) -> Result<Option<Kind>, Refusal> {
     if due_ahead(&view, &counters).map_err(broken)?.is_some() {
         return Ok(Some(Kind::Expire(0)));
     }
+    // The log's time stands still while the clock is a little behind it. A mark with that time would
+    // also count for a name that is removed later.
+    if shared.raft.clock_ns() <= counters.time_ns {
+        mooseng_core::mark!("trash waits for a clock that is behind");
+        return Ok(None);
+    }
     let since_mark = shared.raft.steady_ns().saturating_sub(marked_ns(&expiry));
     Ok((Duration::from_nanos(since_mark) >= time / MARKS).then_some(Kind::Mark(true)))
 }
