@@ -143,6 +143,12 @@ impl Copier<'_> {
 
     async fn fetch(&self, run: MovedRun) -> Result<Vec<Bytes>, Bad> {
         let info = self.sources.get(&ChunkId(run.chunk)).ok_or(Bad::Gone)?;
+        if mooseng_core::fault!("copier: run is gone") {
+            return Err(Bad::Gone);
+        }
+        if mooseng_core::fault!("copier: run is unreadable") {
+            return Err(Bad::Unreadable);
+        }
         let end = run.off + run.len;
         let found = self
             .replicas

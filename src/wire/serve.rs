@@ -487,6 +487,10 @@ impl Serving {
                 self.silent_until = Some(Box::pin(tokio::time::sleep(Duration::ZERO)));
             }
         }
+        mooseng_core::invariant!(
+            !self.pending.is_empty() || self.in_flight == 0,
+            "a connection counts requests that have ended"
+        );
         progress
     }
 

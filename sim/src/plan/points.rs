@@ -22,7 +22,8 @@ const LATER_SIZES: &str = include_str!("later_sizes.txt");
 const ONE_IN: [u32; 7] = [2, 3, 5, 10, 20, 50, 100];
 /// These points are active only in scenarios that choose them, because the oracles of the others
 /// allow no such error or delay without a fault that explains it.
-const ONLY_CHOSEN: [&str; 7] = [
+const ONLY_CHOSEN: [&str; 8] = [
+    "copier: run is unreadable",
     "copier: run is gone",
     "seam: work runs as a thread",
     "master: query overtaken",

@@ -35,7 +35,7 @@ pub const SCENARIOS: [&str; 24] = [
     "damage_chaos",
     "frame_chaos",
     "namespace_chaos",
-    "erasure_chaos",
+    "drawn_calls",
     "client_model_chaos",
     "tables_model",
     "lease_races",

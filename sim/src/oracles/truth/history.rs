@@ -74,6 +74,8 @@ pub struct History {
     pub(super) settings: BTreeMap<u64, pb::History>,
     /// By their volumes.
     pub schedules: BTreeMap<u64, pb::ScheduleRow>,
+    /// Whether the log's time has ever gone back.
+    pub was_set_back: bool,
     last_removal_ns: u64,
     /// The number of marks when the clock was last set back.
     set_back_at: u64,
@@ -103,6 +105,7 @@ impl History {
         self.time_ns = time_ns;
         self.last_removal_ns = self.last_removal_ns.min(time_ns);
         self.set_back_at = self.marks;
+        self.was_set_back = true;
         self.trash.values_mut().for_each(|it| it.time_ns = it.time_ns.min(time_ns));
     }
 

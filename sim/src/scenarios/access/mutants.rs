@@ -67,4 +67,6 @@ pub(super) const ALL: &[Planted] = planted! {
         "a new master asks for ever for the number that it got before it had its key";
     UNAPPROVED_MASTER_VOTES in [old_keys 4]:
         "a new master votes without the word of an administrator";
+    ACL_DROPS_STICKY_BIT in [acls 20]:
+        "an ACL of three entries clears the sticky bit";
 };

@@ -2,7 +2,6 @@
 
 pub(super) mod cluster_chaos;
 pub(super) mod damage_chaos;
-mod erasure_chaos;
 pub(super) mod frame_chaos;
 mod lease_races;
 mod lock_turns;
@@ -22,7 +21,6 @@ pub(super) static SUBJECT: Subject = Subject {
         damage_chaos::SCENARIO,
         frame_chaos::SCENARIO,
         members_chaos::SCENARIO,
-        erasure_chaos::SCENARIO,
         cluster_chaos::LONG,
         lease_races::SCENARIO,
         lock_turns::SCENARIO,

@@ -27,8 +27,6 @@ pub(super) const ALL: &[Planted] = planted! {
         "a chunkserver acknowledges a sync without fsync";
     BLOCK_CRC_NOT_CHECKED in [damage_chaos 60]:
         "a client uses blocks without checking their CRC";
-    SHARDS_CONFUSED in [erasure_chaos 30]:
-        "a client takes one shard of a chunk for another";
     SCRUB_DAMAGE_NOT_REPORTED in [damage_chaos 60]:
         "a scrub finds damage and does not report it";
     OPERATION_APPLIED_TWICE in [raft_chaos 20, namespace_model 20, namespace_chaos 20]:

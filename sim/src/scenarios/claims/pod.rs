@@ -90,7 +90,7 @@ pub(super) async fn run(
     done.ok()
 }
 
-async fn change(mount: &mut Mount, rng: &mut Rng, links_all: bool) -> Step {
+async fn change(mount: &mut Mount, rng: &mut Rng, is_later: bool) -> Step {
     let tolerated =
         |done| if matches!(done, Err(Errno::EEXIST | Errno::ENOENT)) { Ok(()) } else { done };
     for dir in ["/d", "/d/e"] {
@@ -107,7 +107,7 @@ async fn change(mount: &mut Mount, rng: &mut Rng, links_all: bool) -> Step {
         let len = *rng.pick(&[10, 5_000, 9_000, 70_000]);
         mount.write(file, *rng.pick(&[0, 0, 3_000, 20_000]), &noise(rng, len)).await?;
         mount.close(file).await?;
-        if links_all {
+        if is_later {
             // The two names lie far apart in the walk of a clone.
             tolerated(mount.link(path, &format!("/z{}", rng.below(6))).await)?;
         }
@@ -116,6 +116,12 @@ async fn change(mount: &mut Mount, rng: &mut Rng, links_all: bool) -> Step {
             1 => mount.remove(other, false).await,
             _ => mount.set_xattr(path, XATTR, &rng.u64().to_le_bytes()).await,
         })?;
+    }
+    if is_later {
+        // This secret follows the files in their chunk.
+        mount.client.sync_all().await.map_err(|lost| lost.errno)?;
+        mount.write(secret, 3 * BLOCK, &vec![SECRET; 3 * BLOCK as usize].into()).await?;
+        mount.fsync(secret).await?;
     }
     mount.close(secret).await?;
     Ok(mount.client.sync_all().await.map_err(|lost| lost.errno)?)
@@ -173,15 +179,19 @@ async fn pry(
             shard: it.shard,
             data_shards: 1,
         });
-        for block in 0..4 {
+        // A read may also begin in a lent block, and go on to the chunk's end.
+        let end = chunk.committed_len / BLOCK;
+        let is_later = driver.claims.world.options.seed > HUNTED_SEEDS;
+        let long = (4..8).filter(|len| is_later && *len <= end).map(|len| (end - len, len));
+        for (block, blocks) in (0..4).map(|block| (block, 1)).chain(long) {
             let read = pb::ReadRequest {
                 replica,
                 offset: block * BLOCK,
-                len: BLOCK,
+                len: blocks * BLOCK,
                 ticket: server.ticket.clone(),
             };
             match pool.call::<calls::Read>(&server.address, &read, Vec::new(), DEADLINE).await {
-                Ok((_, bytes)) if bytes[..] == [SECRET; BLOCK as usize] => violation(
+                Ok((_, bytes)) if bytes.ends_with(&[SECRET; BLOCK as usize]) => violation(
                     "O17",
                     format!(
                         "the export of {} has read a secret of volume {}",

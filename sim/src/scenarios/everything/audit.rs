@@ -116,7 +116,9 @@ impl Stage {
                     let is_hourly =
                         |it: &&Snapshot| (it.volume, it.period) == (*volume, pb::Period::Hourly);
                     let count = history.snapshots.values().filter(is_hourly).count();
-                    if !(1..=schedule.hourly as usize).contains(&count) {
+                    // Snapshots of a wrong clock displace no others (invariant B3).
+                    let clocks = if history.was_set_back { 2 } else { 1 };
+                    if !(1..=schedule.hourly as usize * clocks).contains(&count) {
                         return Err(format!(
                             "volume {volume} has {count} hourly snapshots by {schedule:?}"
                         ));

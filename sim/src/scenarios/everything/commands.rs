@@ -6,7 +6,7 @@
 
 use super::features::Feature;
 use super::tenant::{Own, Tenant};
-use super::visits::{STALE_NS, Step, Trouble};
+use super::visits::{STALE_NS, Step, Trouble, XATTR};
 use crate::oracles::truth::{Node, ROOT, Tree};
 use crate::trace;
 use mooseng_core::errno::Errno;
@@ -252,6 +252,16 @@ impl Tenant {
             for path in self.files(home).into_keys() {
                 let path = self.mount.within(&format!("{home}{path}"));
                 self.mount.process().chmod(&path, 0o777).await?;
+            }
+            self.mount.client.sync_all().await.map_err(|lost| lost.errno)?;
+        }
+        if self.stage.features.has_generator() {
+            // Some files then differ from the snapshot in nothing but a value.
+            for (path, _) in
+                self.files(home).into_iter().filter(|it| it.1.1.xattrs.contains_key(XATTR))
+            {
+                let value = self.rng.u64().to_le_bytes();
+                self.mount.set_xattr(&format!("{home}{path}"), XATTR, &value).await?;
             }
             self.mount.client.sync_all().await.map_err(|lost| lost.errno)?;
         }

@@ -21,6 +21,7 @@ mod coincidences;
 mod commands;
 mod features;
 mod hardware;
+mod last_trials;
 mod mount;
 mod mutants;
 mod neighbours;
@@ -259,18 +260,7 @@ async fn run(seed: u64, certain: &[Feature], changes_modes: bool) {
         region_chaos::disturb(world, cluster);
     }
     let time = Duration::from_millis(world.options.chaos_ms);
-    if stage.features.has(Feature::AilingDisks) {
-        seam::spawn(hardware::ail(world.clone()));
-    }
-    if stage.features.has(Feature::FailingCalls) {
-        seam::spawn(hardware::refuse_calls(world.clone()));
-    }
-    if stage.features.has(Feature::Deafness) {
-        seam::spawn(hardware::deafen(world.clone()));
-    }
-    if stage.features.has(Feature::LostFiles) {
-        seam::spawn(hardware::lose_files(world.clone()));
-    }
+    hardware::disturb(&stage);
     seam::spawn(damage(world.clone(), Arc::new(log.operator(world, cluster)), time));
     chaos(world.clone(), Budget::of(world), time).await;
     let healed = world.heal().await;
@@ -301,7 +291,9 @@ async fn run(seed: u64, certain: &[Feature], changes_modes: bool) {
     // A drawn view keeps its snapshot beyond the schedule.
     calls::clear_up(&stage).await;
     stage.schedules_are_followed().await;
-    if stage.features.has(Feature::ScatteredRot) {
+    // A backup may need a chunk that is deleted before its repair, and then gets none. So
+    // `restore` does this at its end.
+    if stage.features.has(Feature::ScatteredRot) && backup.is_none() {
         stage.scatter_rot().await;
     }
     stage.audit(Job::Compare).await;
@@ -353,6 +345,7 @@ async fn begin(day: &Day, features: Features, changes_modes: bool) -> (Arc<Stage
         plan::include_later_sizes();
         if rng.chance(1, 2) {
             plan::choose_point("copier: run is gone", Ratio::one_in(8));
+            plan::choose_point("copier: run is unreadable", Ratio::one_in(50));
             plan::choose_point("master: clone of a volume interrupted", Ratio::one_in(3));
         }
     }

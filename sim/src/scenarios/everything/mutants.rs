@@ -75,4 +75,24 @@ pub(super) const ALL: &[Planted] = planted! {
         "a snapshot just after the start of an only master waits for no mount, and names none";
     MOVED_HALF_REPLICA_STAYS in [coincidences 20]:
         "an unfinished replica stays on a disk that has moved";
+    SHARDS_CONFUSED in [everything 40]:
+        "a client takes one shard of a chunk for another";
+    REBUILD_COPIES_DAMAGE in [drawn_calls 12]:
+        "a rebuild copies damaged blocks";
+    ABSOLUTE_LINK_KEEPS_PARENTS in [drawn_calls 100]:
+        "after an absolute symbolic link, `..` leads the library to the directories above the link";
+    CANCELLED_CALL_STAYS_IN_FLIGHT in [drawn_calls 100]:
+        "a cancelled call counts against the limit of its connection for ever";
+    UNANSWERED_PUT_REPEATED in [drawn_calls 100]:
+        "a gateway stores an object again whose first answer was lost";
+    PUNCH_KEEPS_SETUID in [drawn_calls 100]:
+        "a file keeps setuid when an ordinary user punches it or clones into it";
+    PREFIX_COUNTS_AS_WHOLE_COPY in [drawn_calls 100]:
+        "an upload that copies the beginning of its own object keeps the whole object";
+    LOSER_OPENS_WINNERS_FILE in [drawn_calls 100]:
+        "a create of the library that loses a race opens the other file without permission";
+    HALF_PUNCH_SUCCEEDS in [drawn_calls 100]:
+        "a punch that fails after its first step reports success";
+    SALVAGE_KEEPS_COMBINATION in [drawn_calls 100]:
+        "a rebuild changes its sources, and decodes them like the old ones";
 };

@@ -59,6 +59,7 @@ impl Tenant {
             87 if self.rng.chance(1, 4) => self.shred().await,
             88..92 if self.mount.has_kernel() => self.command().await,
             92 | 93 if has(Feature::Trash) => self.write_briefly().await,
+            98 | 99 if features.has_generator() => self.set_note().await,
             94..98 if has(Feature::Browsing) => self.browse().await,
             _ => self.write().await,
         }

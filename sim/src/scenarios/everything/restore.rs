@@ -140,6 +140,10 @@ impl Stage {
             cluster.survivors.add(name);
             world.restart(name).await;
         }
+        if self.features.has(Feature::ScatteredRot) && unreadable.is_empty() {
+            cluster.converge(world).await;
+            self.scatter_rot().await;
+        }
     }
 
     /// The leader's rows of the chunkservers. Without any fault it may hand over to another region

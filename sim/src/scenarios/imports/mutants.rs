@@ -9,4 +9,6 @@ pub(super) const ALL: &[Planted] = planted! {
         "--delete without a record empties the target of a source that is not mounted";
     IMPORT_NAMES_TORN_COPY in [imports 20]:
         "a copy gets its name although its source has changed while it was read";
+    IMPORT_CLONES_OLD_CHUNK in [imports 100]:
+        "an import clones an earlier copy of a chunk that the source has changed in place";
 };

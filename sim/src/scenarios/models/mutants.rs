@@ -21,7 +21,7 @@ pub(super) const ALL: &[Planted] = planted! {
         "a replica is sealed at its own length instead of the committed one";
     ENDED_SESSION_ACCEPTED in [namespace_model 20, expired_session_writes 10]:
         "operations and extents of an ended session are accepted";
-    PARITY_FROM_STALE_BUFFER in [erasure_model 20, erasure_chaos 20]:
+    PARITY_FROM_STALE_BUFFER in [erasure_model 20, everything 20]:
         "parity is computed from a stale buffer";
     REFERENCED_CHUNK_DELETED in [namespace_model 20]:
         "a chunk that files still refer to is deleted";
@@ -57,4 +57,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "a batch of a session is applied before an earlier one";
     REMOVED_FILE_ENDS_SESSION in [namespace_model 20]:
         "a session ends because another mount has removed a file that was being changed";
+    SETCAP_BEFORE_COMMIT in [mounts_in_turns 200]:
+        "the late commit of earlier writes removes new file capabilities";
+    EXCHANGE_IGNORES_HOLDER in [mounts_in_turns 200]:
+        "an exchange renames a file that another mount holds";
 };

@@ -10,7 +10,6 @@ mod rack_outage;
 mod remove_lost_server;
 mod repair_target_replaced;
 mod replaced_disk_returns;
-mod rotten_source;
 mod server_dies_during_purge;
 mod stale_replicas_deleted;
 
@@ -25,7 +24,6 @@ pub(super) static SUBJECT: Subject = Subject {
         drain_under_reader::SCENARIO,
         stale_replicas_deleted::SCENARIO,
         remove_lost_server::SCENARIO,
-        rotten_source::SCENARIO,
         repair_target_replaced::SCENARIO,
         replaced_disk_returns::SCENARIO,
         server_dies_during_purge::SCENARIO,

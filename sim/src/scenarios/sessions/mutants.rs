@@ -9,4 +9,6 @@ pub(super) const ALL: &[Planted] = planted! {
         "a file whose bytes were lost replaces a good one by rename";
     WRITE_JOINS_EXPIRED_SESSION in [write_after_sleep 4]:
         "a mount that wakes gives new bytes to the session that has expired meanwhile";
+    OUTAGE_COUNTS_AS_SILENCE in [sessions_without_majority 8]:
+        "a leader counts its time without a majority against the sessions";
 };

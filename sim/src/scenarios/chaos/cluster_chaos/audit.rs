@@ -23,7 +23,7 @@ pub async fn audit(world: &Arc<World>, cluster: &Cluster, ledger: &Ledger, numbe
     let cluster = cluster.clone();
     let blocks_max = Sizes::of(&world.options).file;
     // A killed mount may still hold inodes, and the shortest deadline of a run ends before
-    // invariant G3 frees them (`erasure_chaos`, seed 1551).
+    // invariant G3 frees them.
     let mut limits = (*world.limits()).clone();
     limits.operation_deadline += limits.holder_silence_max();
     let limits = Arc::new(limits);

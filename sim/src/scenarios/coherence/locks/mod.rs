@@ -238,6 +238,10 @@ async fn cut_off_first_mount(day: &Day, locks: &Locks, rng: &mut Rng) {
         tokio::time::sleep(Duration::from_millis(rng.range(200, 3_000))).await;
         day.world.no_holes();
     }
+    if day.world.options.takeovers {
+        // A successor inherits the lost lock before the program uses it again.
+        tokio::time::sleep(Duration::from_secs(5)).await;
+    }
     day.steps.reach(CONNECTED);
 }
 

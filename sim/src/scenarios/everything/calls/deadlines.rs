@@ -12,8 +12,9 @@ use mooseng_client::Client;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
 use mooseng_core::limits::Limits;
-use mooseng_core::pb::LockKind;
+use mooseng_core::pb::{About, Condition, LockKind};
 use mooseng_namespace::tables::Locks;
+use mooseng_objects::{Error, Store};
 use mooseng_tables::Read;
 use mooseng_wire::{Call, calls};
 use std::sync::Arc;
@@ -38,6 +39,8 @@ pub enum Ending {
     Close,
     /// The masters need several steps for it.
     Punch,
+    /// A gateway stores an object on the condition that its key is new.
+    Put,
 }
 
 pub struct Impatient {
@@ -78,6 +81,9 @@ impl Generator for Impatient {
 
     async fn step(&mut self, ending: Ending, mut rng: Rng, said: &mut String) -> Step {
         sleep(Duration::from_millis(200)).await;
+        if ending == Ending::Put {
+            return self.put(rng).await;
+        }
         let path = format!("{}-{:x}", self.top, rng.u64());
         let Ok(fd) = self.program.open(&path, O_RDWR | O_CREAT).await else { return Ok(()) };
         let done = match ending {
@@ -112,6 +118,20 @@ impl Generator for Impatient {
 }
 
 impl Impatient {
+    /// A put that has lost its answer must not take its own object for another one's.
+    async fn put(&self, mut rng: Rng) -> Step {
+        let store =
+            Store::over(self.client.clone(), "simulated").expect("the masters know objects");
+        let Ok(bucket) = store.create_bucket(&self.top[1..]).await else { return Ok(()) };
+        if plan::strikes(FaultClass::ReplyLost) {
+            self.stage.world.frames.deafen(&self.machine, CALLS[0], DEADLINE);
+        }
+        let is_new = Condition { if_none_match: Some("*".to_owned()), if_match: None };
+        let stored =
+            bucket.put(&rng.u64().to_string(), noise(&mut rng, 10), About::default(), is_new).await;
+        same(stored.err().filter(|it| *it == Error::PreconditionFailed), None)
+    }
+
     /// An ordinary user punches a setuid file of many extents, and the replies may stop half-way.
     async fn punch(&self, fd: Fd, mut rng: Rng) -> Step {
         const LEN: u64 = 24_000;
@@ -160,7 +180,7 @@ impl Impatient {
             Ending::Fsync => program.fsync(fd).await?,
             Ending::Downgrade => lock(Some(LockKind::Shared)).await?,
             Ending::Unlock => lock(None).await?,
-            Ending::Close | Ending::Punch => return Ok(()),
+            Ending::Close | Ending::Punch | Ending::Put => return Ok(()),
         }
         let ino = program.inode(fd)?.get();
         let logged =

@@ -24,7 +24,7 @@ include!(concat!(env!("OUT_DIR"), "/fs.rs"));
 const PATHS: [&str; 8] = ["a", "a", "b", "b", "c", "a/a", "a/b", "b/a"];
 const LENGTHS: [u64; 6] = [0, 1, 300, 4_096, 9_000, 70_000];
 /// A call is made once for each number, after that time.
-const DELAYS_MS: [&[u64]; 4] = [&[0], &[0], &[0, 0], &[0, 2]];
+const DELAYS_MS: [&[u64]; 5] = [&[0], &[0], &[0, 0], &[0, 2], &[0, 1, 4, 8]];
 const USERS: [u32; 4] = [0, 1, 1, 2];
 /// The errors that follow from a call's arguments. All others need a fault.
 const REFUSALS: [Errno; 11] = [
@@ -110,16 +110,11 @@ impl Generator for Library {
         files.create_dir(&top).await?;
         files.create_dir_all(format!("{top}-beside/below")).await?;
         files.symlink("/", format!("{top}-beside/below/root")).await?;
+        let mut model = Expected::new();
+        model.nodes[0].mode = *rng.pick(&[0o777, 0o1777]);
+        files.set_permissions(&top, Permissions::from_mode(model.nodes[0].mode)).await?;
         let truth = process.stage.truth.clone();
-        Ok(Library {
-            truth,
-            client,
-            files,
-            top,
-            model: Expected::new(),
-            open: None,
-            is_closed: false,
-        })
+        Ok(Library { truth, client, files, top, model, open: None, is_closed: false })
     }
 
     fn is_closed(&self) -> bool {

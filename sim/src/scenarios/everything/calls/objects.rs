@@ -157,13 +157,13 @@ impl Gateway {
         let about = About { etag: md5(&bytes), ..About::default() };
         let any = Condition::default;
         let Gateway { ref store, ref bucket, ref name, .. } = *self;
+        // Objects of different classes cannot share bytes.
+        if self.has_classes && matches!(method, BucketCopy | UploadCopy) {
+            let client = store.client();
+            let dir = client.lookup(client.root(), name.as_bytes()).await?.inode;
+            client.convert(InodeId(dir), rng.below(2) as u32).await?;
+        }
         match method {
-            // Objects of different classes cannot share bytes.
-            StoreClient | StoreOver if self.has_classes => {
-                let client = store.client();
-                let dir = client.lookup(client.root(), name.as_bytes()).await?.inode;
-                client.convert(InodeId(dir), rng.below(2) as u32).await?;
-            }
             // Each process calls these. `connect` needs a real file.
             StoreClient | StoreConnect | StoreLimits | StoreOver => {}
             StoreSecret | StoreKnownSecret => {
@@ -316,6 +316,7 @@ impl Gateway {
         let pieces = ranges.map(|it| kept.bytes.slice(it.start as usize..it.end as usize));
         let parts =
             if is_whole { kept.parts } else { pieces.iter().map(|it| it.len() as u64).collect() };
+        vet_bytes(&mut self.bucket.get(key).await?, &pieces.concat()).await?;
         self.objects.insert(key, Kept { bytes: pieces.concat().into(), tags: Vec::new(), parts });
         same(("same file", stored.attr.inode == object.attr.inode), ("same file", is_whole))
     }
