@@ -81,5 +81,8 @@ pub const ALL: &[(&str, &str, u64, Branch)] = &[
     ("the_administrator_repeats_a_forgotten_removal_of_a_disk", "later_features", 4, Mark("removed disk is missing again")),
     ("a_server_without_a_working_disk_keeps_its_key", "later_features", 4, Bug("NEW_KEY_ON_NO_DISK")),
     ("only_one_of_two_renames_succeeds", "drawn_calls", 6, Bug("BOTH_RENAMES_SUCCEED")),
-    ("no_volume_is_made_inside_an_unfinished_clone", "drawn_calls", 40, Mark("volume refused in one that is not ready")),
+    ("no_volume_is_made_inside_an_unfinished_clone", "everything", 130_003, Mark("volume refused in one that is not ready")),
+    ("the_trash_gets_no_mark_while_the_logs_time_stands", "everything", 130_001, Mark("trash waits for a clock that is behind")),
+    ("bytes_that_cannot_move_keep_no_chunk_on_its_old_kind", "everything", 130_017, Mark("noted chunks are too few for a stripe")),
+    ("deleted_chunks_keep_no_file_from_its_repair", "everything", 130_016, Mark("bad replica of a deleted chunk")),
 ];

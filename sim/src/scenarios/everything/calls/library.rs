@@ -317,7 +317,7 @@ impl Library {
             let files = self.files.as_caller(Caller::new(user, user).umask(0o077));
             (user, files.write(path, b"").await)
         };
-        let mut all = join_all([1, 2].map(|user| create(user))).await;
+        let mut all = join_all([1, 2].map(create)).await;
         all.sort_by_key(|(_, found)| found.is_err());
         all.into_iter().try_for_each(|(user, found)| {
             self.model.user = user;
