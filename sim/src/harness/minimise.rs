@@ -7,7 +7,6 @@ use super::{Job, Report, pool};
 use crate::failure::Failure;
 use crate::plan::{Plan, Planned, Strike};
 use mooseng_core::seam::Mutex;
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -161,12 +160,11 @@ impl Search<'_> {
 /// A pass makes the plan smaller in one way.
 type Pass = fn(&Search<'_>, Plan) -> Plan;
 
-const PASSES: [(&str, Pass); 10] = [
+const PASSES: [(&str, Pass); 9] = [
     ("fewer kinds of faults", fewer_kinds),
     ("fewer strikes", fewer_strikes),
     ("less damage", less_damage),
     ("fewer fault points", fewer_points),
-    ("faults of one call", one_call),
     ("fewer frame faults", fewer_frames),
     ("fewer operations", fewer_operations),
     ("single operations", single_operations),
@@ -214,24 +212,6 @@ fn fewer_kinds(search: &Search<'_>, mut plan: Plan) -> Plan {
         }
     }
     plan
-}
-
-/// Keeps only the faults of one kind of call. Hundreds of faults mostly shape the schedule, so that
-/// none can go alone, and the smaller plan again gets several schedules.
-fn one_call(search: &Search<'_>, plan: Plan) -> Plan {
-    let calls = BTreeSet::from_iter(plan.frames.iter().map(|it| it.frame.method.clone()));
-    if calls.len() < 2 || plan.frames.len() <= FRAMES_LISTED_MAX {
-        return plan;
-    }
-    let mut plans = Vec::new();
-    for schedule in plan.schedule..plan.schedule + SCHEDULES {
-        for call in &calls {
-            let mut fewer = Plan { schedule, ..plan.clone() };
-            fewer.frames.retain(|it| it.frame.method == *call);
-            plans.push(fewer);
-        }
-    }
-    search.first_failing(&plans).map_or(plan, |at| plans.swap_remove(at))
 }
 
 fn fewer_frames(search: &Search<'_>, plan: Plan) -> Plan {
