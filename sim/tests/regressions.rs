@@ -76,7 +76,7 @@ pub const ALL: &[(&str, &str, u64, Branch)] = &[
     ("a_promise_from_before_a_quota_takes_no_allowance", "owner_quotas", 268, Bug("OLD_PROMISE_TAKES_NEW_ALLOWANCE")),
     ("a_truncated_file_lingers_after_its_removal", "cut_then_removed", 1, Bug("PURGE_OF_CUTS_ENDS_LINGERING")),
     ("the_audit_waits_for_a_clone_whose_caller_has_left", "later_features", 57, Mark("audit waits for a call without an answer")),
-    ("the_reserves_of_small_servers_cost_no_promised_room", "odd_hardware", 5, Bug("IDLENESS_WASTES_ROOM")),
+    ("the_reserves_of_small_servers_cost_no_promised_room", "odd_hardware", 26, Bug("IDLENESS_WASTES_ROOM")),
     ("a_linked_file_may_count_outside_a_directory", "later_features", 52, Mark("file counts at a name elsewhere")),
     ("the_administrator_repeats_a_forgotten_removal_of_a_disk", "later_features", 4, Mark("removed disk is missing again")),
     ("a_server_without_a_working_disk_keeps_its_key", "later_features", 4, Bug("NEW_KEY_ON_NO_DISK")),
@@ -84,5 +84,5 @@ pub const ALL: &[(&str, &str, u64, Branch)] = &[
     ("no_volume_is_made_inside_an_unfinished_clone", "everything", 130_003, Mark("volume refused in one that is not ready")),
     ("the_trash_gets_no_mark_while_the_logs_time_stands", "everything", 130_001, Mark("trash waits for a clock that is behind")),
     ("bytes_that_cannot_move_keep_no_chunk_on_its_old_kind", "everything", 130_017, Mark("noted chunks are too few for a stripe")),
-    ("deleted_chunks_keep_no_file_from_its_repair", "everything", 130_016, Mark("bad replica of a deleted chunk")),
+    ("deleted_chunks_keep_no_file_from_its_repair", "everything", 130_010, Mark("bad replica of a deleted chunk")),
 ];
