@@ -264,9 +264,9 @@ impl Mover<'_> {
             // Bytes that pay only together with chunks beyond the limit never move. As a backlog
             // they would keep aged chunks on their old kind of disk.
             let noted = |group: &Group| work.get(group).into_iter().flatten().map(|it| it.1).sum();
-            let groups = sums.len();
-            sums.retain(|group, _| group.layout_for(noted(group)).is_some());
-            mooseng_core::maybe!(sums.len() < groups, "noted chunks are too few for a stripe");
+            let pays = |group: &Group| group.layout_for(noted(group)).is_some();
+            mooseng_core::maybe!(!sums.keys().all(pays), "noted chunks are too few for a stripe");
+            sums.retain(|group, _| pays(group));
         }
         self.backlog.bytes = sums.values().sum();
         self.link.report(self.backlog);
