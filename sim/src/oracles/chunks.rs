@@ -72,15 +72,20 @@ pub async fn check(world: &World, cluster: &Cluster) {
 
 /// The same only for the replicas that the masters count, while garbage may still be left.
 pub async fn check_replicas(world: &World, cluster: &Cluster) {
-    until_right(world, cluster, |world, leader| look_at_replicas(world, &leader.view()).map(drop))
-        .await;
+    until_right(world, cluster, |world, leader| {
+        look_at_replicas(world, &leader.view(), false).map(drop)
+    })
+    .await;
 }
 
-/// The same for chunks that may have no good replica at first.
+/// The same for chunks that may have no good replica at first. Replicas may be longer than their
+/// chunk, as they are after the restore of a backup from before their last appends.
 pub async fn become_whole(world: &World, cluster: &Cluster) {
-    until_right(world, cluster, |world, leader| match look_at_replicas(world, &leader.view()) {
-        Ok(_) => Ok(()),
-        Err(Broken::Lost(why) | Broken::Degraded(why)) => Err(Broken::Degraded(why)),
+    until_right(world, cluster, |world, leader| {
+        match look_at_replicas(world, &leader.view(), true) {
+            Ok(_) => Ok(()),
+            Err(Broken::Lost(why) | Broken::Degraded(why)) => Err(Broken::Degraded(why)),
+        }
     })
     .await;
 }
@@ -114,7 +119,11 @@ pub fn diagnosis(world: &World, cluster: &Cluster) -> String {
 }
 
 /// Returns the committed length of each chunk.
-fn look_at_replicas(world: &World, view: &impl Read) -> Result<BTreeMap<u64, u64>, Broken> {
+fn look_at_replicas(
+    world: &World,
+    view: &impl Read,
+    may_be_longer: bool,
+) -> Result<BTreeMap<u64, u64>, Broken> {
     let servers = disks(world, view, |_| true);
     let mut lengths = BTreeMap::new();
     let mut chunks = 0;
@@ -124,7 +133,7 @@ fn look_at_replicas(world: &World, view: &impl Read) -> Result<BTreeMap<u64, u64
         lengths.insert(id.0, chunk.committed_len);
         if chunk.state() != ChunkState::Deleting && chunk.committed_len > 0 {
             let holes = view.get::<Holes>(&id).expect("tables").unwrap_or_default();
-            check_chunk(&chunk, &holes.holes, &servers)?;
+            check_chunk(&chunk, &holes.holes, &servers, may_be_longer)?;
             chunks += 1;
             striped += u64::from(chunk.layout.is_some_and(|layout| layout.data > 1));
         }
@@ -136,7 +145,7 @@ fn look_at_replicas(world: &World, view: &impl Read) -> Result<BTreeMap<u64, u64
 
 fn look(world: &World, leader: &RaftNode) -> Result<(), Broken> {
     let view = leader.view();
-    let lengths = look_at_replicas(world, &view)?;
+    let lengths = look_at_replicas(world, &view, false)?;
     let working = disks(world, &view, |name| !world.has_failing_disk(name));
     check_holes(&view)?;
     holes_are_empty(&view, &working)?;
@@ -245,7 +254,12 @@ fn in_shard(k: usize, hole: &Hole) -> Range<usize> {
     hole.from as usize / stripe * cell..hole.end as usize / stripe * cell
 }
 
-fn check_chunk(chunk: &pb::Chunk, holes: &[Hole], disks: &Disks) -> Result<(), Broken> {
+fn check_chunk(
+    chunk: &pb::Chunk,
+    holes: &[Hole],
+    disks: &Disks,
+    may_be_longer: bool,
+) -> Result<(), Broken> {
     let layout = chunk.layout.unwrap_or_default();
     let k = layout.data as usize;
     let m = layout.parity as usize;
@@ -263,7 +277,7 @@ fn check_chunk(chunk: &pb::Chunk, holes: &[Hole], disks: &Disks) -> Result<(), B
         match found.and_then(|disks| shard(disks, chunk, replica, (len, &holes))) {
             Ok(found) => {
                 shards[at] = Some(found.bytes);
-                let sealed_correctly = found.sealed && found.surplus == 0;
+                let sealed_correctly = found.sealed && (found.surplus == 0 || may_be_longer);
                 if !sealed_correctly && !misdirected && chunk.state() == ChunkState::Sealed {
                     let server = replica.server;
                     let surplus = found.surplus;

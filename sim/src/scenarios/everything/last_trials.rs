@@ -30,7 +30,7 @@ impl Stage {
     /// at another place, and repair must make them whole.
     pub async fn scatter_rot(&self) {
         let world = &self.world;
-        chunks::check_replicas(world, &self.cluster).await;
+        chunks::become_whole(world, &self.cluster).await;
         let Ok(view) = self.cluster.leader_view(world) else { return };
         let mut rng = world.rng("scattered rot");
         let mut all = Vec::from_iter(view.range::<Chunks>(&Default::default(), None).flatten());
