@@ -244,6 +244,12 @@ pub fn replicas(disk: &SimDisk) -> Vec<String> {
     paths
 }
 
+/// Lets one block of a replica rot, counted from its end. The last one is 0.
+pub fn rot_block(disk: &SimDisk, path: &str, block: usize) {
+    let len = disk.written(path).map_or(0, |bytes| bytes.len());
+    disk.rot(path, len.saturating_sub((block + 1) * mooseng_core::limits::BLOCK_BYTES) as u64, 1);
+}
+
 /// Flips a bit in each block of a file with a chance of one half.
 fn rot_half(disk: &SimDisk, path: &str, rng: &mut Rng) {
     let len = disk.written(path).map_or(0, |bytes| bytes.len() as u64);

@@ -13,7 +13,7 @@ use crate::oracles::chunks;
 use crate::oracles::health::{Administrator, Truth};
 use crate::scenarios::support::calm_day::{CalmDay, Day};
 use crate::stats;
-use mooseng_core::limits::BLOCK_BYTES;
+use crate::world::damage::rot_block;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,12 +59,6 @@ fn replicas(disk: &SimDisk) -> BTreeSet<String> {
     disk.paths().into_iter().filter(|path| path.ends_with(".dat")).collect()
 }
 
-/// Lets one block of a replica rot, counted from its end.
-fn rot(disk: &SimDisk, path: &str, block: usize) {
-    let len = disk.written(path).map_or(0, |bytes| bytes.len());
-    disk.rot(path, len.saturating_sub((block + 1) * BLOCK_BYTES) as u64, 1);
-}
-
 async fn hears(day: &Day, victim: &Victim, check: &'static str) {
     let named = (check, format!("s{} {}", victim.server, victim.disk.path));
     let administrator = Administrator { world: &day.world, cluster: &day.cluster };
@@ -79,7 +73,7 @@ async fn is_repaired(day: &Day) {
 
 async fn damages_many(day: &Day, victim: &Victim) {
     let disk = &day.world.disks(&victim.machine)[victim.index];
-    replicas(disk).iter().for_each(|path| rot(disk, path, 0));
+    replicas(disk).iter().for_each(|path| rot_block(disk, path, 0));
     hears(day, victim, "disk_ailing").await;
     is_repaired(day).await;
     let before = replicas(disk);
@@ -106,7 +100,7 @@ async fn damage_all_replicas(day: &Day) {
         for (block, name) in day.world.names(crate::world::Role::Chunkserver).iter().enumerate() {
             let disk = &day.world.disks(name)[0];
             let own = replicas(disk).into_iter().filter(|path| path.contains(&prefix));
-            own.for_each(|path| rot(disk, &path, block));
+            own.for_each(|path| rot_block(disk, &path, block));
         }
         stats::count("chunks damaged in all replicas");
     }

@@ -26,7 +26,7 @@ fn visible(attr: &Attr) -> String {
 }
 
 impl Tenant {
-    /// Reads a path and a name that is absent beside it, without judging the answers.
+    /// Reads a path, and in a directory a name that may be absent, without judging the answers.
     pub async fn browse(&mut self) -> Step {
         let tree = self.stage.truth.model().now.tree.clone();
         let mut all = tree.paths(ROOT);

@@ -13,7 +13,7 @@ use crate::plan::{self, FaultClass};
 use crate::scenarios::full_disks::uneven_servers::RESERVE_BYTES;
 use crate::trace;
 use crate::world::Role;
-use crate::world::damage::{replicas, victims};
+use crate::world::damage::{replicas, rot_block, victims};
 use mooseng_core::limits::BLOCK_BYTES;
 use mooseng_core::pb::{self, admin_call::Call};
 use mooseng_namespace::tables::Chunks;
@@ -50,8 +50,7 @@ impl Stage {
                     &format!("{path} rots in block {block} from its end"),
                 );
                 for disk in world.disks(&name) {
-                    let len = disk.written(&path).map_or(0, |bytes| bytes.len());
-                    disk.rot(&path, len.saturating_sub(block * BLOCK_BYTES) as u64, 1);
+                    rot_block(&disk, &path, block - 1);
                 }
             }
             Feature::ScatteredRot.took_effect();

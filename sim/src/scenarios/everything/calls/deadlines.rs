@@ -124,7 +124,7 @@ impl Impatient {
             Store::over(self.client.clone(), "simulated").expect("the masters know objects");
         let Ok(bucket) = store.create_bucket(&self.top[1..]).await else { return Ok(()) };
         if plan::strikes(FaultClass::ReplyLost) {
-            self.stage.world.frames.deafen(&self.machine, CALLS[0], DEADLINE);
+            self.stage.world.frames.deafen(&self.machine, calls::SubmitBatch::METHOD, DEADLINE);
         }
         let is_new = Condition { if_none_match: Some("*".to_owned()), if_match: None };
         let stored =
@@ -145,7 +145,11 @@ impl Impatient {
         let (punched, ()) = tokio::join!(self.client.punch(handle, (0, LEN), true, true), async {
             sleep(Duration::from_millis(rng.below(30))).await;
             if rng.chance(1, 2) && plan::strikes(FaultClass::ReplyLost) {
-                self.stage.world.frames.deafen(&self.machine, CALLS[0], DEADLINE * 2);
+                self.stage.world.frames.deafen(
+                    &self.machine,
+                    calls::SubmitBatch::METHOD,
+                    DEADLINE * 2,
+                );
             }
         });
         self.client.release(handle).await;
