@@ -11,6 +11,7 @@ use crate::trace;
 use crate::world::absence::Why;
 use crate::world::damage::{replicas, victims};
 use crate::world::{Power, Role, World};
+use mooseng_core::pb::{self, admin_call::Call};
 use mooseng_core::seam;
 use mooseng_wire::calls;
 use std::sync::Arc;
@@ -149,10 +150,19 @@ impl Stage {
         if world.options.racks > 0 || limits.iter().any(|it| self.features.has(*it)) {
             return;
         }
+        // statfs counts in the layout of new files, so these must not age into another one meanwhile.
+        self.insist(Call::CreateClass(pb::CreateClassRequest {
+            name: mooseng_namespace::DEFAULT_CLASS.to_owned(),
+            layout: Some(pb::Layout { data: world.options.data, parity: world.options.parity }),
+            after: Some(pb::Aging::default()),
+            ..Default::default()
+        }))
+        .await;
         // Another program takes most of each disk, so that few bytes fill the rest.
         for name in world.names(Role::Chunkserver) {
             let disks = world.disks(&name);
             let room = RESERVE_BYTES + size_of(world, &name) * SMALL_BYTES;
+            trace::line(&name, &format!("has {room} bytes of room"));
             for (nth, disk) in disks.iter().enumerate() {
                 disk.leave_free(if nth == 0 { room } else { 0 }, "");
             }

@@ -73,6 +73,8 @@ impl Stage {
         all.retain(|(name, _)| {
             !victims(&self.world).contains(name) && !self.world.has_failing_disk(name)
         });
+        // A disk whose reads have failed may count as ailing, and is then the last choice.
+        all.retain(|(_, disk)| disk.counters().read_eio == 0);
         all
     }
 

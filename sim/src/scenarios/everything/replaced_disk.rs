@@ -15,7 +15,7 @@ use mooseng_core::pb::{self, admin_answer::Answer, admin_call::Call, change_disk
 use mooseng_core::trust::credential;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 impl Stage {
     /// Strikes the second disk of the chunkserver that may lose data. Returns when the server has a
@@ -45,18 +45,27 @@ impl Stage {
             })
         };
         let is_unrecorded = rng.fork("unrecorded").chance(1, 6) && !world.frames.is_quiet();
+        let mend_first_disk = async || {
+            world.kill(name);
+            world.disks(name)[0].set_faults(|faults| faults.read_only = false);
+            world.restart(name).await;
+        };
         if is_unrecorded {
             trace::say(trace::Kind::Disk, name, "its first disk goes read-only until a restart");
             world.disks(name)[0].set_faults(|faults| faults.read_only = true);
         }
-        self.insist(call(Change::Remove(id))).await;
+        // A server keeps its last working disk, and without probes it may not notice that the second
+        // one has failed too.
+        while timeout(CONVERGED, self.insist(call(Change::Remove(id.clone())))).await.is_err() {
+            if is_unrecorded {
+                mend_first_disk().await;
+            }
+        }
         world.swap_disk(name, 1, SimDisk::new("new", DISK_BYTES, world.options.seed));
         if is_unrecorded {
             // The server has the time to ask for a new key, which it could not store either.
             sleep(Duration::from_secs(3)).await;
-            world.kill(name);
-            world.disks(name)[0].set_faults(|faults| faults.read_only = false);
-            world.restart(name).await;
+            mend_first_disk().await;
         }
         while let Err(why) = self.ask(call(Change::Add(mount_point(1)))).await {
             trace::line("world", &format!("the administrator tries again: {why}"));

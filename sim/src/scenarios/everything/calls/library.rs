@@ -121,6 +121,10 @@ impl Generator for Library {
         self.is_closed
     }
 
+    async fn owed_error(&mut self) -> Step {
+        Ok(self.files.sync_all().await?)
+    }
+
     fn weight(method: Method) -> usize {
         match method {
             FilesystemClose => 1,

@@ -59,6 +59,10 @@ trait Generator: Sized {
     async fn end(&mut self) -> Step {
         Ok(())
     }
+    /// Fails with an error of work in the background that no call has reported yet.
+    async fn owed_error(&mut self) -> Step {
+        Ok(())
+    }
     /// Whether its results must be right also after a failed write-back.
     fn is_strict() -> bool {
         false
@@ -155,6 +159,12 @@ impl Process {
             let done = generator.step(method, rng, &mut said).await;
             self.context.did(began_ns, &said, &format!("{done:?}"));
             self.story.push(format!("{:>9.4} {said}", began_ns as f64 / 1e9));
+            // The model has a write that a quota has refused in the background.
+            if let Err(Trouble::Wrong(..)) = done
+                && let refused @ Err(Trouble::Failed(Errno::EDQUOT)) = generator.owed_error().await
+            {
+                return refused;
+            }
             done?;
             stats::count(JUDGED);
             G::FEATURE.took_effect();
