@@ -4,10 +4,14 @@ use crate::config::{Config, address};
 use crate::fail::Fail;
 use mooseng_admission::{Admission, Shelf, waiting_line};
 use mooseng_core::pb::{Credential, JoinToken, NodeRole};
-use mooseng_core::trust::credential::Place;
+use mooseng_core::trust::credential::{FILE, Place};
 use mooseng_core::trust::token::is_token;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
+
+/// Longest wait for the disks that hold a daemon's credential.
+const DISK_DEADLINE: Duration = Duration::from_secs(2);
 
 /// The admission of a program that looks among its user's credentials, and otherwise prints its
 /// code and waits.
@@ -63,6 +67,18 @@ pub fn load(path: &Path) -> Result<(Place, Credential), Fail> {
     };
     let credential = place.load().map_err(Fail::new)?.ok_or_else(missing)?;
     Ok((place, credential))
+}
+
+/// The credential of the daemon with these data directories; `None` if it has not joined, or if this
+/// user cannot read it. A disk that hangs is left out.
+pub fn of_daemon(dirs: &[PathBuf]) -> Option<Credential> {
+    let (found, copies) = std::sync::mpsc::channel();
+    for file in dirs.iter().map(|dir| dir.join(FILE)) {
+        let found = found.clone();
+        std::thread::spawn(move || load(&file).map(|(_, credential)| _ = found.send(credential)));
+    }
+    drop(found);
+    std::iter::from_fn(|| copies.recv_timeout(DISK_DEADLINE).ok()).max_by_key(|it| it.serial)
 }
 
 /// Whether the source of a mount is meant as a credential file and not as addresses.

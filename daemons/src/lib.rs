@@ -26,6 +26,7 @@ pub mod nodes;
 #[cfg(test)]
 mod reference;
 mod s3;
+mod setup;
 pub mod signals;
 mod ui;
 mod units;

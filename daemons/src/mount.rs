@@ -45,8 +45,8 @@ pub(crate) struct Cli {
     #[arg(value_name = "[FILE|MASTERS] DIR", num_args = 1..=2, required = true)]
     places: Vec<String>,
     /// Mount options as for mount(8), separated by commas: ro, noexec, suid, dev, noatime,
-    /// allow_other, noallow_other, nolock, sync_close, exact, open_age=SECONDS, remount, ...; also
-    /// config=FILE, threads=N, credential=FILE, subdir=PATH, region=NAME, metrics=ADDR,
+    /// allow_other, noallow_other, nolock, sync_close, exact, open_age=SECONDS, retry, remount, ...;
+    /// also config=FILE, threads=N, credential=FILE, subdir=PATH, region=NAME, metrics=ADDR,
     /// cache_dir=DIR, cache_size=SIZE, and export=NAME for an open export
     #[arg(short = 'o', value_name = "OPTIONS")]
     options: Vec<String>,
@@ -232,6 +232,8 @@ struct OptionFlags {
     region: Option<String>,
     metrics: Option<String>,
     cache: cache::Options,
+    /// The mount waits for the masters without a deadline, as after a power cut of all machines.
+    retry: bool,
 }
 
 impl OptionFlags {
@@ -250,6 +252,7 @@ impl OptionFlags {
                 Ok(number) => self.threads = number,
                 Err(_) => return false,
             },
+            None if option == "retry" => self.retry = true,
             _ => return false,
         }
         true
@@ -318,10 +321,12 @@ impl Process<'_> {
         let inherits = predecessor.as_ref().is_some_and(Predecessor::has_session);
         let listen = || metrics::listen(plan.flags.metrics.as_deref(), "the option metrics=");
         let mut listener = if inherits { None } else { listen().await? };
+        // A paused mount would end with this process. An upgrade must give up in time.
+        let insists = self.stopped.is_some() || (plan.flags.retry && predecessor.is_none());
         let client = tokio::select! {
             biased;
             signal = stop.wait() => return Err(Fail::new(format!("stopped by {signal} before the mount was up"))),
-            client = connect(config, plan.admission.clone(), &plan.masters, greeting, self.stopped.is_some()) => client?,
+            client = connect(config, plan.admission.clone(), &plan.masters, greeting, insists) => client?,
         };
         if let Some(region) = &plan.flags.region {
             client.set_region(region).await;
@@ -378,8 +383,7 @@ impl Process<'_> {
     }
 }
 
-/// A process that `insists` has a paused mount, which would end with it. So it waits for the masters
-/// without a deadline.
+/// A process that `insists` waits for the masters without a deadline.
 async fn connect(
     config: &Config,
     admission: Admission,
@@ -387,7 +391,7 @@ async fn connect(
     predecessor: Option<mooseng_core::pb::Greeting>,
     insists: bool,
 ) -> Result<Arc<Client>, Fail> {
-    let (admission, report) = waiting::watched(admission, masters);
+    let (admission, report) = waiting::watched(admission, masters, insists);
     let settings = ClientConfig {
         masters: masters.to_vec(),
         cluster: config.cluster_id()?,
@@ -400,7 +404,7 @@ async fn connect(
             let admission = Some(admission.clone());
             match Client::connect_after(settings.clone(), admission, predecessor).await {
                 Err(error @ ConnectError::Unreachable { .. }) if insists => {
-                    tracing::warn!(%error, "the mount stays paused, and tries again");
+                    tracing::warn!(%error, "the mount has no session yet, and tries again");
                     backoff.wait().await;
                 }
                 outcome => return outcome,

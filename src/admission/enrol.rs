@@ -68,6 +68,30 @@ impl Keeper {
         Pool::with_trust(Identity { role, ..own }, self.process.limits.clone(), trust)
     }
 
+    /// A pool whose requests, which may hold a token, go only to the master that was met.
+    fn pool_only_to(&self, met: &Proof, shown: Credential) -> Arc<Pool> {
+        let masters = vec![pb::RosterMaster { key: met.key.clone(), ..Default::default() }];
+        let roster = Some(pb::Roster { masters, enforced: true, ..Default::default() });
+        self.pool_as(Trust::fixed(Credential { roster, ..shown }))
+    }
+
+    /// Asks a master whether the invitation of this process is still open, without using it up. The
+    /// leader connects to `ports` of this machine meanwhile. An invitation that has ended is
+    /// [`NotAdmitted::Refused`].
+    pub async fn preflight(
+        &self,
+        master: &str,
+        ports: &[u16],
+    ) -> Result<pb::EnrolReply, NotAdmitted> {
+        let token = self.admission.token.clone().unwrap_or_default();
+        let proof = self.meet(master, Some(&token.root)).await?.proof.ok_or_else(no_master)?;
+        let own = (*self.trust().credential()).clone();
+        let preflight =
+            Some(pb::Preflight { ports: ports.iter().map(|port| (*port).into()).collect() });
+        let request = pb::EnrolRequest { token: token.secret, preflight, ..request_for(&own) };
+        self.call(&self.pool_only_to(&proof, own), master, &request).await
+    }
+
     /// Finds out which master answers at an address.
     async fn meet(&self, master: &str, root: Option<&Bytes>) -> Result<Peer, NotAdmitted> {
         let open_minded = Credential { roster: None, ..(*self.trust().credential()).clone() };
@@ -77,11 +101,11 @@ impl Keeper {
         let shown = peer.proof.as_ref().and_then(|proof| proof.root.as_ref());
         if root.is_none() || shown == root {
             Ok(peer)
-        } else if self.admission.token.is_some() {
+        } else if let Some(token) = &self.admission.token {
             Err(NotAdmitted::Refused(format!(
                 "the token is of another cluster than the master {master}, or that cluster's \
-                 root was rotated since, as when a master is removed: get a new one with `mooseng token {}`",
-                self.process.identity.role.to_pb().word()
+                 root was rotated since, as when a master is removed: get a new one with `{}`",
+                token.renewing_command()
             )))
         } else {
             Err(NotAdmitted::Unreachable(format!("{master} has no certificate of the cluster yet")))
@@ -149,11 +173,7 @@ impl Keeper {
 
     async fn ask_for_admission(&mut self, master: &str, proof: &Proof) -> Result<(), NotAdmitted> {
         let own = (*self.trust().credential()).clone();
-        // The request, which may hold a token, goes only to the master that was met.
-        let masters = vec![pb::RosterMaster { key: proof.key.clone(), ..Default::default() }];
-        let roster = Some(pb::Roster { masters, enforced: true, ..Default::default() });
-        let showing =
-            |shown| self.pool_as(Trust::fixed(Credential { roster: roster.clone(), ..shown }));
+        let showing = |shown| self.pool_only_to(proof, shown);
         let request = pb::EnrolRequest {
             token: self
                 .admission

@@ -35,7 +35,7 @@ mod writeback;
 pub use attempts::{Attempt, Way};
 pub use masters::caller::Caller;
 pub use masters::caller::as_user;
-pub use ops::commands::volumes::{QUOTA, SNAPSHOTS_AFTER, VolumeQuestion};
+pub use ops::commands::volumes::{QUOTA, SNAPSHOTS_AFTER, VERDICT, VolumeQuestion};
 pub use ops::listing::{ListedEntry, OpenDir};
 pub use ops::locks::{LockFound, LockRequest};
 pub use ops::moving::{Destination, Donor};

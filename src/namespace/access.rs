@@ -13,6 +13,8 @@ use mooseng_tables::Read;
 
 /// Most valid tokens; beyond that the oldest ends.
 const TOKENS_MAX: usize = 256;
+/// Most open invitations; further ones are refused.
+const INVITATIONS_MAX: usize = 1024;
 
 impl State<'_> {
     pub fn access(&mut self, cmd: &pb::AccessCmd) -> Outcome<()> {
@@ -23,6 +25,8 @@ impl State<'_> {
             Kind::Admit(cmd) => self.admit(cmd),
             Kind::Revoke(key) => self.revoke(key),
             Kind::Token(cmd) => self.add_token(cmd),
+            Kind::Invite(cmd) => self.invite(cmd),
+            Kind::Redeem(cmd) => self.redeem(cmd),
             Kind::PutExport(cmd) => self.put_export(cmd),
             Kind::RemoveExport(name) => self.remove_export(name),
             Kind::AddAccessKey(key) => self.add_access_key(key),
@@ -56,6 +60,7 @@ impl State<'_> {
             roster: cmd.roster.clone(),
             root_secret: cmd.root_secret.clone(),
             tokens: Vec::new(),
+            invitations: Vec::new(),
             first_session: self.counters.next_id,
         })?;
         self.add_ticket_key(&cmd.ticket_secret, true)?;
@@ -79,6 +84,7 @@ impl State<'_> {
         if !cmd.root_secret.is_empty() {
             authority.root_secret = cmd.root_secret.clone();
             authority.tokens.clear();
+            authority.invitations.clear();
             self.add_ticket_key(&cmd.ticket_secret, true)?;
         }
         self.put_authority(&authority)
@@ -106,11 +112,60 @@ impl State<'_> {
         authority
             .tokens
             .retain(|old| !guard!(ROTATED_TOKEN_VALID, cmd.rotate && old.role == token.role));
+        authority.invitations.retain(|old| !(cmd.rotate && old.role == token.role));
         if authority.tokens.len() >= TOKENS_MAX {
             authority.tokens.remove(0);
         }
         authority.tokens.push(token);
         self.put_authority(&authority)
+    }
+
+    // ---- invitations ----
+
+    fn authority_without_expired(&self) -> Outcome<pb::AuthorityRow> {
+        let mut authority = self.authority()?;
+        let now = &self.counters;
+        authority.invitations.retain(|it| !it.has_expired(now.time_ns, now.steady_ns()));
+        Ok(authority)
+    }
+
+    fn invite(&mut self, cmd: &pb::InviteCmd) -> Outcome<()> {
+        let new = cmd.invitation.clone().ok_or(Errno::EINVAL)?;
+        let has_export = self.db.contains::<Exports>(&new.export.clone().into_bytes())?;
+        refuse_if(new.role() == NodeRole::Client && !has_export, Errno::ENOENT)?;
+        let mut authority = self.authority_without_expired()?;
+        authority.invitations.retain(|old| !(cmd.rotate && old.role == new.role));
+        refuse_if(authority.invitations.len() >= INVITATIONS_MAX, Errno::ENOSPC)?;
+        authority.invitations.push(new);
+        self.put_authority(&authority)
+    }
+
+    /// One command admits the key and ends a master's invitation, so two machines cannot both use it.
+    fn redeem(&mut self, cmd: &pb::RedeemCmd) -> Outcome<()> {
+        let party = cmd.party.clone().ok_or(Errno::EINVAL)?;
+        if self.db.contains::<Parties>(&party.key.to_vec())? {
+            return Ok(());
+        }
+        let mut authority = self.authority_without_expired()?;
+        let is_shown = |it: &pb::InvitationRow| it.hash == cmd.hash && it.role == party.role;
+        let at = authority.invitations.iter().position(is_shown).ok_or(Errno::EACCES)?;
+        let export = authority.invitations[at].export.clone();
+        if guard!(MASTER_INVITATION_SERVES_TWICE, party.role() == NodeRole::Master) {
+            authority.invitations.remove(at);
+        }
+        let party = Some(pb::PartyRow { invited: true, export, ..party });
+        self.admit(&pb::AdmitCmd { party, ..Default::default() })?;
+        self.put_authority(&authority)
+    }
+
+    /// An invitation must not wait for a later export of the same name.
+    fn end_invitations_to(&mut self, export: &str) -> Outcome<()> {
+        let mut authority = self.db.get::<Authority>(&0)?.unwrap_or_default();
+        let ended = authority.invitations.extract_if(.., |it| it.export == export).count();
+        if guard!(INVITATION_OUTLASTS_EXPORT, ended > 0) {
+            self.put_authority(&authority)?;
+        }
+        Ok(())
     }
 
     // ---- keys ----
@@ -232,6 +287,7 @@ impl State<'_> {
             }
         }
         self.revoke_access_keys_of(name)?;
+        self.end_invitations_to(name)?;
         self.db.delete::<Exports>(&key)?;
         self.end_sessions(|session| session.export == name)
     }

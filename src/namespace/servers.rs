@@ -114,14 +114,15 @@ impl State<'_> {
     }
 
     /// Gives the row of a master that joins its key. The master waits for its vote, unless this key
-    /// has had one under an earlier number. EEXIST if the number belongs to another key.
+    /// was invited or has had a vote under an earlier number. EEXIST if the number belongs to
+    /// another key.
     fn bind_master(&mut self, row: &mut MasterRow, key: &bytes::Bytes) -> Outcome<()> {
         let party = self.party(key)?;
         if self.db.get::<Masters>(&NodeId(row.node))?.is_some_and(|known| known.key != *key) {
             return Err(Errno::EEXIST.into());
         }
-        row.waits =
-            self.db.get::<Masters>(&NodeId(party.node))?.is_none_or(|earlier| earlier.waits);
+        let earlier = self.db.get::<Masters>(&NodeId(party.node))?;
+        row.waits = earlier.map_or(!party.invited, |earlier| earlier.waits);
         self.bind(pb::PartyRow { node: row.node, ..party }, &mut row.key)
     }
 

@@ -1,5 +1,5 @@
 //! Connects to a master's gRPC service: with TLS if this user has an administrator's credential or
-//! can read the master's own, otherwise in clear.
+//! can read that of a daemon on this machine, otherwise in clear.
 
 use crate::credentials;
 use crate::fail::Fail;
@@ -36,6 +36,8 @@ pub(super) struct Login {
     /// The service of a master on this machine whose credential this user can read, once another
     /// master has refused it.
     pub own_master: Option<String>,
+    /// The credential of a daemon on this machine, until the masters refuse it for a call.
+    pub of_daemon: Option<Credential>,
     keeper: Option<Keeper>,
     /// The user has named the credential, so the program uses no other and never talks in clear.
     is_named: bool,
@@ -100,7 +102,7 @@ impl Login {
             return Err(Fail::new("the masters have revoked this credential: use another one"));
         }
         self.is_refused = true;
-        Ok(self.keeper.take().is_some())
+        Ok(self.keeper.take().is_some() || self.of_daemon.take().is_some())
     }
 
     /// Takes the service `local` as the [`Login::own_master`] if it belongs to the cluster of the
@@ -134,7 +136,12 @@ impl Login {
         if self.keeper.is_none() && !self.is_refused {
             self.look_for_credential(grpc, master).await?;
         }
-        let Some(keeper) = &mut self.keeper else { return without_credential(grpc).await };
+        let Some(keeper) = &mut self.keeper else {
+            return match &self.of_daemon {
+                Some(own) => as_daemon(grpc, own).await,
+                None => without_credential(grpc).await,
+            };
+        };
         if !keeper.pool().trust().is_usable() {
             // `mooseng status` must also work while no majority of the masters answers.
             let _ = keeper.step().await;
@@ -209,6 +216,18 @@ async fn without_credential(address: &str) -> io::Result<Channel> {
         // The listener has named the directory of another master. The handshake's signature is of
         // no use to it.
         _ => Ok(clear),
+    }
+}
+
+/// Connects with a daemon's credential. The daemon keeps that file up to date, so this program never
+/// writes it.
+async fn as_daemon(address: &str, own: &Credential) -> io::Result<Channel> {
+    let shake = tls::connect(dial(address).await?, own, tls::GRPC);
+    match tokio::time::timeout(CONNECT, shake).await? {
+        Ok((stream, proof)) if own.roster().has_key(&proof.key) => {
+            channel(address, Box::new(stream)).await
+        }
+        _ => without_credential(address).await,
     }
 }
 

@@ -73,17 +73,37 @@ pub(crate) type Kept = Arc<Mutex<Option<(Client, Mono)>>>;
 const KEPT_FOR: Duration = Duration::from_secs(2);
 
 impl Locator {
-    fn load(&self) -> Result<Config, Fail> {
+    pub(super) fn load(&self) -> Result<Config, Fail> {
         Config::load(self.config.as_deref())
     }
 
     /// The masters that the user or the configuration names. Calls about a path of a mount find
     /// them with [`Locator::resolve`].
     pub(crate) fn connect(&self) -> Result<Masters, Fail> {
-        Ok(Masters {
-            kept: self.kept.clone(),
-            ..self.connect_to(self.load()?.masters_or(&self.masters)?)?
-        })
+        let config = self.load()?;
+        let mut masters = config.masters_or(&self.masters)?;
+        let of_daemon =
+            self.is_about_this_machine().then(|| daemon_credential(&config.node)).flatten();
+        if let Some(own) = &of_daemon {
+            // The daemon also knows the masters that have joined since the file was written. A master
+            // of this machine comes first, because it lets this user do everything.
+            let mut roster = own.roster().clone();
+            roster.masters.sort_by_key(|master| master.key != own.key());
+            let listed = roster.addresses();
+            masters.retain(|master| !listed.contains(master));
+            masters.splice(..0, listed);
+        }
+        let mut found = Masters { kept: self.kept.clone(), ..self.connect_to(masters)? };
+        found.login.get_mut().of_daemon = of_daemon;
+        Ok(found)
+    }
+
+    /// Whether the user has named no cluster, and so means the one to which this machine belongs.
+    pub(super) fn is_about_this_machine(&self) -> bool {
+        self.masters.is_empty()
+            && self.grpc.is_empty()
+            && self.credential.is_none()
+            && std::env::var_os("MOOSENG_CLUSTER__MASTERS").is_none()
     }
 
     /// These masters, or if there are none those of the credential.
@@ -104,6 +124,12 @@ impl Locator {
         }
         Masters::new(&services, &masters)?.with_survivor(&cluster.survivor).with_credential(place)
     }
+}
+
+/// The credential of this machine's master, or else that of its chunkserver.
+pub(super) fn daemon_credential(node: &config::Node) -> Option<pb::Credential> {
+    credentials::of_daemon(node.data_dir.as_slice())
+        .or_else(|| credentials::of_daemon(&node.data_dirs))
 }
 
 /// Where a master with this configuration has its gRPC service.

@@ -75,12 +75,28 @@ pub(crate) struct NewExport {
     pub masters: Vec<String>,
 }
 
-/// A further credential of an export.
+/// A further credential of an export, or that of a reader.
 #[derive(Serialize)]
 pub(crate) struct NewCredential {
     pub name: String,
     /// The path of its file.
     pub credential: String,
+}
+
+impl NewCredential {
+    /// Stores the key `new` with the certificate of the reply.
+    pub(super) fn store(
+        name: &str,
+        new: Credential,
+        reply: pb::AccessReply,
+        place: &Place,
+    ) -> Result<NewCredential, Fail> {
+        let stored = place.store(&new.signed(reply.certificate, reply.roster.unwrap_or_default()));
+        stored.map_err(|error| {
+            Fail::new(format!("{place}: {error}; name another file with --out"))
+        })?;
+        Ok(NewCredential { name: name.to_owned(), credential: place.to_string() })
+    }
 }
 
 /// The export that a call has changed.
@@ -188,11 +204,7 @@ impl Masters {
             ..Default::default()
         };
         let reply = self.access(Kind::AddCredential(request)).await?;
-        let stored = place.store(&new.signed(reply.certificate, reply.roster.unwrap_or_default()));
-        stored.map_err(|error| {
-            Fail::new(format!("{place}: {error}; name another file with --out"))
-        })?;
-        Ok(NewCredential { name: name.to_owned(), credential: place.to_string() })
+        NewCredential::store(name, new, reply, place)
     }
 
     /// Removes an export. With `now` its tickets for chunkservers end at once.

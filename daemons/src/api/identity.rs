@@ -1,13 +1,13 @@
 //! The identity of the cluster: its root, its tokens, and the keys that it admits.
 
-use super::exports::Export;
+use super::exports::{Export, NewCredential};
 use super::{Done, Masters};
 use crate::credentials;
 use crate::fail::Fail;
 use mooseng_core::ids::Uuid;
 use mooseng_core::pb::{self, Credential, EmptyRow, NodeRole, access_request::Kind};
-use mooseng_core::trust::short;
-use serde::Serialize;
+use mooseng_core::trust::{credential::Place, short};
+use serde::{Deserialize, Serialize};
 
 /// The identity that a call has given to the cluster.
 #[derive(Serialize)]
@@ -34,6 +34,18 @@ pub(crate) struct Token {
     pub token: String,
     /// The command line for the new machine.
     pub command: String,
+}
+
+/// A token for `mooseng setup --join`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Invitation {
+    /// `master`, `chunkserver` or `mount`.
+    pub role: String,
+    pub token: String,
+    /// The command line for the new machine, with examples for its paths.
+    pub command: String,
+    /// Seconds since 1970, by this machine's clock.
+    pub expires: u64,
 }
 
 /// A process that waits until an administrator admits it.
@@ -63,7 +75,7 @@ impl Key {
         parties.sort_by_key(|party| (party.role, party.node));
         let key = |party: pb::PartyRow| Key {
             key: short(&party.key),
-            role: party.role().word(),
+            role: party.role_word(),
             name: name(&party),
             from: party.address,
         };
@@ -114,6 +126,42 @@ impl Masters {
         Ok(Token { token, command })
     }
 
+    /// Makes an invitation.
+    pub(crate) async fn invite(&self, request: pb::InviteRequest) -> Result<Invitation, Fail> {
+        let role = request.role();
+        let expires = mooseng_core::seam::wall_ns() / 1_000_000_000 + request.valid_ms / 1000;
+        let token = self.access_since_0_5(Kind::Invite(request)).await?.token;
+        let paths = match role {
+            NodeRole::Chunkserver => " --disk /srv/disk1",
+            NodeRole::Client => " --mount /mnt/moose",
+            _ => "",
+        };
+        let command = format!("mooseng setup --join {token}{paths}");
+        Ok(Invitation { role: role.word().to_owned(), token, command, expires })
+    }
+
+    /// Stores a credential that only reads at `place`.
+    pub(crate) async fn add_reader(
+        &self,
+        name: &str,
+        place: &Place,
+    ) -> Result<NewCredential, Fail> {
+        let new = Credential { reads_only: true, ..Credential::draw(NodeRole::Tool) };
+        let request = pb::AddReaderRequest { name: name.to_owned(), public_key: new.public_key() };
+        let reply = self.access_since_0_5(Kind::AddReader(request)).await?;
+        NewCredential::store(name, new, reply, place)
+    }
+
+    /// Older masters drop a kind that they do not know, and then find the request empty.
+    async fn access_since_0_5(&self, kind: Kind) -> Result<pb::AccessReply, Fail> {
+        self.access(kind).await.map_err(|fail| match fail.to_string().as_str() {
+            "the request is empty" => {
+                Fail::new("the masters do not know this command: upgrade them")
+            }
+            _ => fail,
+        })
+    }
+
     /// Describes the process that has printed `code`. A mount will get the rights of the export
     /// `like`.
     pub(crate) async fn find_waiting(
@@ -151,6 +199,7 @@ fn name(party: &pb::PartyRow) -> String {
     match (party.role(), party.node) {
         (NodeRole::Master, node @ 1..) => format!("m{node}"),
         (NodeRole::Chunkserver, server @ 1..) => format!("s{server}"),
+        (NodeRole::Tool, _) => party.reader.clone(),
         _ => party.export.clone(),
     }
 }

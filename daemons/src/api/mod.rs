@@ -22,6 +22,7 @@ pub(crate) mod disks;
 pub(crate) mod exports;
 pub(crate) mod files;
 pub(crate) mod identity;
+pub(crate) mod machine;
 mod members;
 pub(crate) mod monitor;
 pub(crate) mod regions;

@@ -54,6 +54,8 @@ pub(crate) struct Status {
     /// The busiest first.
     #[serde(skip)]
     pub mounts: Vec<Mount>,
+    #[serde(skip)]
+    pub default_layout: pb::Layout,
 }
 
 /// The disks of one kind together.
@@ -88,7 +90,7 @@ pub(crate) struct Problem {
 
 impl Problem {
     /// A problem that no master can report.
-    fn own(check: &str, severity: pb::Severity, text: String, remedy: &str) -> Problem {
+    pub(super) fn own(check: &str, severity: pb::Severity, text: String, remedy: &str) -> Problem {
         let check = check.to_owned();
         let remedy = remedy.to_owned();
         Problem { check, severity: severity_name(severity), subject: String::new(), text, remedy }
@@ -115,6 +117,11 @@ pub(crate) fn severity_name(severity: pb::Severity) -> &'static str {
         pb::Severity::Warning => "warning",
         pb::Severity::Critical => "critical",
     }
+}
+
+/// The word for a verdict.
+pub(super) fn verdict_name(verdict: pb::Severity) -> &'static str {
+    if verdict == pb::Severity::Note { "ok" } else { severity_name(verdict) }
 }
 
 fn problems(reply: &pb::StatusReply) -> Vec<Problem> {
@@ -241,7 +248,7 @@ impl From<pb::StatusReply> for Status {
             Master { alive: found.alive.filter(|_| !is_old), ..found }
         };
         Status {
-            verdict: if verdict == pb::Severity::Note { "ok" } else { severity_name(verdict) },
+            verdict: verdict_name(verdict),
             problems,
             counted: reply.counted || (is_old && reply.leader != 0),
             counted_seconds: reply.counted_ms / 1000,
@@ -252,6 +259,7 @@ impl From<pb::StatusReply> for Status {
             history: reply.history.map(Into::into),
             quotas: reply.history.map(|_| reply.quotas.into_iter().map(Into::into).collect()),
             mounts,
+            default_layout: reply.default_layout.unwrap_or_default(),
             cluster: reply.cluster,
             leader: reply.leader,
             term: reply.term,

@@ -149,13 +149,13 @@ fn path_bytes(path: &Path) -> Bytes {
     Bytes::copy_from_slice(path.as_os_str().as_bytes())
 }
 
-fn read_xattr(path: &Path, name: &str) -> Result<Vec<u8>, Errno> {
+pub(super) fn read_xattr(path: &Path, name: &str) -> Result<Vec<u8>, Errno> {
     let mut value = Vec::with_capacity(64 << 10);
     rustix::fs::getxattr(path, name, rustix::buffer::spare_capacity(&mut value))?;
     Ok(value)
 }
 
-fn ask_mount(path: &Path, name: &str) -> Result<Answer, Fail> {
+pub(super) fn ask_mount(path: &Path, name: &str) -> Result<Answer, Fail> {
     decode(path, read_xattr(path, name))
 }
 
@@ -172,7 +172,7 @@ pub(crate) fn class_number(path: &Path, name: &str) -> Result<u32, Fail> {
         .ok_or_else(|| Fail::new(format!("the class {name} does not exist: create it")))
 }
 
-fn decode(path: &Path, read: Result<Vec<u8>, Errno>) -> Result<Answer, Fail> {
+pub(super) fn decode(path: &Path, read: Result<Vec<u8>, Errno>) -> Result<Answer, Fail> {
     let bytes = read.map_err(|error| Fail::at(path, error))?;
     let answer = pb::AdminAnswer::decode(&bytes[..]).map_err(|error| Fail::at(path, error))?;
     answer.answer.ok_or_else(|| Fail::at(path, answer.message))

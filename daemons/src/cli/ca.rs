@@ -1,11 +1,12 @@
-//! `mooseng ca`, `mooseng token` and `mooseng admit`.
+//! `mooseng ca`, `mooseng token`, `mooseng invite` and `mooseng admit`.
 
 use super::{Common, export, out};
-use crate::credentials;
 use crate::fail::Fail;
+use crate::{credentials, setup, units};
 use clap::{Args, Subcommand, ValueEnum};
 use mooseng_core::ids::Uuid;
-use mooseng_core::pb::NodeRole;
+use mooseng_core::pb::{InviteRequest, NodeRole};
+use std::path::PathBuf;
 
 #[derive(Args)]
 pub(super) struct Consent {
@@ -44,6 +45,15 @@ pub(super) enum CaCommand {
     Rotate,
     /// Show the keys that the cluster has admitted
     List,
+    /// Write a credential for a monitoring system or for `mooseng ui`: it reads the state of the
+    /// cluster, changes nothing, and cannot mount
+    Reader {
+        /// The name under which `ca list` shows its key
+        name: String,
+        /// File for the credential [default: NAME.credential]
+        #[arg(long, value_name = "FILE")]
+        out: Option<PathBuf>,
+    },
     /// Forget an admitted key, except that of a master in the group and the first one of an export
     Revoke {
         /// The key, as `ca list` shows it
@@ -61,7 +71,30 @@ enum Joiner {
 pub(super) struct TokenArgs {
     /// What the token admits, any number of times
     role: Joiner,
-    /// End all earlier tokens of this role
+    /// End all earlier tokens and invitations of this role
+    #[arg(long)]
+    rotate: bool,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Invited {
+    Master,
+    Chunkserver,
+    Mount,
+}
+
+#[derive(Args)]
+pub(super) struct InviteArgs {
+    /// What the new machine becomes; a master's token works once, the others for any number of
+    /// machines
+    role: Invited,
+    /// The export that a mount gets [default: all]
+    #[arg(long, value_name = "NAME")]
+    export: Option<String>,
+    /// How long the token works, such as 30min or 7d; at most a year [default: 24h]
+    #[arg(long, value_name = "TIME")]
+    valid: Option<String>,
+    /// End all earlier invitations of this role
     #[arg(long)]
     rotate: bool,
 }
@@ -82,6 +115,17 @@ pub(super) async fn run(common: &Common, command: CaCommand) -> Result<(), Fail>
     let (done, text) = match command {
         CaCommand::Create(consent) => return create(common, &consent).await,
         CaCommand::List => return list(common).await,
+        CaCommand::Reader { name, out } => {
+            let file =
+                out.unwrap_or_else(|| format!("{}.credential", name.replace('/', "_")).into());
+            let place = export::new_file(&file)?;
+            let made = masters.add_reader(&name, &place).await?;
+            common.print(
+                &made,
+                &format!("{place} only reads; use it as:  mooseng --credential {place} health"),
+            );
+            return Ok(());
+        }
         CaCommand::Enforce(consent) => {
             let status = common.connect()?.status().await?;
             if status.has_identity {
@@ -148,6 +192,30 @@ pub(super) async fn token(common: &Common, args: TokenArgs) -> Result<(), Fail> 
     if !common.json {
         eprintln!("on the new machine:   {}{then}", token.command);
     }
+    Ok(())
+}
+
+pub(super) async fn invite(common: &Common, args: InviteArgs) -> Result<(), Fail> {
+    let usual = setup::usual_invitation(match args.role {
+        Invited::Master => NodeRole::Master,
+        Invited::Chunkserver => NodeRole::Chunkserver,
+        Invited::Mount => NodeRole::Client,
+    });
+    let valid_ms = args.valid.map_or(Ok(usual.valid_ms), |typed| {
+        let wrong =
+            || Fail::usage(format!("--valid {typed} is no time: give one such as 30min or 7d"));
+        units::time_ms(&typed).ok_or_else(wrong)
+    })?;
+    let export = args.export.unwrap_or(usual.export);
+    let request = InviteRequest { export, valid_ms, rotate: args.rotate, role: usual.role };
+    let invitation = common.connect()?.invite(request).await?;
+    if !common.json {
+        eprintln!(
+            "Run this as root on the new machine within {}:",
+            mooseng_master::admin::span(valid_ms)
+        );
+    }
+    common.print(&invitation, &invitation.command);
     Ok(())
 }
 

@@ -192,7 +192,7 @@ async fn create(common: &Common, args: CreateArgs) -> Result<(), Fail> {
 
 /// The place for a new credential. The key exists only in this file, so that is checked before the
 /// export is made.
-fn new_file(path: &Path) -> Result<Place, Fail> {
+pub(super) fn new_file(path: &Path) -> Result<Place, Fail> {
     let refused =
         |error| Fail::new(format!("{}: {error}; choose another file with --out", path.display()));
     std::fs::File::create_new(path).and_then(|_| std::fs::remove_file(path)).map_err(refused)?;

@@ -17,7 +17,7 @@ mod region;
 mod restore;
 mod s3;
 mod snapshot;
-mod status;
+pub(crate) mod status;
 mod trees;
 mod umount;
 mod usage;
@@ -85,6 +85,11 @@ impl Common {
 
 #[derive(Subcommand)]
 enum Command {
+    /// Set this machine up, with the package and systemd: create a cluster, or join one as a master,
+    /// chunkserver or mount
+    Setup(crate::setup::Args),
+    /// Print the `mooseng setup` command with which another machine joins
+    Invite(ca::InviteArgs),
     /// Make the data directory of the first master of a new cluster
     Init(init::InitArgs),
     /// Run a whole cluster and a mount in one process, for trying and developing
@@ -190,7 +195,7 @@ enum Command {
     /// Set the speed at which stored bytes move, or are repaired
     #[command(subcommand)]
     Move(backup::MoveCommand),
-    /// Print the word with which a new master or chunkserver joins
+    /// Print the token for a master or chunkserver that you start by hand
     Token(ca::TokenArgs),
     /// Let a process in that waits and has printed its code
     Admit(ca::AdmitArgs),
@@ -254,6 +259,8 @@ pub fn main() -> ExitCode {
 fn run(cli: Cli) -> Result<(), Fail> {
     let common = cli.common;
     match cli.command {
+        Command::Setup(args) => wait(crate::setup::run(&common.locator(), common.json, args)),
+        Command::Invite(args) => wait(ca::invite(&common, args)),
         Command::Init(args) => init::run(&common, &args),
         Command::Dev(args) => dev::run(&args),
         Command::S3(command) => s3::run(&common, command),

@@ -1,6 +1,7 @@
 //! `mooseng status` and `mooseng health`.
 
 use super::{Common, out};
+use crate::api::machine::{Mounts, Sight};
 use crate::api::status::{Behind, Disk, Problem, Server, Status};
 use crate::cli::out::{plain, say};
 use crate::fail::Fail;
@@ -13,14 +14,28 @@ const SHOWN_MAX: usize = 5;
 pub(super) const UNKNOWN: &str = "?";
 
 pub(super) async fn run(common: &Common) -> Result<(), Fail> {
-    let status = common.connect()?.status().await?;
-    if common.json {
-        out::json(&status);
-        return Ok(());
+    match common.locator().look(&common.connect()?).await? {
+        sight if common.json => out::json(&sight),
+        Sight::Cluster(status) => of_cluster(&status),
+        Sight::Mounts(seen) => of_mounts(&seen),
     }
+    Ok(())
+}
+
+fn of_mounts(seen: &Mounts) {
+    verdict(seen.verdict, &seen.problems);
+    say!("");
+    let rows = seen.mounts.iter().map(|mount| {
+        let volume = mount.quota.iter().flat_map(super::usage::rows).next();
+        [vec![mount.dir.clone()], volume.unwrap_or(vec![UNKNOWN.to_owned()])].concat()
+    });
+    out::table(&["MOUNT", "VOLUME", "USED", "QUOTA", "INODES", "QUOTA"], rows);
+}
+
+fn of_cluster(status: &Status) {
     verdict(status.verdict, &status.problems);
     status.in_clear.iter().for_each(|process| say!("  in clear: {process}"));
-    let Status { cluster, leader, term, applied_index, .. } = &status;
+    let Status { cluster, leader, term, applied_index, .. } = status;
     let leader = if *leader == 0 { "no leader".to_owned() } else { format!("leader m{leader}") };
     say!("\ncluster {cluster}  {leader}  term {term}  applied #{applied_index}");
     let count = |count: u64| if status.counted { count.to_string() } else { UNKNOWN.to_owned() };
@@ -62,17 +77,16 @@ pub(super) async fn run(common: &Common) -> Result<(), Fail> {
         );
     }
     say!("");
-    masters_table(&status);
+    masters_table(status);
     say!("");
-    servers_table(&status);
+    servers_table(status);
     let is_notable = |disk: &Disk| {
         disk.failed || disk.errors > Some(0) || disk.free_inodes.is_some_and(|free| free < 1000)
     };
     if status.servers.iter().any(|server| server.alive && server.disks.iter().any(is_notable)) {
         say!("");
-        disks_table(&status, is_notable);
+        disks_table(status, is_notable);
     }
-    Ok(())
 }
 
 /// A full user is no problem of the cluster, so this line leaves the verdict alone.
@@ -149,8 +163,8 @@ fn upkeep(upkeep: &crate::api::backups::Upkeep) {
 /// critical, and otherwise 1.
 pub(super) async fn health(common: &Common) -> Result<u8, Fail> {
     let (word, problems) = match common.connect() {
-        Ok(masters) => match masters.status().await {
-            Ok(status) => (status.verdict, status.problems),
+        Ok(masters) => match common.locator().look(&masters).await {
+            Ok(sight) => sight.into_verdict(),
             Err(fail) => ("critical", vec![Problem::no_answer(&fail)]),
         },
         Err(fail) if fail.code() == 2 => return Err(fail),
@@ -170,7 +184,7 @@ pub(super) async fn health(common: &Common) -> Result<u8, Fail> {
 
 /// The first line has the verdict and the worst problem, because monitoring systems show only that
 /// line.
-fn verdict(word: &str, problems: &[Problem]) {
+pub(crate) fn verdict(word: &str, problems: &[Problem]) {
     let bad: Vec<_> = problems.iter().filter(|problem| problem.severity != "note").collect();
     let summary = match &bad[..] {
         [] => "no problem was found".to_owned(),

@@ -2,6 +2,7 @@
 
 use super::Common;
 use super::out;
+use crate::api::machine::Sight;
 use crate::api::usage::{self, Quota, Use};
 use crate::fail::Fail;
 use crate::units;
@@ -73,7 +74,10 @@ pub(super) async fn quota(common: &Common, args: QuotaArgs) -> Result<(), Fail> 
             }]
         }
         None => {
-            let quotas = common.connect()?.status().await?.quotas;
+            let quotas = match common.locator().look(&common.connect()?).await? {
+                Sight::Cluster(status) => status.quotas,
+                Sight::Mounts(seen) => seen.mounts.into_iter().map(|mount| mount.quota).collect(),
+            };
             quotas.ok_or_else(|| {
                 Fail::new("no leader of this version answers: see `mooseng status`")
             })?
@@ -88,7 +92,7 @@ pub(super) async fn quota(common: &Common, args: QuotaArgs) -> Result<(), Fail> 
 }
 
 /// The lines of a volume and of its users and groups.
-fn rows(quota: &Quota) -> Vec<Vec<String>> {
+pub(super) fn rows(quota: &Quota) -> Vec<Vec<String>> {
     let row = |name: String, it: &Use, used: &dyn Fn(String) -> String| {
         let [bytes_max, inodes_max] =
             [it.bytes_max.map(out::size), it.inodes_max.map(|most| most.to_string())]

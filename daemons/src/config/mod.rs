@@ -10,7 +10,7 @@
 
 pub mod address;
 pub mod limits;
-mod text;
+pub(crate) mod text;
 
 use crate::fail::Fail;
 use limits::LimitsConfig;
@@ -47,7 +47,7 @@ pub struct Cluster {
     /// The token with which a new master or chunkserver joins. Unlike `--join`, it does not show in
     /// the list of processes.
     pub token: Option<String>,
-    /// The credential file of a mount or an administrator.
+    /// The credential file of a mount, an administrator or a reader.
     pub credential: Option<PathBuf>,
     /// The key of a master that has gone on alone or was restored, as `mooseng-master --alone` or
     /// `mooseng restore` prints it.
@@ -134,6 +134,11 @@ impl Config {
             mooseng_core::trust::credential::allow_readable();
         }
         Ok(config)
+    }
+
+    /// The configuration in this text of a file, without the process's environment.
+    pub(crate) fn of_text(path: &Path, text: String) -> Result<Config, Fail> {
+        Config::read(Some((path, text)), std::iter::empty())
     }
 
     /// Merges the file and the variables. Each is also decoded alone, so that an error names the

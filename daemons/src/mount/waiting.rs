@@ -19,6 +19,7 @@ const PROBE: Duration = Duration::from_secs(2);
 pub(super) fn watched(
     admission: Admission,
     masters: &[String],
+    insists: bool,
 ) -> (Admission, impl Future<Output = Infallible>) {
     let announced = Arc::new(Notify::new());
     let print = admission.announce.clone();
@@ -30,14 +31,14 @@ pub(super) fn watched(
     let report = async move {
         tokio::select! {
             () = announced.notified() => std::future::pending().await,
-            never = report(masters) => never,
+            never = report(masters, insists) => never,
         }
     };
     (Admission { announce, ..admission }, report)
 }
 
 /// Prints once, for each master, why the mount waits.
-async fn report(masters: &[String]) -> Infallible {
+async fn report(masters: &[String], insists: bool) -> Infallible {
     let began = Instant::now();
     tokio::time::sleep(SILENCE).await;
     let probes: Vec<_> = masters.iter().cloned().map(|at| tokio::spawn(probe(at))).collect();
@@ -46,7 +47,8 @@ async fn report(masters: &[String]) -> Infallible {
         found.extend(probe.await.ok());
     }
     let left = CONNECT.saturating_sub(began.elapsed()).as_secs_f64().round();
-    eprintln!("{}: waiting for a master: {}; gives up in {left} s", super::NAME, found.join(", "));
+    let end = if insists { "keeps trying".to_owned() } else { format!("gives up in {left} s") };
+    eprintln!("{}: waiting for a master: {}; {end}", super::NAME, found.join(", "));
     std::future::pending().await
 }
 

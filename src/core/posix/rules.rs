@@ -101,6 +101,8 @@ pub enum Feature {
     OwnerQuotas,
     /// A change of an object can have a deadline, and can replace only the description.
     ObjectDeadlines,
+    /// Tokens can expire, a key can be one that only reads, and mounts may ask for the verdict.
+    Invitations,
 }
 
 impl Feature {
@@ -115,7 +117,7 @@ impl Feature {
             }
             PrivateTrash | Room | RisingCtime | LateConversion | Digests | CookieTargets
             | DefaultMoveLimit | Disks | Clocks | Objects | WholeVolumes | OwnerQuotas => RULES_0_4,
-            ObjectDeadlines => RULES_0_5,
+            ObjectDeadlines | Invitations => RULES_0_5,
         }
     }
 

@@ -66,7 +66,7 @@ impl Credential {
         let blocks: Vec<Pem> = blocks.map(|(tag, bytes)| Pem::new(tag, bytes)).collect();
         format!(
             "MooseNG credential: {} of cluster {}. Keep it secret.\n{}",
-            self.role().word(),
+            if self.reads_only { "reader" } else { self.role().word() },
             super::hex(&self.roster().cluster),
             pem::encode_many_config(&blocks, EncodeConfig::new().set_line_ending(LineEnding::LF)),
         )

@@ -68,6 +68,13 @@ impl NodeRole {
     }
 }
 
+impl pb::PartyRow {
+    /// The word for the key's role in lists and messages.
+    pub fn role_word(&self) -> &'static str {
+        if self.reader.is_empty() { self.role().word() } else { "reader" }
+    }
+}
+
 impl pb::Roster {
     /// Whether a master has this key.
     pub fn has_key(&self, key: &[u8]) -> bool {

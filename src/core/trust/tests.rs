@@ -59,6 +59,7 @@ fn every_wrong_letter_of_a_token_is_noticed() {
         secret: vec![7; 16].into(),
         masters,
         version: 3,
+        invitation: None,
     };
     let word = token.to_word();
     assert_eq!(JoinToken::from_word(&format!(" {word}\r\n")), Some(token));

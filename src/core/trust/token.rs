@@ -2,7 +2,8 @@
 //! for URLs.
 
 use crate::checksum::crc32c;
-use crate::pb::JoinToken;
+use crate::guard;
+use crate::pb::{InvitationRow, JoinToken};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use prost::Message;
@@ -17,7 +18,22 @@ pub fn is_token(word: &str) -> bool {
     word.starts_with(PREFIX) || (word.len() > LABEL_BYTES_MAX && !word.contains(['.', ':', ' ']))
 }
 
+impl InvitationRow {
+    /// Whether the invitation has expired. The wall clock also counts the time in which all masters
+    /// were off, and the steady time goes on when the wall clock is set back.
+    pub fn has_expired(&self, wall_ns: u64, steady_ns: u64) -> bool {
+        guard!(INVITATION_OUTLASTS_OUTAGE, wall_ns >= self.until_ns)
+            || guard!(SET_BACK_PROLONGS_INVITATION, steady_ns >= self.until_steady_ns)
+    }
+}
+
 impl JoinToken {
+    /// The command that prints another token like this one.
+    pub fn renewing_command(&self) -> String {
+        let verb = if self.invitation.is_some() { "invite" } else { "token" };
+        format!("mooseng {verb} {}", self.role().word())
+    }
+
     /// The word.
     pub fn to_word(&self) -> String {
         let mut bytes = self.encode_to_vec();

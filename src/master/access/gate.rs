@@ -38,6 +38,8 @@ pub(crate) enum Standing {
     /// The caller is unknown, but the cluster does not refuse strangers yet.
     Anyone,
     Administrator,
+    /// A key that may read the state of the cluster, but no file.
+    Reader,
     Mount(pb::ExportRow),
     /// A chunkserver with its number; 0 until it has registered with this key.
     Server(u64),
@@ -87,13 +89,19 @@ pub(crate) async fn judge<T>(
     }
 }
 
+/// Whether the key may do everything.
+pub(crate) fn is_administrator(party: &pb::PartyRow) -> bool {
+    party.role() == NodeRole::Tool && !guard!(READER_ADMINISTERS, !party.reader.is_empty())
+}
+
 fn standing(shared: &Shared, view: &View, peer: &Peer) -> Result<Standing, Refusal> {
     if let Some(proof) = &peer.proof
         && let Some(party) = row::<Parties>(shared, view, &proof.key.to_vec())?
     {
         return match party.role() {
             role if role != proof.role => Err(wrong_role()),
-            NodeRole::Tool => Ok(Standing::Administrator),
+            NodeRole::Tool if is_administrator(&party) => Ok(Standing::Administrator),
+            NodeRole::Tool => Ok(Standing::Reader),
             NodeRole::Master => Ok(Standing::Master(party.node)),
             NodeRole::Chunkserver => Ok(Standing::Server(party.node)),
             _ => exported(row::<Exports>(shared, view, &party.export.into_bytes())?, peer),
@@ -143,15 +151,20 @@ fn exported(export: Option<pb::ExportRow>, peer: &Peer) -> Result<Standing, Refu
     let key = || trust::short(&peer.key());
     match export {
         Some(export) if allows(&export, &peer.address) => Ok(Standing::Mount(export)),
-        Some(export) => Err(denied(format!(
-            "export {0} is not for the address {1}: see `mooseng export set {0} --from`",
-            export.name, peer.address
-        ))),
+        Some(export) => Err(denied(not_for(&export, &peer.address))),
         None => Err(denied(format!(
             "the cluster does not know the key {}, or its export was removed: get a new credential",
             key()
         ))),
     }
+}
+
+/// The refusal of a mount whose address the export does not allow.
+pub(crate) fn not_for(export: &pb::ExportRow, address: &str) -> String {
+    let name = &export.name;
+    format!(
+        "export {name} is not for the address {address}: see `mooseng export set {name} --from`"
+    )
 }
 
 /// Whether an export is for a mount that has connected from this address.
@@ -198,7 +211,7 @@ pub(crate) async fn mount(shared: &Shared, peer: &Peer, session: u64) -> Result<
         Standing::Master(1..) if peer.identity.role == Role::Client => {
             still_master(shared, peer).map(|()| Pass { key: peer.key(), ..Pass::default() })
         }
-        Standing::Server(_) | Standing::Master(_) => Err(wrong_role()),
+        Standing::Reader | Standing::Server(_) | Standing::Master(_) => Err(wrong_role()),
     })
     .await?;
     if peer.proof.is_some() && !shared.pool.trust().is_enforced() {

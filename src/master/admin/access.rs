@@ -49,6 +49,8 @@ pub(super) async fn carry_out(
         Kind::List(_) => return list(shared, &view),
         Kind::ListPage(page) => return list_page(shared, &view, &page),
         Kind::Token(request) => return token(shared, request).await,
+        Kind::Invite(request) => return admission::invitations::invite(shared, request).await,
+        Kind::AddReader(request) => return admission::add_reader(shared, request).await,
         Kind::Admit(request) => return admission::admit_by_code(shared, request).await,
         Kind::CreateVolume(request) => return exports::create_volume(shared, request).await,
         Kind::CreateExport(request) => return exports::create(shared, request).await,
@@ -140,19 +142,32 @@ async fn token(shared: &Shared, request: pb::TokenRequest) -> Result<AccessReply
     }
     authority::round(shared).await?;
     let role = request.role;
-    let secret = rng::random_bytes(TOKEN_BYTES);
+    let secret = token_secret();
     let token = Some(pb::TokenRow { role, hash: fingerprint(&secret) });
     authority::commit(shared, Command::Token(pb::TokenCmd { token, rotate: request.rotate }))
         .await?;
+    Ok(AccessReply { token: token_with(shared, role, secret)?.to_word(), ..Default::default() })
+}
+
+pub(super) fn token_secret() -> Bytes {
+    rng::random_bytes(TOKEN_BYTES)
+}
+
+/// The token that leads to the present masters.
+pub(super) fn token_with(
+    shared: &Shared,
+    role: i32,
+    secret: Bytes,
+) -> Result<pb::JoinToken, Failure> {
     let roster = authority::read(shared)?.roster.unwrap_or_default();
-    let token = pb::JoinToken {
+    Ok(pb::JoinToken {
         role,
         root: fingerprint(&roster.root),
         secret,
         masters: roster.addresses(),
         version: roster.version,
-    };
-    Ok(AccessReply { token: token.to_word(), ..Default::default() })
+        invitation: None,
+    })
 }
 
 async fn revoke(shared: &Shared, view: &View, key: Bytes) -> Result<(), Failure> {

@@ -1,5 +1,7 @@
 //! The masters' side of an admission (invariant H3).
 
+pub(super) mod invitations;
+
 use super::failure::Failure;
 use super::{Admin, linearizable_view};
 use crate::Shared;
@@ -82,6 +84,9 @@ pub(super) async fn decide(
     let broken = shared.stops();
     let authority = authority::read(shared)?;
     let request = enrolment.request.unwrap_or_default();
+    if let Some(pb::Preflight { ports }) = &request.preflight {
+        return invitations::preflight(shared, &request, &enrolment.address, ports).await;
+    }
     let past = past(shared, &view, &authority, &request).map_err(broken)?;
     let address = address::ip_of(&enrolment.address).map(|ip| ip.to_string()).unwrap_or_default();
     let party = pb::PartyRow {
@@ -95,13 +100,13 @@ pub(super) async fn decide(
     match caller {
         Some(known) if known.key == party.key && known.role == party.role => {}
         Some(known) if known.key == party.key => return Err(refused("the key has another role")),
-        Some(known) if known.role() == NodeRole::Tool => admit(shared, party).await?,
+        Some(known) if gate::is_administrator(&known) => admit(shared, party).await?,
         Some(known) if known.role() == NodeRole::Chunkserver && known.role == party.role => {
             if known.node == 0 {
                 return Err(Failure::new(Code::Unavailable, "the chunkserver must register first"));
             }
             let command = pb::AdmitCmd {
-                party: Some(pb::PartyRow { node: 0, ..party }),
+                party: Some(pb::PartyRow { node: 0, invited: known.invited, ..party }),
                 predecessor: known.key,
             };
             authority::commit(shared, Kind::Admit(command)).await?;
@@ -117,13 +122,11 @@ pub(super) async fn decide(
         }
         _ if !request.token.is_empty() => {
             let shown = pb::TokenRow { role: request.role, hash: fingerprint(&request.token) };
-            if !authority.tokens.contains(&shown) {
-                return Err(refused(format!(
-                    "the token has ended, as all do when a master is removed or the root is rotated: get a new one with `mooseng token {}`",
-                    request.role().word()
-                )));
+            if authority.tokens.contains(&shown) {
+                admit(shared, party).await?;
+            } else {
+                invitations::redeem(shared, &request, &enrolment.address, party).await?;
             }
-            admit(shared, party).await?;
         }
         _ if request.export.is_empty() && (enrolment.local || past.is_listed) => {
             admit(shared, party).await?
@@ -238,6 +241,7 @@ fn own_export(party: &pb::PartyRow) -> pb::ExportRow {
 /// Admits a key. A mount that names no export gets one of its own.
 pub(super) async fn admit(shared: &Shared, party: pb::PartyRow) -> Result<(), Failure> {
     let role = party.role();
+    let word = party.role_word();
     let key = trust::short(&party.key);
     let address = party.address.clone();
     let command = if role == NodeRole::Client && party.export.is_empty() {
@@ -246,8 +250,23 @@ pub(super) async fn admit(shared: &Shared, party: pb::PartyRow) -> Result<(), Fa
         Kind::Admit(pb::AdmitCmd { party: Some(party), ..Default::default() })
     };
     authority::commit(shared, command).await?;
-    tracing::info!(role = role.word(), key, address, "a process is admitted");
+    tracing::info!(role = word, key, address, "a process is admitted");
     Ok(())
+}
+
+/// Admits and signs a key that only reads.
+pub(super) async fn add_reader(
+    shared: &Shared,
+    request: pb::AddReaderRequest,
+) -> Result<pb::AccessReply, Failure> {
+    // Older masters would take the key for an administrator's.
+    super::vet_rules(shared, Feature::Invitations)?;
+    super::exports::vet_name("a reader", &request.name)?;
+    let reply = signed(shared, &request.public_key, NodeRole::Tool)?;
+    let key = fingerprint(&request.public_key);
+    let role = NodeRole::Tool.into();
+    admit(shared, pb::PartyRow { key, role, reader: request.name, ..Default::default() }).await?;
+    Ok(reply)
 }
 
 fn note_waiting(shared: &Shared, code: String, party: pb::PartyRow) {

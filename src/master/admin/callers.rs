@@ -1,6 +1,7 @@
 //! Who may make which call of the administration.
 
 mod managers;
+mod readers;
 
 use super::failure::Failure;
 use super::ops;
@@ -60,7 +61,9 @@ impl Caller {
             _ if matches!(call, Call::Enrol(_)) => {
                 Err(Refusal::new(RefusalCode::Unproven, "only a master passes an enrolment on"))
             }
-            Standing::Anyone | Standing::Administrator => Ok(Caller::Key(peer.key())),
+            Standing::Anyone | Standing::Administrator | Standing::Reader => {
+                Ok(Caller::Key(peer.key()))
+            }
             Standing::Mount(export) if is_for_mounts(shared, &export, call)? => Ok(Caller::Trusted),
             Standing::Mount(export) if export.manages => Ok(Caller::Key(peer.key())),
             _ => Err(gate::denied("this call needs an administrator's credential")),
@@ -111,9 +114,15 @@ impl Caller {
     fn may(&self, shared: &Shared, call: &Call) -> Result<bool, Failure> {
         let Some(key) = self.key(call) else { return Ok(true) };
         let view = shared.raft.view();
-        let party = view.get::<Parties>(&key.to_vec()).map_err(shared.stops())?;
-        if party.is_some_and(|party| party.role() == pb::NodeRole::Tool) {
+        let party = view.get::<Parties>(&key.to_vec()).map_err(shared.stops())?.unwrap_or_default();
+        if gate::is_administrator(&party)
+            || (readers::may_read(&party) && readers::only_reads(call))
+        {
             return Ok(true);
+        }
+        if !party.reader.is_empty() {
+            let text = "this credential only reads the state of the cluster: name an administrator's with --credential";
+            return Err(Failure::new(Code::PermissionDenied, text));
         }
         // Until `mooseng ca enforce` strangers may do what they could before, but get nothing that
         // outlasts it.
@@ -157,6 +166,7 @@ fn outlasts_enforcement(call: &Call) -> bool {
         | Call::SetUpkeep(_)
         | Call::Snapshot(_)
         | Call::Status(_)
+        | Call::Verdict(_)
         | Call::Volume(_) => false,
     }
 }
@@ -165,7 +175,7 @@ fn outlasts_enforcement(call: &Call) -> bool {
 fn is_for_mounts(shared: &Shared, export: &pb::ExportRow, call: &Call) -> Result<bool, Refusal> {
     let pass = Pass { grant: export.grant.unwrap_or_default(), ..Pass::default() };
     let (inode, wanted) = match call {
-        Call::ListClasses(_) => return Ok(true),
+        Call::ListClasses(_) | Call::Verdict(_) => return Ok(true),
         Call::FileInfo(request) if request.path.is_empty() => (request.base, READ),
         // Questions about the inode's volume need no permission, like statfs(2).
         Call::Quota(it) if it.path.is_empty() && !it.is_change() => (it.base, 0),

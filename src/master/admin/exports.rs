@@ -21,7 +21,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use tonic::Code;
 
-/// Longest name of an export.
+/// Longest name of an export or a reader.
 const NAME_BYTES_MAX: usize = 64;
 /// Most networks of an export.
 const NETWORKS_MAX: usize = 64;
@@ -199,15 +199,21 @@ pub(super) fn located(shared: &Shared, view: &View, mut row: pb::VolumeRow) -> p
     row
 }
 
+/// Refuses a name that could not stand in the name of a credential's file.
+pub(super) fn vet_name(of: &str, name: &str) -> Result<(), Failure> {
+    let is_allowed = |c: char| c.is_alphanumeric() || "._-:".contains(c);
+    if !(1..=NAME_BYTES_MAX).contains(&name.len()) || !name.chars().all(is_allowed) {
+        return Err(Failure::invalid(format!(
+            "the name of {of} has 1 to {NAME_BYTES_MAX} letters, digits and . _ - :"
+        )));
+    }
+    Ok(())
+}
+
 /// The export with its networks in one spelling.
 fn checked(export: Option<pb::ExportRow>) -> Result<pb::ExportRow, Failure> {
     let mut export = export.unwrap_or_default();
-    let is_allowed = |c: char| c.is_alphanumeric() || "._-:".contains(c);
-    if !(1..=NAME_BYTES_MAX).contains(&export.name.len()) || !export.name.chars().all(is_allowed) {
-        return Err(Failure::invalid(format!(
-            "the name of an export has 1 to {NAME_BYTES_MAX} letters, digits and . _ - :"
-        )));
-    }
+    vet_name("an export", &export.name)?;
     if export.from.len() > NETWORKS_MAX {
         return Err(Failure::invalid(format!(
             "an export is for at most {NETWORKS_MAX} networks: join some of them"

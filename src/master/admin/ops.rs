@@ -51,6 +51,8 @@ pub(super) fn describe(call: &Call) -> Option<String> {
             Kind::CreateAuthority(_) => "given the cluster an identity".to_owned(),
             Kind::Enforce(_) => "made the cluster refuse strangers".to_owned(),
             Kind::Rotate(_) => "renewed the cluster's root".to_owned(),
+            Kind::Invite(it) => format!("invited a {}", it.role().word()),
+            Kind::AddReader(it) => format!("made a credential for the reader {}", it.name),
             Kind::Revoke(_) => "revoked a key".to_owned(),
             Kind::Admit(it) => it.confirmed.then(|| "admitted a process".to_owned())?,
             Kind::CreateVolume(it) => {
@@ -92,7 +94,8 @@ pub(super) fn describe(call: &Call) -> Option<String> {
         Call::Status(_) | Call::ListClasses(_) | Call::FileInfo(_) | Call::ListLocks(_) => {
             return None;
         }
-        Call::ListUnreadable(_)
+        Call::Verdict(_)
+        | Call::ListUnreadable(_)
         | Call::ListAtRisk(_)
         | Call::ListEvents(_)
         | Call::ListSamples(_) => return None,
@@ -103,6 +106,7 @@ async fn dispatch(shared: &Arc<Shared>, call: Call) -> Result<Answer, Failure> {
     let done = |id: u64| Answer::Done(pb::AdminReply { id });
     Ok(match call {
         Call::Status(_) => Answer::Status(status::of_cluster(shared).await?),
+        Call::Verdict(_) => Answer::Status(status::verdict(shared).await?),
         Call::AddMaster(request) => done(masters::add_master(shared, &request.address).await?),
         Call::RemoveMaster(request) => {
             done(masters::remove_master(shared, NodeId(request.node)).await?)

@@ -42,6 +42,9 @@ fn needed_by(kind: &Kind) -> Option<Feature> {
         DeleteChunk(_) | PunchChunk(_) | Punched(_) | PurgeInode(_) => return None,
         PutClass(_) | InitCluster(_) => return None,
         Access(pb::AccessCmd {
+            kind: Some(access_cmd::Kind::Invite(_) | access_cmd::Kind::Redeem(_)),
+        }) => Feature::Invitations,
+        Access(pb::AccessCmd {
             kind: Some(access_cmd::Kind::AddAccessKey(_) | access_cmd::Kind::RevokeAccessKey(_)),
         }) => Feature::Objects,
         Access(_) => Feature::Access,

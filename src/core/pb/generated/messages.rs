@@ -857,6 +857,9 @@ pub struct Credential {
     /// of a chunkserver that has lost a disk: its next key, until the masters have signed that
     #[prost(message, optional, boxed, tag = "10")]
     pub successor: ::core::option::Option<::prost::alloc::boxed::Box<Credential>>,
+    /// for the file's first line; the masters go by their PartyRow
+    #[prost(bool, tag = "11")]
+    pub reads_only: bool,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -879,6 +882,18 @@ pub struct JoinToken {
     pub masters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(uint64, tag = "5")]
     pub version: u64,
+    /// absent in the tokens of `mooseng token`
+    #[prost(message, optional, tag = "6")]
+    pub invitation: ::core::option::Option<Invitation>,
+}
+/// What `mooseng setup` must know of its token before it asks a master. The masters go by their InvitationRow.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Invitation {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub cluster: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub export: ::prost::alloc::string::String,
 }
 /// What a mount may do. The empty message allows everything.
 #[allow(clippy::all)]
@@ -941,6 +956,32 @@ pub struct EnrolRequest {
     /// only sign the key if it is known; a revoked one must not come back by another way
     #[prost(bool, tag = "6")]
     pub renewal: bool,
+    /// with an invitation: only check it, and admit no key
+    #[prost(message, optional, tag = "7")]
+    pub preflight: ::core::option::Option<Preflight>,
+}
+/// The leader connects to these ports of the caller's address, at most two, so the caller sees whether they are open.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Preflight {
+    #[prost(uint32, repeated, tag = "1")]
+    pub ports: ::prost::alloc::vec::Vec<u32>,
+}
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PreflightReply {
+    /// the leader's, since 1970
+    #[prost(uint64, tag = "1")]
+    pub clock_ms: u64,
+    /// some of those that are alive
+    #[prost(message, repeated, tag = "2")]
+    pub chunkservers: ::prost::alloc::vec::Vec<Addresses>,
+}
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Addresses {
+    #[prost(string, repeated, tag = "1")]
+    pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Without a roster the process must wait for an administrator. Without a certificate it may use the open export.
 #[allow(clippy::all)]
@@ -955,6 +996,8 @@ pub struct EnrolReply {
     /// For root and the master's user on its machine: the path of its directory. The key in there admits the caller.
     #[prost(bytes = "bytes", tag = "4")]
     pub directory: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "5")]
+    pub preflight: ::core::option::Option<PreflightReply>,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -968,6 +1011,24 @@ pub struct AuthorityRow {
     /// sessions with lower numbers were opened before the cluster had its identity
     #[prost(uint64, tag = "4")]
     pub first_session: u64,
+    #[prost(message, repeated, tag = "5")]
+    pub invitations: ::prost::alloc::vec::Vec<InvitationRow>,
+}
+/// A token that expires at the earlier of its two times. A master's ends with its first use.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InvitationRow {
+    #[prost(enumeration = "NodeRole", tag = "1")]
+    pub role: i32,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub hash: ::prost::bytes::Bytes,
+    /// of a mount
+    #[prost(string, tag = "3")]
+    pub export: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub until_ns: u64,
+    #[prost(uint64, tag = "5")]
+    pub until_steady_ns: u64,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1011,6 +1072,12 @@ pub struct PartyRow {
     /// of a chunkserver: the key that is to replace this one
     #[prost(bytes = "bytes", tag = "6")]
     pub successor: ::prost::bytes::Bytes,
+    /// it came by an invitation: a master gets its vote, a chunkserver may read the status
+    #[prost(bool, tag = "7")]
+    pub invited: bool,
+    /// of a tool: if it has this name, it may only read
+    #[prost(string, tag = "8")]
+    pub reader: ::prost::alloc::string::String,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1075,7 +1142,10 @@ pub struct Filling {
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AccessCmd {
-    #[prost(oneof = "access_cmd::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(
+        oneof = "access_cmd::Kind",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13"
+    )]
     pub kind: ::core::option::Option<access_cmd::Kind>,
 }
 /// Nested message and enum types in `AccessCmd`.
@@ -1107,7 +1177,29 @@ pub mod access_cmd {
         AddAccessKey(super::AccessKeyRow),
         #[prost(string, tag = "11")]
         RevokeAccessKey(::prost::alloc::string::String),
+        #[prost(message, tag = "12")]
+        Invite(super::InviteCmd),
+        #[prost(message, tag = "13")]
+        Redeem(super::RedeemCmd),
     }
+}
+/// ENOENT if a mount's export is missing, ENOSPC if too many invitations are open. rotate: the role's earlier ones end.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InviteCmd {
+    #[prost(message, optional, tag = "1")]
+    pub invitation: ::core::option::Option<InvitationRow>,
+    #[prost(bool, tag = "2")]
+    pub rotate: bool,
+}
+/// Admits the party. EACCES unless the invitation with this hash is open for its role.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RedeemCmd {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub hash: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "2")]
+    pub party: ::core::option::Option<PartyRow>,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5998,7 +6090,7 @@ pub struct AdminReply {
 pub struct AccessRequest {
     #[prost(
         oneof = "access_request::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20"
     )]
     pub kind: ::core::option::Option<access_request::Kind>,
 }
@@ -6047,7 +6139,33 @@ pub mod access_request {
         /// the same as list, in pages
         #[prost(message, tag = "18")]
         ListPage(super::Page),
+        #[prost(message, tag = "19")]
+        Invite(super::InviteRequest),
+        #[prost(message, tag = "20")]
+        AddReader(super::AddReaderRequest),
     }
+}
+/// The reply has a token for `mooseng setup`. export: of a mount. rotate: the earlier invitations of the role end.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InviteRequest {
+    #[prost(enumeration = "NodeRole", tag = "1")]
+    pub role: i32,
+    #[prost(string, tag = "2")]
+    pub export: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub valid_ms: u64,
+    #[prost(bool, tag = "4")]
+    pub rotate: bool,
+}
+/// Admits a key that may read the state of the cluster, but no file.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddReaderRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub public_key: ::prost::bytes::Bytes,
 }
 #[allow(clippy::all)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6239,7 +6357,7 @@ pub struct AdminCall {
     pub caller: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(
         oneof = "admin_call::Call",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 33"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 33, 34"
     )]
     pub call: ::core::option::Option<admin_call::Call>,
 }
@@ -6310,6 +6428,9 @@ pub mod admin_call {
         Scrub(super::ScrubRequest),
         #[prost(message, tag = "33")]
         Volume(super::VolumeRequest),
+        /// from a mount: the answer is a status with only the cluster and the verdict
+        #[prost(message, tag = "34")]
+        Verdict(super::EmptyRow),
     }
 }
 #[allow(clippy::all)]

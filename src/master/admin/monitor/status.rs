@@ -73,6 +73,15 @@ pub(in crate::admin) async fn of_cluster(shared: &Shared) -> Result<pb::StatusRe
     Ok(status)
 }
 
+/// All that a mount may see of the status. Any user of a mount can ask, so the answer comes from the
+/// leader's last check and causes no new one.
+pub(in crate::admin) async fn verdict(shared: &Shared) -> Result<pb::StatusReply, Failure> {
+    linearizable_view(shared).await?;
+    let checked = shared.monitor.latest().filter(|it| it.term == shared.raft.term().get());
+    let verdict = checked.map_or(pb::Severity::Unknown.into(), |it| it.verdict);
+    Ok(pb::StatusReply { cluster: shared.cluster.to_string(), verdict, ..Default::default() })
+}
+
 /// What this master knows by itself. It is the answer if the leader does not answer, for the reason
 /// `why`.
 pub(in crate::admin) async fn own(shared: &Shared, why: &str) -> Result<pb::StatusReply, Failure> {

@@ -1,0 +1,116 @@
+//! Checks and makes the data directories and the mount point.
+
+use super::systemd;
+use crate::fail::Fail;
+use mooseng_fuse::mountinfo;
+use std::fs::Permissions;
+use std::io;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+/// The units hide these directories from the daemons, or make them read-only.
+const CLOSED: [&str; 5] = ["/usr", "/boot", "/etc", "/tmp", "/var/tmp"];
+
+/// The data directory `name` on the disk that is mounted at `typed`. If `typed` is a data directory
+/// itself, it stands for that.
+pub fn on_disk(typed: &Path, name: &str, may_be_on_root: bool) -> Result<PathBuf, Fail> {
+    let refused = |why: &str| Fail::usage(format!("{}: {why}", typed.display()));
+    let failed = |error| refused(&format!("{error}; name a directory where a disk is mounted"));
+    let disk = typed.canonicalize().map_err(failed)?;
+    if !disk.is_dir() {
+        return Err(refused(
+            "this is no directory, and setup formats nothing: make a filesystem, mount it, and name the mount point",
+        ));
+    }
+    if let Some(closed) = CLOSED.iter().find(|it| disk.starts_with(it)) {
+        return Err(refused(&format!(
+            "the daemons cannot write below {closed}: mount the disk elsewhere, such as below /srv"
+        )));
+    }
+    if disk.to_str().is_none() {
+        return Err(refused(
+            "the configuration holds only paths in UTF-8: mount the disk elsewhere",
+        ));
+    }
+    let mount = mountinfo::containing(&disk).map_err(failed)?;
+    let root = mountinfo::at(Path::new("/")).map_err(failed)?;
+    if let Some((mount, root)) = mount.zip(root) {
+        if mount.device == root.device && !may_be_on_root {
+            return Err(refused(
+                "this lies on the root filesystem: mount its disk first, or add --allow-root-disk",
+            ));
+        }
+        if ["tmpfs", "ramfs", "devtmpfs", mooseng_fuse::KIND].contains(&&*mount.kind) {
+            return Err(refused(&format!(
+                "this lies on {}: name a directory on a local disk",
+                mount.kind
+            )));
+        }
+    }
+    let dir = if is_in_use(&disk) { disk } else { disk.join(name) };
+    if !is_in_use(&dir) && !dir.join("LOCK").exists() && !is_empty(&dir) {
+        return Err(Fail::at(&dir, "the directory holds other files: move them away"));
+    }
+    Ok(dir)
+}
+
+/// Whether a daemon has its data in the directory.
+pub fn is_in_use(dir: &Path) -> bool {
+    dir.join("superblock").exists()
+}
+
+/// A missing directory counts as empty.
+pub fn is_empty(dir: &Path) -> bool {
+    std::fs::read_dir(dir).into_iter().flatten().flatten().all(|it| it.file_name() == "lost+found")
+}
+
+/// Whether the directory exists, and belongs to the daemons' user.
+pub fn is_made(dir: &Path) -> Result<bool, Fail> {
+    let owner = systemd::user()?;
+    Ok(dir.metadata().is_ok_and(|about| about.uid() == owner.uid))
+}
+
+/// Makes a directory that only the daemons' user can enter.
+pub fn make(dir: &Path) -> Result<(), Fail> {
+    let owner = systemd::user()?;
+    let work = || {
+        std::fs::create_dir_all(dir)?;
+        std::fs::set_permissions(dir, Permissions::from_mode(0o700))?;
+        std::os::unix::fs::chown(dir, Some(owner.uid), Some(owner.gid))?;
+        sync_parent(dir)
+    };
+    work().map_err(|error| Fail::at(dir, format!("{error}; check that its disk is writable")))
+}
+
+/// Replaces a file durably, and never leaves half of it. A new file gets `mode`.
+pub fn replace(path: &Path, text: &str, mode: u32) -> Result<(), Fail> {
+    let work = || {
+        let real = path.canonicalize().unwrap_or(path.to_owned());
+        let new = tempfile::NamedTempFile::new_in(real.with_file_name(""))?;
+        std::fs::write(&new, text)?;
+        let old = real.metadata().ok();
+        std::os::unix::fs::fchown(
+            &new,
+            old.as_ref().map(|it| it.uid()),
+            old.as_ref().map(|it| it.gid()),
+        )?;
+        new.as_file().set_permissions(Permissions::from_mode(old.map_or(mode, |it| it.mode())))?;
+        new.as_file().sync_all()?;
+        new.persist(&real)?;
+        sync_parent(&real)
+    };
+    work().map_err(|error| Fail::at(path, error))
+}
+
+fn sync_parent(path: &Path) -> io::Result<()> {
+    std::fs::File::open(path.with_file_name(""))?.sync_all()
+}
+
+/// The mount point without symbolic links, as systemd needs it. It need not exist.
+pub fn mount_point(typed: &Path) -> Result<PathBuf, Fail> {
+    let whole = std::path::absolute(typed).map_err(|error| Fail::at(typed, error))?;
+    let resolved = whole
+        .ancestors()
+        .find_map(|above| Some(above.canonicalize().ok()?.join(whole.strip_prefix(above).ok()?)));
+    Ok(resolved.unwrap_or(whole).components().collect())
+}

@@ -1,0 +1,75 @@
+//! The mount's line in fstab.
+
+use crate::fail::Fail;
+use std::io::{ErrorKind, Write};
+use std::path::Path;
+
+pub const FILE: &str = "/etc/fstab";
+/// The boot does not wait for the mount, and the mount waits for masters that boot later.
+const OPTIONS: &str = "_netdev,nofail,nosuid,nodev,retry,x-systemd.mount-timeout=infinity";
+
+/// A path as one field. The C library reads only these escapes.
+fn field(path: &Path) -> String {
+    let escaped = |c| match c {
+        ' ' | '\t' | '\n' | '\\' => format!("\\{:03o}", c as u32),
+        c => c.to_string(),
+    };
+    path.to_string_lossy().chars().map(escaped).collect()
+}
+
+/// The text of the file. It is only appended to, so bytes that are not UTF-8 do no harm.
+pub fn read() -> Result<String, Fail> {
+    match std::fs::read(FILE) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(Fail::at(FILE.as_ref(), error)),
+        read => Ok(String::from_utf8_lossy(&read.unwrap_or_default()).into_owned()),
+    }
+}
+
+/// The line that `fstab` lacks for this mount. A line with other options is good enough. Fails if a
+/// line mounts something else on the directory.
+pub fn missing_line(fstab: &str, credential: &Path, dir: &Path) -> Result<Option<String>, Fail> {
+    let [source, point] = [credential, dir].map(field);
+    let present = fstab.lines().find_map(|line| {
+        let mut fields = line.split_ascii_whitespace();
+        let source = fields.next().filter(|it| !it.starts_with('#'))?;
+        (Path::new(fields.next()?) == Path::new(&point)).then_some(source)
+    });
+    match present {
+        None => Ok(Some(format!("{source} {point} mooseng {OPTIONS} 0 0"))),
+        Some(present) if present == source => Ok(None),
+        Some(other) => Err(Fail::usage(format!(
+            "{FILE} mounts {other} on {point}: remove that line, or name another directory with --mount"
+        ))),
+    }
+}
+
+pub fn append(line: &str) -> Result<(), Fail> {
+    let is_unfinished = read()?.ends_with(|last| last != '\n');
+    let text = format!("{}{line}\n", if is_unfinished { "\n" } else { "" });
+    let file = std::fs::File::options().append(true).create(true).open(FILE);
+    file.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()))
+        .map_err(|error| Fail::at(FILE.as_ref(), error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_line_for_the_same_directory_counts() {
+        let missing = |fstab| missing_line(fstab, "/c".as_ref(), "/mnt/a".as_ref());
+        assert!(missing("#/c /mnt/a mooseng\n/c /mnt/ab mooseng\n").unwrap().is_some());
+        assert!(missing("  /c\t/mnt/a/ mooseng ro").unwrap().is_none());
+        assert!(missing("server:/x /mnt/a nfs").is_err());
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn any_directory_is_one_field_and_is_found_again(dir in "/[a #\t\n\\\\ü]{1,8}") {
+            let missing = |fstab: &str| missing_line(fstab, "/c".as_ref(), dir.as_ref()).unwrap();
+            let line = missing("").unwrap();
+            assert_eq!(line.split_ascii_whitespace().count(), 6);
+            assert_eq!(missing(&line), None);
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! Waits until the machine serves, and tells how the cluster stands and what it still lacks.
+
+use super::plan::{DAEMONS, Plan};
+use super::wanted::Wanted;
+use super::{founding, own_cluster, systemd};
+use crate::api::identity::Invitation;
+use crate::api::machine::{Mounts, Sight};
+use crate::api::status::{Problem, Status};
+use crate::cli::out::{self, say};
+use crate::fail::Fail;
+use mooseng_core::pb::{Credential, NodeRole};
+use mooseng_core::seam;
+use mooseng_core::trust::hex;
+use mooseng_master::admin::span;
+use serde::Serialize;
+use std::time::Duration;
+
+/// So long the report waits for a leader that has not yet heard all servers.
+const COUNTING: Duration = Duration::from_secs(10);
+
+/// The fields are the keys of `--json`.
+#[derive(Default, Serialize)]
+pub struct Report {
+    changed: bool,
+    steps: Vec<String>,
+    /// Absent in a dry run.
+    verdict: Option<&'static str>,
+    problems: Vec<Problem>,
+    missing: Vec<String>,
+    /// With `--new`: two for masters, one for chunkservers and one for mounts.
+    invitations: Vec<Invitation>,
+}
+
+impl Report {
+    pub fn of_plan(plan: &Plan) -> Report {
+        let steps = Vec::from_iter(plan.steps.iter().map(ToString::to_string));
+        Report { changed: !steps.is_empty(), steps, ..Report::default() }
+    }
+
+    pub async fn gather(wanted: &Wanted, plan: &Plan) -> Result<Report, Fail> {
+        let mut report = Report::of_plan(plan);
+        let sight = if DAEMONS.into_iter().any(|role| wanted.has(role)) {
+            let status = await_daemons(wanted, plan).await?;
+            report.missing = missing(&status);
+            Some(Sight::Cluster(Box::new(status)))
+        } else {
+            Mounts::ask(plan.mount.as_slice()).map(Sight::Mounts)
+        };
+        if let Some((verdict, problems)) = sight.map(Sight::into_verdict) {
+            report.verdict = Some(verdict);
+            report.problems = problems;
+        }
+        if wanted.args.new {
+            report.invitations = founding::invitations()?;
+        }
+        Ok(report)
+    }
+
+    pub fn print(&self, json: bool) {
+        if json {
+            return out::json(self);
+        }
+        if !self.changed {
+            say!("nothing to change: this machine is set up");
+        }
+        print_invitations(&self.invitations);
+        if let Some(verdict) = self.verdict {
+            say!("");
+            crate::cli::status::verdict(verdict, &self.problems);
+        }
+        self.missing.iter().for_each(|what| say!("still missing: {what}"));
+    }
+}
+
+fn print_invitations(all: &[Invitation]) {
+    let Some(first) = all.first() else { return };
+    let left_ms = first.expires.saturating_mul(1000).saturating_sub(seam::wall_ns() / 1_000_000);
+    if left_ms == 0 {
+        return say!(
+            "\nThe first tokens have expired. `mooseng invite` prints the command for a new machine."
+        );
+    }
+    say!(
+        "\nRun these commands as root within {}, with your own paths. Keep the tokens secret.",
+        span(left_ms)
+    );
+    let machines = [
+        "the second master",
+        "the third master",
+        "each chunkserver",
+        "each machine that mounts (its root user can read and change all files)",
+    ];
+    for (machine, invitation) in machines.iter().zip(all) {
+        say!("On {machine}:\n  {}", invitation.command);
+    }
+}
+
+/// Whether the leader counts on the daemon with this credential.
+fn serves(own: &Credential, status: &Status) -> bool {
+    let node = own.roster().masters.iter().find(|it| it.key == own.key()).map(|it| it.node);
+    let votes = status.masters.iter().any(|it| Some(it.node) == node && (it.voter || it.observer));
+    let mut disks = status.servers.iter().filter(|it| it.alive).flat_map(|it| &it.disks);
+    let stores = disks.any(|disk| own.disks.iter().any(|id| hex(id) == disk.disk));
+    status.leader != 0 && (votes || stores)
+}
+
+async fn await_daemons(wanted: &Wanted, plan: &Plan) -> Result<Status, Fail> {
+    let began = seam::now();
+    loop {
+        let waited = seam::now().since(began);
+        let status = own_cluster().connect()?.status().await;
+        let is_up = |role| {
+            status
+                .as_ref()
+                .ok()
+                .zip(plan.credential(role))
+                .is_some_and(|(status, own)| serves(&own, status))
+        };
+        match DAEMONS.into_iter().find(|role| wanted.has(*role) && !is_up(*role)) {
+            None if waited > COUNTING || status.as_ref().is_ok_and(|it| it.counted) => {
+                return status.inspect(|status| note_other_layout(wanted, status));
+            }
+            Some(role) if waited > systemd::PATIENCE => {
+                let state = if role == NodeRole::Master { "has no vote" } else { "does not serve" };
+                let unit = systemd::unit_of(role);
+                let why = status?
+                    .problems
+                    .first()
+                    .map(|it| format!(" ({})", it.text))
+                    .unwrap_or_default();
+                return Err(Fail::new(format!(
+                    "{unit} {state} yet{why}: read `journalctl -u {unit}`, and repeat this command to wait longer"
+                )));
+            }
+            _ => tokio::time::sleep(systemd::PAUSE * 5).await,
+        }
+    }
+}
+
+fn note_other_layout(wanted: &Wanted, status: &Status) {
+    let has = status.default_layout;
+    if wanted.args.layout.is_some() && has != wanted.layout.into() {
+        eprintln!(
+            "warning: the cluster exists, and keeps its layout {}+{}: see `mooseng class` for other layouts",
+            has.data, has.parity
+        );
+    }
+}
+
+fn missing(status: &Status) -> Vec<String> {
+    let masters = match status.masters.iter().filter(|it| it.voter).count() {
+        1 => Some("two more masters, so that one master may fail"),
+        2 => Some("a third master; with two, the failure of either stops the cluster"),
+        _ => None,
+    };
+    let layout = status.default_layout;
+    let active = status.servers.iter().filter(|it| it.state == "active").count();
+    let servers = match ((layout.data + layout.parity) as usize).checked_sub(active) {
+        Some(1) => Some("one more chunkserver, before files can be written".to_owned()),
+        Some(lack @ 2..) => Some(format!("{lack} more chunkservers, before files can be written")),
+        _ if layout.parity == 0 => Some("redundancy; a lost disk loses its files".to_owned()),
+        Some(_) => Some("one more chunkserver, so that a lost one can be rebuilt".to_owned()),
+        None => None,
+    };
+    masters.map(str::to_owned).into_iter().chain(servers).collect()
+}

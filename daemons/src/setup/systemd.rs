@@ -1,0 +1,145 @@
+//! Asks systemd about the package's units, and starts them.
+
+use super::dirs;
+use crate::fail::Fail;
+use mooseng_core::pb::{JoinToken, NodeRole, Owner};
+use mooseng_core::seam;
+use std::fs::File;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+/// Holds the lock, and secrets that must not outlast a reboot. The units name it too.
+pub const RUN_DIR: &str = "/run/mooseng-setup";
+/// Longest wait for one call of systemctl, and for a daemon to serve.
+pub const PATIENCE: Duration = Duration::from_secs(120);
+/// Pause between two looks during such a wait.
+pub const PAUSE: Duration = Duration::from_millis(100);
+
+pub fn unit_of(role: NodeRole) -> String {
+    format!("mooseng-{}", role.word())
+}
+
+/// The user as which the daemons run.
+pub fn user() -> Result<Owner, Fail> {
+    let missing = |_| Fail::new("the user mooseng is missing: install the package mooseng again");
+    let (uid, gid) = crate::units::user("mooseng").map_err(missing)?;
+    Ok(Owner { uid, gid: gid.unwrap_or(uid) })
+}
+
+/// Fails unless root runs the program, on a machine with systemd and the package.
+pub fn check_machine() -> Result<(), Fail> {
+    let why = if !rustix::process::geteuid().is_root() {
+        "setup changes this machine's services: run it as root"
+    } else if !Path::new("/run/systemd/system").is_dir() {
+        "setup needs systemd, which does not run here: begin with `mooseng init` instead, or try `mooseng dev`"
+    } else if property(&unit_of(NodeRole::Master), "LoadState") == "not-found" {
+        "setup needs the units of the package mooseng: install the package"
+    } else {
+        return Ok(());
+    };
+    Err(Fail::new(why))
+}
+
+/// Fails if the unit would not start the daemon with the data directories of the configuration.
+pub fn check_unit(role: NodeRole) -> Result<(), Fail> {
+    let unit = unit_of(role);
+    if property(&unit, "LoadState") == "masked" {
+        return Err(Fail::new(format!("{unit} is masked: run `systemctl unmask {unit}`")));
+    }
+    let file = format!("/etc/mooseng/{}.env", role.word());
+    let text = std::fs::read_to_string(&file).unwrap_or_default();
+    let is_set =
+        |word: &&str| text.lines().any(|it| !it.trim().starts_with('#') && it.contains(word));
+    match ["--data", "--config", "MOOSENG_NODE__DATA_DIR"].into_iter().find(is_set) {
+        Some(word) => {
+            Err(Fail::usage(format!("{file} has {word}: move that setting into mooseng.toml")))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Keeps another setup out until the file is dropped.
+pub fn lock() -> Result<File, Fail> {
+    let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(RUN_DIR);
+    let dir = made.and_then(|()| File::open(RUN_DIR)).map_err(|e| Fail::at(RUN_DIR.as_ref(), e))?;
+    dir.try_lock()
+        .map_err(|_| Fail::new("another setup runs on this machine: wait for its end"))?;
+    Ok(dir)
+}
+
+/// Empty if the program cannot run.
+fn output(program: &str, args: &[&str]) -> String {
+    let printed = Command::new(program).args(args).output().map(|it| it.stdout).unwrap_or_default();
+    String::from_utf8_lossy(&printed).trim().to_owned()
+}
+
+fn property(unit: &str, name: &str) -> String {
+    output("systemctl", &["show", "--value", "--property", name, unit])
+}
+
+pub fn is_active(unit: &str) -> bool {
+    property(unit, "ActiveState") == "active"
+}
+
+/// Whether the unit has a process, which may still be starting.
+pub fn has_process(unit: &str) -> bool {
+    property(unit, "MainPID") != "0"
+}
+
+pub fn is_enabled(unit: &str) -> bool {
+    property(unit, "UnitFileState") == "enabled"
+}
+
+/// Runs systemctl. The error is what it has printed.
+pub async fn control(args: &[&str]) -> Result<(), Fail> {
+    let failed =
+        |why: &dyn std::fmt::Display| Fail::new(format!("systemctl {}: {why}", args.join(" ")));
+    let child =
+        Command::new("systemctl").args(args).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
+    let mut child = child.map_err(|error| failed(&error))?;
+    let until = seam::now() + PATIENCE;
+    while child.try_wait().is_ok_and(|ended| ended.is_none()) {
+        if seam::now() > until {
+            let _ = child.kill().and_then(|()| child.wait());
+            return Err(failed(&format!("it has not ended after {} s", PATIENCE.as_secs())));
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+    let ended = child.wait_with_output().map_err(|error| failed(&error))?;
+    if ended.status.success() {
+        Ok(())
+    } else {
+        Err(failed(&String::from_utf8_lossy(&ended.stderr)))
+    }
+}
+
+/// Starts a unit, and waits until it is up. The error has the last line of its program, because
+/// systemctl only says that a job has failed.
+pub async fn start(unit: &str) -> Result<(), Fail> {
+    let since = format!("@{}", seam::wall_ns() / 1_000_000_000);
+    let Err(fail) = control(&["start", unit]).await else { return Ok(()) };
+    output("journalctl", &["--sync"]);
+    let program = if unit.starts_with('/') { "mount" } else { unit };
+    let said =
+        output("journalctl", &["-q", "-o", "cat", "-n", "1", "--since", &since, "-t", program]);
+    if said.is_empty() {
+        return Err(fail);
+    }
+    Err(Fail::new(format!("{unit} does not start: {said}; then repeat this command")))
+}
+
+/// Starts a daemon that is new to the cluster with its token.
+pub async fn start_with(token: &JoinToken) -> Result<(), Fail> {
+    let unit = unit_of(token.role());
+    let file = Path::new(RUN_DIR).join(format!("{}.env", token.role().word()));
+    // A daemon that was started without the token waits for an administrator.
+    control(&["stop", &unit]).await?;
+    dirs::replace(&file, &format!("MOOSENG_CLUSTER__TOKEN={}\n", token.to_word()), 0o600)?;
+    let started = start(&unit).await;
+    if started.is_err() {
+        let _ = control(&["stop", &unit]).await;
+    }
+    started.and(std::fs::remove_file(&file).map_err(|error| Fail::at(&file, error)))
+}

@@ -1,0 +1,33 @@
+//! The calls that a monitoring system and the machines of servers may make (invariant H1).
+
+use mooseng_core::pb::{self, NodeRole, access_request::Kind, admin_call::Call, volume_request};
+
+/// Whether the key may read the state of the cluster.
+pub(super) fn may_read(party: &pb::PartyRow) -> bool {
+    match party.role() {
+        NodeRole::Tool => true,
+        // A member has all tables on its own disk.
+        NodeRole::Master => party.node > 0,
+        NodeRole::Chunkserver => party.invited,
+        NodeRole::Client | NodeRole::Unspecified => false,
+    }
+}
+
+/// Whether the call changes nothing, and returns neither a secret nor the content of a file. Each
+/// call that is not named here is refused.
+pub(super) fn only_reads(call: &Call) -> bool {
+    match call {
+        Call::Status(_)
+        | Call::Verdict(_)
+        | Call::ListAtRisk(_)
+        | Call::ListClasses(_)
+        | Call::ListEvents(_)
+        | Call::ListSamples(_)
+        | Call::ListUnreadable(_) => true,
+        Call::Quota(it) => !it.is_change(),
+        Call::Snapshot(it) => it.command.is_none(),
+        Call::Volume(it) => matches!(it.kind, None | Some(volume_request::Kind::List(_))),
+        Call::Access(it) => matches!(it.kind, Some(Kind::List(_) | Kind::ListPage(_))),
+        _ => false,
+    }
+}
