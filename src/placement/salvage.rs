@@ -3,10 +3,10 @@
 
 use super::regions::Regions;
 use super::repair::{Bad, Repair, Shards, plan};
-use mooseng_core::pb;
+use mooseng_core::{guard, pb};
 
 impl Regions<'_> {
-    /// The step that builds one damaged replica anew from all replicas, also the damaged ones.
+    /// The step that builds one damaged or missing replica from all replicas, also the damaged ones.
     pub fn salvage(&self, chunk: &pb::Chunk, bad: &Bad, seed: u64) -> Repair {
         let all = Shards { chunk, servers: self.servers, bad: &Bad::new() }.sources();
         let damaged = chunk.replicas.iter().find(|it| bad.contains(&it.key()));
@@ -15,7 +15,12 @@ impl Regions<'_> {
             Repair::Rebuild { shard, old, target, .. } => {
                 Repair::Rebuild { shard, old, target, sources }
             }
-            _ => Repair::Blocked,
+            // The damaged replica is needed itself. Its read may have failed only once, so a shard
+            // that is missing may still be built from it.
+            _ => match plan(chunk, self.servers, &Bad::new(), seed) {
+                step @ Repair::Rebuild { .. } if guard!(LAST_COPY_NOT_SALVAGED, true) => step,
+                _ => Repair::Blocked,
+            },
         }
     }
 }

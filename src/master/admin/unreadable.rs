@@ -217,7 +217,9 @@ async fn paths(view: &View, files: &BTreeSet<InodeId>) -> Result<pb::LoseRegionR
     // The references of snapshots name inode 0.
     let mut has_past = files.contains(&InodeId(0));
     for file in files.iter().filter(|file| !named.contains_key(file)) {
-        has_past |= view.get::<Inodes>(file)?.is_some_and(|row| row.trashed > 0);
+        let Some(row) = view.get::<Inodes>(file)?.filter(|_| !has_past) else { continue };
+        has_past = row.trashed > 0
+            || guard!(LOSS_IN_SNAPSHOT_NOT_LISTED, mooseng_namespace::is_in_snapshot(view, &row)?);
     }
     unreadable.extend(has_past.then(|| format!("/{}", mooseng_core::posix::SNAPSHOTS_DIR).into()));
     unreadable.sort();

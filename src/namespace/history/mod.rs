@@ -19,4 +19,5 @@ pub use snapshots::{SNAPSHOTS_MAX, snapshots_of};
 pub(super) use then::{Then, inode_then};
 pub(super) use trash::set_trash_back;
 pub use trash::{MARKS, due_ahead, history_of, marked_ns};
+pub use versions::is_in_snapshot;
 pub(super) use versions::{PAST, Scope, Stamped, Version, extent_of, past_key, split_key};

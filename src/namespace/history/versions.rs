@@ -107,6 +107,33 @@ pub(crate) struct Scope {
     pub until: u64,
 }
 
+impl Scope {
+    /// 0 if there is none.
+    fn newest_snapshot(self, read: &impl Read) -> Result<u64, TableError> {
+        let mut newest = 0;
+        for volume in outwards(read, self.volume)?.into_iter().chain([0]) {
+            let last = read.last_before::<Snapshots>(&(volume, self.until + 1))?;
+            newest =
+                newest.max(last.filter(|(key, _)| key.0 == volume).map_or(0, |(key, _)| key.1));
+        }
+        Ok(newest)
+    }
+}
+
+/// Whether a snapshot shows bytes of this removed file. Until the file is purged, their references
+/// name the file and not the past.
+pub fn is_in_snapshot(read: &impl Read, removed: &pb::InodeRow) -> Result<bool, TableError> {
+    let pb::Attr { inode, volume, .. } = removed.attr.unwrap_or_default();
+    let keeper = Scope { volume, until: removed.last_snapshot }.newest_snapshot(read)?;
+    for row in read.range::<Stamped<Extents>>(&(InodeId(inode), 0), Some(&(InodeId(inode + 1), 0)))
+    {
+        if row?.1.since < keeper {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 impl State<'_> {
     /// No snapshot that was taken after an inode's removal keeps its rows.
     pub(crate) fn scope(&self, inode: &Inode) -> Scope {
@@ -124,12 +151,7 @@ impl State<'_> {
         if let Some((_, known)) = self.last_keeper.filter(|(of, _)| *of == scope) {
             return Ok(known);
         }
-        let mut newest = 0;
-        for volume in outwards(self.db, scope.volume)?.into_iter().chain([0]) {
-            let last = self.db.last_before::<Snapshots>(&(volume, scope.until + 1))?;
-            newest =
-                newest.max(last.filter(|(key, _)| key.0 == volume).map_or(0, |(key, _)| key.1));
-        }
+        let newest = scope.newest_snapshot(self.db)?;
         self.last_keeper = Some((scope, newest));
         Ok(newest)
     }

@@ -2,6 +2,7 @@
 
 mod drain_under_reader;
 mod honest_status;
+mod last_copy;
 mod lost_heartbeats;
 mod lost_reports;
 mod mutants;
@@ -28,6 +29,7 @@ pub(super) static SUBJECT: Subject = Subject {
         replaced_disk_returns::SCENARIO,
         server_dies_during_purge::SCENARIO,
         honest_status::SCENARIO,
+        last_copy::SCENARIO,
     ],
     planted: mutants::ALL,
     shares: &[],

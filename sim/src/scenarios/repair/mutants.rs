@@ -3,6 +3,10 @@
 use crate::harness::Planted;
 
 pub(super) const ALL: &[Planted] = planted! {
+    LAST_COPY_NOT_SALVAGED in [last_copy 6]:
+        "after one failed read of a last copy, repair waits for a check at a random time";
+    LOSS_IN_SNAPSHOT_NOT_LISTED in [last_copy 2]:
+        "the list of unreadable files misses a snapshot's file that is removed but not yet purged";
     NEEDED_SERVER_REMOVED in [remove_lost_server 4]:
         "a chunkserver that chunks still need can be removed";
     SERVER_IDENTIFIED_BY_ADDRESS in [repair_target_replaced 8]:
