@@ -17,6 +17,7 @@ pub mod machine;
 mod model;
 mod ops;
 mod skipping;
+pub mod tutorial;
 
 pub use app::{App, kernel_answers};
 pub use draw::{Draw, SplitMix, Tape};

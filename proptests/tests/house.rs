@@ -286,6 +286,20 @@ fn links_lead_to_pages_and_headings() {
     assert!(broken.is_empty(), "{}", broken.join("\n"));
 }
 
+/// The site and the package have only `docs`.
+#[test]
+fn the_site_has_each_page_and_no_link_leaves_it() {
+    let pages = pages();
+    for (path, text) in &pages {
+        let Some(page) = path.strip_prefix("docs/").filter(|it| *it != "SUMMARY.md") else {
+            continue;
+        };
+        assert!(pages["docs/SUMMARY.md"].contains(&format!("({page})")), "SUMMARY.md lacks {page}");
+        let outside = format!("]({}", "../".repeat(page.split('/').count()));
+        assert!(!text.contains(&outside), "a link of {page} leaves docs");
+    }
+}
+
 #[test]
 fn no_line_is_marked_as_open_work() {
     let words = [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("XX", "X")];

@@ -479,3 +479,16 @@ fn a_sweep_finds_the_state_that_was_kept_under_a_former_name() {
     let (_, text) = program(&["sweep", "journal", "--seeds", "1..2", "--state", &dir.file("")]);
     assert_eq!(state(&dir).done, [1..2, 7..8], "the seed of the old corpus has run too: {text}");
 }
+
+#[test]
+fn the_tutorial_prints_what_it_shows() {
+    let dir = Dir::new("tutorial");
+    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/tutorials/find-a-bug.md");
+    let programs = Path::new(env!("CARGO_BIN_EXE_mooseng-sim")).with_file_name("");
+    let mut shell = Command::new("bash");
+    shell.current_dir(&dir.0).env("PATH", format!("{}:/usr/bin:/bin", programs.display()));
+    mooseng_proptests::tutorial::follow(
+        &std::fs::read_to_string(page).expect("the page"),
+        &mut shell,
+    );
+}

@@ -106,7 +106,7 @@ impl Locator {
             && std::env::var_os("MOOSENG_CLUSTER__MASTERS").is_none()
     }
 
-    /// These masters, or if there are none those of the credential.
+    /// These masters, and without `--masters` also those of the credential.
     pub(super) fn connect_to(&self, mut masters: Vec<String>) -> Result<Masters, Fail> {
         let services = address::list(&self.grpc, address::GRPC_PORT)?;
         // The configuration may name the credential of this machine's mounts.
@@ -119,15 +119,18 @@ impl Locator {
             return Ok(Masters { local: local_service(&node), no_wait: self.no_wait, ..found });
         };
         let (place, credential) = credentials::load(&path)?;
-        if masters.is_empty() {
-            masters = credential.roster().addresses();
+        // The package's configuration names 127.0.0.1, also on a machine that has no master.
+        if self.masters.is_empty() {
+            let mut listed = credential.roster().addresses();
+            listed.retain(|master| !masters.contains(master));
+            masters.extend(listed);
         }
         Masters::new(&services, &masters)?.with_survivor(&cluster.survivor).with_credential(place)
     }
 }
 
 /// The credential of this machine's master, or else that of its chunkserver.
-pub(super) fn daemon_credential(node: &config::Node) -> Option<pb::Credential> {
+pub(crate) fn daemon_credential(node: &config::Node) -> Option<pb::Credential> {
     credentials::of_daemon(node.data_dir.as_slice())
         .or_else(|| credentials::of_daemon(&node.data_dirs))
 }

@@ -55,12 +55,12 @@ impl Locator {
     pub(crate) async fn look(&self, masters: &Masters) -> Result<Sight, Fail> {
         let dirs = if self.is_about_this_machine() { mount_points() } else { Vec::new() };
         if !dirs.is_empty() {
-            match masters.ask(pb::StatusRequest {}, method!(status)).await {
-                Ok(Ok(reply)) => return Ok(Sight::Cluster(Box::new(reply.into()))),
+            match masters.status_if_allowed().await {
+                Ok(Some(status)) => return Ok(Sight::Cluster(Box::new(status))),
                 // The mount of another cluster must not hide that the user's own one is down.
                 Err(fail) if self.has_credential()? => return Err(fail),
                 Err(fail) => return Mounts::ask(&dirs).map(Sight::Mounts).ok_or(fail),
-                Ok(Err(_)) => {}
+                Ok(None) => {}
             }
         }
         match Mounts::ask(&dirs) {

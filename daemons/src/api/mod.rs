@@ -33,7 +33,7 @@ pub(crate) mod usage;
 pub(crate) mod volumes;
 pub(crate) mod warm;
 
-pub(crate) use connect::{Locator, Masters};
+pub(crate) use connect::{Locator, Masters, daemon_credential};
 pub(crate) use target::{Target, class_number, stats_of_mount};
 
 /// A request that names this user and machine, for the cluster's events.

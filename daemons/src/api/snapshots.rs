@@ -66,7 +66,7 @@ impl Target {
     /// Carries out a command on the snapshots of this path's volume, or without one lists them.
     pub(crate) async fn snapshots(&self, kind: Option<Kind>) -> Result<Snapshots, Fail> {
         let listed = if kind.is_none() { self.snapshots_of_mount()? } else { None };
-        let command = Some(pb::SnapshotCmd { volume: 0, kind });
+        let command = kind.map(|kind| pb::SnapshotCmd { volume: 0, kind: Some(kind) });
         let request = pb::SnapshotRequest {
             base: self.base,
             path: self.path.clone(),

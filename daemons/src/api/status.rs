@@ -226,6 +226,11 @@ impl Masters {
         let request = pb::StatusRequest {};
         self.call(request, method!(status)).await.map(Status::from)
     }
+
+    /// The same without a wait for an admission: `None` if the masters refuse this user.
+    pub(crate) async fn status_if_allowed(&self) -> Result<Option<Status>, Fail> {
+        Ok(self.ask(pb::StatusRequest {}, method!(status)).await?.ok().map(Status::from))
+    }
 }
 
 impl From<pb::StatusReply> for Status {

@@ -109,7 +109,7 @@ pub(super) async fn master(common: &Common, command: MasterCommand) -> Result<()
             let removed = masters.remove_master(node).await?;
             masters.update_credential().await;
             let text = format!(
-                "m{node} is removed from the group: stop it. All tokens have ended; `mooseng token` prints new ones"
+                "m{node} is removed from the group: stop it. All tokens have ended; `mooseng invite` and `mooseng token` print new ones"
             );
             common.print(&removed, &text);
         }

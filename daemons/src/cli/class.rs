@@ -22,7 +22,7 @@ pub(super) enum ClassCommand {
         /// With `region`, no region gets more shards than may be lost [default: server]
         #[arg(long, value_name = "LOSS", value_parser = ["server", "region"])]
         survive: Option<String>,
-        /// Regions that get a copy of the data within about a minute; fsync does not wait for it
+        /// Regions that get a copy of the data in the background; fsync does not wait for it
         #[arg(long, value_name = "REGION", value_delimiter = ',')]
         copy: Vec<String>,
         /// Convert data of this age to another layout, such as --after 30d 8+3; `--after never`

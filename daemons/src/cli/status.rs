@@ -109,10 +109,7 @@ fn upkeep(upkeep: &crate::api::backups::Upkeep) {
         0 => "freed at once".to_owned(),
         seconds => format!("kept for {}", span(seconds)),
     };
-    say!(
-        "{}  bytes that no file or history has are {kept}",
-        backup.as_deref().unwrap_or("no backup")
-    );
+    say!("{}  unused data is {kept}", backup.as_deref().unwrap_or("no backup"));
     let moves = |obstacle: &str| match (obstacle, upkeep.move_bytes_per_second) {
         ("", 0) => "; moves are paused".to_owned(),
         ("", limit) => format!(", at up to {} a second", out::size(limit)),

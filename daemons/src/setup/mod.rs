@@ -17,9 +17,9 @@ mod wanted;
 
 pub(crate) use founding::usual_invitation;
 
-use crate::api::Locator;
+use crate::api::{Locator, daemon_credential};
 use crate::cli::out::say;
-use crate::config::address;
+use crate::config::{Config, address};
 use crate::fail::Fail;
 use plan::Plan;
 use report::Report;
@@ -75,8 +75,11 @@ pub(crate) async fn run(locator: &Locator, json: bool, args: Args) -> Result<(),
             "setup works on the package's configuration: leave out --config, --credential and --grpc",
         ));
     }
-    let wanted = Wanted::read(args, address::masters(&locator.masters)?)?;
+    let mut wanted = Wanted::read(args, address::masters(&locator.masters)?)?;
     systemd::check_machine()?;
+    if let Some(own) = daemon_credential(&Config::load(None)?.node) {
+        wanted.learn_masters(&own);
+    }
     let is_dry = wanted.args.dry_run;
     let _lock = (!is_dry).then(systemd::lock).transpose()?;
     let plan = Plan::make(&wanted).await?;

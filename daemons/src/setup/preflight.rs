@@ -58,7 +58,9 @@ pub async fn check(
     ports: Ports,
     config: &Config,
 ) -> Result<Vec<String>, Fail> {
-    let open = reach("master", masters.iter().map(|it| vec![it.clone()])).await?;
+    let open = reach("master", masters.iter().map(|it| vec![it.clone()]))
+        .await
+        .map_err(|fail| Fail::new(format!("{fail}, or name another master with --masters")))?;
     let numbers = Vec::from_iter(ports.0.iter().map(|(port, _)| *port));
     let reply = ask(&keeper(token, masters)?, &open, &numbers).await?;
     let seen = reply.preflight.unwrap_or_default();
@@ -73,17 +75,18 @@ pub async fn check(
             closed.join(" and ")
         )));
     }
-    let roster = reply.roster.unwrap_or_default();
-    let all =
-        roster.masters.iter().map(|it| [vec![it.address.clone()], it.others.clone()].concat());
-    let mut listed = reach("master", all).await?;
+    // Masters that have joined after the token was printed.
+    let mut later = reply.roster.unwrap_or_default().masters;
+    later.retain(|it| {
+        !masters.contains(&it.address) && !it.others.iter().any(|at| open.contains(at))
+    });
+    let later = later.into_iter().map(|it| [vec![it.address], it.others].concat());
+    let open = reach("master", open.into_iter().map(|it| vec![it]).chain(later)).await?;
     if token.role() == NodeRole::Chunkserver {
-        let services = listed.iter().map(|it| Vec::from_iter(address::grpc_of(it)));
-        reach("master", services).await?;
+        reach("master", open.iter().map(|it| Vec::from_iter(address::grpc_of(it)))).await?;
     }
     reach("chunkserver", seen.chunkservers.into_iter().map(|it| it.addresses)).await?;
-    listed.retain(|master| !open.contains(master));
-    Ok([open, listed].concat())
+    Ok(open)
 }
 
 async fn ask(keeper: &Keeper, masters: &[String], ports: &[u16]) -> Result<EnrolReply, Fail> {

@@ -44,7 +44,7 @@ impl Report {
             report.missing = missing(&status);
             Some(Sight::Cluster(Box::new(status)))
         } else {
-            Mounts::ask(plan.mount.as_slice()).map(Sight::Mounts)
+            await_verdict(plan).await.map(Sight::Mounts)
         };
         if let Some((verdict, problems)) = sight.map(Sight::into_verdict) {
             report.verdict = Some(verdict);
@@ -82,7 +82,7 @@ fn print_invitations(all: &[Invitation]) {
     }
     say!(
         "\nRun these commands as root within {}, with your own paths. Keep the tokens secret.",
-        span(left_ms)
+        span(left_ms.next_multiple_of(60_000))
     );
     let machines = [
         "the second master",
@@ -108,32 +108,47 @@ async fn await_daemons(wanted: &Wanted, plan: &Plan) -> Result<Status, Fail> {
     let began = seam::now();
     loop {
         let waited = seam::now().since(began);
-        let status = own_cluster().connect()?.status().await;
-        let is_up = |role| {
-            status
-                .as_ref()
-                .ok()
-                .zip(plan.credential(role))
-                .is_some_and(|(status, own)| serves(&own, status))
+        let answer = own_cluster().connect()?.status_if_allowed().await;
+        let is_up = |role| match (&answer, plan.credential(role)) {
+            (Ok(Some(status)), Some(own)) => serves(&own, status),
+            _ => false,
         };
-        match DAEMONS.into_iter().find(|role| wanted.has(*role) && !is_up(*role)) {
-            None if waited > COUNTING || status.as_ref().is_ok_and(|it| it.counted) => {
-                return status.inspect(|status| note_other_layout(wanted, status));
+        let absent = DAEMONS.into_iter().find(|role| wanted.has(*role) && !is_up(*role));
+        match (absent.map(systemd::unit_of), answer) {
+            (None, Ok(Some(status))) if status.counted || waited > COUNTING => {
+                note_other_layout(wanted, &status);
+                return Ok(status);
             }
-            Some(role) if waited > systemd::PATIENCE => {
-                let state = if role == NodeRole::Master { "has no vote" } else { "does not serve" };
-                let unit = systemd::unit_of(role);
-                let why = status?
-                    .problems
-                    .first()
-                    .map(|it| format!(" ({})", it.text))
-                    .unwrap_or_default();
+            (Some(unit), _) if !systemd::is_active(&unit) => {
+                let stopped = Fail::new(format!("{unit} has stopped: read `journalctl -u {unit}`"));
+                return Err(systemd::failure_of(&unit).unwrap_or(stopped));
+            }
+            (Some(unit), Ok(None)) if waited > COUNTING => {
                 return Err(Fail::new(format!(
-                    "{unit} {state} yet{why}: read `journalctl -u {unit}`, and repeat this command to wait longer"
+                    "the masters refuse the key of {unit} for the status: if that daemon was removed from the \
+                     cluster, stop it and delete its data first; if it has joined by hand, it needs no setup"
+                )));
+            }
+            (Some(unit), answer) if waited > systemd::PATIENCE => {
+                answer?;
+                return Err(Fail::new(format!(
+                    "{unit} runs, but has no vote or does not serve yet: see `mooseng status` and \
+                     `journalctl -u {unit}`, and repeat this command to wait longer"
                 )));
             }
             _ => tokio::time::sleep(systemd::PAUSE * 5).await,
         }
+    }
+}
+
+async fn await_verdict(plan: &Plan) -> Option<Mounts> {
+    let until = seam::now() + COUNTING;
+    loop {
+        let seen = Mounts::ask(plan.mount.as_slice())?;
+        if seen.verdict != "unknown" || seam::now() > until {
+            return Some(seen);
+        }
+        tokio::time::sleep(systemd::PAUSE * 5).await;
     }
 }
 

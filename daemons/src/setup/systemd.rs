@@ -115,19 +115,19 @@ pub async fn control(args: &[&str]) -> Result<(), Fail> {
     }
 }
 
-/// Starts a unit, and waits until it is up. The error has the last line of its program, because
-/// systemctl only says that a job has failed.
+/// Starts a unit, and waits until it is up.
 pub async fn start(unit: &str) -> Result<(), Fail> {
-    let since = format!("@{}", seam::wall_ns() / 1_000_000_000);
-    let Err(fail) = control(&["start", unit]).await else { return Ok(()) };
+    control(&["start", unit]).await.map_err(|fail| failure_of(unit).unwrap_or(fail))
+}
+
+/// What the unit's program has last complained of. systemctl only says that a job has failed.
+pub fn failure_of(unit: &str) -> Option<Fail> {
     output("journalctl", &["--sync"]);
     let program = if unit.starts_with('/') { "mount" } else { unit };
-    let said =
-        output("journalctl", &["-q", "-o", "cat", "-n", "1", "--since", &since, "-t", program]);
-    if said.is_empty() {
-        return Err(fail);
-    }
-    Err(Fail::new(format!("{unit} does not start: {said}; then repeat this command")))
+    let since = format!("--since=-{}s", PATIENCE.as_secs());
+    let said = output("journalctl", &["-q", "-o", "cat", "-n", "20", &since, "-t", program]);
+    let line = said.lines().rfind(|line| !line.trim_start().starts_with("INFO "))?;
+    Some(Fail::new(format!("{unit} does not run: {line}; then repeat this command")))
 }
 
 /// Starts a daemon that is new to the cluster with its token.

@@ -6,7 +6,7 @@ use crate::config::address;
 use crate::fail::Fail;
 use mooseng_core::erasure::Layout;
 use mooseng_core::labels;
-use mooseng_core::pb::{Invitation, JoinToken, NodeRole};
+use mooseng_core::pb::{Credential, Invitation, JoinToken, NodeRole};
 use mooseng_core::trust::token::is_token;
 use std::io::Read;
 use std::path::Path;
@@ -78,6 +78,17 @@ impl Wanted {
         } else {
             return None;
         })
+    }
+
+    /// Adds the masters that a daemon of this machine knows. The first tokens name only the first
+    /// master, which may be down.
+    pub fn learn_masters(&mut self, own: &Credential) {
+        let roster = own.roster();
+        if self.tokens.iter().flat_map(|it| &it.invitation).any(|it| it.cluster == roster.cluster) {
+            let mut listed = roster.addresses();
+            listed.retain(|master| !self.masters.contains(master));
+            self.masters.extend(listed);
+        }
     }
 
     /// Whether the machine is to have this role.

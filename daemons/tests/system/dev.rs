@@ -251,3 +251,35 @@ fn writes_need_no_other_requests(dev: &Dev) {
     file.write_all_at(&vec![3; 1 << 20], 0).unwrap();
     assert!(difference(&before, &dev.stats(), "write") <= 2);
 }
+
+#[test]
+fn the_tutorial_prints_what_it_shows() {
+    let _turn = turn();
+    need_fuse();
+    if Command::new("curl").arg("--version").output().is_err() {
+        return mooseng_proptests::skipped("curl is missing");
+    }
+    let repository = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+    let page = std::fs::read_to_string(format!("{repository}/docs/tutorials/first-cluster.md"));
+    let run = move || {
+        // The tutorial uses the default ports.
+        crate::released::own_network();
+        let home = TempDir::new("tutorial");
+        let path = format!("{}:/usr/bin:/bin", program("mooseng").with_file_name("").display());
+        let mut shell = Command::new("timeout");
+        shell.args([
+            "-s",
+            "KILL",
+            "400",
+            "unshare",
+            "-mpf",
+            "--kill-child",
+            "--mount-proc",
+            "bash",
+        ]);
+        shell.current_dir(repository).env_clear().env("PATH", path).env("HOME", home.path());
+        let page = page.unwrap().replace("/home/ann", &home.path().to_string_lossy());
+        mooseng_proptests::tutorial::follow(&page, &mut shell);
+    };
+    std::thread::spawn(run).join().unwrap();
+}

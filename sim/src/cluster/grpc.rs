@@ -69,7 +69,7 @@ async fn send(mut client: AdminClient<Channel>, call: Call) -> Result<Answer, St
         ($($call:ident => $method:ident -> $answer:ident,)*) => {
             match call {
                 $(Call::$call(request) => Answer::$answer(client.$method(request).await?.into_inner()),)*
-                Call::Enrol(_) => unreachable!("only masters pass enrolments on, and as frames"),
+                Call::Enrol(_) | Call::Verdict(_) => unreachable!("this call comes only as a frame"),
             }
         };
     }

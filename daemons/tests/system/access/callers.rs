@@ -250,6 +250,13 @@ fn calls_of_mounts(trial: &mut Trial, session: u64, inode: u64) {
         admin(Command::SetClass(pb::SetClassRequest { base: inode, ..Default::default() })),
     );
     trial.only::<calls::Admin>(&["master"], admin(Command::Status(pb::StatusRequest {})));
+    let verdict = admin(Command::Verdict(pb::EmptyRow {}));
+    let Some(pb::admin_answer::Answer::Status(seen)) =
+        trial.call::<calls::Admin>("owner", &verdict).unwrap().answer
+    else {
+        panic!("a mount gets no verdict")
+    };
+    assert_eq!(pb::StatusReply { cluster: String::new(), verdict: 0, ..seen }, Default::default());
     trial.none_but::<calls::Admin>(
         &["master"],
         admin(Command::Enrol(pb::Enrolment { local: true, ..Default::default() })),

@@ -5,3 +5,4 @@ mod callers;
 mod exports;
 mod greedy;
 mod hostile;
+mod readers;

@@ -4,6 +4,7 @@ mod acls;
 mod export_rights;
 mod foreign_cluster;
 mod identity_chaos;
+mod invitations;
 mod mutants;
 mod old_keys;
 
@@ -16,6 +17,7 @@ pub(super) static SUBJECT: Subject = Subject {
         identity_chaos::SCENARIO,
         export_rights::SCENARIO,
         old_keys::SCENARIO,
+        invitations::SCENARIO,
     ],
     planted: mutants::ALL,
     shares: &[],

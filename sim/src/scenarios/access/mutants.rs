@@ -59,6 +59,16 @@ pub(super) const ALL: &[Planted] = planted! {
         "a process calls a master whose key is not in its roster";
     MASTER_REMOVAL_KEEPS_ROOT in [old_keys 4]:
         "the root stays when a master is removed";
+    MASTER_INVITATION_SERVES_TWICE in [invitations 4]:
+        "the invitation of a master admits several";
+    INVITATION_OUTLASTS_EXPORT in [invitations 4]:
+        "an invitation to a removed export admits mounts to a later one of that name";
+    INVITATION_OUTLASTS_OUTAGE in [invitations 4]:
+        "an invitation does not expire while all masters are off";
+    SET_BACK_PROLONGS_INVITATION in [invitations 4]:
+        "an invitation lasts longer if the clocks are set back";
+    READER_ADMINISTERS in [invitations 4]:
+        "the key of a reader counts as an administrator's";
     ROTATED_TOKEN_VALID in [old_keys 4]:
         "a token stays good after it was rotated away";
     DISCARDED_DISK_KEY_KEPT in [old_keys 4]:

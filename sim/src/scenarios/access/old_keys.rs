@@ -41,7 +41,7 @@ pub const SCENARIO: Scenario = Scenario {
 };
 
 /// Enough for every process to hear of a change.
-const A_WHILE: Duration = Duration::from_secs(3);
+pub const A_WHILE: Duration = Duration::from_secs(3);
 /// 1 January 2100, milliseconds since 1970.
 const YEAR_2100_MS: i64 = 4_102_444_800_000;
 
@@ -76,7 +76,7 @@ async fn token(administrator: &Administrator, rotate: bool) -> JoinToken {
     JoinToken::from_word(&administrator.run(Kind::Token(request)).await.token).expect("a token")
 }
 
-async fn leader(day: &Day) -> String {
+pub async fn leader(day: &Day) -> String {
     let leader = day.cluster.get(&day.leader().await).and_then(|raft| raft.leader());
     leader.expect("a leader knows itself").1
 }
@@ -91,7 +91,7 @@ fn stolen(credential: Credential) -> Credential {
 }
 
 /// O17: a process with this credential and number gets no answer to the call.
-async fn fails<C: Call>(
+pub async fn fails<C: Call>(
     day: &Day,
     (own, node): (Credential, u64),
     address: String,
@@ -108,7 +108,7 @@ async fn fails<C: Call>(
         if pool.call::<C>(&address, &request, Vec::new(), A_WHILE).await.is_ok() {
             violation(
                 "O17",
-                format!("{address} has answered {} although a key is out of date", C::NAME),
+                format!("{address} has answered {} for a key that lacks this right", C::NAME),
             );
         }
     };
