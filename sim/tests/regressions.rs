@@ -30,7 +30,7 @@ pub const ALL: &[(&str, &str, u64, Branch)] = &[
     ("the_chosen_one_of_five_masters_leads_after_a_handover", "mover_chaos", 700_185, Mark("raft: the chosen master stands again")),
     ("two_handovers_among_five_masters_keep_no_client_waiting", "mover_chaos", 700_880, Mark("raft: the chosen master stands again")),
     ("restored_files_with_lost_bytes_leave_the_trash", "restored", 54_027, Mark("files with lost bytes go into the trash")),
-    ("a_last_copy_whose_read_has_failed_is_a_source_of_repair", "last_copy", 1, Bug("LAST_COPY_NOT_SALVAGED")),
+    ("a_last_copy_whose_read_has_failed_is_a_source_of_repair", "last_copy", 3, Bug("LAST_COPY_NOT_SALVAGED")),
     ("a_lost_file_of_a_snapshot_is_listed_before_its_purge", "last_copy", 2, Bug("LOSS_IN_SNAPSHOT_NOT_LISTED")),
     ("a_master_joins_that_got_a_number_before_its_key", "old_keys", 2, Bug("JOIN_KEEPS_TAKEN_INCARNATION")),
     ("a_slow_link_of_the_mount_gets_no_parity_shards", "slow_mount_links", 711_034_121, Mark("too few quick links to hedge")),
