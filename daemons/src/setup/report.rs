@@ -8,7 +8,7 @@ use crate::api::machine::{Mounts, Sight};
 use crate::api::status::{Problem, Status};
 use crate::cli::out::{self, say};
 use crate::fail::Fail;
-use mooseng_core::pb::{Credential, NodeRole};
+use mooseng_core::pb::Credential;
 use mooseng_core::seam;
 use mooseng_core::trust::hex;
 use mooseng_master::admin::span;
