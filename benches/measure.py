@@ -152,9 +152,10 @@ MEASUREMENTS = [
     (bench("large-file"), SYSTEMS),
     (two_streams, SYSTEMS),
     (small_files, SYSTEMS),
+    (bench("data-set"), SYSTEMS),
     (bench("source-tree"), SYSTEMS),
     (one_file, SHARED),
-    (bench("exchanges,hand-overs,appends,creates", shared=True), SHARED),
+    (bench("exchanges,hand-overs,appends,creates,names", shared=True), SHARED),
 ]
 
 

@@ -31,6 +31,11 @@ ONE_MOUNT = [
     ("create small files", "files/s", "small files created [1/s]", True),
     ("read small files, cold", "files/s", "small files read [1/s]", True),
     ("stat, cold", "files/s", "small files stat [1/s]", False),
+    ("list, cold", "files/s", "data set: list, cold [1/s]", False),
+    ("read shuffled files, cold", "files/s", "data set: read shuffled, cold [1/s]", False),
+    ("read shuffled files again", "files/s", "data set: read shuffled, again [1/s]", False),
+    ("add files to a cold directory", "files/s", "data set: add files, cold [1/s]", False),
+    ("buffered random records, cold", "records/s", "data set: buffered records, cold [1/s]", False),
     ("tar -x", "files/s", "source tree: tar -x [files/s]", True),
     ("grep -r, cold", "files/s", "source tree: grep -r, cold [files/s]", True),
     ("rsync -a", "files/s", "source tree: rsync -a [files/s]", False),
@@ -39,6 +44,9 @@ TWO_MOUNTS = [
     ("write one file", "MB/s", "two mounts write one file [MB/s]", False),
     ("append to one file", "records/s", "both append to one file, 4 threads [1/s]", False),
     ("create in one directory", "files/s", "both create in one directory, 4 threads [1/s]", False),
+    ("create empty files there", "files/s", "shared names: create, 4 threads [1/s]", False),
+    ("stat the other mount's files", "files/s", "shared names: stat, 4 threads [1/s]", False),
+    ("remove the other mount's files", "files/s", "shared names: remove, 4 threads [1/s]", False),
     ("hand files back and forth", "files/s", "files handed back and forth [1/s]", False),
 ]
 FAILED = "failed"

@@ -69,7 +69,10 @@ fn generate() -> Result<BTreeMap<PathBuf, String>> {
         // Few queries have a viewer, and a request may have many queries.
         .boxed(".mooseng.v1.Query.viewer")
         .boxed(".mooseng.v1.Query.query.keys")
+        .boxed(".mooseng.v1.Query.query.changes")
+        .boxed(".mooseng.v1.QueryResult.result.changes")
         .boxed(".mooseng.v1.QueryResult.result.object")
+        .boxed(".mooseng.v1.QueryResult.content")
         .boxed(".mooseng.v1.MakeVolumeOp.like");
     let messages = compile(messages, &MOOSENG, "mooseng.v1")?;
     // The service is apart from its messages, so that a client needs no tonic.
@@ -77,11 +80,13 @@ fn generate() -> Result<BTreeMap<PathBuf, String>> {
     let admin = compile(admin, &MOOSENG, "mooseng.v1")?;
     let health = compile(tonic_build::configure(), &["health.proto"], "grpc.health.v1")?;
     let csi = compile(tonic_build::configure(), &["csi.proto"], "csi.v1")?;
+    let store = compile(tonic_build::configure(), &["store.proto"], "mooseng.store")?;
     let files = [
         ("src/core/pb/generated/messages.rs", messages.real),
         ("src/master/admin/generated/admin.rs", admin.real),
         ("src/master/admin/generated/admin_simulated.rs", admin.simulated),
         ("src/master/admin/generated/health.rs", health.real),
+        ("src/offsite/generated/messages.rs", store.real),
         ("daemons/src/csi/generated/csi.rs", csi.real),
     ];
     Ok(files.map(|(path, code)| (proto_dir().join("..").join(path), code)).into())

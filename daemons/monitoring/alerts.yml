@@ -177,6 +177,21 @@ groups:
         for: 15s
         labels: { severity: warning }
         annotations: { summary: "Nearly full disks have freed bytes that the newest backup needs. `mooseng health` names the remedy." }
+      - alert: MooseNGCopyOld
+        expr: max without (instance) (mooseng_cluster_problems{check="copy_old"}) > 0
+        for: 15s
+        labels: { severity: warning }
+        annotations: { summary: "The copy of a volume in a store is older than its sender has promised, and its snapshot keeps space. `mooseng health` names the remedy." }
+      - alert: MooseNGCopyLacksFiles
+        expr: max without (instance) (mooseng_cluster_problems{check="copy_lacks_files"}) > 0
+        for: 15s
+        labels: { severity: warning }
+        annotations: { summary: "The newest copy of a volume in a store lacks bytes that could not be read. `mooseng health` names the remedy." }
+      - alert: MooseNGDiskInClear
+        expr: max without (instance) (mooseng_cluster_problems{check="disk_in_clear"}) > 0
+        for: 15s
+        labels: { severity: warning }
+        annotations: { summary: "Encryption is required, and a daemon's directory is not known to be encrypted. `mooseng health` names the remedy." }
       - alert: MooseNGOpenToAll
         expr: max without (instance) (mooseng_cluster_problems{check="open_to_all"}) > 0
         for: 15s

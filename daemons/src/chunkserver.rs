@@ -21,6 +21,9 @@ pub(crate) struct Cli {
     /// reports it]
     #[arg(long, value_delimiter = ',', value_name = "[DIR=]KIND")]
     disk_kinds: Vec<String>,
+    /// Let btrfs compress the disks at or below these directories; `/` names all disks
+    #[arg(long, value_delimiter = ',', value_name = "DIR")]
+    compressed_dirs: Vec<PathBuf>,
     /// Address for clients, masters and other chunkservers [default: port 9422 of all addresses]
     #[arg(long, value_name = "ADDR")]
     listen: Option<String>,
@@ -98,19 +101,19 @@ fn run(cli: Cli) -> Result<(), Fail> {
         None => nodes::metrics_address(config.node.metrics.as_deref(), address::METRICS_PORT)?,
         own => nodes::metrics_address(own, address::CHUNKSERVER_METRICS_PORT)?,
     };
+    let compressed = match cli.compressed_dirs {
+        none if none.is_empty() => config.node.compressed_dirs.clone(),
+        named => named,
+    };
     mooseng_core::seam::reuse_buffers();
-    // The network gets half of the cores, because the threads of the disks need the others. Fewer
-    // network threads also pass fewer requests to each other; each such request waits for a core to
-    // wake up.
-    let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get());
     let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads((cores / 2).max(1))
+        .worker_threads(plan.limits.network_threads.max(1))
         .enable_all()
         .build();
     let runtime = runtime.map_err(Fail::runtime)?;
     let outcome = runtime.block_on(async {
         signals::reopen_log_at_hangup(cli.config.as_deref(), config.log.clone())?;
-        serve(plan, &dirs, metrics.as_deref()).await
+        serve(plan, (&dirs, compressed), metrics.as_deref()).await
     });
     runtime.shutdown_timeout(std::time::Duration::from_secs(5));
     outcome
@@ -152,14 +155,14 @@ fn disk_ids(flag: &str, texts: &[String]) -> Result<Vec<Uuid>, Fail> {
 
 async fn serve(
     plan: ChunkserverConfig,
-    dirs: &[PathBuf],
+    (dirs, compressed): (&[PathBuf], Vec<PathBuf>),
     metrics: Option<&str>,
 ) -> Result<(), Fail> {
     let mut stop = Stop::catch()?;
     let server = tokio::select! {
         biased;
         signal = stop.wait() => return Err(Fail::new(format!("stopped by {signal} while starting"))),
-        server = nodes::start_chunkserver(plan, dirs) => server?,
+        server = nodes::start_chunkserver(plan, dirs, compressed) => server?,
     };
     let listener = metrics::listen(metrics, "`chunkserver_metrics` in [node], or set it").await?;
     signals::notify_ready();

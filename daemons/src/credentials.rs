@@ -78,7 +78,7 @@ pub fn of_daemon(dirs: &[PathBuf]) -> Option<Credential> {
         std::thread::spawn(move || load(&file).map(|(_, credential)| _ = found.send(credential)));
     }
     drop(found);
-    std::iter::from_fn(|| copies.recv_timeout(DISK_DEADLINE).ok()).max_by_key(|it| it.serial)
+    std::iter::from_fn(|| copies.recv_timeout(DISK_DEADLINE).ok()).max_by_key(Credential::rank)
 }
 
 /// Whether the source of a mount is meant as a credential file and not as addresses.

@@ -261,6 +261,8 @@ async fn serve(
         let (mut mounted, client) = mount_cluster(&plan, mount).await?;
         let pages = Pages::open(&locator, 0).await?;
         print_summary(&plan, data, mounted.dir(), &pages.url, variables);
+        let how = if args.command.is_empty() { "Ctrl-C" } else { "end the command" };
+        println!("  stop it     {how}, or kill {}", std::process::id());
         tokio::spawn(pages.serve());
         nodes::warn_if_open(client.trust());
         let outcome =
@@ -396,7 +398,8 @@ async fn start_nodes(
             ..ChunkserverConfig::default()
         };
         let dirs = [chunkserver_dir(data, index)];
-        let start = move || async move { nodes::start_chunkserver(server, &dirs).await };
+        let start =
+            move || async move { nodes::start_chunkserver(server, &dirs, Vec::new()).await };
         let name = format!("chunkserver-{}", index + 1);
         nodes.push(Node::launch(name, start, Chunkserver::stop).await?);
     }
@@ -479,7 +482,6 @@ fn print_summary(plan: &Plan, data: &Path, mount: &Path, url: &str, for_s3: &[Va
     for (nth, (name, value)) in for_s3.iter().enumerate() {
         println!("  {:12}export {name}={value}", if nth == 0 { "for S3" } else { "" });
     }
-    println!("  stop it     Ctrl-C, or kill {}", std::process::id());
 }
 
 /// A master or chunkserver on its own thread.

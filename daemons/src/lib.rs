@@ -10,6 +10,7 @@ pub mod bench;
 pub mod chunkserver;
 pub mod cli;
 pub mod config;
+mod copies;
 pub mod credentials;
 pub mod csi;
 pub mod dev;

@@ -61,11 +61,7 @@ pub fn main() -> ExitCode {
 
 fn run(cli: Cli) -> Result<(), Fail> {
     let config = Config::load(cli.config.as_deref())?;
-    let mut limits = config.limits.limits()?;
-    if config.limits.redb_cache_bytes.is_none() {
-        limits.redb_cache_bytes = crate::memory::for_tables(limits.redb_cache_bytes);
-    }
-    let limits = Arc::new(limits);
+    let limits = Arc::new(config.limits.limits()?);
     logging::start(&config.log)?;
     files::raise_limit(limits.connections_max);
     let listen = nodes::listen_address(cli.listen, &config, address::MASTER_PORT)?;

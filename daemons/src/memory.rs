@@ -6,14 +6,29 @@ use std::path::Path;
 const TABLES_DIVISOR: u64 = 16;
 /// Most bytes of that cache.
 const TABLES_BYTES_MAX: u64 = 4 << 30;
+/// A mount's cache of inodes takes this part of the memory.
+const INODES_DIVISOR: u64 = 16;
+/// Memory of a cached inode with its name and extents.
+const INODE_BYTES: u64 = 3 << 10;
+/// Most cached inodes, because the end of a session walks over all of them.
+const INODES_MAX: u64 = 4 << 20;
 
 /// The size of a master's cache of tables, bytes: at least `least`.
 pub fn for_tables(least: usize) -> usize {
+    usize::try_from((usable() / TABLES_DIVISOR).min(TABLES_BYTES_MAX)).unwrap_or(least).max(least)
+}
+
+/// The number of inodes that a mount caches: at least `least`.
+pub fn for_inodes(least: usize) -> usize {
+    ((usable() / INODES_DIVISOR / INODE_BYTES).min(INODES_MAX) as usize).max(least)
+}
+
+/// The memory of the machine, or the lower limit of a control group, bytes.
+fn usable() -> u64 {
     let info = rustix::system::sysinfo();
     let machine = u64::from(info.mem_unit).saturating_mul(info.totalram as _);
     let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let usable = limit_of(&groups, Path::new("/sys/fs/cgroup")).unwrap_or(machine).min(machine);
-    usize::try_from((usable / TABLES_DIVISOR).min(TABLES_BYTES_MAX)).unwrap_or(least).max(least)
+    limit_of(&groups, Path::new("/sys/fs/cgroup")).unwrap_or(machine).min(machine)
 }
 
 /// The lowest memory limit of the control groups in `groups`, a text like /proc/self/cgroup, and of

@@ -17,6 +17,8 @@ use clap::Parser;
 use mooseng_admission::Admission;
 use mooseng_client::{Client, ClientConfig, ConnectError};
 use mooseng_core::backoff::Backoff;
+use mooseng_core::limits::Limits;
+use mooseng_core::pb::Greeting;
 use mooseng_fuse::{MountConfig, MountError, Mounted};
 use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;
@@ -28,8 +30,6 @@ use takeover::{Door, Left, Predecessor};
 const NAME: &str = "mooseng-mount";
 /// The option that changes an existing mount.
 const REMOUNT: &str = "remount";
-/// Most threads that talk to the cluster. Each connection keeps only one of them busy.
-const WORKERS_MAX: usize = 8;
 /// Line by which the background process reports that the mount is up.
 pub(crate) const READY: &str = "mounted";
 /// After a signal the mount stays in place for at most this time, while it writes back.
@@ -122,14 +122,13 @@ fn run(cli: &Cli) -> Result<u8, Fail> {
     let predecessor = running.or_else(|| cli.after_crash.then(Predecessor::crashed)).transpose()?;
     files::raise_limit(0);
     mooseng_core::seam::reuse_buffers();
-    // The other half of the cores answers the kernel.
-    let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get());
+    let limits = Arc::new(config.limits.limits()?);
     let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads((cores / 2).clamp(1, WORKERS_MAX))
+        .worker_threads(limits.network_threads.max(1))
         .enable_all()
         .build()
         .map_err(Fail::runtime)?;
-    let outcome = runtime.block_on(serve(&config, plan, predecessor));
+    let outcome = runtime.block_on(serve(&config, limits, plan, predecessor));
     runtime.shutdown_timeout(Duration::from_secs(1));
     outcome.map(|()| 0)
 }
@@ -288,6 +287,7 @@ fn is_known(option: &str) -> bool {
 /// What a process keeps when it takes its own mount over.
 struct Process<'a> {
     config: &'a Config,
+    limits: Arc<Limits>,
     plan: Plan,
     stop: Stop,
     /// Its first working directory, if it runs in the background.
@@ -298,6 +298,7 @@ struct Process<'a> {
 
 async fn serve(
     config: &Config,
+    limits: Arc<Limits>,
     plan: Plan,
     mut predecessor: Option<Predecessor>,
 ) -> Result<(), Fail> {
@@ -305,7 +306,7 @@ async fn serve(
     signals::reopen_log_at_hangup(plan.flags.config.as_deref(), config.log.clone())?;
     let is_in_background = matches!(plan.detach, Detach::BeforeLogging | Detach::AfterLogging);
     let started_in = is_in_background.then(|| std::env::current_dir().unwrap_or("/".into()));
-    let mut process = Process { config, plan, stop, started_in, stopped: None };
+    let mut process = Process { config, limits, plan, stop, started_in, stopped: None };
     while let Left::Returned(own) = process.serve(predecessor).await? {
         predecessor = Some(own);
         process.plan.detach = Detach::Never;
@@ -316,17 +317,19 @@ async fn serve(
 impl Process<'_> {
     /// Serves the mount with one client.
     async fn serve(&mut self, predecessor: Option<Predecessor>) -> Result<Left, Fail> {
-        let Process { config, plan, stop, .. } = self;
-        let greeting = predecessor.as_ref().map(|it| it.greeted.greeting);
+        let Process { config, limits, plan, stop, .. } = self;
+        let takes_back = self.stopped.is_some();
+        let greeting =
+            predecessor.as_ref().map(|it| Greeting { takes_back, ..it.greeted.greeting });
         let inherits = predecessor.as_ref().is_some_and(Predecessor::has_session);
         let listen = || metrics::listen(plan.flags.metrics.as_deref(), "the option metrics=");
         let mut listener = if inherits { None } else { listen().await? };
         // A paused mount would end with this process. An upgrade must give up in time.
-        let insists = self.stopped.is_some() || (plan.flags.retry && predecessor.is_none());
+        let insists = takes_back || (plan.flags.retry && predecessor.is_none());
         let client = tokio::select! {
             biased;
             signal = stop.wait() => return Err(Fail::new(format!("stopped by {signal} before the mount was up"))),
-            client = connect(config, plan.admission.clone(), &plan.masters, greeting, insists) => client?,
+            client = connect(config, limits.clone(), plan.admission.clone(), &plan.masters, greeting, insists) => client?,
         };
         if let Some(region) = &plan.flags.region {
             client.set_region(region).await;
@@ -338,7 +341,7 @@ impl Process<'_> {
         let mount = MountConfig {
             dir: plan.mount.clone(),
             masters: plan.masters.clone(),
-            ttl: config.limits.limits()?.attr_ttl,
+            ttl: limits.attr_ttl,
             allow_other: None,
             options: plan.options.clone(),
             threads: plan.flags.threads,
@@ -386,9 +389,10 @@ impl Process<'_> {
 /// A process that `insists` waits for the masters without a deadline.
 async fn connect(
     config: &Config,
+    limits: Arc<Limits>,
     admission: Admission,
     masters: &[String],
-    predecessor: Option<mooseng_core::pb::Greeting>,
+    predecessor: Option<Greeting>,
     insists: bool,
 ) -> Result<Arc<Client>, Fail> {
     let (admission, report) = waiting::watched(admission, masters, insists);
@@ -396,7 +400,7 @@ async fn connect(
         masters: masters.to_vec(),
         cluster: config.cluster_id()?,
         host: host_name(),
-        limits: Arc::new(config.limits.limits()?),
+        limits,
     };
     let connecting = async {
         let mut backoff = Backoff::constant(Duration::from_secs(1));

@@ -126,21 +126,41 @@ impl RunningMaster {
 
 /// Opens a data directory, and creates it if it is missing.
 pub fn create(dir: &Path) -> Result<Arc<dyn Disk>, Fail> {
-    Ok(RealDisk::create(dir).and_then(|it| it.for_its_owner()).map_err(|e| unusable(dir, &e))?)
+    RealDisk::create(dir).map_err(|e| unusable(dir, &e))?;
+    open(dir)
 }
 
 /// Opens a data directory that exists.
 pub fn open(dir: &std::path::Path) -> Result<Arc<dyn Disk>, Fail> {
-    Ok(RealDisk::open(dir).and_then(|it| it.for_its_owner()).map_err(|e| unusable(dir, &e))?)
+    open_disk(dir, false)
+}
+
+fn open_disk(dir: &Path, is_compressed: bool) -> Result<Arc<dyn Disk>, Fail> {
+    let disk = RealDisk::open(dir).and_then(|it| it.for_its_owner(is_compressed));
+    let disk = disk.map_err(|e| unusable(dir, &e))?;
+    // A locked directory can be opened and listed, but it has none of its names.
+    if disk.device().encryption == mooseng_core::pb::Encryption::Fscrypt
+        && let Err(error) = tempfile::tempfile_in(dir)
+        && error.raw_os_error() == Some(rustix::io::Errno::NOKEY.raw_os_error())
+    {
+        let why = "is locked: unlock it with `fscrypt unlock`";
+        return Err(Fail::new(format!("data directory {} {why}", dir.display())));
+    }
+    Ok(disk)
 }
 
 /// Starts a chunkserver on the current runtime. A missing directory is not created: an unmounted
-/// disk must not look like an empty one.
+/// disk must not look like an empty one. The disks at or below `compressed` may be compressed.
 pub async fn start_chunkserver(
     config: ChunkserverConfig,
     dirs: &[PathBuf],
+    compressed: Vec<PathBuf>,
 ) -> Result<Chunkserver, Fail> {
-    let opener = Some(Opener(Arc::new(|dir| open(dir).map_err(|fail| fail.to_string()))));
+    let opener = Some(Opener(Arc::new(move |dir| {
+        let whole = |path: &Path| std::path::absolute(path).unwrap_or_default();
+        let is_compressed = compressed.iter().any(|top| whole(dir).starts_with(whole(top)));
+        open_disk(dir, is_compressed).map_err(|fail| fail.to_string())
+    })));
     let dirs = dirs.to_vec();
     let machine = mooseng_core::seam::real::boot_id();
     Chunkserver::start(

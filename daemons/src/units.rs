@@ -56,6 +56,17 @@ pub(crate) fn moment_ns(text: &str) -> Option<u64> {
     if let Some(ms) = time_ms(text.trim().trim_end_matches("ago")) {
         return Some(now_ns.saturating_sub(ms.saturating_mul(1_000_000)));
     }
+    date_ns(text).filter(|ns| *ns <= mooseng_core::seam::wall_ns())
+}
+
+/// Milliseconds until a time in the future: `30d` from now, or a date as for [`moment_ns`].
+pub(crate) fn ms_until(text: &str) -> Option<u64> {
+    let until =
+        || Some(date_ns(text)?.checked_sub(mooseng_core::seam::wall_ns())?.div_ceil(1_000_000));
+    time_ms(text).or_else(until).filter(|ms| *ms > 0)
+}
+
+fn date_ns(text: &str) -> Option<u64> {
     let text = text.to_lowercase().replace(',', " ");
     let words: Vec<&str> = text.split_whitespace().collect();
     let is_plain = |nth: &usize| is_plain(&words, *nth);
@@ -74,8 +85,7 @@ pub(crate) fn moment_ns(text: &str) -> Option<u64> {
     // counts.
     let zone = at.strftime("%Z").to_string().to_lowercase();
     let ns = u64::try_from(at.timestamp().as_nanosecond()).ok()?;
-    (ns <= mooseng_core::seam::wall_ns() && others.iter().all(|nth| words[*nth] == zone))
-        .then_some(ns)
+    others.iter().all(|nth| words[*nth] == zone).then_some(ns)
 }
 
 /// Whether a word of a time has one meaning. `date` also takes letters for time zones, and bare

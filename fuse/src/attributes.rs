@@ -4,6 +4,7 @@ use crate::answering::Outcome;
 use crate::convert::errno;
 use crate::filesystem::MooseFilesystem;
 use crate::shared::attr;
+use crate::system_call::SystemCall;
 use fuser::*;
 use mooseng_client::kernel::{Cacheable, Call};
 use mooseng_client::{Handle, SetAttr};
@@ -24,7 +25,10 @@ impl MooseFilesystem {
         ),
     ) {
         let call = call.through(handle.map(|handle| Handle(handle.0)));
-        if let Some(outcome) = self.shared.frontend.getattr_cached(call) {
+        let frontend = &self.shared.frontend;
+        let checks_rights = || SystemCall::shows_no_attributes(call.caller.thread);
+        let cached = frontend.getattr_cached(call);
+        if let Some(outcome) = cached.or_else(|| frontend.rights_cached(call, checks_rights)) {
             self.inline();
             return send(reply, self.shared.root.shown(outcome));
         }

@@ -10,6 +10,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Preferred I/O size in stat(2): the largest kernel request.
 const BLKSIZE: u32 = 1 << 20;
+/// The same for a file that has bytes. Buffered readers fetch so much after each seek, while the
+/// kernel's read-ahead serves those that do not seek.
+const BLKSIZE_FILLED: u32 = 16 << 10;
 
 /// The root directory of a mount. The kernel gives it the number 1, also if it is the root of a
 /// volume.
@@ -78,7 +81,11 @@ pub(crate) fn file_attr(attr: &Attr) -> FileAttr {
         uid: attr.uid,
         gid: attr.gid,
         rdev: attr.rdev,
-        blksize: BLKSIZE,
+        blksize: if attr.kind() == FileKind::Regular && attr.size > 0 {
+            BLKSIZE_FILLED
+        } else {
+            BLKSIZE
+        },
         flags: 0,
     }
 }

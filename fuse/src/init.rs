@@ -6,7 +6,7 @@ use fuser::{InitFlags, KernelConfig};
 /// Largest write request, bytes.
 const MAX_WRITE: u32 = 1 << 20;
 /// Most background requests (read-ahead, releases) that the kernel sends at a time.
-const MAX_BACKGROUND: u16 = 64;
+const MAX_BACKGROUND: u16 = 256;
 /// Features that the mount requests if the kernel has them. FUSE_WRITEBACK_CACHE is left out on
 /// purpose: with it the kernel trusts its own size and times of a cached file, and would not see
 /// the changes of other mounts.

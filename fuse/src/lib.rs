@@ -26,6 +26,7 @@ mod options;
 mod point;
 mod shared;
 mod syncing;
+mod system_call;
 mod takeover;
 mod xattrs;
 

@@ -15,6 +15,7 @@ use mooseng_client::kernel::{Cacheable, Call, Frontend, OpenedFile};
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
 use mooseng_core::seam::Mutex;
+use std::io::IoSlice;
 use std::sync::{Arc, OnceLock};
 
 /// Inode ids are never reused, so one generation is enough.
@@ -117,7 +118,7 @@ pub(crate) fn entry(reply: ReplyEntry, outcome: Result<Cacheable, Errno>) {
     match outcome {
         Ok(found) => reply.entry_with_ttls(
             &found.ttl_beside_name(),
-            &found.ttl,
+            &found.name_ttl,
             &file_attr(&found.attr),
             GENERATION,
         ),
@@ -164,12 +165,14 @@ pub(crate) fn written(reply: ReplyWrite, outcome: Result<usize, Errno>) {
     }
 }
 
-/// Answers a read. fuser takes one slice for each reply, so several pieces are joined.
+/// Answers a read.
 pub(crate) fn pieces(reply: ReplyData, outcome: Result<Vec<Bytes>, Errno>) {
     match outcome.as_deref() {
         Ok([]) => reply.data(&[]),
         Ok([one]) => reply.data(one),
-        Ok(several) => reply.data(&several.concat()),
+        Ok(several) => {
+            reply.data_vectored(&Vec::from_iter(several.iter().map(|it| IoSlice::new(it))))
+        }
         Err(error) => reply.error(errno(*error)),
     }
 }

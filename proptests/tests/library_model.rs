@@ -2,7 +2,7 @@
 
 use crate::cluster::{Cluster, holding, seeds};
 use crate::local_directory::comparable;
-use mooseng::fs::{Caller, File, FileType, Filesystem, Metadata, OpenOptions};
+use mooseng::fs::{Caller, ConnectOptions, File, FileType, Filesystem, Metadata, OpenOptions};
 use mooseng_core::erasure::Layout;
 use mooseng_core::errno::Errno;
 use mooseng_core::limits::RULES;
@@ -150,6 +150,9 @@ impl Program {
                 self.files.insert(*handle, fs.open_with(&paths[ino], both).await?);
             }
             FsOp::Close { handle } => drop(self.files.remove(handle)),
+            FsOp::Write { handle, off, data } if handle % 2 == 1 => {
+                self.files[handle].write_at(data, *off).await?;
+            }
             FsOp::Write { handle, off, data } => {
                 let file = self.file_at(handle, *off).await?;
                 file.write_all(data).await?;
@@ -167,6 +170,12 @@ impl Program {
                 return Ok(FsOut::Data(
                     fs.read_link(&paths[ino]).await?.as_os_str().as_bytes().to_vec(),
                 ));
+            }
+            FsOp::Read { handle, off, len } if len % 2 == 1 => {
+                let mut all = vec![0; *len as usize];
+                let count = self.files[handle].read_at(&mut all, *off).await?;
+                all.truncate(count);
+                return Ok(FsOut::Data(all));
             }
             FsOp::Read { handle, off, len } => {
                 let mut all = Vec::new();
@@ -197,8 +206,10 @@ impl Program {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_library_agrees_with_the_model() {
     for seed in seeds(0, 4) {
+        let options = ConnectOptions::new().cache_bytes(0).cached_inodes(0).leases(false);
+        let limits = if seed % 2 == 0 { holding() } else { options.limits(holding()) };
         let cluster =
-            Cluster::start("library", Layout::new(1, 0).expect("a layout"), 1, holding()).await;
+            Cluster::start("library", Layout::new(1, 0).expect("a layout"), 1, limits).await;
         let fs = Filesystem::over(cluster.client().await, Caller::new(0, 0));
         let mut program = Program { fs, paths: [].into(), inos: [(1, 1)].into(), files: [].into() };
         let mut draw = SplitMix(seed);

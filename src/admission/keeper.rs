@@ -2,6 +2,7 @@
 
 use super::{Admission, NotAdmitted};
 use bytes::Bytes;
+use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use mooseng_core::ids::Uuid;
 use mooseng_core::limits::Limits;
@@ -65,6 +66,8 @@ pub struct Keeper {
     pub(super) stored: Option<u64>,
     /// The serial of the last credential that could not be stored.
     unstored: Option<u64>,
+    /// A place may have a later key than the process.
+    may_lack_key: bool,
     /// The code that was announced last.
     announced: String,
 }
@@ -89,6 +92,7 @@ impl Keeper {
         }
         process.places.extend(admission.credential.clone());
         let (found, stored) = newest(&process.places)?;
+        let may_lack_key = found.is_some() && stored.is_none();
         let trust = match (found, &admission.credential) {
             (Some(credential), _) => {
                 check_fits(&credential, &process)?;
@@ -107,14 +111,20 @@ impl Keeper {
         };
         // A master may advertise a wrong address for a moment, while its machine's network comes
         // up.
-        let mut listed = trust.addresses();
-        listed.retain(|address| !process.masters.contains(address));
-        process.masters.extend(listed);
+        process.masters = trust.credential().roster().addresses_after(process.masters);
         if admission.token.is_some() || !admission.export.is_empty() {
             trust.close();
         }
         let pool = Pool::with_trust(process.identity, process.limits.clone(), trust);
-        Ok(Keeper { process, admission, pool, stored, unstored: None, announced: String::new() })
+        Ok(Keeper {
+            process,
+            admission,
+            pool,
+            stored,
+            unstored: None,
+            may_lack_key,
+            announced: String::new(),
+        })
     }
 
     /// The pool for all calls of the process. The keeper's own calls keep a connection to each
@@ -218,6 +228,10 @@ impl Keeper {
                 places.into_iter().chain(self.admission.credential.clone()).collect();
             self.process.disks = disks;
             self.stored = None;
+            self.may_lack_key = true;
+        }
+        if guard!(RETURNED_KEY_OVERWRITTEN, std::mem::take(&mut self.may_lack_key)) {
+            self.take_latest_key().await;
         }
         self.store().await;
         let outcome = match self.trust().stage() {
@@ -234,6 +248,23 @@ impl Keeper {
             self.announced.clone_from(code);
         }
         outcome
+    }
+
+    /// A chunkserver may have started without the only disk that has its latest key.
+    async fn take_latest_key(&self) {
+        let deadline = self.process.limits.chunk_write_deadline;
+        let load =
+            |place: Place| tokio::time::timeout(deadline, seam::blocking(move || place.load()));
+        let copies = join_all(self.process.places.iter().cloned().map(load)).await;
+        let latest =
+            copies.into_iter().filter_map(|it| it.ok()?.ok()?).max_by_key(Credential::rank);
+        let own = self.trust().credential();
+        if let Some(latest) = latest.filter(|it| check_fits(it, &self.process).is_ok())
+            && (own.issuer.is_empty() || latest.former_keys > own.former_keys)
+        {
+            mark!("key found on a disk that has returned");
+            self.trust().install(latest);
+        }
     }
 
     /// Asks over the connections that the process has whether the cluster has got an identity, and
@@ -312,7 +343,8 @@ impl Keeper {
         }
         let new = self.successor().await?;
         let new = self.have_signed(new).await?;
-        let new = Credential { serial: self.trust().credential().serial + 1, ..new };
+        let old = self.trust().credential();
+        let new = Credential { serial: old.serial + 1, former_keys: old.former_keys + 1, ..new };
         self.write(new.clone()).await.map_err(NotAdmitted::Unreachable)?;
         self.trust().install(new);
         tracing::info!("this chunkserver has a new key, because one of its disks is gone");
@@ -352,7 +384,7 @@ impl Keeper {
                 move || place.store(&credential).map_err(|error| format!("{place}: {error}"));
             tokio::time::timeout(self.process.limits.chunk_write_deadline, seam::blocking(store))
         });
-        let written = futures_util::future::join_all(writes).await;
+        let written = join_all(writes).await;
         if written.is_empty() || written.iter().any(|one| matches!(one, Ok(Ok(())))) {
             return Ok(());
         }
@@ -365,7 +397,7 @@ impl Keeper {
 /// an error only if there is no other.
 fn newest(places: &[Place]) -> Result<(Option<Credential>, Option<u64>), String> {
     let loaded: Vec<_> = places.iter().map(Place::load).collect();
-    let Some(newest) = loaded.iter().flatten().flatten().max_by_key(|one| one.serial) else {
+    let Some(newest) = loaded.iter().flatten().flatten().max_by_key(|one| one.rank()) else {
         return loaded.into_iter().find_map(Result::err).map_or(Ok((None, None)), Err);
     };
     let everywhere = loaded.iter().all(|one| matches!(one, Ok(Some(one)) if one == newest));

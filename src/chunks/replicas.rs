@@ -36,7 +36,7 @@ const TURNS_MAX: usize = 2;
 /// Behind slow links the copies of a chunk share a read in parts of so many bytes.
 const PART_BYTES: u64 = 256 << 10;
 /// A read of at most so many bytes waits for no turn.
-const SHORT_BYTES: u64 = 16 << 10;
+pub const SHORT_BYTES: u64 = 16 << 10;
 /// A read is hedged when it takes so many times as long as those of the chunk's quickest server,
 /// and at least this long.
 const HEDGE_FACTOR: u32 = 4;

@@ -23,6 +23,7 @@ pub(super) struct Drive {
     pub writer: Arc<Writer>,
     /// See [`seam::Device::filesystem`].
     pub filesystem: u64,
+    pub encryption: pb::Encryption,
     pub state: Mutex<State>,
     /// Begins a scrub.
     pub scrub_now: Notify,
@@ -104,6 +105,7 @@ impl Drive {
             errors: state.errors,
             stored_bytes: state.stored_bytes,
             filesystem: self.filesystem,
+            encryption: self.encryption.into(),
             is_ailing: self.ails(),
             is_slow: state.slow_probes >= SLOW_PROBES,
             ..Default::default()

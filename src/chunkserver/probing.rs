@@ -28,6 +28,7 @@ impl Drive {
         let drive = Drive {
             writer: Writer::new(store.clone()),
             filesystem: device.filesystem,
+            encryption: device.encryption,
             state: Mutex::new(State { kind, ..State::default() }),
             scrub_now: Default::default(),
             stop: watch::Sender::new(false),

@@ -10,6 +10,7 @@ use mooseng_core::shrunk;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use tokio::sync::mpsc;
 
 /// Most bytes of one read or write of the client.
@@ -51,9 +52,9 @@ pub struct Connection {
     pub client: Arc<Client>,
     /// It holds at most the open handles.
     dropped: mpsc::UnboundedSender<Handle>,
-    /// By their handles, the steps of files that are under way, or whose errors were not reported
-    /// yet.
-    behind: Arc<Mutex<BTreeMap<Handle, Behind>>>,
+    /// By their handles and numbers, the steps of files that are under way, or whose errors were not
+    /// reported yet.
+    behind: Arc<Mutex<BTreeMap<(Handle, u64), Behind>>>,
 }
 
 /// A step that goes on without its caller.
@@ -79,7 +80,12 @@ impl Connection {
 
     /// Takes over an open file.
     pub fn opened(&self, inode: u64, handle: Handle) -> OwnedFile {
-        OwnedFile { connection: self.clone(), inode: InodeId(inode), handle }
+        OwnedFile {
+            connection: self.clone(),
+            inode: InodeId(inode),
+            handle,
+            steps: AtomicU64::new(0),
+        }
     }
 
     /// Waits for the steps that are under way.
@@ -111,6 +117,8 @@ pub struct OwnedFile {
     pub connection: Connection,
     pub inode: InodeId,
     pub handle: Handle,
+    /// How many steps have begun.
+    steps: AtomicU64,
 }
 
 impl OwnedFile {
@@ -119,7 +127,7 @@ impl OwnedFile {
     }
 
     /// Starts a step that goes on when its caller gives up, or when the file is dropped. `changes`
-    /// tells whether it changes the content. The last step must have ended.
+    /// tells whether it changes the content.
     pub fn begin_step<W: Future<Output = Result<(), Errno>> + Send + 'static>(
         self: Arc<OwnedFile>,
         changes: bool,
@@ -127,15 +135,15 @@ impl OwnedFile {
     ) -> impl Future<Output = Result<(), Errno>> + use<W> {
         let (tell, told) = tokio::sync::oneshot::channel();
         let all = self.connection.behind.clone();
-        let handle = self.handle;
+        let key = (self.handle, self.steps.fetch_add(1, Relaxed));
         let ended = told.map(|told| told.unwrap_or(Err(Errno::EIO))).boxed().shared();
         let changes = changes.then_some(self.inode);
-        all.lock().insert(handle, Behind { ended: ended.clone(), changes });
+        all.lock().insert(key, Behind { ended: ended.clone(), changes });
         self.connection.client.runtime.clone().spawn_eager(async move {
             let done = work.await;
-            let _ = tell.send(done.map(|()| drop(self.connection.behind.lock().remove(&handle))));
+            let _ = tell.send(done.map(|()| drop(self.connection.behind.lock().remove(&key))));
         });
-        ended.inspect(move |_| drop(all.lock().remove(&handle)))
+        ended.inspect(move |_| drop(all.lock().remove(&key)))
     }
 
     /// Gives this file the bytes of a range of `source`, from the offset `to` on. The files share

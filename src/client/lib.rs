@@ -60,6 +60,7 @@ use mooseng_admission::{Admission, Keeper, Keeping, NotAdmitted, Process};
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::Uuid;
 use mooseng_core::limits::Limits;
+use mooseng_core::pb::Greeting;
 use mooseng_core::seam;
 use mooseng_core::seam::Mutex;
 use mooseng_wire::{Identity, Pool, Role};
@@ -141,13 +142,12 @@ impl Client {
     pub fn connect_after(
         mut config: ClientConfig,
         admission: Option<Admission>,
-        predecessor: Option<mooseng_core::pb::Greeting>,
+        predecessor: Option<Greeting>,
     ) -> seam::BoxFuture<'static, Result<Arc<Client>, ConnectError>> {
         Box::pin(async move {
             let (pool, keeper) = enter(&mut config, admission).await?;
-            let mooseng_core::pb::Greeting { nonce, root, crashes, .. } =
-                predecessor.unwrap_or_default();
-            let inherited = (nonce != 0).then_some(nonce);
+            let Greeting { root, crashes, .. } = predecessor.unwrap_or_default();
+            let inherited = predecessor.filter(|it| it.nonce != 0);
             let client = Client::connect_over(config, pool, keeper, inherited).await?;
             client.queries.views.follow_crashes(crashes);
             if inherited.is_some() && root != client.root().get() {
@@ -170,7 +170,7 @@ impl Client {
         config: ClientConfig,
         pool: Arc<Pool>,
         keeper: Option<Keeper>,
-        inherited: Option<u64>,
+        inherited: Option<Greeting>,
     ) -> Result<Arc<Client>, ConnectError> {
         let limits = config.limits.clone();
         let nonce_of: Arc<OnceLock<Weak<Session>>> = Arc::default();
@@ -202,7 +202,13 @@ impl Client {
         }
         let ready = client.classes.refresh(&client.queries).await;
         ready.map_err(|errno| {
-            ConnectError::Refused(format!("cannot read storage classes: {errno}"))
+            let reason = format!("cannot read storage classes: {errno}");
+            match errno {
+                Errno::EIO => {
+                    ConnectError::Unreachable { masters: config.masters.join(", "), reason }
+                }
+                _ => ConnectError::Refused(reason),
+            }
         })?;
         masters::nearest::locate(&client.masters).await;
         Ok(client)

@@ -6,7 +6,7 @@
 use crate::cache::Cache;
 use crate::cache::inode::Inode;
 use crate::chunks::fetch::Fetcher;
-use crate::masters::query::{Answer, Queries};
+use crate::masters::query::{Answer, Basis, Queries};
 use crate::session::Session;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
@@ -148,10 +148,21 @@ impl Loader {
         let query = Query::Extents(pb::ExtentsQuery { inode: inode.id.get(), from, to, limit });
         let answer = self.ask_within(query, age).await?;
         let Some(Found::Extents(found)) = answer.result.result else { return Err(Errno::EIO) };
+        self.record_extents(inode, (from, to), &found, answer.basis)
+    }
+
+    /// Caches the answer to a query for the extents of `[from, to)`.
+    pub fn record_extents(
+        &self,
+        inode: &Inode,
+        (from, to): (u64, u64),
+        found: &pb::ExtentsResult,
+        basis: Basis,
+    ) -> Result<pb::Attr, Errno> {
         let attr = found.attr.ok_or(Errno::EIO)?;
         self.fetcher.learn(&found.chunks);
         let mut state = inode.lock();
-        state.learn(&attr, self.cache.valid(answer.basis, inode.id));
+        state.learn(&attr, self.cache.valid(basis, inode.id));
         let file = state.file();
         let last = found.extents.last().map_or(from, |extent| extent.file_off + extent.len);
         let known_to = match (found.end, to) {

@@ -187,6 +187,8 @@ pub struct Limits {
     /// How long the trash keeps a removed name. With 0 it keeps none, and a new cluster begins
     /// without a trash.
     pub trash_time: Duration,
+    /// Longest time for which an administrator can lock a snapshot.
+    pub snapshot_lock_max: Duration,
     /// A chunk that wastes a tenth of its space is compacted when it has not changed for this long.
     pub compact_after: Duration,
     /// Age at which the small files and the ends of files in a class of k+m are coded. Mounts store
@@ -248,7 +250,8 @@ pub struct Limits {
     /// When the results of one call reach this many bytes, the leader answers no further queries of
     /// that call.
     pub query_reply_bytes: usize,
-    /// Inodes whose attributes a client keeps.
+    /// Inodes whose attributes a client keeps. If this is not set, the programs keep one for each 48 KiB
+    /// of their machine's or container's memory if that is more, and 4,194,304 at most.
     pub inodes_cached_max: usize,
     /// Most inodes that a client holds, so that it need not wait for the masters. With 0 it holds
     /// none, and waits for them at each change.
@@ -259,6 +262,9 @@ pub struct Limits {
     // Wire
     /// Requests under way on one connection.
     pub requests_in_flight_max: usize,
+    /// Threads that carry a process's connections, and most connections of one stream to one server,
+    /// up to 8. If this is not set, the programs take half as many as there are cores. With 0 a master uses only its main thread.
+    pub network_threads: usize,
     /// Connections that one server accepts.
     pub connections_max: usize,
     /// Most bytes of long requests that a server holds in memory. Further long requests wait in
@@ -288,6 +294,8 @@ pub struct Limits {
     /// administrator's, without proof that the caller can read its directory. A port forwarder then
     /// lends these rights to all its callers.
     pub trust_local_users: bool,
+    /// Whether the leader warns of each master's directory and each disk that is not encrypted.
+    pub require_encryption: bool,
     /// Whether log, snapshots and copies are compressed on their way to and from other regions.
     pub compression: bool,
 
@@ -388,6 +396,7 @@ impl Limits {
             repairs_at_once: 4,
             copy_seal: Duration::from_secs(30),
             trash_time: Duration::from_secs(24 * 3600),
+            snapshot_lock_max: Duration::from_secs(90 * 24 * 3600),
             compact_after: Duration::from_secs(30),
             code_after: Duration::from_secs(86_400),
             append_bytes_max: 4 << 20,
@@ -416,6 +425,7 @@ impl Limits {
             inodes_held_max: 100_000,
             share_blocks_max: 2 << 20,
             requests_in_flight_max: 1024,
+            network_threads: 2,
             connections_max: 4096,
             receive_bytes_max: 8 << 20,
             connect_deadline: Duration::from_millis(1000),
@@ -427,6 +437,7 @@ impl Limits {
             drain_max: Duration::from_millis(500),
             local_sockets: true,
             trust_local_users: false,
+            require_encryption: false,
             compression: true,
             ticket_period: Duration::from_secs(600),
             vouch_period: Duration::from_secs(5),

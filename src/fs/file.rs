@@ -2,14 +2,16 @@
 
 use super::{Caller, Metadata};
 use bytes::Bytes;
+use futures_util::future::OptionFuture;
 use mooseng_client::connection::{OwnedFile, PIECE_BYTES};
 use mooseng_client::{Manner, SetAttr};
 use mooseng_core::errno::{Errno, refuse_if};
 use mooseng_core::seam::{BoxFuture, Mutex};
-use mooseng_core::shrunk;
+use mooseng_core::{guard, shrunk};
 use std::io::{self, SeekFrom};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite, AsyncWriteExt, ReadBuf};
 
@@ -57,6 +59,8 @@ pub struct File {
     /// The outcome of the step under way, whose caller may have given up. The step has a task of
     /// its own, so that it holds nothing while no caller polls. The lock only makes the file `Sync`.
     step: Mutex<Option<BoxFuture<'static, Result<Done, Errno>>>>,
+    /// [`File::write_at`] was called since the last step, and may have been given up.
+    has_written_at: AtomicBool,
 }
 
 impl File {
@@ -68,6 +72,7 @@ impl File {
             appends,
             position: 0,
             step: Mutex::default(),
+            has_written_at: AtomicBool::new(false),
         }
     }
 
@@ -94,6 +99,18 @@ impl File {
 
     /// Ends the step under way; `None` if there is none.
     fn poll_step(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Option<Done>>> {
+        if guard!(CANCELLED_WRITE_AT_OVERTAKEN, std::mem::take(self.has_written_at.get_mut())) {
+            let open = self.open.clone();
+            let own = self.step.get_mut().take();
+            *self.step.get_mut() = Some(Box::pin(async move {
+                open.connection.changed(open.inode).await;
+                // Bytes that a cancelled read has found may be outdated by now.
+                match OptionFuture::from(own).await.transpose()? {
+                    Some(Done::Moved(position)) => Ok(Done::Moved(position)),
+                    _ => Ok(Done::Changed),
+                }
+            }));
+        }
         let Some(step) = self.step.get_mut() else { return Poll::Ready(Ok(None)) };
         let done = ready!(step.as_mut().poll(context));
         *self.step.get_mut() = None;
@@ -105,6 +122,77 @@ impl File {
 
     async fn settle(&mut self) -> io::Result<()> {
         std::future::poll_fn(|context| self.poll_step(context)).await.map(drop)
+    }
+
+    /// Fills the buffer with the bytes from `offset` on, as pread(2) does. Returns their number, which
+    /// is smaller only at the end of the file. The position stays, so tasks can share the file.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(files: mooseng::fs::Filesystem) -> std::io::Result<()> {
+    /// let file = files.open("/records").await?;
+    /// let mut first = [0; 512];
+    /// let mut tenth = [0; 512];
+    /// tokio::try_join!(file.read_at(&mut first, 0), file.read_at(&mut tenth, 9 * 512))?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        refuse_if(i64::try_from(offset).is_err(), Errno::EINVAL)?;
+        self.open.connection.changed(self.open.inode).await;
+        let mut filled = 0;
+        for part in buffer.chunks_mut(shrunk!(PIECE_BYTES, 4096)) {
+            let step =
+                self.caller.runs(read(self.open.clone(), offset + filled as u64, part.len()));
+            let mut rest = ReadBuf::new(part);
+            self.open.client().detached(step).await?.iter().for_each(|piece| rest.put_slice(piece));
+            filled += rest.filled().len();
+            if rest.remaining() > 0 {
+                break;
+            }
+        }
+        Ok(filled)
+    }
+
+    /// Writes all bytes from `offset` on, as pwrite(2) does: a file that appends puts them at its end.
+    /// The position stays, so tasks can share the file. After an error a part may be written.
+    ///
+    /// If the call is cancelled and its step then fails, only
+    /// [`Filesystem::sync_all`](super::Filesystem::sync_all) reports that.
+    pub async fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        refuse_if(!self.is_writable, Errno::EBADF)?;
+        refuse_if(i64::try_from(offset).is_err(), Errno::EINVAL)?;
+        self.open.connection.changed(self.open.inode).await;
+        self.has_written_at.store(true, Relaxed);
+        let mut at = offset;
+        for part in bytes.chunks(shrunk!(PIECE_BYTES, 4096)) {
+            if let Some(step) = self.write_or_step(part, at)? {
+                self.open.clone().begin_step(true, self.caller.runs(step)).await?;
+            }
+            at += part.len() as u64;
+        }
+        Ok(())
+    }
+
+    /// Writes if that needs no wait. Otherwise returns the step that does it.
+    fn write_or_step(
+        &self,
+        bytes: &[u8],
+        at: u64,
+    ) -> Result<Option<impl Future<Output = Result<(), Errno>> + use<>>, Errno> {
+        let manner = Manner { appends: self.appends, synchronous: false };
+        let open = self.open.clone();
+        if self.caller.uid != 0 && !bytes.is_empty() {
+            open.client().kill_priv(open.handle);
+        }
+        if open.client().write_buffered(open.handle, at, bytes, manner).transpose()?.is_some() {
+            return Ok(None);
+        }
+        let bytes = Bytes::copy_from_slice(bytes);
+        Ok(Some(
+            async move { open.client().write_with(open.handle, at, bytes, manner).await.map(drop) },
+        ))
     }
 
     /// Its attributes, as from fstat(2).
@@ -137,12 +225,31 @@ impl File {
     /// Closes the file, and reports errors as close(2) does.
     pub async fn close(mut self) -> io::Result<()> {
         let flushed = self.flush().await;
+        self.is_writable = false;
         self.begin(|open| async move {
             open.client().release(open.handle).await;
             Ok(Done::Flushed)
         });
         flushed.and(self.settle().await)
     }
+}
+
+impl Drop for File {
+    /// Only a flush finds out whether a write-back has failed. Its step keeps the error.
+    fn drop(&mut self) {
+        if guard!(DROPPED_FILE_HIDES_LOSS, self.is_writable) {
+            self.begin_writing(Done::Flushed, |open| async move {
+                open.connection.changed(open.inode).await;
+                open.client().flush(open.handle).await
+            });
+        }
+    }
+}
+
+async fn read(open: Arc<OwnedFile>, at: u64, len: usize) -> Result<Vec<Bytes>, Errno> {
+    // The attributes tell the client whether another one has changed the file.
+    open.client().getattr(open.inode).await?;
+    open.client().read(open.handle, at, len).await
 }
 
 impl AsyncRead for File {
@@ -163,11 +270,7 @@ impl AsyncRead for File {
             }
             let at = self.position;
             let len = buffer.remaining().min(shrunk!(PIECE_BYTES, 4096));
-            self.begin(|open| async move {
-                // The attributes tell the client whether another one has changed the file.
-                open.client().getattr(open.inode).await?;
-                open.client().read(open.handle, at, len).await.map(Done::Read)
-            });
+            self.begin(|open| async move { read(open, at, len).await.map(Done::Read) });
         }
         Poll::Ready(Ok(()))
     }
@@ -180,22 +283,14 @@ impl AsyncWrite for File {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let bytes = &bytes[..bytes.len().min(shrunk!(PIECE_BYTES, 4096))];
-        let manner = Manner { appends: self.appends, synchronous: false };
         refuse_if(!self.is_writable, Errno::EBADF)?;
         ready!(self.poll_step(context))?;
-        let open = self.open.clone();
         let mut at = self.position;
-        if manner.appends {
-            at = open.client().known_attr(open.inode).map_or(at, |attr| attr.size);
+        if self.appends {
+            at = self.open.client().known_attr(self.open.inode).map_or(at, |attr| attr.size);
         }
-        if self.caller.uid != 0 && !bytes.is_empty() {
-            open.client().kill_priv(open.handle);
-        }
-        if open.client().write_buffered(open.handle, at, bytes, manner).transpose()?.is_none() {
-            let bytes = Bytes::copy_from_slice(bytes);
-            self.begin_writing(Done::Changed, |open| async move {
-                open.client().write_with(open.handle, at, bytes, manner).await.map(drop)
-            });
+        if let Some(step) = self.write_or_step(bytes, at)? {
+            self.begin_writing(Done::Changed, |_| step);
         }
         self.position = at + bytes.len() as u64;
         Poll::Ready(Ok(bytes.len()))

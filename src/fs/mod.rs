@@ -11,6 +11,7 @@
 
 mod attributes;
 mod caller;
+mod connecting;
 mod file;
 mod metadata;
 mod names;
@@ -18,6 +19,7 @@ mod opening;
 mod paths;
 
 pub use caller::Caller;
+pub use connecting::ConnectOptions;
 pub use file::File;
 pub use metadata::{DirEntry, FileType, Metadata, ReadDir};
 pub use opening::OpenOptions;
@@ -55,33 +57,6 @@ pub struct Filesystem {
 }
 
 impl Filesystem {
-    /// Connects with a file that `mooseng export create` has written, as the user of this process.
-    /// Background tasks run on the calling tokio runtime.
-    ///
-    /// Fails with `NotFound` or `InvalidData` for the file, with `TimedOut` if no master answers
-    /// within 30 s, and with `PermissionDenied` if the masters refuse the credential.
-    ///
-    /// # Examples
-    ///
-    /// ```no_run
-    /// # async fn example() -> std::io::Result<()> {
-    /// use mooseng::fs::Filesystem;
-    ///
-    /// let files = Filesystem::connect("data.credential").await?;
-    /// println!("{}", files.read_to_string("/notes/today").await?);
-    /// files.close().await
-    /// # }
-    /// ```
-    #[cfg(not(feature = "sim"))]
-    pub async fn connect(credential: impl AsRef<std::path::Path>) -> io::Result<Filesystem> {
-        let client = mooseng_client::connection::connect(
-            credential.as_ref(),
-            mooseng_core::limits::Limits::production(),
-        )
-        .await?;
-        Ok(Filesystem::over(client, Caller::current()?))
-    }
-
     /// Uses a client that is connected already. It ends with the last clone and the last file.
     pub fn over(client: Arc<Client>, caller: Caller) -> Filesystem {
         let connection = Connection::new(client);
@@ -97,7 +72,7 @@ impl Filesystem {
     }
 
     /// Returns when all earlier changes of all clones are durable. Fails once for each loss of
-    /// changes whose calls had succeeded.
+    /// changes whose calls had succeeded. A [`File`] that is still open reports its own losses.
     ///
     /// # Examples
     ///
@@ -120,7 +95,7 @@ impl Filesystem {
 
     /// [`Filesystem::sync_all`], and then ends the session of all clones. A program that exits
     /// without it may lose its latest changes, and others wait up to 10 s for the files that it has
-    /// made.
+    /// made; see [`ConnectOptions::leases`].
     pub async fn close(self) -> io::Result<()> {
         self.connection.settled().await;
         let client = self.connection.client.clone();

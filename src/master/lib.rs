@@ -141,6 +141,7 @@ pub(crate) struct Shared {
     pub(crate) limits: Arc<Limits>,
     pub(crate) cluster: Uuid,
     region: String,
+    encryption: pb::Encryption,
     steady: survey::Steady,
     places: Mutex<moves::Places>,
     superblock: Arc<Superblock>,
@@ -288,6 +289,7 @@ impl Shared {
             limits,
             cluster,
             region: pb::region_of(&config.labels).to_owned(),
+            encryption: disk.device().encryption,
             steady: survey::Steady::default(),
             places: Mutex::default(),
             superblock,
@@ -369,12 +371,13 @@ impl Master {
         moves::refuse_copy(&config, &disk, &member, &pool).await?;
         // The port is bound first, because the other masters are told the bound address. Calls that
         // arrive before Raft has started are refused as NotLeader.
-        let router = Arc::new(rpc::Router::new(trust.clone(), pool.region()));
         let known = superblock::on_the_wire(&member);
         let listen = address::to_bind(&config.listen, trust);
-        let server = Server::start(&listen, known, config.limits.clone(), router.clone())
-            .await
-            .map_err(|error| StartError::Listen { address: listen.clone(), error })?;
+        let failed = |error| StartError::Listen { address: listen.clone(), error };
+        let router = rpc::Router::new(trust.clone(), pool.region(), config.limits.network_threads);
+        let router = Arc::new(router.map_err(failed)?);
+        let server = Server::start(&listen, known, config.limits.clone(), router.clone());
+        let server = server.await.map_err(failed)?;
         let advertise = config.advertise.as_deref().unwrap_or_default();
         let mut own = address::Own::new(advertise, server.local_addr());
         let addresses = take_address(&config, &disk, &mut member, &pool, &mut own).await?;

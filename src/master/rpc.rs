@@ -10,9 +10,12 @@ use crate::mounts::{open_chunk, queries, recall, sessions, settle, watch};
 use crate::node::{moves, succession};
 use mooseng_core::errno::Errno;
 use mooseng_core::pb;
+use mooseng_core::seam::{Spawner, Threads};
 use mooseng_core::trust::Trust;
+use mooseng_wire::is_of_mount;
 use mooseng_wire::{Call, Handler, Incoming, Outgoing, Peer, Refusal, RefusalCode, calls};
 use std::future::Future;
+use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 
@@ -21,11 +24,17 @@ pub(super) struct Router {
     trust: Arc<Trust>,
     region: String,
     shared: OnceLock<Arc<Shared>>,
+    /// The thread that runs Raft, and all handlers but that of queries.
+    main: Spawner,
+    /// The threads of the connections of mounts.
+    network: Option<Threads>,
 }
 
 impl Router {
-    pub(super) fn new(trust: Arc<Trust>, region: &str) -> Router {
-        Router { trust, region: region.to_owned(), shared: OnceLock::new() }
+    pub(super) fn new(trust: Arc<Trust>, region: &str, threads: usize) -> io::Result<Router> {
+        let network = (threads > 0).then(|| Threads::start("network", threads)).transpose()?;
+        let main = Spawner::current();
+        Ok(Router { trust, region: region.to_owned(), shared: OnceLock::new(), main, network })
     }
 
     /// Begins to answer calls.
@@ -41,6 +50,10 @@ impl Handler for Router {
 
     fn trust(&self) -> Arc<Trust> {
         self.trust.clone()
+    }
+
+    fn threads_of_mounts(&self) -> Option<&Spawner> {
+        self.network.as_ref().map(|threads| &threads.spawner)
     }
 
     fn arriving(&self, peer: &Peer) {
@@ -66,7 +79,14 @@ impl Handler for Router {
                 // masters meanwhile.
                 return Err(Refusal::new(RefusalCode::NotLeader, ""));
             };
-            route(shared, peer, request).await
+            let is_on_main = self.network.is_none() || !is_of_mount(peer.proof.as_ref());
+            let stays = is_on_main || request.method == calls::Query::METHOD;
+            let answer = Box::pin(route(shared, peer, request));
+            if stays {
+                return answer.await;
+            }
+            let ended = || Err(Refusal::new(RefusalCode::Internal, "the handler has ended"));
+            self.main.run(answer).await.unwrap_or_else(ended)
         })
     }
 }

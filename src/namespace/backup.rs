@@ -1,10 +1,11 @@
 //! A backup: all rows of the tables at one moment, in one file. It has no bytes of chunks, but it
-//! has the cluster's keys.
+//! has the cluster's keys. With a user's key the file is encrypted.
 
 use mooseng_core::codec::{self, CodecError, HEADER_BYTES, kind};
 use mooseng_core::ids::Uuid;
 use mooseng_core::pb::{self, BackupHead, BackupPiece};
 use mooseng_core::seam::{self, Disk, DiskFile, OpenMode};
+use mooseng_core::trust::sealing::{Cipher, Key, Unsealed};
 use mooseng_tables::{Db, TableError, row_hash, rows_of};
 use prost::Message;
 use std::io;
@@ -19,6 +20,8 @@ const RECORD_BYTES_MAX: usize = 4 * PIECE_BYTES;
 /// How the names of backups in a directory end, and those of unfinished ones.
 const SUFFIX: &str = ".backup";
 const PART: &str = ".part";
+/// Stands for the file's name in its cipher, because users rename backups.
+const SEALED_AS: &str = "backup";
 
 /// Why a backup cannot be written or used. The text follows the file's name, and has the remedy.
 #[derive(Debug, thiserror::Error)]
@@ -32,6 +35,12 @@ pub enum BackupError {
     /// Another file has the name that the backup should get.
     #[error("this file is no backup of this cluster, and is not replaced: choose another name")]
     Taken,
+    /// The file is encrypted, and no key was given.
+    #[error("the backup is encrypted: name the file with its key by --key")]
+    Encrypted,
+    /// The key does not open the file.
+    #[error("the backup {0}: use another key or another backup")]
+    Unsealed(#[from] Unsealed),
     /// The file ends before its last piece.
     #[error("the backup is cut short: copy it again, or use another one")]
     Short,
@@ -101,10 +110,11 @@ pub fn prune(head: &BackupHead, disk: &dyn Disk, last: usize) -> Result<(), Back
 /// that of `ask`. Blocks while it writes.
 pub async fn write<E, F: Future<Output = Result<BackupPiece, E>>>(
     (disk, name): (Arc<dyn Disk>, &str),
+    key: Option<&Key>,
     mut piece: BackupPiece,
     ask: impl Fn(pb::BackupRequest) -> F,
 ) -> Result<Result<u64, BackupError>, E> {
-    let mut writer = match Writer::create(disk, name, &piece) {
+    let mut writer = match Writer::create((disk, name), key, &piece) {
         Ok(writer) => writer,
         Err(error) => return Ok(Err(error)),
     };
@@ -126,29 +136,50 @@ struct Writer {
     length: u64,
     /// The state hash of the rows that are still to come.
     lacks: u64,
+    /// The header for the first record, and the cipher.
+    sealing: Option<(Vec<u8>, Cipher)>,
 }
 
 impl Writer {
     /// Begins the file `name`, which only its owner may read.
-    fn create(disk: Arc<dyn Disk>, name: &str, first: &BackupPiece) -> Result<Writer, BackupError> {
+    fn create(
+        (disk, name): (Arc<dyn Disk>, &str),
+        key: Option<&Key>,
+        first: &BackupPiece,
+    ) -> Result<Writer, BackupError> {
         let is_own =
             |old: Backup| first.head.as_ref().is_some_and(|it| it.cluster == old.head.cluster);
         if disk.exists(name)?
-            && !disk.open(name, OpenMode::Read).is_ok_and(|old| Backup::open(old).is_ok_and(is_own))
+            && !disk
+                .open(name, OpenMode::Read)
+                .is_ok_and(|old| Backup::open(old, key).is_ok_and(is_own))
         {
             return Err(BackupError::Taken);
         }
         let temporary = format!("{name}.{:x}{PART}", seam::rng::random_u64());
         let file = disk.open(&temporary, OpenMode::CreateNew)?;
-        Ok(Writer { disk, temporary, file, length: 0, lacks: 0 })
+        Ok(Writer {
+            disk,
+            temporary,
+            file,
+            length: 0,
+            lacks: 0,
+            sealing: key.map(|it| it.begin(SEALED_AS)),
+        })
     }
 
     /// Appends the next piece. Blocks.
     fn add(&mut self, piece: &BackupPiece) -> Result<(), BackupError> {
         self.lacks = piece.head.as_ref().map_or(self.lacks, |head| head.state_hash);
         self.lacks = self.lacks.wrapping_sub(hash_of(piece)?);
+        let mut body = piece.encode_to_vec();
+        if let Some((header, cipher)) = &mut self.sealing {
+            let sealing = std::mem::take(header).into();
+            let sealed = cipher.seal(self.length, body).into();
+            body = BackupPiece { sealing, sealed, ..Default::default() }.encode_to_vec();
+        }
         let mut record = Vec::new();
-        codec::encode_record(kind::BACKUP_PIECE, &piece.encode_to_vec(), &mut record);
+        codec::encode_record(kind::BACKUP_PIECE, &body, &mut record);
         self.file.write_at(self.length, &record)?;
         // One large sync at the end would hold up the log of a master on the same disk.
         self.file.writeback_hint(self.length, record.len() as u64);
@@ -178,6 +209,7 @@ impl Drop for Writer {
 /// An open backup, of which the first piece is verified.
 pub struct Backup {
     file: Arc<dyn DiskFile>,
+    cipher: Option<Cipher>,
     /// What the backup says about itself.
     pub head: BackupHead,
     /// Its cluster.
@@ -185,11 +217,22 @@ pub struct Backup {
 }
 
 impl Backup {
-    /// Reads the head of the file.
-    pub fn open(file: Arc<dyn DiskFile>) -> Result<Backup, BackupError> {
-        let head = piece_at(&*file, 0)?.0.head.ok_or(BackupError::Foreign)?;
+    /// Reads the head of the file. Only an encrypted file needs the key.
+    pub fn open(file: Arc<dyn DiskFile>, key: Option<&Key>) -> Result<Backup, BackupError> {
+        let (first, _) = piece_at(&*file, 0)?;
+        let cipher = match key {
+            _ if first.sealing.is_empty() => None,
+            Some(key) => Some(key.open(SEALED_AS, &first.sealing)?),
+            None => return Err(BackupError::Encrypted),
+        };
+        let head = opened(first, cipher.as_ref(), 0)?.head.ok_or(BackupError::Foreign)?;
         let cluster = Uuid::from_bytes(&head.cluster).ok_or(BackupError::Foreign)?;
-        Ok(Backup { file, head, cluster })
+        Ok(Backup { file, cipher, head, cluster })
+    }
+
+    /// Whether the file is encrypted.
+    pub fn is_encrypted(&self) -> bool {
+        self.cipher.is_some()
     }
 
     /// Calls `see` with each piece. Afterwards fails unless they were all, and whole.
@@ -206,6 +249,7 @@ impl Backup {
         let mut goes_on = true;
         while goes_on {
             let (piece, length) = piece_at(&*self.file, at)?;
+            let piece = opened(piece, self.cipher.as_ref(), at)?;
             see(&piece)?;
             (at, hash) = (at + length, hash.wrapping_add(hash_of(&piece)?));
             goes_on = !piece.last_key.is_empty();
@@ -234,6 +278,16 @@ impl Backup {
         drop(db.finish_install(install.write(meta)?.publish()?));
         Ok(())
     }
+}
+
+/// Decrypts the piece whose record begins at this offset, if the file has a cipher.
+fn opened(
+    piece: BackupPiece,
+    cipher: Option<&Cipher>,
+    at: u64,
+) -> Result<BackupPiece, BackupError> {
+    let Some(cipher) = cipher else { return Ok(piece) };
+    BackupPiece::decode(&cipher.open(at, piece.sealed.into())?[..]).map_err(damaged)
 }
 
 /// The piece at this offset, and the length of its record.

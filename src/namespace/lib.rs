@@ -55,8 +55,8 @@ pub use check::{VIOLATIONS_MAX, Violation, check, violations};
 pub use chunks::loans::{lent_to, loans_of};
 pub use chunks::totals::chunk_totals;
 pub use history::{
-    MARKS, SNAPSHOTS_MAX, due_ahead, history_of, is_in_snapshot, marked_ns, query_past,
-    snapshot_sizes, snapshots_of,
+    MARKS, SNAPSHOTS_MAX, due_ahead, hidden_snapshots, history_of, is_in_snapshot, is_replaced,
+    locked_within, marked_ns, query_past, snapshot_sizes, snapshots_of,
 };
 pub use holes::{dead_ranges, hole_unit, next_holes};
 pub use leases::holder;

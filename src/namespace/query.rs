@@ -174,6 +174,7 @@ fn answer(
         }
         // Only the master knows the caller's export.
         Query::AccessKey(_) => return Err(Errno::ENOENT.into()),
+        Query::Changes(q) => Answer::Changes(Box::new(super::history::changes(read, q)?)),
     })
 }
 

@@ -287,6 +287,8 @@ pub(super) fn vet_query(
     let Some(user) = grant.caller(by_root) else { return Ok(()) };
     Ok(match query {
         Query::Lookup(_) => user.may(&attr, SEARCH),
+        // The answer has names and bytes of all users.
+        Query::Changes(_) => Err(Errno::EPERM),
         Query::Readdir(_) => user.may_use(&attr, READ),
         Query::Getxattr(query) if is_acl(&query.name) => Ok(()),
         Query::Getxattr(query) if !query.name.starts_with(b"security.") => user.may(&attr, READ),

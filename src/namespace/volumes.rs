@@ -62,7 +62,7 @@ impl State<'_> {
     }
 
     /// Records how far the leader's work on a volume has come (invariants Y4 and Y6). ESTALE if the
-    /// volume is gone, EBUSY if an export has overtaken its removal.
+    /// volume is gone, EBUSY if an export has overtaken its removal, EPERM if a lock has.
     pub fn set_stage(&mut self, cmd: &pb::StageCmd) -> Outcome<()> {
         use VolumeStage::*;
         let id = InodeId(cmd.volume);
@@ -71,6 +71,8 @@ impl State<'_> {
             (Filling, Filling) => {}
             (Filling, Ready) => self.end_stage(id)?,
             (_, Removing) => {
+                let locked = crate::locked_within(self.db, cmd.volume, self.counters.steady_ns())?;
+                refuse_if(row.stage() != Removing && locked.is_some(), Errno::EPERM)?;
                 for export in self.db.range::<Exports>(&Vec::new(), None) {
                     let is_writer =
                         export?.1.grant.is_some_and(|it| it.volume == cmd.volume && !it.read_only);

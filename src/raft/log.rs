@@ -36,6 +36,9 @@ const INLINE_FOR: Duration = Duration::from_millis(20);
 #[derive(Clone)]
 pub struct Log {
     state: Arc<Mutex<State>>,
+    /// When the last query arrived. Network threads set it, and they must not wait for `state`,
+    /// which is locked during an inline sync.
+    queried: Arc<Mutex<Option<Mono>>>,
     /// Held while another thread syncs. Of two syncs at once only one would get an error of the
     /// disk.
     sync_turn: Arc<tokio::sync::Mutex<()>>,
@@ -59,8 +62,6 @@ struct State {
     recent_bytes_max: usize,
     /// Number of entries appended since the start.
     entries: u64,
-    /// When the last query arrived.
-    queried: Option<Mono>,
     inline_until: Mono,
 }
 
@@ -80,17 +81,17 @@ impl Log {
             recent_bytes: 0,
             recent_bytes_max: limits.log_cache_bytes,
             entries: 0,
-            queried: None,
             inline_until: Mono::default(),
         };
         let state = Arc::new(Mutex::new(state));
         let patience = limits.heartbeat;
-        Log { state, sync_turn: Arc::default(), patience, checkpointed, steps_down: false }
+        let (queried, sync_turn) = (Arc::default(), Arc::default());
+        Log { state, queried, sync_turn, patience, checkpointed, steps_down: false }
     }
 
     /// Notes that a query has arrived, so that the next ones need not wait for syncs.
     pub fn queried(&self) {
-        self.state().queried = Some(seam::now());
+        *self.queried.lock() = Some(seam::now());
     }
 
     /// [`Wal::announce_install`].
@@ -102,7 +103,8 @@ impl Log {
     /// Makes the appended entries durable.
     async fn sync(&self) -> Result<(), WalError> {
         let began = seam::now();
-        if self.state().syncs_inline(began) {
+        let queried = *self.queried.lock();
+        if self.state().syncs_inline(began, queried) {
             return self.state().wal.sync();
         }
         let _turn = self.sync_turn.lock().await;
@@ -111,7 +113,7 @@ impl Log {
         let synced = seam::blocking_briefly(self.patience, move || file.sync_data()).await;
         let mut state = self.state();
         let now = seam::now();
-        if state.queried < Some(began) && now.since(began) < SHORT_SYNC {
+        if *self.queried.lock() < Some(began) && now.since(began) < SHORT_SYNC {
             state.inline_until = now + INLINE_FOR;
         }
         state.wal.end_sync(synced)
@@ -161,8 +163,8 @@ fn memory(entry: &Entry, encoded: usize) -> usize {
 }
 
 impl State {
-    fn syncs_inline(&self, now: Mono) -> bool {
-        now < self.inline_until || self.queried.is_none_or(|at| now.since(at) > QUERIED_WITHIN)
+    fn syncs_inline(&self, now: Mono, queried: Option<Mono>) -> bool {
+        now < self.inline_until || queried.is_none_or(|at| now.since(at) > QUERIED_WITHIN)
     }
 
     fn append(&mut self, entries: Vec<Entry>) -> Result<(), WalError> {

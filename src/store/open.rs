@@ -94,7 +94,13 @@ impl Store {
     fn examine_all(&self) -> Result<(), DiskError> {
         let disk = self.disk();
         self.claimed.pulse().beat();
-        self.or_fence(CHUNKS, disk.create_dir(CHUNKS))?;
+        match disk.create_dir(CHUNKS) {
+            // A full disk has not failed. It is refused as one without room for its superblock is.
+            Err(error) if seam::is_full(&error) => {
+                return Err(DiskError::new(&**disk, CHUNKS, &error.to_string(), "free some space"));
+            }
+            made => self.or_fence(CHUNKS, made)?,
+        }
         self.or_fence("", disk.sync_dir(""))?;
         let dirs = self.or_fence(CHUNKS, disk.list(CHUNKS))?;
         let examine = |dir: String| self.examine_dir(&dir);

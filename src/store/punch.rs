@@ -73,6 +73,7 @@ impl Store {
         let crcs: Vec<u32> =
             blocks.map(|block| hole_crc(id.chunk, id.crc_shard(), block as u32)).collect();
         let entries = format::encode_crcs(&crcs);
-        file.write_at(id.crc_at(hole.start), &entries).map_err(|e| self.fence("holes", &e))
+        // A compressed disk needs room even to overwrite. The leader then repeats the command.
+        file.write_at(id.crc_at(hole.start), &entries).map_err(|e| self.fail("holes", e))
     }
 }

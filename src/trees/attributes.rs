@@ -80,12 +80,16 @@ fn chown(target: &Path, found: &Stat) -> io::Result<(bool, bool)> {
     Ok((is.uid == found.uid || gives(Some(found.uid), None)?, has_group))
 }
 
-/// Gives `target` the owner, extended attributes, mode and times of the source. A new owner clears
-/// setuid and capabilities, so it comes first. As with `cp -a`, a user who may not give files away
-/// owns the copies.
+/// Gives `target` the owner, extended attributes, mode and times of the source.
 pub(super) fn copy((source, found): Found, target: &Path) -> io::Result<()> {
-    let mut wanted = xattrs(source)?;
+    give_attributes((found, xattrs(source)?), target).map(drop)
+}
+
+/// Gives `target` this owner, mode and times, and these extended attributes. As with `cp -a`, a user who
+/// may not give files away owns the copies. Returns whether the caller was allowed to give all.
+pub fn give_attributes((found, mut wanted): (&Stat, Xattrs), target: &Path) -> io::Result<bool> {
     let mut mode = found.mode & 0o7777;
+    // A new owner clears setuid and capabilities, so it comes first.
     let (has_owner, has_group) = chown(target, found)?;
     if !(has_owner && has_group) {
         // The setgid bit of a directory only hands its group down.
@@ -98,16 +102,17 @@ pub(super) fn copy((source, found): Found, target: &Path) -> io::Result<()> {
             wanted.extend(narrowed.map(|acl| (name.to_vec(), acl.value().to_vec())));
         }
     }
-    set_xattrs(target, &wanted)?;
+    let has_xattrs = set_xattrs(target, &wanted)?;
     if !found.is_symlink() {
         system().chmod(target, mode)?;
     }
-    system().set_times(target, found)
+    system().set_times(target, found)?;
+    Ok(has_owner && has_group && has_xattrs)
 }
 
 /// Skips the attributes that the caller may not set, but no ACL: without it the mode would give its
-/// mask to the group.
-fn set_xattrs(target: &Path, wanted: &Xattrs) -> io::Result<()> {
+/// mask to the group. Returns whether it has set all.
+fn set_xattrs(target: &Path, wanted: &Xattrs) -> io::Result<bool> {
     if wanted.keys().any(|name| name.starts_with(b"user.")) {
         open_to_owner((target, &system().stat(target)?), 0o600)?;
     }
@@ -117,14 +122,17 @@ fn set_xattrs(target: &Path, wanted: &Xattrs) -> io::Result<()> {
         wanted.keys().chain(present.keys().filter(|name| !wanted.contains_key(*name))).collect();
     // An ACL may take from the owner the permission that the others need.
     names.sort_by_key(|name| acl::is_acl(name));
+    let mut has_all = true;
     for name in names {
         let value = wanted.get(name);
         if value != present.get(name)
             && let Err(error) = system().set_xattr(target, name, value.map(Vec::as_slice))
-            && (acl::is_acl(name) || !REFUSALS.map(Some).contains(&error.raw_os_error()))
         {
-            return Err(error);
+            if acl::is_acl(name) || !REFUSALS.map(Some).contains(&error.raw_os_error()) {
+                return Err(error);
+            }
+            has_all &= value.is_none();
         }
     }
-    Ok(())
+    Ok(has_all)
 }

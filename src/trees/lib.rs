@@ -11,6 +11,7 @@
 mooseng_core::assert_same_world!();
 
 mod attributes;
+mod changed;
 pub mod clone;
 mod compare;
 mod copy;
@@ -24,7 +25,7 @@ mod tests;
 pub mod trash;
 pub mod walk;
 
-pub use attributes::{Xattrs, xattrs};
+pub use attributes::{Xattrs, give_attributes, xattrs};
 pub use paths::{is_on_mount, present, sync};
 pub use place::{hold, reach};
 

@@ -1,5 +1,6 @@
 //! Compares a path with its snapshots, and gives it its past back.
 
+use super::changed::Changed;
 use super::compare::is_equal;
 use super::copy::{self, Existing, Job};
 use super::paths::{self, dirs_on_mount, look, past_of, present, short};
@@ -7,8 +8,8 @@ use super::place::Place;
 use super::{Report, What, files, journals};
 use mooseng_core::guard;
 use mooseng_core::posix::{SNAPSHOT_BEFORE, SNAPSHOTS_DIR, trash};
-use mooseng_core::seam::paths::{Entered, Stat, system};
-use std::collections::BTreeSet;
+use mooseng_core::seam::paths::{Entered, Stat, Target, system};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -160,16 +161,17 @@ pub enum Change {
 
 /// Reports each name from `path` on that differs between a snapshot and a later one, or the
 /// present. A directory that was added or removed stands for all below it. Returns a failure for
-/// each name that cannot be compared.
+/// each name that cannot be compared. Unless it `asks_masters` what has changed, it compares all names.
 pub fn diff(
     path: &Path,
-    from: Wanted,
-    to: Option<Wanted>,
+    (from, to): (Wanted, Option<Wanted>),
+    asks_masters: bool,
     mut report: impl FnMut(Change, &Path),
 ) -> io::Result<Vec<io::Error>> {
     let now = system().real(path);
     let then = |word| then(&now, &snapshot_at(&now, word)?);
     let tops = [then(from)?, to.map_or(Ok(Entered::plain(now.clone())), then)?];
+    let changed = asks_masters.then(|| Changed::between(&tops[0], &tops[1])).flatten();
     let mut left = vec![(path.to_owned(), tops, [true; 2])];
     let mut failures = Vec::new();
     while let Some((shown, both, listed)) = left.pop() {
@@ -184,9 +186,14 @@ pub fn diff(
             Ok(None) => {}
             Ok(Some(names)) => {
                 let both = both.map(Entered::descend);
-                left.extend((&names[0] | &names[1]).into_iter().rev().map(|name| {
+                let mut all = BTreeSet::from_iter(names.iter().flat_map(BTreeMap::keys));
+                all.retain(|name| match (&changed, names[0].get(*name), names[1].get(*name)) {
+                    (Some(changed), Some(was), Some(is)) => !changed.spares(was, is),
+                    _ => true,
+                });
+                left.extend(all.into_iter().rev().map(|name| {
                     let inside = both.each_ref().map(|dir| dir.below(name.as_ref()));
-                    (shown.join(&name), inside, names.each_ref().map(|all| all.contains(&name)))
+                    (shown.join(name), inside, names.each_ref().map(|all| all.contains_key(name)))
                 }));
             }
             Err(error) => failures
@@ -202,7 +209,7 @@ fn compare(
     [old, new]: &[Entered; 2],
     found: &dyn Fn(usize) -> io::Result<Option<Stat>>,
     changed: impl FnOnce(Change),
-) -> io::Result<Option<[BTreeSet<OsString>; 2]>> {
+) -> io::Result<Option<[BTreeMap<OsString, Target>; 2]>> {
     match (found(0)?, found(1)?) {
         (Some(was), Some(is)) if was.dev == is.dev => {
             let old = short(old)?;
@@ -211,7 +218,8 @@ fn compare(
                 changed(Change::Changed);
             }
             if was.is_dir() && is.is_dir() {
-                return Ok(Some([paths::names(&old)?, paths::names(&new)?]));
+                let names = |dir: &Path| system().list(&short(dir)?).map(BTreeMap::from_iter);
+                return Ok(Some([names(&old)?, names(&new)?]));
             }
         }
         (Some(_), None) => changed(Change::Removed),

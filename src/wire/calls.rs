@@ -15,6 +15,11 @@ pub trait Call: Send + std::marker::Sync + 'static {
     type Request: prost::Message + Default;
     /// Message type of the reply.
     type Reply: prost::Message + Default;
+
+    /// The length of the payload that a request asks for.
+    fn reply_bytes(_request: &Self::Request) -> usize {
+        0
+    }
 }
 
 /// What the constants of a [`Call`] say, for code that has only the call's number.
@@ -28,7 +33,7 @@ struct Row {
 
 macro_rules! calls {
     ($($(#[$doc:meta])* $method:literal $name:ident($request:ident) -> $reply:ident
-        $(, bulk: $bulk:literal)? $(, own_crcs: $own:literal)?;)*) => {
+        $(, bulk: $bulk:literal)? $(, own_crcs: $own:literal)? $(, asks_for: $len:ident)?;)*) => {
         $($(#[$doc])*
         pub struct $name;
 
@@ -38,6 +43,10 @@ macro_rules! calls {
             const BULK: bool = false $(|| $bulk)?;
             type Request = pb::$request;
             type Reply = pb::$reply;
+
+            $(fn reply_bytes(request: &Self::Request) -> usize {
+                request.$len as usize
+            })?
         })*
 
         const ROWS: &[Row] = &[$(Row {
@@ -110,7 +119,7 @@ calls! {
     /// Client to chunkserver: make appended bytes durable.
     81 Sync(SyncRequest) -> SyncReply;
     /// Client or chunkserver to chunkserver: read bytes (in the reply's payload).
-    82 Read(ReadRequest) -> ReadReply, bulk: true, own_crcs: true;
+    82 Read(ReadRequest) -> ReadReply, bulk: true, own_crcs: true, asks_for: len;
     /// Leader to chunkserver: cut a replica at its final length.
     83 Seal(SealRequest) -> SealReply;
     /// Leader to chunkserver: delete a replica by its id.

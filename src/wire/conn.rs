@@ -17,7 +17,7 @@ use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
@@ -80,8 +80,8 @@ pub struct Conn {
     /// When bytes last arrived from the peer, or the peer made room in a full socket; nanoseconds
     /// of `Mono`.
     alive_at: AtomicU64,
-    /// The connection ends as soon as no call is under way.
-    retired: AtomicBool,
+    /// From this time on the connection ends as soon as no call is under way.
+    retires_at: Mutex<Mono>,
 }
 
 /// A call that waits for its reply. Dropping it cancels the call at the peer.
@@ -116,7 +116,7 @@ impl Conn {
             permits: Semaphore::new(limits.requests_in_flight_max),
             task: AtomicWaker::new(),
             alive_at: AtomicU64::new(seam::now().0),
-            retired: AtomicBool::new(false),
+            retires_at: Mutex::new(Mono(u64::MAX)),
         });
         let task = Task {
             conn: conn.clone(),
@@ -144,8 +144,19 @@ impl Conn {
 
     /// Ends the connection when the calls on it have ended. The pool makes no new calls on it.
     pub fn retire(&self) {
-        self.retired.store(true, Ordering::Release);
+        *self.retires_at.lock() = Mono(0);
         self.task.wake();
+    }
+
+    /// Retires the connection after this time. Returns false if it is retired already.
+    pub fn keep_for(&self, time: Duration) -> bool {
+        let mut retires_at = self.retires_at.lock();
+        let now = seam::now();
+        let lives = now < *retires_at;
+        if lives {
+            *retires_at = now + time;
+        }
+        lives
     }
 
     /// Waits until fewer than `requests_in_flight_max` calls are under way on this connection.
@@ -268,7 +279,7 @@ impl Conn {
                     return Poll::Ready(Ok(()));
                 }
             }
-            match batch.poll_write(&mut io, cx) {
+            match batch.poll_write(&mut io, cx, usize::MAX) {
                 Poll::Ready(Ok(())) => {}
                 Poll::Ready(Err(error)) => {
                     self.out.lock().queue.prepend(batch);
@@ -519,7 +530,11 @@ impl Task {
     fn read(&mut self, cx: &mut Context<'_>) -> Result<(), String> {
         let mut arrived = 0;
         while !self.ended {
-            let read = pin!(self.io.read_buf(&mut self.decoder.target())).poll(cx);
+            let read = if arrived < super::TURN_BYTES {
+                pin!(self.io.read_buf(&mut self.decoder.target())).poll(cx)
+            } else {
+                super::give_way(cx)
+            };
             let ended = match read {
                 Poll::Pending => {
                     if arrived >= MOVING_BYTES || arrived > 0 && self.decoder.mid_frame() {
@@ -598,7 +613,7 @@ impl Task {
     /// retired and no call is under way.
     fn tick(&mut self) -> Result<(), String> {
         let busy = !self.conn.calls.lock().waiting.is_empty();
-        if !busy && self.conn.retired.load(Ordering::Acquire) {
+        if !busy && seam::now() >= *self.conn.retires_at.lock() {
             return Err("retired".into());
         }
         let receiving_at = self.conn.calls.lock().receiving_at;

@@ -256,7 +256,7 @@ impl Greeter<'_> {
         }
         let mut out = OutQueue::default();
         out.push(OutFrame { id: 0, head: frame::encode(head, body), payload: Vec::new() });
-        poll_fn(|cx| out.poll_write(&mut self.link.stream, cx)).await?;
+        poll_fn(|cx| out.poll_write(&mut self.link.stream, cx, usize::MAX)).await?;
         Ok(())
     }
 

@@ -57,6 +57,7 @@ use mooseng_core::invariant;
 use mooseng_core::seam::Mono;
 use mooseng_core::trust::Proof;
 use prost::Message;
+use std::task::{Context, Poll};
 
 /// The kind of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -111,6 +112,22 @@ impl Peer {
     pub fn key(&self) -> Bytes {
         self.proof.as_ref().map(|proof| proof.key.clone()).unwrap_or_default()
     }
+}
+
+/// Whether [`Handler::threads_of_mounts`] serve a peer with this proof. Mounts may also have the
+/// credential of an administrator.
+pub fn is_of_mount(proof: Option<&Proof>) -> bool {
+    proof.is_some_and(|it| matches!(Role::from_pb(it.role), Some(Role::Client | Role::Tool)))
+}
+
+/// A connection's task handles so many bytes of replies at a time, so that a stream does not keep a short
+/// call from the thread (invariant N5).
+const TURN_BYTES: usize = 128 << 10;
+
+/// Has the task polled again after the other tasks, including those whose sockets have become ready.
+fn give_way<T>(cx: &mut Context<'_>) -> Poll<T> {
+    let _ = std::pin::pin!(tokio::task::yield_now()).poll(cx);
+    Poll::Pending
 }
 
 /// A connection that is ready for the hellos.

@@ -92,12 +92,22 @@ impl OutQueue {
         self.pieces.iter().map(|piece| piece.id).collect()
     }
 
-    /// Writes until the queue is empty (`Ready`) or the socket is full (`Pending`).
-    pub fn poll_write<W>(&mut self, io: &mut W, cx: &mut Context<'_>) -> Poll<io::Result<()>>
+    /// Writes until the queue is empty (`Ready`) or the socket is full (`Pending`). After `turn_bytes`
+    /// it lets other tasks run first.
+    pub fn poll_write<W>(
+        &mut self,
+        io: &mut W,
+        cx: &mut Context<'_>,
+        turn_bytes: usize,
+    ) -> Poll<io::Result<()>>
     where
         W: AsyncWrite + Unpin,
     {
+        let before = self.bytes;
         while !self.pieces.is_empty() {
+            if before - self.bytes >= turn_bytes {
+                return crate::give_way(cx);
+            }
             let mut slices = [IoSlice::new(&[]); SLICES];
             let mut count = 0;
             for (slice, piece) in slices.iter_mut().zip(&self.pieces) {

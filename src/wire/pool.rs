@@ -1,5 +1,7 @@
-//! The dialling side. It has up to two connections to each peer, one for short calls and one for
-//! bulk data, and dials them when a call needs them.
+//! The dialling side. It has one connection to each peer for short calls, one for bulk data, and more
+//! during fast streams. It dials them when a call needs them.
+
+mod ways;
 
 use super::conn::Conn;
 use super::frame::{self, Frame, Head, Kind};
@@ -24,6 +26,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
+use ways::Way;
 
 /// A call with a longer payload travels as bulk data, so that heartbeats do not wait behind long
 /// log entries. On a slow link half a piece is long already.
@@ -36,6 +39,9 @@ const PING: u16 = 0;
 /// peer was not yet reachable at the first attempt, the kernel repeats that only after a second,
 /// which is longer than a master waits for its leader's heartbeats.
 const DIAL_AGAIN: Duration = Duration::from_millis(200);
+
+/// A spare connection is closed when no call has taken it for this long.
+const SPARE_KEPT: Duration = Duration::from_secs(5);
 
 /// The result of a dial: a connection, or why there is none.
 type Dialled = Result<Arc<Conn>, Arc<str>>;
@@ -66,13 +72,13 @@ struct Entry {
     expect: Expect,
     /// `None` before the first dial.
     pace: Option<Arc<Pace>>,
-    short: Slot,
-    bulk: Slot,
+    slots: BTreeMap<Way, Slot>,
+    stream: ways::Stream,
 }
 
 impl Entry {
-    fn slot(&mut self, bulk: bool) -> &mut Slot {
-        if bulk { &mut self.bulk } else { &mut self.short }
+    fn slot(&mut self, way: Way) -> &mut Slot {
+        self.slots.entry(way).or_default()
     }
 }
 
@@ -194,7 +200,7 @@ impl Pool {
         address: &str,
         deadline: Duration,
     ) -> Result<Peer, CallError> {
-        let dialled = tokio::time::timeout(deadline, self.connect(address, false)).await;
+        let dialled = tokio::time::timeout(deadline, self.connect(address, Way::Short)).await;
         dialled.unwrap_or_else(|_| Err(no_connection(address))).map(|conn| conn.peer().clone())
     }
 
@@ -202,7 +208,7 @@ impl Pool {
     /// failed.
     pub async fn prepare<C: Call>(self: &Arc<Pool>, address: &str) {
         // The call that follows reports the failure.
-        let _ = self.connect(address, C::BULK).await;
+        let _ = self.connect(address, if C::BULK { Way::Bulk } else { Way::Short }).await;
     }
 
     /// Most bytes that one call should carry to or from the peer at `address`, by the speed of the
@@ -240,7 +246,9 @@ impl Pool {
         payload: Vec<Bytes>,
         deadline: Duration,
     ) -> Result<(), CallError> {
-        self.exchange((address, 0), PING, frame::body_buffer(0), payload, deadline).await.map(drop)
+        self.exchange((address, 0), (PING, 0), frame::body_buffer(0), payload, deadline)
+            .await
+            .map(drop)
     }
 
     /// Calls the peer at `address` (`host:port`) and returns its reply with the payload. Fails if
@@ -267,8 +275,15 @@ impl Pool {
     ) -> Result<(C::Reply, Bytes), CallError> {
         let mut buffer = frame::body_buffer(request.encoded_len());
         request.encode(&mut buffer).expect("BytesMut grows");
-        let (frame, _) =
-            self.exchange((address, rules), C::METHOD, buffer, payload, deadline).await?;
+        let (frame, _) = self
+            .exchange(
+                (address, rules),
+                (C::METHOD, C::reply_bytes(request)),
+                buffer,
+                payload,
+                deadline,
+            )
+            .await?;
         match C::Reply::decode(&frame.body[..]) {
             Ok(reply) => Ok((reply, frame.payload)),
             Err(error) => Err(CallError::Lost(format!("{} reply: {error}", C::NAME))),
@@ -284,7 +299,8 @@ impl Pool {
     ) -> Result<(Bytes, mooseng_core::pb::VouchReply), CallError> {
         let method = calls::Vouch::METHOD;
         let body = frame::body_buffer(0);
-        let (frame, conn) = self.exchange((address, 0), method, body, Vec::new(), deadline).await?;
+        let (frame, conn) =
+            self.exchange((address, 0), (method, 0), body, Vec::new(), deadline).await?;
         let reply = Message::decode(&frame.body[..]);
         Ok((
             conn.peer().key(),
@@ -318,7 +334,7 @@ impl Pool {
     async fn exchange(
         self: &Arc<Pool>,
         (address, rules): (&str, u32),
-        method: u16,
+        (method, expected): (u16, usize),
         buffer: BytesMut,
         payload: Vec<Bytes>,
         deadline: Duration,
@@ -328,13 +344,15 @@ impl Pool {
         check_lengths(most, body, &payload).map_err(CallError::NotSent)?;
         let until = seam::now() + deadline;
         let payload_len: usize = payload.iter().map(Bytes::len).sum();
-        let bulk = self.is_bulk(address, method, payload_len);
-        let mut conn = match self.live(address, bulk) {
+        let way = if self.is_bulk(address, method, payload_len) { Way::Bulk } else { Way::Short };
+        let may_spread = way == Way::Bulk && calls::is_for_chunkserver(method);
+        let spare = may_spread.then(|| self.spare(address, payload_len + expected));
+        let mut conn = match spare.flatten().or_else(|| self.live(address, way)) {
             Some(conn) => conn,
-            None => self.connect_until(address, bulk, until).await?,
+            None => self.connect_until(address, way, until).await?,
         };
         if conn.is_dead() {
-            conn = self.connect_until(address, bulk, until).await?;
+            conn = self.connect_until(address, way, until).await?;
         }
         self.check_callee(conn.peer(), method)?;
         if conn.peer().rules < rules {
@@ -377,16 +395,30 @@ impl Pool {
     async fn connect_until(
         self: &Arc<Pool>,
         address: &str,
-        bulk: bool,
+        way: Way,
         until: Mono,
     ) -> Result<Arc<Conn>, CallError> {
         let remaining = seam::now().until(until);
-        let dialled = tokio::time::timeout(remaining, self.connect(address, bulk)).await;
+        let dialled = tokio::time::timeout(remaining, self.connect(address, way)).await;
         dialled.unwrap_or_else(|_| Err(no_connection(address)))
     }
 
-    fn live(&self, address: &str, bulk: bool) -> Option<Arc<Conn>> {
-        match self.state().peers.get_mut(address)?.slot(bulk) {
+    /// The spare connection that a bulk call of so many bytes should take. No call waits for its dial.
+    fn spare(self: &Arc<Pool>, address: &str, bytes: usize) -> Option<Arc<Conn>> {
+        let way = {
+            let mut state = self.state();
+            let entry = state.peers.get_mut(address)?;
+            entry.stream.way(bytes, self.limits.network_threads, entry.pace.as_ref()?)
+        };
+        let Begun::Live(conn) = (way != Way::Bulk).then(|| self.begin(address, way))? else {
+            return None;
+        };
+        mark!("call takes a spare connection");
+        conn.keep_for(SPARE_KEPT).then_some(conn)
+    }
+
+    fn live(&self, address: &str, way: Way) -> Option<Arc<Conn>> {
+        match self.state().peers.get_mut(address)?.slot(way) {
             Slot::Live(conn) => Some(conn.clone()),
             _ => None,
         }
@@ -394,8 +426,8 @@ impl Pool {
 
     /// The connection to a peer. The first call that needs it begins the dial, and further calls
     /// wait for the same dial. After a failed dial all calls fail at once until the pause is over.
-    async fn connect(self: &Arc<Pool>, address: &str, bulk: bool) -> Result<Arc<Conn>, CallError> {
-        let mut dialling = match self.begin(address, bulk) {
+    async fn connect(self: &Arc<Pool>, address: &str, way: Way) -> Result<Arc<Conn>, CallError> {
+        let mut dialling = match self.begin(address, way) {
             Begun::Live(conn) => return Ok(conn),
             Begun::Dialling(dialling) => dialling,
             Begun::Failed(why) => return Err(CallError::NotSent(why.to_string())),
@@ -407,7 +439,7 @@ impl Pool {
         }
     }
 
-    fn begin(self: &Arc<Pool>, address: &str, bulk: bool) -> Begun {
+    fn begin(self: &Arc<Pool>, address: &str, way: Way) -> Begun {
         let mut state = self.state();
         let identity = state.identity;
         let generation = state.generation;
@@ -417,7 +449,7 @@ impl Pool {
         let entry = state.peers.entry(address.to_owned()).or_default();
         let expect = entry.expect;
         let pace = entry.pace.get_or_insert_with(|| Pace::new(self.clock.clone()).into()).clone();
-        let slot = entry.slot(bulk);
+        let slot = entry.slot(way);
         let backoff = match slot {
             Slot::Live(conn) if !conn.is_dead() => return Begun::Live(conn.clone()),
             // An error would mean that the dial has ended without a result, as its sender was
@@ -440,7 +472,7 @@ impl Pool {
             limits: self.limits.clone(),
             region: self.region().to_owned(),
             address: address.to_owned(),
-            bulk,
+            way,
             identity,
             generation,
             expect,
@@ -454,8 +486,8 @@ impl Pool {
     /// Ends all connections.
     pub fn close(&self) {
         let peers = std::mem::take(&mut self.state().peers);
-        for mut entry in peers.into_values() {
-            for slot in [std::mem::take(entry.slot(false)), std::mem::take(entry.slot(true))] {
+        for entry in peers.into_values() {
+            for slot in entry.slots.into_values() {
                 if let Slot::Live(conn) = slot {
                     conn.fail("closed");
                 }
@@ -473,7 +505,7 @@ impl Drop for Pool {
 impl Entry {
     /// Gives up the connections. They end when the calls on them have ended.
     fn retire(&mut self) {
-        for slot in [std::mem::take(&mut self.short), std::mem::take(&mut self.bulk)] {
+        for slot in std::mem::take(&mut self.slots).into_values() {
             if let Slot::Live(conn) = slot {
                 conn.retire();
             }
@@ -492,7 +524,7 @@ impl State {
             Slot::Live(conn) => conn.is_dead(),
             Slot::Dialling(_) => false,
         };
-        self.peers.retain(|_, entry| !(idle(&entry.short) && idle(&entry.bulk)));
+        self.peers.retain(|_, entry| !entry.slots.values().all(idle));
     }
 }
 
@@ -525,7 +557,7 @@ struct Dial {
     limits: Arc<Limits>,
     region: String,
     address: String,
-    bulk: bool,
+    way: Way,
     identity: Identity,
     generation: u64,
     expect: Expect,
@@ -545,7 +577,10 @@ impl Dial {
             Ok(Err(why)) => Err(format!("{}: {why}", self.address).into()),
             Err(_) => Err(format!("{}: no connection in time", self.address).into()),
         };
-        let Some(pool) = self.pool.upgrade() else { return };
+        // A connection that is in no slot would stay open for ever, since its task sends pings.
+        let Some(pool) = self.pool.upgrade() else {
+            return dialled.iter().for_each(|conn| conn.retire());
+        };
         {
             let mut state = pool.state();
             let current = state.generation == self.generation;
@@ -553,7 +588,7 @@ impl Dial {
                 && entry.expect == self.expect
                 && current
             {
-                *entry.slot(self.bulk) = match &dialled {
+                let new = match &dialled {
                     Ok(conn) => Slot::Live(conn.clone()),
                     Err(why) => {
                         let mut backoff = self.backoff;
@@ -561,6 +596,10 @@ impl Dial {
                         Slot::Failed { until, backoff, why: why.clone() }
                     }
                 };
+                // After [`Pool::renew`] a second dial may have run beside this one.
+                if let Slot::Live(other) = std::mem::replace(entry.slot(self.way), new) {
+                    other.retire();
+                }
             } else if let Ok(conn) = &dialled {
                 mark!("identity or expectation changed during a dial");
                 conn.retire();
@@ -633,6 +672,11 @@ impl Dial {
         })?;
         self.pace.passed(Direction::Out, 0, seam::now().since(greeted));
         decoder.set_limits(frame::FrameLimits::FULL);
-        Ok(Conn::start(link.stream, decoder, self.identity, peer, self.pace.clone(), &self.limits))
+        let conn =
+            Conn::start(link.stream, decoder, self.identity, peer, self.pace.clone(), &self.limits);
+        if let Way::Spare(_) = self.way {
+            conn.keep_for(SPARE_KEPT);
+        }
+        Ok(conn)
     }
 }

@@ -294,7 +294,7 @@ impl Serving {
             return Ok(());
         }
         let before = self.out.bytes();
-        let written = self.out.poll_write(&mut self.io, cx);
+        let written = self.out.poll_write(&mut self.io, cx, super::TURN_BYTES);
         if self.out.bytes() < before {
             self.written_at = seam::now();
         }

@@ -47,6 +47,11 @@ pub trait Handler: Send + Sync + 'static {
         ""
     }
 
+    /// The threads that serve the connections of mounts, if the server's own do not.
+    fn threads_of_mounts(&self) -> Option<&seam::Spawner> {
+        None
+    }
+
     /// More bytes of a request of this peer have arrived. Called only for requests that take long
     /// to arrive.
     fn arriving(&self, _peer: &Peer) {}
@@ -193,8 +198,9 @@ async fn serve(
     let mut decoder = hello::decoder();
     let me = shared.identity();
     let trust = shared.handler.trust();
+    let threads = shared.handler.threads_of_mounts().cloned();
     let greeting = async {
-        let mut link = transport::accept(stream, &trust, &shared.limits).await?;
+        let mut link = transport::accept(stream, &trust, &shared.limits, threads.as_ref()).await?;
         let greeter = Greeter {
             link: &mut link,
             trust: &trust,
@@ -215,7 +221,13 @@ async fn serve(
     };
     match greeted {
         Ok(Ok((stream, peer))) => {
-            Serving::new(stream, decoder, me, Arc::new(peer), shared).run(stopped, permit).await;
+            let threads = threads.filter(|_| crate::is_of_mount(peer.proof.as_ref()));
+            let serving = Serving::new(stream, decoder, me, Arc::new(peer), shared);
+            let serving = Box::pin(serving.run(stopped, permit));
+            match threads {
+                Some(threads) => _ = threads.run(serving).await,
+                None => serving.await,
+            }
         }
         Ok(Err(HelloError::Io(why))) => {
             tracing::debug!(from = %address, %why, "connection broke during the handshake");

@@ -3,7 +3,7 @@
 //! The handshake proves that the peer has the secret of the certificate that it shows, and accepts
 //! any such peer. The caller must decide by the [`Proof`] what the peer may do (invariant H1).
 
-use mooseng_core::pb::Credential;
+use mooseng_core::pb::{Credential, NodeRole};
 use mooseng_core::trust::{Proof, keys};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
@@ -51,7 +51,9 @@ pub static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     Arc::new(provider)
 });
 
-/// Handshakes have a thread of their own, because a master has only one for all its work.
+/// The handshakes of a server have a thread of their own, so that a wave of them does not delay
+/// established calls. A client does without it, because its process may fork, and a child has no such
+/// thread.
 static HANDSHAKES: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
     tokio::runtime::Builder::new_multi_thread().worker_threads(1).thread_name("handshakes").build()
 });
@@ -76,7 +78,8 @@ pub async fn connect(
     protocols: Protocols,
 ) -> io::Result<(Stream, Proof)> {
     let (chain, secret) = shown(own);
-    shake(async move {
+    let is_server = matches!(own.role(), NodeRole::Master | NodeRole::Chunkserver);
+    shake(is_server, async move {
         let builder = ClientConfig::builder_with_details(PROVIDER.clone(), Arc::new(AnyKey));
         let builder =
             builder.with_protocol_versions(&[&rustls::version::TLS13]).map_err(io::Error::other)?;
@@ -100,7 +103,7 @@ pub async fn accept(
     protocols: Protocols,
 ) -> io::Result<(Stream, Proof)> {
     let (chain, secret) = shown(own);
-    shake(async move {
+    shake(true, async move {
         let builder = ServerConfig::builder_with_details(PROVIDER.clone(), Arc::new(AnyKey));
         let builder =
             builder.with_protocol_versions(&[&rustls::version::TLS13]).map_err(io::Error::other)?;
@@ -125,11 +128,11 @@ fn shown(own: &Credential) -> (Vec<CertificateDer<'static>>, PrivateKeyDer<'stat
     )
 }
 
-/// Runs a handshake on its thread. Dropping the future ends the handshake.
+/// Runs a handshake. Dropping the future ends it.
 async fn shake(
+    is_server: bool,
     handshake: impl Future<Output = io::Result<Stream>> + Send + 'static,
 ) -> io::Result<(Stream, Proof)> {
-    let runtime = HANDSHAKES.as_ref().map_err(|error| io::Error::other(error.to_string()))?;
     let proving = async move {
         let stream = handshake.await?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
@@ -138,6 +141,10 @@ async fn shake(
         let proof = keys::read(nth(0), nth(1)).ok_or_else(foreign)?;
         Ok((stream, proof))
     };
+    if !is_server {
+        return proving.await;
+    }
+    let runtime = HANDSHAKES.as_ref().map_err(|error| io::Error::other(error.to_string()))?;
     let mut task = JoinSet::new();
     task.spawn_on(proving, runtime.handle());
     task.join_next().await.expect("the set has one task")?

@@ -5,9 +5,11 @@ use super::{Link, local, tls};
 use bytes::Bytes;
 use mooseng_core::limits::Limits;
 use mooseng_core::pb::Credential;
+use mooseng_core::seam::Spawner;
 use mooseng_core::trust::{Proof, Stage, Trust};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::os::fd::AsFd;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 
@@ -41,8 +43,14 @@ pub async fn dial(stream: TcpStream, own: &Credential, limits: &Limits) -> io::R
     link(stream, socket, proof)
 }
 
-/// The listener's side. The first byte tells whether the dialler speaks TLS.
-pub async fn accept(stream: TcpStream, trust: &Trust, limits: &Limits) -> io::Result<Link> {
+/// The listener's side. The first byte tells whether the dialler speaks TLS. The threads
+/// `of_mounts` watch the socket of a mount from now on.
+pub async fn accept(
+    stream: TcpStream,
+    trust: &Trust,
+    limits: &Limits,
+    of_mounts: Option<&Spawner>,
+) -> io::Result<Link> {
     if !tls::begins(&stream).await? {
         return Ok(clear(stream));
     }
@@ -51,7 +59,13 @@ pub async fn accept(stream: TcpStream, trust: &Trust, limits: &Limits) -> io::Re
     }
     let protocols = protocols(&stream, limits);
     let (mut stream, proof) = tls::accept(stream, &trust.credential(), protocols).await?;
-    let socket = if is_local(&stream) { local::accept(&mut stream).await? } else { None };
+    let mut socket = if is_local(&stream) { local::accept(&mut stream).await? } else { None };
+    if let Some(threads) = of_mounts.filter(|_| crate::is_of_mount(Some(&proof))) {
+        let tcp = stream.get_mut().0.get_mut();
+        *tcp = threads.within(|| TcpStream::from_std(tcp.as_fd().try_clone_to_owned()?.into()))?;
+        socket =
+            threads.within(|| socket.map(|it| UnixStream::from_std(it.into_std()?)).transpose())?;
+    }
     link(stream, socket, proof)
 }
 

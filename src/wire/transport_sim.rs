@@ -5,6 +5,7 @@ use super::Link;
 use bytes::Bytes;
 use mooseng_core::limits::Limits;
 use mooseng_core::pb::Credential;
+use mooseng_core::seam::Spawner;
 use mooseng_core::trust::{Proof, Stage, Trust, keys};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -27,7 +28,12 @@ pub async fn dial(stream: TcpStream, _: &Credential, _: &Limits) -> io::Result<L
     Ok(clear(stream))
 }
 
-pub async fn accept(stream: TcpStream, _: &Trust, _: &Limits) -> io::Result<Link> {
+pub async fn accept(
+    stream: TcpStream,
+    _: &Trust,
+    _: &Limits,
+    _: Option<&Spawner>,
+) -> io::Result<Link> {
     Ok(clear(stream))
 }
 

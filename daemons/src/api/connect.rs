@@ -93,6 +93,10 @@ impl Locator {
             masters.retain(|master| !listed.contains(master));
             masters.splice(..0, listed);
         }
+        // The package's configuration names 127.0.0.1, also on a machine that has no master.
+        if let Some(path) = self.credential_file(&config).filter(|_| self.masters.is_empty()) {
+            masters = credentials::load(&path)?.1.roster().addresses_after(masters);
+        }
         let mut found = Masters { kept: self.kept.clone(), ..self.connect_to(masters)? };
         found.login.get_mut().of_daemon = of_daemon;
         Ok(found)
@@ -106,24 +110,27 @@ impl Locator {
             && std::env::var_os("MOOSENG_CLUSTER__MASTERS").is_none()
     }
 
-    /// These masters, and without `--masters` also those of the credential.
-    pub(super) fn connect_to(&self, mut masters: Vec<String>) -> Result<Masters, Fail> {
-        let services = address::list(&self.grpc, address::GRPC_PORT)?;
+    /// The credential of an administrator or a reader that the user or the configuration names.
+    pub(super) fn credential_file(&self, config: &Config) -> Option<PathBuf> {
         // The configuration may name the credential of this machine's mounts.
         let is_own = |path: &PathBuf| {
             credentials::load(path).is_ok_and(|(_, found)| found.role() == pb::NodeRole::Tool)
         };
-        let Config { cluster, node, .. } = self.load()?;
-        let Some(path) = self.credential.clone().or(cluster.credential.filter(is_own)) else {
+        self.credential.clone().or(config.cluster.credential.clone().filter(is_own))
+    }
+
+    /// These masters, or those of the credential if there are none.
+    pub(super) fn connect_to(&self, mut masters: Vec<String>) -> Result<Masters, Fail> {
+        let services = address::list(&self.grpc, address::GRPC_PORT)?;
+        let config = self.load()?;
+        let Config { cluster, node, .. } = &config;
+        let Some(path) = self.credential_file(&config) else {
             let found = Masters::new(&services, &masters)?.with_survivor(&cluster.survivor);
-            return Ok(Masters { local: local_service(&node), no_wait: self.no_wait, ..found });
+            return Ok(Masters { local: local_service(node), no_wait: self.no_wait, ..found });
         };
         let (place, credential) = credentials::load(&path)?;
-        // The package's configuration names 127.0.0.1, also on a machine that has no master.
-        if self.masters.is_empty() {
-            let mut listed = credential.roster().addresses();
-            listed.retain(|master| !masters.contains(master));
-            masters.extend(listed);
+        if masters.is_empty() {
+            masters = credential.roster().addresses();
         }
         Masters::new(&services, &masters)?.with_survivor(&cluster.survivor).with_credential(place)
     }

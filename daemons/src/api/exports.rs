@@ -45,6 +45,8 @@ pub(crate) struct Export {
     pub open: bool,
     /// Its credential may make volumes, quotas, snapshots and exports inside its volume.
     pub manage: bool,
+    /// Its credential may take the snapshots that `mooseng send` needs.
+    pub send: bool,
 }
 
 impl Export {
@@ -59,6 +61,7 @@ impl Export {
             from: export.from.clone(),
             open: export.key.is_empty(),
             manage: export.manages,
+            send: export.sends,
         }
     }
 }
@@ -134,6 +137,7 @@ pub(crate) struct FoundExport {
 #[derive(Default)]
 pub(crate) struct RightsChange {
     pub manage: Option<bool>,
+    pub send: Option<bool>,
     pub read_only: Option<bool>,
     pub root: Option<bool>,
     pub all_as: Option<Owner>,
@@ -147,6 +151,7 @@ impl RightsChange {
         grant.squash = self.root.map_or(grant.squash, |root| !root);
         grant.all_as = self.all_as.or(grant.all_as);
         export.manages = self.manage.unwrap_or(export.manages);
+        export.sends = self.send.unwrap_or(export.sends);
         export.from = self.from.unwrap_or(export.from);
         export
     }

@@ -7,7 +7,7 @@ use super::usage::Quota;
 use super::{Locator, Masters, connect};
 use crate::credentials;
 use crate::fail::Fail;
-use mooseng_core::pb::{self, Severity, admin_answer::Answer};
+use mooseng_core::pb::{Severity, admin_answer::Answer};
 use mooseng_fuse::mountinfo;
 use rustix::io::Errno;
 use serde::Serialize;
@@ -71,8 +71,7 @@ impl Locator {
 
     fn has_credential(&self) -> Result<bool, Fail> {
         let config = self.load()?;
-        let named = config.cluster.credential.and_then(|path| credentials::load(&path).ok());
-        Ok(named.is_some_and(|(_, it)| it.role() == pb::NodeRole::Tool)
+        Ok(self.credential_file(&config).is_some()
             || credentials::latest_masters().is_some()
             || connect::daemon_credential(&config.node).is_some())
     }

@@ -15,6 +15,10 @@ pub(crate) struct Snapshot {
     /// Bytes of files that only this snapshot has. Known only in a list, and not of a very large
     /// snapshot.
     pub frees_bytes: Option<u64>,
+    /// When its lock ends by this machine's clock, nanoseconds since 1970.
+    pub locked_until_ns: Option<u64>,
+    /// The store for which `mooseng send` has taken it.
+    pub sent_to: Option<String>,
 }
 
 /// How many snapshots of each period a volume keeps.
@@ -72,6 +76,7 @@ impl Target {
             path: self.path.clone(),
             command,
             with_sizes: true,
+            flushes: false,
         };
         let reply = match listed {
             Some(reply) => reply,
@@ -83,6 +88,10 @@ impl Target {
             time_ns: one.time_ns,
             scheduled: one.period != 0,
             frees_bytes: one.frees_bytes,
+            locked_until_ns: Some(one.locked_until_ns.saturating_sub(reply.steady_ns))
+                .filter(|left_ns| *left_ns > 0)
+                .map(|left_ns| mooseng_core::seam::wall_ns().saturating_add(left_ns)),
+            sent_to: one.send.as_ref().map(|mark| mark.place.clone()),
         };
         let pb::ScheduleRow { hourly, daily, weekly, monthly } = reply.schedule.unwrap_or_default();
         Ok(Snapshots {

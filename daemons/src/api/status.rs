@@ -171,6 +171,18 @@ pub(crate) struct Master {
     pub alive: Option<bool>,
     pub host: Option<String>,
     pub version: Option<String>,
+    /// See [`encryption`].
+    pub encryption: Option<&'static str>,
+}
+
+/// `fscrypt`, `dm-crypt` or `none`, if the daemon knows what encrypts its directory.
+fn encryption(encryption: pb::Encryption) -> Option<&'static str> {
+    match encryption {
+        pb::Encryption::Unspecified => None,
+        pb::Encryption::None => Some("none"),
+        pb::Encryption::Fscrypt => Some("fscrypt"),
+        pb::Encryption::DmCrypt => Some("dm-crypt"),
+    }
 }
 
 /// A chunkserver. [`pb::ServerStatus`] explains the fields.
@@ -218,6 +230,8 @@ pub(crate) struct Disk {
     pub errors: Option<u64>,
     /// Further disks on its file system. Its space is its share of that.
     pub sharers: u32,
+    /// See [`encryption`].
+    pub encryption: Option<&'static str>,
 }
 
 impl Masters {
@@ -261,8 +275,11 @@ impl From<pb::StatusReply> for Status {
             chunks_by_missing: reply.chunks_by_missing,
             kinds: kinds(&reply.servers),
             upkeep: reply.upkeep.map(Upkeep::from),
+            quotas: reply
+                .history
+                .as_ref()
+                .map(|_| reply.quotas.into_iter().map(Into::into).collect()),
             history: reply.history.map(Into::into),
-            quotas: reply.history.map(|_| reply.quotas.into_iter().map(Into::into).collect()),
             mounts,
             default_layout: reply.default_layout.unwrap_or_default(),
             cluster: reply.cluster,
@@ -295,6 +312,7 @@ impl From<pb::StatusReply> for Status {
 impl From<pb::MasterStatus> for Master {
     fn from(master: pb::MasterStatus) -> Master {
         Master {
+            encryption: encryption(master.encryption()),
             node: master.node,
             address: master.address,
             voter: master.voter,
@@ -329,6 +347,7 @@ impl From<pb::ServerStatus> for Server {
             latency_us: disk.latency_us,
             errors: disk.latency_us.map(|_| disk.errors),
             sharers: disk.sharers,
+            encryption: encryption(disk.encryption()),
         };
         Server {
             server: server.server,

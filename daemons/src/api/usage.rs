@@ -93,13 +93,35 @@ pub(crate) struct History {
     /// At most so many bytes that files have lost are kept by snapshots.
     pub snapshot_bytes: u64,
     pub trash_bytes: u64,
+    pub copies: Vec<StoredCopy>,
+}
+
+/// The copy of a volume that `mooseng send` keeps in a store.
+#[derive(Serialize)]
+pub(crate) struct StoredCopy {
+    pub volume: String,
+    /// The store's URL or path.
+    pub store: String,
+    /// Unknown until the first copy is finished.
+    pub age_seconds: Option<u64>,
+    /// Files of which it lacks bytes.
+    pub lacking_files: u64,
 }
 
 impl From<pb::HistoryStatus> for History {
-    fn from(
-        pb::HistoryStatus { snapshots, snapshot_bytes, trash_bytes, .. }: pb::HistoryStatus,
-    ) -> History {
-        History { snapshots, snapshot_bytes, trash_bytes }
+    fn from(status: pb::HistoryStatus) -> History {
+        let pb::HistoryStatus { snapshots, snapshot_bytes, trash_bytes, .. } = status;
+        let copy = |copy: pb::CopyStatus| {
+            let mark = copy.mark.unwrap_or_default();
+            StoredCopy {
+                volume: String::from_utf8_lossy(&copy.volume).into_owned(),
+                store: mark.place,
+                age_seconds: mark.is_sent.then_some(copy.age_ms / 1000),
+                lacking_files: mark.lacking_files,
+            }
+        };
+        let copies = status.copies.into_iter().map(copy).collect();
+        History { snapshots, snapshot_bytes, trash_bytes, copies }
     }
 }
 

@@ -152,6 +152,7 @@ impl Target {
     ) -> Result<Option<pb::SnapshotRow>, Fail> {
         let command = Some(pb::SnapshotCmd { volume: 0, kind: Some(kind) });
         let request = pb::SnapshotRequest {
+            flushes: false,
             base: self.base,
             path: self.path.clone(),
             command,

@@ -3,6 +3,7 @@
 
 mod cached;
 mod caches;
+mod data_set;
 mod report;
 mod second;
 mod shared;
@@ -72,12 +73,14 @@ enum Workload {
     CachedFile,
     SmallFiles,
     OneDirectory,
+    DataSet,
     SourceTree,
     Exchanges,
     HandOvers,
     Appends,
     Watched,
     Creates,
+    Names,
     Increments,
     Walks,
 }
@@ -236,6 +239,7 @@ fn measure(args: &BenchArgs, shows_progress: bool) -> Result<(Report, usize), Fa
                     Workload::CachedFile => cached::run(place, sizes, results)?,
                     Workload::SmallFiles => small::run(place, sizes, results)?,
                     Workload::OneDirectory => shared::run(place, sizes, results)?,
+                    Workload::DataSet => data_set::run(place, sizes, results)?,
                     Workload::SourceTree => {
                         tree.as_ref().expect("made for this workload").run(place, results)?;
                     }
@@ -244,6 +248,7 @@ fn measure(args: &BenchArgs, shows_progress: bool) -> Result<(Report, usize), Fa
                     Workload::Appends => on_two(writers::append),
                     Workload::Watched => on_two(readers::watch),
                     Workload::Creates => on_two(writers::create),
+                    Workload::Names => on_two(writers::names),
                     Workload::Increments => on_two(writers::increment),
                     Workload::Walks => on_two(readers::walk),
                 }
@@ -363,7 +368,7 @@ mod tests {
         let value = measure(&scratch.args(line), false).unwrap().0.as_json();
         let results = value["results"].as_array().unwrap();
         let left_out = value["left_out"].as_array().unwrap();
-        assert_eq!(results.len() + left_out.len() / 2, 34, "{value:#}");
+        assert_eq!(results.len() + left_out.len() / 2, 39, "{value:#}");
         for one in left_out {
             let reason = one["reason"].as_str().unwrap();
             assert!(reason.ends_with("is not installed"), "{one}");
@@ -382,7 +387,7 @@ mod tests {
         let (report, failures) = measure(&args, false).unwrap();
         let value = report.as_json();
         let results = value["results"].as_array().unwrap();
-        assert_eq!((results.len(), failures), (27, 0), "{value:#}");
+        assert_eq!((results.len(), failures), (30, 0), "{value:#}");
         for result in results {
             let place = &result["places"][0];
             match result["unit"].as_str().unwrap() {

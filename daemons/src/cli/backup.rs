@@ -1,6 +1,6 @@
 //! `mooseng backup` and `mooseng move`.
 
-use super::{Common, out};
+use super::{Common, key, out};
 use crate::api::Masters;
 use crate::fail::Fail;
 use crate::units;
@@ -8,6 +8,7 @@ use clap::{Args, Subcommand};
 use mooseng_core::pb::{self, upkeep_cmd::Kind};
 use mooseng_core::seam::real::RealDisk;
 use mooseng_core::seam::{Disk, OpenMode};
+use mooseng_core::trust::sealing::Key;
 use mooseng_master::admin::span;
 use mooseng_namespace::backup::{self, Backup, BackupError};
 use serde_json::json;
@@ -23,6 +24,9 @@ pub(super) struct BackupArgs {
     /// With a directory: afterwards remove all but so many of the cluster's backups there
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     last: Option<u32>,
+    /// Encrypt the backup with the key in this file, which `mooseng key` has written
+    #[arg(long, value_name = "FILE")]
+    key: Option<PathBuf>,
     #[command(subcommand)]
     command: Option<BackupCommand>,
 }
@@ -97,7 +101,10 @@ pub(super) async fn run(common: &Common, args: BackupArgs) -> Result<(), Fail> {
         (Some(BackupCommand::Keep { time, unless_set }), None) => {
             keep(common, &time, unless_set).await
         }
-        (None, Some(path)) => back_up(common, &path, args.last).await,
+        (None, Some(path)) => {
+            let key = args.key.as_deref().map(key::read).transpose()?;
+            back_up(common, &path, args.last, key.as_ref()).await
+        }
         _ => Err(Fail::usage("`mooseng backup keep` takes no file")),
     }
 }
@@ -115,14 +122,19 @@ async fn keep(common: &Common, time: &str, unless_set: bool) -> Result<(), Fail>
     Ok(())
 }
 
-async fn back_up(common: &Common, path: &Path, last: Option<u32>) -> Result<(), Fail> {
+async fn back_up(
+    common: &Common,
+    path: &Path,
+    last: Option<u32>,
+    key: Option<&Key>,
+) -> Result<(), Fail> {
     let means_directory = last.is_some() || path.as_os_str().as_encoded_bytes().ends_with(b"/");
     if means_directory && !path.is_dir() {
         let remedy = if last.is_some() { "--last needs one" } else { "create it" };
         return Err(Fail::usage(format!("{} is no directory: {remedy}", path.display())));
     }
     let masters = common.connect()?;
-    let (file, head, bytes) = fetch(&masters, path).await?;
+    let (file, head, bytes) = fetch(&masters, path, key).await?;
     let keep_ms = masters.set_upkeep(Kind::BackupNs(head.time_ns)).await?;
     if let Some(last) = last {
         place(&file)
@@ -149,6 +161,7 @@ async fn back_up(common: &Common, path: &Path, last: Option<u32>) -> Result<(), 
 pub(super) async fn fetch(
     masters: &Masters,
     path: &Path,
+    key: Option<&Key>,
 ) -> Result<(PathBuf, pb::BackupHead, u64), Fail> {
     let (head, first) = masters.begin_backup().await?;
     let mut file = path.to_owned();
@@ -156,7 +169,7 @@ pub(super) async fn fetch(
         file.push(backup::file_name(&head));
     }
     let place = place(&file).map_err(|error| Fail::at(&file, error))?;
-    let written = backup::write(place, first, |request| masters.backup_piece(request)).await?;
+    let written = backup::write(place, key, first, |request| masters.backup_piece(request)).await?;
     let bytes = written.map_err(|error| Fail::at(&file, error))?;
     Ok((file, head, bytes))
 }
@@ -169,14 +182,21 @@ fn place(file: &Path) -> Result<(Arc<dyn Disk>, &str), BackupError> {
     Ok((RealDisk::open(dir.unwrap_or(Path::new(".")))?, name))
 }
 
-/// Opens a backup.
-pub(super) fn open(file: &Path) -> Result<Backup, Fail> {
+/// Opens a backup. With a key it must be encrypted, because the user then counts on its authenticity.
+pub(super) fn open(file: &Path, key: Option<&Key>) -> Result<Backup, Fail> {
     if file.is_dir() {
         return Err(Fail::usage(format!("{} is a directory: name a backup in it", file.display())));
     }
     let opened =
-        place(file).and_then(|(disk, name)| Backup::open(disk.open(name, OpenMode::Read)?));
-    opened.map_err(|error| Fail::at(file, error))
+        place(file).and_then(|(disk, name)| Backup::open(disk.open(name, OpenMode::Read)?, key));
+    let backup = opened.map_err(|error| Fail::at(file, error))?;
+    if key.is_some() && !backup.is_encrypted() {
+        return Err(Fail::at(
+            file,
+            "the backup is not encrypted: if you trust it, leave --key out",
+        ));
+    }
+    Ok(backup)
 }
 
 /// What a backup holds, for people.

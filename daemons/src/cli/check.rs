@@ -5,6 +5,7 @@ use crate::cli::out::say;
 use crate::fail::Fail;
 use crate::nodes;
 use mooseng_core::pb;
+use mooseng_core::trust::sealing::Key;
 use mooseng_namespace::VIOLATIONS_MAX;
 use mooseng_namespace::backup::BackupError;
 use mooseng_tables::{Db, Read};
@@ -12,7 +13,12 @@ use serde_json::json;
 use std::path::Path;
 
 /// Checks a backup, or without one the cluster.
-pub(super) async fn run(common: &Common, file: Option<&Path>) -> Result<(), Fail> {
+pub(super) async fn run(
+    common: &Common,
+    file: Option<&Path>,
+    key: Option<&Path>,
+) -> Result<(), Fail> {
+    let key = key.map(super::key::read).transpose()?;
     let no_room = |error| Fail::new(format!("no temporary directory: {error}; set TMPDIR"));
     let scratch = tempfile::Builder::new().prefix("mooseng-check-").tempdir().map_err(no_room)?;
     // The directory has the cluster's keys, and may be large.
@@ -24,19 +30,23 @@ pub(super) async fn run(common: &Common, file: Option<&Path>) -> Result<(), Fail
             eprintln!("mooseng: the check was stopped by {signal}");
             std::process::exit(1)
         }
-        checked = check(common, file, dir.to_owned()) => checked,
+        checked = check(common, (file, key.as_ref()), dir.to_owned()) => checked,
     }
 }
 
-async fn check(common: &Common, file: Option<&Path>, dir: std::path::PathBuf) -> Result<(), Fail> {
+async fn check(
+    common: &Common,
+    (file, key): (Option<&Path>, Option<&Key>),
+    dir: std::path::PathBuf,
+) -> Result<(), Fail> {
     let (file, masters) = match file {
         Some(file) => (file.to_owned(), None),
         None => {
             let masters = common.connect()?;
-            (backup::fetch(&masters, &dir).await?.0, Some(masters))
+            (backup::fetch(&masters, &dir, None).await?.0, Some(masters))
         }
     };
-    let found = backup::open(&file)?;
+    let found = backup::open(&file, key)?;
     let disk = nodes::open(&dir)?;
     let limits = nodes::limits(&common.load()?)?;
     let head = found.head.clone();

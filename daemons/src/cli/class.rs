@@ -108,8 +108,9 @@ pub(super) async fn run(common: &Common, command: ClassCommand) -> Result<(), Fa
             };
             let chosen = target?.set_class(&class, existing).await?;
             let converts = |files| {
+                let are = if files == 1 { "file is" } else { "files are" };
                 format!(
-                    "; {files} files are converted in the background, and `mooseng status` shows what waits"
+                    "; {files} {are} converted in the background, and `mooseng status` shows what waits"
                 )
             };
             let note = chosen.files.map(converts).unwrap_or_default();

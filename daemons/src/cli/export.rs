@@ -60,6 +60,10 @@ pub(super) struct CreateArgs {
     /// implies --root
     #[arg(long, conflicts_with_all = ["open", "ro", "no_root", "all_as", "from"])]
     manage: bool,
+    /// The credential is for `mooseng send`, which may take snapshots of the volume; implies --ro
+    /// and --root
+    #[arg(long, conflicts_with_all = ["open", "manage", "rw", "no_root", "all_as"])]
+    send: bool,
     /// Mounts need no credential, only an address of --from
     #[arg(long, conflicts_with = "out")]
     open: bool,
@@ -107,6 +111,7 @@ impl Rights {
             root: (self.root || self.no_root).then_some(self.root),
             all_as,
             manage: None,
+            send: None,
             from,
         })
     }
@@ -170,6 +175,11 @@ async fn create(common: &Common, args: CreateArgs) -> Result<(), Fail> {
         rights.manage = Some(true);
         rights.root = Some(true);
     }
+    if args.send {
+        rights.send = Some(true);
+        rights.read_only = Some(true);
+        rights.root = Some(true);
+    }
     let file = args.out.unwrap_or_else(|| format!("{}.credential", name.replace('/', "_")).into());
     let place = (!args.open).then(|| new_file(&file)).transpose()?;
     let target = common.locator().resolve_directory(&args.volume)?;
@@ -178,6 +188,7 @@ async fn create(common: &Common, args: CreateArgs) -> Result<(), Fail> {
         Some(place) if args.manage => {
             format!("use it as:  mooseng --credential {place} volume list")
         }
+        Some(place) if args.send => format!("use it as:  mooseng send {place} STORE --key FILE"),
         Some(place) => {
             format!("copy {place} to each machine, and there:  mooseng-mount {} DIR", place.name)
         }
@@ -205,6 +216,7 @@ pub(super) fn describe(export: &Export) -> String {
     let users = match &export.all_as {
         Some(owner) => format!("all as {owner}"),
         None if export.manage => "manages the volumes inside".to_owned(),
+        None if export.send => "sends snapshots".to_owned(),
         None if export.root => "root allowed".to_owned(),
         None => "root squashed".to_owned(),
     };

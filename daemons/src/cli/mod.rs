@@ -10,6 +10,7 @@ mod events;
 mod export;
 mod file;
 mod init;
+pub(crate) mod key;
 mod manual;
 mod mounts;
 pub(crate) mod out;
@@ -26,7 +27,7 @@ mod volume;
 use crate::api::{Locator, Masters};
 use crate::config::Config;
 use crate::fail::{self, Fail};
-use crate::{bench, dev};
+use crate::{bench, copies, dev};
 use clap::{Args, Parser, Subcommand};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -64,7 +65,7 @@ pub(crate) struct Common {
 }
 
 impl Common {
-    fn load(&self) -> Result<Config, Fail> {
+    pub(crate) fn load(&self) -> Result<Config, Fail> {
         Config::load(self.config.as_deref())
     }
 
@@ -78,7 +79,7 @@ impl Common {
     }
 
     /// Prints the result of a command: `value` for programs, or `text` for people.
-    fn print(&self, value: &impl serde::Serialize, text: &str) {
+    pub(crate) fn print(&self, value: &impl serde::Serialize, text: &str) {
         if self.json { out::json(value) } else { out::say!("{text}") }
     }
 }
@@ -140,7 +141,7 @@ enum Command {
     /// Show where files are stored, and which are at risk
     #[command(subcommand)]
     File(FileCommand),
-    /// Take, show, delete and schedule snapshots
+    /// Take, show, lock, delete and schedule snapshots
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
     /// Bring removed files back from the trash, or give a path the content that it had at a
@@ -182,6 +183,13 @@ enum Command {
     /// Copy a tree of another filesystem in, with the classes, quotas and exports of MooseFS; a
     /// repetition follows the changes
     Import(crate::import::Args),
+    /// Copy a snapshot of a volume into a directory or an S3 bucket, encrypted; a repetition sends only the
+    /// changes
+    Send(copies::send::Args),
+    /// Restore, list or verify the copies that `send` has made; this needs no cluster
+    Receive(copies::receive::Args),
+    /// Thin out the copies that `send` has made, and free their space
+    Prune(copies::prune::Args),
     /// Write the masters' tables to a file: all names, attributes and keys, but not the bytes on
     /// the chunkservers
     Backup(backup::BackupArgs),
@@ -191,6 +199,14 @@ enum Command {
     Check {
         /// A file that `mooseng backup` has written [default: the cluster]
         file: Option<PathBuf>,
+        /// The file with the key of an encrypted backup
+        #[arg(long, value_name = "FILE", requires = "file")]
+        key: Option<PathBuf>,
+    },
+    /// Write a new key for `send` and `backup` into a file
+    Key {
+        /// The file, which must not exist
+        file: PathBuf,
     },
     /// Set the speed at which stored bytes move, or are repaired
     #[command(subcommand)]
@@ -289,9 +305,13 @@ fn run(cli: Cli) -> Result<(), Fail> {
         Command::Master(command) => wait(admin::master(&common, command)),
         Command::Chunkserver(command) => wait(admin::chunkserver(&common, command)),
         Command::Snapshot(command) => wait(snapshot::run(&common, command)),
+        Command::Send(args) => copies::send::run(&common, &args),
+        Command::Receive(args) => copies::receive::run(&common, &args),
+        Command::Prune(args) => copies::prune::run(&common, &args),
         Command::Backup(args) => wait(backup::run(&common, args)),
         Command::Restore(args) => wait(restore::run(&common, args)),
-        Command::Check { file } => wait(check::run(&common, file.as_deref())),
+        Command::Check { file, key } => wait(check::run(&common, file.as_deref(), key.as_deref())),
+        Command::Key { file } => key::create(&common, &file),
         Command::Move(command) => wait(backup::limit(&common, command)),
         Command::Token(args) => wait(ca::token(&common, args)),
         Command::Admit(args) => wait(ca::admit(&common, args)),

@@ -18,6 +18,16 @@ pub(crate) fn line(text: Arguments<'_>) {
     write(format_args!("{}\n", lines.join("\n")));
 }
 
+/// Warns that a snapshot or a copy may lack data of the mounts on these hosts, if there are any.
+pub(crate) fn warn_of_silent(what: &str, hosts: &[String]) {
+    if !hosts.is_empty() {
+        let hosts = plain(&hosts.join(", "));
+        eprintln!(
+            "mooseng: the {what} may lack the last seconds of these mounts, which are old, busy or gone: {hosts}"
+        );
+    }
+}
+
 /// A user's text as one line, with its control characters written as escapes.
 pub(crate) fn plain(text: &str) -> String {
     // These would turn the direction of the rest of the line.

@@ -28,6 +28,9 @@ pub(super) struct RestoreArgs {
     /// Keys that were revoked since the backup, as `mooseng ca list` shows them
     #[arg(long, value_delimiter = ',', value_name = "KEY")]
     revoke: Vec<String>,
+    /// The file with the key of an encrypted backup
+    #[arg(long, value_name = "FILE")]
+    key: Option<PathBuf>,
     #[command(subcommand)]
     command: Option<RestoreCommand>,
 }
@@ -60,7 +63,8 @@ async fn restore(common: &Common, file: &Path, args: &RestoreArgs) -> Result<(),
         return Err(Fail::usage("no data directory: use --data DIR, or set data_dir in [node]"));
     };
     let limits = nodes::limits(&config)?;
-    let found = backup::open(file)?;
+    let key = args.key.as_deref().map(super::key::read).transpose()?;
+    let found = backup::open(file, key.as_ref())?;
     let revoke = args.revoke.iter().map(|key| key.trim().to_lowercase()).collect();
     let plan = RestorePlan { cluster: config.cluster_id()?, epoch: args.epoch, revoke };
     let failed = |error| match error {

@@ -2,7 +2,7 @@
 
 use super::Common;
 use super::out::{self, say};
-use crate::api::snapshots::{Schedule, Snapshots};
+use crate::api::snapshots::{Schedule, Snapshot, Snapshots};
 use crate::fail::Fail;
 use clap::Subcommand;
 use mooseng_core::pb::{self, snapshot_cmd::Kind};
@@ -29,6 +29,17 @@ pub(super) enum SnapshotCommand {
         dir: PathBuf,
         /// Name of the snapshot
         name: String,
+    },
+    /// Lock a snapshot, so that not even an administrator can delete it or its volume; a lock can
+    /// only be extended
+    Lock {
+        /// Any path in the volume
+        dir: PathBuf,
+        /// Name of the snapshot
+        name: String,
+        /// How long the lock lasts, such as 30d, or its end, such as 2027-03-01
+        #[arg(long = "for", visible_alias = "until", value_name = "TIME|DATE")]
+        time: String,
     },
     /// Have snapshots taken regularly, and keep the newest of them; this replaces the volume's
     /// schedule
@@ -69,6 +80,12 @@ pub(super) async fn run(common: &Common, command: SnapshotCommand) -> Result<(),
         }
         SnapshotCommand::List { dir } => (dir, None),
         SnapshotCommand::Delete { dir, name } => (dir, Some(Kind::Delete(name.into()))),
+        SnapshotCommand::Lock { dir, name, time } => {
+            let why = "is no time in the future: name one such as 30d or 2027-03-01";
+            let for_ms = crate::units::ms_until(&time);
+            let for_ms = for_ms.ok_or_else(|| Fail::usage(format!("`{time}` {why}")))?;
+            (dir, Some(Kind::Lock(pb::SnapshotLock { name: name.into(), for_ms })))
+        }
         SnapshotCommand::Schedule { dir, hourly, daily, weekly, monthly } => {
             (dir, Some(Kind::Schedule(pb::ScheduleRow { hourly, daily, weekly, monthly })))
         }
@@ -84,15 +101,15 @@ pub(super) async fn run(common: &Common, command: SnapshotCommand) -> Result<(),
         Some(Kind::Delete(name)) => {
             say!("snapshot {} of volume {volume} is deleted", out::plain(&text(name)))
         }
+        Some(Kind::Lock(lock)) => {
+            let until = found.snapshots.first().map(locked_until).unwrap_or_default();
+            let name = out::plain(&text(&lock.name));
+            say!("snapshot {name} of volume {volume} is locked until {until} UTC")
+        }
         Some(_) => say!("volume {volume} {}", keeps(&found.schedule)),
         None => list(&found),
     }
-    if !found.silent.is_empty() {
-        let hosts = out::plain(&found.silent.join(", "));
-        eprintln!(
-            "mooseng: the snapshot may lack the last seconds of these mounts, which are old, busy or gone: {hosts}"
-        );
-    }
+    out::warn_of_silent("snapshot", &found.silent);
     Ok(())
 }
 
@@ -154,6 +171,10 @@ fn shown(at: UtcDateTime) -> String {
     format!("{} {:02}:{:02}:{:02}", at.date(), at.hour(), at.minute(), at.second())
 }
 
+fn locked_until(snapshot: &Snapshot) -> String {
+    snapshot.locked_until_ns.map(|ns| shown(at(ns.into()))).unwrap_or_default()
+}
+
 fn keeps(Schedule { hourly, daily, weekly, monthly }: &Schedule) -> String {
     let all = [(hourly, "hourly"), (daily, "daily"), (weekly, "weekly"), (monthly, "monthly")];
     let kept = all
@@ -172,11 +193,17 @@ fn list(found: &Snapshots) {
         vec![
             one.name.clone(),
             shown(at),
-            if one.scheduled { "schedule" } else { "administrator" }.to_owned(),
+            match &one.sent_to {
+                Some(place) => format!("send to {place}"),
+                None => if one.scheduled { "schedule" } else { "administrator" }.to_owned(),
+            },
             super::status::known(one.frees_bytes.map(out::size)),
+            locked_until(one),
         ]
     });
-    out::table(&["NAME", "TIME (UTC)", "TAKEN BY", "DELETING FREES"], rows);
+    let has_lock = found.snapshots.iter().any(|one| one.locked_until_ns.is_some());
+    let lock = if has_lock { "LOCKED UNTIL" } else { "" };
+    out::table(&["NAME", "TIME (UTC)", "TAKEN BY", "DELETING FREES", lock], rows);
     say!("volume {} {}", found.volume, keeps(&found.schedule));
     say!(
         "all snapshots of the cluster keep at most {} that files no longer have",

@@ -59,6 +59,12 @@ fn of_cluster(status: &Status) {
         say!("{trash} in the trash  {} snapshots keep at most {past} more", it.snapshots);
     }
     status.upkeep.iter().for_each(upkeep);
+    for copy in status.history.iter().flat_map(|it| &it.copies) {
+        let age = copy.age_seconds.map(|age| format!("{} old", span(age.saturating_mul(1000))));
+        let age = age.as_deref().unwrap_or("not finished");
+        say!("the copy of {} in {} is {age}", plain(&copy.volume), plain(&copy.store));
+    }
+    encrypted(status);
     status.quotas.iter().flatten().for_each(full_owners);
     for (name, kind) in status.kinds.iter().filter(|_| status.kinds.len() > 1) {
         let [free, total] = [kind.free_bytes, kind.total_bytes].map(out::size);
@@ -86,6 +92,19 @@ fn of_cluster(status: &Status) {
     if status.servers.iter().any(|server| server.alive && server.disks.iter().any(is_notable)) {
         say!("");
         disks_table(status, is_notable);
+    }
+}
+
+/// Says how many directories are encrypted, if any is.
+fn encrypted(status: &Status) {
+    let count = |all: Vec<Option<&str>>| {
+        (all.iter().filter(|it| it.is_some_and(|it| it != "none")).count(), all.len())
+    };
+    let disks = status.servers.iter().flat_map(|server| &server.disks);
+    let (disks, all_disks) = count(disks.map(|it| it.encryption).collect());
+    let (masters, all_masters) = count(status.masters.iter().map(|it| it.encryption).collect());
+    if masters + disks > 0 {
+        say!("{masters} of {all_masters} masters and {disks} of {all_disks} disks are encrypted");
     }
 }
 
@@ -227,9 +246,10 @@ pub(super) fn masters_table(status: &Status) {
             known(master.alive.map(|alive| if alive { "yes" } else { "no" })),
             known((master.last_index > 0).then(|| format!("#{}", master.last_index))),
             known(master.version.as_ref()),
+            known(master.encryption),
         ]
     });
-    out::table(&["MASTER", "ADDRESS", "ROLE", "ALIVE", "LOG", "VERSION"], rows);
+    out::table(&["MASTER", "ADDRESS", "ROLE", "ALIVE", "LOG", "VERSION", "ENCRYPTION"], rows);
 }
 
 pub(super) fn servers_table(status: &Status) {
@@ -287,6 +307,7 @@ pub(super) fn disks_table(status: &Status, is_shown: fn(&Disk) -> bool) {
             known(disk.errors),
             known(disk.latency_us.map(|us| format!("{:.1} ms", us as f64 / 1000.0))),
             scrub,
+            known(disk.encryption),
         ];
         names.into_iter().chain(facts.map(|fact| known(server.alive.then_some(fact)))).collect()
     };
@@ -304,8 +325,18 @@ pub(super) fn disks_table(status: &Status, is_shown: fn(&Disk) -> bool) {
     });
     out::table(
         &[
-            "SERVER", "PATH", "DISK", "STATE", "FREE", "REPLICAS", "KIND", "INODES", "ERRORS",
-            "LATENCY", "SCRUB",
+            "SERVER",
+            "PATH",
+            "DISK",
+            "STATE",
+            "FREE",
+            "REPLICAS",
+            "KIND",
+            "INODES",
+            "ERRORS",
+            "LATENCY",
+            "SCRUB",
+            "ENCRYPTION",
         ],
         rows,
     );

@@ -224,7 +224,7 @@ fn in_order(paths: &[PathBuf]) -> Vec<&PathBuf> {
 
 pub(super) fn diff(common: &Common, path: &Path, from: &str, to: Option<&str>) -> Result<(), Fail> {
     let mut all = Vec::new();
-    let failures = snapshots::diff(path, wanted(from), to.map(wanted), |change, path| {
+    let failures = snapshots::diff(path, (wanted(from), to.map(wanted)), true, |change, path| {
         let sign = match change {
             _ if common.json => {
                 return all

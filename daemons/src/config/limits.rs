@@ -1,6 +1,7 @@
 //! `[limits]`: the bounds that a configuration may change.
 
 use crate::fail::Fail;
+use crate::memory;
 use mooseng_core::limits::Limits;
 use serde::Deserialize;
 use std::time::Duration;
@@ -91,6 +92,7 @@ limits! {
         ticket_period_ms => ticket_period,
         copy_seal_ms => copy_seal,
         trash_time_ms => trash_time,
+        snapshot_lock_ms_max => snapshot_lock_max,
         compact_after_ms => compact_after,
         code_after_ms => code_after,
         scrub_period_ms => scrub_period,
@@ -115,9 +117,11 @@ limits! {
         inodes_cached_max,
         inodes_held_max,
         share_blocks_max,
+        network_threads,
         connections_max,
         local_sockets,
         trust_local_users,
+        require_encryption,
         leader_lease,
         compression,
     }
@@ -147,9 +151,15 @@ impl LimitsConfig {
         Ok(())
     }
 
-    /// The production limits with the configured changes.
+    /// The production limits for this machine, with the configured changes.
     pub fn limits(&self) -> Result<Limits, Fail> {
         let mut limits = Limits::production();
+        // The other half of the cores answers the kernel, or works on disks. Fewer network threads also
+        // pass fewer requests to each other; each such request waits for a core to wake up.
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        limits.network_threads = cores / 2;
+        limits.redb_cache_bytes = memory::for_tables(limits.redb_cache_bytes);
+        limits.inodes_cached_max = memory::for_inodes(limits.inodes_cached_max);
         self.apply(&mut limits)?;
         Ok(limits)
     }

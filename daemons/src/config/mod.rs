@@ -81,6 +81,8 @@ pub struct Node {
     /// The kind of all its disks, such as `ssd`, or as `DIR=KIND` of one. The default is `ssd` or
     /// `hdd`, as Linux reports it.
     pub disk_kinds: Vec<String>,
+    /// A chunkserver lets btrfs compress its disks at or below these directories. `/` names all disks.
+    pub compressed_dirs: Vec<PathBuf>,
     /// Where a master or chunkserver stands, such as `region=eu` and `rack=r1`. A master uses only
     /// its region.
     pub labels: Vec<String>,

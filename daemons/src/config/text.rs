@@ -9,10 +9,11 @@ use std::path::Path;
 use toml::{Table, Value};
 
 /// Keys whose value is a list. A string with commas between the items is accepted too.
-const LISTS: [&str; 4] = ["masters", "data_dirs", "disk_kinds", "labels"];
+const LISTS: [&str; 5] = ["masters", "data_dirs", "disk_kinds", "compressed_dirs", "labels"];
 
 /// The limits that are on or off.
-const SWITCHES: [&str; 4] = ["local_sockets", "trust_local_users", "leader_lease", "compression"];
+const SWITCHES: [&str; 5] =
+    ["local_sockets", "trust_local_users", "require_encryption", "leader_lease", "compression"];
 
 /// The text of a file. If it is not UTF-8, the error says how to convert it.
 pub(crate) fn read(path: &Path) -> Result<String, Fail> {

@@ -232,6 +232,7 @@ impl Plan {
                 let from = Some(rights.from.clone());
                 let all_as = rights.all_as.map(|(uid, gid)| pb::Owner { uid, gid });
                 let rights = RightsChange {
+                    send: None,
                     read_only: Some(!rights.writes),
                     root: Some(rights.root),
                     all_as,

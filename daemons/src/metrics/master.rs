@@ -94,6 +94,20 @@ fn waiting(status: &StatusReply) -> Vec<Series> {
     ]
 }
 
+fn copies(status: &StatusReply) -> Vec<Series> {
+    let series = |copy: &pb::CopyStatus| {
+        let place = copy.mark.as_ref().filter(|mark| mark.is_sent)?.place.clone();
+        let labels = vec![String::from_utf8_lossy(&copy.volume).into_owned(), place];
+        Some((labels, copy.age_ms / 1000))
+    };
+    // A store that was begun anew has the place of the old one.
+    let mut youngest = std::collections::BTreeMap::new();
+    for (labels, age) in status.history.iter().flat_map(|it| &it.copies).filter_map(series) {
+        youngest.entry(labels).and_modify(|it| *it = age.min(*it)).or_insert(age);
+    }
+    youngest.into_iter().map(|(labels, age)| (labels, Value::Number(age))).collect()
+}
+
 /// The used bytes or inodes, or their limits, of each volume that has such a limit.
 fn quotas(status: &StatusReply, amount: fn(&pb::QuotaStatus) -> Option<pb::Amount>) -> Vec<Series> {
     let series = |quota: &pb::QuotaStatus, nth: usize| {
@@ -168,6 +182,8 @@ pub(crate) const METRICS: &[Metric<Sample>] = metrics! {
     Gauge cluster_inodes [] "Files, directories and other inodes." |now| now.led(|it| one(it.inodes));
     Gauge cluster_backup_age_seconds [] "Age of the newest backup; absent if there is none."
         |now| now.led(|it| it.upkeep.as_ref().and_then(|it| it.backup_age_ms).map_or(Vec::new(), |ms| one(ms / 1000)));
+    Gauge cluster_copy_age_seconds [volume, store] "Age of a volume's newest copy in a store; absent until `mooseng send` has finished one."
+        |now| now.led(copies);
     Gauge cluster_waiting_bytes [work] "Bytes that wait for freeing, balancing, moving into other chunks, tiering to another kind of disk, or repairing." |now| now.counted(waiting);
     Gauge cluster_history_bytes [kept_by] "Bytes that only the trash keeps, and those that snapshots keep at most."
         |now| now.led(|it| it.history.iter().flat_map(|it| [by("trash", it.trash_bytes), by("snapshots", it.snapshot_bytes)]).collect());

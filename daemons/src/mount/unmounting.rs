@@ -24,13 +24,13 @@ pub(crate) struct Manner {
 pub(crate) fn unmount(dir: &Path, Manner { lazy, force }: Manner) -> Result<PathBuf, Fail> {
     let failed = |e: &dyn Display| Fail::at(dir, e);
     let point = mooseng_fuse::real_point(dir).map_err(|e| failed(&e))?;
-    match mountinfo::at(&point).map_err(|e| failed(&e))? {
+    let id = match mountinfo::at(&point).map_err(|e| failed(&e))? {
         None => return Err(failed(&"nothing is mounted there")),
         Some(entry) if entry.kind != KIND => {
             return Err(failed(&format!("{} is mounted there, not MooseNG", entry.kind)));
         }
-        Some(_) => {}
-    }
+        Some(entry) => entry.id,
+    };
     let mount = Unmounting::open(&point).map_err(|e| failed(&e))?;
     if !lazy && !force {
         let remedy = "a loss is final and reported once, all else needs a working cluster: \
@@ -45,6 +45,10 @@ pub(crate) fn unmount(dir: &Path, Manner { lazy, force }: Manner) -> Result<Path
         }
         outcome => outcome,
     };
+    // The kernel aborts the connection before it unmounts. The mount's process may notice that and
+    // remove the mount first, and the kernel then reports EINVAL.
+    let is_gone = || mountinfo::at(&point).is_ok_and(|top| top.is_none_or(|top| top.id != id));
+    let rest = rest.or_else(|e| if force && is_gone() { Ok(None) } else { Err(e) });
     let rest = rest.map_err(|e| {
         if busy(&e) {
             failed(&"busy: a process has a file open or its working directory there (--lazy detaches the mount)")

@@ -85,9 +85,7 @@ impl Wanted {
     pub fn learn_masters(&mut self, own: &Credential) {
         let roster = own.roster();
         if self.tokens.iter().flat_map(|it| &it.invitation).any(|it| it.cluster == roster.cluster) {
-            let mut listed = roster.addresses();
-            listed.retain(|master| !self.masters.contains(master));
-            self.masters.extend(listed);
+            self.masters = roster.addresses_after(std::mem::take(&mut self.masters));
         }
     }
 

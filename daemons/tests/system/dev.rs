@@ -178,7 +178,7 @@ fn kernel_settings_are_applied(mount: &Path) {
     if let Ok(text) =
         std::fs::read_to_string(format!("/sys/fs/fuse/connections/{minor}/max_background"))
     {
-        assert_eq!(text.trim(), "64");
+        assert_eq!(text.trim(), "256");
     } else {
         mooseng_proptests::skipped("the check of max_background needs /sys/fs/fuse/connections");
     }

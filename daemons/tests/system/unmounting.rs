@@ -118,6 +118,8 @@ fn killed_programs_end_while_the_masters_are_absent() {
     for name in ["written", "opened", "locked"] {
         File::create(other.path(name)).unwrap().sync_all().unwrap();
     }
+    // After a lookup, the open of a small file would not need the masters.
+    File::create(other.path("opened")).unwrap().set_len(8 << 20).unwrap();
     fs::create_dir(other.path("own")).unwrap();
     let start = |before: &str, then: &str| {
         let mut child = shell(&format!("{before}; echo; read go; {then}"), &mount);

@@ -22,7 +22,7 @@ fn file_of(rows: &[u8]) -> Option<Vec<u8>> {
     let head =
         Some(pb::BackupHead { cluster: vec![7; 16].into(), state_hash, ..Default::default() });
     let piece = pb::BackupPiece { head, rows: rows.to_vec().into(), ..Default::default() };
-    let write = backup::write((disk.clone(), NAME), piece, |_| std::future::ready(Err(())));
+    let write = backup::write((disk.clone(), NAME), None, piece, |_| std::future::ready(Err(())));
     let Some(Poll::Ready(Ok(written))) = poll_once(std::pin::pin!(write)) else {
         panic!("one piece is written at once")
     };
@@ -36,7 +36,7 @@ pub(super) fn run(input: &[u8]) {
     let Some(bytes) = (if corrects { file_of(rest) } else { Some(rest.to_vec()) }) else { return };
     let disk = MemDisk::default();
     disk.put(NAME, bytes);
-    let opened = Backup::open(disk.open(NAME, OpenMode::Read).expect("a file in memory"));
+    let opened = Backup::open(disk.open(NAME, OpenMode::Read).expect("a file in memory"), None);
     assert!(
         !corrects || opened.as_ref().is_ok_and(|it| it.verify().is_ok()),
         "a new backup is whole"

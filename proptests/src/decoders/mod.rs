@@ -13,6 +13,7 @@ mod frames;
 mod machine;
 mod messages;
 mod rows;
+mod stores;
 
 pub use bytes::Reader;
 pub use frames::frame_count;
@@ -107,6 +108,13 @@ pub const ALL: &[Decoder] = &[
         about: "a backup, restored and checked",
         run: backups::run,
         seeds: backups::seeds,
+        fixed_bytes: STATE,
+    },
+    Decoder {
+        name: "stores",
+        about: "a store of `mooseng send`, verified and restored",
+        run: stores::run,
+        seeds: stores::seeds,
         fixed_bytes: STATE,
     },
     Decoder {

@@ -725,31 +725,37 @@ pub async fn connect_to(context: &NodeContext, config: &ClientConfig, export: &s
 }
 
 /// Starts a new process for the mount of this kernel, which `prepare` gives its settings. One that
-/// `fails` ends after the handover. Returns whether the mount has a new client.
+/// `fails` ends after the handover, and the old process notices that after this time.
+/// Returns whether the mount has a new client.
 pub async fn upgrade(
     (context, config, export): (&NodeContext, &ClientConfig, &str),
     kernel: &crate::kernel::Kernel,
     prepare: impl Fn(&Client),
-    fails: bool,
+    fails: Option<Duration>,
 ) -> bool {
     let admission = context.admission().map(|it| Admission { export: export.to_owned(), ..it });
     let nonce = kernel.client().session_nonce();
     let root = kernel.client().root().get();
     let began_ns = crate::trace::now_ns();
-    let greeting = pb::Greeting { nonce, root, ..Default::default() };
-    let connect = || Client::connect_after(config.clone(), admission.clone(), Some(greeting));
-    let Ok(client) = connect().await else { return false };
+    let connect = |takes_back| {
+        let greeting = pb::Greeting { nonce, root, takes_back, ..Default::default() };
+        Client::connect_after(config.clone(), admission.clone(), Some(greeting))
+    };
+    let Ok(client) = connect(false).await else { return false };
     prepare(&client);
-    let way_back = async {
+    let way_back = async |pause: Duration| {
+        if !pause.is_zero() {
+            tokio::time::sleep(pause).await;
+        }
         loop {
-            if let Ok(own) = connect().await {
+            if let Ok(own) = connect(true).await {
                 prepare(&own);
                 return own;
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
     };
-    let outcome = kernel.hand_over(client, fails.then_some(way_back)).await;
+    let outcome = kernel.hand_over(client, fails.map(way_back)).await;
     let client = kernel.client();
     context.did(began_ns, "takeover", &format!("{outcome:?}"));
     outcome.map(|()| seam::spawn(remember(context.clone(), Arc::downgrade(&client)))).is_ok()

@@ -236,7 +236,7 @@ impl Disk for Handle {
     }
 
     fn device(&self) -> Device {
-        Device { kind: self.disk.kind().to_owned(), filesystem: 0 }
+        Device { kind: self.disk.kind().to_owned(), ..Device::default() }
     }
 
     fn lock(&self, path: &str) -> io::Result<Box<dyn DiskLock>> {

@@ -40,7 +40,10 @@ impl Kernel {
         if inode.knows(group) {
             return Ok(());
         }
-        self.fetch_attributes(inode, None, thread).await.map(drop)
+        let asked = self.cache.version();
+        let found = self.ask_attributes(thread, (inode.ino, None), group).await?;
+        self.cache.learn(inode, &found, asked).await;
+        Ok(())
     }
 
     /// Asks the client for attributes. The request of a read names its open file.
@@ -51,7 +54,7 @@ impl Kernel {
         thread: u32,
     ) -> Result<Attr, Errno> {
         let asked = self.cache.version();
-        let found = self.ask_attributes(thread, (inode.ino, handle)).await?;
+        let found = self.ask_attributes(thread, (inode.ino, handle), Group::Times).await?;
         self.cache.learn(inode, &found, asked).await;
         Ok(found.attr)
     }

@@ -13,7 +13,7 @@ use mooseng_client::{SetAttr, SetTime};
 use mooseng_core::errno::Errno;
 use mooseng_core::pb::{Attr, FileKind};
 use mooseng_core::seam::paths::{
-    Entered, Listed, Listing, OpenFile, Purpose, SIMULATED, Stat, System, below,
+    Entered, Listed, Listing, OpenFile, Purpose, SIMULATED, Stat, System, Target, below,
 };
 use mooseng_core::seam::{self, Mono};
 use std::any::Any;
@@ -380,9 +380,10 @@ impl System for Model {
         at!(p, path, p.stat(&path).await).map(stat)
     }
 
-    fn list(&self, dir: &Path) -> io::Result<Vec<(OsString, bool)>> {
+    fn list(&self, dir: &Path) -> io::Result<Vec<(OsString, Target)>> {
         let entries = at!(p, dir, p.list(&dir).await)?.into_iter();
-        Ok(entries.map(|it| (it.name.into(), it.kind == FileKind::Directory)).collect())
+        let target = |ino, kind| Target { ino, is_dir: kind == FileKind::Directory };
+        Ok(entries.map(|it| (it.name.into(), target(it.ino.get(), it.kind))).collect())
     }
 
     fn open_listing(&self, dir: &Path) -> io::Result<Listing> {

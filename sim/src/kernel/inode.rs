@@ -259,6 +259,10 @@ impl Inode {
         true
     }
 
+    pub fn has_page(&self, page: u64) -> bool {
+        matches!(self.state().pages.get(&page), Some(Page::Ready(_)))
+    }
+
     /// Waits until a page is not locked.
     pub async fn wait_for_page(&self, page: u64) {
         let is_free = |state: &mut State| !matches!(state.pages.get(&page), Some(Page::Locked));

@@ -145,7 +145,7 @@ impl Kernel {
     /// Caches an entry, if it came with attributes. Those of `.` and `..` have none.
     async fn listed(&self, dir: &Inode, entry: &ListedEntry, ttl: Duration, asked: u64) {
         let Some(attr) = entry.attr else { return };
-        let inode = self.cache.inode(&Cacheable { attr, ttl }, asked).await;
+        let inode = self.cache.inode(&Cacheable::new(attr, ttl), asked).await;
         self.cache.add_entry(dir.ino, &String::from_utf8_lossy(&entry.name), &inode, ttl);
     }
 }

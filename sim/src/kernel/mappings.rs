@@ -1,7 +1,7 @@
 //! Shared mappings. Every readable descriptor has one, which uses the pages without a look at the
 //! attributes. fsync and close write its dirty pages back.
 
-use super::inode::PAGE;
+use super::inode::{Group, PAGE};
 use super::{Fd, Kernel, O_RDONLY, O_WRONLY, Process};
 use bytes::Bytes;
 use mooseng_client::Handle;
@@ -31,7 +31,14 @@ impl Process {
         if direct && self.kernel.is_old {
             return Err(Errno::new(libc::ENODEV));
         }
-        Ok(self.kernel.page(file, handle, self.thread, (page, page)).await?[(off % PAGE) as usize])
+        let is_missing = !file.inode.has_page(page);
+        let content = self.kernel.page(file, handle, self.thread, (page, page)).await?;
+        // Linux takes atime for outdated after each page that it has read.
+        if is_missing {
+            mooseng_core::maybe!(file.inode.knows(Group::Times), "page fault outdates the times");
+            file.inode.outdate(Group::Times);
+        }
+        Ok(content[(off % PAGE) as usize])
     }
 
     /// Writes one byte through a mapping of the file. EFAULT stands for the signal behind the size

@@ -58,7 +58,7 @@ impl Kernel {
     /// Adds a name that the client has created to the cache.
     async fn created(&self, new: &NewName, found: &Cacheable) {
         let inode = self.cache.inode(found, ALWAYS).await;
-        self.cache.add_entry(new.dir.ino, &new.name, &inode, found.ttl);
+        self.cache.add_entry(new.dir.ino, &new.name, &inode, found.name_ttl);
         self.cache.names_changed(&new.dir);
     }
 

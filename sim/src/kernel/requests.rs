@@ -6,6 +6,7 @@
 //! while after the kernel has sent it.
 
 use super::connection::Sent;
+use super::inode::Group;
 use super::locks::process_owner;
 use super::{Kernel, O_CREAT, O_EXCL, O_TRUNC};
 use bytes::Bytes;
@@ -116,13 +117,16 @@ impl Kernel {
         &self,
         thread: u32,
         (ino, handle): (InodeId, Option<Handle>),
+        needed: Group,
     ) -> Result<Cacheable, Errno> {
         if handle.is_some() {
             self.dawdle().await;
         }
         let (sent, call) = self.begin(thread, Request::Getattr, ino).await;
         let call = call.through(handle);
-        if let Some(found) = sent.frontend.getattr_cached(call) {
+        let checks_rights = || matches!(needed, Group::Rights) && call.caller.thread != 0;
+        let cached = sent.frontend.getattr_cached(call);
+        if let Some(found) = cached.or_else(|| sent.frontend.rights_cached(call, checks_rights)) {
             sent.inline();
             return sent.shown(found);
         }
@@ -159,6 +163,9 @@ impl Kernel {
             Get::Sync => {
                 let synced = sent.waited(sent.client.sync_all()).await;
                 return synced.map(|()| Bytes::new()).map_err(|lost| lost.errno);
+            }
+            _ if name.starts_with(mooseng_core::posix::CHANGES_SINCE.as_bytes()) => {
+                return sent.settled(call, sent.client.computed_xattr(ino, name)).await;
             }
             _ => {}
         }

@@ -174,7 +174,7 @@ impl Kernel {
                 }
                 inode.state().lookups += 1;
                 self.cache.learn(&inode, &found, asked).await;
-                self.cache.renew_entry(dir.ino, name, inode.ino, found.ttl);
+                self.cache.renew_entry(dir.ino, name, inode.ino, found.name_ttl);
                 Some(inode)
             }
             other => {
@@ -202,7 +202,7 @@ impl Kernel {
         let asked = self.cache.version();
         let found = self.ask_name(thread, dir.ino, name).await?;
         let inode = self.cache.inode(&found, asked).await;
-        self.cache.add_entry(dir.ino, name, &inode, found.ttl);
+        self.cache.add_entry(dir.ino, name, &inode, found.name_ttl);
         dir.state().names_used = true;
         Ok(inode)
     }

@@ -26,9 +26,10 @@ use crate::cluster::is_chunkserver;
 use crate::disk::SimDisk;
 use crate::failure::{stuck, violation};
 use crate::oracles::garbage::{self, Disks};
+use crate::oracles::truth::may_lack_room;
 use crate::stats;
 use crate::world::{Role, World};
-use mooseng_core::checksum::block_crc;
+use mooseng_core::checksum::{block_crc, hole_crc};
 use mooseng_core::codec;
 use mooseng_core::erasure::{Codec, Layout};
 use mooseng_core::ids::{ChunkId, InodeId, ServerId};
@@ -122,7 +123,7 @@ pub fn diagnosis(world: &World, cluster: &Cluster) -> String {
 fn look_at_replicas(
     world: &World,
     view: &impl Read,
-    may_be_longer: bool,
+    is_restored: bool,
 ) -> Result<BTreeMap<u64, u64>, Broken> {
     let servers = disks(world, view, |_| true);
     let mut lengths = BTreeMap::new();
@@ -133,7 +134,7 @@ fn look_at_replicas(
         lengths.insert(id.0, chunk.committed_len);
         if chunk.state() != ChunkState::Deleting && chunk.committed_len > 0 {
             let holes = view.get::<Holes>(&id).expect("tables").unwrap_or_default();
-            check_chunk(&chunk, &holes.holes, &servers, may_be_longer)?;
+            check_chunk(&chunk, &holes.holes, &servers, is_restored)?;
             chunks += 1;
             striped += u64::from(chunk.layout.is_some_and(|layout| layout.data > 1));
         }
@@ -258,7 +259,7 @@ fn check_chunk(
     chunk: &pb::Chunk,
     holes: &[Hole],
     disks: &Disks,
-    may_be_longer: bool,
+    is_restored: bool,
 ) -> Result<(), Broken> {
     let layout = chunk.layout.unwrap_or_default();
     let k = layout.data as usize;
@@ -274,10 +275,10 @@ fn check_chunk(
         // sealed. Then the mark is not required.
         let misdirects = |disk: &Arc<SimDisk>| disk.counters().misdirected > 0;
         let misdirected = found.as_ref().is_ok_and(|disks| disks.iter().any(misdirects));
-        match found.and_then(|disks| shard(disks, chunk, replica, (len, &holes))) {
+        match found.and_then(|disks| shard(disks, chunk, replica, (len, &holes), is_restored)) {
             Ok(found) => {
                 shards[at] = Some(found.bytes);
-                let sealed_correctly = found.sealed && (found.surplus == 0 || may_be_longer);
+                let sealed_correctly = found.sealed && (found.surplus == 0 || is_restored);
                 if !sealed_correctly && !misdirected && chunk.state() == ChunkState::Sealed {
                     let server = replica.server;
                     let surplus = found.surplus;
@@ -305,7 +306,7 @@ fn check_chunk(
         let server = copy.server;
         let what = format!("the copy of shard {at} of chunk {id} on server {server}");
         let found = disks.get(&server).ok_or("its server is not active".to_owned());
-        let found = found.and_then(|disks| shard(disks, chunk, copy, (len, &holes)));
+        let found = found.and_then(|disks| shard(disks, chunk, copy, (len, &holes), is_restored));
         let found = found.map_err(|why| Broken::Degraded(format!("{what}: {why}")))?;
         let upto = if k == 1 { chunk.committed_len as usize } else { len };
         if shards[at].as_ref().is_some_and(|twin| twin[..upto] != found.bytes[..upto]) {
@@ -346,6 +347,7 @@ fn shard(
     chunk: &pb::Chunk,
     replica: &pb::Replica,
     (len, holes): (usize, &[Range<usize>]),
+    is_restored: bool,
 ) -> Result<Found, String> {
     let k = chunk.layout.unwrap_or_default().data as usize;
     let path = garbage::path(chunk, replica);
@@ -365,7 +367,12 @@ fn shard(
         }
         let at = HEADER + index * 4;
         let crc = u32::from_le_bytes(file[at..at + 4].try_into().expect("four bytes"));
-        if block_crc(ChunkId(chunk.id), seed, index as u32, block) != crc {
+        // Full disks end the delay of freeing, so a backup may not know all holes. The audit has
+        // read the bytes that files refer to.
+        if is_restored && may_lack_room() && crc == hole_crc(ChunkId(chunk.id), seed, index as u32)
+        {
+            bytes[index * BLOCK..][..block.len()].fill(0);
+        } else if block_crc(ChunkId(chunk.id), seed, index as u32, block) != crc {
             return Err(format!("block {index} does not match its CRC"));
         }
     }

@@ -31,7 +31,7 @@ pub struct Healed {
     pub at_ns: u64,
     /// How long the slow disk calls that are under way at `at_ns` still take.
     pub slow: Duration,
-    /// The same for masters only.
+    /// The same for masters only. An append that a deaf master has missed is under way too.
     pub slow_masters: Duration,
 }
 

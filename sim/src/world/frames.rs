@@ -117,6 +117,13 @@ impl Frames {
             .insert((node.to_owned(), method), trace::now_ns() + time.as_nanos() as u64);
     }
 
+    /// The last moment so far at which a machine has missed this call; 0 if none has.
+    pub fn last_deaf_ns(&self, method: u16) -> u64 {
+        let deaf = self.deaf.lock();
+        let ends = deaf.iter().filter(|((_, missed), _)| *missed == method).map(|(_, ns)| *ns);
+        ends.max().unwrap_or(0).min(trace::now_ns())
+    }
+
     fn is_deaf(&self, node: String, frame: &FrameInfo<'_>) -> bool {
         matches!(frame.kind, Kind::Request | Kind::Reply)
             && !self.is_quiet()

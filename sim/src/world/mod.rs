@@ -31,6 +31,7 @@ use absence::{Absences, Why};
 use madsim::net::NetSim;
 use madsim::runtime::Handle;
 use mooseng_core::seam::{self, Mutex, MutexGuard};
+use mooseng_wire::{Call, calls};
 use mounts::Mounts;
 use node::Node;
 use std::collections::BTreeMap;
@@ -369,7 +370,10 @@ impl World {
             let until_ns = disks.map(|disk| disk.slow_until_ns()).max().unwrap_or(0);
             Duration::from_nanos(until_ns.saturating_sub(at_ns))
         };
-        let slow_masters = slow(self.names(Role::Master));
+        let since_deaf = at_ns - self.frames.last_deaf_ns(calls::RaftAppend::METHOD);
+        let unanswered =
+            self.limits().append_deadline.saturating_sub(Duration::from_nanos(since_deaf));
+        let slow_masters = slow(self.names(Role::Master)).max(unanswered);
         Healed { at_ns, slow: slow(self.all_names()), slow_masters }
     }
 

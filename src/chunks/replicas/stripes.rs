@@ -1,5 +1,5 @@
 //! Reads chunks of k+m shards. The data shards are read directly, and a lost one is computed from
-//! any k others.
+//! any k others. So is one whose server has a long queue, while that of a parity shard rests.
 
 use super::{Bad, Info, Replicas, Site, worse};
 use bytes::Bytes;
@@ -19,8 +19,19 @@ use tokio::sync::OnceCell;
 struct Stripes {
     /// The range that the reader needs of each data shard.
     wanted: BTreeMap<usize, (u64, u64)>,
+    /// The parity shard that is read instead of a data shard.
+    stand_ins: BTreeMap<usize, usize>,
     /// By server and shard.
     fetches: Mutex<BTreeMap<(ServerId, u32), Arc<Fetch>>>,
+}
+
+impl Stripes {
+    /// Whether the read fetches this replica's shard in any case.
+    fn is_source(&self, site: &Site) -> bool {
+        let shard = site.replica.shard as usize;
+        (self.wanted.contains_key(&shard) && !self.stand_ins.contains_key(&shard))
+            || self.stand_ins.values().any(|parity| *parity == shard)
+    }
 }
 
 /// The first range that a read has asked of a replica.
@@ -43,9 +54,15 @@ impl Replicas {
             let range = stripes.wanted.entry(piece.shard).or_insert((piece.shard_off, 0));
             range.1 = piece.shard_off + piece.len;
         }
+        stripes.stand_ins = self.stand_ins(info, &stripes.wanted);
         let stripes @ Stripes { wanted, .. } = &stripes;
         let reads = wanted.iter().map(|(shard, (from, to))| async move {
-            (*shard, self.shard(info, stripes, *shard, (*from, to - from)).await)
+            let range = (*from, to - from);
+            if stripes.stand_ins.contains_key(shard) {
+                // The box keeps the future of every read small.
+                return (*shard, Box::pin(self.by_parity(info, stripes, *shard, range)).await);
+            }
+            (*shard, self.shard(info, stripes, *shard, range).await)
         });
         let mut shards = BTreeMap::new();
         for (shard, data) in join_all(reads).await {
@@ -56,6 +73,54 @@ impl Replicas {
             (piece.logical_off, shards[&piece.shard].slice(from..from + piece.len as usize))
         };
         Ok(info.layout.pieces(low, high - low).map(cut).collect())
+    }
+
+    /// Chooses parity shards instead of data shards behind crowded links, where that costs no further
+    /// bytes (invariant N4).
+    fn stand_ins(
+        &self,
+        info: &Info,
+        wanted: &BTreeMap<usize, (u64, u64)>,
+    ) -> BTreeMap<usize, usize> {
+        let k = info.layout.data();
+        let is_usual = |it: &Site| it.region == info.sites[0].region && !self.is_doubtful(info, it);
+        let is_whole =
+            || info.sites.len() == info.layout.shards() && info.sites.iter().all(is_usual);
+        if !guard!(PARITY_SERVERS_REST, wanted.len() == k && is_whole()) {
+            return BTreeMap::new();
+        }
+        let shard = |site: &Site| site.replica.shard as usize;
+        let queued = |site: &Site| self.queue(site).bytes.load(Ordering::Relaxed);
+        let common =
+            wanted.values().fold((0, u64::MAX), |all, one| (all.0.max(one.0), all.1.min(one.1)));
+        let may_rest = |it: &Site| {
+            wanted.get(&shard(it)) == Some(&common) && self.pool.is_crowded(&it.address)
+        };
+        let mut by_queue = Vec::from_iter(&info.sites);
+        by_queue.sort_by_cached_key(|site| queued(site));
+        let busiest = by_queue.iter().rev().filter(|it| may_rest(it));
+        let idlest = by_queue.iter().filter(|it| shard(it) >= k && self.has_room(it));
+        busiest
+            .zip(idlest)
+            .filter(|(data, parity)| queued(data) > queued(parity))
+            .map(|(data, parity)| (shard(data), shard(parity)))
+            .collect()
+    }
+
+    /// Computes a range of a data shard that has a stand-in. Reads it after all if that fails or is late.
+    async fn by_parity(
+        &self,
+        info: &Info,
+        stripes: &Stripes,
+        shard: usize,
+        range: (u64, u64),
+    ) -> Result<Bytes, Bad> {
+        mark!("parity read instead of a busy data shard");
+        let sources = info.sites.iter().filter(|it| stripes.is_source(it));
+        let slowest = sources.max_by_key(|it| self.backlog(it)).ok_or(Bad::Unlisted)?;
+        let computed = || self.compute(info, stripes, shard, range);
+        self.hedged(info, slowest, range.1, computed, || self.shard(info, stripes, shard, range))
+            .await
     }
 
     /// Reads a range of one data shard, or computes it from k others.
@@ -78,8 +143,12 @@ impl Replicas {
         let otherwise = || async {
             let copies = self.any_of(info, good.get(1..).unwrap_or_default(), range).await;
             let Err(first) = copies else { return copies };
-            let computed = self.degraded(info, stripes, shard, range).await;
-            let Err(second) = computed else { return computed };
+            mark!("degraded read");
+            let computed = self.compute(info, stripes, shard, range).await;
+            let Err(second) = computed else {
+                self.counts.degraded.fetch_add(range.1, Ordering::Relaxed);
+                return computed;
+            };
             // Fewer than k other shards could be read, so the servers are asked that were passed
             // over as slow or dead.
             let last = self.any_of(info, &doubtful, range).await;
@@ -138,20 +207,18 @@ impl Replicas {
     }
 
     /// Computes a range of a data shard from k others.
-    async fn degraded(
+    async fn compute(
         &self,
         info: &Info,
         stripes: &Stripes,
         shard: usize,
         (off, len): (u64, u64),
     ) -> Result<Bytes, Bad> {
-        mark!("degraded read");
         let mut worst = Bad::Unlisted;
         let k = info.layout.data();
         let mut sources: Vec<(usize, Bytes)> = Vec::new();
         let mut others = self.order(info);
-        let is_wanted = |site: &Site| stripes.wanted.contains_key(&(site.replica.shard as usize));
-        others.sort_by_cached_key(|site| !is_wanted(site) || self.is_doubtful(info, site));
+        others.sort_by_cached_key(|site| !stripes.is_source(site) || self.is_doubtful(info, site));
         while sources.len() < k {
             let mut known: BTreeSet<usize> = sources.iter().map(|(other, _)| *other).collect();
             known.insert(shard);
@@ -171,7 +238,6 @@ impl Replicas {
                 }
             }
         }
-        self.counts.degraded.fetch_add(len, Ordering::Relaxed);
         rebuild(info.layout, &sources, shard, len as usize).ok_or(Bad::Corrupt)
     }
 }

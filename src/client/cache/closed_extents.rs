@@ -126,6 +126,7 @@ fn forget(inode: &Arc<Inode>) {
     {
         state.file = None;
     }
+    state.has_lost_extents = true;
 }
 
 #[cfg(test)]

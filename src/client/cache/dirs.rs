@@ -6,7 +6,10 @@
 //! by exactly one, its changes are made in the entries too. After any other change all entries are
 //! dropped.
 
+mod filter;
 mod packed;
+
+pub use filter::CRCS_PER_NAME;
 
 use super::cookies::{Next, Order};
 use super::lasting_names::LastingNames;
@@ -88,6 +91,10 @@ pub struct Dir {
     entries: BTreeMap<Bytes, Option<Entry>>,
     /// Whether `entries` has every name of the directory.
     complete: bool,
+    /// Valid together with the entries.
+    filter: Option<filter::Filter>,
+    /// The cache has had no room for the whole filter.
+    is_too_large: bool,
     order: Order,
     /// Names that are not in `entries` and `order` yet.
     packed: Option<Box<packed::Packed>>,
@@ -105,6 +112,9 @@ impl Dir {
             Some(Some(entry)) => CachedName::Is(entry.target.inode),
             Some(None) => CachedName::Absent,
             None if self.complete => CachedName::Absent,
+            None if self.filter.as_ref().is_some_and(|it| it.excludes(name)) => {
+                return CachedName::Absent;
+            }
             None => return CachedName::Unknown,
         };
         self.misses.hit();
@@ -123,7 +133,14 @@ impl Dir {
 
     /// Cached names, including absent ones.
     pub fn len(&self) -> usize {
-        self.entries.len() + self.lasting.len() + self.packed.as_ref().map_or(0, |it| it.len())
+        let packed = self.packed.as_ref().map_or(0, |it| it.len());
+        let filter = self.filter.as_ref().map_or(0, |it| it.len());
+        self.entries.len() + self.lasting.len() + packed + filter
+    }
+
+    /// Whether this mount has changed the directory a moment ago.
+    pub fn is_changed_here(&self, now: Mono) -> bool {
+        now < self.own_until
     }
 
     /// Whether this mount has listed the directory lately.
@@ -164,7 +181,7 @@ impl Dir {
     /// Drops the names. The change counter stays, so names found from now on are cached again.
     pub fn forget_names(&mut self) {
         self.entries.clear();
-        (self.order, self.packed) = Default::default();
+        (self.order, self.packed, self.filter) = Default::default();
         self.complete = false;
     }
 
@@ -252,6 +269,11 @@ impl Dir {
         for (name, target) in names {
             if target.is_some() && self.hint(name).is_none() {
                 self.order.name_added();
+            }
+            if let Some(filter) =
+                self.filter.as_mut().filter(|_| guard!(FILTER_LACKS_OWN_NAMES, true))
+            {
+                filter.add(name);
             }
             self.record(name, *target);
         }
@@ -360,6 +382,11 @@ impl Dir {
             _ => self.order.read_to(),
         };
         self.misses.missed(now, ttl, names).then_some(from)
+    }
+
+    /// Returns false if a page is being read. Otherwise [`Dir::read_done`] must follow.
+    pub fn begin_read(&mut self) -> bool {
+        self.misses.begin_read()
     }
 
     /// Most reads of the masters' disk for the page that [`Dir::missed`] asked for.

@@ -35,6 +35,9 @@ pub struct InodeState {
 
     /// Operations that this cached state does not have, or has before the masters.
     pub ahead: Ahead,
+    /// The extents of this closed file were evicted. The kernel may still have its pages, so only a
+    /// read loads them again.
+    pub has_lost_extents: bool,
 }
 
 /// The CRCs of names.
@@ -255,6 +258,13 @@ impl Table {
     /// All cached inodes.
     pub fn all(&self) -> Vec<Arc<Inode>> {
         self.inodes.lock().map.values().cloned().collect()
+    }
+
+    /// The cached inodes of snapshots and of the trash.
+    pub fn past(&self) -> Vec<Arc<Inode>> {
+        let inodes = self.inodes.lock();
+        let high = inodes.map.range(InodeId(InodeId::PAST_BITS)..);
+        high.filter(|(id, _)| id.is_past()).map(|(_, inode)| inode.clone()).collect()
     }
 
     /// Number of cached inodes.

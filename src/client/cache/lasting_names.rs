@@ -11,6 +11,7 @@ use super::validity::Valid;
 use crate::masters::query::Basis;
 use bytes::Bytes;
 use mooseng_core::ids::InodeId;
+use mooseng_core::posix::notices::SNAPSHOTS;
 use mooseng_core::seam::{self, Mono};
 use std::collections::BTreeMap;
 
@@ -58,10 +59,11 @@ impl Cache {
     ) {
         let Some(inode) = self.table.peek(id) else { return };
         let mut dir = inode.lock();
-        if dir.last_notice().is_none() || dir.has_hold() || dir.ahead.early > 0 {
+        let is_changing = dir.last_notice().is_some() && !id.is_past() || basis.busy == id;
+        if !is_changing || dir.has_hold() || dir.ahead.early > 0 {
             return;
         }
-        let valid = self.shared(basis, ANY_HOLD);
+        let valid = self.shared(basis, if id.is_past() { SNAPSHOTS } else { ANY_HOLD });
         let now = seam::now();
         let lasting = &mut dir.dir().lasting;
         if valid.reasons().share <= now {

@@ -46,6 +46,9 @@ use validity::Fact;
 
 /// The extents of closed files may take so many times less memory than cached chunk bytes.
 const CLOSED_EXTENTS_SHARE: usize = 4;
+/// A cache for more inodes than this has so many bytes of extents for each further one, if that is more.
+const INODES_WITHOUT_EXTENTS: usize = Limits::production().inodes_cached_max;
+const EXTENTS_BYTES: usize = 1536;
 /// Most directory entries that the client asks for at a time.
 const PAGE_ENTRIES: usize = 1024;
 
@@ -77,11 +80,15 @@ pub struct Cache {
 impl Cache {
     /// Empty caches.
     pub fn new(limits: Arc<Limits>) -> Cache {
+        let further_inodes = limits.inodes_cached_max.saturating_sub(INODES_WITHOUT_EXTENTS);
+        let extents_bytes = further_inodes.saturating_mul(EXTENTS_BYTES);
         Cache {
             table: Table::new(limits.inodes_cached_max),
             names: AtomicUsize::new(0),
             dirty: Dirty::default(),
-            closed_extents: ClosedExtents::new(limits.data_cache_bytes / CLOSED_EXTENTS_SHARE),
+            closed_extents: ClosedExtents::new(
+                extents_bytes.max(limits.data_cache_bytes / CLOSED_EXTENTS_SHARE),
+            ),
             locks: HeldLocks::default(),
             losses: Losses::default(),
             lease_requests: Mutex::default(),
@@ -264,16 +271,18 @@ impl Cache {
         }
         dirs.sort_unstable();
         let mut held: usize = dirs.iter().map(|(_, _, names)| names).sum();
+        let mut filters_max = most / 2;
         for (_, id, names) in dirs {
             if held <= most / 4 * 3 {
                 break;
             }
             mark!("names forgotten by the client");
-            if let Some(inode) = self.table.get(id)
-                && let Some(dir) = &mut inode.lock().dir
-            {
-                dir.forget_names();
-                dir.lasting.end(None);
+            if let Some(inode) = self.table.get(id) {
+                let mut state = inode.lock();
+                let filter_max = if state.has_hold() { filters_max } else { 0 };
+                state.dir().evict_names(filter_max);
+                filters_max -= state.dir().len();
+                held += state.dir().len();
             }
             held -= names;
         }

@@ -74,6 +74,11 @@ impl Misses {
         true
     }
 
+    /// Begins to read a page for another reason. Returns false if one is being read.
+    pub fn begin_read(&mut self) -> bool {
+        !std::mem::replace(&mut self.reading, true)
+    }
+
     /// The page has arrived, or reading it has failed.
     pub fn read_done(&mut self) {
         self.reading = false;

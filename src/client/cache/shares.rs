@@ -12,7 +12,7 @@ use futures_util::future::{BoxFuture, FutureExt, join_all};
 use mooseng_core::ids::{InodeId, LogIndex};
 use mooseng_core::limits::SHARES_RELIED_ON;
 use mooseng_core::pb::Notice;
-use mooseng_core::posix::notices::RecentChanges;
+use mooseng_core::posix::notices::{RecentChanges, SNAPSHOTS};
 use mooseng_core::seam::{self, Mono, Mutex};
 use mooseng_core::{guard, maybe};
 use std::sync::{Arc, Weak};
@@ -161,7 +161,9 @@ impl Cache {
         let horizon = self.until(basis.asked);
         if inode.is_past() {
             // Only the deletion of its snapshot changes such an inode.
-            return Valid::from(horizon);
+            let is_shared = self.is_shared_by(basis) && inode != basis.busy;
+            let share = is_shared.then(|| self.shared(basis, SNAPSHOTS).share).flatten();
+            return Valid { share, ..Valid::from(horizon) };
         }
         if !self.is_shared_by(basis) {
             if self.shares.are_granted() {
@@ -169,7 +171,11 @@ impl Cache {
             }
             return self.timed.valid(horizon);
         }
-        Valid { horizon, ..self.shared(basis, inode) }
+        let share = self.shared(basis, inode).share;
+        if guard!(BUSY_DIR_COUNTS_AS_SHARED, inode == basis.busy) {
+            return Valid { horizon, rights: share, ..Valid::default() };
+        }
+        Valid { horizon, share, ..Valid::default() }
     }
 
     /// The share that an answer has granted of the inode, if it is still good.
@@ -207,6 +213,13 @@ impl Cache {
             LogIndex(notice.index),
             [id].into_iter().chain(notice.held.then_some(ANY_HOLD)),
         );
+        if id == SNAPSHOTS {
+            for inode in self.table.past() {
+                let mut state = inode.lock();
+                state.noticed(seam::now());
+                state.dir.iter_mut().for_each(|dir| dir.lasting.end(None));
+            }
+        }
         if let Some(inode) = self.table.peek(id) {
             let mut state = inode.lock();
             state.noticed(seam::now());

@@ -1,6 +1,6 @@
 //! Reads chunk bytes from the cache, or from any replica whose bytes are intact.
 //!
-//! However many programs read, the ranges that are being fetched take at most half as much memory
+//! However many programs read, the ranges that are being fetched take about half as much memory
 //! as the cache; the sources of lost shards are not counted. Further readers wait.
 
 use super::block_cache::BlockCache;
@@ -11,7 +11,7 @@ use crate::masters::query::Queries;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use mooseng_chunks::open_chunk::learn_servers;
-use mooseng_chunks::replicas::{self, Bad, Info, Replicas, slice};
+use mooseng_chunks::replicas::{self, Bad, Info, Replicas, SHORT_BYTES, slice};
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::ChunkId;
 use mooseng_core::limits::{BLOCK_BYTES, Limits};
@@ -31,6 +31,8 @@ const READ_BYTES: u64 = SEGMENT_BYTES;
 /// Most bytes that are read ahead behind a small file.
 const NEIGHBOURS_BYTES: u64 = 256 << 10;
 const BLOCK: u64 = BLOCK_BYTES as u64;
+/// Short reads have this part of the room in addition.
+const SHORT_ROOM_DIVISOR: usize = 64;
 /// After a burst of at least this many read bytes the allocator is asked to return the memory that
 /// it keeps.
 const BURST_BYTES: u64 = 64 << 20;
@@ -61,6 +63,8 @@ pub struct Fetcher {
     blocks: Mutex<BlockCache>,
     /// One permit for each block that may be requested at a time.
     room: Semaphore,
+    /// The same for short reads, which must not wait for the room that streams have taken.
+    short_room: Semaphore,
     /// Divides the memory for read-ahead among the readers.
     pub readers: Readers,
     chunks: Mutex<BTreeMap<ChunkId, Arc<Info>>>,
@@ -84,6 +88,7 @@ impl Fetcher {
         let limits = masters.limits.clone();
         let fetcher = Arc::new(Fetcher {
             room: Semaphore::new(room_blocks(&limits)),
+            short_room: Semaphore::new(room_blocks(&limits) / SHORT_ROOM_DIVISOR),
             readers: Readers::new(limits.data_cache_bytes as u64 / 2),
             blocks: Mutex::new(BlockCache::new(limits.data_cache_bytes)),
             replicas: Replicas::new(masters.pool.clone(), limits.clone(), Some(masters.clone())),
@@ -244,7 +249,9 @@ impl Fetcher {
     /// Waits until `bytes` more may be requested, but not beyond `until`.
     async fn room(&self, bytes: u64, until: Mono) -> Result<SemaphorePermit<'_>, ReadError> {
         let blocks = (bytes / BLOCK) as u32;
-        if let Ok(room) = self.room.try_acquire_many(blocks) {
+        let short =
+            || (bytes <= SHORT_BYTES).then(|| self.short_room.try_acquire_many(blocks).ok())?;
+        if let Some(room) = self.room.try_acquire_many(blocks).ok().or_else(short) {
             return Ok(room);
         }
         mark!("read waited for room");

@@ -65,6 +65,13 @@ impl Listings {
         }
     }
 
+    /// The handle gets entries that no notice may take back, so they must not stay cached (invariant S10).
+    pub fn lists_unshared(&self, call: Call) {
+        if let Some(listing) = self.dirs.lock().get_mut(&call.ino) {
+            listing.is_overtaken |= call.handle == Some(Handle(listing.handle));
+        }
+    }
+
     /// The handle uses the cached listing no more.
     pub fn close_listing(&self, dir: InodeId, handle: u64) {
         let mut dirs = self.dirs.lock();

@@ -16,11 +16,18 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug)]
 pub struct Cacheable {
     pub attr: Attr,
-    /// How long the kernel may cache them, and the name if the request was about one.
+    /// How long the kernel may cache them.
     pub ttl: Duration,
+    /// How long it may cache the name if the request was about one.
+    pub name_ttl: Duration,
 }
 
 impl Cacheable {
+    /// Attributes and a name with the same time to live.
+    pub fn new(attr: Attr, ttl: Duration) -> Cacheable {
+        Cacheable { attr, ttl, name_ttl: ttl }
+    }
+
     /// How long the kernel may cache the attributes in the answer to a name. There it keeps the
     /// ACLs that it has cached, and it drops them only when it asks for attributes by themselves
     /// (invariant Z3).
@@ -82,6 +89,19 @@ impl Frontend {
         (!must_wait && !self.drops_old_name()).then(|| self.attributes(call, Ok(attr)))
     }
 
+    /// [`Frontend::getattr_cached`] for a busy directory. `checks_rights` says whether it is certain
+    /// that the kernel asks only to check a permission, so that no program sees the old times.
+    pub fn rights_cached(
+        &self,
+        call: Call,
+        checks_rights: impl FnOnce() -> bool,
+    ) -> Option<Result<Cacheable, Errno>> {
+        let may = self.is_busy_dir(call.ino) && !self.drops_old_name() && checks_rights();
+        let attr = may.then(|| self.client.rights_cached(call.ino))??;
+        mooseng_core::mark!("permission checked without the times");
+        Some(self.attributes(call, Ok(attr)))
+    }
+
     /// The attributes of an inode.
     pub async fn getattr(&self, call: Call) -> Result<Cacheable, Errno> {
         let _doubt = self.revoker.keep_doubt(call.ino);
@@ -125,7 +145,7 @@ impl Frontend {
             // The file has grown again. After a drop the kernel ignores this answer.
             self.cache.drop_attributes(call.ino);
         }
-        Ok(Cacheable { attr, ttl: Duration::ZERO })
+        Ok(Cacheable::new(attr, Duration::ZERO))
     }
 
     /// Changes attributes.
@@ -160,7 +180,7 @@ impl Frontend {
         drop(resizing);
         // The kernel would take these attributes even after it was told to drop them, so no share
         // may cover them.
-        Ok(Cacheable { attr, ttl: self.ttl.min(self.client.cache.timed_for(None, call.ino)) })
+        Ok(Cacheable::new(attr, self.ttl.min(self.client.cache.timed_for(None, call.ino))))
     }
 
     /// The descriptor and size of a truncation that must not change the size (invariant P4). After
@@ -343,7 +363,14 @@ impl Frontend {
         self.view.shows(&attr, self.client.losses());
         let is_uncached =
             if name.is_some() { self.is_virtual(&attr) } else { is_always_asked(&attr) };
-        let ttl = if is_uncached { Duration::ZERO } else { self.ttl_of(call, name, &attr) };
-        Cacheable { attr: self.as_seen(call, attr), ttl }
+        let ttl_of = |fact| self.ttl_of(call, name, (&attr, fact));
+        let ttl = if is_uncached { Duration::ZERO } else { ttl_of(Fact::Attributes) };
+        let is_busy = ttl.is_zero() && name.is_some() && self.is_busy_dir(InodeId(attr.inode));
+        let name_ttl = if is_busy { ttl_of(Fact::Rights) } else { ttl };
+        Cacheable { attr: self.as_seen(call, attr), ttl, name_ttl }
+    }
+
+    fn is_busy_dir(&self, ino: InodeId) -> bool {
+        self.client.cache.table.peek(ino).is_some_and(|it| it.lock().is_busy_dir(now()))
     }
 }

@@ -164,6 +164,8 @@ pub struct FileState {
     /// but it does so only when the opening thread runs.
     inherited: Option<Option<Handle>>,
     tail: Option<Tail>,
+    /// The pages that the latest hole covers in part, until the kernel writes one of them back.
+    hole_edges: Vec<Range<u64>>,
     /// A drop that fills have overtaken proves nothing.
     pub fills: Fills,
     /// Whether a program has read pages since the file was opened.
@@ -444,6 +446,22 @@ impl FileState {
         }
         self.tail.take_if(|tail| fills.ends == self.fills.ends && tail.end >= from);
         self.inherited.take_if(|_| from == 0);
+    }
+
+    /// A request makes these bytes a hole.
+    pub fn punches(&mut self, hole: Range<u64>) {
+        let ends = [hole.start, hole.end].into_iter().filter(|at| !at.is_multiple_of(PAGE_BYTES));
+        let starts = ends.map(|at| at - at % PAGE_BYTES);
+        self.hole_edges = starts.map(|start| start..start.saturating_add(PAGE_BYTES)).collect();
+    }
+
+    /// The kernel has written these bytes back. Returns the pages that may differ from the file
+    /// once it has applied the latest hole (invariant P5).
+    pub fn spoiled_edges(&mut self, bytes: &Range<u64>) -> Vec<Range<u64>> {
+        match self.hole_edges.iter().any(|page| overlap(page, bytes)) {
+            true => std::mem::take(&mut self.hole_edges),
+            false => Vec::new(),
+        }
     }
 
     // ---- writes ----

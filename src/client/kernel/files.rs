@@ -458,6 +458,23 @@ impl Files {
         self.wait_for(call, OWN_LOCK_WITHIN).await;
     }
 
+    /// Must be called after each write-back. The kernel zeroes its pages at the edges of a hole only
+    /// after the answer to fallocate(2), and may write their old bytes back before that.
+    pub fn written_back(&self, ino: InodeId, bytes: Range<u64>) {
+        let edges = self.with(ino, |file| file.spoiled_edges(&bytes)).unwrap_or_default();
+        if edges.is_empty() {
+            return;
+        }
+        let cache = self.cache.clone();
+        self.client.runtime.spawn(async move {
+            // This waits for the inode's lock, which fallocate holds until the pages are zeroed.
+            cache.drop_names(ino, Vec::new()).await;
+            for page in edges {
+                cache.drop_pages(ino, page).await;
+            }
+        });
+    }
+
     /// Drops the page where the file ended, if it has grown to `size` since.
     async fn drop_tail(&self, ino: InodeId, size: u64) {
         if let Some(tail) = self.with(ino, |file| file.tail_below(size)).flatten() {

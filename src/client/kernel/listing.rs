@@ -131,6 +131,10 @@ impl Frontend {
     ) -> Result<Vec<ListedEntry>, Errno> {
         let _locked = self.revoker.lock(call.ino, false);
         self.listings.drop_overtaken(call).await;
+        let is_shared = self.client.cache.reasons(call.ino, Fact::Attributes).is_current(now());
+        if guard!(BUSY_LISTING_STAYS_CACHED, !is_shared) {
+            self.listings.lists_unshared(call);
+        }
         let listed = self.client.list(dir, offset, shrunk!(ENTRIES), call.lists_attrs()).await;
         let mut entries = listed.map_err(|error| match self.failed(call, error) {
             // readdir(3) takes ENOENT for the end of the listing.
@@ -159,7 +163,8 @@ impl Frontend {
         let mut add_or_full = |entry: &ListedEntry| {
             let lasting = entry.attr.filter(|_| with_attrs);
             let name = Some((call.ino, &entry.name[..]));
-            let ttl = lasting.map_or(Duration::ZERO, |attr| self.ttl_of(call, name, &attr));
+            let ttl = lasting
+                .map_or(Duration::ZERO, |attr| self.ttl_of(call, name, (&attr, Fact::Attributes)));
             let full = add(entry, ttl);
             if let Some(attr) = entry.attr.filter(|_| !full) {
                 self.names_in((call.ino, &entry.name), &attr);

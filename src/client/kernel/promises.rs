@@ -24,6 +24,8 @@ const SHARED_TTL: Duration = Duration::from_secs(300);
 const BUSY_FOR: Duration = Duration::from_secs(2);
 /// Promises that have expired are removed only if there are more promises than this.
 const PRUNED_ABOVE: usize = 1024;
+/// Most promises that last long, because all must be taken back quickly when the shares lapse.
+const LASTING_MAX: usize = 1 << 17;
 /// Most promises that wait to be entered.
 const RECENT_MAX: usize = 256;
 
@@ -131,12 +133,12 @@ enum Standing {
 
 impl Frontend {
     /// How long the kernel may cache these attributes, and with `name` also that name. Records the
-    /// promise.
+    /// promise. With [`Fact::Rights`] the time is only for the name.
     pub(super) fn ttl_of(
         &self,
         call: Call,
         name: Option<(InodeId, &[u8])>,
-        attr: &Attr,
+        (attr, fact): (&Attr, Fact),
     ) -> Duration {
         let ino = InodeId(attr.inode);
         let dir = name.map(|(dir, _)| dir);
@@ -162,14 +164,16 @@ impl Frontend {
         // the promise.
         let mut promises = self.revoker.promises.lock();
         let now = now();
-        let has_room = promises.has_room(self.client.limits.inodes_cached_max, now);
-        let ttl = match self.standing(name, attr, now) {
+        let has_room =
+            promises.has_room(self.client.limits.inodes_cached_max.min(LASTING_MAX), now);
+        let ttl = match self.standing(name, (attr, fact), now) {
             Standing::Stale => return Duration::ZERO,
             Standing::Unshared => return self.ttl.min(self.client.cache.timed_for(dir, ino)),
             _ if self.client.session.leases.is_leaving.load(Ordering::Relaxed) => {
                 return Duration::ZERO;
             }
-            Standing::Shared(_) if lasts && has_room => SHARED_TTL,
+            // The notice about snapshots names no inode.
+            Standing::Shared(_) if lasts && has_room && !ino.is_past() => SHARED_TTL,
             Standing::Shared(until) | Standing::Changing(until) => {
                 self.ttl.min(Duration::from_secs(1)).min(now.until(until))
             }
@@ -181,7 +185,12 @@ impl Frontend {
         ttl
     }
 
-    fn standing(&self, name: Option<(InodeId, &[u8])>, attr: &Attr, now: Mono) -> Standing {
+    fn standing(
+        &self,
+        name: Option<(InodeId, &[u8])>,
+        (attr, fact): (&Attr, Fact),
+        now: Mono,
+    ) -> Standing {
         let is_busy = |noticed: Option<Mono>| noticed.is_some_and(|at| now.since(at) < BUSY_FOR);
         let table = &self.client.cache.table;
         let ino = InodeId(attr.inode);
@@ -191,10 +200,11 @@ impl Frontend {
         if state.floats() {
             return Standing::Stale;
         }
-        let mut until = state.reasons(Fact::Attributes).share;
+        let mut until = state.reasons(fact).share;
         let is_changing = state.is_dirty() || state.ahead.early > 0;
         let is_newest = state.attr.is_some_and(|known| known.change == attr.change);
-        if now < until && ((name.is_some() && is_busy(state.last_notice())) || !is_newest) {
+        let is_stale = (name.is_some() && is_busy(state.last_notice())) || !is_newest;
+        if now < until && is_stale && fact == Fact::Attributes {
             return Standing::Stale;
         }
         drop(state);
@@ -212,7 +222,9 @@ impl Frontend {
             // While both mounts change the directory, its lock would often keep a removed name from
             // going (invariant S4).
             let is_changed_here = || self.client.session.leases.is_watched(dir.id, now);
-            if now < until && (!is_right || (is_busy(state.last_notice()) && is_changed_here())) {
+            let is_contended = (is_busy(state.last_notice()) && is_changed_here())
+                || (state.is_busy_dir(now) && names.is_changed_here(now));
+            if now < until && (!is_right || is_contended) {
                 return Standing::Stale;
             }
         }

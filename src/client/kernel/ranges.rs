@@ -39,6 +39,7 @@ impl Frontend {
             }
             FALLOC_FL_PUNCH_HOLE | FALLOC_FL_ZERO_RANGE => {
                 changed = Some(call.ino).filter(|_| clears_setid && self.has_setid(call));
+                self.files.with(call.ino, |file| file.punches(off..off.saturating_add(len)));
                 let punched = client.punch(handle, (off, len), keep_size, clears_setid).await;
                 self.drop_if_unknown(call, punched).await
             }

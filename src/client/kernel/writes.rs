@@ -168,6 +168,9 @@ impl Frontend {
             self.parts.failed(ino, off, errno);
         }
         let outcome = outcome.map_err(|error| self.failed(writing.call, error));
+        if let (Route::Back, Ok(len)) = (route, outcome) {
+            self.files.written_back(ino, off..off + len as u64);
+        }
         let held = self.files.with(ino, |file| {
             file.sees(writing.handle);
             file.has_paged_appends |= route == Route::Pages && writing.manner.appends;

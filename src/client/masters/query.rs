@@ -5,15 +5,15 @@
 use super::views::Views;
 use super::{MasterError, Masters};
 use mooseng_core::errno::Errno;
-use mooseng_core::ids::LogIndex;
+use mooseng_core::ids::{InodeId, LogIndex};
 use mooseng_core::pb::query::Query as Kind;
-use mooseng_core::posix::rights::subject;
+use mooseng_core::posix::{rights::subject, trash};
 use mooseng_core::seam::{self, Mono, Mutex, MutexGuard};
-use mooseng_core::{mark, maybe, pb, shrunk};
+use mooseng_core::{guard, mark, maybe, pb, shrunk};
 use mooseng_wire::{Direction, calls};
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
@@ -27,6 +27,8 @@ const RESULT_BYTES: usize = 2 << 10;
 /// because a blocking system call must not fail with EAGAIN. The kernel limits how many callers
 /// there are.
 const WAITING_MAX: usize = 4096;
+/// After an open so many lookups ask for extents, which a program that only calls stat(2) would not use.
+const EXPECTED_READS: u32 = 64;
 
 type Done = oneshot::Sender<Result<Answer, Errno>>;
 
@@ -41,13 +43,15 @@ pub struct Basis {
     /// The generation in which the leader has granted shares of its inodes; 0 if it has a time to
     /// live instead.
     pub shares: u64,
+    /// Of this directory it has granted only the permissions; 0 if there is none.
+    pub busy: InodeId,
 }
 
 impl Basis {
     /// The basis of an answer with a time to live.
     #[cfg(test)]
     pub fn timed(asked: Mono) -> Basis {
-        Basis { asked, index: LogIndex(0), shares: 0 }
+        Basis { asked, index: LogIndex(0), shares: 0, busy: InodeId(0) }
     }
 
     /// The basis for those inodes of the answer that the leader has granted no share of.
@@ -105,6 +109,8 @@ pub struct Queries {
     states: [Mutex<State>; 2],
     places: Arc<Semaphore>,
     sent: AtomicU64,
+    /// So many further lookups ask for the extents of their file too.
+    expected_reads: AtomicU32,
 }
 
 impl Queries {
@@ -116,6 +122,7 @@ impl Queries {
             states: Default::default(),
             places: Arc::new(Semaphore::new(WAITING_MAX)),
             sent: AtomicU64::new(0),
+            expected_reads: AtomicU32::new(0),
         })
     }
 
@@ -126,6 +133,16 @@ impl Queries {
     /// Requests sent.
     pub fn sent(&self) -> u64 {
         self.sent.load(Ordering::Relaxed)
+    }
+
+    /// A program opens a file, so it will most likely open the next ones that it looks up.
+    pub fn expect_reads(&self) {
+        self.expected_reads.store(EXPECTED_READS, Ordering::Relaxed);
+    }
+
+    fn take_expected_read(&self) -> bool {
+        let less = |count: u32| count.checked_sub(1);
+        self.expected_reads.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok()
     }
 
     /// Sends a query and waits for the answer. An errno in it is returned as the error.
@@ -191,12 +208,14 @@ impl Queries {
         let demanded = viewer.as_ref().and_then(demanded_group);
         let by_time = past.is_some_and(|past| past.door == mooseng_core::posix::BY_TIME_DIR);
         let query = pb::Query {
+            with_content: guard!(COLD_OPEN_ASKS_TWICE, matches!(query, Kind::Lookup(_)))
+                && self.take_expected_read(),
             query: Some(query),
             by_root,
             snapshot,
             by_time,
             viewer: viewer.map(Box::new),
-            names_viewers: snapshot == Some(mooseng_core::posix::trash::SNAPSHOT),
+            names_viewers: snapshot == Some(trash::SNAPSHOT),
         };
         let begin = {
             let mut state = self.state(to);
@@ -212,7 +231,9 @@ impl Queries {
         if let Some(past) = past {
             demanded.inspect(|demanded| close_top(&mut answer.result, *demanded));
             self.views.renumber(past, &mut answer.result)?;
-            answer.basis.shares = 0;
+            // No notice tells of new names in `.snapshots`.
+            let listing = answer.result.dir.filter(|_| past.snapshot == 0);
+            answer.basis.busy = InodeId(listing.map_or(0, |dir| dir.inode));
         }
         Ok(answer)
     }
@@ -269,9 +290,14 @@ impl Queries {
                 self.masters.nearest.heard(request.session, reply.term, reply.index);
                 let age = Duration::from_millis(reply.age_ms.into());
                 let asked = sent - age;
-                let basis = Basis { asked, index: LogIndex(reply.index), shares: reply.shares };
+                let index = LogIndex(reply.index);
                 let mut batch = batch.into_iter();
                 for (result, waiting) in reply.results.into_iter().zip(batch.by_ref()) {
+                    let is_shared = result.snapshot.is_none_or(|id| {
+                        reply.shares_snapshots && ![0, trash::SNAPSHOT].contains(&id)
+                    });
+                    let shares = if is_shared { reply.shares } else { 0 };
+                    let basis = Basis { asked, index, shares, busy: InodeId(reply.busy) };
                     let _ = waiting.done.send(Ok(Answer { result, basis, age }));
                 }
                 let mut state = self.state(to);

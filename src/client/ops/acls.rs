@@ -31,7 +31,7 @@ impl Client {
 
     /// [`Client::acl`] from the cache.
     pub(super) fn acl_cached(&self, ino: InodeId, name: &[u8]) -> Option<Result<Bytes, Errno>> {
-        let attr = self.getattr_cached(ino)?;
+        let attr = self.rights_cached(ino)?;
         if !names(&attr).any(|has| has == name) {
             return Some(Err(Errno::ENODATA));
         }

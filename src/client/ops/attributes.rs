@@ -1,7 +1,7 @@
 //! Attributes of single inodes, and the space of the whole cluster.
 
 use crate::Client;
-use crate::cache::validity::Reasons;
+use crate::cache::validity::{Fact, Reasons};
 use crate::operations::setattr_op;
 use crate::types::SetAttr;
 use bytes::Bytes;
@@ -26,6 +26,14 @@ impl Client {
     /// expired.
     pub fn getattr_cached(&self, ino: InodeId) -> Option<Attr> {
         self.cache.table.get(ino)?.lock().fresh(seam::now())
+    }
+
+    /// [`Client::getattr_cached`] for a check of permissions. The times, size and link count of a
+    /// directory may be old.
+    pub fn rights_cached(&self, ino: InodeId) -> Option<Attr> {
+        let inode = self.cache.table.get(ino)?;
+        let state = inode.lock();
+        state.view().filter(|_| state.reasons(Fact::Rights).is_valid(seam::now()))
     }
 
     /// The cached attributes of the inode, however old they are, including this mount's uncommitted

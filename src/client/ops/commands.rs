@@ -1,6 +1,7 @@
 //! What `mooseng file` and `mooseng class` ask about a path. They go through the mount, so a user
 //! needs no credential and has the rights of the mount.
 
+mod changes;
 pub mod volumes;
 
 use crate::Client;

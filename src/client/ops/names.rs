@@ -1,5 +1,6 @@
 //! Operations on names: lookup, create, link, remove, rename.
 
+mod absent;
 mod fleeting;
 pub mod objects;
 mod snapshots;
@@ -73,12 +74,26 @@ impl Client {
             self.cache.looked_up(parent, name, dir, found.as_ref(), answer.basis);
             dir.filter(|_| answer.age.is_zero())
                 .inspect(|dir| self.cache.shown_by_leader(dir, answer.basis));
-            self.maybe_prefetch(parent, name);
+            // In a busy directory each share of a neighbour would cost a notice when it is removed.
+            let is_busy = answer.basis.busy == parent;
+            if !is_busy && (found.is_some() || !self.maybe_fill_filter(parent)) {
+                self.maybe_prefetch(parent, name);
+            }
         }
         Errno::check(errno)?;
         let attr = found.ok_or(Errno::EIO)?;
         self.found_dir(parent, name, &attr);
         let Some(inode) = self.cache.table.get(InodeId(attr.inode)) else { return Ok(attr) };
+        // The lookup has not waited for this mount's own changes of the file.
+        let is_changed = || {
+            let state = inode.lock();
+            state.has_hold() || state.ahead.early > 0
+        };
+        if let Some(content) = answer.result.content.filter(|_| !is_changed()) {
+            mark!("lookup has brought extents");
+            self.loader.record_extents(&inode, (0, 0), &content, answer.basis)?;
+            self.cache.closed_extents.closed(&inode);
+        }
         let (view, ahead) = {
             let state = inode.lock();
             (state.view(), state.ahead.early > 0 && state.fresh(seam::now()).is_none())

@@ -34,6 +34,7 @@ impl Client {
     ) -> Result<Handle, Errno> {
         self.permit_open(ino, flags).await?;
         let inode = self.cache.table.get_or_new(ino);
+        self.queries.expect_reads();
         let opening = self.removals.open();
         let current = inode.lock().current_content(seam::now());
         let loaded = match current {

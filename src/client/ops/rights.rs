@@ -68,8 +68,15 @@ impl Client {
         if is_ordinary && self.known_attr(ino).is_some_and(|attr| !user.is_bound_by(&attr)) {
             return Ok(());
         }
+        let guarded = async {
+            let attr = match self.rights_cached(ino) {
+                Some(attr) => attr,
+                None => self.getattr(ino).await?,
+            };
+            self.guarded(attr).await
+        };
         // The query would make the future of every call larger.
-        match Box::pin(async { self.guarded(self.getattr(ino).await?).await }).await {
+        match Box::pin(guarded).await {
             Ok(attr) => check(user, &attr),
             // The call itself finds out whether its path leads to another inode by now.
             Err(Errno::ESTALE | Errno::ENOENT) if is_ordinary => Ok(()),

@@ -123,11 +123,11 @@ enum Next {
 }
 
 impl Session {
-    /// Opens a session, or finds the one with the nonce `inherited`. Gives up at `until`.
+    /// Opens a session, or finds the `inherited` one. Gives up at `until`.
     pub async fn open(
         masters: Arc<Masters>,
         cache: Arc<Cache>,
-        (host, inherited): (String, Option<u64>),
+        (host, inherited): (String, Option<pb::Greeting>),
         until: Mono,
     ) -> Result<Arc<Session>, MasterError> {
         let limits = masters.limits.clone();
@@ -357,7 +357,8 @@ impl Session {
             let (is_taken, listed) = self.cache.table.get(*dir).map_or((false, false), |inode| {
                 let state = inode.lock();
                 let listed = state.dir.as_ref().is_some_and(|names| names.is_listed(now));
-                (state.has_hold() || Leases::is_contended(state.last_notice(), now), listed)
+                let is_contended = Leases::is_contended(state.last_notice(), now);
+                (state.has_hold() || is_contended || state.is_busy_dir(now), listed)
             });
             !is_taken && self.leases.wants(*dir, listed, now)
         };
@@ -648,6 +649,9 @@ impl Session {
                 let lease = self.leases.current();
                 if lease.session == batch.nth {
                     lease.renewed(asked);
+                    if reply.lacks_room {
+                        lease.set_has_space(false);
+                    }
                 }
                 self.answer(batch, reply);
             }
@@ -686,10 +690,11 @@ impl Session {
         // Another session's change may follow this batch in the same entry of the log.
         let index = LogIndex(reply.index);
         let before = LogIndex(reply.index.saturating_sub(1));
+        let pb::BatchReply { shares, busy, .. } = reply;
         let mut changed = Vec::new();
         let mut unheard = Vec::new();
         for (entry, result) in batch.entries.into_iter().zip(reply.results) {
-            let basis = Basis { asked: entry.asked, index: before, shares: reply.shares };
+            let basis = Basis { asked: entry.asked, index: before, shares, busy: InodeId(busy) };
             changed.extend(caused(&entry.op, &result, index).map(|notice| InodeId(notice.inode)));
             if entry.done.as_ref().is_some_and(oneshot::Sender::is_closed) {
                 unheard.extend(caused(&entry.op, &result, index));

@@ -33,7 +33,7 @@ impl Notices {
         while self.dropping.front().is_some_and(|(_, task)| task.is_finished()) {
             self.advance();
         }
-        self.heard
+        pb::SharesHeard { knows_busy: true, ..self.heard }
     }
 
     /// The first entry of `dropping` is done.

@@ -129,13 +129,14 @@ impl Session {
 pub(super) async fn open_session(
     masters: &Masters,
     host: &str,
-    inherited: Option<u64>,
+    inherited: Option<pb::Greeting>,
     until: Mono,
 ) -> Result<(pb::OpenSessionReply, u64, Mono), MasterError> {
+    let mut known_nonce = inherited.map(|it| it.nonce);
     loop {
         let asked = seam::now();
         // The masters recognise a repeated request by this number. They refuse 0.
-        let client_nonce = inherited.unwrap_or_else(|| seam::rng::random_u64() | 1);
+        let client_nonce = known_nonce.take().unwrap_or_else(|| seam::rng::random_u64() | 1);
         let host = host.to_owned();
         let request = pb::OpenSessionRequest {
             client_nonce,
@@ -146,8 +147,15 @@ pub(super) async fn open_session(
         };
         let reply = masters.call::<calls::OpenSession>(&request, until).await?;
         if reply.errno == 0 {
+            if inherited.is_some_and(|it| it.nonce != client_nonce) {
+                // The handover has the locks and pins of a session that is over. With another one
+                // that is over too, the client loses them in the usual way, and the mount lives on.
+                mark!("mount taken back after its session has ended");
+                let request = pb::CloseSessionRequest { session: reply.session };
+                masters.call::<calls::CloseSession>(&request, until).await?;
+            }
             return Ok((reply, client_nonce, asked));
-        } else if inherited.is_some() {
+        } else if inherited.is_some_and(|it| !it.takes_back) {
             let why = "the running mount has another export, or has just lost its session";
             return Err(MasterError::Refused(why.to_owned()));
         }

@@ -347,6 +347,7 @@ impl Watcher {
             flush_heard: self.flush_heard,
             flushed: self.flushed,
             reserves: true,
+            holds_nothing: !self.session.leases.any(),
         }
     }
 

@@ -95,6 +95,7 @@ ranges! {
         // A writer needs time to commit its bytes before the leader seals their chunk.
         copy_seal: 1_000..=YEAR,
         trash_time: 0..=YEAR,
+        snapshot_lock_max: 0..=10 * YEAR,
         probe_period: 100..=3_600_000,
         compact_after: 600..=YEAR,
         code_after: 1_000..=YEAR,
@@ -115,6 +116,7 @@ ranges! {
         inodes_cached_max: 16..=HUGE,
         inodes_held_max: 0..=HUGE,
         share_blocks_max: 0..=HUGE,
+        network_threads: 0..=256,
         connections_max: 64..=1 << 20,
     }
 }

@@ -48,6 +48,10 @@ pub const NLINK_OF_EMPTY: u32 = 2;
 /// With a time in nanoseconds since 1970: the extended attribute of that directory that names the
 /// newest snapshot up to then.
 pub const SNAPSHOT_BEFORE: &str = "mooseng.before.";
+/// Root reads this extended attribute of a directory in a snapshot for a page of the inodes that have
+/// changed since, as the message `ChangesResult`. The name goes on with the number of the directory at
+/// the later time, and then with `.KEEPER.SERIAL` of the page.
+pub const CHANGES_SINCE: &str = "mooseng.changes.";
 /// The extended attribute with three numbers for an inode and all below it: their sizes, their
 /// stored bytes, and their count.
 pub const SUMS: &str = "mooseng.sums";

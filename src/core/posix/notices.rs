@@ -8,6 +8,9 @@ use std::collections::VecDeque;
 /// Most changes that [`RecentChanges`] remembers.
 const RECENT_MAX: usize = 4096;
 
+/// Stands in a notice for all snapshots that the session shares. No inode has this number.
+pub const SNAPSHOTS: InodeId = InodeId(1 << 62);
+
 /// Whether the operation grants a share of the inode in [`OpResult::attr`]. Every operation grants
 /// shares of the directories in its result. A file that only gains or loses a name may be held by
 /// another session, and a commit grants nothing, so that two mounts which write one file send each

@@ -248,6 +248,7 @@ pub fn subject(query: &Query) -> Option<InodeId> {
         Query::Lock(query) => query.lock?.inode,
         Query::Object(query) => query.inode,
         Query::Keys(query) => query.inode,
+        Query::Changes(query) => query.inode,
         Query::Statfs(_) | Query::Chunks(_) | Query::Classes(_) | Query::AccessKey(_) => {
             return None;
         }

@@ -103,6 +103,9 @@ pub enum Feature {
     ObjectDeadlines,
     /// Tokens can expire, a key can be one that only reads, and mounts may ask for the verdict.
     Invitations,
+    /// The masters say what has changed between snapshots, an export can send them to a store, and a
+    /// snapshot can be locked.
+    Sending,
 }
 
 impl Feature {
@@ -117,7 +120,7 @@ impl Feature {
             }
             PrivateTrash | Room | RisingCtime | LateConversion | Digests | CookieTargets
             | DefaultMoveLimit | Disks | Clocks | Objects | WholeVolumes | OwnerQuotas => RULES_0_4,
-            ObjectDeadlines | Invitations => RULES_0_5,
+            ObjectDeadlines | Invitations | Sending => RULES_0_5,
         }
     }
 

@@ -70,6 +70,7 @@ fn parse(name: &[u8]) -> Option<Name> {
         _ if name == DROP_CACHES.as_bytes() => Some(Name::DropCaches),
         _ if name == SYNC.as_bytes() => Some(Name::Sync),
         _ if name == crate::posix::SUMS.as_bytes()
+            || name.starts_with(crate::posix::CHANGES_SINCE.as_bytes())
             || name.starts_with(crate::posix::SNAPSHOT_BEFORE.as_bytes()) =>
         {
             Some(Name::Computed)

@@ -44,6 +44,8 @@ pub struct Device {
     /// The same for all directories of one file system, and another one on each machine; 0 if it is
     /// not known.
     pub filesystem: u64,
+    /// What encrypts the directory.
+    pub encryption: crate::pb::Encryption,
 }
 
 /// Whether the disk is full or the quota of its owner is used up.

@@ -36,8 +36,8 @@ pub use pulse::Pulse;
 #[cfg(feature = "sim")]
 pub use threads::before_system_call;
 pub use work::{
-    BoxFuture, Spawner, blocking, blocking_briefly, blocking_here, concurrently, in_new_thread,
-    poll_once, settle, spawn, spawn_eager,
+    BoxFuture, Spawner, Threads, blocking, blocking_briefly, blocking_here, concurrently,
+    in_new_thread, poll_once, settle, spawn, spawn_eager,
 };
 #[cfg(feature = "sim")]
 pub use work::{on_stall, owe, owed};

@@ -142,6 +142,14 @@ pub trait OpenFile: Any {
     fn close(self: Box<Self>) -> io::Result<()>;
 }
 
+/// What readdir(3) tells about the inode of a name.
+#[derive(Clone, Copy, Debug)]
+#[allow(missing_docs)]
+pub struct Target {
+    pub ino: u64,
+    pub is_dir: bool,
+}
+
 /// A name in a [`Listing`]. It keeps the listing open.
 pub trait Listed {
     /// The name.
@@ -186,8 +194,8 @@ pub trait System: Sync {
     fn stat_exactly(&self, path: &Path) -> io::Result<Stat>;
     /// stat(2), which follows a link.
     fn stat_target(&self, path: &Path) -> io::Result<Stat>;
-    /// The names in a directory, each with whether it is a directory.
-    fn list(&self, dir: &Path) -> io::Result<Vec<(OsString, bool)>>;
+    /// The names in a directory.
+    fn list(&self, dir: &Path) -> io::Result<Vec<(OsString, Target)>>;
     /// opendir(3), for a directory whose names need not fit into memory.
     fn open_listing(&self, dir: &Path) -> io::Result<Listing>;
     /// readlink(2).

@@ -39,10 +39,61 @@ impl Spawner {
         self.0.spawn(Box::pin(future) as BoxFuture<'static, F::Output>)
     }
 
+    /// Runs a future in a task of this runtime, which ends when the caller is dropped. `None` if the
+    /// runtime has ended.
+    pub async fn run<T: Send + 'static>(&self, future: BoxFuture<'static, T>) -> Option<T> {
+        struct Aborts<T>(JoinHandle<T>);
+        impl<T> Drop for Aborts<T> {
+            fn drop(&mut self) {
+                self.0.abort();
+            }
+        }
+        let mut task = Aborts(self.0.spawn(future));
+        (&mut task.0).await.ok()
+    }
+
+    /// Runs `work` so that this runtime watches the sockets that it makes.
+    pub fn within<T>(&self, work: impl FnOnce() -> T) -> T {
+        let _runtime = self.0.enter();
+        work()
+    }
+
     /// [`spawn_eager`] on this runtime.
     pub fn spawn_eager(&self, future: impl Future<Output = ()> + Send + 'static) {
-        let _runtime = self.0.enter();
-        spawn_eager(future);
+        self.within(|| spawn_eager(future));
+    }
+}
+
+/// Further threads for tasks, which end when this is dropped. A simulation schedules these tasks like
+/// all others of their machine.
+pub struct Threads {
+    /// Starts tasks on the threads.
+    pub spawner: Spawner,
+    #[cfg(not(feature = "sim"))]
+    runtime: Option<tokio::runtime::Runtime>,
+}
+
+impl Threads {
+    /// Starts `count` threads with this name. Fails if the system has no descriptors left.
+    #[cfg_attr(feature = "sim", expect(unused_variables))]
+    pub fn start(name: &str, count: usize) -> std::io::Result<Threads> {
+        #[cfg(feature = "sim")]
+        return Ok(Threads { spawner: Spawner::current() });
+        #[cfg(not(feature = "sim"))]
+        {
+            let mut builder = tokio::runtime::Builder::new_multi_thread();
+            let runtime = builder.worker_threads(count).thread_name(name).enable_all().build()?;
+            Ok(Threads { spawner: Spawner(runtime.handle().clone()), runtime: Some(runtime) })
+        }
+    }
+}
+
+#[cfg(not(feature = "sim"))]
+impl Drop for Threads {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
     }
 }
 

@@ -20,6 +20,12 @@ const BYTES_MAX: u64 = 256 << 10;
 const TAGS: [&str; 4] = ["CERTIFICATE", "CERTIFICATE", "PRIVATE KEY", "MOOSENG CLUSTER"];
 
 impl Credential {
+    /// Of several copies, the one with the highest rank counts. A chunkserver that runs without the
+    /// disk with its latest key raises the serial of a former key.
+    pub fn rank(&self) -> (u64, u64) {
+        (self.former_keys, self.serial)
+    }
+
     /// A new key with a certificate that no cluster has signed.
     pub fn draw(role: NodeRole) -> Credential {
         let mut new =

@@ -10,6 +10,7 @@ pub mod credential;
 #[cfg_attr(not(feature = "sim"), path = "x509.rs")]
 pub mod keys;
 mod routes;
+pub mod sealing;
 mod state;
 #[cfg(all(test, not(feature = "sim")))]
 mod tests;
@@ -83,7 +84,11 @@ impl pb::Roster {
 
     /// The addresses of the masters, each once.
     pub fn addresses(&self) -> Vec<String> {
-        let mut all: Vec<String> = Vec::new();
+        self.addresses_after(Vec::new())
+    }
+
+    /// `all`, and then the addresses of the masters that it lacks.
+    pub fn addresses_after(&self, mut all: Vec<String>) -> Vec<String> {
         for master in &self.masters {
             if !master.address.is_empty() && !all.contains(&master.address) {
                 all.push(master.address.clone());

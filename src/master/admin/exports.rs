@@ -244,6 +244,11 @@ fn checked(export: Option<pb::ExportRow>) -> Result<pb::ExportRow, Failure> {
             "an export with --manage can make others, so it takes no --ro, --no-root, --all-as or --from",
         ));
     }
+    if export.sends && export.grant.is_none_or(|it| it.squash || !it.read_only) {
+        return Err(Failure::invalid(
+            "an export with --send reads all files and changes none, so it takes no --rw, --no-root or --all-as",
+        ));
+    }
     Ok(export)
 }
 
@@ -254,6 +259,9 @@ pub(super) async fn create(
     let mut export = checked(request.export)?;
     if export.manages {
         super::vet_rules(shared, Feature::WholeVolumes)?;
+    }
+    if export.sends {
+        super::vet_rules(shared, Feature::Sending)?;
     }
     let (view, attr) = files::resolve(shared, request.base, &request.path).await?;
     if attr.volume != attr.inode && attr.inode != ROOT.get() {
@@ -309,9 +317,9 @@ pub(super) async fn set(
     let fixed = |export: &pb::ExportRow| {
         export.grant.map_or((0, false), |grant| (grant.volume, grant.all_as.is_some()))
     };
-    if fixed(&new) != fixed(&old) || new.manages != old.manages {
+    if fixed(&new) != fixed(&old) || (new.manages, new.sends) != (old.manages, old.sends) {
         return Err(Failure::invalid(
-            "an export keeps its volume, and whether it has --all-as or --manage: create another one"
+            "an export keeps its volume, and whether it has --all-as, --manage or --send: create another one"
                 .to_owned(),
         ));
     }

@@ -1,9 +1,9 @@
 //! The administrator's call about snapshots and the trash.
 
 use super::failure::Failure;
-use super::{files, vet_rules};
+use super::{files, span, vet_rules};
 use crate::Shared;
-use crate::jobs::{snapshots, volumes};
+use crate::jobs::{copies, snapshots, volumes};
 use crate::leadership::is_restoring;
 use crate::mounts::space;
 use mooseng_core::errno::Errno;
@@ -12,7 +12,7 @@ use mooseng_core::pb::{self, snapshot_cmd::Kind};
 use mooseng_core::posix::{Feature, trash};
 use mooseng_namespace::tables::{Counters, Schedules, Volumes};
 use mooseng_namespace::{SNAPSHOTS_MAX, history_of, snapshot_sizes, snapshots_of};
-use mooseng_tables::{Read, TableError, View};
+use mooseng_tables::{Read, TableError};
 use tonic::Code;
 
 /// What the call does, for the list of events.
@@ -20,12 +20,17 @@ pub(super) fn describe(request: &pb::SnapshotRequest) -> Option<String> {
     let text = String::from_utf8_lossy;
     let path = text(request.path.strip_prefix(b"/").unwrap_or(&request.path));
     Some(match request.command.as_ref()?.kind.as_ref()? {
+        // An hourly sender would fill the list.
+        Kind::Take(pb::SnapshotRow { send: Some(_), .. }) | Kind::Sent(_) => return None,
+        Kind::Lock(lock) => {
+            format!("locked the snapshot {} of /{path} for {}", text(&lock.name), span(lock.for_ms))
+        }
         Kind::Take(new) => format!("taken the snapshot {} of /{path}", text(&new.name)),
         Kind::Delete(name) => format!("deleted the snapshot {} of /{path}", text(name)),
         Kind::Schedule(_) => format!("changed the schedule of snapshots of /{path}"),
         Kind::History(_) => format!("changed the history that /{path} keeps"),
         Kind::EmptyTrash(_) => "emptied the trash".to_owned(),
-        Kind::Purge(_) | Kind::Mark(_) | Kind::Expire(_) => return None,
+        Kind::Purge(_) | Kind::Mark(_) | Kind::Expire(_) | Kind::Release(_) => return None,
     })
 }
 
@@ -35,9 +40,12 @@ pub(super) async fn carry_out(
 ) -> Result<pb::SnapshotReply, Failure> {
     vet_rules(shared, Feature::History)?;
     let volume = files::resolve(shared, request.base, &request.path).await?.1.volume;
-    let list = || Ok::<_, Failure>(listed(&shared.raft.view(), volume).map_err(shared.stops())?);
+    let list = || Ok::<_, Failure>(listed(shared, volume).map_err(shared.stops())?);
     let Some(kind) = request.command.and_then(|command| command.kind) else {
         let mut reply = list()?;
+        if request.flushes {
+            reply.silent = snapshots::flush_mounts(shared, volume).await?;
+        }
         let view = shared.raft.view();
         if request.with_sizes {
             reply = shared
@@ -46,51 +54,93 @@ pub(super) async fn carry_out(
         }
         return Ok(reply);
     };
-    let refused = |text: &str| Err(Failure::not_now(text));
-    if is_restoring(shared) {
-        return refused("the cluster is being restored: run `mooseng restore finish` first");
-    }
-    let row = shared.raft.view().get::<Volumes>(&InodeId(volume));
-    let row = row.map_err(shared.stops())?.unwrap_or_default();
-    let (name, (outcome, silent)) = match kind {
-        // The removal would delete each snapshot that the schedule takes.
-        Kind::Schedule(kept)
-            if row.stage() == pb::VolumeStage::Removing && kept != Default::default() =>
-        {
-            return refused("the volume was removed, so it can get no schedule");
-        }
-        Kind::Take(new) if new.name == trash::NAME => {
-            return refused("`trash` is the name of the trash in .snapshots: choose another one");
-        }
-        Kind::EmptyTrash(_) if volume != 0 => {
-            return refused("the cluster has one trash for all volumes: name / to empty it");
-        }
-        Kind::Take(_) if space::vet_growth(shared).is_err() => {
-            return refused(
-                "the leader's disk is nearly full: delete snapshots, or make room there",
-            );
-        }
-        Kind::Take(new) => {
-            super::volumes::vet_ready(&row)?;
-            let new = pb::SnapshotRow { name: new.name, nonce: new.nonce, ..Default::default() };
-            (new.name.clone(), snapshots::take(shared, volume, new).await?)
-        }
-        Kind::Delete(ref name) => {
-            list()?
-                .snapshots
-                .iter()
-                .filter(|one| one.name == name)
-                .try_for_each(|one| vet_unused(shared, one))?;
-            (name.clone(), (snapshots::commit(shared, volume, kind).await?, Vec::new()))
-        }
-        other => {
-            (Default::default(), (snapshots::commit(shared, volume, other).await?, Vec::new()))
-        }
+    vet(shared, volume, &kind)?;
+    let name = match &kind {
+        Kind::Take(pb::SnapshotRow { name, .. })
+        | Kind::Lock(pb::SnapshotLock { name, .. })
+        | Kind::Delete(name) => name.clone(),
+        Kind::Sent(_) => "of this sender any more".into(),
+        _ => Default::default(),
     };
+    let is_for_store =
+        matches!(kind, Kind::Take(pb::SnapshotRow { send: Some(_), .. }) | Kind::Sent(_));
+    let (outcome, silent) = match kind {
+        Kind::Take(pb::SnapshotRow { name, nonce, send, .. }) => {
+            let send = send.map(|mark| copies::begin(shared, volume, &mark)).transpose()?;
+            let new = pb::SnapshotRow { name, nonce, send, ..Default::default() };
+            snapshots::take(shared, volume, new).await?
+        }
+        other => (snapshots::commit(shared, volume, other).await?, Vec::new()),
+    };
+    if is_for_store {
+        copies::release(shared, volume).await?;
+    }
+    crate::mounts::settle::snapshots(shared).await?;
     let mut reply = pb::SnapshotReply { silent, ..list()? };
     let id = outcome.map_err(|errno| failure(errno, &reply.volume, &name))?;
     reply.snapshots.retain(|one| one.id == id);
     Ok(reply)
+}
+
+/// Refuses a command that cannot be carried out on this volume now.
+fn vet(shared: &Shared, volume: u64, kind: &Kind) -> Result<(), Failure> {
+    let refused = |text: &str| Err(Failure::not_now(text));
+    if is_restoring(shared) {
+        return refused("the cluster is being restored: run `mooseng restore finish` first");
+    }
+    if let Kind::Take(pb::SnapshotRow { send: Some(_), .. })
+    | Kind::Sent(_)
+    | Kind::Lock(_)
+    | Kind::Release(_) = kind
+    {
+        vet_rules(shared, Feature::Sending)?;
+    }
+    let view = shared.raft.view();
+    let row = view.get::<Volumes>(&InodeId(volume)).map_err(shared.stops())?.unwrap_or_default();
+    let lock_ms_max = shared.limits.snapshot_lock_max.as_millis() as u64;
+    match kind {
+        // The removal would delete each snapshot that the schedule takes.
+        Kind::Schedule(kept)
+            if row.stage() == pb::VolumeStage::Removing && *kept != Default::default() =>
+        {
+            refused("the volume was removed, so it can get no schedule")
+        }
+        Kind::Take(new) if new.name == trash::NAME => {
+            refused("`trash` is the name of the trash in .snapshots: choose another one")
+        }
+        Kind::EmptyTrash(_) if volume != 0 => {
+            refused("the cluster has one trash for all volumes: name / to empty it")
+        }
+        Kind::Take(_) if space::vet_growth(shared).is_err() => {
+            refused("the leader's disk is nearly full: delete snapshots, or make room there")
+        }
+        Kind::Take(_) => super::volumes::vet_ready(&row),
+        Kind::Lock(lock) if lock.for_ms > lock_ms_max => refused(&format!(
+            "a lock lasts at most {}, not {}: name an earlier end, or raise snapshot_lock_ms_max in [limits] of the masters",
+            span(lock_ms_max),
+            span(lock.for_ms)
+        )),
+        Kind::Delete(name) => {
+            let all = snapshots_of(&view, volume).map_err(shared.stops())?;
+            all.iter().filter(|one| one.name == name).try_for_each(|one| {
+                vet_unlocked(shared, one)?;
+                vet_unused(shared, one)
+            })
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Refuses to remove a locked snapshot, or its volume.
+pub(super) fn vet_unlocked(shared: &Shared, snapshot: &pb::SnapshotRow) -> Result<(), Failure> {
+    match snapshot.locked_until_ns.saturating_sub(shared.raft.steady_ns()) {
+        left_ns if !mooseng_core::guard!(LOCKED_SNAPSHOT_DELETED, left_ns > 0) => Ok(()),
+        left_ns => Err(Failure::not_now(format!(
+            "the snapshot {} is locked for another {}: neither it nor its volume can be removed before",
+            String::from_utf8_lossy(&snapshot.name),
+            span(left_ns.next_multiple_of(1_000_000_000) / 1_000_000)
+        ))),
+    }
 }
 
 fn vet_unused(shared: &Shared, snapshot: &pb::SnapshotRow) -> Result<(), Failure> {
@@ -104,7 +154,8 @@ fn vet_unused(shared: &Shared, snapshot: &pb::SnapshotRow) -> Result<(), Failure
     )))
 }
 
-fn listed(view: &View, volume: u64) -> Result<pb::SnapshotReply, TableError> {
+fn listed(shared: &Shared, volume: u64) -> Result<pb::SnapshotReply, TableError> {
+    let view = &shared.raft.view();
     let counters = view.get::<Counters>(&0)?.unwrap_or_default();
     Ok(pb::SnapshotReply {
         volume: view.get::<Volumes>(&InodeId(volume))?.map_or("/".into(), |row| row.path),
@@ -114,6 +165,7 @@ fn listed(view: &View, volume: u64) -> Result<pb::SnapshotReply, TableError> {
         past_bytes: counters.past_bytes,
         history: history_of(view, volume)?.into(),
         trash_bytes: counters.trash_bytes,
+        steady_ns: shared.raft.steady_ns(),
     })
 }
 
@@ -131,6 +183,13 @@ pub(super) fn failure(errno: Errno, volume: &[u8], name: &[u8]) -> Failure {
         Errno::ENOSPC => (
             Code::FailedPrecondition,
             format!("volume {volume} has {SNAPSHOTS_MAX} snapshots: delete some"),
+        ),
+        Errno::EPERM => (Code::FailedPrecondition, format!("the snapshot {name} is locked")),
+        Errno::EBUSY => (
+            Code::FailedPrecondition,
+            format!(
+                "the leader must be able to delete its snapshot {name}: take another one, and lock that"
+            ),
         ),
         Errno::ESTALE => (Code::NotFound, "the volume was removed meanwhile".to_owned()),
         _ => (

@@ -47,7 +47,13 @@ pub(super) async fn backup(
     if last.is_none() {
         end(shared, backup).await;
     }
-    Ok(pb::BackupPiece { head, rows, last_key: last.unwrap_or_default().into(), backup })
+    Ok(pb::BackupPiece {
+        head,
+        rows,
+        last_key: last.unwrap_or_default().into(),
+        backup,
+        ..Default::default()
+    })
 }
 
 async fn begin(shared: &Arc<Shared>) -> Result<(u64, pb::BackupHead), Failure> {

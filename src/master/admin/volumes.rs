@@ -297,6 +297,9 @@ async fn remove(shared: &Arc<Shared>, row: VolumeRow) -> Result<u64, Failure> {
     if row.stage() != VolumeStage::Removing {
         let view = shared.raft.view();
         let broken = shared.stops();
+        mooseng_namespace::locked_within(&view, row.volume, shared.raft.steady_ns())
+            .map_err(broken)?
+            .map_or(Ok(()), |locked| super::snapshots::vet_unlocked(shared, &locked))?;
         for name in exports_within(&view, row.volume).map_err(broken)? {
             // The mounts of its snapshots need such an export.
             if !view

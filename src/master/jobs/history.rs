@@ -35,6 +35,7 @@ pub(crate) fn status(shared: &Shared, view: &View) -> Result<pb::HistoryStatus, 
         trash_bytes: counters.trash_bytes,
         gives_way: room::is_missing(shared)
             && settings(view)?.iter().any(|(_, history)| *history >= History::Removals),
+        copies: super::copies::status(shared, view)?,
     })
 }
 

@@ -3,6 +3,7 @@
 
 pub(super) mod audit;
 pub(super) mod balance;
+pub(super) mod copies;
 mod delay;
 pub(super) mod garbage;
 pub(super) mod history;
@@ -27,7 +28,7 @@ use crate::mounts::{sessions, settle};
 use crate::node::{alone, succession};
 use futures_util::future::BoxFuture;
 use mooseng_core::errno::Errno;
-use mooseng_core::{fault, mark, pb, seam};
+use mooseng_core::{fault, guard, mark, pb, seam};
 use mooseng_namespace::tables::Masters;
 use mooseng_tables::Read;
 use mooseng_wire::{Refusal, RefusalCode};
@@ -80,6 +81,11 @@ async fn watch_for_stalls(shared: Arc<Shared>) {
     loop {
         tokio::time::sleep(ROUND).await;
         noticed_stall(&shared);
+        // A round that waits for a commit through a whole outage of the majority would not notice it.
+        let is_alone = shared.raft.is_unheard_for(shared.limits.server_suspect);
+        if guard!(LONG_ROUND_HIDES_OUTAGE, shared.raft.is_leader() && is_alone) {
+            restart_clocks(&shared);
+        }
         succession::watch(&shared);
     }
 }

@@ -214,7 +214,10 @@ pub(super) fn thinned(
         is_right
     });
     let stays = &kept(all) | &kept(&right);
-    all.iter().filter(|one| !stays.contains(&one.id)).cloned().collect()
+    let steady_ns = shared.raft.steady_ns();
+    let goes =
+        |one: &&pb::SnapshotRow| !stays.contains(&one.id) && one.locked_until_ns <= steady_ns;
+    all.iter().filter(goes).cloned().collect()
 }
 
 /// The name of the period that has this time, in UTC. A week is named by its Monday.

@@ -57,6 +57,10 @@ pub(crate) async fn submit(shared: &Arc<Shared>, mut batch: pb::Batch) -> Answer
         let sealed: Vec<ChunkId> = outcome.sealed.into_iter().map(ChunkId).collect();
         seals::send_seals(shared, &sealed);
     }
+    if reply.results.iter().any(|result| result.holds) {
+        space::set_reader(shared, session, false);
+        reply.lacks_room = !space::has_space(shared, session)?;
+    }
     reply.unseen = directory_readers::unknown_to_others(shared, session, wanted);
     lock_waits::note(shared, &locks, &reply.results);
     let held = reply.results.iter().map(|result| result.held).filter(|inode| *inode != 0);

@@ -7,7 +7,7 @@ use crate::Shared;
 use crate::access::{authority, gate};
 use crate::leadership::{Answer, refusal};
 use crate::node::alone;
-use mooseng_core::ids::{LogIndex, ServerId, Term};
+use mooseng_core::ids::{LogIndex, ServerId, SessionId, Term};
 use mooseng_core::trust::ticket::Right;
 use mooseng_core::{fault, mark, pb};
 use mooseng_wire::{Outgoing, Peer, Refusal, RefusalCode, calls};
@@ -37,8 +37,7 @@ pub(crate) async fn query(shared: &Shared, peer: &Peer, request: pb::QueryReques
         request.age_ms.filter(|_| !needs_leader()).map(|ms| Duration::from_millis(ms.into()));
     if let Some(age_max) = age_max.filter(|_| !shared.raft.is_leader()) {
         let age = shared.raft.follow(index, age_max).await.map_err(refusal)?;
-        let pass = gate::mount(shared, peer, request.session).await?;
-        let (reply, _) = answer(shared, &Asked::new(pass, request)).await?;
+        let (reply, _) = answer(shared, peer, &Arc::new(request)).await?;
         let reply = pb::QueryReply { time_ns: 0, ..reply };
         return Ok(dated(reply, shared.raft.term(), age));
     }
@@ -49,13 +48,10 @@ pub(crate) async fn query(shared: &Shared, peer: &Peer, request: pb::QueryReques
     if needs_leader() {
         statfs::await_heartbeats(shared).await?;
     }
-    // The caller is judged last, so that the answer holds nothing from after its rights have
-    // changed.
-    let pass = gate::mount(shared, peer, request.session).await?;
-    let asked = Asked::new(pass, request);
-    let session = asked.session;
+    let session = SessionId(request.session);
+    let request = Arc::new(request);
     let (mut reply, held) = loop {
-        let (reply, held) = answer(shared, &asked).await?;
+        let (reply, held) = answer(shared, peer, &request).await?;
         if directory_readers::tell(shared, session, &reply.results) {
             break (reply, held);
         }
@@ -78,9 +74,13 @@ fn dated(reply: pb::QueryReply, term: Term, age: Duration) -> Outgoing {
 /// session needs.
 async fn answer(
     shared: &Shared,
-    asked: &Arc<Asked>,
+    peer: &Peer,
+    request: &Arc<pb::QueryRequest>,
 ) -> Result<(pb::QueryReply, Vec<u64>), Refusal> {
     let (index, view) = shared.raft.view_at();
+    // The caller is judged after the view was taken, so that the answer holds nothing from after its
+    // rights have changed.
+    let asked = &Asked::new(gate::mount(shared, peer, request.session).await?, request.clone());
     let mut results = shared.reading.results(shared, asked, &view).await?;
     let mut held = Vec::new();
     let mut bytes = 0;
@@ -134,6 +134,6 @@ fn chunks_in(result: &mut pb::QueryResult) -> &mut [pb::ChunkInfo] {
     match &mut result.result {
         Some(pb::query_result::Result::Extents(extents)) => &mut extents.chunks,
         Some(pb::query_result::Result::Chunks(chunks)) => &mut chunks.chunks,
-        _ => &mut [],
+        _ => result.content.as_mut().map_or(&mut [], |content| &mut content.chunks),
     }
 }

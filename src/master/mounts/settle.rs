@@ -1,17 +1,17 @@
 //! Lets the calls of mounts use the leader's [`Shares`], and the call Settled wait for
 //! acknowledgements.
 
-use super::shares::{ONCE, Shares};
+use super::shares::{ADMINISTRATION, ONCE, Shares};
 use crate::Shared;
 use crate::leadership::{Answer, must_lead};
 use mooseng_core::ids::{InodeId, LogIndex, SessionId};
 use mooseng_core::pb::{self, Attr, query_result::Result as Found};
-use mooseng_core::posix::Feature;
+use mooseng_core::posix::{Feature, trash};
 use mooseng_core::seam::{self, Mono, Mutex};
 use mooseng_core::{fault, guard, mark};
 use mooseng_namespace::tables::Sessions;
 use mooseng_raft::{Applied, Taken};
-use mooseng_tables::Read;
+use mooseng_tables::{Read, View};
 use mooseng_wire::{Outgoing, Refusal, RefusalCode, calls};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
@@ -52,8 +52,42 @@ impl Sharing {
             shares.bound(0);
         }
         shares.applied((applied.index, now), batches);
+        for (proposal, outcome) in proposals.iter().zip(outcomes) {
+            if let Some(pb::proposal::Kind::Snapshot(command)) = &proposal.kind {
+                end_snapshots(&mut shares, applied.tables, command, outcome);
+            }
+        }
         shares.bound(blocks_max);
     }
+}
+
+/// Ends the shares of the snapshots that a command has deleted or hidden.
+fn end_snapshots(
+    shares: &mut Shares,
+    view: &View,
+    command: &pb::SnapshotCmd,
+    outcome: &pb::Outcome,
+) {
+    use pb::snapshot_cmd::Kind;
+    let Some(pb::outcome::Kind::Id(id)) = outcome.kind else { return };
+    let now = seam::now();
+    match &command.kind {
+        Some(Kind::Delete(_) | Kind::Release(_)) => {
+            shares.end_snapshots(|shared| *shared == id, now)
+        }
+        Some(Kind::Take(new)) => {
+            let hidden = mooseng_namespace::hidden_snapshots(view, command.volume, &new.name).ok();
+            shares
+                .end_snapshots(|shared| hidden.as_ref().is_none_or(|it| it.contains(shared)), now);
+        }
+        Some(Kind::History(_)) => shares.end_snapshots(|_| true, now),
+        _ => {}
+    }
+}
+
+/// Waits until the mounts know the changes of snapshots so far.
+pub(crate) async fn snapshots(shared: &Shared) -> Result<(), Refusal> {
+    wait(shared, ADMINISTRATION, Mono(u64::MAX)).await.map(drop)
 }
 
 /// Calls `act` on the shares of this term. `None` if this leader grants none.
@@ -136,13 +170,18 @@ pub(super) fn grant(
     session: SessionId,
     reply: &mut pb::QueryReply,
 ) -> Result<(), Refusal> {
-    let inodes = reply.results.iter().filter(|result| result.snapshot.is_none()).flat_map(attrs_in);
-    let generation = with(shared, |shares, now| {
-        let generation = shares.grant(session, (LogIndex(reply.index), now), inodes);
+    let results = &reply.results;
+    let inodes = || results.iter().filter(|result| result.snapshot.is_none()).flat_map(attrs_in);
+    let found = results.iter().filter(|result| attrs_in(result).next().is_some());
+    let snapshots =
+        found.filter_map(|it| it.snapshot).filter(|id| ![0, trash::SNAPSHOT].contains(id));
+    let index = LogIndex(reply.index);
+    with(shared, |shares, now| {
+        reply.busy = shares.busy_in_answer(session, inodes(), now);
+        reply.shares_snapshots = shares.grant_snapshots(session, index, snapshots);
+        reply.shares = shares.grant(session, (index, now), inodes(), reply.busy);
         shares.bound(shared.limits.share_blocks_max);
-        generation
     })?;
-    reply.shares = generation.unwrap_or(0);
     Ok(())
 }
 
@@ -167,7 +206,8 @@ pub(crate) async fn finish(
     with(shared, |shares, now| {
         // The results of a repeated batch are old.
         let is_old = guard!(REPEATED_BATCH_GRANTS_SHARES, reply.index != index.get());
-        reply.shares = if is_old { ONCE } else { shares.generation_at(session, index) };
+        (reply.shares, reply.busy) =
+            if is_old { (ONCE, 0) } else { shares.granted_at(session, index) };
         reply.unsettled = shares.unsettled(session, &mut shares.awaited(session), now).is_some();
     })?;
     if reply.unsettled && !settles {

@@ -8,6 +8,11 @@
 //!
 //! This file decides; [`super::settle`] has the calls that wait.
 
+mod busy;
+mod snapshots;
+
+pub(super) use snapshots::ADMINISTRATION;
+
 use mooseng_core::ids::{InodeId, LogIndex, SessionId, Term};
 use mooseng_core::limits::NOTICE_WAIT_MAX;
 use mooseng_core::pb::{self, Attr, FileKind, Notice};
@@ -32,6 +37,8 @@ const FIRST: u64 = 1;
 struct Block {
     /// The mount may cache attributes, content and listing.
     state: u64,
+    /// The mount may cache the permissions of the directory, whatever happens to its names.
+    rights: u64,
     /// The mount's kernel may cache a name of the inode. Only a notice about that name ends this.
     named: u64,
     /// The mount's kernel may cache names in the directory.
@@ -41,19 +48,32 @@ struct Block {
     told: u64,
     /// Number of the last notice about one of these inodes.
     told_in: u64,
+    /// The session has got these shares after the sweep with the number `late_since`, and none after a
+    /// later one.
+    late: u64,
+    late_since: u64,
 }
 
 /// A session that takes shares.
 #[derive(Default)]
 struct Sharer {
     generation: u64,
-    /// The last applied entry when the generation began.
-    began: LogIndex,
     /// When its latest Watch arrived; for a session of an earlier leader, at first when the term
     /// began.
     watched: Mono,
     /// Whether it has sent this leader a Watch.
     has_watched: bool,
+    /// See [`pb::SharesHeard::knows_busy`].
+    knows_busy: bool,
+    /// The last applied entry when the generation began.
+    began: LogIndex,
+    /// The index of its latest batch, and the directory that was busy for it, or 0.
+    batch: (LogIndex, u64),
+    /// The busy directories whose names it has dropped, each with the number of that notice.
+    swept: BTreeMap<u64, u64>,
+    last_sweep: u64,
+    /// The snapshots that it shares.
+    snapshots: BTreeSet<u64>,
     /// Numbers of its blocks.
     blocks: Vec<u64>,
     /// Notices that are not acknowledged, and when each was queued. The last one has the number
@@ -112,10 +132,18 @@ pub(super) struct Shares {
     /// The notices that the changes of each session have caused.
     awaited: BTreeMap<SessionId, Awaited>,
     recent: RecentChanges,
+    /// The same without changes of the names in directories.
+    recent_rights: RecentChanges,
+    directories: busy::Directories,
 }
 
 fn place(inode: u64) -> (u64, u64) {
     (inode / BLOCK_INODES, 1 << (inode % BLOCK_INODES))
+}
+
+/// The directories whose names an operation has changed.
+fn dirs_of(result: &pb::OpResult) -> impl Iterator<Item = &Attr> {
+    result.parent.iter().chain(&result.new_parent)
 }
 
 impl Shares {
@@ -128,6 +156,7 @@ impl Shares {
             let began = self.elected.filter(|(won, _)| *won == term).map_or(now, |(_, at)| at);
             *self = Shares { term, began, index, generations, ..Shares::default() };
             self.recent.forget(self.index);
+            self.recent_rights.forget(self.index);
         }
     }
 
@@ -200,6 +229,10 @@ impl Shares {
             self.remove(session);
         }
         self.unknown.retain(|_, until| now < *until);
+        self.directories.expire(now);
+        for sharer in self.sharers.values_mut() {
+            sharer.swept.retain(|dir, _| self.directories.is_busy(*dir, now));
+        }
         let mut awaited = std::mem::take(&mut self.awaited);
         awaited.retain(|_, notices| self.still_open(notices, now).is_some());
         self.awaited = awaited;
@@ -207,13 +240,38 @@ impl Shares {
 
     // ---- grants ----
 
-    /// Grants shares of the inodes in an answer from the state at `index`. Returns the generation,
-    /// or [`ONCE`].
+    /// The first of these inodes that is a busy directory, if the session knows such ones; or 0.
+    fn busy_among<'a>(
+        &self,
+        session: SessionId,
+        inodes: impl Iterator<Item = &'a Attr>,
+        now: Mono,
+    ) -> u64 {
+        let mut dirs = inodes.filter(|it| it.kind() == FileKind::Directory).map(|it| it.inode);
+        let busy = dirs.find(|dir| self.directories.is_busy(*dir, now));
+        busy.filter(|_| self.sharers.get(&session).is_some_and(|it| it.knows_busy)).unwrap_or(0)
+    }
+
+    /// [`Shares::busy_among`] for the answer to a query.
+    pub fn busy_in_answer<'a>(
+        &mut self,
+        session: SessionId,
+        inodes: impl Iterator<Item = &'a Attr>,
+        now: Mono,
+    ) -> u64 {
+        let busy = self.busy_among(session, inodes, now);
+        self.directories.read(busy, self.sharers.len());
+        busy
+    }
+
+    /// Grants shares of the inodes in an answer from the state at `index`, and of the directory `busy`
+    /// only the permissions. Returns the generation, or [`ONCE`].
     pub fn grant<'a>(
         &mut self,
         session: SessionId,
         (index, now): (LogIndex, Mono),
         inodes: impl Iterator<Item = &'a Attr>,
+        busy: u64,
     ) -> u64 {
         let Some(sharer) = self.sharers.get_mut(&session) else { return ONCE };
         let mut generation = sharer.generation;
@@ -223,10 +281,21 @@ impl Shares {
                 sharer.blocks.push(number);
                 Block::default()
             });
-            block.state |= bit;
+            let recent = if attr.inode == busy {
+                mark!("only the permissions of a directory shared");
+                block.rights |= bit;
+                &self.recent_rights
+            } else {
+                block.state |= bit;
+                // The mount may cache names of a shared directory without asking for their inodes.
+                sharer.swept.remove(&attr.inode);
+                &self.recent
+            };
+            block.late = block.granted_since(sharer.last_sweep) | bit;
+            block.late_since = sharer.last_sweep;
             block.named |= bit;
             block.inside |= if attr.kind() == FileKind::Directory { bit } else { 0 };
-            if guard!(SHARE_OF_CHANGED_INODE, self.recent.has(index, InodeId(attr.inode))) {
+            if guard!(SHARE_OF_CHANGED_INODE, recent.has(index, InodeId(attr.inode))) {
                 mark!("inode changed while a query was answered");
                 // The kernel may keep pages that the mount reads by this answer.
                 let inode = attr.inode;
@@ -252,10 +321,11 @@ impl Shares {
     }
 
     /// The generation in which the session got the shares of a batch that was applied at `index`,
-    /// or [`ONCE`].
-    pub fn generation_at(&self, session: SessionId, index: LogIndex) -> u64 {
-        let sharer = self.sharers.get(&session).filter(|sharer| sharer.began < index);
-        sharer.map_or(ONCE, |sharer| sharer.generation)
+    /// or [`ONCE`]; and the directory that was busy.
+    pub fn granted_at(&self, session: SessionId, index: LogIndex) -> (u64, u64) {
+        let sharer =
+            self.sharers.get(&session).filter(|it| it.began < index && it.batch.0 == index);
+        sharer.map_or((ONCE, 0), |sharer| (sharer.generation, sharer.batch.1))
     }
 
     // ---- changes ----
@@ -268,22 +338,52 @@ impl Shares {
     ) {
         self.index = index;
         if self.sharers.is_empty() {
+            self.recent_rights.forget(index);
             return self.recent.forget(index);
         }
         for (batch, reply) in batches {
             let session = SessionId(batch.session);
+            let mut busy = self.busy_among(session, reply.results.iter().flat_map(dirs_of), now);
+            if let Some(sharer) = self.sharers.get_mut(&session) {
+                // A batch may be twice in one entry, and either reply may reach the client.
+                if sharer.batch.0 == index {
+                    busy = sharer.batch.1;
+                }
+                sharer.batch = (index, busy);
+            }
             for (op, result) in batch.ops.iter().zip(&reply.results) {
                 let Some(op) = &op.op else { continue };
                 for notice in notices::caused(op, result, index) {
-                    self.tell_others(session, &notice, now);
+                    let is_of_names = dirs_of(result).any(|dir| dir.inode == notice.inode);
+                    self.note(session, (&notice, is_of_names), now);
+                    self.tell_others(session, (&notice, is_of_names), now);
                 }
-                self.grant(session, (index, now), notices::granted(op, result));
+                self.grant(session, (index, now), notices::granted(op, result), busy);
             }
         }
     }
 
-    fn tell_others(&mut self, writer: SessionId, notice: &Notice, now: Mono) {
+    /// Records a change. One that `is_of_names` has only added or removed a name in the directory.
+    fn note(&mut self, writer: SessionId, (notice, is_of_names): (&Notice, bool), now: Mono) {
         self.recent.add(self.index, InodeId(notice.inode));
+        if is_of_names {
+            self.directories.changed(notice.inode, writer, now);
+        }
+        if guard!(BUSY_SHARE_OF_OLD_MODE, !is_of_names) {
+            self.recent_rights.add(self.index, InodeId(notice.inode));
+        }
+        if notice.held {
+            self.directories.end(notice.inode);
+        }
+    }
+
+    fn tell_others(
+        &mut self,
+        writer: SessionId,
+        (notice, is_of_names): (&Notice, bool),
+        now: Mono,
+    ) {
+        let sweeps = self.directories.is_busy(notice.parent, now);
         let (number, bit) = place(notice.inode);
         let mut crowded = BTreeSet::new();
         let all = (number, SessionId(0))..(number + 1, SessionId(0));
@@ -291,7 +391,9 @@ impl Shares {
             let named = if notice.parent != 0 { block.named } else { 0 };
             let inside =
                 if guard!(HOLD_KEEPS_NAMES_INSIDE, notice.held) { block.inside } else { 0 };
-            let is_cached = (block.state | named | inside) & bit != 0;
+            let rights =
+                if guard!(BUSY_DIR_KEEPS_OLD_MODE, !is_of_names) { block.rights } else { 0 };
+            let is_cached = (block.state | rights | named | inside) & bit != 0;
             if *session == writer || !(is_cached || block.told & bit != 0) {
                 continue;
             }
@@ -299,14 +401,15 @@ impl Shares {
             if block.told_in <= sharer.acknowledged {
                 block.told = 0;
             }
-            if is_cached {
+            if is_cached && !(sweeps && sharer.knows_busy && sharer.sweep(block, notice, now)) {
                 sharer.queue(notice, now);
                 block.state &= !bit;
+                block.rights &= !bit;
                 block.inside &= !(inside & bit);
                 block.told |= bit;
                 block.told_in = sharer.last;
-                crowded.extend((sharer.open.len() > shrunk!(OPEN_MAX)).then_some(*session));
             }
+            crowded.extend((sharer.open.len() > shrunk!(OPEN_MAX)).then_some(*session));
             if is_cached || guard!(SECOND_CHANGE_DOES_NOT_WAIT, block.told & bit != 0) {
                 let awaited = self.awaited.entry(writer).or_default();
                 let notice = awaited.entry(*session).or_default();
@@ -391,6 +494,7 @@ impl Shares {
     ) -> oneshot::Receiver<()> {
         let (waiting, news) = oneshot::channel();
         let sharer = self.watcher(session, now, now);
+        sharer.knows_busy = heard.knows_busy;
         let is_current = heard.generation == sharer.generation;
         if is_current {
             sharer.acknowledged = sharer.acknowledged.max(heard.acknowledged.min(sharer.last));
@@ -446,7 +550,7 @@ mod tests {
         let received = news.last;
         drop(shares.watch(
             READER,
-            &pb::SharesHeard { generation, received, acknowledged: received },
+            &pb::SharesHeard { generation, received, acknowledged: received, knows_busy: true },
             now,
         ));
         news
@@ -458,7 +562,7 @@ mod tests {
         shares.turn(Term(1), NOW);
         let generation = hear(&mut shares, NOW).generation;
         let attrs: Vec<Attr> = inodes.iter().copied().map(file).collect();
-        assert_eq!(shares.grant(READER, (LogIndex(0), NOW), attrs.iter()), generation);
+        assert_eq!(shares.grant(READER, (LogIndex(0), NOW), attrs.iter(), 0), generation);
         shares
     }
 
@@ -494,7 +598,7 @@ mod tests {
         let mut shares = sharing(&[7]);
         let generation = hear(&mut shares, NOW).generation;
         chmod(&mut shares, WRITER, 7);
-        let deaf = pb::SharesHeard { generation, received: 2, acknowledged: 1 };
+        let deaf = pb::SharesHeard { generation, received: 2, acknowledged: 1, knows_busy: true };
         let soon = NOW + NOTICE_WAIT_MAX / 2;
         let late = NOW + NOTICE_WAIT_MAX;
         drop(shares.watch(READER, &deaf, soon));
@@ -508,8 +612,8 @@ mod tests {
     fn an_answer_that_a_change_has_overtaken_is_used_once() {
         let mut shares = sharing(&[]);
         chmod(&mut shares, WRITER, 7);
-        assert_eq!(shares.grant(READER, (LogIndex(0), NOW), [file(7)].iter()), ONCE);
-        assert_ne!(shares.grant(READER, (LogIndex(1), NOW), [file(7)].iter()), ONCE);
+        assert_eq!(shares.grant(READER, (LogIndex(0), NOW), [file(7)].iter(), 0), ONCE);
+        assert_ne!(shares.grant(READER, (LogIndex(1), NOW), [file(7)].iter(), 0), ONCE);
     }
 
     #[test]

@@ -17,11 +17,11 @@ use crate::Shared;
 use crate::chunkservers::beats::Beat;
 use crate::leadership::{clock, upkeep};
 use mooseng_core::errno::Errno;
-use mooseng_core::ids::ServerId;
+use mooseng_core::ids::{ServerId, SessionId};
 use mooseng_core::pb::{self, op};
 use mooseng_core::posix::Feature;
 use mooseng_core::seam::Mono;
-use mooseng_core::{mark, maybe, posix};
+use mooseng_core::{guard, mark, maybe, posix};
 use mooseng_namespace::tables::{Counters, Removals, Snapshots};
 use mooseng_tables::{Read, TableError};
 use mooseng_wire::Refusal;
@@ -36,7 +36,7 @@ const EARLY_OPS_MAX: u64 = 4096;
 /// Disk space that such an operation takes on a master at most, in the log and in the tables
 /// together.
 const OP_BYTES: u64 = 2048;
-/// How long the result of [`has_space`] is used again.
+/// How long [`has_space`] uses a measurement again.
 const ROOM_KNOWN_FOR: Duration = Duration::from_millis(200);
 
 /// A writer waits for history to give way for so many times `server_suspect`.
@@ -74,31 +74,49 @@ pub(super) fn refused(shared: &Shared, needed: usize) -> Result<Option<Duration>
         .then_some(patience))
 }
 
-/// The last result of [`has_space`], and when it was found.
+/// What [`has_space`] goes by.
 #[derive(Default)]
-pub(crate) struct Room(Option<(Mono, bool)>);
+pub(crate) struct Room {
+    /// When the leader last measured its room, and for how many clients that was enough.
+    measured: Option<(Mono, u64)>,
+    /// Sessions that hold nothing, and so answer nothing early.
+    readers: BTreeSet<SessionId>,
+}
 
-/// Whether this master and the chunkservers have room for twice what all clients may have in
-/// flight: dirty bytes, and operations that they have answered early.
-pub(super) fn has_space(shared: &Shared) -> Result<bool, Refusal> {
-    let (sessions, known) = {
-        let leader = shared.leader_state();
-        (leader.sessions.ids().len() as u64, leader.room.0)
-    };
-    let now = clock();
-    if let Some((at, has_space)) = known
-        && now.since(at) < ROOM_KNOWN_FOR
-    {
-        return Ok(has_space);
+/// Records whether the session holds nothing, and so needs no room.
+pub(super) fn set_reader(shared: &Shared, session: SessionId, is_reader: bool) {
+    let readers = &mut shared.leader_state().room.readers;
+    if guard!(READERS_RESERVE_ROOM, is_reader) {
+        readers.insert(session);
+    } else {
+        readers.remove(&session);
     }
+}
+
+/// Whether this master and the chunkservers have room for twice what this client and all that hold
+/// inodes may have in flight: dirty bytes, and operations that they have answered early.
+pub(super) fn has_space(shared: &Shared, session: SessionId) -> Result<bool, Refusal> {
+    let known = shared.leader_state().room.measured;
+    let known = known.filter(|(at, _)| clock().since(*at) < ROOM_KNOWN_FOR);
+    let clients_max = known.map_or_else(|| measure(shared), |(_, clients)| Ok(clients))?;
+    let leader = shared.leader_state();
+    let readers = &leader.room.readers;
+    let other_readers = readers.len() - usize::from(readers.contains(&session));
+    let clients = leader.sessions.ids().len().saturating_sub(other_readers).max(1) as u64;
+    maybe!(clients > clients_max, "no room for early answers");
+    Ok(clients <= clients_max)
+}
+
+/// For how many clients there is room.
+fn measure(shared: &Shared) -> Result<u64, Refusal> {
+    let spare = if shared.raft.space_is_low() { 0 } else { shared.raft.spare_disk_bytes() };
+    let free = statfs::free_bytes(shared, &shared.raft.view())?;
     let dirty = shared.limits.dirty_bytes_max as u64;
-    let operations = EARLY_OPS_MAX * OP_BYTES;
-    let has_space = !shared.raft.space_is_low()
-        && shared.raft.spare_disk_bytes() >= sessions * 2 * operations
-        && statfs::free_bytes(shared, &shared.raft.view())? >= sessions * 2 * dirty;
-    maybe!(!has_space, "no room for early answers");
-    shared.leader_state().room = Room(Some((now, has_space)));
-    Ok(has_space)
+    let clients = (spare / (EARLY_OPS_MAX * OP_BYTES)).min(free / dirty) / 2;
+    let leader = &mut *shared.leader_state();
+    leader.room.readers.retain(|session| leader.sessions.contains(*session));
+    leader.room.measured = Some((clock(), clients));
+    Ok(clients)
 }
 
 /// Whether any chunkserver is nearly full.

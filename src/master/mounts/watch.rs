@@ -325,6 +325,7 @@ pub(crate) async fn watch(
     let mut since = LogIndex(0);
     if sessions::is_live(shared, session)? {
         sessions::renew(shared, session);
+        space::set_reader(shared, session, request.holds_nothing);
         if let Some(report) = request.report.take() {
             shared.leader_state().loads.take(session, report, arrived);
         }
@@ -355,7 +356,7 @@ pub(crate) async fn watch(
         since: since.get(),
         granted,
         recalled: recall::to_tell(shared, session)?,
-        roomy: space::has_space(shared)? && (request.reserves || !limited),
+        roomy: space::has_space(shared, session)? && (request.reserves || !limited),
         limited,
         by_owner,
         trash,

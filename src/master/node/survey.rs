@@ -58,6 +58,7 @@ pub(crate) fn describe(shared: &Shared) -> pb::LeaderReply {
         host: seam::host_name(),
         clock_ms: seam::wall_ns() / 1_000_000,
         leaderless_ms: shared.outage.lock().ms_before(shared.raft.term()),
+        encryption: shared.encryption.into(),
         disk_full: shared.raft.space_is_low(),
         ..shared.raft.leader_reply()
     }

@@ -46,7 +46,7 @@ fn in_snapshot(grant: &Grant, then: &Then<'_>, query: &pb::Query) -> Outcome<Que
     let id = match kind {
         // The directory above may lie outside of the snapshot.
         Query::Lookup(lookup) if lookup.name == ".." => return Err(Errno::ESTALE.into()),
-        Query::Lock(_) => None,
+        Query::Lock(_) | Query::Changes(_) => None,
         Query::Object(_) | Query::Keys(_) if query.snapshot() == trash::SNAPSHOT => None,
         other => subject(other),
     };
@@ -188,6 +188,18 @@ fn visible(
     all.extend(trash.filter(|it| !names.contains(&it.name)));
     all.sort_by_key(|one| one.id);
     Ok(all)
+}
+
+/// The snapshots of outer volumes that one with this name in `volume` hides.
+pub fn hidden_snapshots(
+    read: &impl Read,
+    volume: u64,
+    name: &[u8],
+) -> Result<Vec<u64>, TableError> {
+    let mut outer = [outwards(read, volume)?, vec![0]].concat();
+    outer.retain(|other| *other != volume);
+    let all = visible(read, &outer, None)?.into_iter();
+    Ok(all.filter(|one| one.name == name).map(|one| one.id).collect())
 }
 
 /// These snapshots with names such as `@GMT-2026.12.31-23.59.00`. Of those of one second the first

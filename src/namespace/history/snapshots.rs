@@ -3,6 +3,7 @@
 use super::versions::{Scope, split_key};
 use crate::state::{Inode, Outcome, State, vet_name};
 use crate::tables::{Kept, Past, Purging, Schedules, Snapshots, Volumes};
+use crate::volumes::outwards;
 use mooseng_core::errno::{Errno, refuse_if};
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{self, SnapshotRow, snapshot_cmd::Kind};
@@ -18,6 +19,30 @@ pub fn snapshots_of(read: &impl Read, volume: u64) -> Result<Vec<SnapshotRow>, T
     rows.map(|row| Ok(row?.1)).collect()
 }
 
+/// A snapshot of the volume or of one inside it that is locked at this steady time.
+pub fn locked_within(
+    read: &impl Read,
+    volume: u64,
+    steady_ns: u64,
+) -> Result<Option<SnapshotRow>, TableError> {
+    for row in read.range::<Snapshots>(&(0, 0), None) {
+        let (_, one) = row?;
+        if one.locked_until_ns > steady_ns && outwards(read, one.volume)?.contains(&volume) {
+            return Ok(Some(one));
+        }
+    }
+    Ok(None)
+}
+
+/// Whether a sender's snapshot is no longer needed, beside these snapshots of its volume (invariant
+/// X13).
+pub fn is_replaced(one: &SnapshotRow, all: &[SnapshotRow]) -> bool {
+    let Some(mark) = &one.send else { return false };
+    let is_base = guard!(BASE_RELEASED_EARLY, mark.is_sent);
+    let mut later = all.iter().filter(|it| it.id > one.id).filter_map(|it| it.send.as_ref());
+    later.any(|later| later.store == mark.store && (later.is_sent || !is_base))
+}
+
 impl State<'_> {
     /// Returns the id of the snapshot that the command is about, or 0.
     pub(crate) fn snapshot(&mut self, cmd: &pb::SnapshotCmd) -> Outcome<u64> {
@@ -28,6 +53,9 @@ impl State<'_> {
         match kind {
             Kind::Take(new) => self.take(cmd.volume, new),
             Kind::Delete(name) => self.delete(cmd.volume, name),
+            Kind::Release(name) => self.release_snapshot(cmd.volume, name),
+            Kind::Lock(lock) => self.lock_snapshot(cmd.volume, lock),
+            Kind::Sent(sent) => self.mark_sent(cmd.volume, *sent),
             Kind::Purge(id) => self.purge(*id),
             Kind::History(history) => self.set_history(cmd.volume, *history),
             Kind::Mark(_) => self.mark(false),
@@ -80,9 +108,48 @@ impl State<'_> {
         Ok(id)
     }
 
-    fn delete(&mut self, volume: u64, name: &[u8]) -> Outcome<u64> {
+    fn named(&self, volume: u64, name: &[u8]) -> Outcome<SnapshotRow> {
         let found = snapshots_of(self.db, volume)?.into_iter().find(|old| old.name == name);
-        let id = found.ok_or(Errno::ENOENT)?.id;
+        Ok(found.ok_or(Errno::ENOENT)?)
+    }
+
+    fn lock_snapshot(&mut self, volume: u64, lock: &pb::SnapshotLock) -> Outcome<u64> {
+        let mut one = self.named(volume, &lock.name)?;
+        let is_for_leader =
+            one.period() == pb::Period::Automatic || one.name == crate::snapshot_for(one.nonce);
+        refuse_if(is_for_leader, Errno::EBUSY)?;
+        let until_ns =
+            self.counters.steady_ns().saturating_add(lock.for_ms.saturating_mul(1_000_000));
+        if guard!(LOCK_CAN_BE_SHORTENED, one.locked_until_ns > until_ns) {
+            return Ok(one.id);
+        }
+        one.locked_until_ns = until_ns;
+        self.db.put::<Snapshots>(&(volume, one.id), &one)?;
+        Ok(one.id)
+    }
+
+    fn mark_sent(&mut self, volume: u64, sent: pb::SnapshotSent) -> Outcome<u64> {
+        let mut one = self.db.get::<Snapshots>(&(volume, sent.id))?.ok_or(Errno::ENOENT)?;
+        let mark = one.send.as_mut().ok_or(Errno::ENOENT)?;
+        mark.is_sent = true;
+        mark.lacking_files = sent.lacking_files;
+        self.db.put::<Snapshots>(&(volume, one.id), &one)?;
+        Ok(one.id)
+    }
+
+    /// The later snapshot may have gone since the leader has seen it.
+    fn release_snapshot(&mut self, volume: u64, name: &[u8]) -> Outcome<u64> {
+        let all = snapshots_of(self.db, volume)?;
+        let is_needed = !is_replaced(&self.named(volume, name)?, &all);
+        mooseng_core::maybe!(is_needed, "sender's snapshot is needed again");
+        refuse_if(is_needed, Errno::EBUSY)?;
+        self.delete(volume, name)
+    }
+
+    fn delete(&mut self, volume: u64, name: &[u8]) -> Outcome<u64> {
+        let SnapshotRow { id, locked_until_ns, .. } = self.named(volume, name)?;
+        let is_locked = locked_until_ns > self.counters.steady_ns();
+        refuse_if(guard!(LOCKED_SNAPSHOT_DELETED, is_locked), Errno::EPERM)?;
         self.db.delete::<Snapshots>(&(volume, id))?;
         self.db.insert::<Purging>(&id, &pb::EmptyRow {})?;
         self.counted(-1);

@@ -11,6 +11,9 @@ use mooseng_core::posix::trash;
 use mooseng_tables::{Key, KeyRow, Read, Scan, Table, TableError, View, decode_row, malformed};
 use std::iter::Peekable;
 
+/// Stands for the present where a snapshot is expected. It is later than all snapshots.
+pub(super) const PRESENT: u64 = u64::MAX - 1;
+
 /// The tables with the rows of files as they were at a snapshot. Other tables are the present ones.
 /// Only the rows of inodes that [`inode_then`] accepts are complete.
 pub(crate) struct Then<'a> {
@@ -40,7 +43,7 @@ impl<'a> Then<'a> {
 
     /// The trash has no versions: its inodes keep their rows.
     fn has_versions<T: Table>(&self) -> bool {
-        self.snapshot != trash::SNAPSHOT
+        ![trash::SNAPSHOT, PRESENT].contains(&self.snapshot)
             && [Inodes::ID, Dentries::ID, Cookies::ID, Extents::ID, Cuts::ID, Xattrs::ID]
                 .contains(&T::ID)
     }

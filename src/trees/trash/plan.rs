@@ -7,7 +7,7 @@ use crate::copy::{Entries, UNFINISHED};
 use crate::paths::{directory_of, look, past_of, present, short, stat};
 use crate::{Report, What, journals};
 use mooseng_core::posix::trash;
-use mooseng_core::seam::paths::{Entered, Stat, system};
+use mooseng_core::seam::paths::{Entered, Stat, Target, system};
 use mooseng_core::{guard, mark};
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -134,7 +134,7 @@ impl Removed {
 fn list(dir: Listing) -> io::Result<Removals> {
     let dir = Rc::new(dir);
     let mut all = Removals::new();
-    for (text, is_dir) in system().list(&short(&dir.entered.path)?)? {
+    for (text, Target { is_dir, .. }) in system().list(&short(&dir.entered.path)?)? {
         if let Some(trash::Entry { time_ns, is_routine: is_fleeting, name }) =
             trash::Entry::parse(text.as_bytes())
             && !name.starts_with(UNFINISHED.as_bytes())
@@ -435,7 +435,7 @@ impl Plan {
             self.add_with_sides(candidate, &all, None);
         }
         let at = short(dir)?;
-        for (name, is_dir) in system().list(&at)? {
+        for (name, Target { is_dir, .. }) in system().list(&at)? {
             if is_dir
                 && system().stat(&at.join(&name)).is_ok_and(|it| it.dev == device)
                 && !name.as_bytes().starts_with(UNFINISHED.as_bytes())

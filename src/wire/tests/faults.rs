@@ -190,6 +190,24 @@ async fn connections_are_bounded() {
 }
 
 #[tokio::test]
+async fn dials_that_outlive_their_slot_or_their_pool_leave_no_connection() {
+    use futures_util::FutureExt;
+    let (server, address, _) = serve().await;
+    let kept = pool();
+    for pool in [kept.clone(), pool()] {
+        assert!(pool.identify(&address, LONG).now_or_never().is_none());
+        pool.renew(&address);
+    }
+    kept.identify(&address, LONG).await.unwrap();
+    let only_one_is_left = async {
+        while server.connections() > 1 {
+            tokio::time::sleep(ms(10)).await;
+        }
+    };
+    tokio::time::timeout(LONG, only_one_is_left).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_stopping_server_lets_handlers_finish() {
     let (server, address, echo) = serve().await;
     let pool = pool();

@@ -176,3 +176,25 @@ fn the_protocol_is_documented() {
     assert!(page.contains(&format!("The version is {version}.")));
     assert!(page.contains(&format!("a header of {header} bytes")));
 }
+
+#[cfg(feature = "sim")]
+#[tokio::test]
+async fn a_stream_has_spare_connections_while_it_runs() {
+    let (server, address, _) = serve().await;
+    let limits = Limits { network_threads: 4, ..Limits::production() };
+    let pool = Pool::new(who(Role::Client, 3), limits.into());
+    let read = async |len| {
+        let request = pb::ReadRequest { len, ..Default::default() };
+        pool.call::<calls::Read>(&address, &request, Vec::new(), LONG).await.unwrap();
+    };
+    for _ in 0..40 {
+        read(1 << 20).await;
+        read(4096).await;
+    }
+    assert_eq!(server.connections(), 5, "four for the stream, and one for short reads");
+    for _ in 0..10 {
+        tokio::time::sleep(ms(1000)).await;
+        read(4096).await;
+    }
+    assert_eq!(server.connections(), 1);
+}

@@ -104,6 +104,30 @@ pub(in crate::bench) fn create(pair: &Pair, results: &mut Results<'_>) -> io::Re
     Ok(())
 }
 
+/// All threads create empty files in one directory. The other mount then looks at each, and removes it.
+pub(in crate::bench) fn names(pair: &Pair, results: &mut Results<'_>) -> io::Result<()> {
+    let made = [const { AtomicUsize::new(0) }; THREADS];
+    let mut add = |verb, (files, seconds): (usize, f64)| {
+        results.add(
+            metric(&format!("shared names: {verb}, 4 threads"), "1/s"),
+            files as f64 / seconds,
+        );
+    };
+    let create = |thread: usize, number| {
+        made[thread].fetch_add(1, Relaxed);
+        File::create_new(pair.of_thread(thread).join(format!("{thread}-{number}"))).map(drop)
+    };
+    add("create", together(pair, pair.sizes.files, create)?);
+    let count = made.map(AtomicUsize::into_inner).into_iter().min().unwrap_or(0) * THREADS;
+    let path = |thread, number| pair.of_thread(thread + 1).join(format!("{thread}-{number}"));
+    add(
+        "stat",
+        together(pair, count, |thread, number| fs::metadata(path(thread, number)).map(drop))?,
+    );
+    add("remove", together(pair, count, |thread, number| fs::remove_file(path(thread, number)))?);
+    Ok(())
+}
+
 /// All threads raise the number in one file, each time under a lock. The lock is that of flock(2),
 /// because the locks of F_SETLK do not keep the threads of one process apart.
 pub(in crate::bench) fn increment(pair: &Pair, results: &mut Results<'_>) -> io::Result<()> {

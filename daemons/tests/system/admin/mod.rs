@@ -3,6 +3,7 @@
 mod backups;
 mod commands;
 mod containers;
+mod copies;
 mod faults;
 mod moves;
 mod past;

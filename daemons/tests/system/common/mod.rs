@@ -220,6 +220,19 @@ impl Daemon {
     pub fn signal(&self, signal: Signal) {
         let pid = Pid::from_raw(self.child.id() as i32).expect("a pid");
         rustix::process::kill_process(pid, signal).unwrap_or_else(|e| panic!("{}: {e}", self.name));
+        // kill(2) wakes one thread, and the others go on answering until that one gets a processor.
+        if signal == Signal::STOP {
+            until(&format!("{} stops", self.name), 60, || (!self.has_busy_thread()).then_some(()));
+        }
+    }
+
+    fn has_busy_thread(&self) -> bool {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", self.pid())).into_iter().flatten();
+        let mut states =
+            threads.flatten().flat_map(|it| std::fs::read_to_string(it.path().join("stat")));
+        states.any(|stat| {
+            stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with(['R', 'S']))
+        })
     }
 
     /// Kills it with SIGKILL and waits for its end.

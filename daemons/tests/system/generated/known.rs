@@ -1,7 +1,7 @@
 //! Programs of the generator's kind that are written out, because each has lost data or hung.
 
 use super::mapping::Mapping;
-use super::program::Way;
+use super::program::{Verb, Way};
 use super::{calls, transfer};
 use crate::common::cluster::{Cluster, Mount, Options};
 use crate::common::forked::is_apart;
@@ -195,5 +195,30 @@ fn every_way_to_read_finds_another_mount_s_size() {
         ftruncate(open(there, "file", O_WRONLY), 2).unwrap();
         transfer::write(&paged, Way::RwfAppend, 0, b"!").unwrap();
         assert_eq!(transfer::content(&here.path("file")).unwrap(), b"aa!", "after a truncation");
+    });
+}
+
+#[test]
+fn a_hole_beside_a_dirty_mapping_leaves_no_wrong_page() {
+    on_two_mounts("a_hole_beside_a_dirty_mapping_leaves_no_wrong_page", |_, here, there| {
+        synced(here, "file", &[b'a'; 8192]);
+        let fd = open(here, "file", O_RDWR);
+        let map = Mapping::new(&fd, O_RDWR, true).unwrap();
+        for round in 0..100 {
+            map.store(0, &[b'a'; 8192]).and_then(|()| map.sync()).unwrap();
+            std::thread::scope(|scope| {
+                let punch = scope.spawn(|| calls::allocate(&fd, Verb::PunchHole, 1000, 5000));
+                while !punch.is_finished() {
+                    // Unlike msync, this writes the pages back without the inode's lock.
+                    map.store(0, b"M").and_then(|()| calls::drop_cache(&fd)).unwrap();
+                }
+                punch.join().unwrap().unwrap();
+            });
+            fsync(&fd).unwrap();
+            let stored = transfer::content(&there.path("file")).unwrap();
+            until(&format!("the mounts agree in round {round}"), 5, || {
+                (map.load(0, 8192).unwrap() == stored).then_some(())
+            });
+        }
     });
 }

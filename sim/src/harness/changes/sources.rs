@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 /// Modules that tie the product to the simulator. A change there would change the judge, and not
-/// the product.
-const LEFT_OUT: [&str; 3] = ["src/core/marks", "src/core/moved", "src/core/seam"];
+/// the product. The simulator does not run the Python package.
+const LEFT_OUT: [&str; 4] = ["src/core/marks", "src/core/moved", "src/core/seam", "src/python"];
 
 /// All possible changes in the crates of `src`, in the order of their files. Fails if a file cannot
 /// be read or parsed.

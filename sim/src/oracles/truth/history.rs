@@ -26,6 +26,10 @@ pub struct Snapshot {
     pub taken_ns: u64,
     /// The minute of the log's time in which it was taken.
     minute: u64,
+    /// Of a sender's snapshot: the id of its store, and whether the store has it.
+    pub send: Option<(String, bool)>,
+    /// In the time without jumps.
+    locked_until_ns: u64,
 }
 
 impl Snapshot {
@@ -59,6 +63,8 @@ pub struct Removed {
 pub struct History {
     /// By their ids.
     pub snapshots: BTreeMap<u64, Snapshot>,
+    /// All snapshots that senders have taken, by their ids.
+    pub sent: BTreeMap<u64, Arc<Tree>>,
     /// By the times in their names.
     pub trash: BTreeMap<u64, Removed>,
     /// The snapshots that an administrator has asked to delete.
@@ -146,11 +152,27 @@ impl History {
                     tree: Arc::new(tree.clone()),
                     taken_ns,
                     minute: self.time_ns / 60_000_000_000,
+                    send: new.send.as_ref().map(|mark| (mark.store.clone(), false)),
+                    locked_until_ns: 0,
                 };
+                if new.send.is_some() {
+                    self.sent.entry(outcome).or_insert(new.tree.clone());
+                }
                 // A repeated request gets the first one's snapshot.
                 self.snapshots.entry(outcome).or_insert(new);
             }
-            Some(Kind::Delete(_)) => self.delete(outcome),
+            Some(Kind::Delete(_) | Kind::Release(_)) => self.delete(outcome),
+            Some(Kind::Lock(lock)) => {
+                let until_ns = self.steady_ns + lock.for_ms * 1_000_000;
+                self.snapshots
+                    .entry(outcome)
+                    .and_modify(|it| it.locked_until_ns = until_ns.max(it.locked_until_ns));
+            }
+            Some(Kind::Sent(_)) => {
+                self.snapshots
+                    .entry(outcome)
+                    .and_modify(|it| it.send.iter_mut().for_each(|it| it.1 = true));
+            }
             Some(Kind::Schedule(kept)) => _ = self.schedules.insert(volume, *kept),
             Some(Kind::History(setting)) => {
                 self.settings.insert(volume, (*setting).try_into().unwrap_or_default());
@@ -167,11 +189,21 @@ impl History {
         let Some(gone) = self.snapshots.remove(&id) else {
             violation("O23", format!("the masters delete snapshot {id}, which does not exist"))
         };
+        if gone.locked_until_ns > self.steady_ns {
+            violation(
+                "O23",
+                format!("the masters delete the snapshot {}, which is locked", gone.name),
+            );
+        }
         let is_alike = |it: &&Snapshot| (it.volume, it.period) == (gone.volume, gone.period);
         let newer = self.snapshots.range(id..).map(|(_, it)| it).filter(is_alike).count();
         let schedule = self.schedules.get(&gone.volume).copied().unwrap_or_default();
         let is_due = match gone.period {
-            Period::Unspecified => false,
+            // The next changes count from the last snapshot that the store has.
+            Period::Unspecified => gone.send.as_ref().is_some_and(|(store, is_sent)| {
+                let mut later = self.snapshots.range(id..).filter_map(|(_, it)| it.send.as_ref());
+                later.any(|it| it.0 == *store && (it.1 || !is_sent))
+            }),
             Period::Automatic => {
                 // A leader whose clock is behind takes more than one in a minute of the log's time.
                 let is_second =

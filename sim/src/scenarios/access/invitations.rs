@@ -31,6 +31,8 @@ pub const SCENARIO: Scenario = Scenario {
 const VALID: Duration = Duration::from_secs(30);
 /// So long a time without a leader does not count as steady time.
 const OUTAGE: Duration = Duration::from_secs(300);
+/// The clock of the next leader can differ by two hours, which moves an invitation's end by as much.
+const BEYOND_CLOCK_OFFSETS: Duration = Duration::from_secs(3 * 3600);
 const EXPORT: &str = "invited";
 
 async fn run(seed: u64) {
@@ -62,13 +64,16 @@ async fn run(seed: u64) {
     let token = invite(administrator, NodeRole::Chunkserver).await;
     day.kill(&masters);
     sleep(OUTAGE).await;
+    let longer_ms = BEYOND_CLOCK_OFFSETS.as_millis() as i64;
+    masters.iter().for_each(|name| day.world.step_clock(name, longer_ms));
     day.restart(&masters).await;
     admits(day, token, 0, "that has expired while the masters were off").await;
 }
 
 async fn invite(administrator: &Administrator, role: NodeRole) -> JoinToken {
     let export = if role == NodeRole::Client { EXPORT } else { "" }.to_owned();
-    let valid_ms = VALID.as_millis() as u64;
+    let valid = if role == NodeRole::Master { BEYOND_CLOCK_OFFSETS } else { VALID };
+    let valid_ms = valid.as_millis() as u64;
     let request = pb::InviteRequest { role: role.into(), export, valid_ms, rotate: false };
     JoinToken::from_word(&administrator.run(Kind::Invite(request)).await.token).expect("a token")
 }

@@ -71,6 +71,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "the key of a reader counts as an administrator's";
     ROTATED_TOKEN_VALID in [old_keys 4]:
         "a token stays good after it was rotated away";
+    RETURNED_KEY_OVERWRITTEN in [old_keys 4]:
+        "a chunkserver overwrites its latest key on a disk that it has started without";
     DISCARDED_DISK_KEY_KEPT in [old_keys 4]:
         "a chunkserver keeps the key that a discarded disk has";
     JOIN_KEEPS_TAKEN_INCARNATION in [old_keys 4]:

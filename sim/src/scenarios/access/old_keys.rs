@@ -18,7 +18,7 @@ use crate::scenarios::support::files::{make, read};
 use crate::world::newcomers::Identified;
 use crate::{stats, trace};
 use mooseng_admission::Admission;
-use mooseng_chunkserver::{Chunkserver, ChunkserverConfig};
+use mooseng_chunkserver::{Chunkserver, ChunkserverConfig, Opener};
 use mooseng_core::codec;
 use mooseng_core::ids::Uuid;
 use mooseng_core::pb::{self, Credential, JoinToken, NodeRole, access_request::Kind};
@@ -26,6 +26,7 @@ use mooseng_core::seam::Disk;
 use mooseng_core::trust::{Trust, credential};
 use mooseng_wire::{Call, Identity, Pool, Role, calls};
 use prost::Message;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -172,7 +173,7 @@ async fn remove_a_master(day: &Day) {
 }
 
 async fn discard_a_disk(day: &Day, token: JoinToken) {
-    let disks = ["kept", "discarded"].map(|name| SimDisk::new(name, DISK_BYTES, 1));
+    let disks = ["kept", "behind", "discarded"].map(|name| SimDisk::new(name, DISK_BYTES, 1));
     let config = ChunkserverConfig {
         listen: format!("{}:9422", client_ip(1)),
         masters: token.masters.clone(),
@@ -180,7 +181,7 @@ async fn discard_a_disk(day: &Day, token: JoinToken) {
         admission: Some(Admission { token: Some(token), ..Admission::default() }),
         ..ChunkserverConfig::default()
     };
-    let handles: Vec<Arc<dyn Disk>> = vec![disks[0].handle(1), disks[1].handle(1)];
+    let handles: Vec<Arc<dyn Disk>> = disks.iter().map(|disk| disk.handle(1)).collect();
     let runs = |config, disks| {
         day.world.run_on("c1", async move {
             let server = Chunkserver::start(config, disks).await.expect("the chunkserver starts");
@@ -191,16 +192,32 @@ async fn discard_a_disk(day: &Day, token: JoinToken) {
         })
     };
     let server = runs(config.clone(), handles.clone()).await.expect("the machine runs");
-    let old = credential_on(&disks[1]);
-    let forget_disks = Vec::from_iter(Uuid::from_bytes(&old.disks[1]));
-    runs(ChunkserverConfig { forget_disks, ..config }, handles[..1].to_vec()).await;
+    let old = credential_on(&disks[2]);
+    let forget_disks = Vec::from_iter(Uuid::from_bytes(&old.disks[2]));
+    runs(ChunkserverConfig { forget_disks, ..config.clone() }, handles[..2].to_vec()).await;
     fails::<calls::Heartbeat>(
         day,
-        (stolen(old), server),
+        (stolen(old.clone()), server),
         leader(day).await,
         pb::HeartbeatRequest { server, ..Default::default() },
     )
     .await;
+
+    // The second disk has missed the new key, and the first one is mounted only after the start.
+    let latest = credential_on(&disks[0]);
+    let behind = Credential { serial: latest.serial + 1, ..old };
+    credential::Place::on(&handles[1]).store(&behind).expect("the disk works");
+    let began_ns = trace::now_ns();
+    let opener = Opener(Arc::new(move |dir: &Path| match dir.ends_with("kept") {
+        true if trace::now_ns() < began_ns + 500_000_000 => Err("it is not mounted".to_owned()),
+        true => Ok(handles[0].clone()),
+        false => Ok(handles[1].clone()),
+    }));
+    let dirs = vec!["kept".into(), "behind".into()];
+    runs(ChunkserverConfig { dirs, opener: Some(opener), ..config }, Vec::new()).await;
+    if disks[..2].iter().any(|disk| credential_on(disk).key() != latest.key()) {
+        violation("O7", "a disk of a chunkserver has a key that the masters refuse");
+    }
 }
 
 async fn add_a_master(day: &Day, administrator: &Administrator) {

@@ -58,7 +58,7 @@ impl Stage {
     }
 
     /// The same for a call about volumes and exports.
-    async fn manage(&self, kind: access_request::Kind) {
+    pub async fn manage(&self, kind: access_request::Kind) {
         loop {
             if let Some(console) = &self.console {
                 let request = pb::AccessRequest { kind: Some(kind.clone()) };

@@ -12,6 +12,7 @@ use crate::oracles::truth::{PURGED, ROOT, Snapshot};
 use crate::plan::{self, FaultClass};
 use crate::world::Role;
 use crate::{stats, trace};
+use mooseng_client::ClientConfig;
 use mooseng_core::errno::Errno;
 use mooseng_core::pb::{self, snapshot_cmd::Kind};
 use mooseng_core::posix::{SUMS, trash};
@@ -26,6 +27,8 @@ use std::time::Duration;
 const SNAPSHOTS_MAX: usize = 6;
 const REMOVED_MAX: usize = 60;
 const PATIENCE: Duration = Duration::from_secs(400);
+/// Each read of lost bytes waits until its deadline, because their server might return.
+const WAIT_FOR_LOST_SERVER: Duration = Duration::from_secs(4);
 
 /// What a new mount does.
 #[derive(Clone, Copy, Debug)]
@@ -43,8 +46,11 @@ impl Stage {
         self.claims.come_to_rest().await;
         let stage = self.clone();
         let number = 100 + self.world.names(Role::Client).len() as u32;
-        let main = move |context, config| {
+        let main = move |context, mut config: ClientConfig| {
             let stage = stage.clone();
+            if matches!(job, Job::CompareDamaged) {
+                Arc::make_mut(&mut config.limits).operation_deadline = WAIT_FOR_LOST_SERVER;
+            }
             async move {
                 let mut mount = Mount::new(connect(&context, &config).await, "");
                 let visitor = Visitor { mount: &mut mount, truth: &stage.truth };

@@ -26,6 +26,8 @@ use crate::world::Role;
 use crate::world::newcomers::Identified;
 use crate::world::ports::PortOptions;
 use crate::{plan, stats, trace};
+use futures_util::FutureExt;
+use mooseng::fs::{Caller, Filesystem};
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::{ROOT, ServerId};
 use mooseng_core::pb::{self, access_request::Kind, admin_answer::Answer, admin_call::Call};
@@ -38,6 +40,7 @@ use mooseng_trees::{clone, snapshots};
 use mooseng_wire::Direction;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::io::AsyncWriteExt;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
@@ -48,6 +51,22 @@ pub const SCENARIO: Scenario = Scenario {
     limit: Duration::from_secs(600),
     must_count: &[ARRANGED],
     run: |seed| Box::pin(run(seed)),
+};
+
+pub const RENAMES: Scenario = Scenario {
+    name: "rival_renames",
+    about: "two programs rename one name through the library, a moment apart",
+    seeds: 2,
+    run: |seed| Box::pin(rival_renames(seed)),
+    ..SCENARIO
+};
+
+pub const GIVEN_UP: Scenario = Scenario {
+    name: "given_up_files",
+    about: "a program drops a file of the library, and cancels a write at an offset",
+    seeds: 2,
+    run: |seed| Box::pin(given_up_files(seed)),
+    ..SCENARIO
 };
 
 const ARRANGED: &str = "coincidences arranged";
@@ -65,6 +84,68 @@ async fn run(seed: u64) {
         8 => clock_behind(plan.begin().await).await,
         _ => late_chmod(plan.shares(true).begin().await).await,
     }
+    stats::count(ARRANGED);
+}
+
+/// O1: only one of the renames succeeds, also if it comes between the other one's two lookups.
+async fn rival_renames(seed: u64) {
+    let day = CalmDay::new(seed).shares(true).begin().await;
+    masters_know_rules(&day).await;
+    let program = day.program(1, |machine: Machine| async move {
+        let both = [machine.mount().await, machine.mount().await];
+        let [one, other] = both.map(|client| Filesystem::over(client, Caller::new(0, 0)));
+        for round in 0..200 {
+            let new = format!("/{round}");
+            one.create_dir("/old").await.expect("the name is free");
+            let later = async {
+                sleep(Duration::from_millis(round % 10)).await;
+                other.rename("/old", &new).await
+            };
+            let results = tokio::join!(biased; one.rename("/old", &new), later);
+            if results.0.is_ok() == results.1.is_ok() {
+                violation("O1", format!("two renames of one name end with {results:?}"));
+            }
+        }
+    });
+    program.ends(CONVERGED, "the renames do not end").await;
+    stats::count(ARRANGED);
+}
+
+/// O28: a cancelled write comes before the next one, and the filesystem reports what a quota has
+/// refused of a dropped file.
+async fn given_up_files(seed: u64) {
+    let day = CalmDay::new(seed).production_limits().begin().await;
+    masters_know_rules(&day).await;
+    let program = day.program(1, |mut machine: Machine| async move {
+        // A mount without leases has no allowance.
+        let limits = Arc::make_mut(&mut machine.config.limits);
+        limits.inodes_held_max = 0;
+        limits.dirty_bytes_max = 64 << 10;
+        let files = Filesystem::over(machine.mount().await, Caller::new(0, 0));
+        let mut file = files.create("/f").await.expect("the name is free");
+        // The second write waits for room, which the short third one does not need.
+        file.write_at(&[1; 20 << 10], 0).await.expect("there is room");
+        assert!(file.write_at(&[2; 50 << 10], 0).now_or_never().is_none());
+        file.write_all(&[3]).await.expect("there is room");
+        file.close().await.expect("no fault strikes");
+        if files.read("/f").await.expect("the file exists")[0] != 3 {
+            violation("O28", "a cancelled write replaces a later one");
+        }
+        let mut file = files.create("/g").await.expect("the name is free");
+        file.write_all(&[4; 30 << 10]).await.expect("there is no quota yet");
+        machine.steps.reach(1);
+        machine.steps.wait_for(2).await;
+        sleep(machine.config.limits.dirty_age_max * 2).await;
+        drop(file);
+        if files.close().await.is_ok() {
+            violation("O28", "close succeeds although a dropped file has lost its bytes");
+        }
+    });
+    day.steps.wait_for(1).await;
+    let quota = pb::QuotaRequest { bytes: Some(70 << 10), ..Default::default() };
+    day.cluster.ask(&day.world, Call::Quota(quota)).await.expect("a leader");
+    day.steps.reach(2);
+    program.ends(CONVERGED, "the program does not end").await;
     stats::count(ARRANGED);
 }
 
@@ -167,8 +248,9 @@ async fn lost_region(day: Day) {
     let disk = SimDisk::new("backups", DISK_BYTES, 0).handle(0);
     let ask = |request| cluster.backup_piece(world, request);
     let first = ask(Default::default()).await.expect("a leader");
-    backup::write((disk.clone(), "b"), first, ask).await.expect("a leader").expect("room");
-    let backup = Backup::open(disk.open("b", OpenMode::Read).expect("a file")).expect("a backup");
+    backup::write((disk.clone(), "b"), None, first, ask).await.expect("a leader").expect("room");
+    let backup =
+        Backup::open(disk.open("b", OpenMode::Read).expect("a file"), None).expect("a backup");
     world.names(Role::Master).iter().for_each(|name| world.power_loss(name));
     world.empty_disk("m1", 0);
     let (plan, appliers) = Default::default();
@@ -284,7 +366,7 @@ async fn vanishing_snapshot(day: Day) {
         let diff = || {
             let mut changes = 0;
             let old = snapshots::Wanted { word: "old", time_ns: None };
-            let _ = snapshots::diff("/a".as_ref(), old, None, |_, _| changes += 1);
+            let _ = snapshots::diff("/a".as_ref(), (old, None), false, |_, _| changes += 1);
             changes
         };
         let (changes, _) = mount.process().run(true, diff).await;

@@ -7,12 +7,12 @@
 use super::features::Feature;
 use super::tenant::{Own, Tenant};
 use super::visits::{STALE_NS, Step, Trouble, XATTR};
-use crate::oracles::truth::{Node, ROOT, Tree};
+use crate::oracles::truth::{ACLS, Node, ROOT, Tree};
 use crate::trace;
 use mooseng_core::errno::Errno;
 use mooseng_core::pb::Period;
 use mooseng_trees::snapshots::{self, Change, Wanted};
-use mooseng_trees::{Report, clone, trash};
+use mooseng_trees::{Report, What, clone, trash};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -39,6 +39,8 @@ struct Ended {
     failure: Option<String>,
     /// The errors of its system calls.
     errors: Vec<Errno>,
+    /// The directories that it has reported as not opened again.
+    closed: Vec<PathBuf>,
 }
 
 impl Ended {
@@ -146,12 +148,15 @@ impl Tenant {
     ) -> Step<Ended> {
         self.calls(0, what);
         let (outcome, errors) = self.mount.process().run(self.rng.chance(3, 4), command).await;
+        let notes = outcome.iter().flat_map(|report| &report.notes);
+        let closed = notes.filter(|note| matches!(note.what, What::StaysClosed));
+        let closed = closed.map(|note| note.path.clone()).collect();
         let failure =
             outcome.map_or_else(Some, |report| report.failure).map(|fail| fail.to_string());
         if failure.is_some() {
             self.mount.client.sync_all().await.map_err(|lost| lost.errno)?;
         }
-        Ok(Ended { failure, errors })
+        Ok(Ended { failure, errors, closed })
     }
 
     fn typed(&self, path: &str) -> PathBuf {
@@ -278,7 +283,13 @@ impl Tenant {
         let name = snapshot.name.clone();
         let is_new = trace::now_ns() < snapshot.taken_ns + STALE_NS;
         let is_gone = || !truth.model().now.history.snapshots.contains_key(id);
-        match self.diff(home, &name, (&version, &before)).await? {
+        let compared = self.diff(home, &name, (&version, &before)).await;
+        // A request for a snapshot that is sent twice takes it again if it was deleted in between.
+        if is_gone() && truth.model().now.history.snapshots.values().any(|it| it.name == name) {
+            mooseng_core::mark!("snapshot's name is given anew under diff");
+            return Ok(true);
+        }
+        match compared? {
             None => Feature::DiffCommand.took_effect(),
             Some(ended) => return ended.trouble(is_new || is_gone()).map(|()| true),
         }
@@ -291,6 +302,16 @@ impl Tenant {
         let ended = self.run_command(what, move || snapshots::undo(&path, &name, asked)).await?;
         let mut right = if deletes && !is_dry { Files::new() } else { before.clone() };
         right.extend(version.clone().into_iter().filter(|_| !is_dry));
+        // A directory whose ACL has been narrowed since the snapshot keeps its attributes.
+        for (path, dir) in &before {
+            let acl = |(_, node): &(u64, Arc<Node>)| node.xattrs.get(ACLS[0]).cloned();
+            if ended.closed.contains(&self.typed(&format!("{home}{path}")))
+                && version.get(path).is_some_and(|old| acl(old) != acl(dir))
+            {
+                mooseng_core::mark!("undo leaves a narrower ACL");
+                right.insert(path.clone(), dir.clone());
+            }
+        }
         let after = self.files(home);
         compare(&after, (&before, &right), &ended)?;
         ended.trouble(is_gone())?;
@@ -312,17 +333,22 @@ impl Tenant {
         self.calls(0, format!("diff {home} {snapshot}"));
         let path = self.typed(home);
         let word = snapshot.to_owned();
+        let asks_masters = self.stage.features.has(Feature::Copies);
         let diff = move || {
             let mut found = BTreeMap::new();
             let report = |change, at: &std::path::Path| _ = found.insert(at.to_owned(), change);
-            let failures =
-                snapshots::diff(&path, Wanted { word: &word, time_ns: None }, None, report);
+            let failures = snapshots::diff(
+                &path,
+                (Wanted { word: &word, time_ns: None }, None),
+                asks_masters,
+                report,
+            );
             (found, failures.map_or_else(Some, |mut all| all.pop()))
         };
         let ((found, failure), errors) =
             self.mount.process().run(self.rng.chance(3, 4), diff).await;
         if let Some(fail) = failure {
-            return Ok(Some(Ended { failure: Some(fail.to_string()), errors }));
+            return Ok(Some(Ended { failure: Some(fail.to_string()), errors, closed: Vec::new() }));
         }
         for path in was.keys().chain(is.keys()) {
             let old = was.get(path);

@@ -71,6 +71,8 @@ pub enum Feature {
     ScatteredRot,
     /// A program's calls miss their deadlines, while its session lives.
     MissedDeadlines,
+    /// Senders, receivers and `prune` use a store, snapshots are locked, and `diff` asks the masters.
+    Copies,
     /// These three commands need a kernel.
     CloneCommand,
     UndoCommand,
@@ -110,6 +112,9 @@ pub const GENERATORS: &[Feature] = &[
 ];
 /// Regressions that would lose their rare branches with the generators.
 const REGRESSIONS: [u64; 4] = [548, 3_893, 15_702, 20_023];
+/// Further regressions that would lose theirs with a sender. The hunted seeds lack it too, and the
+/// scenario `copies` always has it.
+const WITHOUT_COPIES: &[u64] = &[130_001, 130_003, 130_010, 130_017, 144_348];
 
 impl Feature {
     fn counter(self) -> String {
@@ -132,6 +137,7 @@ impl Feature {
             | Feature::UnevenServers
             | Feature::AilingDisks => 1,
             Feature::Exports
+            | Feature::Copies
             | Feature::ObjectCalls
             | Feature::AdminCalls
             | Feature::LostFiles
@@ -169,7 +175,8 @@ impl Features {
     pub fn draw(seed: u64) -> Features {
         let has_generators = seed > HUNTED_SEEDS && !REGRESSIONS.contains(&seed);
         let is_on = |it: &Feature| {
-            (has_generators || !GENERATORS.contains(it))
+            (*it != Feature::Copies || has_generators && !WITHOUT_COPIES.contains(&seed))
+                && (has_generators || !GENERATORS.contains(it))
                 && (seed > HUNTED_SEEDS || !LATER.contains(it) && !HARDWARE.contains(it))
                 && Rng::new(seed).fork(&it.counter()).chance(it.sixths(), 6)
         };

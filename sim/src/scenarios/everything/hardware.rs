@@ -150,7 +150,7 @@ impl Stage {
         if world.options.racks > 0 || limits.iter().any(|it| self.features.has(*it)) {
             return;
         }
-        // statfs counts in the layout of new files, so these must not age into another one meanwhile.
+        // statfs counts in the layout of the default class, so the files must get that and keep it.
         self.insist(Call::CreateClass(pb::CreateClassRequest {
             name: mooseng_namespace::DEFAULT_CLASS.to_owned(),
             layout: Some(pb::Layout { data: world.options.data, parity: world.options.parity }),
@@ -158,6 +158,8 @@ impl Stage {
             ..Default::default()
         }))
         .await;
+        let class = mooseng_namespace::DEFAULT_CLASS.to_owned();
+        self.insist(Call::SetClass(pb::SetClassRequest { path: "/".into(), class, base: 0 })).await;
         // Another program takes most of each disk, so that few bytes fill the rest.
         for name in world.names(Role::Chunkserver) {
             let disks = world.disks(&name);

@@ -19,6 +19,7 @@ mod caches;
 mod calls;
 mod coincidences;
 mod commands;
+mod copies;
 mod features;
 mod hardware;
 mod last_trials;
@@ -119,6 +120,15 @@ const DRAWN_CALLS: Scenario = Scenario {
     ..SCENARIO
 };
 
+const COPIES: Scenario = Scenario {
+    name: "copies",
+    about: "the same with senders, receivers and `prune` on a store that fails",
+    seeds: 4,
+    must_count: &[stats::FSYNCS, copies::COMPARED],
+    run: |seed| Box::pin(run(seed, &[Feature::Copies], false)),
+    ..SCENARIO
+};
+
 pub(super) static SUBJECT: Subject = Subject {
     scenarios: &[
         SCENARIO,
@@ -126,7 +136,11 @@ pub(super) static SUBJECT: Subject = Subject {
         LATER_FEATURES,
         ODD_HARDWARE,
         DRAWN_CALLS,
+        COPIES,
+        copies::many::SCENARIO,
         coincidences::SCENARIO,
+        coincidences::RENAMES,
+        coincidences::GIVEN_UP,
     ],
     planted: mutants::ALL,
     shares: &[],
@@ -236,6 +250,11 @@ async fn run(seed: u64, certain: &[Feature], changes_modes: bool) {
     let (stage, log) = begin(&day, features, changes_modes).await;
     let world = &stage.world;
     let cluster = &stage.cluster;
+    let copies = if stage.features.has(Feature::Copies) {
+        Some(copies::Copies::add(&stage).await)
+    } else {
+        None
+    };
     (1..=world.options.clients).for_each(|number| tenant::add(&stage, number));
     let users = Users::new(world, &stage.truth);
     if stage.features.has(Feature::Buckets) {
@@ -283,6 +302,9 @@ async fn run(seed: u64, certain: &[Feature], changes_modes: bool) {
         // The audit's reads would tell the masters of missing replicas.
         chunks::check_replicas(world, cluster).await;
     }
+    if let Some(copies) = copies {
+        copies.finish().await;
+    }
     stage.disks_have_credentials().await;
     stage.conversions_end().await;
     if stage.features.has(Feature::Tiers) {
@@ -326,7 +348,7 @@ async fn begin(day: &Day, features: Features, changes_modes: bool) -> (Arc<Stage
     world.frames.watch(truth.clone());
     cluster.appliers.add(Arc::new(truth.clone()));
     let mut rng = world.rng("beginning");
-    if [Feature::Exports, Feature::Volumes, Feature::Claims, Feature::AdminCalls]
+    if [Feature::Exports, Feature::Volumes, Feature::Claims, Feature::AdminCalls, Feature::Copies]
         .iter()
         .any(|it| features.has(*it))
     {

@@ -11,8 +11,40 @@ pub(super) const ALL: &[Planted] = planted! {
         "the comparison of digests skips the ranges in which a server holds nothing";
     NEW_KEY_ON_NO_DISK in [later_features 100]:
         "a chunkserver without a working disk takes a new key, and is locked out after a restart";
-    BOTH_RENAMES_SUCCEED in [drawn_calls 100]:
+    DROPPED_FILE_HIDES_LOSS in [given_up_files 2]:
+        "no call reports that the bytes of a file which the program has dropped are lost";
+    CANCELLED_WRITE_AT_OVERTAKEN in [given_up_files 2]:
+        "a write at an offset that was given up takes effect after a later call of its file";
+    BOTH_RENAMES_SUCCEED in [rival_renames 4, drawn_calls 100]:
         "of two renames of one name through the library, both report success";
+    NAMELESS_INODE_COUNTS_AS_SENT in [many_copies 2]:
+        "a file that had no name in the last copy and gets one counts as sent";
+    CHANGES_SCAN_ONE_KEEPER in [copies 12]:
+        "the changes lack the rows that a snapshot between the two keeps";
+    SHIFTED_BYTES_COUNT_AS_SAME in [many_copies 2]:
+        "a range that now has other bytes of the same chunk counts as unchanged";
+    HOLE_NOT_SENT in [many_copies 2]:
+        "a punched hole is no change";
+    CUT_BYTES_STAY_IN_COPY in [many_copies 2]:
+        "a copy keeps the bytes behind the end of a file that was cut";
+    LACKING_BYTES_NOT_RETRIED in [many_copies 2]:
+        "bytes that a sender could not read once are never sent";
+    LOCK_CAN_BE_SHORTENED in [copies 12]:
+        "a second lock ends the first one early";
+    LOCKED_SNAPSHOT_DELETED in [copies 12]:
+        "an administrator deletes a locked snapshot";
+    BASE_RELEASED_EARLY in [copies 12]:
+        "the snapshot of the last copy is deleted before the next copy is finished";
+    READER_MISSES_REWRITTEN_PACK in [copies 12]:
+        "a receiver takes a pack for lost that `prune` has rewritten";
+    LATE_MANIFEST_COUNTS in [many_copies 2]:
+        "a manifest counts that a slow sender writes after `prune` has dropped its packs";
+    PRUNE_FORGETS_UNFINISHED_COPY in [many_copies 2]:
+        "`prune` frees the packs with which an interrupted sender goes on";
+    PRUNE_TAKES_SENDERS_PACKS in [copies 12]:
+        "`prune` deletes the packs of a running sender";
+    MANIFEST_BEFORE_PACKS in [copies 12]:
+        "a sender writes its manifest before the store has its packs";
     DONOR_COUNTS_IN_QUOTA in [everything 4]:
         "the mover's copy of some bytes counts in the quota of their volume";
     RUNNING_LOG_SYNC_COUNTS in [everything 10]:

@@ -78,7 +78,7 @@ impl Stage {
             saved = Some((name, moment));
         }
         let (name, moment) = saved.expect("at least one round");
-        let backup = Backup::open(disk.open(&name, OpenMode::Read).expect("it is listed"));
+        let backup = Backup::open(disk.open(&name, OpenMode::Read).expect("it is listed"), None);
         (Arc::new(backup.unwrap_or_else(|error| violation("O5", error.to_string()))), moment)
     }
 
@@ -93,8 +93,9 @@ impl Stage {
         let head = first.head.clone()?;
         let kept = self.truth.model().kept.take()?;
         let moment = kept.range(..=head.index).next_back()?.1.clone();
-        let written =
-            backup::write((disk.clone(), &backup::file_name(&head)), first, ask).await.ok()?;
+        let written = backup::write((disk.clone(), &backup::file_name(&head)), None, first, ask)
+            .await
+            .ok()?;
         written.unwrap_or_else(|error| violation("O5", error.to_string()));
         Some((head, moment))
     }

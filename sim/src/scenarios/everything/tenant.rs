@@ -189,6 +189,12 @@ impl Tenant {
         self.stage.logs.lock().remove(&self.context.name);
         let is_hunted = self.stage.world.options.seed <= super::features::HUNTED_SEEDS;
         let fails = !is_hunted && self.rng.fork("successor").chance(1, 3);
+        let world = &self.stage.world;
+        let is_late = world.options.tiny
+            && !world.frames.is_quiet()
+            && self.rng.fork("way back").chance(1, 4);
+        let fails = fails
+            .then(|| if is_late { world.limits().session_ttl * 5 / 4 } else { Duration::ZERO });
         if upgrade((&self.context, config, export), kernel, |_| {}, fails).await {
             self.mount.client = kernel.client();
             Feature::Takeovers.took_effect();

@@ -26,7 +26,8 @@ pub const SCENARIO: Scenario = Scenario {
 /// What a server keeps free, and the room of a small one beyond that.
 pub const RESERVE_BYTES: u64 = 9 << 20;
 pub const SMALL_BYTES: u64 = 8 << 20;
-const FILE_BYTES: usize = 512 << 10;
+/// Whole stripes of one, two and three data shards, because each fsync pads the last stripe.
+const FILE_BYTES: usize = 384 << 10;
 const WRITERS: usize = 4;
 /// The last files of the writers fail, and chunks have headers.
 const FITS_PERCENT: u64 = 85;

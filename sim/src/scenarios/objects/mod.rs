@@ -69,8 +69,17 @@ const ABANDONED: Scenario = Scenario {
     ..SCENARIO
 };
 
+const LOSS: Scenario = Scenario {
+    name: "library_loss",
+    about: "a library's session ends with a closed file unwritten, and the next descriptor reports it",
+    seeds: 1,
+    must_count: &[stats::OPERATIONS],
+    run: |seed| Box::pin(lose(seed)),
+    ..SCENARIO
+};
+
 pub(super) static SUBJECT: Subject =
-    Subject { scenarios: &[SCENARIO, ABANDONED], planted: mutants::ALL, shares: &[] };
+    Subject { scenarios: &[SCENARIO, ABANDONED, LOSS], planted: mutants::ALL, shares: &[] };
 
 /// `-` and `.` sort before the slash, and `0` after it.
 const KEYS: [&str; 11] =
@@ -236,6 +245,21 @@ async fn leave_only_victims(world: &Arc<World>) {
             world.restart(&name).await;
         }
     });
+}
+
+async fn lose(seed: u64) {
+    let day = CalmDay::new(seed).prepare();
+    let truth = Truth::new(day.world.limits().trash_time);
+    day.world.frames.watch(truth.clone());
+    day.cluster.appliers.add(Arc::new(truth.clone()));
+    day.form().await;
+    masters_know_rules(&day).await;
+    let users = Users::new(&day.world, &truth);
+    let main = move |context, config| {
+        let users = users.clone();
+        async move { mount::lose(&users.start(context, config, false).await).await }
+    };
+    errand(&day.world, 1, main).ends(CONVERGED * 4, "the program does not end").await;
 }
 
 async fn run(seed: u64, only_departures: bool) {

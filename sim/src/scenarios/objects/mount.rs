@@ -6,10 +6,12 @@ use crate::oracles::truth::Model;
 use crate::oracles::truth::objects::{BUCKET, Version};
 use crate::rng::Rng;
 use crate::scenarios::everything::noise;
+use crate::scenarios::support::calm_day::silence_client;
 use crate::stats;
 use mooseng::fs::{Caller, Filesystem, OpenOptions};
 use mooseng_core::errno::Errno;
 use std::io;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -43,6 +45,28 @@ pub(super) async fn run(process: &Process) {
             ) => (what, Ok(())),
             other => (what, other),
         }
+    };
+    process.repeat(step).await;
+}
+
+/// Closes a file while the machine is cut off for longer than its session lives, and writes it again.
+pub(super) async fn lose(process: &Process) {
+    let world = &process.users.world;
+    let files = Filesystem::over(process.client.clone(), Caller::new(0, 0));
+    let steps = AtomicU32::new(0);
+    let step = async |mut rng: Rng, _: &'static str| {
+        let number = steps.fetch_add(1, Relaxed);
+        process.users.stops.store(number == 4, Relaxed);
+        if number == 0 {
+            return ("mkdir", files.create_dir("/d").await.map_err(Errno::from));
+        }
+        let done = overwrite(&files, &mut rng, "/d/file").await;
+        if number == 2 {
+            silence_client(world);
+            tokio::time::sleep(world.limits().session_ttl * 2).await;
+            world.no_holes();
+        }
+        ("write", done.and(files.sync_all().await).map_err(Errno::from))
     };
     process.repeat(step).await;
 }

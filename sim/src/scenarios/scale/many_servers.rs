@@ -15,6 +15,7 @@ use crate::trace;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use mooseng_client::Client;
+use mooseng_core::marks;
 use mooseng_namespace::tables::Extents;
 use mooseng_tables::Read;
 use std::sync::Arc;
@@ -26,6 +27,22 @@ pub const SCENARIO: Scenario = Scenario {
     limit: std::time::Duration::from_secs(600),
     must_count: &[MEASURED],
     run: |seed| Box::pin(run(seed)),
+};
+
+pub const STRIPED: Scenario = Scenario {
+    name: "striped_reads",
+    about: "reads of an erasure code keep the servers of parity shards busy too",
+    seeds: 1,
+    run: |seed| Box::pin(streams(seed, [4, 1, 4], (2, 2), [55, 75])),
+    ..SCENARIO
+};
+
+pub const FAST: Scenario = Scenario {
+    name: "fast_stream",
+    about: "one stream to one chunkserver on a fast link takes two connections",
+    seeds: 1,
+    run: |seed| Box::pin(fast_stream(seed)),
+    ..SCENARIO
 };
 
 pub const TWELVE: Scenario = Scenario {
@@ -112,6 +129,33 @@ async fn streams(
         (bytes >> 10) / extents as u64,
         if count / mounts == servers { 2_048 } else { 1_024 / mounts },
     );
+}
+
+async fn fast_stream(seed: u64) {
+    const CALLS: u64 = 32;
+    let day = measured(seed, super::USUAL).masters(1).chunkservers(1).copies(1).begin().await;
+    let program = day.program(1, |machine: Machine| async move {
+        let writer = machine.mount().await;
+        let (_, handle) = create(&writer, "f").await;
+        for call in 0..CALLS {
+            calm(writer.write(handle, call * CALL_BYTES, content(0, call)).await);
+        }
+        calm(writer.fsync(handle, false).await);
+        writer.release(handle).await;
+        let spread = || marks::hits().get("call takes a spare connection").copied().unwrap_or(0);
+        let before = spread();
+        let reader = machine.mount().await;
+        let handle = open(&reader, "f", READ_ONLY).await;
+        for call in 0..CALLS {
+            let found = calm(reader.read(handle, call * CALL_BYTES, CALL_BYTES as usize).await);
+            if found.concat() != content(0, call) {
+                violation("O3", format!("the stream has other bytes in MiB {call}"));
+            }
+        }
+        let share = (spread() - before) * 100 / reader.stats().reads;
+        at_least("per cent of the reads on the second connection", share, 25);
+    });
+    program.ends(CONVERGED, "the stream does not end").await;
 }
 
 async fn syncs(plan: CalmDay) {

@@ -2,9 +2,12 @@
 //! have processors, and their disks a speed. The scenarios without seeds take minutes and
 //! gigabytes; `benches/scale.py` runs them.
 
+mod busy_directory;
+mod data_sets;
 mod election;
 mod many_servers;
 mod mutants;
+mod short_readers;
 mod shortcuts;
 mod stock;
 mod streams;
@@ -12,18 +15,22 @@ mod tables;
 mod upkeep;
 
 use super::Subject;
-use super::support::calm_day::{CalmDay, Day};
+use super::support::calm_day::{CalmDay, Day, Machine};
 use super::upkeep::status;
 use crate::failure::violation;
+use crate::kernel::Kernel;
 use crate::world::options::Measured;
 use crate::world::ports::PortOptions;
 use crate::world::{Options, Role};
 use crate::{stats, trace};
+use std::sync::Arc;
 use std::time::Duration;
 
 pub(super) static SUBJECT: Subject = Subject {
     scenarios: &[
         many_servers::SCENARIO,
+        many_servers::STRIPED,
+        many_servers::FAST,
         many_servers::TWELVE,
         streams::SMALL,
         streams::SCALED,
@@ -32,6 +39,9 @@ pub(super) static SUBJECT: Subject = Subject {
         election::SMALL,
         election::SCALED,
         shortcuts::SCENARIO,
+        busy_directory::SCENARIO,
+        data_sets::SCENARIO,
+        short_readers::SCENARIO,
         tables::COLD,
         tables::INTERRUPTED,
     ],
@@ -79,4 +89,26 @@ fn judge<const N: usize>(figures: [(&str, u64, std::ops::Range<u64>); N]) {
 
 fn at_least(what: &str, found: u64, least: u64) {
     judge([(what, found, least..u64::MAX)]);
+}
+
+/// A cluster with shares and production limits, whose fault points fire in odd seeds.
+async fn kernels_day(seed: u64) -> Day {
+    let options = CalmDay::new(seed).masters(3).shares(true).production_limits().options();
+    let day = CalmDay::of(Options { points: seed % 2 == 1, ..options }).begin().await;
+    super::support::strikes::masters_know_rules(&day).await;
+    day
+}
+
+/// Whether the run has had no fault point and no new leader. After a change of the leader, the mounts
+/// lose their shares, and the first changes wait for all mounts (invariant S5).
+fn is_undisturbed(machine: &Machine) -> bool {
+    let has_handover = mooseng_core::marks::hits().contains_key("raft: a wrong clock hands over");
+    !machine.world().options.points && !has_handover
+}
+
+/// One more mount with a kernel.
+async fn kernel(machine: &Machine) -> Arc<Kernel> {
+    let client = machine.mount().await;
+    let rng = machine.rng(&format!("kernel {}", client.session_nonce()));
+    Kernel::new(client, machine.config.limits.attr_ttl, rng)
 }

@@ -3,6 +3,30 @@
 use crate::harness::Planted;
 
 pub(super) const ALL: &[Planted] = planted! {
+    BUSY_DIR_COUNTS_AS_SHARED in [busy_directory 4]:
+        "a mount caches the names and times of a directory of which it shares only the permissions";
+    BUSY_DIR_KEEPS_OLD_MODE in [busy_directory 4]:
+        "the mounts that change a busy directory do not hear of its chmod";
+    BUSY_SHARE_OF_OLD_MODE in [busy_directory 4]:
+        "the leader shares the permissions of a busy directory that have changed while it answered";
+    BUSY_LISTING_STAYS_CACHED in [exact_caches 200]:
+        "the kernel keeps the listing of an open directory of which the mount shares only the permissions";
+    SWEEP_COVERS_LATER_NAMES in [busy_directory 4]:
+        "a mount that has once dropped a busy directory's names hears of no later removal";
+    HALF_FILTER_PROVES_ABSENCE in [data_sets 20]:
+        "a name counts as absent before the mount has read all names of its directory";
+    FILTER_LACKS_OWN_NAMES in [data_sets 4]:
+        "a name that a mount has made counts as absent once it is evicted";
+    DELETED_SNAPSHOT_STAYS_SHARED in [data_sets 4]:
+        "a mount does not hear that a snapshot which it has cached is deleted";
+    COLD_OPEN_ASKS_TWICE in [data_sets 4]:
+        "the lookup of a small file brings no extents, so its open asks the masters again";
+    STREAM_KEEPS_ONE_CONNECTION in [fast_stream 1]:
+        "one connection carries all bytes of a stream on a fast link";
+    READERS_RESERVE_ROOM in [data_sets 4]:
+        "mounts that only read use up the room for early answers";
+    PARITY_SERVERS_REST in [striped_reads 4]:
+        "reads wait for busy data shards while the servers of parity shards rest";
     MOUNT_KEEPS_TWO_LANES in [many_servers 8]:
         "a mount writes two chunks at a time, however many servers there are";
     STREAM_CHANGES_LANES in [many_servers 8]:

@@ -3,6 +3,8 @@
 use crate::harness::Planted;
 
 pub(super) const ALL: &[Planted] = planted! {
+    LONG_ROUND_HIDES_OUTAGE in [sessions_without_majority 200]:
+        "sessions expire after an outage of the majority through which a job has waited for a commit";
     COMMIT_SENT_IN_NEXT_SESSION in [expired_session_writes 4]:
         "a commit that waited is sent in the client's next session";
     DAMAGED_FILE_REPLACES_GOOD in [frozen_close 8]:

@@ -284,7 +284,8 @@ impl Machine {
                 }
                 let fails = world.options.successors_fail && rng.chance(1, 2);
                 let prepare = |new: &Client| new.set_sync_close(sync_close);
-                upgrade((&context, &config, ""), &kernel, prepare, fails).await;
+                upgrade((&context, &config, ""), &kernel, prepare, fails.then_some(Duration::ZERO))
+                    .await;
             }
         };
         self.world().options.takeovers.then(|| mooseng_core::seam::spawn(upgrades));

@@ -120,11 +120,13 @@ async fn write(disk: &Arc<SimDisk>, pieces: &[BackupPiece]) -> Result<u64, Backu
             pieces.iter().skip_while(|it| it.last_key != asked.after).nth(1).cloned().ok_or(()),
         )
     };
-    backup::write((disk.handle(0), NAME), pieces[0].clone(), next).await.expect("a piece follows")
+    backup::write((disk.handle(0), NAME), None, pieces[0].clone(), next)
+        .await
+        .expect("a piece follows")
 }
 
 fn open(disk: &Arc<SimDisk>) -> Result<Backup, BackupError> {
-    let backup = Backup::open(disk.handle(0).open(NAME, OpenMode::Read)?)?;
+    let backup = Backup::open(disk.handle(0).open(NAME, OpenMode::Read)?, None)?;
     backup.verify().map(|()| backup)
 }
 

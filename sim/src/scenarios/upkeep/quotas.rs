@@ -161,6 +161,8 @@ async fn writers(machine: Machine, limit: [u64; 2]) {
     for (len, fits) in
         [(limit[0] + 1, false), (limit[0], true)].into_iter().filter(|_| limit[0] < 2_000_000)
     {
+        // The reader may remember that the name is absent.
+        let _ = reader.lookup(all[0].dir, b"whole").await;
         if all[0].store("whole", vec![7; len as usize]).await != fits {
             violation(
                 "O22",

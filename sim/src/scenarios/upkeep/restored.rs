@@ -172,13 +172,14 @@ async fn back_up(day: &Day, model: &Model) -> Saved {
         let files = paused.clone();
         let first = ask(Default::default()).await;
         drop(paused);
-        let Ok(written) = async { backup::write((disk.clone(), "b"), first?, ask).await }.await
+        let Ok(written) =
+            async { backup::write((disk.clone(), "b"), None, first?, ask).await }.await
         else {
             sleep(Duration::from_millis(200)).await;
             continue;
         };
         written.unwrap_or_else(|error| violation("O5", error.to_string()));
-        let backup = Backup::open(disk.open("b", OpenMode::Read).expect("it was written"))
+        let backup = Backup::open(disk.open("b", OpenMode::Read).expect("it was written"), None)
             .expect("a backup");
         return Saved { backup: Arc::new(backup), files };
     }

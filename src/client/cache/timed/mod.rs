@@ -35,7 +35,11 @@ impl Timed {
 
     /// A time to live that ends at `horizon`, if the mount allows one.
     pub(super) fn valid(&self, horizon: Mono) -> Valid {
-        Valid { horizon, ttl: if self.is_allowed() { horizon } else { Mono(0) }, share: None }
+        Valid {
+            horizon,
+            ttl: if self.is_allowed() { horizon } else { Mono(0) },
+            ..Valid::default()
+        }
     }
 }
 

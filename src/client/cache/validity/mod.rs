@@ -13,7 +13,7 @@ use super::shares::Generation;
 use hold::Hold;
 use mooseng_core::ids::InodeId;
 use mooseng_core::maybe;
-use mooseng_core::pb::Attr;
+use mooseng_core::pb::{Attr, FileKind};
 use mooseng_core::seam::{self, Mono};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -24,6 +24,8 @@ use std::time::Duration;
 pub enum Fact {
     /// All of its attributes.
     Attributes,
+    /// Its mode, its owner, and whether it has an ACL.
+    Rights,
     /// The size and the extents of a file.
     Content,
     /// The names in a directory.
@@ -94,12 +96,14 @@ pub struct Valid {
     /// When its time to live ends, if it has one.
     pub(super) ttl: Mono,
     pub(super) share: Option<Arc<Generation>>,
+    /// The share of only the permissions of a busy directory (invariant S10).
+    pub(super) rights: Option<Arc<Generation>>,
 }
 
 impl From<Mono> for Valid {
     /// A time to live that ends at this time.
     fn from(ttl: Mono) -> Valid {
-        Valid { horizon: ttl, ttl, share: None }
+        Valid { horizon: ttl, ttl, ..Valid::default() }
     }
 }
 
@@ -115,6 +119,7 @@ impl Valid {
         self.horizon = self.horizon.max(other.horizon);
         self.ttl = self.ttl.max(other.ttl);
         self.share = other.share.or(self.share.take());
+        self.rights = other.rights.or(self.rights.take());
     }
 }
 
@@ -136,6 +141,11 @@ impl InodeState {
     pub fn reasons(&self, fact: Fact) -> Reasons {
         let answers = match (fact, &self.dir) {
             (Fact::Attributes | Fact::Content, _) => &self.validity.attr,
+            (Fact::Rights, _) => {
+                let all = self.reasons(Fact::Attributes);
+                let rights = self.validity.attr.rights.as_ref().map(|it| it.relied.until());
+                return Reasons { share: all.share.max(rights.unwrap_or_default()), ..all };
+            }
             (Fact::Names, Some(dir)) => dir.valid(),
             (Fact::Names, None) => return Reasons::default(),
         };
@@ -150,11 +160,19 @@ impl InodeState {
         if self.reasons(Fact::Attributes).is_valid(now) { self.view() } else { None }
     }
 
-    /// The attributes of a file if they are current and all its extents are cached. An open need
+    /// Whether several mounts keep changing this directory, so that only its permissions are valid.
+    pub fn is_busy_dir(&self, now: Mono) -> bool {
+        self.validity.attr.rights.as_ref().is_some_and(|it| now < it.relied.until())
+            && !self.reasons(Fact::Attributes).is_valid(now)
+    }
+
+    /// The attributes of a file if they are current and its extents were loaded. An open need
     /// not ask the masters about such a file.
     pub fn current_content(&self, now: Mono) -> Option<Attr> {
         let complete = self.file.as_ref().is_some_and(|file| file.extents.is_complete());
-        self.attr.filter(|_| complete && self.reasons(Fact::Attributes).is_current(now))
+        let needs_none = |attr: &Attr| attr.kind() == FileKind::Regular && attr.size == 0;
+        let known = self.attr.filter(|attr| complete || self.has_lost_extents || needs_none(attr));
+        known.filter(|_| self.reasons(Fact::Attributes).is_current(now))
     }
 
     /// Whether this mount has created the inode, and no notice has told of another mount's change.
@@ -226,6 +244,7 @@ impl InodeState {
     pub(super) fn noticed(&mut self, now: Mono) {
         self.validity.attr = Valid::default();
         self.validity.noticed = Some(now);
+        self.has_lost_extents = false;
         self.dir.iter_mut().for_each(|dir| dir.outdate());
         maybe!(self.file.iter().any(|file| file.cut.is_some()), "notice ends an own cut");
         self.file.iter_mut().for_each(|file| file.cut = None);

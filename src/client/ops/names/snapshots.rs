@@ -9,6 +9,7 @@ use mooseng_core::posix::rights::WRITE;
 use mooseng_core::posix::{
     BY_TIME_DIR, Feature, HISTORY_DIR, NLINK_OF_EMPTY, PAST_DIRS, SNAPSHOTS_DIR, trash,
 };
+use mooseng_core::seam;
 use std::time::Duration;
 
 impl Client {
@@ -55,15 +56,18 @@ impl Client {
         }
     }
 
-    /// Finds a snapshot or the trash. Always asks the leader: no notice tells that a name leads to
-    /// another snapshot by now.
+    /// Finds a snapshot or the trash. Only a share proves that a name still leads to the same snapshot
+    /// (invariant S12).
     async fn enter_view(&self, listing: InodeId, name: &[u8]) -> Result<Attr, Errno> {
         // A user who has just removed a name must find it in the trash.
         if name == trash::NAME.as_bytes() {
             self.session.early_applied().await?;
         }
         let views = &self.queries.views;
-        let top = self.ask_name(listing, name, Duration::ZERO).await?;
+        let top = match self.shared_view(listing, name) {
+            Some(top) => top,
+            None => self.ask_name(listing, name, Duration::ZERO).await?,
+        };
         let id = InodeId(top.inode);
         let past = views.past(id)?;
         let above = views.above(id).ok_or(Errno::EIO)?;
@@ -76,6 +80,12 @@ impl Client {
             Some(known) if known.change == top.change => Ok(known),
             _ => self.loader.getattr_fresh(own).await,
         }
+    }
+
+    /// The top of the shared snapshot that has this name.
+    fn shared_view(&self, listing: InodeId, name: &[u8]) -> Option<Attr> {
+        let top = self.cache.names_of(listing, |dir| dir.lasting.get(name, seam::now()))??;
+        self.getattr_cached(top)
     }
 
     /// Refuses the present task a new name in this directory, which the kernel has not checked.

@@ -5,7 +5,7 @@
 pub struct SnapshotCmd {
     #[prost(uint64, tag = "1")]
     pub volume: u64,
-    #[prost(oneof = "snapshot_cmd::Kind", tags = "2, 3, 4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "snapshot_cmd::Kind", tags = "2, 3, 4, 5, 6, 10, 11, 12, 7, 8, 9")]
     pub kind: ::core::option::Option<snapshot_cmd::Kind>,
 }
 /// Nested message and enum types in `SnapshotCmd`.
@@ -16,7 +16,7 @@ pub mod snapshot_cmd {
         /// Without id and time. EEXIST: the name is taken, unless by the same nonce. ENOSPC: the volume has too many.
         #[prost(message, tag = "2")]
         Take(super::SnapshotRow),
-        /// by its name
+        /// by its name. EPERM: it is locked
         #[prost(bytes, tag = "3")]
         Delete(::prost::bytes::Bytes),
         #[prost(message, tag = "4")]
@@ -26,6 +26,13 @@ pub mod snapshot_cmd {
         Purge(u64),
         #[prost(enumeration = "super::History", tag = "6")]
         History(i32),
+        #[prost(message, tag = "10")]
+        Lock(super::SnapshotLock),
+        #[prost(message, tag = "11")]
+        Sent(super::SnapshotSent),
+        /// as delete. EBUSY unless a later snapshot for its store has replaced it
+        #[prost(bytes, tag = "12")]
+        Release(::prost::bytes::Bytes),
         /// The following concern the whole trash.
         ///
         /// another 24th of its time has passed
@@ -38,6 +45,47 @@ pub mod snapshot_cmd {
         #[prost(uint64, tag = "9")]
         Expire(u64),
     }
+}
+/// Neither the snapshot nor its volume can be removed for so long (invariant X15). A longer lock stays. EBUSY: the leader
+/// has taken the snapshot for its own needs.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotLock {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub for_ms: u64,
+}
+/// The store has the snapshot with this id now, except for bytes of so many files that could not be read.
+#[allow(clippy::all)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotSent {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(uint64, tag = "2")]
+    pub lacking_files: u64,
+}
+/// Marks a snapshot that `mooseng send` has taken (invariant X13).
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SendMark {
+    /// the id of the store
+    #[prost(string, tag = "1")]
+    pub store: ::prost::alloc::string::String,
+    /// its URL or path, for people
+    #[prost(string, tag = "2")]
+    pub place: ::prost::alloc::string::String,
+    /// an older copy is a problem
+    #[prost(uint64, tag = "3")]
+    pub age_max_ms: u64,
+    #[prost(bool, tag = "4")]
+    pub is_sent: bool,
+    /// as in SnapshotSent
+    #[prost(uint64, tag = "5")]
+    pub lacking_files: u64,
+    /// time of the first attempt since the last one that has ended; the leader sets it
+    #[prost(int64, tag = "6")]
+    pub begun_ns: i64,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -61,6 +109,11 @@ pub struct SnapshotRow {
     /// of its volume at that time; 0 before rules 15
     #[prost(uint64, tag = "8")]
     pub used_bytes: u64,
+    /// steady time
+    #[prost(uint64, tag = "9")]
+    pub locked_until_ns: u64,
+    #[prost(message, optional, tag = "10")]
+    pub send: ::core::option::Option<SendMark>,
 }
 /// How many snapshots of each period are kept.
 #[allow(clippy::all)]
@@ -182,6 +235,9 @@ pub struct SnapshotRequest {
     pub command: ::core::option::Option<SnapshotCmd>,
     #[prost(bool, tag = "4")]
     pub with_sizes: bool,
+    /// without a command: the volume's mounts first commit their changes, as for a snapshot
+    #[prost(bool, tag = "5")]
+    pub flushes: bool,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -206,9 +262,12 @@ pub struct SnapshotReply {
     /// of the whole cluster
     #[prost(uint64, tag = "7")]
     pub trash_bytes: u64,
+    /// the present steady time
+    #[prost(uint64, tag = "8")]
+    pub steady_ns: u64,
 }
 #[allow(clippy::all)]
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HistoryStatus {
     #[prost(uint64, tag = "1")]
     pub snapshots: u64,
@@ -220,6 +279,25 @@ pub struct HistoryStatus {
     /// disks are so full that the trash and automatic snapshots are being deleted
     #[prost(bool, tag = "4")]
     pub gives_way: bool,
+    #[prost(message, repeated, tag = "5")]
+    pub copies: ::prost::alloc::vec::Vec<CopyStatus>,
+}
+/// The copy of a volume in one store.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CopyStatus {
+    /// its path
+    #[prost(bytes = "bytes", tag = "1")]
+    pub volume: ::prost::bytes::Bytes,
+    /// of the newest snapshot that was sent, or else of the one that is being sent
+    #[prost(message, optional, tag = "2")]
+    pub mark: ::core::option::Option<SendMark>,
+    /// of the snapshot that was sent, or else of the first attempt
+    #[prost(uint64, tag = "3")]
+    pub age_ms: u64,
+    /// its name
+    #[prost(bytes = "bytes", tag = "4")]
+    pub snapshot: ::prost::bytes::Bytes,
 }
 /// What a volume keeps without being asked.
 #[allow(clippy::all)]
@@ -860,6 +938,9 @@ pub struct Credential {
     /// for the file's first line; the masters go by their PartyRow
     #[prost(bool, tag = "11")]
     pub reads_only: bool,
+    /// of a chunkserver: how many keys it has replaced; counts before `serial`
+    #[prost(uint64, tag = "12")]
+    pub former_keys: u64,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1095,6 +1176,9 @@ pub struct ExportRow {
     /// its keys may make volumes, quotas, snapshots and exports inside its volume
     #[prost(bool, tag = "5")]
     pub manages: bool,
+    /// its keys may take the snapshots that `mooseng send` needs
+    #[prost(bool, tag = "6")]
+    pub sends: bool,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1694,6 +1778,12 @@ pub struct BackupPiece {
     pub last_key: ::prost::bytes::Bytes,
     #[prost(uint64, tag = "4")]
     pub backup: u64,
+    /// Only in an encrypted file, whose records have nothing else: a piece, sealed under the offset of its record.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub sealed: ::prost::bytes::Bytes,
+    /// in the first record: the header that names the key and the salt
+    #[prost(bytes = "bytes", tag = "6")]
+    pub sealing: ::prost::bytes::Bytes,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1752,6 +1842,41 @@ pub struct CountChunksCmd {
     pub range_bits: u32,
     #[prost(uint32, tag = "2")]
     pub most: u32,
+}
+/// What encrypts the directory of a master or the disk of a chunkserver.
+#[allow(clippy::all)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Encryption {
+    /// the daemon is older, or cannot see the device
+    Unspecified = 0,
+    None = 1,
+    Fscrypt = 2,
+    DmCrypt = 3,
+}
+impl Encryption {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "ENCRYPTION_UNSPECIFIED",
+            Self::None => "ENCRYPTION_NONE",
+            Self::Fscrypt => "ENCRYPTION_FSCRYPT",
+            Self::DmCrypt => "ENCRYPTION_DM_CRYPT",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ENCRYPTION_UNSPECIFIED" => Some(Self::Unspecified),
+            "ENCRYPTION_NONE" => Some(Self::None),
+            "ENCRYPTION_FSCRYPT" => Some(Self::Fscrypt),
+            "ENCRYPTION_DM_CRYPT" => Some(Self::DmCrypt),
+            _ => None,
+        }
+    }
 }
 #[allow(clippy::all)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2571,6 +2696,12 @@ pub struct BatchReply {
     /// other mounts may not know all changes of this session yet: the program waits in Settled
     #[prost(bool, tag = "9")]
     pub unsettled: bool,
+    /// as in QueryReply
+    #[prost(uint64, tag = "10")]
+    pub busy: u64,
+    /// the batch has got a lease, but the client must not answer early
+    #[prost(bool, tag = "11")]
+    pub lacks_room: bool,
 }
 /// Keeps the session alive like Keepalive, and waits at the leader for up to wait_ms until there is news for the client.
 #[allow(clippy::all)]
@@ -2600,6 +2731,9 @@ pub struct WatchRequest {
     /// the client knows allowances
     #[prost(bool, tag = "9")]
     pub reserves: bool,
+    /// it answers nothing early until a batch gets it a lease, so it needs no room
+    #[prost(bool, tag = "10")]
+    pub holds_nothing: bool,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2660,6 +2794,9 @@ pub struct SharesHeard {
     /// up to this number, the mount and its kernel have dropped what the notices name
     #[prost(uint64, tag = "3")]
     pub acknowledged: u64,
+    /// the client knows QueryReply.busy and shares_snapshots
+    #[prost(bool, tag = "4")]
+    pub knows_busy: bool,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2865,9 +3002,15 @@ pub struct QueryReply {
     /// results once. 0: the results are valid for the time to live.
     #[prost(uint64, tag = "6")]
     pub shares: u64,
+    /// of this directory the session shares only the permissions and the name (invariant S10)
+    #[prost(uint64, tag = "7")]
+    pub busy: u64,
+    /// it also shares the snapshots in the results (invariant S12)
+    #[prost(bool, tag = "8")]
+    pub shares_snapshots: bool,
 }
 #[allow(clippy::all)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Query {
     /// as in Op
     #[prost(bool, tag = "12")]
@@ -2885,16 +3028,19 @@ pub struct Query {
     /// the client sets `viewer` for all users but root
     #[prost(bool, tag = "22")]
     pub names_viewers: bool,
+    /// a lookup that finds a small file also brings its extents
+    #[prost(bool, tag = "23")]
+    pub with_content: bool,
     #[prost(
         oneof = "query::Query",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 14, 15, 16"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 14, 15, 16, 17"
     )]
     pub query: ::core::option::Option<query::Query>,
 }
 /// Nested message and enum types in `Query`.
 pub mod query {
     #[allow(clippy::all)]
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Query {
         #[prost(message, tag = "1")]
         Lookup(super::LookupQuery),
@@ -2925,6 +3071,8 @@ pub mod query {
         /// an id; the answer is its secret if it belongs to the caller's export
         #[prost(string, tag = "16")]
         AccessKey(::prost::alloc::string::String),
+        #[prost(message, tag = "17")]
+        Changes(::prost::alloc::boxed::Box<super::ChangesQuery>),
     }
 }
 #[allow(clippy::all)]
@@ -3019,6 +3167,125 @@ pub struct LockQuery {
     #[prost(uint64, tag = "3")]
     pub request: u64,
 }
+/// What has changed between two snapshots in the volume of the directory `inode` and in those inside it (invariant X12).
+/// EPERM for an export that squashes root. ESTALE: a snapshot is deleted, or the first one does not show the directory.
+/// Without `wanted` the answer is a page of the inodes and names of `from` that have changed; a page may repeat some.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangesQuery {
+    #[prost(uint64, tag = "1")]
+    pub inode: u64,
+    /// 0 stands for an empty volume
+    #[prost(uint64, tag = "2")]
+    pub from: u64,
+    /// 0 stands for the present
+    #[prost(uint64, tag = "3")]
+    pub to: u64,
+    /// that of the last page; absent at first
+    #[prost(message, optional, tag = "4")]
+    pub next: ::core::option::Option<KeptPlace>,
+    /// the page also has the directories that were above its inodes, and no names
+    #[prost(bool, tag = "5")]
+    pub with_dirs: bool,
+    /// the answer has the deltas of the first ones of these
+    #[prost(message, repeated, tag = "6")]
+    pub wanted: ::prost::alloc::vec::Vec<DeltaPlace>,
+}
+#[allow(clippy::all)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeptPlace {
+    #[prost(uint64, tag = "1")]
+    pub keeper: u64,
+    #[prost(uint64, tag = "2")]
+    pub serial: u64,
+}
+/// A delta has an inode's extended attributes first, and then its names or extents.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeltaPlace {
+    #[prost(uint64, tag = "1")]
+    pub inode: u64,
+    /// an earlier delta had the beginning
+    #[prost(bool, tag = "2")]
+    pub goes_on: bool,
+    /// with goes_on: the name of the next extended attribute, if one is left
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub xattr: ::core::option::Option<::prost::bytes::Bytes>,
+    /// the next cookie or offset
+    #[prost(uint64, tag = "4")]
+    pub at: u64,
+}
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangesResult {
+    #[prost(uint64, repeated, tag = "1")]
+    pub inodes: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, repeated, tag = "2")]
+    pub names: ::prost::alloc::vec::Vec<LostName>,
+    /// absent after the last page
+    #[prost(message, optional, tag = "3")]
+    pub next: ::core::option::Option<KeptPlace>,
+    /// with with_dirs: not all directories of a file are known
+    #[prost(bool, tag = "4")]
+    pub lacks_dirs: bool,
+    #[prost(message, repeated, tag = "5")]
+    pub deltas: ::prost::alloc::vec::Vec<Delta>,
+}
+/// The name has led to the inode `was`. It is gone, or leads to `now`.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LostName {
+    #[prost(uint64, tag = "1")]
+    pub dir: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "3")]
+    pub was: u64,
+    #[prost(message, optional, tag = "4")]
+    pub now: ::core::option::Option<NewName>,
+}
+/// is_new: the first snapshot does not show the inode.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NewName {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub inode: u64,
+    #[prost(bool, tag = "3")]
+    pub is_new: bool,
+}
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NamedValue {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub value: ::prost::bytes::Bytes,
+}
+/// What turns an inode of the first snapshot into that of the second one.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Delta {
+    /// absent: the second snapshot does not show the inode
+    #[prost(message, optional, tag = "1")]
+    pub attr: ::core::option::Option<Attr>,
+    /// of a symlink
+    #[prost(bytes = "bytes", tag = "2")]
+    pub target: ::prost::bytes::Bytes,
+    /// all of them, with the ACLs
+    #[prost(message, repeated, tag = "3")]
+    pub xattrs: ::prost::alloc::vec::Vec<NamedValue>,
+    /// that a directory has got under new cookies
+    #[prost(message, repeated, tag = "4")]
+    pub names: ::prost::alloc::vec::Vec<NewName>,
+    /// that differ, in order. One without a source is a hole
+    #[prost(message, repeated, tag = "5")]
+    pub extents: ::prost::alloc::vec::Vec<Extent>,
+    /// absent after the inode's last delta
+    #[prost(message, optional, tag = "6")]
+    pub next: ::core::option::Option<DeltaPlace>,
+}
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QueryResult {
@@ -3039,7 +3306,13 @@ pub struct QueryResult {
     /// with that lookup: the directories above at that time that not all users could search
     #[prost(message, repeated, tag = "15")]
     pub above: ::prost::alloc::vec::Vec<InodeRow>,
-    #[prost(oneof = "query_result::Result", tags = "2, 3, 4, 5, 6, 7, 8, 9, 11, 16, 17")]
+    /// see Query.with_content
+    #[prost(message, optional, boxed, tag = "18")]
+    pub content: ::core::option::Option<::prost::alloc::boxed::Box<ExtentsResult>>,
+    #[prost(
+        oneof = "query_result::Result",
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 11, 16, 17, 19"
+    )]
     pub result: ::core::option::Option<query_result::Result>,
 }
 /// Nested message and enum types in `QueryResult`.
@@ -3072,6 +3345,8 @@ pub mod query_result {
         Object(::prost::alloc::boxed::Box<super::ObjectResult>),
         #[prost(message, tag = "17")]
         Keys(super::KeysResult),
+        #[prost(message, tag = "19")]
+        Changes(::prost::alloc::boxed::Box<super::ChangesResult>),
     }
 }
 #[allow(clippy::all)]
@@ -4346,6 +4621,9 @@ pub struct Greeting {
     /// of INIT: those that are in force
     #[prost(uint64, tag = "6")]
     pub kernel_flags: u64,
+    /// never sent: the mount goes back to the process that has handed it over
+    #[prost(bool, tag = "7")]
+    pub takes_back: bool,
 }
 /// With a program, the mount starts that as its successor. Otherwise the sender is the successor, and ready.
 /// confirms: it sends one byte when it has taken the handover in, and before it changes anything (invariant J4).
@@ -4892,6 +5170,8 @@ pub struct LeaderReply {
     /// the name of its machine
     #[prost(string, tag = "13")]
     pub host: ::prost::alloc::string::String,
+    #[prost(enumeration = "Encryption", tag = "14")]
+    pub encryption: i32,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5319,6 +5599,8 @@ pub struct DiskStatus {
     /// its calls have been slow during several probes
     #[prost(bool, tag = "21")]
     pub is_slow: bool,
+    #[prost(enumeration = "Encryption", tag = "22")]
+    pub encryption: i32,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5824,6 +6106,8 @@ pub struct MasterStatus {
     /// empty if it is not known
     #[prost(string, tag = "14")]
     pub host: ::prost::alloc::string::String,
+    #[prost(enumeration = "Encryption", tag = "15")]
+    pub encryption: i32,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, ::prost::Message)]

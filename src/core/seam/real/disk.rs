@@ -21,6 +21,8 @@ pub struct RealDisk {
     is_shared: bool,
     /// The user and the group that get the files which root makes here.
     owner: Option<(Uid, Gid)>,
+    /// The file system may compress the files.
+    is_compressed: bool,
 }
 
 impl RealDisk {
@@ -33,7 +35,7 @@ impl RealDisk {
             OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC,
             Mode::empty(),
         )?;
-        Ok(Arc::new(RealDisk { root, path, is_shared: false, owner: None }))
+        Ok(Arc::new(RealDisk { root, path, is_shared: false, owner: None, is_compressed: false }))
     }
 
     /// Creates the directory and its missing parents durably, then opens it. Succeeds if it exists.
@@ -51,18 +53,20 @@ impl RealDisk {
             path: made.path.clone(),
             is_shared: true,
             owner: None,
+            is_compressed: false,
         }))
     }
 
     /// The same directory as that of a daemon. If root runs the daemon there, new files belong to
-    /// the directory's owner, so that the service can open them later.
-    pub fn for_its_owner(&self) -> io::Result<Arc<RealDisk>> {
+    /// the directory's owner, so that the service can open them later. btrfs compresses neither
+    /// files that overwrite in place nor direct writes, so a disk that `is_compressed` has none.
+    pub fn for_its_owner(&self, is_compressed: bool) -> io::Result<Arc<RealDisk>> {
         let stat = rustix::fs::fstat(&self.root)?;
         let owner = (rustix::process::geteuid().is_root() && stat.st_uid != 0)
             .then(|| (Uid::from_raw(stat.st_uid), Gid::from_raw(stat.st_gid)));
         let root = self.root.try_clone()?;
         let path = self.path.clone();
-        Ok(Arc::new(RealDisk { root, path, is_shared: false, owner }))
+        Ok(Arc::new(RealDisk { root, path, is_shared: false, owner, is_compressed }))
     }
 
     /// A failure is no error, because some file systems let not even root change owners.
@@ -139,7 +143,8 @@ impl Disk for RealDisk {
             OpenMode::Create => OFlags::RDWR | OFlags::CREATE,
             OpenMode::CreateNew => OFlags::RDWR | OFlags::CREATE | OFlags::EXCL,
         };
-        Ok(Arc::new(RealFile::new(self.open_file(path, flags)?, mode != OpenMode::Read)))
+        let writes_directly = mode != OpenMode::Read && !self.is_compressed;
+        Ok(Arc::new(RealFile::new(self.open_file(path, flags)?, writes_directly)))
     }
 
     fn exists(&self, path: &str) -> io::Result<bool> {
@@ -191,8 +196,9 @@ impl Disk for RealDisk {
     }
 
     fn keep_blocks(&self) {
-        if let Err(error) = self.open_dir("").and_then(|root| keep_blocks(&root)) {
-            tracing::debug!(%error, "{}: cannot make files overwrite in place", self.describe());
+        let in_place = !self.is_compressed;
+        if let Err(error) = self.open_dir("").and_then(|root| keep_blocks(&root, in_place)) {
+            tracing::debug!(%error, "{}: cannot set whether files overwrite in place", self.describe());
         }
     }
 
@@ -233,7 +239,11 @@ impl Disk for RealDisk {
             super::host::is_rotational(stat.st_dev).map_or("", |is| if is { "hdd" } else { "ssd" });
         let boot = super::boot_id().replace('-', "");
         let boot = boot.get(..16).and_then(|digits| u64::from_str_radix(digits, 16).ok());
-        Device { kind: kind.to_owned(), filesystem: boot.map_or(0, |boot| boot ^ stat.st_dev) }
+        Device {
+            kind: kind.to_owned(),
+            filesystem: boot.map_or(0, |boot| boot ^ stat.st_dev),
+            encryption: super::encryption::of(&self.root),
+        }
     }
 
     fn lock(&self, path: &str) -> io::Result<Box<dyn DiskLock>> {
@@ -257,17 +267,21 @@ impl Disk for RealDisk {
     }
 }
 
-/// Sets the flag NOCOW on a directory and all directories below. New files inherit it; a file that
-/// has content already cannot take it.
-fn keep_blocks(dir: &OwnedFd) -> io::Result<()> {
+/// Sets or clears the flag NOCOW on a directory and all directories below. New files inherit it; a
+/// file that has content already keeps its own.
+fn keep_blocks(dir: &OwnedFd, in_place: bool) -> io::Result<()> {
     let changed = rustix::fs::ioctl_getflags(dir).and_then(|flags| {
-        if flags.contains(IFlags::NOCOW) {
+        if flags.contains(IFlags::NOCOW) == in_place {
             return Ok(false);
         }
         // A file cannot be both compressed and NOCOW.
-        rustix::fs::ioctl_setflags(dir, (flags - IFlags::COMPRESSED) | IFlags::NOCOW)?;
+        let (off, on) = match in_place {
+            true => (IFlags::COMPRESSED, IFlags::NOCOW),
+            false => (IFlags::NOCOW, IFlags::empty()),
+        };
+        rustix::fs::ioctl_setflags(dir, (flags - off) | on)?;
         // Some file systems accept the flag and do not store it.
-        Ok(rustix::fs::ioctl_getflags(dir)?.contains(IFlags::NOCOW))
+        Ok(rustix::fs::ioctl_getflags(dir)?.contains(IFlags::NOCOW) == in_place)
     });
     match changed {
         Ok(true) => {}
@@ -281,7 +295,7 @@ fn keep_blocks(dir: &OwnedFd) -> io::Result<()> {
         let name = entry.file_name();
         if entry.file_type() == FileType::Directory && name != c"." && name != c".." {
             let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-            keep_blocks(&rustix::fs::openat(dir, name, flags, Mode::empty())?)?;
+            keep_blocks(&rustix::fs::openat(dir, name, flags, Mode::empty())?, in_place)?;
         }
     }
     Ok(())

@@ -14,19 +14,19 @@ const VECTORS_MAX: usize = 1024;
 
 pub(super) struct RealFile {
     fd: OwnedFd,
-    writable: bool,
+    writes_directly: bool,
     /// The same file opened with O_DIRECT, at the first direct write; `None` if that is not
     /// possible.
     direct: OnceLock<Option<OwnedFd>>,
 }
 
 impl RealFile {
-    pub(super) fn new(fd: OwnedFd, writable: bool) -> RealFile {
-        RealFile { fd, writable, direct: OnceLock::new() }
+    pub(super) fn new(fd: OwnedFd, writes_directly: bool) -> RealFile {
+        RealFile { fd, writes_directly, direct: OnceLock::new() }
     }
 
     fn direct(&self) -> Option<&OwnedFd> {
-        let open = || self.writable.then(|| self.open_direct(OFlags::WRONLY))?;
+        let open = || self.writes_directly.then(|| self.open_direct(OFlags::WRONLY))?;
         self.direct.get_or_init(open).as_ref()
     }
 

@@ -1,13 +1,16 @@
 //! The implementation on Linux.
 
 mod disk;
+mod encryption;
 mod file;
+mod forks;
 mod fuse;
 mod host;
 mod paths;
 mod watched;
 
 pub use disk::RealDisk;
+pub use forks::at_fork;
 pub use fuse::{clone_fuse_device, raise_fuse_size, replace_descriptor};
 pub use host::{boot_id, interfaces, is_own_user, tcp_peer_user};
 pub use paths::Linux;

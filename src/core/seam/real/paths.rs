@@ -4,7 +4,9 @@
 use crate::limits::XATTR_VALUE_BYTES_MAX;
 use crate::posix::acl;
 use crate::seam::Mono;
-use crate::seam::paths::{Entered, Listed, Listing, OpenFile, Purpose, Stat, System, below};
+use crate::seam::paths::{
+    Entered, Listed, Listing, OpenFile, Purpose, Stat, System, Target, below,
+};
 use rustix::buffer::spare_capacity;
 use rustix::fs::{
     Advice, AtFlags, CWD, FileType, Mode, OFlags, RenameFlags, SeekFrom, StatxFlags,
@@ -321,8 +323,11 @@ impl System for Linux {
         path.metadata().map(stat)
     }
 
-    fn list(&self, dir: &Path) -> io::Result<Vec<(OsString, bool)>> {
-        let named = |entry: fs::DirEntry| Ok((entry.file_name(), entry.file_type()?.is_dir()));
+    fn list(&self, dir: &Path) -> io::Result<Vec<(OsString, Target)>> {
+        let named = |entry: fs::DirEntry| {
+            let ino = std::os::unix::fs::DirEntryExt::ino(&entry);
+            Ok((entry.file_name(), Target { ino, is_dir: entry.file_type()?.is_dir() }))
+        };
         unfollowed(dir, Path::read_dir)?.map(|entry| named(entry?)).collect()
     }
 

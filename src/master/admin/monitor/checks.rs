@@ -1,6 +1,7 @@
 //! The one list of what can be wrong with a cluster. `status`, `health`, events, metrics, alerts
 //! and the page all show its findings. Each check is a pure function of the status.
 
+use super::copy_checks::*;
 use super::disk_checks::*;
 use mooseng_core::limits::Limits;
 use mooseng_core::pb::{self, ServerState, ServerStatus, Severity, StatusReply, region_of};
@@ -76,6 +77,9 @@ checks! {
     writes_lost, Warning, "A mount has lost written bytes while no program could be told.";
     backup_old, Warning, "Freeing is delayed for backups, and the newest backup is older than that delay.";
     backup_lacks_bytes, Warning, "Nearly full disks have freed bytes that the newest backup needs.";
+    copy_old, Warning, "The copy of a volume in a store is older than its sender has promised, and its snapshot keeps space.";
+    copy_lacks_files, Warning, "The newest copy of a volume in a store lacks bytes that could not be read.";
+    disk_in_clear, Warning, "Encryption is required, and a daemon's directory is not known to be encrypted.";
     open_to_all, Warning, "The cluster answers processes that have no credential.";
     not_counted, Unknown, "A new leader does not know the state of all chunkservers and chunks yet.";
     disk_unprobed, Note, "Chunkservers of an older version, or with probes turned off, do not probe their disks.";
@@ -111,7 +115,7 @@ pub(super) fn whole(is_found: bool, text: String, remedy: &str) -> Vec<Found> {
 
 /// The findings about masters. `find` returns the end of a sentence that begins with the master,
 /// and the remedy.
-fn of_masters(
+pub(super) fn of_masters(
     status: &StatusReply,
     find: impl Fn(&pb::MasterStatus) -> Option<(String, String)>,
 ) -> Vec<Found> {
@@ -483,7 +487,7 @@ fn class_too_wide(status: &StatusReply, _: &Limits) -> Vec<Found> {
 
 /// A removed file that is both in the trash and in a snapshot keeps its space until it has left both.
 fn way_to_room(status: &StatusReply) -> String {
-    let history = status.history.unwrap_or_default();
+    let history = status.history.clone().unwrap_or_default();
     let trash =
         (history.trash_bytes > 0).then_some("empty the trash (`mooseng history / --empty-trash`)");
     let snapshots = (history.snapshots > 0).then_some("delete snapshots (`mooseng snapshot list`)");
@@ -598,7 +602,7 @@ fn backup_lacks_bytes(status: &StatusReply, _: &Limits) -> Vec<Found> {
 
 fn history_gives_way(status: &StatusReply, _: &Limits) -> Vec<Found> {
     whole(
-        status.history.is_some_and(|history| history.gives_way),
+        status.history.as_ref().is_some_and(|history| history.gives_way),
         "the trash and automatic snapshots give way to nearly full disks, so `mooseng undo` may find nothing".to_owned(),
         "remove files, delete snapshots, or add space",
     )

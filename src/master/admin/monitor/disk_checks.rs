@@ -1,6 +1,6 @@
 //! The checks about disks, their kinds and their drains. `checks` has their list.
 
-use super::checks::{Found, has_heard_all, of_servers, span, whole};
+use super::checks::{Found, has_heard_all, of_masters, of_servers, span, whole};
 use mooseng_core::guard;
 use mooseng_core::limits::Limits;
 use mooseng_core::pb::{self, DiskStatus, DrainWait, ServerState, ServerStatus, StatusReply};
@@ -89,6 +89,21 @@ pub(super) fn disk_out_of_inodes(status: &StatusReply, _: &Limits) -> Vec<Found>
         (disk.is_out_of_inodes() && !disk.failed)
             .then(|| ("has no inodes left".to_owned(), remedy.to_owned()))
     })
+}
+
+pub(super) fn disk_in_clear(status: &StatusReply, limits: &Limits) -> Vec<Found> {
+    let find = |encryption| {
+        let text = match encryption {
+            _ if !limits.require_encryption => return None,
+            pb::Encryption::Fscrypt | pb::Encryption::DmCrypt => return None,
+            pb::Encryption::None => "keeps its data in clear",
+            pb::Encryption::Unspecified => "may keep its data in clear",
+        };
+        let remedy = "move its directory to fscrypt or dm-crypt, or turn require_encryption off";
+        Some((text.to_owned(), remedy.to_owned()))
+    };
+    let masters = of_masters(status, |it| find(it.encryption()).filter(|_| it.answers));
+    [masters, of_disks(status, |_, it| find(it.encryption()).filter(|_| !it.failed))].concat()
 }
 
 pub(super) fn disk_unprobed(status: &StatusReply, _: &Limits) -> Vec<Found> {

@@ -6,6 +6,7 @@
 
 pub(crate) mod census;
 pub mod checks;
+mod copy_checks;
 mod disk_checks;
 pub(super) mod status;
 

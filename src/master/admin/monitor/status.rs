@@ -160,6 +160,7 @@ pub(crate) async fn ask_masters(shared: &Shared, masters: &mut [pb::MasterStatus
         let Some(answer) = answers.remove(&NodeId(master.node)) else { continue };
         master.answers = true;
         master.disk_full = answer.disk_full;
+        master.encryption = answer.encryption;
         master.region = answer.region;
         master.last_index = answer.last_index;
         master.leaderless_ms = answer.leaderless_ms;

@@ -21,7 +21,8 @@ fn snapshots_to_go(view: &View, volume: u64) -> Result<(Vec<Bytes>, bool), Table
     let mut others_stay = false;
     for one in snapshots_of(view, volume)? {
         let is_named = guard!(SNAPSHOTS_GO_WITH_VOLUME, one.period() == Period::Unspecified);
-        if is_named || user_of(view, one.id)?.is_some() {
+        // A lock may have overtaken the removal.
+        if is_named || one.locked_until_ns != 0 || user_of(view, one.id)?.is_some() {
             others_stay = true
         } else {
             names.push(one.name)

@@ -14,6 +14,7 @@ use mooseng_core::pb::{self, VolumeStage, access_request::Kind as Access, admin_
 use mooseng_core::pb::{snapshot_cmd::Kind as History, volume_request::Kind as Volume};
 use mooseng_namespace::tables::{Classes, Exports, Volumes};
 use mooseng_namespace::{account, snapshots_of};
+use mooseng_raft::RaftNode;
 use mooseng_tables::Read;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -48,9 +49,17 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
+/// The master that gets the commands. A deposed leader may still take itself for one.
+fn leader(stage: &Stage) -> Option<Arc<RaftNode>> {
+    let (name, _) = stage.cluster.admin(&stage.world)?;
+    let has_rival = stage.cluster.leader_name(&stage.world).is_some_and(|first| first != name);
+    mooseng_core::maybe!(has_rival, "command is judged beside a deposed leader");
+    stage.cluster.get(&name)
+}
+
 /// What the leader's tables have now.
 fn picture(stage: &Stage) -> Option<Picture> {
-    let view = stage.cluster.leader_view(&stage.world).ok()?;
+    let view = leader(stage)?.view();
     let mut all = Picture::new();
     let paths = stage.truth.model().now.tree.paths(ROOT);
     for (path, ino) in paths.into_iter().filter(|(path, _)| path.starts_with(commands::TOP)) {
@@ -188,7 +197,7 @@ fn name_existing_snapshot(stage: &Stage, call: &mut Call, rng: &mut Rng) {
 
 /// `None` if an outcome is not known.
 async fn step(stage: &Stage, calls: &[Call]) -> Option<()> {
-    let term = || stage.cluster.leader(&stage.world).map(|leader| leader.term());
+    let term = || leader(stage).map(|leader| leader.term());
     let first_term = term();
     let before = picture(stage)?;
     let began_ns = trace::now_ns();

@@ -149,8 +149,8 @@ fn snapshot(rng: &mut Rng) -> pb::SnapshotRequest {
         3 Schedule(pb::ScheduleRow { hourly: rng.below(3) as u32, ..Default::default() }),
         1 History(pb::History::Off.into()),
         1 EmptyTrash(true),
-        // Only the leader gives these.
-        never Purge | Mark | Expire
+        // The programs of `copies` give the first two, and only the leader gives the others.
+        never Lock | Sent | Release | Purge | Mark | Expire
     };
     let command = Some(pb::SnapshotCmd { volume: 0, kind: Some(kind) });
     pb::SnapshotRequest { path: path(rng), command, ..Default::default() }

@@ -7,6 +7,8 @@ use crate::oracles::truth::{ROOT, Truth};
 use crate::rng::Rng;
 use crate::scenarios::everything::{XATTR, noise};
 use Method::*;
+use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use mooseng::fs::{Caller, File, Filesystem, Metadata, OpenOptions};
 use mooseng_client::Client;
@@ -122,6 +124,9 @@ impl Generator for Library {
     }
 
     async fn owed_error(&mut self) -> Step {
+        if let Some(open) = &mut self.open {
+            open.file.flush().await?;
+        }
         Ok(self.files.sync_all().await?)
     }
 
@@ -129,6 +134,7 @@ impl Generator for Library {
         match method {
             FilesystemClose => 1,
             FileWrite | FileSyncAll | FileRead | FilesystemOpenWith | FilesystemRename => 40,
+            FileWriteAt | FileReadAt => 20,
             _ => 10,
         }
     }
@@ -149,7 +155,9 @@ impl Generator for Library {
         model.user = user;
         match method {
             // Each step or each process calls these. `connect` needs a real file.
-            FilesystemAsCaller | FilesystemOver | FilesystemConnect => Ok(()),
+            FilesystemAsCaller | FilesystemOver | FilesystemConnect | FilesystemConnectWith => {
+                Ok(())
+            }
             FilesystemCreateDir => {
                 at_once(delays, || files.create_dir(path), || model.mkdir(one)).await
             }
@@ -293,7 +301,7 @@ impl Generator for Library {
                 None => Ok(()),
             },
             FileRead | FileWrite | FileFlush | FileShutdown | FileComplete | FileMetadata
-            | FileSetLen | FileSyncAll => {
+            | FileSetLen | FileSyncAll | FileReadAt | FileWriteAt => {
                 *said = format!("{method:?} (length {len}, open: {})", self.open.is_some());
                 self.use_file(method, len, rng).await
             }
@@ -360,10 +368,43 @@ impl Library {
                 let from = if *appends { old.len() } else { *position };
                 if both(file.write_all(&bytes).await, writes)?.is_some() {
                     *position = from + bytes.len();
-                    let all = model.change(*node);
-                    all.resize(all.len().max(*position), 0);
-                    all[from..*position].copy_from_slice(&bytes);
+                    put(model.change(*node), from, &bytes);
                 }
+                Ok(())
+            }
+            FileReadAt => {
+                let file = &*file;
+                let read = async |at: usize| {
+                    let mut found = vec![0; len as usize + 1];
+                    let count = file.read_at(&mut found, at as u64).await;
+                    let rest = old.get(at..).unwrap_or_default();
+                    let right = digest(&rest[..rest.len().min(found.len())]);
+                    let found = count.map(|count| digest(&found[..count]));
+                    judge(found, need(*access & READ != 0).and(Some(right)))
+                };
+                let offsets = [(); 3].map(|()| *rng.pick(&LENGTHS) as usize);
+                join_all(offsets.map(&read)).await.into_iter().collect()
+            }
+            FileWriteAt => {
+                // Appends at the same time have no order that the model could know.
+                let count = if *appends { 1 } else { rng.range(1, 3) };
+                let part = len.max(1) as usize;
+                let bytes = noise(&mut rng, part as u64 * count);
+                let at = *rng.pick(&LENGTHS) as usize;
+                let parts = bytes.chunks(part).zip((at..).step_by(part));
+                let mut all =
+                    Box::pin(join_all(parts.map(|(it, at)| file.write_at(it, at as u64))));
+                let from = if *appends { old.len() } else { at };
+                if writes.is_some() && !*appends && rng.chance(1, 3) {
+                    // The call is given up, and a later write of the same bytes must win.
+                    _ = (&mut all).now_or_never();
+                    drop(all);
+                    return self.overwrite(at, noise(&mut rng, bytes.len() as u64)).await;
+                }
+                for found in all.await {
+                    both(found, writes)?;
+                }
+                writes.inspect(|()| put(model.change(*node), from, &bytes));
                 Ok(())
             }
             FileComplete => {
@@ -395,6 +436,15 @@ impl Library {
         }
     }
 
+    async fn overwrite(&mut self, at: usize, bytes: Bytes) -> Step {
+        let Some(Open { file, node, position, .. }) = &mut self.open else { return Ok(()) };
+        file.seek(SeekFrom::Start(at as u64)).await?;
+        file.write_all(&bytes).await?;
+        *position = at + bytes.len();
+        put(self.model.change(*node), at, &bytes);
+        Ok(())
+    }
+
     /// The log has each name, owner, attribute and byte of the model, and no other name.
     fn vet_log(&self) -> Step {
         let tree = &self.truth.model().now.tree;
@@ -420,6 +470,11 @@ impl Library {
         }
         Ok(())
     }
+}
+
+fn put(all: &mut Vec<u8>, at: usize, bytes: &[u8]) {
+    all.resize(all.len().max(at + bytes.len()), 0);
+    all[at..][..bytes.len()].copy_from_slice(bytes);
 }
 
 fn vet_metadata(model: &Expected, found: io::Result<Metadata>, node: Option<usize>) -> Step {

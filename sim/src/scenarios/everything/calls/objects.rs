@@ -2,8 +2,10 @@
 //! has the races between gateways and mounts.
 
 use super::{Feature, Generator, Process, Step, Trouble, digest, same};
+use crate::oracles::truth::REFUSED;
 use crate::rng::Rng;
 use crate::scenarios::everything::noise;
+use crate::stats;
 use Method::*;
 use bytes::Bytes;
 use futures_util::future::join;
@@ -59,6 +61,8 @@ impl Unfinished {
 pub struct Gateway {
     /// Whether the cluster has a second class.
     has_classes: bool,
+    /// The shortest time for which the leader keeps a removed file without a pin.
+    lingering_min: Duration,
     store: Store,
     name: String,
     bucket: Bucket,
@@ -105,6 +109,7 @@ impl Generator for Gateway {
             name: name.to_owned(),
             is_public: false,
             has_classes: process.stage.features.has(Feature::Conversions),
+            lingering_min: process.stage.world.limits().attr_ttl,
             objects: BTreeMap::new(),
             uploads: BTreeMap::new(),
         })
@@ -210,15 +215,24 @@ impl Gateway {
                 )?;
             }
             BucketGet | ObjectRead | ObjectParts | ObjectChecksum => {
+                let opened = seam::now();
                 let Some((mut object, kept)) = self.get(key).await? else { return Ok(()) };
                 same(&object.about.tags, &kept.tags)?;
                 same(Vec::from_iter(object.parts().await?.iter().map(|it| it.size)), kept.parts)?;
                 // An open object outlives its key.
-                if rng.chance(1, 4) {
+                let is_deleted = rng.chance(1, 4);
+                if is_deleted {
                     bucket.delete(key, any()).await?;
                     self.objects.remove(key);
                 }
-                vet_bytes(&mut object, &kept.bytes).await?;
+                let read = vet_bytes(&mut object, &kept.bytes).await;
+                // The manual states that the pin of a gateway which is cut off can come too late.
+                let is_late = is_deleted && seam::now().since(opened) > self.lingering_min;
+                if is_late && matches!(read, Err(Trouble::Failed(Errno::ESTALE))) {
+                    mooseng_core::mark!("object is purged before its pin");
+                } else {
+                    read?;
+                }
             }
             BucketPut => {
                 let put = || bucket.put(key, bytes.clone(), about.clone(), any());
@@ -356,7 +370,13 @@ impl Gateway {
             return Ok(());
         };
         let complete = || self.bucket.complete(key, &upload.id, upload.completion());
+        let refusals = stats::get(REFUSED);
         let (first, second) = join(complete(), complete()).await;
+        // At a quota's limit each call removes the parts that it has joined, which the other needs.
+        let lacks_part = [&first, &second].iter().any(|it| matches!(it, Err(Error::InvalidPart)));
+        if lacks_part && stats::get(REFUSED) > refusals {
+            return Err(Errno::EDQUOT.into());
+        }
         same(first?.etag, second?.etag)?;
         self.objects.insert(key, upload.object());
         self.uploads.remove(key);

@@ -1,0 +1,51 @@
+//! `mooseng key`, and the flag `--key` of other commands.
+
+use super::Common;
+use crate::fail::Fail;
+use mooseng_core::trust::sealing::Key;
+use std::io::{ErrorKind, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+/// No more is read of a file that should have a key.
+const FILE_BYTES_MAX: u64 = 4096;
+
+/// Writes a new key into a new file that only its owner can read.
+pub(super) fn create(common: &Common, path: &Path) -> Result<(), Fail> {
+    let write = || {
+        let mut file =
+            std::fs::File::options().write(true).create_new(true).mode(0o600).open(path)?;
+        file.write_all(Key::draw().text().as_bytes())?;
+        file.sync_all()?;
+        std::fs::File::open(std::path::absolute(path)?.with_file_name("."))?.sync_all()
+    };
+    write().map_err(|error| match error.kind() {
+        ErrorKind::AlreadyExists => {
+            Fail::at(path, "the file exists, and is not replaced: choose another name")
+        }
+        _ => Fail::at(path, format!("{error}; check the path and its permissions")),
+    })?;
+    let text = format!(
+        "{} has a new key; keep a copy away from the cluster, because nothing that it encrypts can be read without it",
+        path.display()
+    );
+    common.print(&serde_json::json!({ "file": path.to_string_lossy() }), &text);
+    Ok(())
+}
+
+/// The key in this file.
+pub(crate) fn read(path: &Path) -> Result<Key, Fail> {
+    let bad = |why: &dyn std::fmt::Display| {
+        Fail::usage(format!(
+            "{}: {why}; name a file that `mooseng key` has written",
+            path.display()
+        ))
+    };
+    let mut bytes = Vec::new();
+    let read =
+        std::fs::File::open(path).and_then(|it| it.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
+    read.map_err(|error| bad(&error))?;
+    // Windows may save text as UTF-16, in which each character of a key has a zero byte beside it.
+    bytes.retain(|byte| (1..128).contains(byte));
+    Key::parse(&String::from_utf8_lossy(&bytes)).ok_or_else(|| bad(&"this is no key"))
+}

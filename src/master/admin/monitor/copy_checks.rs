@@ -1,0 +1,45 @@
+//! The checks about the copies that `mooseng send` makes. `checks` has their list.
+
+use super::checks::{Found, span};
+use mooseng_core::limits::Limits;
+use mooseng_core::pb::{CopyStatus, SendMark, StatusReply};
+
+/// `find` returns the end of a sentence that begins with the copy, and the remedy.
+fn of_copies(
+    status: &StatusReply,
+    find: impl Fn(&CopyStatus, &SendMark) -> Option<(String, String)>,
+) -> Vec<Found> {
+    let found = |copy: &CopyStatus| {
+        let mark = copy.mark.as_ref()?;
+        let (text, remedy) = find(copy, mark)?;
+        let volume = String::from_utf8_lossy(&copy.volume);
+        let text = format!("the copy of volume {volume} in {} {text}", mark.place);
+        Some([format!("{volume} {}", mark.store), text, remedy])
+    };
+    status.history.iter().flat_map(|it| &it.copies).filter_map(found).collect()
+}
+
+pub(super) fn copy_old(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    of_copies(status, |copy, mark| {
+        let age = span(copy.age_ms);
+        let state = match mark.is_sent {
+            true => format!("is {age} old"),
+            false => format!("was begun {age} ago and is not finished"),
+        };
+        let text = format!("{state}, and its snapshot keeps all that was removed since");
+        let remedy = format!(
+            "run `mooseng send`, and check its timer; to give the copy up, delete the snapshot {}",
+            String::from_utf8_lossy(&copy.snapshot)
+        );
+        (copy.age_ms > mark.age_max_ms).then_some((text, remedy))
+    })
+}
+
+pub(super) fn copy_lacks_files(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    of_copies(status, |_, mark| {
+        let text = format!("lacks bytes of {} files", mark.lacking_files);
+        let remedy =
+            "`mooseng send` names the files, and tries them again; see also `mooseng file at-risk`";
+        (mark.lacking_files > 0).then(|| (text, remedy.to_owned()))
+    })
+}

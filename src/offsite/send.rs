@@ -1,0 +1,267 @@
+//! Takes a snapshot, and sends its changes to a store (invariants X13 and X14).
+
+mod content;
+mod run;
+
+use crate::objects::{COPIES, numbered};
+use crate::tree::Tree;
+use crate::verify::Damage;
+use crate::walk::Walk;
+use crate::writer::Writer;
+use crate::{Archive, Error, bearable, pb};
+use mooseng_client::Client;
+use mooseng_core::pb::{SendMark, SnapshotReply, SnapshotRow, SnapshotSent, snapshot_cmd::Kind};
+use mooseng_core::seam::rng::random_u64;
+use mooseng_core::{guard, mark};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+/// What the user has asked for.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// The store's URL or path, by which `mooseng status` names the copy.
+    pub place: String,
+    /// `mooseng health` warns of an older copy.
+    pub age_max_ms: u64,
+    /// Of compressed bytes; above 0.
+    pub bytes_per_second: Option<u64>,
+    /// All bytes are sent again, and nothing in the store is relied on.
+    pub is_full: bool,
+}
+
+/// How far a sender has come.
+#[derive(Debug, Default)]
+pub struct Progress {
+    /// Inodes that were sent.
+    pub inodes: AtomicU64,
+    /// Bytes of files that were sent, or that the store had already.
+    pub bytes: AtomicU64,
+    /// What these will add up to; 0 if that is not known.
+    pub bytes_expected: AtomicU64,
+}
+
+/// What a sender has done.
+#[derive(Debug, Default)]
+pub struct Report {
+    /// The volume's path.
+    pub volume: bytes::Bytes,
+    /// The new copy.
+    pub copy: pb::Copy,
+    /// The snapshot of the last copy was gone, so the sender has compared all files.
+    pub has_walked: bool,
+    /// The masters know of a later copy than the newest one that the store had.
+    pub is_rolled_back: bool,
+    /// The lengths of the new packs.
+    pub stored_bytes: u64,
+    /// The files of which the copy lacks bytes, because they could not be read.
+    pub lacking: Vec<PathBuf>,
+    /// Hosts of mounts whose latest changes the snapshot may lack.
+    pub silent: Vec<String>,
+}
+
+/// The state of a sender between its copies.
+struct Sender<'a> {
+    client: &'a Arc<Client>,
+    archive: &'a Archive,
+    progress: &'a Progress,
+    /// The newest manifest in the store.
+    manifest: pb::Manifest,
+    writer: Writer,
+}
+
+/// Finishes an interrupted copy, and then makes one of the present. It may stop at any point: the next
+/// call goes on behind its last manifest.
+pub async fn send(
+    client: &Arc<Client>,
+    archive: &Archive,
+    options: &Options,
+    progress: &Progress,
+) -> Result<Report, Error> {
+    let held = client.about_snapshots(None).await.map_err(Error::Refused)?;
+    let known = newest_manifest(archive, options).await?;
+    let is_new = known.is_none();
+    let manifest = manifest_for(client, &held, known, options)?;
+    let last = manifest.finished.map_or(0, |copy| copy.snapshot);
+    let mut later =
+        held.snapshots.iter().filter(|one| one.id > last).filter_map(|one| one.send.as_ref());
+    let is_rolled_back = later.any(|mark| mark.is_sent && mark.store == manifest.store);
+    let writer = Writer::new(archive.packs.clone(), archive.newest + 1, options.bytes_per_second);
+    let mut sender = Sender { client, archive, progress, manifest, writer };
+    if is_new {
+        // The store must have its id before the masters hold a snapshot for it.
+        sender.write_manifest().await?;
+    }
+    let row = |id| held.snapshots.iter().find(|one| one.id == id);
+    // A restored cluster may give a number again.
+    let is_held = |copy: &pb::Copy| row(copy.snapshot).is_some_and(|it| it.time_ns == copy.time_ns);
+    let mut base = sender.manifest.finished.filter(is_held);
+    if let Some(copy) = base
+        .filter(|it| row(it.snapshot).and_then(|it| it.send.as_ref()).is_some_and(|it| !it.is_sent))
+    {
+        mark!("masters hear late of a finished copy");
+        sender.tell_masters(&copy).await?;
+    }
+    let can_go_on = |copy: &pb::Copy| {
+        is_held(copy) && (copy.from == 0 || base.is_some()) && (copy.is_full || !options.is_full)
+    };
+    let mut is_full = options.is_full;
+    if let Some(copy) = sender.manifest.unfinished.filter(can_go_on) {
+        mark!("interrupted copy goes on");
+        is_full &= !copy.is_full;
+        base = Some(sender.finish(copy, row(copy.snapshot).map_or(0, |it| it.used_bytes)).await?);
+    }
+    let (new, silent) = sender.take_snapshot(options).await?;
+    let base = base.filter(|_| !is_full);
+    let has_walked = base.is_none() && sender.manifest.finished.is_some() && !is_full;
+    let copy = pb::Copy {
+        snapshot: new.id,
+        time_ns: new.time_ns,
+        root: base.and_then(|base| base.root),
+        from: base.map_or(0, |base| base.snapshot),
+        is_full,
+        ..Default::default()
+    };
+    let copy = sender.finish(copy, new.used_bytes).await?;
+    let lacking = sender.lacking_paths(&copy).await?;
+    let stored_bytes = sender.writer.stored;
+    Ok(Report {
+        volume: held.volume,
+        copy,
+        has_walked,
+        is_rolled_back,
+        stored_bytes,
+        lacking,
+        silent,
+    })
+}
+
+/// `None` if the store is empty.
+async fn newest_manifest(
+    archive: &Archive,
+    options: &Options,
+) -> Result<Option<pb::Manifest>, Error> {
+    if archive.newest == 0 {
+        return Ok(None);
+    }
+    let loss = match bearable(archive.manifest(archive.newest).await)? {
+        Ok(manifest) => return Ok(Some(manifest)),
+        Err(loss) => loss,
+    };
+    let latest = archive.copies().await?.latest;
+    if !options.is_full {
+        return Err(needs_full(loss));
+    }
+    Ok(latest.map(|(_, manifest)| pb::Manifest { unfinished: None, ..manifest }))
+}
+
+/// Adds the remedy to the loss of an object that a sender needs.
+fn needs_full(error: Error) -> Error {
+    match error {
+        Error::Lost { .. } => {
+            Error::Refused(format!("{error}: put it back, or send all again with --full"))
+        }
+        other => other,
+    }
+}
+
+/// The manifest from which this volume goes on.
+fn manifest_for(
+    client: &Client,
+    held: &SnapshotReply,
+    known: Option<pb::Manifest>,
+    options: &Options,
+) -> Result<pb::Manifest, Error> {
+    let cluster = client.cluster().bytes();
+    let top = client.root().get();
+    let volume = held.volume.clone();
+    let mut marks = held.snapshots.iter().filter_map(|one| one.send.as_ref());
+    match known {
+        Some(known) if (&known.cluster, known.top) == (&cluster, top) => {
+            Ok(pb::Manifest { volume, ..known })
+        }
+        Some(other) => Err(Error::Refused(format!(
+            "the store has the copies of the volume {} of {} cluster: name another directory or prefix",
+            String::from_utf8_lossy(&other.volume),
+            if other.cluster == cluster { "this" } else { "another" },
+        ))),
+        None if !options.is_full && marks.any(|it| it.is_sent && it.place == options.place) => {
+            let text = "the store is empty, although it has had a copy of this volume: mount its disk, or begin anew with --full";
+            Err(Error::Refused(text.to_owned()))
+        }
+        None => {
+            let store = format!("{:016x}", random_u64());
+            Ok(pb::Manifest { store, cluster, top, volume, finished: None, unfinished: None })
+        }
+    }
+}
+
+fn rival() -> Error {
+    Error::Refused(
+        "another `mooseng send` has written to the store meanwhile: run only one at a time"
+            .to_owned(),
+    )
+}
+
+impl Sender<'_> {
+    /// Stores the manifest under the next number, after all packs that it needs.
+    async fn write_manifest(&mut self) -> Result<(), Error> {
+        if guard!(MANIFEST_BEFORE_PACKS, true) {
+            self.writer.flush().await?;
+        }
+        let name = numbered(COPIES, self.writer.manifest);
+        if !self.archive.packs.objects.create_record(&name, &self.manifest).await? {
+            mark!("sender meets another one");
+            return Err(rival());
+        }
+        self.writer.manifest += 1;
+        Ok(())
+    }
+
+    /// Also returns the hosts of silent mounts.
+    async fn take_snapshot(&self, options: &Options) -> Result<(SnapshotRow, Vec<String>), Error> {
+        let store = self.manifest.store.clone();
+        let nonce = random_u64() | 1;
+        let name = format!("send-{store:.8}-{:08x}", nonce >> 32).into();
+        let place = options.place.clone();
+        let send =
+            Some(SendMark { store, place, age_max_ms: options.age_max_ms, ..Default::default() });
+        let take = Kind::Take(SnapshotRow { name, nonce, send, ..Default::default() });
+        let mut reply = self.client.about_snapshots(Some(take)).await.map_err(Error::Refused)?;
+        Ok((reply.snapshots.pop().ok_or_else(rival)?, reply.silent))
+    }
+
+    /// Sends the rest of a copy, whose snapshot has so many bytes.
+    async fn finish(&mut self, copy: pb::Copy, used_bytes: u64) -> Result<pb::Copy, Error> {
+        let expected =
+            if copy.from == 0 { self.progress.bytes.load(Relaxed) + used_bytes } else { 0 };
+        self.progress.bytes_expected.store(expected, Relaxed);
+        let copy = run::Run::new(self, copy).finish().await.map_err(needs_full)?;
+        self.manifest.finished = Some(copy);
+        self.manifest.unfinished = None;
+        self.write_manifest().await?;
+        // The number may have been free only because `prune` has deleted another sender's manifest.
+        if self.archive.highest(COPIES).await? != copy.number {
+            return Err(rival());
+        }
+        self.tell_masters(&copy).await?;
+        Ok(copy)
+    }
+
+    /// The masters then delete the snapshot of the copy before.
+    async fn tell_masters(&self, copy: &pb::Copy) -> Result<(), Error> {
+        let sent =
+            Kind::Sent(SnapshotSent { id: copy.snapshot, lacking_files: copy.lacking_files });
+        self.client.about_snapshots(Some(sent)).await.map(drop).map_err(Error::Refused)
+    }
+
+    async fn lacking_paths(&self, copy: &pb::Copy) -> Result<Vec<PathBuf>, Error> {
+        let mut paths = Vec::new();
+        if copy.lacking_files > 0 {
+            let tree = Tree::new(self.archive.packs.clone(), copy.root);
+            let walk = Walk::new(tree, self.manifest.top, Path::new(""));
+            Damage::default().name_files(walk, |path, _| paths.push(path.to_owned())).await?;
+        }
+        Ok(paths)
+    }
+}

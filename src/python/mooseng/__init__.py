@@ -1,0 +1,18 @@
+"""Reads and writes the files of a MooseNG cluster, without a mount, FUSE or root.
+
+    import mooseng
+
+    with mooseng.connect("data.credential") as fs:
+        fs.write_bytes("/greeting", b"hello")
+        with fs.open("/greeting") as file:
+            print(file.read())
+
+Libraries that use fsspec reach the same files by URLs such as `mooseng://greeting`.
+"""
+
+from ._file import File
+from ._filesystem import Filesystem, connect
+from ._native import VERSION
+
+__all__ = ["File", "Filesystem", "connect"]
+__version__ = VERSION

@@ -1,0 +1,315 @@
+"""The files of one export."""
+
+from __future__ import annotations
+
+import errno
+import io
+import os
+from collections.abc import Iterable
+from typing import IO, TYPE_CHECKING, Any, Literal, SupportsIndex, TypeAlias, cast, overload
+
+from ._file import File, os_error, stat_result
+from ._sessions import Connection, Settings
+
+if TYPE_CHECKING:
+    from _typeshed import OpenBinaryMode, OpenTextMode, ReadableBuffer
+
+Path: TypeAlias = str | bytes | os.PathLike[str] | os.PathLike[bytes]
+Range: TypeAlias = tuple[Path, int | None, int | None]
+
+CACHE_BYTES = 8 << 20
+CACHED_INODES = 1 << 17
+# The client reads ahead by itself, and a larger buffer would make each random read longer.
+_READ_BUFFER_BYTES = 16 << 10
+_WRITE_BUFFER_BYTES = 256 << 10
+
+
+def connect(
+    credential: Path | None = None,
+    *,
+    cache_bytes: int = CACHE_BYTES,
+    cached_inodes: int = CACHED_INODES,
+    leases: bool = False,
+) -> Filesystem:
+    """Open a session with the cluster, as the user of this process and with its umask.
+
+    Args:
+        credential: The file that `mooseng export create` has written. The default is the value of
+            the environment variable MOOSENG_CREDENTIAL.
+        cache_bytes: Bytes of file data that each process keeps in memory.
+        cached_inodes: Files and directories whose attributes each process keeps in memory.
+        leases: Makes creating many small files faster. But if the process is killed, it may lose
+            files that it has closed, and other clients wait up to 10 s for its files.
+
+    Raises:
+        FileNotFoundError: The credential does not exist.
+        PermissionError: The masters refuse the credential.
+        TimeoutError: No master answers within 30 s.
+        OSError: The credential is damaged, or other users can read it.
+        ValueError: There is no credential, or a number is negative.
+    """
+    filesystem = Filesystem(settings(credential, cache_bytes, cached_inodes, leases))
+    filesystem._connection.session()
+    return filesystem
+
+
+def settings(
+    credential: Path | None, cache_bytes: int, cached_inodes: int, leases: bool
+) -> Settings:
+    """Check the arguments of `connect`."""
+    credential = credential or os.environ.get("MOOSENG_CREDENTIAL")
+    if not credential:
+        raise ValueError("no credential: pass the file of an export, or set MOOSENG_CREDENTIAL")
+    for name, number in ("cache_bytes", cache_bytes), ("cached_inodes", cached_inodes):
+        if not isinstance(number, int) or not 0 <= number < 2**40:
+            raise ValueError(f"{name} is {number!r}: pass a whole number from 0 to below 2**40")
+    # A worker may have another working directory.
+    path = os.path.abspath(os.path.expanduser(os.fsdecode(credential)))
+    return Settings(path, cache_bytes, cached_inodes, bool(leases))
+
+
+_shared: dict[Settings, Filesystem] = {}
+
+
+def shared(settings: Settings) -> Filesystem:
+    """Return the one filesystem with these settings that pickles and fsspec use in this process."""
+    filesystem = _shared.get(settings)
+    if filesystem is None or filesystem._connection.is_closed:
+        filesystem = _shared[settings] = Filesystem(settings)
+    return filesystem
+
+
+class Filesystem:
+    """The files of one export. `mooseng.connect` returns it.
+
+    Paths begin at the root of the export. The methods work like the functions of `os` and `shutil`
+    with the same names, and raise OSError with the errno that Linux would return. EIO means that
+    the cluster has not answered in time, and the call may then have taken effect. So may a call
+    that Ctrl-C has ended.
+
+    Threads can share a filesystem. A forked child and an unpickled copy open a session of their
+    own at their first call. A pickle contains the path of the credential, but not its key.
+    """
+
+    def __init__(self, settings: Settings) -> None:
+        self._connection = Connection(settings)
+        self._session = self._connection.session
+
+    def __repr__(self) -> str:
+        return f"<mooseng.Filesystem credential={self._connection.settings.credential!r}>"
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return shared, (self._connection.settings,)
+
+    def __enter__(self) -> Filesystem:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    @overload
+    def open(self, path: Path, mode: OpenBinaryMode, buffering: Literal[0]) -> File: ...  # type: ignore[overload-overlap]
+
+    @overload
+    def open(self, path: Path, mode: OpenBinaryMode, buffering: int = -1) -> IO[bytes]: ...
+
+    @overload
+    def open(
+        self,
+        path: Path,
+        mode: OpenTextMode = "r",
+        buffering: int = -1,
+        encoding: str | None = None,
+        errors: str | None = None,
+        newline: str | None = None,
+    ) -> io.TextIOWrapper: ...
+
+    @overload
+    def open(self, path: Path, mode: str, buffering: int = -1) -> IO[Any]: ...
+
+    def open(
+        self,
+        path: Path,
+        mode: str = "r",
+        buffering: int = -1,
+        encoding: str | None = None,
+        errors: str | None = None,
+        newline: str | None = None,
+    ) -> IO[Any] | File:
+        """Open a file, as the built-in `open` does.
+
+        The file has no `fileno`. It can be pickled if it is buffered and has the mode "rb".
+        """
+        letters = set(mode)
+        is_text = "b" not in letters
+        if (
+            len(letters) < len(mode)
+            or len(letters & set("rwxa")) != 1
+            or not (letters <= set("rwxa+t") or letters <= set("rwxa+b"))
+        ):
+            raise ValueError(f"invalid mode: {mode!r}")
+        if is_text and buffering == 0:
+            raise ValueError("can't have unbuffered text I/O")
+        if not is_text and (encoding, errors, newline) != (None, None, None):
+            raise ValueError("binary mode takes no encoding, errors or newline")
+        raw_mode = mode.strip("+bt") + "b" + "+" * ("+" in letters)
+        raw = File(self._connection, os.fsdecode(path), raw_mode)
+        file: io.IOBase = raw
+        if buffering != 0:
+            file = buffered = _buffered(raw, buffering)
+            if is_text:
+                file = io.TextIOWrapper(buffered, encoding, errors, newline, buffering == 1)
+                file.mode = mode  # type: ignore[misc]
+        self._connection.watch(file)
+        return cast("IO[Any]", file)
+
+    def read_bytes(self, path: Path, start: int | None = None, end: int | None = None) -> bytes:
+        """Return the bytes of a file, or those of the slice `[start:end]`."""
+        return self._session().read((os.fsdecode(path), start, end))
+
+    @overload
+    def read_many(
+        self, wanted: Iterable[Path | Range], *, return_errors: Literal[False] = False
+    ) -> list[bytes]: ...
+
+    @overload
+    def read_many(
+        self, wanted: Iterable[Path | Range], *, return_errors: bool
+    ) -> list[bytes | OSError]: ...
+
+    def read_many(
+        self, wanted: Iterable[Path | Range], *, return_errors: bool = False
+    ) -> list[bytes] | list[bytes | OSError]:
+        """Read many files at the same time, and return their bytes in the same order.
+
+        Each item is a path, or a tuple of a path, a start and an end as for `read_bytes`. The first
+        error is raised. With `return_errors` each error takes the place of its bytes instead.
+        """
+        if isinstance(wanted, str | bytes):
+            raise TypeError("read_many takes a list of paths: use read_bytes for one file")
+        ranges = (item if isinstance(item, tuple) else (item, None, None) for item in wanted)
+        slices = [(os.fsdecode(path), start, end) for path, start, end in ranges]
+        results = self._session().read_many(slices)
+        for result in results:
+            if isinstance(result, OSError) and not return_errors:
+                raise result
+        return results
+
+    def write_bytes(self, path: Path, data: ReadableBuffer) -> int:
+        """Make `data` the content of a file, and return its length."""
+        # An argument of a wrong type must not empty the file.
+        with memoryview(data) as view, self.open(path, "wb", 0) as file:
+            return file.write(view)
+
+    def stat(self, path: Path, *, follow_symlinks: bool = True) -> os.stat_result:
+        """Return the attributes of a file. `st_dev` is 0, and the counts of blocks are None."""
+        session = self._session()
+        return stat_result((session.stat if follow_symlinks else session.lstat)(os.fsdecode(path)))
+
+    def exists(self, path: Path) -> bool:
+        """Return whether the path exists. Raise OSError if that is unknown."""
+        try:
+            self.stat(path)
+        except (FileNotFoundError, NotADirectoryError):
+            return False
+        return True
+
+    def listdir(self, path: Path = "/") -> list[str]:
+        """Return the names in a directory, in no particular order."""
+        return self._session().names(os.fsdecode(path))
+
+    def listdir_stat(self, path: Path = "/") -> dict[str, os.stat_result]:
+        """Return the names in a directory with their attributes. Links are not followed."""
+        entries = self._session().entries(os.fsdecode(path))
+        return {name: stat_result(found) for name, found in entries}
+
+    def readlink(self, path: Path) -> str:
+        """Return the target of a symbolic link."""
+        return self._session().readlink(os.fsdecode(path))
+
+    def mkdir(self, path: Path) -> None:
+        """Make a directory."""
+        self._session().mkdir(os.fsdecode(path))
+
+    def makedirs(self, path: Path, *, exist_ok: bool = False) -> None:
+        """Make a directory, and those above it that are missing."""
+        path = os.fsdecode(path)
+        if exist_ok:
+            self._session().makedirs(path)
+        else:
+            self._session().makedirs(os.path.dirname(path.rstrip("/")))
+            self.mkdir(path)
+
+    def remove(self, path: Path) -> None:
+        """Remove a file or a symbolic link."""
+        self._session().remove(os.fsdecode(path))
+
+    def rmdir(self, path: Path) -> None:
+        """Remove an empty directory."""
+        self._session().rmdir(os.fsdecode(path))
+
+    def rmtree(self, path: Path) -> None:
+        """Remove a directory with all below it. Symbolic links are not followed."""
+        self._session().rmtree(os.fsdecode(path))
+
+    def rename(self, source: Path, target: Path) -> None:
+        """Move a file or a directory in one step. An existing file `target` is replaced."""
+        self._session().rename(os.fsdecode(source), os.fsdecode(target))
+
+    def copyfile(self, source: Path, target: Path) -> None:
+        """Copy a file. Within one volume and storage class the two files share their bytes."""
+        self._session().copy(os.fsdecode(source), os.fsdecode(target))
+
+    def symlink(self, target: Path, link: Path) -> None:
+        """Make `link` a symbolic link to `target`."""
+        self._session().symlink(os.fsdecode(target), os.fsdecode(link))
+
+    def link(self, original: Path, link: Path) -> None:
+        """Give a file the further name `link`."""
+        self._session().link(os.fsdecode(original), os.fsdecode(link))
+
+    def chmod(self, path: Path, mode: int) -> None:
+        """Set the permission bits."""
+        self._session().chmod(os.fsdecode(path), mode)
+
+    def touch(self, path: Path) -> None:
+        """Set the times of a file to the present. A missing file is made."""
+        try:
+            self._session().touch(os.fsdecode(path))
+        except FileNotFoundError:
+            self.open(path, "ab", 0).close()
+
+    def sync(self) -> None:
+        """Make all changes durable, except for bytes in the buffers of open files."""
+        self._session().sync()
+
+    def close(self) -> None:
+        """Close the open files, make all changes durable, and end the session."""
+        self._connection.is_closed = True
+        self._connection.end()
+
+
+class _Reader(io.BufferedReader):
+    """A binary file that can be pickled, which xarray and Dask expect of fsspec's files."""
+
+    def __reduce_ex__(self, protocol: SupportsIndex) -> tuple[Any, ...]:
+        raw = cast(File, self.raw)
+        return _reopen, (raw._connection.settings, raw.name, raw._inode, self.tell()), vars(self)
+
+
+def _reopen(settings: Settings, path: str, inode: int, position: int) -> io.BufferedReader:
+    file = cast(_Reader, shared(settings).open(path, "rb"))
+    if cast(File, file.raw)._inode != inode:
+        raise os_error(errno.ESTALE, path)
+    file.seek(position)
+    return file
+
+
+def _buffered(
+    raw: File, buffering: int
+) -> io.BufferedReader | io.BufferedWriter | io.BufferedRandom:
+    usual = _READ_BUFFER_BYTES if raw.readable() else _WRITE_BUFFER_BYTES
+    size = buffering if buffering > 1 else usual
+    if not raw.writable():
+        return _Reader(raw, size)
+    return io.BufferedRandom(raw, size) if raw.readable() else io.BufferedWriter(raw, size)
