@@ -63,6 +63,9 @@ pub struct Options {
     /// scenarios can let time pass so.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub doubts_clocks: bool,
+    /// Whether the masters' overlay is full soon after a checkpoint was due.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub small_overlay: bool,
     /// Set if machines have processors, and disks have a speed instead of faults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub measured: Option<Measured>,
@@ -257,6 +260,7 @@ impl Options {
             takeovers: false,
             successors_fail: false,
             doubts_clocks: false,
+            small_overlay: false,
             measured: None,
             trash_s: 0,
             no_shares: Rng::new(seed).fork("shares").chance(1, 4),
@@ -339,6 +343,9 @@ impl Options {
             limits.probe_period = Duration::ZERO;
         }
         limits.clock_doubt = Duration::from_secs(if self.doubts_clocks { 30 } else { 0 });
+        if self.small_overlay {
+            limits.overlay_bytes_max = limits.overlay_bytes_checkpoint * 5 / 4;
+        }
         if self.no_shares {
             limits.share_blocks_max = 0;
         }

@@ -60,6 +60,15 @@ pub const TIGHT: Scenario = Scenario {
     run: |seed| Box::pin(run(seed, Event::LittleLeft)),
 };
 
+pub const OVERLAY: Scenario = Scenario {
+    name: "master_full_overlay",
+    about: "the changes in a master's memory reach their limit while its disk seems too full for them",
+    seeds: 1,
+    limit: Duration::from_secs(300),
+    must_count: &[stats::OPERATIONS, "refused for space", "removed while full"],
+    run: |seed| Box::pin(run(seed, Event::OverlayFilled)),
+};
+
 /// What happens to the masters in a run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Event {
@@ -69,6 +78,8 @@ enum Event {
     DisksFilled,
     /// Another program takes nearly all free space after most files were removed.
     LittleLeft,
+    /// Removals fill a small overlay.
+    OverlayFilled,
 }
 
 /// The disk of each master: two segments of the log, the reserve, and a table file of some hundred
@@ -85,6 +96,7 @@ const DONE: u8 = 1;
 async fn run(seed: u64, event: Event) {
     let masters = if seed.is_multiple_of(4) { 3 } else { 1 };
     let calm = CalmDay::new(seed).masters(masters).copies(1);
+    let calm = calm.small_overlay(event == Event::OverlayFilled);
     let day = Day { cluster: Cluster::of_small_masters(MASTER_BYTES), ..calm.prepare() };
     day.form().await;
     day.program(1, move |machine| fills(machine, event));
@@ -104,7 +116,7 @@ async fn fills(machine: Machine, event: Event) {
     let rng = machine.rng("filler");
     let filler = Filler { machine, client, rng, event, files: VecDeque::new(), latest: 0 };
     match event {
-        Event::MasterKilled | Event::DisksFilled => filler.run().await,
+        Event::MasterKilled | Event::DisksFilled | Event::OverlayFilled => filler.run().await,
         Event::LittleLeft => filler.run_with_little_left().await,
     }
     steps.reach(DONE);

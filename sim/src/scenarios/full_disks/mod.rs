@@ -14,6 +14,7 @@ pub(super) static SUBJECT: Subject = Subject {
         servers_full::SCENARIO,
         master_full::SCENARIO,
         master_full::TIGHT,
+        master_full::OVERLAY,
         leader_full::SCENARIO,
         servers_full_then_freed::SCENARIO,
         uneven_servers::SCENARIO,

@@ -3,7 +3,7 @@
 use crate::harness::Planted;
 
 pub(super) const ALL: &[Planted] = planted! {
-    FULL_OVERLAY_WAITS_FOR_SPACE in [master_full 9]:
+    FULL_OVERLAY_WAITS_FOR_SPACE in [master_full_overlay 8]:
         "on a full disk, removals wait for a checkpoint that waits for free space";
     FULL_LEADER_KEEPS_LEADING in [leader_full 2]:
         "a leader with a full disk does not hand over to a master that has room";

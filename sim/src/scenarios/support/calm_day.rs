@@ -170,6 +170,11 @@ impl CalmDay {
         self
     }
 
+    pub fn small_overlay(mut self, is_small: bool) -> CalmDay {
+        self.options.small_overlay = is_small;
+        self
+    }
+
     /// The options, for a scenario that changes others of them or begins by itself.
     pub fn options(self) -> Options {
         self.options
