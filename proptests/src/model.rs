@@ -337,9 +337,6 @@ impl ModelFs {
         if dir.entries.contains_key(name) {
             return Err(Errno::EEXIST);
         }
-        if new.kind == Kind::Directory && dir.nlink >= LINKS_MAX {
-            return Err(Errno::EMLINK);
-        }
         if new.kind == Kind::Symlink && new.target.is_empty() {
             return Err(Errno::ENOENT);
         }

@@ -3,7 +3,7 @@
 
 use crate::cluster::{Cluster, holding, seeds};
 use mooseng_core::erasure::Layout;
-use mooseng_objects::{Bucket, Error, Listing, Store};
+use mooseng_objects::{Bucket, Error, Listing, Rights, Store};
 use mooseng_proptests::{Draw, SplitMix};
 use std::collections::BTreeSet;
 
@@ -34,7 +34,8 @@ async fn listings_are_those_of_a_sorted_set() {
             .await;
     let store = Store::over(cluster.client().await, "test").expect("the newest rules");
     for seed in seeds(0, 3) {
-        let bucket = store.create_bucket(&format!("seed-{seed}")).await.expect("a bucket");
+        let bucket =
+            store.create_bucket(&format!("seed-{seed}"), &Rights::Export).await.expect("a bucket");
         let draw = &mut SplitMix(seed);
         let mut keys = BTreeSet::<String>::new();
         for _ in 0..200 {

@@ -48,6 +48,7 @@ impl State<'_> {
         }
         let added: u64 = pieces.iter().map(|piece| piece.len).sum();
         self.vet_quota(&file.attr, Amount::new(added.saturating_sub(lost.bytes), 0), 0)?;
+        self.changes_from(&mut file, op.off);
         self.counters.has_lent |= op.across;
         self.clear_range(&mut file, (op.off, end))?;
         for piece in pieces {

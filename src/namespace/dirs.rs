@@ -81,7 +81,7 @@ impl State<'_> {
         if !self.early {
             self.vet_stage(dir.attr.volume)?;
         }
-        let mut inode = self.new_inode(&dir, op)?;
+        let mut inode = self.new_inode(&dir, &crate::objects::with_owner(op, &dir))?;
         self.vet_class(op.class)?;
         let content =
             Content { extents: &op.extents, epochs: &op.epochs, size: op.size, logged: false };

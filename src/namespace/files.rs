@@ -231,6 +231,9 @@ impl State<'_> {
     pub fn commit(&mut self, session: SessionId, op: &CommitOp) -> Outcome<OpResult> {
         let mut inode = self.unheld(op.inode)?;
         vet_regular(&inode)?;
+        if let Some(from) = op.extents.iter().map(|it| it.file_off).min().filter(|_| !op.append) {
+            self.changes_from(&mut inode, from);
+        }
         let anchored;
         let op = if op.append {
             anchored = anchor(&mut inode, op);
@@ -317,6 +320,7 @@ impl State<'_> {
             vet_regular(&inode)?;
             refuse_if(size > FILE_BYTES_MAX, Errno::EFBIG)?;
             let old = inode.attr.size;
+            self.changes_from(&mut inode, size);
             self.cut(&mut inode, size, old)?;
             self.content_changed(&mut inode);
         }

@@ -62,7 +62,7 @@ pub use holes::{dead_ranges, hole_unit, next_holes};
 pub use leases::holder;
 pub use locks::{has_wanted_lock, sessions_in_the_way};
 pub use monitor::EVENTS_KEPT;
-pub use objects::secret_of;
+pub use objects::{secret_of, signing_key};
 pub use older::vet_piece;
 pub use query::{chunk_info, cluster, query, query_by, query_settled, time_ns};
 pub use regions::{EPOCHS, first_id};

@@ -173,7 +173,7 @@ fn answer(
             Answer::Keys(seeker.list(q, &mut result.also_held)?)
         }
         // Only the master knows the caller's export.
-        Query::AccessKey(_) => return Err(Errno::ENOENT.into()),
+        Query::AccessKey(_) | Query::SigningKey(_) => return Err(Errno::ENOENT.into()),
         Query::Changes(q) => Answer::Changes(Box::new(super::history::changes(read, q)?)),
     })
 }

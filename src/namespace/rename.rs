@@ -5,7 +5,6 @@ use super::state::{Inode, Outcome, State, vet_name};
 use super::usage::Charge;
 use mooseng_core::errno::{Errno, refuse_if};
 use mooseng_core::ids::{ROOT, SessionId};
-use mooseng_core::limits::LINKS_MAX;
 use mooseng_core::pb::{Amount, Attr, DentryRow, FileKind, OpResult, RenameOp, SessionRow};
 use mooseng_core::posix::effects;
 use mooseng_core::{guard, mark};
@@ -62,7 +61,7 @@ impl State<'_> {
             self.vet_removal(&replaced.inode)?;
         }
         if across {
-            vet_links(&source, target.as_ref(), (&old, &new), exchange)?;
+            vet_links(&source, target.as_ref(), (&old, &new), exchange, self.at.dir_links_max())?;
         }
         let whiteout = self.vet_whiteout(session, op, &old)?;
         whiteout.iter().try_for_each(|new| self.vet_quota(&new.attr, Amount::new(0, 1), 0))?;
@@ -238,12 +237,13 @@ fn vet_links(
     target: Option<&Side>,
     (old, new): (&Inode, &Inode),
     exchange: bool,
+    links_max: u32,
 ) -> Result<(), Errno> {
     let source_is_dir = source.inode.is_dir();
     let target_is_dir = target.is_some_and(|t| t.inode.is_dir());
     let new_gains = source_is_dir && !target_is_dir;
     let old_gains = exchange && target_is_dir && !source_is_dir;
-    if (new_gains && new.attr.nlink >= LINKS_MAX) || (old_gains && old.attr.nlink >= LINKS_MAX) {
+    if (new_gains && new.attr.nlink >= links_max) || (old_gains && old.attr.nlink >= links_max) {
         return Err(Errno::EMLINK);
     }
     Ok(())

@@ -53,6 +53,11 @@ impl State<'_> {
                 is_dir = inode.is_dir();
             }
         }
+        if let Some(bucket) = self.bucket_of_setting(op).filter(|_| is_dir && !grant.read_only)
+            && let Some(user) = grant.user(by_root)
+        {
+            return self.vet_setting(user, bucket, op);
+        }
         grant.vet(op, is_dir)?;
         match grant.caller(by_root) {
             Some(User::Ordinary { .. }) if !self.has(Feature::Guards) => Ok(()),
@@ -61,6 +66,9 @@ impl State<'_> {
     }
 
     fn vet_user(&self, user: User, op: &Op) -> Outcome<()> {
+        if self.is_own_upload(user, op)? {
+            return Ok(());
+        }
         // The holder of an inode may have changed its mode without the masters.
         let attr = |id: u64| -> Outcome<Guarded> {
             let attr = self.inode(id)?.guarded();

@@ -151,6 +151,7 @@ fn advance_time(
         if skew_ns.abs_diff(counters.skew_ns) > mooseng_core::posix::SET_BACK_NS.unsigned_abs() {
             counters.jumped_ns = steady_ns.max(named);
         }
+        super::objects::note_skew(counters, steady_ns.max(named), skew_ns);
         counters.skew_ns = skew_ns;
     }
     Ok(())

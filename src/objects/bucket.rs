@@ -1,5 +1,6 @@
 //! Finds and lists the keys of a bucket, and describes the bucket itself.
 
+use super::rights::Scope;
 use super::{Error, Result, Store, as_gateway};
 use bytes::Bytes;
 use mooseng_client::connection::OwnedFile;
@@ -19,7 +20,7 @@ pub struct Bucket {
     top: InodeId,
     /// Empty, or names with a slash after each.
     path: String,
-    is_anonymous: bool,
+    pub(super) scope: Scope,
     /// What the directories for its keys are made for.
     pub(super) origin: pb::Origin,
 }
@@ -97,13 +98,14 @@ pub(super) fn about(stored: Bytes, etag: &str) -> About {
 }
 
 impl Bucket {
-    pub(super) fn new(store: &Store, (top, path): (InodeId, String), is_anonymous: bool) -> Bucket {
-        Bucket { store: store.clone(), top, path, is_anonymous, origin: pb::Origin::Prefix }
+    pub(super) fn new(store: &Store, (top, path): (InodeId, String), scope: Scope) -> Bucket {
+        Bucket { store: store.clone(), top, path, scope, origin: pb::Origin::Prefix }
     }
 
-    /// The directory with this key as a bucket of its own.
-    pub(super) fn within(&self, key: &str) -> Bucket {
-        Bucket { path: [&self.path, key].concat(), ..self.clone() }
+    /// The directory of an upload, which has this key, as a bucket of its own.
+    pub(super) fn of_parts(&self, key: &str) -> Bucket {
+        let path = [&self.path, key].concat();
+        Bucket { path, scope: self.scope.of_parts(), origin: pb::Origin::Upload, ..self.clone() }
     }
 
     /// Tells a key of this bucket from those of all buckets.
@@ -111,25 +113,36 @@ impl Bucket {
         (self.top, [&self.path, key].concat())
     }
 
-    /// Refuses all changes of a snapshot, and those of an anonymous caller.
-    pub(super) fn vet_change(&self) -> Result<()> {
-        refuse_if(self.is_anonymous, Errno::EACCES)?;
+    /// Refuses a change of this key that the caller may not make.
+    pub(super) fn vet_change(&self, key: &str) -> Result<()> {
+        self.scope.vet_write(key)?;
         Ok(refuse_if(self.top.is_past() || self.store.client().grant().read_only, Errno::EROFS)?)
+    }
+
+    /// The same for a change of the bucket itself, or of an ACL.
+    pub(super) fn vet_owner(&self) -> Result<()> {
+        self.scope.vet_owner()?;
+        self.vet_change("")
+    }
+
+    /// The plain query for a key.
+    pub(super) fn query(&self, key: &str) -> pb::ObjectQuery {
+        pb::ObjectQuery {
+            inode: self.top.get(),
+            path: [&self.path, key].concat(),
+            is_anonymous: self.scope.is_anonymous(),
+            ..Default::default()
+        }
     }
 
     /// Follows a key. In the result the directories begin with the bucket. With `opens` a readable
     /// file is opened.
     pub(super) async fn follow(
         &self,
-        key: &str,
+        query: pb::ObjectQuery,
         opens: bool,
     ) -> Result<(Box<ObjectResult>, Option<OwnedFile>)> {
-        let Bucket { store, top, path, is_anonymous, .. } = self;
-        let query = pb::ObjectQuery {
-            inode: top.get(),
-            path: [path, key].concat(),
-            is_anonymous: *is_anonymous,
-        };
+        let Bucket { store, path, .. } = self;
         let (mut found, handle) = match as_gateway(store.client().find_object(query, opens)).await {
             Err(Errno::ESTALE) => return Err(Error::NoSuchBucket),
             found => found?,
@@ -143,7 +156,7 @@ impl Bucket {
     }
 
     pub(super) async fn find(&self, key: &str) -> Result<Box<ObjectResult>> {
-        Ok(self.follow(key, false).await?.0)
+        Ok(self.follow(self.query(key), false).await?.0)
     }
 
     /// The attributes and the description of its directory.
@@ -152,20 +165,9 @@ impl Bucket {
         Ok((found.attr.ok_or(Error::NoSuchBucket)?, about(found.about, &found.etag)))
     }
 
-    /// Whether it needs no signature to be read.
-    pub async fn is_public(&self) -> Result<bool> {
-        self.head().await.map(|(attr, about)| about.public == attr.inode)
-    }
-
-    /// Lets anonymous callers read the bucket, or ends that.
-    pub async fn set_public(&self, is_public: bool) -> Result<()> {
-        let (attr, about) = self.head().await?;
-        self.describe(&attr, About { public: if is_public { attr.inode } else { 0 }, ..about })
-            .await
-    }
-
     /// Replaces the tags of an object, or with an empty key those of the bucket. No ETag changes.
     pub async fn set_tags(&self, key: &str, tags: Vec<pb::Pair>) -> Result<()> {
+        if key.is_empty() { self.vet_owner() } else { self.vet_change(key) }?;
         let (attr, about) = match key {
             "" => self.head().await?,
             key => self.get(key).await.map(|object| (object.attr, object.about))?,
@@ -174,7 +176,6 @@ impl Bucket {
     }
 
     pub(super) async fn describe(&self, attr: &Attr, about: About) -> Result<()> {
-        self.vet_change()?;
         let inode = InodeId(attr.inode);
         let value = about.encode_to_vec();
         Ok(as_gateway(self.store.client().setxattr(inode, ABOUT.as_bytes(), &value, 0)).await?)
@@ -182,7 +183,25 @@ impl Bucket {
 
     /// One page of keys. It shows every change whose call has returned, of gateways and of mounts.
     pub async fn list(&self, listing: Listing<'_>) -> Result<Page> {
+        match self.scope.own_dir(listing.prefix) {
+            None => self.list_with(listing, self.origin == pb::Origin::Upload).await,
+            Some(dir) if listing.delimiter == "/" => {
+                let inner =
+                    Listing { prefix: dir, limit: listing.limit.min(1), ..Listing::default() };
+                let is_shown =
+                    !self.list_with(inner, false).await?.entries.is_empty() && listing.after < dir;
+                let entry =
+                    is_shown.then(|| pb::KeyEntry { key: dir.to_owned(), ..Default::default() });
+                Ok(Page { entries: Vec::from_iter(entry), is_truncated: false })
+            }
+            Some(dir) => self.list_with(Listing { prefix: dir, ..listing }, false).await,
+        }
+    }
+
+    /// The same, and with `with_about` each entry has its description.
+    pub(super) async fn list_with(&self, listing: Listing<'_>, with_about: bool) -> Result<Page> {
         let Listing { prefix, delimiter, limit, .. } = listing;
+        self.scope.vet_list(prefix)?;
         if [prefix, delimiter, listing.after].iter().any(|text| text.len() > KEY_BYTES_MAX) {
             return Err(Error::KeyTooLong);
         }
@@ -192,8 +211,8 @@ impl Bucket {
             delimiter: delimiter.to_owned(),
             from: after(listing.after, prefix, delimiter).into(),
             limit: limit.min(PAGE_KEYS_MAX) as u32,
-            with_about: self.origin == pb::Origin::Upload,
-            is_anonymous: self.is_anonymous,
+            with_about,
+            is_anonymous: self.scope.is_anonymous(),
         };
         let mut page = Page::default();
         while query.limit > 0 && !query.from.is_empty() {

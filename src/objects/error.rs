@@ -27,6 +27,10 @@ pub enum Error {
         "objects are files, so `a` and `a/b` cannot both exist, and no key leads through a link: choose another key"
     )]
     Conflict,
+    #[error(
+        "the access key is limited to another bucket or prefix, or may not make this change: see `mooseng s3 key list`"
+    )]
+    Forbidden,
     #[error("the bytes do not have the checksum that the request names")]
     BadDigest,
     #[error("a part is missing, or has another ETag or checksum")]

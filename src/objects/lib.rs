@@ -1,4 +1,4 @@
-//! What the operations of S3 mean for files, without HTTP (invariants W1 to W5). A bucket is a
+//! What the operations of S3 mean for files, without HTTP (invariants W1 to W6). A bucket is a
 //! directory in the root of an export, and an object is a file below it.
 //!
 //! **Invariant:** a gateway keeps no state that matters. It takes no leases and no shares, so it
@@ -15,27 +15,34 @@ mooseng_core::assert_same_world!();
 mod bucket;
 pub mod checksums;
 mod error;
+mod expiry;
+pub mod policy;
 mod reading;
 mod removing;
+mod rights;
+mod settings;
 mod tidying;
 mod uploads;
 mod writing;
 
 pub use bucket::{Bucket, Listing, Page};
 pub use error::{Error, Result};
+pub use expiry::Sweeper;
 pub use reading::Object;
-pub use uploads::{Completion, PARTS_MAX, Part, Sweeper, Upload};
+pub use rights::Rights;
+pub use settings::{Acl, Setting};
+pub use uploads::{Completion, PARTS_MAX, Part, Upload};
 pub use writing::{Stored, Writer};
 
-use bytes::Bytes;
 use mooseng_client::connection::Connection;
 use mooseng_client::{Client, as_user};
-use mooseng_core::errno::Errno;
+use mooseng_core::errno::{Errno, refuse_if};
 use mooseng_core::ids::InodeId;
 use mooseng_core::limits::{Limits, SECRET_RELIED_ON};
 use mooseng_core::pb::{self, FileKind};
 use mooseng_core::posix::{HISTORY_DIR, trash};
 use mooseng_core::seam::{self, BoxFuture, Mono, Mutex};
+use rights::Scope;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -69,12 +76,21 @@ pub fn is_bucket_name(name: &str) -> bool {
         && name.parse::<std::net::Ipv4Addr>().is_err()
 }
 
+/// What an access key stands for.
+#[derive(Clone)]
+pub struct Signer {
+    /// The key's secret.
+    pub secret: String,
+    /// What its requests may do.
+    pub rights: Rights,
+}
+
 /// The buckets of one export.
 #[derive(Clone)]
 pub struct Store {
     connection: Connection,
-    /// By their ids, the secrets of keys and when the masters were asked for them.
-    secrets: Arc<Mutex<BTreeMap<String, (Bytes, Mono)>>>,
+    /// By their ids, access keys and when the masters were asked for them.
+    signers: Arc<Mutex<BTreeMap<String, (Signer, Mono)>>>,
     untidy: tidying::Queue,
     /// Least size of a part that is not the last, bytes.
     pub part_bytes_min: u64,
@@ -114,7 +130,7 @@ impl Store {
     pub fn over(client: Arc<Client>, url: &str) -> Option<Store> {
         let store = Store {
             connection: Connection::new(client),
-            secrets: Arc::default(),
+            signers: Arc::default(),
             untidy: tidying::start(),
             part_bytes_min: 5 << 20,
         };
@@ -126,25 +142,38 @@ impl Store {
         &self.connection.client
     }
 
-    /// The secret of a key, if the masters have just told it.
-    pub fn known_secret(&self, id: &str) -> Option<Bytes> {
-        let known = self.secrets.lock().get(id).cloned();
+    /// An access key, if the masters have just told it.
+    pub fn known_signer(&self, id: &str) -> Option<Signer> {
+        let known = self.signers.lock().get(id).cloned();
         known
             .filter(|(_, asked)| seam::now().since(*asked) < SECRET_RELIED_ON)
-            .map(|(secret, _)| secret)
+            .map(|(signer, _)| signer)
     }
 
-    /// Asks for the secret of a key; `None` if the export has no such key.
-    pub async fn secret(&self, id: &str) -> Result<Option<Bytes>> {
+    /// Asks for an access key; `None` if the export has no such key.
+    pub async fn signer(&self, id: &str) -> Result<Option<Signer>> {
         let asked = seam::now();
-        let secret = match as_gateway(self.client().secret(id)).await {
+        let key = match as_gateway(self.client().access_key(id)).await {
             Err(Errno::ENOENT | Errno::EACCES) => return Ok(None),
             found => found?,
         };
-        let mut known = self.secrets.lock();
+        let rights = key.limit.map_or(Rights::Export, Rights::Limited);
+        let signer = Signer { secret: key.secret, rights };
+        let mut known = self.signers.lock();
         known.retain(|_, (_, then)| asked.since(*then) < SECRET_RELIED_ON);
-        known.insert(id.to_owned(), (secret.clone(), asked));
-        Ok(Some(secret))
+        known.insert(id.to_owned(), (signer.clone(), asked));
+        Ok(Some(signer))
+    }
+
+    /// Fails unless the leader answers a query about the export.
+    pub async fn vet_served(&self) -> Result<()> {
+        let query = pb::ObjectQuery { inode: self.client().root().get(), ..Default::default() };
+        Ok(as_gateway(self.client().find_object(query, false)).await.map(drop)?)
+    }
+
+    /// The user whose permissions count for all requests.
+    pub fn uid(&self) -> u32 {
+        self.client().grant().owner(0, 0).uid
     }
 
     /// The directories in a directory, by their names.
@@ -174,61 +203,65 @@ impl Store {
         }
     }
 
-    /// All buckets in the order of their names, without those of snapshots.
-    pub async fn buckets(&self) -> Result<Vec<(String, pb::Attr)>> {
+    /// The buckets within the rights, in the order of their names and without those of snapshots.
+    pub async fn buckets(&self, rights: &Rights) -> Result<Vec<(String, pb::Attr)>> {
         let mut all = self.subdirs(self.client().root()).await?;
-        all.retain(|(name, _)| is_bucket_name(name));
+        all.retain(|(name, _)| is_bucket_name(name) && rights.scope_in(name).is_some());
         Ok(all)
     }
 
     /// Makes a bucket unless it exists.
-    pub async fn create_bucket(&self, name: &str) -> Result<Bucket> {
+    pub async fn create_bucket(&self, name: &str, rights: &Rights) -> Result<Bucket> {
         if !is_bucket_name(name) {
             return Err(Error::BadKey(
                 "a bucket has 3 to 63 small letters, digits, dots and dashes",
             ));
         }
         // Some clients make sure of a bucket before each upload, also where they may make none.
-        let bucket = self.bucket(name, false).await?;
+        let bucket = self.bucket(name, rights).await?;
         let client = self.client();
         match bucket.head().await {
             Err(Error::NoSuchBucket) => {
+                bucket.scope.vet_write("")?;
                 let mode = mooseng_client::with_umask(0o777, UMASK);
-                as_gateway(client.ensure_dir(client.root(), name, mode, pb::Origin::Unspecified))
-                    .await?;
+                let origin = pb::Origin::Unspecified;
+                as_gateway(client.ensure_dir(client.root(), name, mode, origin, None)).await?;
             }
             found => _ = found?,
         }
         Ok(bucket)
     }
 
-    /// The bucket of this name, which need not exist. `BUCKET--SNAPSHOT` is a snapshot unless a
-    /// directory has that name. An anonymous caller needs a public bucket, and reads only what all
-    /// users may read.
-    pub async fn bucket(&self, name: &str, is_anonymous: bool) -> Result<Bucket> {
+    /// The bucket of this name, whose methods obey the rights. `BUCKET--SNAPSHOT` is a snapshot
+    /// unless a directory has that name. The bucket need not exist, except for an anonymous caller.
+    pub async fn bucket(&self, name: &str, rights: &Rights) -> Result<Bucket> {
         let named =
-            |name| Bucket::new(self, (self.client().root(), format!("{name}/")), is_anonymous);
+            |name, scope| Bucket::new(self, (self.client().root(), format!("{name}/")), scope);
+        if matches!(rights, Rights::Anonymous) {
+            refuse_if(!is_bucket_name(name), Errno::EACCES)?;
+            return match named(name, Scope::Public(Arc::default())).openness().await {
+                Err(Error::NoSuchBucket) => Err(Errno::EACCES.into()),
+                found => Ok(named(name, Scope::Public(found?.public.into()))),
+            };
+        }
         if !is_bucket_name(name) {
             return Err(Error::NoSuchBucket);
         }
-        let bucket = named(name);
-        if is_anonymous {
-            return match bucket.is_public().await {
-                Ok(false) | Err(Error::NoSuchBucket) => Err(Errno::EACCES.into()),
-                public => public.map(|_| bucket),
-            };
-        }
         for (at, _) in name.match_indices(BEFORE_SNAPSHOT) {
-            if bucket.head().await.err() == Some(Error::NoSuchBucket) && is_bucket_name(&name[..at])
-            {
-                match self.snapshot(&named(&name[..at]), &name[at + BEFORE_SNAPSHOT.len()..]).await
+            let base = &name[..at];
+            let Some(scope) = rights.scope_in(base) else { continue };
+            let is_free = named(name, Scope::All).head().await.err() == Some(Error::NoSuchBucket);
+            if is_free && is_bucket_name(base) {
+                match self
+                    .snapshot(&named(base, Scope::All), &name[at + BEFORE_SNAPSHOT.len()..])
+                    .await
                 {
                     Err(Error::NoSuchBucket | Error::Failed(Errno::ENOENT | Errno::ESTALE)) => {}
-                    found => return Ok(Bucket::new(self, (found?, String::new()), false)),
+                    found => return Ok(Bucket::new(self, (found?, String::new()), scope)),
                 }
             }
         }
-        Ok(bucket)
+        Ok(named(name, rights.scope_in(name).ok_or(Error::Forbidden)?))
     }
 
     /// The bucket's directory in the snapshot that has this name, or else in the only one that has

@@ -25,7 +25,7 @@ pub(super) fn parts_xattr(nth: usize) -> Vec<u8> {
 
 /// An open object. It stays readable when its key is replaced or deleted.
 pub struct Object {
-    /// Those of its file, when it was last seen to have the ETag.
+    /// Those of its file when it was opened.
     pub attr: Attr,
     /// Without quotes.
     pub etag: String,
@@ -35,20 +35,48 @@ pub struct Object {
     pub(super) open: Option<OwnedFile>,
     /// See [`Bucket::place`].
     pub(super) place: (mooseng_core::ids::InodeId, String),
+    /// The latest change counter with which the file was seen to have the object's bytes.
+    change: u64,
+    /// How often the file had been overwritten; `None` if the masters do not count that.
+    overwritten: Option<u64>,
 }
 
 impl Bucket {
     /// Opens an object.
     pub async fn get(&self, key: &str) -> Result<Object> {
+        match self.scope.vet_read(key) {
+            Ok(()) => Ok(self.open(key).await?.0),
+            // The caller must not learn whether the key exists.
+            Err(refusal) if self.scope.is_anonymous() => match self.open(key).await {
+                Ok((object, bucket)) if object.about.public == bucket => Ok(object),
+                Ok(_) | Err(Error::NoSuchKey) => Err(refusal),
+                Err(other) => Err(other),
+            },
+            Err(_) if self.scope.own_dir(key).is_some() => Err(Error::NoSuchKey),
+            Err(refusal) => Err(refusal),
+        }
+    }
+
+    /// An object, and the inode of its bucket.
+    async fn open(&self, key: &str) -> Result<(Object, u64)> {
         // Clients ask whether such keys exist, and take a 400 for a failure.
         if vet_key(key).is_err() {
             return self.head().await.and(Err(Error::NoSuchKey));
         }
-        let (found, open) = self.follow(key, true).await?;
+        let is_counted = self.store.client().has_bucket_settings();
+        let (found, open) = self.follow(self.query(key), true).await?;
         let attr = found.attr.filter(|_| !found.etag.is_empty()).ok_or(Error::NoSuchKey)?;
         refuse_if(!found.is_readable, Errno::EACCES)?;
-        let about = about(found.about, &found.etag);
-        Ok(Object { attr, about, etag: found.etag, open, place: self.place(key) })
+        let object = Object {
+            attr,
+            about: about(found.about, &found.etag),
+            etag: found.etag,
+            open,
+            place: self.place(key),
+            change: attr.change,
+            overwritten: is_counted.then_some(found.overwritten),
+        };
+        Ok((object, found.dirs[0]))
     }
 }
 
@@ -62,7 +90,7 @@ impl Object {
             let pieces = open.client().read(open.handle, range.start, len as usize).await?;
             // The client reads by the extents of the attributes that it knows.
             let known = open.client().known_attr(open.inode).map(|attr| attr.change);
-            if guard!(READ_MIXES_CONTENTS, known != Some(self.attr.change)) {
+            if guard!(READ_MIXES_CONTENTS, known != Some(self.change)) {
                 self.vet().await?;
             }
             refuse_if(
@@ -74,14 +102,15 @@ impl Object {
         })
     }
 
-    /// Asks the leader whether the file still has its content. An ETag never returns, so it has had
-    /// it all the time.
+    /// Asks the leader whether the file still has the object's bytes, perhaps with further ones
+    /// after them. Neither an ETag nor a count returns, so it has had them all the time.
     pub(super) async fn vet(&mut self) -> Result<()> {
         let Some(open) = &self.open else { return Ok(()) };
         let query = pb::ObjectQuery { inode: open.inode.get(), ..Default::default() };
         let (found, handle) = as_gateway(open.client().find_object(query, true)).await?;
         drop(handle.map(|handle| open.connection.opened(open.inode.get(), handle)));
-        self.attr = found.attr.filter(|_| found.etag == self.etag).ok_or(Error::Changed)?;
+        let is_same = found.etag == self.etag || self.overwritten == Some(found.overwritten);
+        self.change = found.attr.filter(|_| is_same).ok_or(Error::Changed)?.change;
         Ok(())
     }
 

@@ -1,10 +1,10 @@
-//! Deletes objects and buckets. A directory that a gateway has made goes with its last key; one
-//! that a mount has made stays.
+//! Deletes objects and buckets. A directory that a gateway has made goes with its last key. One
+//! that a mount has made goes too if a client deletes that key, unless it has settings of its own.
 
 use super::bucket::vet_key;
 use super::tidying::Remains;
 use super::writing::operation;
-use super::{ATTEMPTS_MAX, Bucket, Error, Listing, Result, Store, as_gateway, in_time};
+use super::{ATTEMPTS_MAX, Bucket, Error, Listing, Result, Rights, Store, as_gateway, in_time};
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{self, Condition, ObjectAction};
@@ -16,24 +16,25 @@ type Dir = (u64, String, u64);
 impl Bucket {
     /// Deletes an object. A missing one is no error, unless the condition demands one.
     pub async fn delete(&self, key: &str, condition: Condition) -> Result<()> {
-        self.vet_change()?;
+        self.vet_change(key)?;
         match vet_key(key) {
             Ok(()) => {
                 let dirs = Remains::Dirs(key.to_owned());
-                in_time(self.tidily(dirs, self.delete_any(key, condition))).await
+                let is_part = self.origin == pb::Origin::Upload;
+                let prunes_plain = !is_part && self.store.client().has_bucket_settings();
+                in_time(self.tidily(dirs, self.delete_any(key, condition, prunes_plain))).await
             }
             Err(_) => self.head().await.and_then(|_| Ok(condition.vet("")?)),
         }
     }
 
     /// The same for reserved keys too.
-    pub(super) async fn delete_any(&self, key: &str, condition: Condition) -> Result<()> {
-        let (action, path) = match key.strip_suffix('/') {
-            Some(path) => (ObjectAction::DeleteFolder, path),
-            None => (ObjectAction::Delete, key),
-        };
-        let at = path.matches('/').count();
-        let name = path.rsplit('/').next().unwrap_or(path);
+    pub(super) async fn delete_any(
+        &self,
+        key: &str,
+        condition: Condition,
+        prunes_plain: bool,
+    ) -> Result<()> {
         for _ in 0..ATTEMPTS_MAX {
             let found = self.find(key).await?;
             if found.etag.is_empty() {
@@ -41,33 +42,54 @@ impl Bucket {
             }
             let op = pb::ObjectOp {
                 condition: Some(condition.clone()),
-                ..operation(action, found.dirs[at], name)
+                prunes_plain,
+                ..Default::default()
             };
-            match as_gateway(self.store.client().change_object(op)).await {
-                Err(
-                    Errno::ENOENT | Errno::ESTALE | Errno::ENODATA | Errno::EISDIR | Errno::ENOTDIR,
-                ) => {}
-                done => {
-                    if done?.is_hollow {
-                        self.prune(key, &found.dirs[..=at]).await;
-                    }
-                    return Ok(());
-                }
+            if self.remove(key, &found.dirs, op).await? {
+                return Ok(());
             }
         }
         Err(Error::Changed)
     }
 
-    /// Removes those of a key's directories that have become needless. One that stays after an
-    /// error shows in no listing.
-    pub(super) async fn prune(&self, key: &str, dirs: &[u64]) {
-        let mut levels = Vec::from_iter(dirs[..dirs.len() - 1].iter().zip(key.split('/')));
-        while let Some((parent, name)) = levels.pop() {
-            let pruned = as_gateway(self.store.client().change_object(operation(
-                ObjectAction::Prune,
-                *parent,
-                name,
-            )));
+    /// Removes an object that was found below `dirs`, with the conditions of `op`. Returns false if
+    /// the key has changed since.
+    pub(super) async fn remove(&self, key: &str, dirs: &[u64], op: pb::ObjectOp) -> Result<bool> {
+        let (action, path) = match key.strip_suffix('/') {
+            Some(path) => (ObjectAction::DeleteFolder, path),
+            None => (ObjectAction::Delete, key),
+        };
+        let at = path.matches('/').count();
+        let name = path.rsplit('/').next().unwrap_or(path);
+        let pb::ObjectOp { condition, unchanged, prunes_plain, .. } = op;
+        let op = pb::ObjectOp {
+            condition,
+            unchanged,
+            prunes_plain,
+            ..operation(action, dirs[at], name)
+        };
+        match as_gateway(self.store.client().change_object(op)).await {
+            Err(Errno::ENOENT | Errno::ESTALE | Errno::ENODATA) => Ok(false),
+            Err(Errno::EISDIR | Errno::ENOTDIR | Errno::ECANCELED) => Ok(false),
+            done => {
+                if done?.is_hollow {
+                    self.prune(key, &dirs[..=at], prunes_plain).await;
+                }
+                Ok(true)
+            }
+        }
+    }
+
+    /// Removes those of a key's directories that have become needless, with `prunes_plain` also
+    /// those of mounts. One of a gateway that stays after an error shows in no listing.
+    pub(super) async fn prune(&self, key: &str, dirs: &[u64], prunes_plain: bool) {
+        let ends = key.match_indices('/').map(|(at, _)| at + 1);
+        let mut levels =
+            Vec::from_iter(dirs[..dirs.len() - 1].iter().zip(key.split('/')).zip(ends));
+        while let Some(((parent, name), end)) = levels.pop() {
+            let prunes_plain = prunes_plain && self.scope.vet_write(&key[..end]).is_ok();
+            let op = pb::ObjectOp { prunes_plain, ..operation(ObjectAction::Prune, *parent, name) };
+            let pruned = as_gateway(self.store.client().change_object(op));
             if !pruned.await.is_ok_and(|result| result.is_hollow) {
                 break;
             }
@@ -146,10 +168,10 @@ impl Bucket {
 
 impl Store {
     /// Removes a bucket without objects, and its unfinished uploads. EBUSY if it is a volume.
-    pub async fn delete_bucket(&self, name: &str) -> Result<()> {
-        let bucket = self.bucket(name, false).await?;
+    pub async fn delete_bucket(&self, name: &str, rights: &Rights) -> Result<()> {
+        let bucket = self.bucket(name, rights).await?;
         let client = self.client();
-        bucket.vet_change()?;
+        bucket.vet_owner()?;
         if bucket.has_objects().await? {
             return Err(Error::BucketNotEmpty);
         }

@@ -59,7 +59,7 @@ impl Bucket {
 
     async fn remove_remains(&self, remains: Remains) -> Result<()> {
         match remains {
-            Remains::Dirs(key) => self.prune(&key, &self.find(&key).await?.dirs).await,
+            Remains::Dirs(key) => self.prune(&key, &self.find(&key).await?.dirs, false).await,
             Remains::Parts(id) if self.find_upload(&id).await?.is_none() => {
                 self.remove_upload(&id).await?
             }

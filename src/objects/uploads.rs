@@ -8,8 +8,7 @@ use super::reading::{PARTS_PER_XATTR, parts_xattr};
 use super::tidying::Remains;
 use super::writing::operation;
 use super::{
-    ATTEMPTS_MAX, Bucket, Error, Listing, Object, Result, Store, Stored, Writer, as_gateway,
-    in_time,
+    ATTEMPTS_MAX, Bucket, Error, Listing, Object, Result, Stored, Writer, as_gateway, in_time,
 };
 use futures_util::future::{join_all, try_join_all};
 use mooseng_core::errno::Errno;
@@ -21,12 +20,11 @@ use mooseng_core::shrunk;
 use mooseng_core::trust::hex;
 use prost::Message;
 use std::ops::Range;
-use std::time::Duration;
 
 /// Highest number of a part.
 pub const PARTS_MAX: u32 = 10_000;
 /// So many parts are joined or removed at once, so that they share entries of the log.
-const AT_ONCE: usize = 32;
+pub(super) const AT_ONCE: usize = 32;
 
 /// An unfinished upload.
 pub struct Upload {
@@ -63,7 +61,7 @@ pub struct Completion {
     pub size: Option<u64>,
 }
 
-fn key_of(id: &str) -> String {
+pub(super) fn key_of(id: &str) -> String {
     format!("{UPLOADS}/{id}/")
 }
 
@@ -79,21 +77,27 @@ fn of_upload(error: Error) -> Error {
 impl Bucket {
     /// Begins an upload of an object with this description, and returns its id.
     pub async fn create_upload(&self, key: &str, about: About) -> Result<String> {
+        self.vet_change(key)?;
         vet_new_key(key)?;
-        self.vet_change()?;
         let client = self.store.client();
-        let class = self.place_of(key).await?.dir.unwrap_or_default().class;
         let id = format!("{:016x}{}", client.time_ns(), hex(&seam::rng::random_bytes(12)));
         let about =
             About { key: key.to_owned(), etag: EMPTY_ETAG.to_owned(), ..about }.encode_to_vec();
         for _ in 0..ATTEMPTS_MAX {
+            let pb::Attr { inode, class, .. } = self.place_of(key).await?.dir.unwrap_or_default();
             let (top, _) = self.head().await?;
             let made = as_gateway(async {
-                let all = client
-                    .ensure_dir(InodeId(top.inode), UPLOADS, top.mode & 0o1777, Origin::Upload)
-                    .await?
-                    .inode;
-                let own = client.ensure_dir(InodeId(all), &id, 0o700, Origin::Upload).await?;
+                let make = |parent, name, mode| {
+                    client.ensure_dir(
+                        InodeId(parent),
+                        name,
+                        mode,
+                        Origin::Upload,
+                        Some(InodeId(inode)),
+                    )
+                };
+                let all = make(top.inode, UPLOADS, top.mode & 0o1777 | 0o555).await?.inode;
+                let own = make(all, &id, 0o700).await?;
                 // The object can share only bytes of its own class.
                 if own.class != class {
                     client.choose_class(InodeId(own.inode), class).await?;
@@ -112,12 +116,6 @@ impl Bucket {
         Err(Error::Changed)
     }
 
-    fn parts_of(&self, id: &str) -> Bucket {
-        let mut parts = self.within(&key_of(id));
-        parts.origin = Origin::Upload;
-        parts
-    }
-
     pub(super) async fn find_upload(&self, id: &str) -> Result<Option<Upload>> {
         if !(1..=64).contains(&id.len()) || !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Ok(None);
@@ -125,11 +123,17 @@ impl Bucket {
         let found = self.find(&key_of(id)).await?;
         let about = about(found.about, &found.etag);
         let attr = found.attr.filter(|_| !found.etag.is_empty() && !about.key.is_empty());
-        Ok(attr.map(|attr| Upload { id: id.to_owned(), attr, about, parts: self.parts_of(id) }))
+        Ok(attr.map(|attr| Upload {
+            id: id.to_owned(),
+            attr,
+            about,
+            parts: self.of_parts(&key_of(id)),
+        }))
     }
 
     /// An upload of this key.
     pub async fn upload(&self, key: &str, id: &str) -> Result<Upload> {
+        self.scope.vet_signed(key)?;
         self.find_upload(id)
             .await?
             .filter(|upload| upload.about.key == key)
@@ -151,6 +155,7 @@ impl Bucket {
     /// The uploads of keys with this prefix, by their keys and ids, and without their headers and
     /// tags.
     pub async fn uploads(&self, prefix: &str) -> Result<Vec<Upload>> {
+        self.scope.vet_signed(prefix)?;
         let mut all = Vec::new();
         for some in self.upload_dirs().await?.chunks(shrunk!(AT_ONCE, 1)) {
             for mut upload in try_join_all(some.iter().map(|(id, _)| self.find_upload(id)))
@@ -168,16 +173,16 @@ impl Bucket {
 
     /// Ends an upload, and frees its parts.
     pub async fn abort(&self, key: &str, id: &str) -> Result<()> {
-        self.vet_change()?;
+        self.vet_change(key)?;
         let parts = Remains::Parts(self.upload(key, id).await?.id);
         self.tidily(parts, self.remove_upload(id)).await
     }
 
     pub(super) async fn remove_upload(&self, id: &str) -> Result<()> {
         let key = key_of(id);
-        let parts = self.parts_of(id);
+        let parts = self.of_parts(&key);
         // No part begins after this, so the loop ends.
-        self.delete_any(&key, Condition::default()).await?;
+        self.delete_any(&key, Condition::default(), false).await?;
         let emptied = async {
             loop {
                 let page = parts
@@ -187,14 +192,16 @@ impl Bucket {
                     return Ok(());
                 }
                 try_join_all(
-                    page.entries.iter().map(|it| parts.delete_any(&it.key, Condition::default())),
+                    page.entries
+                        .iter()
+                        .map(|it| parts.delete_any(&it.key, Condition::default(), false)),
                 )
                 .await?;
             }
         };
         match emptied.await {
             Ok(()) | Err(Error::NoSuchBucket) => {
-                self.prune(&key, &self.find(&key).await?.dirs).await
+                self.prune(&key, &self.find(&key).await?.dirs, false).await
             }
             failed => return failed,
         }
@@ -210,6 +217,7 @@ impl Bucket {
         completion: Completion,
     ) -> BoxFuture<'a, Result<Stored>> {
         Box::pin(async move {
+            self.vet_change(key)?;
             let joined = match self.completed(key, id).await? {
                 Some(stored) => Ok(stored),
                 None => self.join(key, id, completion).await,
@@ -265,9 +273,16 @@ impl Bucket {
             found => Some(found?),
         };
         if let Some(old) = old.filter(|old| old.open.is_some() && are_copy_of(&parts, old)) {
-            let About { headers, tags, .. } = upload.about;
+            let About { checksum, parts, .. } = old.about.clone();
             let etag = old.etag.clone();
-            let about = About { headers, tags, etag, upload: upload.id, ..old.about.clone() };
+            let about = About {
+                etag,
+                checksum,
+                parts,
+                upload: upload.id,
+                key: String::new(),
+                ..upload.about
+            };
             return in_time(self.redescribe(&old, key, about, completion.condition)).await;
         }
         let writer = self.begin(key, completion.condition).await?;
@@ -443,38 +458,5 @@ impl Upload {
             Ok(_) | Err(Error::NoSuchKey) => Err(Error::InvalidPart),
             Err(error) => Err(of_upload(error)),
         }
-    }
-}
-
-/// Removes abandoned uploads.
-#[derive(Default)]
-pub struct Sweeper {
-    /// The inodes and versions of those that were too old at the last round, sorted.
-    suspects: Vec<(u64, u64)>,
-}
-
-impl Sweeper {
-    /// Removes the uploads that have got no part for `age`, and returns their number. An upload
-    /// must seem so old in two rounds, so that a clock which is wrong for a while removes none.
-    pub async fn sweep(&mut self, store: &Store, age: Duration) -> Result<usize> {
-        let before = std::mem::take(&mut self.suspects);
-        let mut removed = 0;
-        for (name, _) in store.buckets().await? {
-            let bucket = store.bucket(&name, false).await?;
-            // The gateways of other exports clean up where this one may not.
-            for (id, attr) in bucket.upload_dirs().await.unwrap_or_default() {
-                if i128::from(store.client().time_ns()) - i128::from(attr.ctime_ns)
-                    < age.as_nanos().cast_signed()
-                {
-                    continue;
-                }
-                self.suspects.push((attr.inode, attr.change));
-                if before.binary_search(&(attr.inode, attr.change)).is_ok() {
-                    removed += usize::from(bucket.remove_upload(&id).await.is_ok());
-                }
-            }
-        }
-        self.suspects.sort_unstable();
-        Ok(removed)
     }
 }

@@ -54,8 +54,8 @@ pub struct Writer {
 impl Bucket {
     /// Begins an object. Fails already if it could not be stored now.
     pub async fn begin(&self, key: &str, condition: Condition) -> Result<Writer> {
+        self.vet_change(key)?;
         vet_new_key(key)?;
-        self.vet_change()?;
         for _ in 0..ATTEMPTS_MAX {
             let ObjectResult { dirs, etag, .. } = *self.place_of(key).await?;
             condition.vet(&etag)?;
@@ -108,8 +108,8 @@ impl Bucket {
         about: About,
         condition: Condition,
     ) -> Result<Stored> {
+        self.vet_change(key)?;
         vet_new_key(key)?;
-        self.vet_change()?;
         let found = self.place_of(key).await?;
         let name = key.rsplit('/').next().unwrap_or(key);
         condition.vet(&found.etag)?;
@@ -117,7 +117,7 @@ impl Bucket {
             let op = self.described(operation(ObjectAction::Put, *dir, name), &about, &condition);
             match as_gateway(self.store.client().put_object(
                 op,
-                with_umask(0o666, UMASK),
+                with_umask(if about.is_private { 0o660 } else { 0o666 }, UMASK),
                 bytes.clone(),
             ))
             .await
@@ -185,10 +185,11 @@ impl Bucket {
         about: About,
         condition: Condition,
     ) -> Result<Stored> {
-        self.vet_change()?;
+        self.vet_change(key)?;
         let client = self.store.client();
+        condition.vet(&object.etag)?;
+        self.keep_private(&object.attr, &about).await?;
         if !client.describes_objects() {
-            condition.vet(&object.etag)?;
             self.describe(&object.attr, about.clone()).await?;
             return Ok(Stored::new(object.attr, about));
         }
@@ -261,11 +262,14 @@ impl Writer {
                 Some(_) => {}
                 None => EMPTY_ETAG.clone_into(&mut about.etag),
             }
+            if let Some(file) = self.file.as_ref().filter(|_| about.is_private) {
+                self.bucket.keep_private(&file.client().getattr(file.inode).await?, &about).await?;
+            }
             let bucket = self.bucket.clone();
             let dirs = Remains::Dirs(self.key.clone());
             let named = bucket.tidily(dirs, self.name_patiently(&about)).await;
             if named.is_err_and(|error| error != Error::Failed(Errno::EIO)) {
-                self.bucket.prune(&self.key, &self.dirs).await;
+                self.bucket.prune(&self.key, &self.dirs, false).await;
             }
             Ok(Stored::new(named?, about))
         }))
@@ -294,7 +298,7 @@ impl Writer {
             let at = self.dirs.len() - 1;
             let mode = with_umask(0o777, UMASK);
             let dir = client
-                .ensure_dir(InodeId(self.dirs[at]), names[at], mode, self.bucket.origin)
+                .ensure_dir(InodeId(self.dirs[at]), names[at], mode, self.bucket.origin, None)
                 .await?;
             self.dirs.push(dir.inode);
         }

@@ -15,6 +15,40 @@ pub(crate) struct NewAccessKey {
     pub export: String,
     /// The `uid:gid` that its requests count as.
     pub user: String,
+    #[serde(default, flatten)]
+    pub limit: Limit,
+}
+
+/// The part of its export that a key may use.
+#[derive(Clone, Default, Deserialize, PartialEq, Serialize)]
+#[serde(default)]
+pub(crate) struct Limit {
+    /// `None` stands for all.
+    pub bucket: Option<String>,
+    pub prefix: String,
+    pub read_only: bool,
+}
+
+impl From<pb::KeyLimit> for Limit {
+    fn from(pb::KeyLimit { bucket, prefix, read_only }: pb::KeyLimit) -> Limit {
+        Limit { bucket: Some(bucket).filter(|it| !it.is_empty()), prefix, read_only }
+    }
+}
+
+impl Limit {
+    fn row(self) -> Option<pb::KeyLimit> {
+        let is_limited = self != Limit::default();
+        let Limit { bucket, prefix, read_only } = self;
+        is_limited.then(|| pb::KeyLimit { bucket: bucket.unwrap_or_default(), prefix, read_only })
+    }
+}
+
+/// What an administrator chooses for a new key. The id and the secret are drawn by default.
+#[derive(Default)]
+pub(crate) struct KeyWish {
+    pub id: Option<String>,
+    pub secret: Option<String>,
+    pub limit: Limit,
 }
 
 impl NewAccessKey {
@@ -34,22 +68,34 @@ pub(crate) struct AccessKey {
     pub export: String,
     /// The day, in UTC.
     pub created: String,
+    #[serde(flatten)]
+    pub limit: Limit,
 }
 
 impl Masters {
-    /// Makes a key with the rights of an export.
-    pub(crate) async fn create_access_key(&self, export: &str) -> Result<NewAccessKey, Fail> {
+    /// Makes a key with the rights of an export, or a part of them.
+    pub(crate) async fn create_access_key(
+        &self,
+        export: &str,
+        wish: KeyWish,
+    ) -> Result<NewAccessKey, Fail> {
         let pb::Owner { uid, gid } =
             self.find_export(export).await?.row.grant.unwrap_or_default().owner(0, 0);
-        let id = format!("MK{}", hex(&random_bytes(9)).to_uppercase());
-        let secret = hex(&random_bytes(20));
-        let key = pb::AccessKeyRow { id, secret, export: export.to_owned(), created_ns: 0 };
-        self.access(Kind::AddAccessKey(key.clone())).await?;
+        let key = pb::AccessKeyRow {
+            id: wish.id.unwrap_or_else(|| format!("MK{}", hex(&random_bytes(9)).to_uppercase())),
+            secret: wish.secret.unwrap_or_else(|| hex(&random_bytes(20))),
+            export: export.to_owned(),
+            created_ns: 0,
+            limit: wish.limit.clone().row(),
+        };
+        let add = if key.limit.is_some() { Kind::AddLimitedKey } else { Kind::AddAccessKey };
+        self.access(add(key.clone())).await?;
         Ok(NewAccessKey {
             access_key_id: key.id,
             secret_access_key: key.secret,
             export: key.export,
             user: format!("{uid}:{gid}"),
+            limit: wish.limit,
         })
     }
 
@@ -62,6 +108,7 @@ impl Masters {
                 access_key_id: row.id,
                 export: row.export,
                 created: created.date().to_string(),
+                limit: row.limit.unwrap_or_default().into(),
             }
         };
         Ok(self

@@ -54,7 +54,7 @@ pub async fn start(plan: &Plan, data: &Path, locator: &Locator) -> Result<Runnin
     let key = match kept.filter(|key| known.iter().any(|it| it.access_key_id == key.access_key_id))
     {
         Some(key) => key,
-        None => masters.create_access_key(EXPORT).await?,
+        None => masters.create_access_key(EXPORT, Default::default()).await?,
     };
     let opened =
         std::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&file);

@@ -1,18 +1,28 @@
 //! The errors of S3, and the last touches to each response.
 
+use super::headers::{set, text};
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt, stream};
 use hyper::StatusCode;
 use hyper::header::{CONTENT_RANGE, HeaderName, HeaderValue};
 use mooseng_core::errno::Errno;
+use mooseng_core::seam::Mutex;
 use mooseng_objects::Error;
-use s3s::dto::{ETag, Owner, Timestamp};
-use s3s::{HttpResponse, S3Error, S3ErrorCode, S3Result};
+use s3s::dto::{ETag, Owner, StreamingBlob, Timestamp};
+use s3s::xml;
+use s3s::{HttpResponse, S3Error, S3ErrorCode, S3Result, s3_error};
 use std::fmt::Write;
 
+/// The region that the gateway names. It accepts signatures for others too.
+pub const REGION: &str = "us-east-1";
 /// For the errors to which s3s gives only a code.
 const MESSAGES: [(&str, &str); 3] = [
     ("InvalidBucketName", "a bucket has 3 to 63 small letters, digits, dots and dashes"),
     ("KeyTooLongError", "a key has at most 1024 bytes"),
-    ("SignatureDoesNotMatch", "the secret is wrong, or a proxy has changed the host or the path"),
+    (
+        "SignatureDoesNotMatch",
+        "the secret is wrong, the request has another Content-Type than was signed, or a proxy has changed the host or the path",
+    ),
 ];
 
 /// An error with any code.
@@ -33,6 +43,7 @@ pub fn refusal(error: Error) -> S3Error {
         Error::KeyTooLong => (400, "KeyTooLongError"),
         Error::BadKey(_) => (400, "InvalidArgument"),
         Error::Conflict => (409, "KeyConflict"),
+        Error::Forbidden => (403, "AccessDenied"),
         Error::BadDigest => (400, "BadDigest"),
         Error::InvalidPart => (400, "InvalidPart"),
         Error::InvalidPartOrder => (400, "InvalidPartOrder"),
@@ -49,7 +60,7 @@ fn failure(errno: Errno) -> S3Error {
         Errno::EACCES | Errno::EPERM => custom(
             403,
             "AccessDenied",
-            "the mode of a file or directory denies this to the user of the key's export, or the export was changed or removed",
+            "the owner or mode of a file or directory denies this to the user of the key's export, or the export was changed or removed",
         ),
         Errno::EROFS => {
             custom(403, "AccessDenied", "snapshots and read-only exports cannot be changed")
@@ -60,13 +71,16 @@ fn failure(errno: Errno) -> S3Error {
             "the quota of the volume, or of the key's user or group, is used up",
         ),
         Errno::ENOSPC => {
-            custom(507, "InsufficientStorage", "the cluster is full, or has too few chunkservers")
+            custom(507, "InsufficientStorage", "the cluster is full: see `mooseng status`")
         }
         Errno::EMLINK => custom(
             400,
             "InvalidArgument",
-            "a directory has at most 64,998 directories: use one more level of prefixes",
+            "a directory has at most 64,998 directories until all masters run version 0.5.0",
         ),
+        Errno::EOPNOTSUPP => {
+            custom(501, "NotImplemented", "some masters are too old for this: upgrade all of them")
+        }
         Errno::EBUSY => custom(
             409,
             "OperationAborted",
@@ -86,6 +100,34 @@ impl<T> Answer<T> for Result<T, Error> {
     fn answer(self) -> S3Result<T> {
         self.map_err(refusal)
     }
+}
+
+/// The response with an error.
+pub fn response_of(error: S3Error) -> HttpResponse {
+    error.to_http_response().unwrap_or_else(|_| {
+        let mut response = HttpResponse::default();
+        *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
+        response
+    })
+}
+
+/// A body with these pieces. s3s wants a stream that is Sync.
+pub fn blob<E: std::error::Error + Send + Sync + 'static>(
+    pieces: impl Stream<Item = Result<Bytes, E>> + Send + 'static,
+) -> StreamingBlob {
+    let mut pieces = Mutex::new(pieces.boxed());
+    StreamingBlob::wrap(stream::poll_fn(move |context| pieces.get_mut().poll_next_unpin(context)))
+}
+
+pub fn to_xml(value: &impl xml::Serialize) -> S3Result<String> {
+    let mut bytes = Vec::new();
+    value.serialize(&mut xml::Serializer::new(&mut bytes)).map_err(S3Error::internal_error)?;
+    String::from_utf8(bytes).map_err(S3Error::internal_error)
+}
+
+pub fn from_xml<T: for<'a> xml::Deserialize<'a>>(bytes: &[u8]) -> S3Result<T> {
+    T::deserialize(&mut xml::Deserializer::new(bytes))
+        .map_err(|why| s3_error!(MalformedXML, "{why}"))
 }
 
 /// Headers have whole seconds, and programs compare their times with those of listings.
@@ -127,7 +169,12 @@ pub fn polish(response: &mut HttpResponse, operation: &str, path: &str) {
             let message = MESSAGES.iter().find(|(code, _)| is_mute(code));
             let message =
                 message.map(|(_, text)| format!("<Message>{text}</Message>")).unwrap_or_default();
-            xml = xml.replace("</Error>", &format!("{message}<RequestId>{id}</RequestId></Error>"));
+            let details = details(response.headers());
+            xml = xml.replace(
+                "</Error>",
+                &format!("{message}{details}<RequestId>{id}</RequestId></Error>"),
+            );
+            set(response.headers_mut(), "content-type", "application/xml");
         } else if operation == "GetObjectAttributes" {
             xml = xml.replace("<ETag>\"", "<ETag>").replace("\"</ETag>", "</ETag>");
         }
@@ -137,6 +184,15 @@ pub fn polish(response: &mut HttpResponse, operation: &str, path: &str) {
     response.headers_mut().extend(
         HeaderValue::try_from(id).map(|id| (HeaderName::from_static("x-amz-request-id"), id)),
     );
+}
+
+/// The further fields of an error that clients need. An error of s3s can carry them only as headers.
+fn details(headers: &hyper::HeaderMap) -> String {
+    let size = text(headers, "content-range").and_then(|it| it.strip_prefix("bytes */"));
+    let fields = [("ActualObjectSize", size), ("Region", text(headers, "x-amz-bucket-region"))];
+    String::from_iter(
+        fields.iter().filter_map(|(name, value)| Some(format!("<{name}>{}</{name}>", (*value)?))),
+    )
 }
 
 /// s3s leaves control characters in keys as they are, and a parser would turn a carriage return

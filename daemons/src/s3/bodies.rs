@@ -9,13 +9,15 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use hyper::HeaderMap;
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
+use hyper::http::Extensions;
 use mooseng_core::pb::Checksum;
 use mooseng_core::seam::Mutex;
 use mooseng_core::trust::hex;
 use mooseng_objects::checksums::Hasher;
-use mooseng_objects::{Error, Writer};
+use mooseng_objects::{Error, Store, Writer};
 use s3s::dto::StreamingBlob;
 use s3s::{Body, S3Request, S3Result, StdError, TrailingHeaders, s3_error};
+use std::ops::RangeInclusive;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -33,7 +35,7 @@ pub const XML_BYTES_MAX: u64 = 4 << 20;
 static XML_ROOM: Semaphore = Semaphore::const_new(32 << 20);
 /// For so long the rest of a refused request is read, because a client that cannot send it does not
 /// read the refusal.
-const DRAINED_FOR: Duration = Duration::from_secs(5);
+pub const DRAINED_FOR: Duration = Duration::from_secs(5);
 const SHA256: &str = "x-amz-content-sha256";
 
 /// One request. s3s and the gateway share its body.
@@ -45,15 +47,19 @@ struct State {
     splitter: Option<Splitter>,
     has_begun: bool,
     operation: String,
+    /// The export, once the gate has admitted the request.
+    store: Option<Store>,
+    is_secure: bool,
     _room: Option<SemaphorePermit<'static>>,
 }
 
-fn is_chunked(headers: &HeaderMap) -> bool {
+/// Whether the body has the encoding `aws-chunked`.
+pub fn is_chunked(headers: &HeaderMap) -> bool {
     text(headers, SHA256).is_some_and(|kind| kind.starts_with("STREAMING-"))
 }
 
 impl Exchange {
-    pub fn new(headers: &HeaderMap, body: Incoming) -> Exchange {
+    pub fn new(headers: &HeaderMap, body: Incoming, is_secure: bool) -> Exchange {
         let splitter = is_chunked(headers).then(Splitter::default);
         let operation = "Unknown".to_owned();
         Exchange(Arc::new(Mutex::new(State {
@@ -61,8 +67,37 @@ impl Exchange {
             splitter,
             has_begun: false,
             operation,
+            store: None,
+            is_secure,
             _room: None,
         })))
+    }
+
+    /// That of a request with these extensions.
+    pub fn of(extensions: &Extensions) -> S3Result<Exchange> {
+        extensions.get().cloned().ok_or_else(|| s3_error!(InternalError))
+    }
+
+    /// The URL of a path at the host by which the client has reached the gateway.
+    pub fn url(&self, headers: &HeaderMap, path: &str) -> String {
+        let is_secure =
+            self.0.lock().is_secure || text(headers, "x-forwarded-proto") == Some("https");
+        let scheme = if is_secure { "https" } else { "http" };
+        format!("{scheme}://{}{path}", text(headers, "host").unwrap_or_default())
+    }
+
+    pub fn admit(&self, store: &Store) {
+        self.0.lock().store = Some(store.clone());
+    }
+
+    /// The export that serves the request, if the gate has admitted it.
+    pub fn store(&self) -> Option<Store> {
+        self.0.lock().store.clone()
+    }
+
+    /// Takes what [`Exchange::buffer`] has received.
+    pub fn take_buffered(&self) -> Bytes {
+        std::mem::take(&mut self.0.lock().body).bytes().unwrap_or_default()
     }
 
     /// The rest of the body.
@@ -154,6 +189,8 @@ impl hyper::body::Body for Exchange {
 pub struct Receiver {
     body: Body,
     len: (u64, Option<u64>),
+    /// The lengths that the policy of a form allows.
+    allowed: RangeInclusive<u64>,
     md5: (Hasher, Option<Vec<u8>>),
     /// s3s would compute this one too, but at half the speed.
     sha256: Option<(Hasher, String)>,
@@ -191,7 +228,24 @@ impl Receiver {
         let sha256 = sha256.and_then(|named| Hasher::new("sha256").zip(Some(named)));
         let checksum =
             named.map(|named| hasher(&named.algorithm).map(|it| (it, Some(named)))).transpose()?;
-        Ok(Receiver { body, len: (0, len), md5, sha256, checksum, trailers: None })
+        Ok(Receiver {
+            body,
+            len: (0, len),
+            allowed: 0..=u64::MAX,
+            md5,
+            sha256,
+            checksum,
+            trailers: None,
+        })
+    }
+
+    /// For the file of a form whose fields are these headers.
+    pub fn of_form(
+        file: Body,
+        fields: &HeaderMap,
+        allowed: RangeInclusive<u64>,
+    ) -> S3Result<Receiver> {
+        Ok(Receiver { allowed, ..Receiver::new(file, fields, None, headers::checksum(fields)?)? })
     }
 
     /// For the bytes of an object or a part. `decoded` is the body as s3s gives it. A part needs
@@ -250,6 +304,11 @@ impl Receiver {
         self.len.0 += bytes.len() as u64;
         if self.len.0 > PUT_BYTES_MAX {
             return Err(too_large());
+        } else if self.len.0 > *self.allowed.end() {
+            return Err(s3_error!(
+                EntityTooLarge,
+                "the file is longer than the form's policy allows"
+            ));
         }
         self.md5.0.update(&bytes);
         self.sha256.iter_mut().for_each(|(hasher, _)| hasher.update(&bytes));
@@ -262,6 +321,12 @@ impl Receiver {
             return Err(s3_error!(
                 IncompleteBody,
                 "the body does not have the length that the request names"
+            ));
+        }
+        if self.len.0 < *self.allowed.start() {
+            return Err(s3_error!(
+                EntityTooSmall,
+                "the file is shorter than the form's policy allows"
             ));
         }
         if self.sha256.is_some_and(|(hasher, named)| hex(&hasher.finish().value) != named) {

@@ -8,7 +8,7 @@ use hyper::{HeaderMap, Uri};
 use mooseng_core::pb::{About, Checksum, Condition, Pair};
 use mooseng_core::posix::objects::lists;
 use mooseng_objects::{Error, Object};
-use s3s::dto::{ChecksumType, Tag, Timestamp, TimestampFormat};
+use s3s::dto::{ChecksumType, Tag, Timestamp};
 use s3s::{S3Result, s3_error};
 
 /// With an algorithm: the header of a checksum.
@@ -68,6 +68,30 @@ fn pairs(query: &str) -> impl Iterator<Item = (String, String)> {
 /// The names and values in the query of a URL.
 pub fn query(uri: &Uri) -> impl Iterator<Item = (String, String)> {
     pairs(uri.query().unwrap_or_default())
+}
+
+/// The value of a name in the query of a URL.
+pub fn in_query(uri: &Uri, name: &str) -> Option<String> {
+    query(uri).find(|(it, _)| it == name).map(|(_, value)| value)
+}
+
+/// Whether the word is one of these, which blanks separate.
+pub fn is_in(words: &str, word: &str) -> bool {
+    words.split(' ').any(|it| it == word)
+}
+
+/// The headers of an object with this key. A file that no gateway has stored gets its type by its
+/// name. Other objects do not, or a client could store a web page that its signer has not allowed.
+pub fn of_object(object: &Object, key: &str) -> Vec<Pair> {
+    // A mount can store any description.
+    let mut all =
+        Vec::from_iter(object.about.headers.iter().filter(|it| is_kept(&it.name)).cloned());
+    let is_untyped =
+        object.about.etag.is_empty() && !all.iter().any(|it| it.name == "content-type");
+    if let Some(kind) = mime_guess::from_path(key).first_raw().filter(|_| is_untyped) {
+        all.push(Pair { name: "content-type".to_owned(), value: kind.into() });
+    }
+    all
 }
 
 pub fn is_kept(name: &str) -> bool {
@@ -148,7 +172,7 @@ pub fn condition(headers: &HeaderMap, prefix: &str) -> Condition {
 
 /// The time in a header.
 pub fn date(headers: &HeaderMap, name: &str) -> Option<Timestamp> {
-    Timestamp::parse(TimestampFormat::HttpDate, text(headers, name)?).ok()
+    httpdate::parse_http_date(text(headers, name)?).ok().map(Timestamp::from)
 }
 
 /// Applies the conditions of a read in the order of RFC 9110. Returns whether the client has the

@@ -2,35 +2,40 @@
 //! signatures, and [`mooseng_objects`] gives them their meaning. The files here translate between
 //! the two.
 
+mod acls;
 mod answers;
 mod bodies;
 mod buckets;
 mod chunked;
+mod cors;
+mod forms;
+mod front;
 mod gate;
 mod headers;
+mod lifecycle;
 mod listings;
+mod mending;
 mod reads;
+mod regions;
 mod server;
 mod service;
+mod settings;
 mod uploads;
+mod vetting;
 mod writes;
 
 use crate::config::{Config, address};
 use crate::fail::Fail;
-use crate::metrics::s3::{Counts, METRICS};
+use crate::metrics::s3::METRICS;
 use crate::signals::{self, Stop};
 use crate::{files, logging, metrics, nodes, units};
 use clap::Args;
 use mooseng_core::limits::Limits;
-use mooseng_objects::{Store, Sweeper};
-use std::convert::Infallible;
+use mooseng_objects::Store;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
-
-/// Time between two searches for abandoned uploads, unless these expire sooner.
-const SWEPT_EVERY: Duration = Duration::from_secs(3600);
 
 #[derive(Args, Default)]
 pub(crate) struct ServeArgs {
@@ -53,6 +58,9 @@ pub(crate) struct ServeArgs {
     /// Remove an unfinished upload that has got no part for this time [default: 7d]
     #[arg(long, value_name = "TIME")]
     pub upload_expiry: Option<String>,
+    /// The length of a day in the lifecycle rules that this gateway stores, to try rules out [default: 1d]
+    #[arg(long, value_name = "TIME")]
+    pub lifecycle_day: Option<String>,
     /// Address for metrics in Prometheus' format; the default port is 9427
     #[arg(long, value_name = "ADDR")]
     pub metrics: Option<String>,
@@ -64,6 +72,7 @@ pub(crate) struct Gateway {
     server: server::Server,
     stores: Vec<Store>,
     upload_expiry: Duration,
+    day: Duration,
     metrics: Option<TcpListener>,
 }
 
@@ -89,6 +98,14 @@ pub(crate) fn run(config_file: Option<&Path>, args: &ServeArgs) -> Result<(), Fa
     })
 }
 
+/// The value of a flag for a time.
+fn time(flag: &str, typed: Option<&str>, default: &str) -> Result<Duration, Fail> {
+    let typed = typed.unwrap_or(default);
+    units::time_ms(typed).filter(|ms| *ms >= 1000).map(Duration::from_millis).ok_or_else(|| {
+        Fail::usage(format!("{flag} {typed:?}: name a time of at least 1s, such as {default}"))
+    })
+}
+
 /// A domain as people write it, without scheme, port and wildcard.
 fn domain(typed: &str) -> Result<String, Fail> {
     let name = typed
@@ -111,13 +128,8 @@ fn domain(typed: &str) -> Result<String, Fail> {
 impl Gateway {
     /// Checks the arguments, listens and connects.
     pub(crate) async fn open(args: &ServeArgs, limits: &Limits) -> Result<Gateway, Fail> {
-        let typed = args.upload_expiry.as_deref().unwrap_or("7d");
-        let expiry_ms = units::time_ms(typed).filter(|ms| *ms >= 1000);
-        let expiry_ms = expiry_ms.ok_or_else(|| {
-            Fail::usage(format!(
-                "--upload-expiry {typed:?}: name a time of at least 1s, such as 7d"
-            ))
-        })?;
+        let upload_expiry = time("--upload-expiry", args.upload_expiry.as_deref(), "7d")?;
+        let day = time("--lifecycle-day", args.lifecycle_day.as_deref(), "1d")?;
         let domains = args
             .domain
             .iter()
@@ -152,47 +164,23 @@ impl Gateway {
             }
             stores.push(Store::connect(file, limits, &url).await.map_err(Fail::new)?);
         }
-        let service = gate::service(&stores, domains);
-        let counts = Arc::<Counts>::default();
-        let server = server::Server { listener, tls, service, counts };
-        Ok(Gateway {
-            url,
-            server,
-            stores,
-            upload_expiry: Duration::from_millis(expiry_ms),
-            metrics,
-        })
+        let front = Arc::new(front::Front::new(gate::Gate::new(&stores, domains, day)));
+        let server = server::Server { listener, tls, front };
+        Ok(Gateway { url, server, stores, upload_expiry, day, metrics })
     }
 
     /// Serves until `stop` ends, finishes the requests under way, and ends the sessions.
     pub(crate) async fn serve(self, stop: impl Future<Output = ()>) {
-        let counts = self.server.counts.clone();
+        let counts = self.server.front.counts.clone();
         tokio::select! {
             () = self.server.serve(stop) => {}
             never = metrics::serve(self.metrics, METRICS, || counts.clone()) => match never {},
-            never = sweep(&self.stores, self.upload_expiry) => match never {},
+            never = lifecycle::run_rounds(&self.stores, self.upload_expiry, self.day) => match never {},
         }
         for store in &self.stores {
             // All that was acknowledged is durable, so only the bytes of unfinished requests can
             // fail here.
             let _ = tokio::time::timeout(Duration::from_secs(10), store.client().shutdown()).await;
         }
-    }
-}
-
-/// Removes abandoned uploads.
-async fn sweep(stores: &[Store], expiry: Duration) -> Infallible {
-    let mut sweepers = Vec::from_iter(stores.iter().map(|store| (store, Sweeper::default())));
-    loop {
-        for (store, sweeper) in &mut sweepers {
-            match sweeper.sweep(store, expiry).await {
-                Ok(0) => {}
-                Ok(count) => tracing::info!(count, "abandoned uploads have expired"),
-                Err(error) => {
-                    tracing::warn!(%error, "cannot search an export for abandoned uploads; they stay until the next search")
-                }
-            }
-        }
-        tokio::time::sleep(SWEPT_EVERY.min(expiry / 2)).await;
     }
 }

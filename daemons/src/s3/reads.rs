@@ -1,14 +1,13 @@
 //! The operations that read one object.
 
-use super::answers::{Answer, etag, owner, standard, time};
+use super::answers::{Answer, blob, etag, standard, time};
 use super::gate::Caller;
 use super::headers::{self, KEPT, set, text, with_checksum};
+use super::listings;
 use super::service::{Reply, reply};
-use super::{buckets, listings};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use hyper::{HeaderMap, Uri};
 use mooseng_core::pb;
-use mooseng_core::seam::Mutex;
 use mooseng_objects::Error;
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result, s3_error};
@@ -23,7 +22,12 @@ struct Selection {
 
 impl Selection {
     /// The whole object, if it meets the conditions of the request.
-    fn new(object: mooseng_objects::Object, asked: &HeaderMap, uri: &Uri) -> S3Result<Selection> {
+    fn new(
+        object: mooseng_objects::Object,
+        key: &str,
+        asked: &HeaderMap,
+        uri: &Uri,
+    ) -> S3Result<Selection> {
         let mut headers = HeaderMap::new();
         let mut modified = Vec::new();
         time(object.attr.mtime_ns)
@@ -32,8 +36,7 @@ impl Selection {
         set(&mut headers, "etag", format!("\"{}\"", object.etag));
         set(&mut headers, "accept-ranges", "bytes");
         set(&mut headers, "content-type", "application/octet-stream");
-        // A mount can store any description.
-        for pair in object.about.headers.iter().filter(|pair| headers::is_kept(&pair.name)) {
+        for pair in headers::of_object(&object, key) {
             set(&mut headers, &pair.name, &pair.value);
         }
         for (name, value) in headers::query(uri) {
@@ -77,7 +80,7 @@ impl Selection {
                     "a request names a range or a part, not both"
                 ));
             }
-            (Some(range), None) => (self.range, checksum) = (range.check(size)?, None),
+            (Some(range), None) => (self.range, checksum) = (within(range, size)?, None),
             (None, Some(number)) => {
                 let all = object.parts().await.answer()?;
                 let at = (number as usize).wrapping_sub(1);
@@ -107,6 +110,17 @@ impl Selection {
     }
 }
 
+/// AWS's common runtime learns from the error that an object is empty.
+fn within(range: Range, size: u64) -> S3Result<std::ops::Range<u64>> {
+    range.check(size).map_err(|_| {
+        let mut error = s3_error!(InvalidRange, "the range lies beyond the object's {size} bytes");
+        let mut headers = HeaderMap::new();
+        set(&mut headers, "content-range", format!("bytes */{size}"));
+        error.set_headers(headers);
+        error
+    })
+}
+
 pub async fn get_object(
     caller: Caller,
     request: S3Request<GetObjectInput>,
@@ -114,7 +128,7 @@ pub async fn get_object(
     let GetObjectInput { bucket, key, range, part_number, .. } = &request.input;
     let object = caller.bucket(bucket).await?.get(key).await.answer()?;
     let Selection { mut object, mut range, headers } =
-        Selection::new(object, &request.headers, &request.uri)?
+        Selection::new(object, key, &request.headers, &request.uri)?
             .narrow(&request.headers, *range, *part_number)
             .await?;
     // An error in the first bytes gets a status. A later one can only cut the connection.
@@ -130,11 +144,7 @@ pub async fn get_object(
             pieces.inspect_err(|error| tracing::warn!(inode, %error, "a download is cut off"))?;
         Ok::<_, Error>(Some((stream::iter(pieces).map(Ok::<_, Error>), (object, range))))
     });
-    // s3s wants a stream that is Sync.
-    let mut all = Mutex::new(stream::iter(first).map(Ok).chain(rest.try_flatten()).boxed());
-    let body = Some(StreamingBlob::wrap(stream::poll_fn(move |context| {
-        all.get_mut().poll_next_unpin(context)
-    })));
+    let body = Some(blob(stream::iter(first).map(Ok).chain(rest.try_flatten())));
     Ok(S3Response::with_headers(GetObjectOutput { body, ..Default::default() }, headers))
 }
 
@@ -145,6 +155,7 @@ pub async fn head_object(
     let HeadObjectInput { bucket, key, range, part_number, .. } = &request.input;
     let whole = Selection::new(
         caller.bucket(bucket).await?.get(key).await.answer()?,
+        key,
         &request.headers,
         &request.uri,
     )?;
@@ -200,19 +211,6 @@ pub async fn get_object_attributes(
             parts: Some(parts),
             total_parts_count: Some(all.len() as i32),
         }),
-        ..Default::default()
-    })
-}
-
-pub async fn get_object_acl(
-    caller: Caller,
-    request: S3Request<GetObjectAclInput>,
-) -> Reply<GetObjectAclOutput> {
-    let bucket = caller.bucket(&request.input.bucket).await?;
-    let uid = bucket.get(&request.input.key).await.answer()?.attr.uid;
-    reply(GetObjectAclOutput {
-        grants: buckets::grants(&bucket, uid).await?,
-        owner: owner(uid),
         ..Default::default()
     })
 }

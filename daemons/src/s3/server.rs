@@ -1,16 +1,15 @@
 //! The connections of a gateway: their number, their TLS and their deadlines.
 
-use super::bodies::Exchange;
-use super::{answers, gate};
+use super::bodies::{DRAINED_FOR, Exchange};
+use super::front::Front;
 use crate::fail::Fail;
-use crate::metrics::s3::Counts;
 use hyper::body::Incoming;
 use hyper::header::{CONNECTION, EXPECT, HeaderValue};
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
-use s3s::service::S3Service;
-use s3s::{HttpRequest, HttpResponse, s3_error};
+use s3s::{HttpRequest, HttpResponse};
+use std::convert::Infallible;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -75,20 +74,19 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 pub struct Server {
     pub listener: TcpListener,
     pub tls: Option<Tls>,
-    pub service: S3Service,
-    pub counts: Arc<Counts>,
+    pub front: Arc<Front>,
 }
 
 /// A connection. It counts as open until its last request has ended too.
 struct Connection {
-    service: S3Service,
-    counts: Arc<Counts>,
+    front: Arc<Front>,
+    is_secure: bool,
     stops: watch::Receiver<()>,
 }
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        self.counts.connections.fetch_sub(1, Relaxed);
+        self.front.counts.connections.fetch_sub(1, Relaxed);
     }
 }
 
@@ -112,14 +110,14 @@ impl Server {
 
     fn admit(&self, stream: TcpStream, stops: watch::Receiver<()>) {
         let connection =
-            Connection { service: self.service.clone(), counts: self.counts.clone(), stops };
-        if self.counts.connections.fetch_add(1, Relaxed) < CONNECTIONS_MAX as u64 {
+            Connection { front: self.front.clone(), is_secure: self.tls.is_some(), stops };
+        if self.front.counts.connections.fetch_add(1, Relaxed) < CONNECTIONS_MAX as u64 {
             mooseng_core::seam::spawn(
                 Arc::new(connection).serve(stream, self.tls.as_ref().map(|tls| tls.0.clone())),
             );
             return;
         }
-        self.counts.refused.fetch_add(1, Relaxed);
+        self.front.counts.refused.fetch_add(1, Relaxed);
         if self.tls.is_none() {
             let _ = stream.into_std().and_then(|mut stream| stream.write(TOO_MANY));
         }
@@ -135,7 +133,7 @@ impl Connection {
         stream.set_nodelay(true).ok()?;
         // The kernel ends a connection whose client takes no bytes.
         rustix::net::sockopt::set_tcp_user_timeout(&stream, SILENCE_MAX.as_millis() as u32).ok()?;
-        let stream: Box<dyn Stream> = match tls {
+        let mut stream: Box<dyn Stream> = match tls {
             Some(tls) => Box::new(timeout(SILENCE_MAX, tls.accept(stream)).await.ok()?.ok()?),
             None => Box::new(stream),
         };
@@ -147,34 +145,31 @@ impl Connection {
             .max_buf_size(BUFFER_BYTES)
             .half_close(false);
         let service = hyper::service::service_fn(|request| Box::pin(self.clone().answer(request)));
-        let mut served = std::pin::pin!(http.serve_connection(TokioIo::new(stream), service));
-        tokio::select! {
-            ended = &mut served => return ended.ok(),
-            _ = stops.changed() => served.as_mut().graceful_shutdown(),
+        {
+            let mut served =
+                std::pin::pin!(http.serve_connection(TokioIo::new(&mut stream), service));
+            tokio::select! {
+                ended = &mut served => ended.ok()?,
+                _ = stops.changed() => {
+                    served.as_mut().graceful_shutdown();
+                    return served.await.ok();
+                }
+            }
         }
-        served.await.ok()
+        // A client may send a body although it was refused. If that failed, the client would not
+        // read the refusal.
+        let mut sink = tokio::io::sink();
+        timeout(DRAINED_FOR, tokio::io::copy(&mut stream, &mut sink)).await.ok().map(drop)
     }
 
     async fn answer(
         self: Arc<Connection>,
         request: HttpRequest<Incoming>,
-    ) -> s3s::S3Result<HttpResponse> {
-        let began = mooseng_core::seam::now();
-        let (mut head, body) = request.into_parts();
-        let uri = head.uri.clone();
+    ) -> Result<HttpResponse, Infallible> {
+        let (head, body) = request.into_parts();
         let waits = head.headers.contains_key(EXPECT);
-        let exchange = Exchange::new(&head.headers, body);
-        head.extensions.insert(exchange.clone());
-        let mut response = match gate::vet_head(&head) {
-            Ok(()) => match self.service.call(HttpRequest::from_parts(head, exchange.body())).await
-            {
-                Ok(response) => response,
-                Err(error) => s3_error!(InternalError, "{error:?}").to_http_response()?,
-            },
-            Err(refusal) => refusal.to_http_response()?,
-        };
-        let operation = exchange.operation();
-        answers::polish(&mut response, &operation, uri.path());
+        let exchange = Exchange::new(&head.headers, body, self.is_secure);
+        let mut response = self.front.clone().answer(head, exchange.clone()).await;
         if waits && !exchange.has_begun() {
             // The client has not been told to send its body, so the next bytes could be that or a
             // request.
@@ -182,7 +177,6 @@ impl Connection {
         } else {
             exchange.drain();
         }
-        self.counts.answered(operation, response.status().as_u16(), began);
         Ok(response)
     }
 }

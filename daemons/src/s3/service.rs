@@ -18,24 +18,32 @@ macro_rules! operations {
         #[async_trait::async_trait]
         impl s3s::S3 for Service {
             $(async fn $name(&self, mut request: S3Request<dto::$input>) -> Reply<dto::$output> {
-                super::$file::$name(Caller::of(&mut request)?, request).await
+                let caller = Caller::of(&mut request)?;
+                super::$file::$name(caller.clone(), request).await.map_err(|error| caller.explain(error))
             })*
         }
     };
 }
 
 operations! {
+    acls::get_bucket_acl(GetBucketAclInput) -> GetBucketAclOutput;
+    acls::put_bucket_acl(PutBucketAclInput) -> PutBucketAclOutput;
+    acls::get_object_acl(GetObjectAclInput) -> GetObjectAclOutput;
+    acls::put_object_acl(PutObjectAclInput) -> PutObjectAclOutput;
     buckets::list_buckets(ListBucketsInput) -> ListBucketsOutput;
     buckets::create_bucket(CreateBucketInput) -> CreateBucketOutput;
     buckets::head_bucket(HeadBucketInput) -> HeadBucketOutput;
     buckets::delete_bucket(DeleteBucketInput) -> DeleteBucketOutput;
     buckets::get_bucket_location(GetBucketLocationInput) -> GetBucketLocationOutput;
-    buckets::get_bucket_versioning(GetBucketVersioningInput) -> GetBucketVersioningOutput;
-    buckets::get_bucket_acl(GetBucketAclInput) -> GetBucketAclOutput;
-    buckets::put_bucket_acl(PutBucketAclInput) -> PutBucketAclOutput;
     buckets::get_bucket_tagging(GetBucketTaggingInput) -> GetBucketTaggingOutput;
     buckets::put_bucket_tagging(PutBucketTaggingInput) -> PutBucketTaggingOutput;
     buckets::delete_bucket_tagging(DeleteBucketTaggingInput) -> DeleteBucketTaggingOutput;
+    cors::put_bucket_cors(PutBucketCorsInput) -> PutBucketCorsOutput;
+    cors::get_bucket_cors(GetBucketCorsInput) -> GetBucketCorsOutput;
+    cors::delete_bucket_cors(DeleteBucketCorsInput) -> DeleteBucketCorsOutput;
+    lifecycle::put_bucket_lifecycle_configuration(PutBucketLifecycleConfigurationInput) -> PutBucketLifecycleConfigurationOutput;
+    lifecycle::get_bucket_lifecycle_configuration(GetBucketLifecycleConfigurationInput) -> GetBucketLifecycleConfigurationOutput;
+    lifecycle::delete_bucket_lifecycle(DeleteBucketLifecycleInput) -> DeleteBucketLifecycleOutput;
     listings::list_objects(ListObjectsInput) -> ListObjectsOutput;
     listings::list_objects_v2(ListObjectsV2Input) -> ListObjectsV2Output;
     listings::list_object_versions(ListObjectVersionsInput) -> ListObjectVersionsOutput;
@@ -43,19 +51,32 @@ operations! {
     reads::get_object(GetObjectInput) -> GetObjectOutput;
     reads::head_object(HeadObjectInput) -> HeadObjectOutput;
     reads::get_object_attributes(GetObjectAttributesInput) -> GetObjectAttributesOutput;
-    reads::get_object_acl(GetObjectAclInput) -> GetObjectAclOutput;
     reads::get_object_tagging(GetObjectTaggingInput) -> GetObjectTaggingOutput;
-    writes::put_object(PutObjectInput) -> PutObjectOutput;
-    writes::copy_object(CopyObjectInput) -> CopyObjectOutput;
-    writes::delete_object(DeleteObjectInput) -> DeleteObjectOutput;
-    writes::delete_objects(DeleteObjectsInput) -> DeleteObjectsOutput;
-    writes::put_object_acl(PutObjectAclInput) -> PutObjectAclOutput;
-    writes::put_object_tagging(PutObjectTaggingInput) -> PutObjectTaggingOutput;
-    writes::delete_object_tagging(DeleteObjectTaggingInput) -> DeleteObjectTaggingOutput;
+    settings::get_bucket_versioning(GetBucketVersioningInput) -> GetBucketVersioningOutput;
+    settings::put_bucket_policy(PutBucketPolicyInput) -> PutBucketPolicyOutput;
+    settings::get_bucket_policy(GetBucketPolicyInput) -> GetBucketPolicyOutput;
+    settings::delete_bucket_policy(DeleteBucketPolicyInput) -> DeleteBucketPolicyOutput;
+    settings::get_bucket_policy_status(GetBucketPolicyStatusInput) -> GetBucketPolicyStatusOutput;
+    settings::get_bucket_accelerate_configuration(GetBucketAccelerateConfigurationInput) -> GetBucketAccelerateConfigurationOutput;
+    settings::get_bucket_encryption(GetBucketEncryptionInput) -> GetBucketEncryptionOutput;
+    settings::get_bucket_logging(GetBucketLoggingInput) -> GetBucketLoggingOutput;
+    settings::get_bucket_notification_configuration(GetBucketNotificationConfigurationInput) -> GetBucketNotificationConfigurationOutput;
+    settings::get_bucket_ownership_controls(GetBucketOwnershipControlsInput) -> GetBucketOwnershipControlsOutput;
+    settings::get_bucket_replication(GetBucketReplicationInput) -> GetBucketReplicationOutput;
+    settings::get_bucket_request_payment(GetBucketRequestPaymentInput) -> GetBucketRequestPaymentOutput;
+    settings::get_bucket_website(GetBucketWebsiteInput) -> GetBucketWebsiteOutput;
+    settings::get_object_lock_configuration(GetObjectLockConfigurationInput) -> GetObjectLockConfigurationOutput;
+    settings::get_public_access_block(GetPublicAccessBlockInput) -> GetPublicAccessBlockOutput;
     uploads::create_multipart_upload(CreateMultipartUploadInput) -> CreateMultipartUploadOutput;
     uploads::upload_part(UploadPartInput) -> UploadPartOutput;
     uploads::upload_part_copy(UploadPartCopyInput) -> UploadPartCopyOutput;
     uploads::list_parts(ListPartsInput) -> ListPartsOutput;
     uploads::complete_multipart_upload(CompleteMultipartUploadInput) -> CompleteMultipartUploadOutput;
     uploads::abort_multipart_upload(AbortMultipartUploadInput) -> AbortMultipartUploadOutput;
+    writes::put_object(PutObjectInput) -> PutObjectOutput;
+    writes::copy_object(CopyObjectInput) -> CopyObjectOutput;
+    writes::delete_object(DeleteObjectInput) -> DeleteObjectOutput;
+    writes::delete_objects(DeleteObjectsInput) -> DeleteObjectsOutput;
+    writes::put_object_tagging(PutObjectTaggingInput) -> PutObjectTaggingOutput;
+    writes::delete_object_tagging(DeleteObjectTaggingInput) -> DeleteObjectTaggingOutput;
 }

@@ -1,8 +1,8 @@
 //! The operations of uploads in parts.
 
+use super::acls::with_canned;
 use super::answers::{Answer, etag, owner, standard, time};
-use super::bodies::{PUT_BYTES_MAX, Receiver};
-use super::buckets::vet_acl;
+use super::bodies::{Exchange, PUT_BYTES_MAX, Receiver};
 use super::gate::Caller;
 use super::headers::{self, with_checksum};
 use super::service::{Reply, reply};
@@ -40,13 +40,13 @@ pub async fn create_multipart_upload(
 ) -> Reply<CreateMultipartUploadOutput> {
     let bucket = caller.bucket(&request.input.bucket).await?;
     let input = request.input;
-    vet_acl(&bucket, &request.headers, None).await?;
     let checksum = input
         .checksum_algorithm
         .as_ref()
         .map(|it| kind(it, input.checksum_type.as_ref()))
         .transpose()?;
     let about = pb::About { checksum, ..headers::about(&request.headers)? };
+    let about = with_canned(&bucket, &input.key, about, &request.headers).await?;
     reply(CreateMultipartUploadOutput {
         checksum_algorithm: input.checksum_algorithm,
         checksum_type: about.checksum.as_ref().map(headers::type_of),
@@ -192,7 +192,9 @@ pub async fn complete_multipart_upload(
         .answer()?;
     let checksum = stored.about.checksum.as_ref();
     reply(CompleteMultipartUploadOutput {
-        location: Some(request.uri.path().to_owned()),
+        location: Some(
+            Exchange::of(&request.extensions)?.url(&request.headers, request.uri.path()),
+        ),
         bucket: Some(input.bucket),
         key: Some(input.key),
         e_tag: etag(stored.etag),

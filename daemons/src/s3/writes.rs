@@ -1,11 +1,12 @@
 //! The operations that make, change and delete whole objects.
 
+use super::acls::with_canned;
 use super::answers::{Answer, etag, time};
 use super::bodies::Receiver;
-use super::buckets::vet_acl;
-use super::gate::{Caller, vet_version};
+use super::gate::Caller;
 use super::headers::{self, text, with_checksum};
 use super::service::{Reply, reply};
+use super::vetting::vet_version;
 use futures_util::future::join_all;
 use hyper::HeaderMap;
 use mooseng_core::pb::{About, Condition};
@@ -25,8 +26,8 @@ pub async fn put_object(
     let body = request.input.body.take();
     let about = headers::about(&request.headers)?;
     let receiver = Receiver::of(&request, body, None)?;
-    vet_acl(&bucket, &request.headers, None).await?;
     let key = &request.input.key;
+    let about = with_canned(&bucket, key, about, &request.headers).await?;
     let condition = headers::condition(&request.headers, "");
     let stored = if receiver.is_small() {
         let (bytes, etag, checksum) = receiver.collect().await?;
@@ -50,7 +51,8 @@ pub async fn source(
         return Err(s3_error!(NotImplemented, "the source of a copy is BUCKET/KEY"));
     };
     vet_version(version_id.as_deref())?;
-    let object = caller.bucket(bucket).await?.get(key).await.answer()?;
+    let mut object = caller.bucket(bucket).await?.get(key).await.answer()?;
+    object.about.headers = headers::of_object(&object, key);
     match headers::is_unmodified(headers, "x-amz-copy-source-", &object)? {
         true => Err(mooseng_objects::Error::PreconditionFailed).answer(),
         false => Ok(object),
@@ -64,13 +66,12 @@ pub async fn copy_object(
     let S3Request { input, headers: asked, .. } = &request;
     let bucket = caller.bucket(&input.bucket).await?;
     let mut source = source(&caller, &input.copy_source, asked).await?;
-    vet_acl(&bucket, asked, None).await?;
     let replaces = |name| match text(asked, name) {
         None | Some("COPY") => Ok(false),
         Some("REPLACE") => Ok(true),
         Some(_) => Err(s3_error!(InvalidArgument, "{name} is COPY or REPLACE")),
     };
-    let mut about = headers::about(asked)?;
+    let mut about = with_canned(&bucket, &input.key, headers::about(asked)?, asked).await?;
     let algorithm = input.checksum_algorithm.as_ref().map(|it| it.as_str().to_ascii_lowercase());
     if !replaces("x-amz-metadata-directive")? {
         let is_itself = matches!(&input.copy_source, CopySource::Bucket { bucket, key, .. } if **bucket == input.bucket && **key == input.key);
@@ -164,16 +165,6 @@ pub async fn delete_objects(
     }
     let deleted = Some(deleted).filter(|_| quiet != Some(true));
     reply(DeleteObjectsOutput { deleted, errors: Some(errors), ..Default::default() })
-}
-
-pub async fn put_object_acl(
-    caller: Caller,
-    request: S3Request<PutObjectAclInput>,
-) -> Reply<PutObjectAclOutput> {
-    let bucket = caller.bucket(&request.input.bucket).await?;
-    bucket.get(&request.input.key).await.answer()?;
-    vet_acl(&bucket, &request.headers, request.input.access_control_policy.as_ref()).await?;
-    reply(Default::default())
 }
 
 pub async fn put_object_tagging(

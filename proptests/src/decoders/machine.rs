@@ -92,7 +92,13 @@ pub(super) fn queries() -> pb::QueryRequest {
         Query::Extents(pb::ExtentsQuery { inode: 2, from: 0, to: 9_000, limit: 5 }),
         Query::Getxattr(pb::GetxattrQuery { inode: 2, name: "user.a".into() }),
         Query::Listxattr(pb::ListxattrQuery { inode: 2 }),
-        Query::Object(pb::ObjectQuery { inode: 1, path: "a/b".into(), is_anonymous: true }),
+        Query::Object(pb::ObjectQuery {
+            setting: "cors".into(),
+            age_s: 1,
+            inode: 1,
+            path: "a/b".into(),
+            is_anonymous: true,
+        }),
         Query::Keys(Box::new(pb::KeysQuery {
             inode: 1,
             delimiter: "/".into(),

@@ -12,6 +12,7 @@ mod disks;
 mod frames;
 mod machine;
 mod messages;
+mod policies;
 mod rows;
 mod stores;
 
@@ -42,6 +43,8 @@ const LITTLE: usize = 4 << 10;
 const FRAME: usize = (1 << 20) + (80 << 10);
 /// Caches of the log and the store, and the files of the disk.
 const DISK: usize = 2 << 20;
+/// The longest policy as a tree of JSON, in which each object has a node of its own.
+const JSON: usize = 4 << 20;
 /// A state machine with its tables, and the largest answer.
 const STATE: usize = 8 << 20;
 
@@ -81,6 +84,13 @@ pub const ALL: &[Decoder] = &[
         run: acls::run,
         seeds: acls::seeds,
         fixed_bytes: LITTLE,
+    },
+    Decoder {
+        name: "policies",
+        about: "the policy of a bucket",
+        run: policies::run,
+        seeds: policies::seeds,
+        fixed_bytes: JSON,
     },
     Decoder {
         name: "rows",

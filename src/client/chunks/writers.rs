@@ -30,7 +30,7 @@ use mooseng_core::{mark, maybe, pb};
 use mooseng_wire::{Direction, FIRST_PIECE_BYTES, calls};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -90,6 +90,8 @@ pub struct Writers {
     placed_at: AtomicU64,
     /// When a job last failed because no server had room, as [`Mono`].
     refused_at: AtomicU64,
+    /// Whether the masters have refused the last chunk because chunkservers were missing.
+    pub lacks_servers: AtomicBool,
     /// How many dirty bytes the links allow.
     dirty_allowed: AtomicUsize,
     /// Counters.
@@ -108,6 +110,7 @@ impl Writers {
             requests: AtomicU64::new(0),
             placed_at: AtomicU64::new(0),
             refused_at: AtomicU64::new(0),
+            lacks_servers: AtomicBool::new(false),
             dirty_allowed: AtomicUsize::new(FIRST_PIECE_BYTES * PIECES_DIRTY_MAX),
             counts: Counts::default(),
         })
@@ -505,6 +508,7 @@ impl Writers {
             // The export has changed since the file was opened. Waiting does not help.
             return Err(OpenError::Closed);
         }
+        self.lacks_servers.store(reply.lacks_servers, Ordering::Relaxed);
         if reply.errno == Errno::ENOSPC.get() {
             return Err(OpenError::NoRoom(self.patience(key.layout, &reply)));
         }

@@ -176,6 +176,7 @@ impl Views {
             Query::Object(query) => &mut query.inode,
             Query::Keys(query) => &mut query.inode,
             Query::AccessKey(_)
+            | Query::SigningKey(_)
             | Query::Changes(_)
             | Query::Lock(_)
             | Query::Statfs(_)

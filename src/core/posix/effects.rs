@@ -39,6 +39,11 @@ impl Moment {
         if Feature::Birth.is_in(self.rules) { self.at_ns } else { 0 }
     }
 
+    /// The most links of a directory. Each subdirectory counts as one.
+    pub fn dir_links_max(self) -> u32 {
+        if Feature::ManySubdirs.is_in(self.rules) { u32::MAX } else { LINKS_MAX }
+    }
+
     /// Forgets a ctime from before the clock was set back, so that the inode's later times are
     /// right.
     fn forget_future(self, attr: &mut Attr) {
@@ -101,7 +106,7 @@ fn time_of_new_content(attr: &Attr, at_ns: i64) -> i64 {
 pub fn new_inode(dir: &Attr, op: &CreateOp, at: Moment) -> Result<InodeRow, Errno> {
     let kind = op.kind();
     let is_dir = kind == FileKind::Directory;
-    refuse_if(is_dir && dir.nlink >= LINKS_MAX, Errno::EMLINK)?;
+    refuse_if(is_dir && dir.nlink >= at.dir_links_max(), Errno::EMLINK)?;
     let regular = kind == FileKind::Regular;
     if kind == FileKind::Unspecified || (!regular && (!op.extents.is_empty() || op.size > 0)) {
         return Err(Errno::EINVAL);

@@ -5,10 +5,15 @@ use crate::pb::{Attr, Condition};
 
 /// The extended attribute with an [`About`](crate::pb::About).
 pub const ABOUT: &str = "user.s3";
+/// How the extended attributes with a [`BucketSetting`](crate::pb::BucketSetting) begin. The kernel
+/// of a mount lets only root write them, and the masters let the bucket's owner.
+pub const SETTINGS: &str = "trusted.s3.";
 /// The directory of a bucket that has its unfinished uploads. No listing shows this name.
 pub const UPLOADS: &str = ".mooseng-uploads";
 /// Longest key, bytes.
 pub const KEY_BYTES_MAX: usize = 1024;
+/// Longest id of an access key, bytes.
+pub const KEY_ID_BYTES_MAX: usize = 128;
 /// Most entries on one page of a listing.
 pub const PAGE_KEYS_MAX: usize = 1000;
 /// The ETag of a directory: the MD5 of no bytes.

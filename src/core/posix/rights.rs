@@ -249,9 +249,8 @@ pub fn subject(query: &Query) -> Option<InodeId> {
         Query::Object(query) => query.inode,
         Query::Keys(query) => query.inode,
         Query::Changes(query) => query.inode,
-        Query::Statfs(_) | Query::Chunks(_) | Query::Classes(_) | Query::AccessKey(_) => {
-            return None;
-        }
+        Query::Statfs(_) | Query::Chunks(_) | Query::Classes(_) => return None,
+        Query::AccessKey(_) | Query::SigningKey(_) => return None,
     };
     Some(InodeId(id))
 }

@@ -106,6 +106,11 @@ pub enum Feature {
     /// The masters say what has changed between snapshots, an export can send them to a store, and a
     /// snapshot can be locked.
     Sending,
+    /// Keys can have limits, buckets have settings, objects can expire, and each user who may write
+    /// an object can upload it in parts.
+    BucketSettings,
+    /// A directory can have more subdirectories than a file has links.
+    ManySubdirs,
 }
 
 impl Feature {
@@ -120,7 +125,7 @@ impl Feature {
             }
             PrivateTrash | Room | RisingCtime | LateConversion | Digests | CookieTargets
             | DefaultMoveLimit | Disks | Clocks | Objects | WholeVolumes | OwnerQuotas => RULES_0_4,
-            ObjectDeadlines | Invitations | Sending => RULES_0_5,
+            ObjectDeadlines | Invitations | Sending | BucketSettings | ManySubdirs => RULES_0_5,
         }
     }
 

@@ -61,7 +61,7 @@ pub(super) async fn carry_out(
         Kind::SetExport(command) => return exports::set(shared, &view, command).await,
         Kind::RemoveExport(request) => return exports::remove(shared, &view, request).await,
         Kind::ListAccessKeys(_) => return access_keys::list(shared, &view),
-        Kind::AddAccessKey(key) => access_keys::add(shared, key).await?,
+        Kind::AddAccessKey(key) | Kind::AddLimitedKey(key) => access_keys::add(shared, key).await?,
         Kind::RevokeAccessKey(id) => access_keys::revoke(shared, id).await?,
         Kind::Enforce(_) if is_enforced => {}
         Kind::Enforce(_) => enforce(shared).await?,

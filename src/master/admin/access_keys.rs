@@ -8,6 +8,7 @@ use mooseng_core::errno::Errno;
 use mooseng_core::limits::SECRET_RELIED_ON;
 use mooseng_core::pb::{self, access_cmd::Kind};
 use mooseng_core::posix::Feature;
+use mooseng_core::posix::objects::{KEY_BYTES_MAX, KEY_ID_BYTES_MAX};
 use mooseng_namespace::tables::AccessKeys;
 use mooseng_tables::View;
 
@@ -21,14 +22,11 @@ pub(super) fn list(shared: &Shared, view: &View) -> Result<pb::AccessReply, Fail
 /// Adds a key that the caller has drawn, so that a repeated call makes no second one.
 pub(super) async fn add(shared: &Shared, key: pb::AccessKeyRow) -> Result<(), Failure> {
     vet_rules(shared, Feature::Objects)?;
-    let is_fit = |text: &str| {
-        (16..=64).contains(&text.len()) && text.bytes().all(|it| it.is_ascii_alphanumeric())
-    };
-    if !is_fit(&key.id) || !is_fit(&key.secret) {
-        return Err(Failure::invalid(
-            "the id and the secret of a key have 16 to 64 letters and digits",
-        ));
+    if key.limit.is_some() {
+        vet_rules(shared, Feature::BucketSettings)?;
     }
+    vet_key(&key)?;
+    let id = key.id.clone();
     let export = pb::clip(&key.export, 64);
     let outcome = authority::propose(shared, Kind::AddAccessKey(key)).await?;
     Errno::check(outcome.errno).map_err(|errno| match errno {
@@ -36,9 +34,29 @@ pub(super) async fn add(shared: &Shared, key: pb::AccessKeyRow) -> Result<(), Fa
         Errno::EPERM => Failure::not_now(format!(
             "export {export} is open, so any machine could read the secret: create an export without --open"
         )),
+        Errno::EEXIST => Failure::not_now(format!(
+            "there is another key with the id {id}: revoke it, or choose another id"
+        )),
         Errno::ENOSPC => Failure::not_now("the cluster has all the S3 keys that it can have: revoke one"),
         other => Failure::errno("the key", other),
     })
+}
+
+/// The lengths are those that MinIO accepts. A signature has no way to quote an id.
+fn vet_key(key: &pb::AccessKeyRow) -> Result<(), Failure> {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte);
+    let is_printable = |byte: u8| (b' '..=b'~').contains(&byte);
+    let limit = key.limit.clone().unwrap_or_default();
+    let why = if !(3..=KEY_ID_BYTES_MAX).contains(&key.id.len()) || !key.id.bytes().all(is_plain) {
+        "the id of a key has 3 to 128 letters, digits, and the signs - _ . @"
+    } else if !(8..=128).contains(&key.secret.len()) || !key.secret.bytes().all(is_printable) {
+        "the secret of a key has 8 to 128 printable characters of ASCII"
+    } else if limit.bucket.len() > 63 || limit.prefix.len() > KEY_BYTES_MAX {
+        "a bucket has at most 63 bytes, and a prefix at most 1024"
+    } else {
+        return Ok(());
+    };
+    Err(Failure::invalid(why))
 }
 
 /// Returns when no gateway accepts the key any more.

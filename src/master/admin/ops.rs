@@ -68,7 +68,9 @@ pub(super) fn describe(call: &Call) -> Option<String> {
             }
             Kind::SetExport(it) => format!("changed export {}", export(&it.export)),
             Kind::RemoveExport(it) => format!("removed export {}", it.name),
-            Kind::AddAccessKey(it) => format!("made the S3 key {} for export {}", it.id, it.export),
+            Kind::AddAccessKey(it) | Kind::AddLimitedKey(it) => {
+                format!("made the S3 key {} for export {}", it.id, it.export)
+            }
             Kind::RevokeAccessKey(id) => format!("revoked the S3 key {id}"),
             Kind::List(_) | Kind::ListPage(_) | Kind::Token(_) | Kind::ListAccessKeys(_) => {
                 return None;

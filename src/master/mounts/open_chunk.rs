@@ -82,12 +82,13 @@ pub(crate) async fn open_chunk(
         Ok(chosen) => chosen,
         Err(no_room) => {
             confirm_lead(shared).await?;
-            let patience = patience(shared, &layout, no_room)?;
+            let (patience, lacks_servers) = patience(shared, &layout, no_room)?;
             warn(&format!(
                 "no room for a new chunk of {data}+{parity}: {no_room}; its writer waits for up \
                  to {patience:?}, then gets ENOSPC"
             ));
-            return refuse(Errno::ENOSPC, patience);
+            let reply = pb::OpenChunkReply { lacks_servers, ..refused(Errno::ENOSPC, patience) };
+            return Ok(Outgoing::new::<calls::OpenChunk>(&reply));
         }
     };
     // The key is from before the commit. If the export is removed right after that, the key ends
@@ -275,12 +276,15 @@ fn warn(what: &str) {
 }
 
 fn refuse(errno: Errno, patience: Duration) -> Answer {
-    let patience_ms = u32::try_from(patience.as_millis()).unwrap_or(u32::MAX);
-    let reply = pb::OpenChunkReply { errno: errno.get(), patience_ms, ..Default::default() };
-    Ok(Outgoing::new::<calls::OpenChunk>(&reply))
+    Ok(Outgoing::new::<calls::OpenChunk>(&refused(errno, patience)))
 }
 
-/// For how long the client should repeat its request.
+fn refused(errno: Errno, patience: Duration) -> pb::OpenChunkReply {
+    let patience_ms = u32::try_from(patience.as_millis()).unwrap_or(u32::MAX);
+    pb::OpenChunkReply { errno: errno.get(), patience_ms, ..Default::default() }
+}
+
+/// For how long the client should repeat its request, and whether servers are missing.
 ///
 /// - There are enough servers, but their disks are full: `server_suspect`. In this time the space
 ///   of files that were just removed becomes free. The time is longer while history may make the
@@ -289,7 +293,11 @@ fn refuse(errno: Errno, patience: Duration) -> Answer {
 ///   again.
 /// - Servers are missing for k+m: the whole `operation_deadline`, because such a chunk needs all
 ///   its shards.
-fn patience(shared: &Shared, layout: &pb::Layout, no_room: NoRoom) -> Result<Duration, Refusal> {
+fn patience(
+    shared: &Shared,
+    layout: &pb::Layout,
+    no_room: NoRoom,
+) -> Result<(Duration, bool), Refusal> {
     let views = chunkservers::views(shared).map_err(shared.stops())?;
     let active = |view: &&ServerView| view.state == pb::ServerState::Active;
     let (alive, silent): (Vec<_>, Vec<_>) =
@@ -306,10 +314,10 @@ fn patience(shared: &Shared, layout: &pb::Layout, no_room: NoRoom) -> Result<Dur
     // A new leader may not have heard yet from the servers that have room.
     let is_new = shared.leader_state().beats.age() < limits.server_suspect;
     if alive.len() < no_room.needed || (missing && is_new) {
-        return Ok(usual);
+        return Ok((usual, missing));
     }
     let longer = space::refused(shared, no_room.needed).map_err(shared.stops())?;
-    Ok(usual.max(longer.unwrap_or_default()))
+    Ok((usual.max(longer.unwrap_or_default()), missing))
 }
 
 /// Makes a new chunk due if its class has a policy, or if it is crowded because servers were silent

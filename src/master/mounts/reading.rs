@@ -122,6 +122,9 @@ fn read(
             (None, Some(pb::query::Query::AccessKey(id))) => {
                 mooseng_namespace::secret_of(view, id, &asked.pass.export)
             }
+            (None, Some(pb::query::Query::SigningKey(id))) => {
+                mooseng_namespace::signing_key(view, id, &asked.pass.export)
+            }
             (None, _) => of_present(asked, view, query),
         };
         Some(result.inspect(|result| bytes += result.encoded_len()))

@@ -26,10 +26,9 @@ type AllServers = BTreeMap<ServerId, ServerRow>;
 
 pub(super) fn check(read: &impl Read, tally: &mut Tally) -> Verdict {
     let servers = all::<Servers>(read)?;
-    let counters = read.get::<Counters>(&0)?;
+    let next = read.get::<Counters>(&0)?.unwrap_or_default().next_id;
     for row in each::<Chunks>(read)? {
         let (id, chunk) = row?;
-        let next = counters.unwrap_or_default().next_id;
         tally.note(replicas(id, &chunk).and_then(|()| sites(&chunk, &servers, next)));
         indexes(read, tally, &chunk)?;
     }

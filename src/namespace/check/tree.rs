@@ -58,7 +58,7 @@ fn own_row(id: InodeId, inode: &Inode) -> Verdict {
     hold!(inode.id() == id, "{id}: its row names {}", inode.id());
     hold!(attr.kind() != FileKind::Unspecified, "{id} has no kind");
     hold!(attr.mode & !0o7777 == 0, "{id}: mode {:o}", attr.mode);
-    hold!(attr.nlink <= LINKS_MAX, "{id}: {} links", attr.nlink);
+    hold!(inode.is_dir() || attr.nlink <= LINKS_MAX, "{id}: {} links", attr.nlink);
     let is_named_dir = inode.is_dir() && (attr.nlink > 0 || id == ROOT);
     hold!(!is_named_dir || attr.nlink >= 2, "directory {id}: nlink {}", attr.nlink);
     hold!(is_named_dir || row.entries == 0, "{id} is no directory with a name, but has entries");

@@ -135,7 +135,7 @@ impl State<'_> {
     pub(super) fn expire(&mut self, bytes: u64) -> Outcome<u64> {
         self.write_dir()?;
         let due_ns = self.db.get::<Expiry>(&0)?.unwrap_or_default().due_ns;
-        let before = self.counters;
+        let before = self.counters.clone();
         let most = self.limits.purge_extents.max(1) as usize;
         let ahead = due_ahead(self.db, &self.counters)?;
         for (time_ns, dir) in self.db.first_rows::<Removals>(&ahead.unwrap_or(0), None, most)? {

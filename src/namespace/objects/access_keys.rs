@@ -2,22 +2,39 @@
 
 use crate::state::{Outcome, State};
 use crate::tables::{AccessKeys, Exports};
+use bytes::Bytes;
 use mooseng_core::errno::{Errno, refuse_if};
 use mooseng_core::pb;
 use mooseng_tables::{Read, TableError};
+use prost::Message;
 
 /// Most keys of a cluster, so that one command can read all of them, and one reply list them.
 const KEYS_MAX: usize = 10_000;
 
-/// Answers the query for a key's secret from a mount of this export.
+/// Answers the query for a key's secret from a mount of this export. A gateway that asks so would
+/// not obey a limit, so it gets no limited key.
 pub fn secret_of(read: &impl Read, id: &str, export: &str) -> Result<pb::QueryResult, TableError> {
-    Ok(match read.get::<AccessKeys>(&id.into())?.filter(|key| key.export == export) {
-        Some(key) => {
-            let result = Some(pb::query_result::Result::Data(key.secret.into()));
-            pb::QueryResult { result, ..Default::default() }
-        }
-        None => pb::QueryResult { errno: Errno::ENOENT.get(), ..Default::default() },
-    })
+    let key = find(read, id, export)?.filter(|key| key.limit.is_none());
+    Ok(answer(key.map(|key| key.secret.into())))
+}
+
+/// Answers the query for a whole key from a mount of this export.
+pub fn signing_key(
+    read: &impl Read,
+    id: &str,
+    export: &str,
+) -> Result<pb::QueryResult, TableError> {
+    Ok(answer(find(read, id, export)?.map(|key| key.encode_to_vec().into())))
+}
+
+fn find(read: &impl Read, id: &str, export: &str) -> Result<Option<pb::AccessKeyRow>, TableError> {
+    Ok(read.get::<AccessKeys>(&id.into())?.filter(|key| key.export == export))
+}
+
+fn answer(data: Option<Bytes>) -> pb::QueryResult {
+    let errno = if data.is_some() { 0 } else { Errno::ENOENT.get() };
+    let result = data.map(pb::query_result::Result::Data);
+    pb::QueryResult { errno, result, ..Default::default() }
 }
 
 impl State<'_> {
@@ -28,10 +45,8 @@ impl State<'_> {
         refuse_if(export.key.is_empty(), Errno::EPERM)?;
         let id = key.id.as_str().into();
         if let Some(known) = self.db.get::<AccessKeys>(&id)? {
-            return Ok(refuse_if(
-                known.secret != key.secret || known.export != key.export,
-                Errno::EEXIST,
-            )?);
+            let asked = pb::AccessKeyRow { created_ns: known.created_ns, ..key.clone() };
+            return Ok(refuse_if(known != asked, Errno::EEXIST)?);
         }
         refuse_if(
             self.db.range::<AccessKeys>(&Vec::new(), None).count() >= KEYS_MAX,

@@ -39,6 +39,12 @@ impl State<'_> {
         if let Some(condition) = &op.condition {
             condition.vet(&etag)?;
         }
+        if let Some(pb::Unchanged { inode, change }) = op.unchanged {
+            let found = old.as_ref().map(|(_, old)| (old.attr.inode, old.attr.change));
+            let has_changed = guard!(EXPIRY_TAKES_NEW_OBJECT, found != Some((inode, change)));
+            refuse_if(has_changed, Errno::ECANCELED)?;
+        }
+        let is_needless = |old: &Inode| op.ends_bucket || (op.prunes_plain && old.is_like(&dir));
         match (op.action(), old) {
             (Unspecified, _) => Err(Errno::EINVAL.into()),
             (Put, old) => self.put_object(dir, op, old),
@@ -58,7 +64,7 @@ impl State<'_> {
                 folder.row.etag.clear();
                 self.save_folder(folder)
             }
-            (Prune, Some(old)) if op.ends_bucket && old.1.is_bare() => {
+            (Prune, Some(old)) if is_needless(&old.1) && old.1.is_bare() => {
                 self.remove_object(dir, op, old)
             }
             (Prune, Some((_, folder))) if !folder.is_hollow() => Err(Errno::ENOTEMPTY.into()),
@@ -130,7 +136,7 @@ impl State<'_> {
         let subdirs = -i32::from(old.is_dir());
         let victim = Some(self.lose_key(old, &dir, op)?);
         effects::names_changed(&mut dir.attr, subdirs, self.at);
-        let is_hollow = dir.is_hollow();
+        let is_hollow = dir.is_hollow() || (op.prunes_plain && dir.is_bare());
         Ok(OpResult { parent: Some(self.save(dir)?), victim, is_hollow, ..OpResult::default() })
     }
 

@@ -1,20 +1,25 @@
-//! Files and directories as the objects of S3 (invariants W1 to W5).
+//! Files and directories as the objects of S3 (invariants W1 to W6).
 
 mod access_keys;
+mod ages;
 mod changes;
 mod listing;
+mod rights;
 
-pub use access_keys::secret_of;
+pub use access_keys::{secret_of, signing_key};
+pub(crate) use ages::note_skew;
+pub(crate) use rights::with_owner;
 
 use super::query::Asker;
 use super::state::{Inode, Outcome, State};
-use super::tables::{Dentries, Xattrs};
+use super::tables::{Counters, Dentries, Xattrs};
 use bytes::Bytes;
 use mooseng_core::errno::{Errno, refuse_if};
 use mooseng_core::guard;
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{self, FileKind, Origin};
-use mooseng_core::posix::objects::{ABOUT, EMPTY_ETAG, KEY_BYTES_MAX, derived_etag};
+use mooseng_core::posix::Feature;
+use mooseng_core::posix::objects::{ABOUT, EMPTY_ETAG, KEY_BYTES_MAX, SETTINGS, derived_etag};
 use mooseng_core::posix::rights::{Guarded, READ, SEARCH, User};
 use mooseng_tables::Read;
 
@@ -45,6 +50,15 @@ impl Inode {
     fn is_bare(&self) -> bool {
         self.row.entries == 0 && self.row.etag.is_empty()
     }
+
+    /// Whether this directory has no settings that its parent lacks.
+    fn is_like(&self, parent: &Inode) -> bool {
+        let settings = |Inode { attr, row, .. }: &Inode| {
+            let acls = (row.acl.clone(), row.default_acl.clone());
+            (attr.uid, attr.gid, attr.mode, attr.class, attr.volume, acls)
+        };
+        self.row.xattrs == 0 && settings(self) == settings(parent)
+    }
 }
 
 impl State<'_> {
@@ -53,6 +67,13 @@ impl State<'_> {
     pub(super) fn redated(&self, inode: &mut Inode, chooses: bool) {
         let counts = chooses && self.counters.has_objects && inode.attr.kind() == FileKind::Regular;
         inode.row.redated += u64::from(guard!(ETAG_RETURNS_WITH_MTIME, counts));
+    }
+
+    /// Counts a change of the content that begins at the offset `from`, unless the file only grows
+    /// by it (invariant W2).
+    pub(super) fn changes_from(&self, inode: &mut Inode, from: u64) {
+        let counts = self.counters.has_objects && self.has(Feature::BucketSettings);
+        inode.row.overwritten += u64::from(counts && from < inode.attr.size);
     }
 }
 
@@ -90,7 +111,9 @@ impl<R: Read> Seeker<'_, R> {
     /// Follows a path as far as it exists.
     pub fn find(&self, query: &pb::ObjectQuery) -> Outcome<pb::ObjectResult> {
         refuse_if(
-            query.path.len() > 2 * KEY_BYTES_MAX || query.path.contains('\0'),
+            [&query.path, &query.setting]
+                .iter()
+                .any(|text| text.len() > 2 * KEY_BYTES_MAX || text.contains('\0')),
             Errno::EINVAL,
         )?;
         let mut at = self.asker.inode(self.read, InodeId(query.inode))?;
@@ -113,6 +136,16 @@ impl<R: Read> Seeker<'_, R> {
             found.attr = Some(inode.attr);
             found.is_readable = self.may(&inode, READ).is_ok();
             found.about = self.about(&inode)?;
+            found.overwritten = inode.row.overwritten;
+            if !query.setting.is_empty() && inode.row.xattrs > 0 {
+                let name = [SETTINGS, &query.setting].concat();
+                let row = self.read.get::<Xattrs>(&(inode.id(), name.into()))?;
+                found.setting = row.unwrap_or_default().value;
+            }
+        }
+        if query.age_s > 0 {
+            let counters = self.read.get::<Counters>(&0)?.unwrap_or_default();
+            found.horizon_ns = ages::horizon_ns(&counters, query.age_s);
         }
         Ok(found)
     }

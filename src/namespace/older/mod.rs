@@ -78,7 +78,11 @@ pub(super) fn operation(op: &Op, rules: u32) -> Result<Cow<'_, Op>, Errno> {
         Op::Object(op) if lacks(Feature::ObjectDeadlines) => {
             let is_known = op.action() != pb::ObjectAction::Describe;
             let action = if is_known { op.action } else { pb::ObjectAction::Unspecified.into() };
-            Cow::Owned(Op::Object(pb::ObjectOp { action, deadline_ns: 0, ..op.clone() }))
+            let op = pb::ObjectOp { prunes_plain: false, unchanged: None, ..op.clone() };
+            Cow::Owned(Op::Object(pb::ObjectOp { action, deadline_ns: 0, ..op }))
+        }
+        Op::Create(op) if op.upload_for != 0 && lacks(Feature::BucketSettings) => {
+            Cow::Owned(Op::Create(pb::CreateOp { upload_for: 0, ..op.clone() }))
         }
         Op::MakeVolume(_) if lacks(Feature::Access) => return Err(Errno::EINVAL),
         _ => Cow::Borrowed(op),

@@ -171,3 +171,32 @@ fn the_first_command_of_a_restore_by_version_0_3_0_follows_the_rules_of_its_tabl
     assert_eq!(rig.ask(Kind::Upkeep(restoring)).errno, 0);
     assert_eq!(rig.ns.rules().unwrap(), RULES_0_3);
 }
+
+#[test]
+fn a_directory_has_more_subdirectories_than_a_file_has_links() {
+    const LINKS: u32 = mooseng_core::limits::LINKS_MAX;
+    let limits = Limits { inode_range: 1 << 20, ..Limits::production() };
+    let mut rig = Rig { rules: RULES_0_2, ..Rig::new(limits) };
+    let parent = rig.mkdir(1, "full");
+    rig.mkdir(1, "moved");
+    // Without the check of all tables after each command.
+    for number in 2..LINKS {
+        let kind = FileKind::Directory.into();
+        let name = number.to_string().into();
+        let inode = rig.new_inode_id();
+        let op = Some(Op::Create(CreateOp { parent, name, inode, kind, ..CreateOp::default() }));
+        rig.seq += 1;
+        rig.apply(Kind::Batch(pb::Batch {
+            session: rig.session,
+            first_seq: rig.seq,
+            acked_seq: rig.seq - 1,
+            ops: vec![pb::Op { op, ..pb::Op::default() }],
+            settles: false,
+        }));
+    }
+    assert_eq!(rig.make(parent, "new", FileKind::Directory), Err(Errno::EMLINK));
+    rig.rules = RULES;
+    rig.mkdir(parent, "new");
+    rig.rename((1, "moved"), (parent, "moved"), 0).unwrap();
+    assert_eq!(rig.attr(parent).unwrap().nlink, LINKS + 2);
+}

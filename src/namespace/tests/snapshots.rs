@@ -98,3 +98,21 @@ fn a_snapshot_needs_a_free_file_name() {
         [Errno::EEXIST, Errno::EINVAL, Errno::EINVAL, Errno::EINVAL, Errno::ENAMETOOLONG]
     );
 }
+
+#[test]
+fn a_sender_s_snapshot_stays_if_the_later_one_has_gone() {
+    let mut rig = Rig::production().upgraded(mooseng_core::limits::RULES);
+    let volume = rig.volume(ROOT, "a");
+    let take = |rig: &mut Rig, name: &'static str| {
+        let send = Some(Default::default());
+        let new =
+            pb::SnapshotRow { name: name.into(), nonce: rig.index, send, ..Default::default() };
+        rig.history(volume, Command::Take(new)).unwrap()
+    };
+    let first = take(&mut rig, "first");
+    take(&mut rig, "second");
+    rig.drop_snapshot(volume, "second");
+    assert_eq!(rig.history(volume, Command::Release("first".into())), Err(Errno::EBUSY));
+    take(&mut rig, "third");
+    assert_eq!(rig.history(volume, Command::Release("first".into())), Ok(first));
+}

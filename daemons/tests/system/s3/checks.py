@@ -1,84 +1,20 @@
-"""Checks of two gateways beside a mount: checks.py MOOSENG MOUNT PORT. The port has HTTP, the next one HTTPS with cert.pem, and
-the third the metrics. The gateways serve the exports `all`, `user` and `reader`. Each check gets a new bucket and its directory."""
+"""Checks of objects as files, on two gateways beside a mount."""
 
 import hashlib
-import http.client
 import io
-import json
 import os
 import re
 import signal
 import socket
-import subprocess
-import sys
 import time
-import traceback
 from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
-from pathlib import Path
 from urllib.parse import quote
 
-import boto3
-from botocore.config import Config
-from botocore.exceptions import BotoCoreError, ClientError
-
-MOOSENG, MOUNT, PORT = sys.argv[1], Path(sys.argv[2]), int(sys.argv[3])
-PLAIN, SECURE = f"http://127.0.0.1:{PORT}", f"https://127.0.0.1:{PORT + 1}"
-MIB = 1 << 20
-os.environ["no_proxy"] = "*"
-
-
-def admin(*words):
-    return json.loads(subprocess.check_output([MOOSENG, "--json", *words]))
-
-
-def client(key, url=PLAIN, version="s3v4", **config):
-    config = Config(signature_version=version, retries={"total_max_attempts": 1}, **config)
-    keys = {f"aws_{name}": key[name] for name in ["access_key_id", "secret_access_key"]}
-    made = boto3.client("s3", "us-east-1", endpoint_url=url, verify="cert.pem", config=config, **keys)
-    # Each call takes further `Headers`, because older releases of the SDK have no conditional writes.
-    on = made.meta.events.register
-    on("provide-client-params.s3", lambda params, context, **_: context.update(more=params.pop("Headers", {})))
-    on("before-call.s3", lambda params, context, **_: params["headers"].update(context["more"]))
-    return made
-
-
-class Bucket:
-    """The calls of a client for one bucket. A positional argument is the key."""
-
-    def __init__(self, name, s3):
-        self.name, self.s3 = name, s3
-
-    def __getattr__(self, call):
-        return lambda *key, **more: getattr(self.s3, call)(Bucket=self.name, **dict(zip(["Key"], key)), **more)
-
-    def read(self, key, **more):
-        return self.get_object(key, **more)["Body"].read()
-
-    def keys(self, call="list_objects_v2", **more):
-        pages = self.s3.get_paginator(call).paginate(Bucket=self.name, PaginationConfig={"PageSize": 1}, **more)
-        return list(pages.search("[Contents[].Key, Versions[].Key, CommonPrefixes[].Prefix][] | [?@]"))
-
-    def url(self, call, key, seconds=600):
-        url = self.s3.generate_presigned_url(call, {"Bucket": self.name, "Key": key}, seconds)
-        return "/" + url.split("/", 3)[3]
-
-
-def code(call, *args, **more):
-    """The error of a call, or None."""
-    try:
-        call(*args, **more)
-    except ClientError as error:
-        return error.response["Error"]["Code"]
-
-
-def raw(method, path, body=None, headers={}, port=PORT):
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=60)
-    connection.request(method, path, body, headers)
-    response = connection.getresponse()
-    return response.status, response.read()
+from botocore.exceptions import BotoCoreError
+from harness import KEY, MIB, MOUNT, PORT, Bucket, admin, client, code, raw, run
 
 
 def check_objects_are_files(one, two, home):
@@ -329,14 +265,4 @@ def check_broken_transfers_leave_nothing(one, two, home):
     assert b'operation="PutObject",status="400"' in raw("GET", "/metrics", port=PORT + 2)[1]
 
 
-KEY = admin("s3", "key", "create", "all")
-clients, failed = [client(KEY), client(KEY, SECURE)], []
-for name, check in [it for it in globals().items() if it[0].startswith("check_")]:
-    buckets = [Bucket(name.replace("_", "-"), s3) for s3 in clients]
-    try:
-        buckets[0].create_bucket()
-        check(*buckets, MOUNT / buckets[0].name)
-    except Exception:
-        traceback.print_exc()
-        failed.append(name)
-sys.exit(f"failed: {failed}" if failed else 0)
+run(globals())

@@ -1,5 +1,5 @@
 //! The ways to files without a mount: real gateways with the SDK boto3, and the example of the
-//! library. Most checks are the functions of `checks.py`.
+//! library. Most checks are the functions of the scripts in this folder.
 
 use crate::common::cluster::{Cluster, Options, count};
 use crate::common::{Daemon, TempDir, free_ports, need_fuse, one_line, program, text, turn, until};
@@ -8,7 +8,7 @@ use std::process::Command;
 
 /// Debian's packages are for this interpreter.
 const PYTHON: &str = "/usr/bin/python3";
-const CHECKS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/s3/checks.py");
+const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/s3");
 
 fn has_sdk() -> bool {
     is_installed("boto3 and openssl", &format!("{PYTHON} -c 'import boto3' && openssl version"))
@@ -34,13 +34,13 @@ fn gateway(cluster: &Cluster, port: u16, words: &str) -> Daemon {
     daemon
 }
 
-#[test]
-fn two_gateways_and_a_mount_show_the_same_files() {
+/// Runs the checks of a script against two gateways and a mount.
+fn check(script: &str, flags: &str) {
     if !has_sdk() {
         return;
     }
     let _turn = turn();
-    let cluster = Cluster::start("s3", Options::new(1, 2));
+    let cluster = Cluster::start(&format!("s3-{script}"), Options::new(1, 2));
     let port = free_ports(3);
     let mount = cluster.mount("m");
     let dir = cluster.temp.path();
@@ -50,11 +50,16 @@ fn two_gateways_and_a_mount_show_the_same_files() {
     let line = "req -x509 -newkey rsa:2048 -nodes -subj /CN=s3 -addext subjectAltName=IP:127.0.0.1 -keyout key.pem -out cert.pem";
     succeeds(Command::new("openssl").args(line.split(' ')).current_dir(dir));
     let gateways = [
-        gateway(&cluster, port, &format!("{exports} --metrics 127.0.0.1:{}", port + 2)),
-        gateway(&cluster, port + 1, &format!("{exports} --cert cert.pem --key key.pem")),
+        gateway(&cluster, port, &format!("{exports}{flags} --metrics 127.0.0.1:{}", port + 2)),
+        gateway(&cluster, port + 1, &format!("{exports}{flags} --cert cert.pem --key key.pem")),
     ];
     let mut python = Command::new(PYTHON);
-    python.arg(CHECKS).arg(program("mooseng")).arg(&mount.dir).arg(port.to_string());
+    python
+        .arg("-B")
+        .arg(format!("{SCRIPTS}/{script}.py"))
+        .arg(program("mooseng"))
+        .arg(&mount.dir)
+        .arg(port.to_string());
     let chunkservers = cluster.chunkservers.iter().flatten().map(|it| it.pid().to_string());
     python.env("CHUNKSERVERS", Vec::from_iter(chunkservers).join(" "));
     succeeds(python.env("MOOSENG_CLUSTER__MASTERS", cluster.masters_flag()).current_dir(dir));
@@ -63,6 +68,33 @@ fn two_gateways_and_a_mount_show_the_same_files() {
     });
     gateways.into_iter().for_each(Daemon::stop);
     assert_eq!(count(&cluster.admin("mounts"), |it| it["gateway"] == true), 0);
+}
+
+#[test]
+fn two_gateways_and_a_mount_show_the_same_files() {
+    check("checks", "");
+}
+
+#[test]
+fn gateways_serve_applications() {
+    check("applications", " --lifecycle-day 3s");
+}
+
+#[test]
+fn gateways_outlast_passing_faults() {
+    check("faults", "");
+}
+
+#[test]
+fn rights_are_those_of_a_plain_model() {
+    check("rights", "");
+}
+
+#[test]
+fn a_browser_uploads_only_from_an_allowed_origin() {
+    if is_installed("chromium", "command -v chromium") {
+        check("browser", "");
+    }
 }
 
 #[test]
@@ -90,6 +122,7 @@ fn a_gateway_names_its_wrong_argument() {
     for (words, code, named) in [
         ("--listen 127.0.0.1:99999", 2, "99999"),
         ("--upload-expiry soon", 2, "--upload-expiry"),
+        ("--lifecycle-day 0", 2, "--lifecycle-day"),
         ("--domain a,?", 2, "--domain"),
         ("--cert /dev/null --key /dev/null", 2, "PEM"),
         (&format!("--listen 127.0.0.1:{}", free_ports(1)), 1, "missing.credential"),

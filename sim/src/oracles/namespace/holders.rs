@@ -223,6 +223,10 @@ fn needed_by_query(fs: &ModelFs, query: &Query) -> Vec<u64> {
             q.lock.iter().map(|lock| lock.inode).collect()
         }
         Query::Statfs(_) | Query::Chunks(_) | Query::Classes(_) | Query::Lock(_) => vec![],
-        Query::Object(_) | Query::Keys(_) | Query::AccessKey(_) | Query::Changes(_) => vec![],
+        Query::Object(_)
+        | Query::Keys(_)
+        | Query::AccessKey(_)
+        | Query::SigningKey(_)
+        | Query::Changes(_) => vec![],
     }
 }

@@ -510,7 +510,11 @@ impl Replay {
             }
             Query::Listxattr(q) => self.fs.apply(&FsOp::Listxattr { ino: q.inode }),
             Query::Extents(q) => self.regular(q.inode),
-            Query::Object(_) | Query::Keys(_) | Query::AccessKey(_) | Query::Changes(_) => {
+            Query::Object(_)
+            | Query::Keys(_)
+            | Query::AccessKey(_)
+            | Query::SigningKey(_)
+            | Query::Changes(_) => {
                 unreachable!("scenarios with objects are judged by O25")
             }
             Query::Statfs(_) | Query::Chunks(_) | Query::Classes(_) | Query::Lock(_) => {

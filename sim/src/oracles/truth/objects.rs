@@ -1,6 +1,7 @@
 //! O25: the bucket is a sorted map, which the committed operations of gateways and mounts change
 //! one by one. Each call of a gateway must fit a state that the map has had while the call ran, and
-//! one ETag never names two contents.
+//! one ETag never names two contents. A lifecycle rule deletes only what it has found, below its
+//! prefix, and no object that a gateway has stored within its age.
 //!
 //! Not checked: headers, tags and checksums; permissions; HTTP.
 
@@ -12,10 +13,23 @@ use mooseng_core::pb::{ObjectAction, ObjectOp, Origin};
 use mooseng_objects::{Listing, Page};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The one bucket of a run.
 pub const BUCKET: &str = "bucket";
+/// The prefix of its lifecycle rule, and the counter of the objects that this has deleted.
+pub const EXPIRING: &str = "old/";
+pub const EXPIRED: &str = "objects expired";
 pub(super) const ABOUT: &str = "user.s3";
+
+/// The least time for which an object stays after the masters have named it.
+const KEPT_MIN: Duration = Duration::from_secs(2);
+
+/// The age of the lifecycle rule. An object's times are those at which its last operation left the
+/// gateway.
+pub fn expiry_age() -> Duration {
+    KEPT_MIN + mooseng_client::commit_window()
+}
 
 /// An inode between two changes.
 #[derive(Clone)]
@@ -38,13 +52,50 @@ impl Version {
 pub struct Objects {
     states: Vec<BTreeMap<String, Version>>,
     etags: BTreeMap<String, Bytes>,
+    /// The steady time at which a gateway has last stored each inode.
+    stored_ns: BTreeMap<u64, u64>,
 }
 
 impl Model {
+    fn age(&self, ino: u64) -> Option<Duration> {
+        let stored_ns = self.objects.stored_ns.get(&ino)?;
+        Some(Duration::from_nanos(self.now.history.steady_ns - stored_ns))
+    }
+
+    /// Whether an object of a gateway has the age of the lifecycle rule.
+    pub fn is_due(&self, ino: u64) -> bool {
+        self.age(ino) >= Some(expiry_age())
+    }
+
+    fn vet_expiry(&self, found: u64, ino: u64) {
+        let tree = &self.now.tree;
+        let paths = tree.find(ROOT, BUCKET).map(|bucket| tree.paths(bucket)).unwrap_or_default();
+        let is_ruled = paths.into_iter().any(|it| it.1 == ino && it.0[1..].starts_with(EXPIRING));
+        let age = self.age(ino);
+        if found != ino || !is_ruled || age.is_some_and(|age| age < KEPT_MIN) {
+            let story = self.last_operations(ino);
+            violation(
+                "O25",
+                format!(
+                    "a rule that has found inode {found} deletes {ino} at the age {age:?}. {story}"
+                ),
+            );
+        }
+        crate::stats::count(EXPIRED);
+    }
+
     /// Carries out a gateway's operation that has succeeded.
     pub(super) fn object(&mut self, session: u64, op: &ObjectOp) -> (u64, String) {
         let old = self.now.tree.find(op.parent, &text(&op.name));
         let about = Some(op.about.clone());
+        if let Some((found, ino)) = op.unchanged.zip(old) {
+            self.vet_expiry(found.inode, ino);
+        }
+        if matches!(op.action(), ObjectAction::Put | ObjectAction::Describe) {
+            self.objects.stored_ns.insert(op.inode, self.now.history.steady_ns);
+        }
+        let owner = self.now.tree.node(op.parent).owner;
+        let is_plain = |dir: &Node| dir.owner == owner && dir.xattrs.is_empty();
         match (op.action(), old.map(|ino| (ino, self.now.tree.node(ino)))) {
             (ObjectAction::Put, _) => {
                 if let Some(old) = old {
@@ -70,7 +121,9 @@ impl Model {
             }
             (ObjectAction::Prune, Some((dir, node)))
                 if node.is_folder
-                    || (node.origin == Origin::Unspecified && !op.ends_bucket)
+                    || (node.origin == Origin::Unspecified
+                        && !op.ends_bucket
+                        && !(op.prunes_plain && is_plain(node)))
                     || !node.entries.is_empty() =>
             {
                 self.wrong(

@@ -37,7 +37,7 @@ pub enum Feature {
     Regions,
     LocalCache,
     Backups,
-    /// A gateway of S3, and a program that uses its bucket through `mooseng::fs`.
+    /// Two gateways of S3, a program that uses their bucket through `mooseng::fs`, and a lifecycle rule.
     Buckets,
     /// A manager clones and removes whole volumes.
     Claims,

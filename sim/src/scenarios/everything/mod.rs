@@ -258,7 +258,10 @@ async fn run(seed: u64, certain: &[Feature], changes_modes: bool) {
     (1..=world.options.clients).for_each(|number| tenant::add(&stage, number));
     let users = Users::new(world, &stage.truth);
     if stage.features.has(Feature::Buckets) {
-        (1..=2).for_each(|more| users.add(world.options.clients + more));
+        users.has_expiry.store(true, Ordering::Relaxed);
+        // A mount and two gateways, whose numbers are odd.
+        let first = world.options.clients + 1;
+        [first, first + 1, (first + 6) | 1].into_iter().for_each(|number| users.add(number));
     }
     if stage.features.has(Feature::Claims) {
         stage.claims.add(world.options.clients + 3);

@@ -13,15 +13,15 @@ use mooseng_core::pb::{About, Condition};
 use mooseng_core::trust::hex;
 use mooseng_objects::checksums::Hasher;
 use mooseng_objects::{
-    Bucket, Completion, Error, Listing, Object, Part, Result, STORED_WITHIN, Store, Stored,
+    Bucket, Completion, Error, Listing, Object, Part, Result, Rights, STORED_WITHIN, Store, Stored,
     Sweeper, Writer,
 };
 use std::time::Duration;
 
-struct Gateway<'a> {
-    process: &'a Process,
+pub(super) struct Gateway<'a> {
+    pub process: &'a Process,
     store: Store,
-    bucket: Bucket,
+    pub bucket: Bucket,
 }
 
 /// The condition of a change, and what it means.
@@ -53,6 +53,8 @@ pub(super) async fn run(process: &Process) {
         let began = mooseng_core::seam::now();
         let (what, done) = match rng.below(20) {
             _ if gateway.now() == 0 => ("begin", gateway.begin().await),
+            _ if process.turns_to(&rng, "expiry") => ("expire", gateway.expire(&mut rng).await),
+            _ if process.turns_to(&rng, "log") => ("read the log", gateway.read_log().await),
             _ if process.departs(&rng) => ("give up", gateway.abandon(&mut rng, key).await),
             0..2 => {
                 let target = *rng.pick(&KEYS);
@@ -104,7 +106,7 @@ pub(super) async fn audit(process: &Process) {
             gateway.get(&entry.key, 0).await?;
             bucket.delete(&entry.key, Condition::default()).await?;
         }
-        store.delete_bucket(BUCKET).await
+        store.delete_bucket(BUCKET, &Rights::Export).await
     };
     let done = done.await;
     process.demand(done.is_ok(), "", &format!("the audit ends with {done:?}"));
@@ -128,22 +130,29 @@ impl Gateway<'_> {
         store.part_bytes_min = 1;
         Gateway {
             process,
-            bucket: store.bucket(BUCKET, false).await.expect("the name is that of a bucket"),
+            bucket: store
+                .bucket(BUCKET, &Rights::Export)
+                .await
+                .expect("the name is that of a bucket"),
             store,
         }
     }
 
     async fn begin(&self) -> Result<()> {
-        let writer =
-            self.store.create_bucket(BUCKET).await?.begin("first", Condition::default()).await?;
+        let writer = self
+            .store
+            .create_bucket(BUCKET, &Rights::Export)
+            .await?
+            .begin("first", Condition::default())
+            .await?;
         writer.finish(About::default()).await.map(drop)
     }
 
-    fn now(&self) -> usize {
+    pub fn now(&self) -> usize {
         self.process.users.truth.model().objects.now()
     }
 
-    fn since(&self, from: usize, key: &str) -> Vec<Option<Version>> {
+    pub fn since(&self, from: usize, key: &str) -> Vec<Option<Version>> {
         self.process.users.truth.model().objects.since(from, key)
     }
 
@@ -164,7 +173,7 @@ impl Gateway<'_> {
     }
 
     /// Reads an object as a client that pauses for so long between its pieces.
-    async fn get(&self, key: &str, pause_ms: u64) -> Result<Option<(Object, Bytes)>> {
+    pub async fn get(&self, key: &str, pause_ms: u64) -> Result<Option<(Object, Bytes)>> {
         let users = &self.process.users;
         let from = self.now();
         let mut found = None;
@@ -268,7 +277,7 @@ impl Gateway<'_> {
     }
 
     /// Puts, copies or uploads an object. With a `source` it copies.
-    async fn write(&self, rng: &mut Rng, key: &str, source: Option<&str>) -> Result<()> {
+    pub async fn write(&self, rng: &mut Rng, key: &str, source: Option<&str>) -> Result<()> {
         let demand = self.draw_demand(rng, key).await?;
         let from = self.now();
         let began_ns = trace::now_ns();

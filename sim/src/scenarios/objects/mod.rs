@@ -7,6 +7,7 @@
 //! which tests with real daemons have.
 
 mod departures;
+mod expiry;
 mod gateway;
 mod mount;
 mod mutants;
@@ -20,7 +21,7 @@ use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::liveness::{CONVERGED, within};
 use crate::oracles::log::Log;
-use crate::oracles::truth::objects::BUCKET;
+use crate::oracles::truth::objects::{BUCKET, EXPIRED};
 use crate::oracles::truth::{ROOT, Truth};
 use crate::rng::{Ratio, Rng};
 use crate::world::damage::{damage, victims};
@@ -57,7 +58,7 @@ const SCENARIO: Scenario = Scenario {
         departures::GIVEN_UP,
         "abandoned objects stored",
     ],
-    run: |seed| Box::pin(run(seed, false)),
+    run: |seed| Box::pin(run(seed, Trouble::All)),
 };
 
 const ABANDONED: Scenario = Scenario {
@@ -65,9 +66,26 @@ const ABANDONED: Scenario = Scenario {
     about: "the same for longer, while callers give calls up and only one gateway's links fail",
     seeds: 2,
     must_count: &[STORED, departures::GIVEN_UP],
-    run: |seed| Box::pin(run(seed, true)),
+    run: |seed| Box::pin(run(seed, Trouble::Departures)),
     ..SCENARIO
 };
+
+const EXPIRY: Scenario = Scenario {
+    name: "expiry",
+    about: "objects expire beside their writers, and a log grows beside its readers, while the clocks jump",
+    seeds: 2,
+    must_count: &[STORED, EXPIRED, expiry::GROWN],
+    run: |seed| Box::pin(run(seed, Trouble::Jumps)),
+    ..SCENARIO
+};
+
+/// What disturbs the users of the bucket.
+#[derive(Clone, Copy, PartialEq)]
+enum Trouble {
+    All,
+    Departures,
+    Jumps,
+}
 
 const LOSS: Scenario = Scenario {
     name: "library_loss",
@@ -79,7 +97,7 @@ const LOSS: Scenario = Scenario {
 };
 
 pub(super) static SUBJECT: Subject =
-    Subject { scenarios: &[SCENARIO, ABANDONED, LOSS], planted: mutants::ALL, shares: &[] };
+    Subject { scenarios: &[SCENARIO, ABANDONED, EXPIRY, LOSS], planted: mutants::ALL, shares: &[] };
 
 /// `-` and `.` sort before the slash, and `0` after it.
 const KEYS: [&str; 11] =
@@ -95,6 +113,8 @@ pub struct Users {
     /// For a key: an inode that a mount's program has given it, and that mount's host.
     renamed: Mutex<BTreeMap<&'static str, (u64, String)>>,
     has_departures: AtomicBool,
+    /// Whether the bucket gets a lifecycle rule and a log.
+    pub has_expiry: AtomicBool,
     departures: Mutex<Departures>,
     /// The programs are to stop, and these have.
     pub stops: AtomicBool,
@@ -118,6 +138,7 @@ impl Users {
             acknowledged,
             renamed,
             has_departures: world.rng("departures").chance(1, 2).into(),
+            has_expiry: false.into(),
             departures: Mutex::default(),
             stops,
             stopped,
@@ -219,6 +240,11 @@ impl Process {
         self.users.has_departures.load(Relaxed) && rng.fork("departs").chance(1, 3)
     }
 
+    /// Draws whether the next step is one of [`expiry`].
+    fn turns_to(&self, rng: &Rng, what: &str) -> bool {
+        self.users.has_expiry.load(Relaxed) && rng.fork(what).chance(1, 4)
+    }
+
     fn demand(&self, holds: bool, key: &str, what: &str) {
         if !holds {
             let model = self.users.truth.model();
@@ -262,7 +288,7 @@ async fn lose(seed: u64) {
     errand(&day.world, 1, main).ends(CONVERGED * 4, "the program does not end").await;
 }
 
-async fn run(seed: u64, only_departures: bool) {
+async fn run(seed: u64, trouble: Trouble) {
     let drawn = damage_chaos::options(seed);
     let mut rng = Rng::new(seed).fork("objects");
     let trash_s = *rng.pick(&[0, 600]);
@@ -275,7 +301,7 @@ async fn run(seed: u64, only_departures: bool) {
     let log = Log::watch(world, cluster);
     world.frames.watch(truth.clone());
     cluster.appliers.add(Arc::new(truth.clone()));
-    if rng.chance(1, 2) && !only_departures {
+    if rng.chance(1, 2) && trouble == Trouble::All {
         plan::shrink_sizes();
     } else {
         plan::choose_point(
@@ -283,21 +309,27 @@ async fn run(seed: u64, only_departures: bool) {
             Ratio::ALWAYS,
         );
     }
+    if trouble == Trouble::Jumps {
+        plan::choose_point("size: mooseng_objects::reading::READ_BYTES", Ratio::ALWAYS);
+    }
     day.form().await;
     masters_know_rules(&day).await;
     if victims(world).len() > 1 && rng.fork("few servers").chance(1, 4) {
         leave_only_victims(world).await;
     }
     let users = Users::new(world, &truth);
-    users.has_departures.fetch_or(only_departures, Relaxed);
+    users.has_departures.fetch_or(trouble == Trouble::Departures, Relaxed);
+    users.has_expiry.store(trouble == Trouble::Jumps, Relaxed);
     let time = Duration::from_millis(chaos_ms);
     (1..=4).for_each(|number| users.add(number));
     seam::spawn(world.clone().supervise());
-    if only_departures {
-        tokio::time::sleep(Duration::from_secs(40)).await;
-    } else {
-        seam::spawn(damage(world.clone(), Arc::new(log.operator(world, cluster)), time));
-        chaos(world.clone(), Budget::of(world), time).await;
+    match trouble {
+        Trouble::Departures => tokio::time::sleep(Duration::from_secs(40)).await,
+        Trouble::Jumps => expiry::jump(world).await,
+        Trouble::All => {
+            seam::spawn(damage(world.clone(), Arc::new(log.operator(world, cluster)), time));
+            chaos(world.clone(), Budget::of(world), time).await;
+        }
     }
     world.heal().await.is_led(|| cluster.leader(world).is_some()).await;
     tokio::time::sleep(Duration::from_secs(2)).await;

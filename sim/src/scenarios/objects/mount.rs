@@ -1,7 +1,7 @@
 //! A program that uses the bucket as a directory, through `mooseng::fs`.
 
-use super::Process;
 use super::departures::give_up;
+use super::{Process, expiry};
 use crate::oracles::truth::Model;
 use crate::oracles::truth::objects::{BUCKET, Version};
 use crate::rng::Rng;
@@ -23,6 +23,7 @@ pub(super) async fn run(process: &Process) {
         let path = format!("{BUCKET}/{key}");
         let (what, done) = match rng.below(12) {
             _ if process.users.truth.model().objects.now() == 0 => ("wait", Ok(())),
+            _ if process.turns_to(&rng, "log") => ("append", expiry::write(&files, &mut rng).await),
             0..8 if process.departs(&rng) => ("give up", abandon(process, &files, &mut rng).await),
             _ if process.departs(&rng) => ("leave", leave(&files, &mut rng, &path).await),
             0..5 if key.ends_with('/') => ("mkdir", files.create_dir(path).await),

@@ -12,7 +12,9 @@ use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{self, Attr, op::Op, query::Query, query_result::Result as Found};
 use mooseng_core::posix::Feature;
+use mooseng_core::posix::objects::SETTINGS;
 use mooseng_core::{fault, mark, seam, shrunk};
+use prost::Message;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -48,9 +50,42 @@ impl Client {
         self.masters.clock.now_ns()
     }
 
-    /// The secret of a key of this client's export; ENOENT if that has no such key.
-    pub async fn secret(&self, id: &str) -> Result<Bytes, Errno> {
-        data(self.queries.ask(Query::AccessKey(id.to_owned())).await?)
+    /// The secret and the limit of a key of this client's export; ENOENT if that has no such key.
+    pub async fn access_key(&self, id: &str) -> Result<pb::AccessKeyRow, Errno> {
+        if self.has_bucket_settings() {
+            let row = data(self.queries.ask(Query::SigningKey(id.to_owned())).await?)?;
+            return pb::AccessKeyRow::decode(row).map_err(|_| Errno::EIO);
+        }
+        let secret = data(self.queries.ask(Query::AccessKey(id.to_owned())).await?)?;
+        let secret = String::from_utf8(secret.into()).map_err(|_| Errno::EIO)?;
+        Ok(pb::AccessKeyRow { secret, ..Default::default() })
+    }
+
+    /// Whether the masters have [`Feature::BucketSettings`].
+    pub fn has_bucket_settings(&self) -> bool {
+        self.session.masters_have(Feature::BucketSettings)
+    }
+
+    /// Whether ENOSPC means at present that chunkservers are missing.
+    pub fn lacks_chunkservers(&self) -> bool {
+        self.writers.lacks_servers.load(Ordering::Relaxed)
+    }
+
+    /// Stores or removes the extended attribute with a bucket's setting. The masters check that the
+    /// caller owns the bucket.
+    pub async fn store_setting(
+        &self,
+        bucket: InodeId,
+        name: &str,
+        value: Option<Bytes>,
+    ) -> Result<(), Errno> {
+        let inode = bucket.get();
+        let name = [SETTINGS, name].concat().into();
+        let op = match value {
+            Some(value) => Op::Setxattr(pb::SetxattrOp { inode, name, value, flags: 0 }),
+            None => Op::Removexattr(pb::RemovexattrOp { inode, name }),
+        };
+        self.session.run(op).await.map(drop)
     }
 
     /// Follows a path. With `opens` a readable file at its end is opened, and no read shows an
@@ -81,18 +116,21 @@ impl Client {
     }
 
     /// Makes a directory unless there is one, and returns its attributes. ENOTDIR if another kind
-    /// of inode has the name.
+    /// of inode has the name. With `upload_for` the caller needs the permission to write only that
+    /// directory, where the masters allow it.
     pub async fn ensure_dir(
         &self,
         parent: InodeId,
         name: &str,
         mode: u32,
         origin: pb::Origin,
+        upload_for: Option<InodeId>,
     ) -> Result<Attr, Errno> {
         let new =
             self.owned(NewNode { kind: pb::FileKind::Directory, mode, uid: 0, gid: 0, rdev: 0 });
         let op = pb::CreateOp {
             origin: origin.into(),
+            upload_for: upload_for.filter(|_| self.has_bucket_settings()).map_or(0, InodeId::get),
             ..create_op(parent, name.as_bytes(), new, &[], false)
         };
         let result = self.session.execute(Op::Create(op)).await?;

@@ -609,6 +609,22 @@ pub struct ObjectOp {
     /// ETIMEDOUT if the leader gets the operation later, by its clock; 0 for none
     #[prost(int64, tag = "11")]
     pub deadline_ns: i64,
+    /// PRUNE: an empty directory that a mount has made goes too, unless it has settings that its parent lacks.
+    /// All removals: `is_hollow` of the result counts such a directory.
+    #[prost(bool, tag = "12")]
+    pub prunes_plain: bool,
+    /// ECANCELED unless the name has this inode (invariant W6)
+    #[prost(message, optional, tag = "13")]
+    pub unchanged: ::core::option::Option<Unchanged>,
+}
+/// An inode with its change counter.
+#[allow(clippy::all)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Unchanged {
+    #[prost(uint64, tag = "1")]
+    pub inode: u64,
+    #[prost(uint64, tag = "2")]
+    pub change: u64,
 }
 /// Lists of ETags without their quotes, separated by commas. `*` stands for any.
 #[allow(clippy::all)]
@@ -630,6 +646,12 @@ pub struct ObjectQuery {
     pub path: ::prost::alloc::string::String,
     #[prost(bool, tag = "3")]
     pub is_anonymous: bool,
+    /// the answer has the extended attribute `trusted.s3.SETTING` of the last name
+    #[prost(string, tag = "4")]
+    pub setting: ::prost::alloc::string::String,
+    /// above 0: the answer has `horizon_ns` for this age
+    #[prost(uint64, tag = "5")]
+    pub age_s: u64,
 }
 /// The keys below a directory that have the prefix, in the order of their bytes from `from` on (invariant W3).
 #[allow(clippy::all)]
@@ -701,9 +723,12 @@ pub struct About {
     /// of an upload
     #[prost(string, tag = "7")]
     pub key: ::prost::alloc::string::String,
-    /// of a bucket that needs no signature to be read: its inode, so that no copy is public
+    /// of a bucket or object with the ACL public-read: the bucket's inode, so that no copy is public
     #[prost(uint64, tag = "8")]
     pub public: u64,
+    /// the gateway takes all permissions of others from the object's file
+    #[prost(bool, tag = "9")]
+    pub is_private: bool,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -751,6 +776,77 @@ pub struct AccessKeyRow {
     pub export: ::prost::alloc::string::String,
     #[prost(uint64, tag = "4")]
     pub created_ns: u64,
+    #[prost(message, optional, tag = "5")]
+    pub limit: ::core::option::Option<KeyLimit>,
+}
+/// The part of its export that a key may use. An empty bucket stands for all.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyLimit {
+    #[prost(string, tag = "1")]
+    pub bucket: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub prefix: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub read_only: bool,
+}
+/// The extended attribute `trusted.s3.policy`, `trusted.s3.cors` or `trusted.s3.lifecycle` of a bucket.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BucketSetting {
+    /// its inode, so that a copy of the directory has no settings
+    #[prost(uint64, tag = "1")]
+    pub bucket: u64,
+    /// the user of the key that has stored the setting
+    #[prost(uint32, tag = "2")]
+    pub uid: u32,
+    /// what a client gets back, in JSON or XML
+    #[prost(string, tag = "3")]
+    pub document: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "4")]
+    pub policy: ::core::option::Option<PublicPolicy>,
+    #[prost(message, repeated, tag = "5")]
+    pub rules: ::prost::alloc::vec::Vec<ExpiryRule>,
+}
+/// The keys that anonymous callers may read, and the prefixes with which they may list.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PublicPolicy {
+    #[prost(message, repeated, tag = "1")]
+    pub reads: ::prost::alloc::vec::Vec<Pattern>,
+    #[prost(message, repeated, tag = "2")]
+    pub lists: ::prost::alloc::vec::Vec<Pattern>,
+}
+/// A text, or with is_prefix all texts that begin with it.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Pattern {
+    #[prost(string, tag = "1")]
+    pub text: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub is_prefix: bool,
+}
+/// Objects with the prefix and all these tags expire at one age, and uploads at the other. 0 stands for never.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExpiryRule {
+    #[prost(string, tag = "1")]
+    pub prefix: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub tags: ::prost::alloc::vec::Vec<Pair>,
+    #[prost(uint64, tag = "3")]
+    pub objects_s: u64,
+    #[prost(uint64, tag = "4")]
+    pub uploads_s: u64,
+}
+/// Until this steady time the wall clock had this skew, and then it jumped forward.
+#[allow(clippy::all)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EarlierSkew {
+    #[prost(uint64, tag = "1")]
+    pub until_ns: u64,
+    #[prost(sint64, tag = "2")]
+    pub skew_ns: i64,
 }
 #[allow(clippy::all)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -2214,6 +2310,9 @@ pub struct CreateOp {
     pub umasked: u32,
     #[prost(enumeration = "Origin", tag = "19")]
     pub origin: i32,
+    /// A directory for uploads, whose objects will lie in this directory. The permission to write there suffices.
+    #[prost(uint64, tag = "20")]
+    pub upload_for: u64,
 }
 /// The session holds the inode from now on: operations and queries of other sessions about it are refused until it gives
 /// the inode back or ends. EBUSY while a mount is connected that knows no leases. ESTALE: the inode has no name left.
@@ -2939,6 +3038,9 @@ pub struct OpenChunkReply {
     /// how many servers in the chunk's regions take chunks; 0 from masters that do not say
     #[prost(uint32, tag = "7")]
     pub servers: u32,
+    /// with ENOSPC: chunkservers are missing, not space
+    #[prost(bool, tag = "8")]
+    pub lacks_servers: bool,
 }
 /// Servers of this chunk failed the client. A chunk that the client was writing is sealed, so that repair can begin;
 /// the reply comes when that is committed.
@@ -3033,7 +3135,7 @@ pub struct Query {
     pub with_content: bool,
     #[prost(
         oneof = "query::Query",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 14, 15, 16, 17"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 14, 15, 16, 17, 18"
     )]
     pub query: ::core::option::Option<query::Query>,
 }
@@ -3068,11 +3170,14 @@ pub mod query {
         Object(super::ObjectQuery),
         #[prost(message, tag = "15")]
         Keys(::prost::alloc::boxed::Box<super::KeysQuery>),
-        /// an id; the answer is its secret if it belongs to the caller's export
+        /// an id; the answer is its secret if it belongs to the caller's export and has no limit
         #[prost(string, tag = "16")]
         AccessKey(::prost::alloc::string::String),
         #[prost(message, tag = "17")]
         Changes(::prost::alloc::boxed::Box<super::ChangesQuery>),
+        /// the same for any key; the answer is its AccessKeyRow
+        #[prost(string, tag = "18")]
+        SigningKey(::prost::alloc::string::String),
     }
 }
 #[allow(clippy::all)]
@@ -3371,6 +3476,14 @@ pub struct ObjectResult {
     pub is_readable: bool,
     #[prost(bytes = "bytes", tag = "7")]
     pub about: ::prost::bytes::Bytes,
+    /// as in InodeRow
+    #[prost(uint64, tag = "8")]
+    pub overwritten: u64,
+    #[prost(bytes = "bytes", tag = "9")]
+    pub setting: ::prost::bytes::Bytes,
+    /// a timestamp before this one has the query's age, whatever jumps the clock has made
+    #[prost(int64, tag = "10")]
+    pub horizon_ns: i64,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4020,6 +4133,9 @@ pub struct InodeRow {
     pub redated: u64,
     #[prost(enumeration = "Origin", tag = "27")]
     pub origin: i32,
+    /// changes of the content other than growth, since `has_objects` and rules 16
+    #[prost(uint64, tag = "28")]
+    pub overwritten: u64,
 }
 #[allow(clippy::all)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4233,7 +4349,7 @@ pub struct PendingReplicaRow {
     pub since_ns: u64,
 }
 #[allow(clippy::all)]
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CountersRow {
     #[prost(uint64, tag = "1")]
     pub next_id: u64,
@@ -4328,6 +4444,9 @@ pub struct CountersRow {
     /// a volume counts for users and groups, or has done so
     #[prost(bool, tag = "36")]
     pub has_owner_quotas: bool,
+    /// since `has_objects`; times and skews both rise (invariant W6)
+    #[prost(message, repeated, tag = "37")]
+    pub earlier_skews: ::prost::alloc::vec::Vec<EarlierSkew>,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6374,7 +6493,7 @@ pub struct AdminReply {
 pub struct AccessRequest {
     #[prost(
         oneof = "access_request::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21"
     )]
     pub kind: ::core::option::Option<access_request::Kind>,
 }
@@ -6427,6 +6546,9 @@ pub mod access_request {
         Invite(super::InviteRequest),
         #[prost(message, tag = "20")]
         AddReader(super::AddReaderRequest),
+        /// older masters would add the key of add_access_key without its limit
+        #[prost(message, tag = "21")]
+        AddLimitedKey(super::AccessKeyRow),
     }
 }
 /// The reply has a token for `mooseng setup`. export: of a mount. rotate: the earlier invitations of the role end.

@@ -97,8 +97,9 @@ fn access(rng: &mut Rng) -> access_request::Kind {
         id: id.clone(),
         secret: "s".repeat(40),
         export: name(rng),
-        created_ns: 0,
+        ..Default::default()
     };
+    let limit = Some(pb::KeyLimit { read_only: true, ..Default::default() });
     one_of! { rng, access_request::Kind:
         6 CreateVolume(volume),
         5 RemoveVolume(volume),
@@ -109,6 +110,7 @@ fn access(rng: &mut Rng) -> access_request::Kind {
         1 AddCredential(export),
         1 AllowAcls(volume),
         1 AddAccessKey(key),
+        1 AddLimitedKey(pb::AccessKeyRow { limit, ..key }),
         1 AddReader(pb::AddReaderRequest { name: name(rng), public_key: pb::Credential::draw(pb::NodeRole::Tool).public_key() }),
         1 RevokeAccessKey(id),
         1 List(Default::default()),

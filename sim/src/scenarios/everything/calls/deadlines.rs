@@ -122,7 +122,11 @@ impl Impatient {
     async fn put(&self, mut rng: Rng) -> Step {
         let store =
             Store::over(self.client.clone(), "simulated").expect("the masters know objects");
-        let Ok(bucket) = store.create_bucket(&self.top[1..]).await else { return Ok(()) };
+        let Ok(bucket) =
+            store.create_bucket(&self.top[1..], &mooseng_objects::Rights::Export).await
+        else {
+            return Ok(());
+        };
         if plan::strikes(FaultClass::ReplyLost) {
             self.stage.world.frames.deafen(&self.machine, calls::SubmitBatch::METHOD, DEADLINE);
         }

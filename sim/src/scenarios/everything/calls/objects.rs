@@ -12,11 +12,12 @@ use futures_util::future::join;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
 use mooseng_core::limits::Limits;
-use mooseng_core::pb::{About, Condition, Pair};
+use mooseng_core::pb::{self, About, Condition, ExpiryRule, KeyLimit, Pair};
 use mooseng_core::seam;
 use mooseng_objects::checksums::Hasher;
 use mooseng_objects::{
-    Bucket, Completion, Error, Listing, Object, Part, Result, STORED_WITHIN, Store, Sweeper,
+    Acl, Bucket, Completion, Error, Listing, Object, Part, Result, Rights, STORED_WITHIN, Setting,
+    Store, Sweeper,
 };
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -67,6 +68,8 @@ pub struct Gateway {
     name: String,
     bucket: Bucket,
     is_public: bool,
+    /// Whether a policy lets strangers read the keys below `b/`.
+    has_policy: bool,
     objects: BTreeMap<&'static str, Kept>,
     uploads: BTreeMap<&'static str, Unfinished>,
 }
@@ -104,10 +107,11 @@ impl Generator for Gateway {
             Store::over(process.client.clone(), "simulated").expect("the masters know objects");
         store.part_bytes_min = 1;
         Ok(Gateway {
-            bucket: store.create_bucket(name).await?,
+            bucket: store.create_bucket(name, &Rights::Export).await?,
             store,
             name: name.to_owned(),
             is_public: false,
+            has_policy: false,
             has_classes: process.stage.features.has(Feature::Conversions),
             lingering_min: process.stage.world.limits().attr_ttl,
             objects: BTreeMap::new(),
@@ -170,27 +174,43 @@ impl Gateway {
         }
         match method {
             // Each process calls these. `connect` needs a real file.
-            StoreClient | StoreConnect | StoreLimits | StoreOver => {}
-            StoreSecret | StoreKnownSecret => {
-                same((store.secret(key).await?, store.known_secret(key)), (None, None))?
+            StoreClient | StoreConnect | StoreLimits | StoreOver | StoreUid => {}
+            StoreVetServed => store.vet_served().await?,
+            StoreSigner | StoreKnownSigner => {
+                same(store.signer(key).await?.or(store.known_signer(key)).is_some(), false)?
             }
-            StoreBuckets => {
-                same(store.buckets().await?.iter().filter(|it| it.0 == *name).count(), 1)?
+            StoreBuckets => same(
+                store.buckets(&Rights::Export).await?.iter().filter(|it| it.0 == *name).count(),
+                1,
+            )?,
+            StoreBucket | BucketAdmitsStrangers => self.vet_rights(key).await?,
+            BucketSetting | BucketConfigure => self.set_policy(rng.chance(2, 3)).await?,
+            BucketExpire => {
+                let rule =
+                    ExpiryRule { objects_s: 86_400, uploads_s: 86_400, ..Default::default() };
+                let setting = pb::BucketSetting { rules: vec![rule], ..Default::default() };
+                bucket.configure(Setting::Lifecycle, Some(setting)).await?;
+                same(bucket.expire().await?, 0)?;
             }
-            StoreBucket if self.is_public => _ = store.bucket(name, true).await?,
-            StoreBucket => refused(store.bucket(name, true).await, Errno::EACCES.into())?,
-            StoreCreateBucket => _ = store.create_bucket(name).await?,
+            BucketAcl | BucketSetAcl | BucketWithAcl => {
+                self.change_acl(&format!("{key}-acl"), bytes, rng).await?
+            }
+            StoreCreateBucket => _ = store.create_bucket(name, &Rights::Export).await?,
             StoreDeleteBucket if !self.objects.is_empty() => {
-                refused(store.delete_bucket(name).await, Error::BucketNotEmpty)?
+                refused(store.delete_bucket(name, &Rights::Export).await, Error::BucketNotEmpty)?
             }
             StoreDeleteBucket => {
-                store.delete_bucket(name).await?;
+                store.delete_bucket(name, &Rights::Export).await?;
                 refused(bucket.head().await, Error::NoSuchBucket)?;
-                let (first, second) =
-                    join(store.create_bucket(name), store.create_bucket(name)).await;
+                let (first, second) = join(
+                    store.create_bucket(name, &Rights::Export),
+                    store.create_bucket(name, &Rights::Export),
+                )
+                .await;
                 first.and(second)?;
                 self.uploads.clear();
                 self.is_public = false;
+                self.has_policy = false;
             }
             SweeperSweep => same(Sweeper::default().sweep(store, Duration::ZERO).await?, 0)?,
             BucketHead | BucketIsPublic => same(bucket.is_public().await?, self.is_public)?,
@@ -283,6 +303,67 @@ impl Gateway {
             }
         }
         Ok(())
+    }
+
+    async fn set_policy(&mut self, is_set: bool) -> Step {
+        let Gateway { ref bucket, ref name, .. } = *self;
+        same(bucket.setting(Setting::Policy).await?.is_some(), self.has_policy)?;
+        let document = format!(
+            r#"{{"Statement": {{"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject",
+                        "Resource": "arn:aws:s3:::{name}/b/*"}}}}"#
+        );
+        let policy = mooseng_objects::policy::parse(name, &document).ok();
+        self.has_policy = is_set;
+        let setting = self.has_policy.then(|| pb::BucketSetting { policy, ..Default::default() });
+        bucket.configure(Setting::Policy, setting).await?;
+        Ok(())
+    }
+
+    /// Compares what a stranger and a key for `b/` may do with the model.
+    async fn vet_rights(&self, key: &str) -> Step {
+        let Gateway { store, name, is_public, has_policy, .. } = self;
+        let stranger = store.bucket(name, &Rights::Anonymous).await?;
+        same(stranger.admits_strangers(), *is_public || *has_policy)?;
+        let limit = KeyLimit { bucket: name.clone(), prefix: "b/".to_owned(), read_only: true };
+        let limited = store.bucket(name, &Rights::Limited(limit)).await?;
+        let is_below = key.starts_with("b/");
+        let callers = [
+            (stranger, *is_public || *has_policy && is_below, Errno::EACCES.into()),
+            (limited, is_below, Error::Forbidden),
+        ];
+        for (bucket, may_read, refusal) in callers {
+            match (may_read, self.objects.contains_key(key)) {
+                (true, true) => _ = bucket.get(key).await?,
+                (true, false) => refused(bucket.get(key).await, Error::NoSuchKey)?,
+                (false, _) => refused(bucket.get(key).await, refusal)?,
+            }
+            refused(bucket.delete(key, Condition::default()).await, refusal)?;
+        }
+        Ok(())
+    }
+
+    /// Stores an object with an ACL, and gives it another. Each counts, whatever the bucket allows.
+    async fn change_acl(&self, key: &str, bytes: Bytes, mut rng: Rng) -> Step {
+        let Gateway { store, bucket, name, .. } = self;
+        let acls = [(); 2].map(|()| *rng.pick(&[Acl::Private, Acl::PublicRead]));
+        let about = bucket.with_acl(key, About::default(), acls[0]).await?;
+        if rng.chance(1, 2) {
+            bucket.put(key, bytes, about, Condition::default()).await?;
+        } else {
+            bucket.begin(key, Condition::default()).await?.finish(about).await?;
+        }
+        for (nth, acl) in acls.into_iter().enumerate() {
+            if nth > 0 {
+                bucket.set_acl(key, acl).await?;
+            }
+            same(bucket.acl(key).await?.0, acl)?;
+            let found = store.bucket(name, &Rights::Anonymous).await?.get(key).await;
+            match acl {
+                Acl::Private => refused(found, Errno::EACCES.into())?,
+                Acl::PublicRead => _ = found?,
+            }
+        }
+        Ok(bucket.delete(key, Condition::default()).await?)
     }
 
     /// Stores these bytes or the second half of `source` as a part, and lists the parts.

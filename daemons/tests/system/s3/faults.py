@@ -1,0 +1,44 @@
+"""What clients see while chunkservers do not answer."""
+
+import os
+import signal
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from harness import KEY, MIB, Bucket, client, code, run, send
+
+CHUNKSERVERS = [int(pid) for pid in os.environ["CHUNKSERVERS"].split()]
+
+
+@contextmanager
+def stopped(pids: list[int]) -> Iterator[None]:
+    try:
+        for pid in pids:
+            os.kill(pid, signal.SIGSTOP)
+        yield
+    finally:
+        for pid in pids:
+            os.kill(pid, signal.SIGCONT)
+
+
+def check_a_slow_copy_keeps_its_connection(one: Bucket, two: Bucket, home: Path) -> None:
+    (home / "a").write_bytes(os.urandom(MIB))
+    two.read("a")
+    # The checksum needs the bytes.
+    asked = {"x-amz-copy-source": f"{one.name}/a", "x-amz-checksum-algorithm": "SHA256"}
+    url = one.url("copy_object", "b", CopySource=f"{one.name}/a", ChecksumAlgorithm="SHA256")
+    with stopped(CHUNKSERVERS):
+        response = send("PUT", url, None, asked)
+        assert response.status == 200 and response.read(5) == b"<?xml"
+    rest = response.read()
+    assert rest.count(b"<?xml") == 0 and b"<ChecksumSHA256>" in rest, rest
+
+
+def check_a_missing_chunkserver_is_a_passing_fault(one: Bucket, two: Bucket, home: Path) -> None:
+    patient = Bucket(one.name, client(KEY, read_timeout=120))
+    with stopped(CHUNKSERVERS[:1]):
+        assert code(patient.put_object, "a", Body=os.urandom(MIB)) == "ServiceUnavailable"
+
+
+run(globals())

@@ -1,0 +1,168 @@
+//! Removes what is too old: objects and uploads by the rules of their bucket, and abandoned uploads.
+//! Any number of gateways may do that at once (invariant W6).
+
+use super::bucket::about;
+use super::uploads::{AT_ONCE, key_of};
+use super::{Bucket, Error, Listing, Result, Rights, Setting, Store};
+use bytes::Bytes;
+use futures_util::future::join_all;
+use mooseng_core::errno::Errno;
+use mooseng_core::pb::{self, BucketSetting, ExpiryRule, ObjectResult};
+use mooseng_core::shrunk;
+use std::time::Duration;
+
+/// What a round has done so far. An error at one key does not keep the others.
+#[derive(Default)]
+struct Round {
+    removed: usize,
+    error: Option<Error>,
+}
+
+impl Round {
+    fn note(&mut self, outcome: Result<bool>) {
+        self.removed += usize::from(outcome == Ok(true));
+        self.error = self.error.or(outcome.err());
+    }
+}
+
+fn has_tags(rule: &ExpiryRule, stored: &Bytes, etag: &str) -> bool {
+    let tags = about(stored.clone(), etag).tags;
+    rule.tags.iter().all(|tag| tags.contains(tag))
+}
+
+impl Bucket {
+    /// Applies the bucket's lifecycle rules once, and returns the number of objects and uploads that
+    /// have gone. Does nothing unless this export's user has stored the rules, so that no user
+    /// deletes with the permissions of another.
+    pub async fn expire(&self) -> Result<usize> {
+        let setting = match self.setting(Setting::Lifecycle).await {
+            Err(Error::Failed(Errno::EACCES)) => None,
+            found => found?,
+        };
+        let is_own = |it: &BucketSetting| it.uid == self.store.uid() && self.vet_owner().is_ok();
+        let Some(setting) = setting.filter(is_own) else { return Ok(0) };
+        let mut round = Round::default();
+        for rule in &setting.rules {
+            let objects = self.expire_objects(&setting, rule, &mut round).await;
+            let uploads = self.expire_uploads(&setting, rule, &mut round).await;
+            round.note(objects.and(uploads).map(|()| false));
+        }
+        round.error.map_or(Ok(round.removed), Err)
+    }
+
+    /// A round may take long, and must end soon after a change of the rules.
+    async fn still_has(&self, setting: &BucketSetting) -> Result<bool> {
+        Ok(self.setting(Setting::Lifecycle).await?.as_ref() == Some(setting))
+    }
+
+    async fn find_with_age(&self, key: &str, age_s: u64) -> Result<Box<ObjectResult>> {
+        Ok(self.follow(pb::ObjectQuery { age_s, ..self.query(key) }, false).await?.0)
+    }
+
+    /// What has the key, if that has not changed for so long.
+    async fn find_old(&self, key: &str, age_s: u64) -> Result<Option<Box<ObjectResult>>> {
+        let found = self.find_with_age(key, age_s).await?;
+        let changed_ns = found.attr.map(|attr| attr.mtime_ns.max(attr.ctime_ns));
+        Ok(changed_ns.is_some_and(|ns| ns < found.horizon_ns).then_some(found))
+    }
+
+    async fn expire_objects(
+        &self,
+        setting: &BucketSetting,
+        rule: &ExpiryRule,
+        round: &mut Round,
+    ) -> Result<()> {
+        if rule.objects_s == 0 {
+            return Ok(());
+        }
+        let horizon_ns = self.find_with_age("", rule.objects_s).await?.horizon_ns;
+        let mut after = String::new();
+        loop {
+            let listing =
+                Listing { prefix: &rule.prefix, after: &after, limit: usize::MAX, delimiter: "" };
+            let mut page = self.list_with(listing, !rule.tags.is_empty()).await?;
+            let is_due = |it: &&pb::KeyEntry| {
+                !it.is_bare && it.mtime_ns < horizon_ns && has_tags(rule, &it.about, &it.etag)
+            };
+            for some in
+                Vec::from_iter(page.entries.iter().filter(is_due)).chunks(shrunk!(AT_ONCE, 1))
+            {
+                if !self.still_has(setting).await? {
+                    return Ok(());
+                }
+                let all = join_all(some.iter().map(|it| self.expire_object(&it.key, rule))).await;
+                all.into_iter().for_each(|outcome| round.note(outcome));
+            }
+            let Some(last) = page.entries.pop().filter(|_| page.is_truncated) else {
+                return Ok(());
+            };
+            after = last.key;
+        }
+    }
+
+    async fn expire_object(&self, key: &str, rule: &ExpiryRule) -> Result<bool> {
+        let found = self.find_old(key, rule.objects_s).await?;
+        let is_due = |it: &ObjectResult| !it.etag.is_empty() && has_tags(rule, &it.about, &it.etag);
+        let Some(found) = found.filter(|it| is_due(it)) else { return Ok(false) };
+        // An ETag would not do: a new object may have the content of the old one.
+        let unchanged = found.attr.map(|it| pb::Unchanged { inode: it.inode, change: it.change });
+        self.remove(key, &found.dirs, pb::ObjectOp { unchanged, ..Default::default() }).await
+    }
+
+    async fn expire_uploads(
+        &self,
+        setting: &BucketSetting,
+        rule: &ExpiryRule,
+        round: &mut Round,
+    ) -> Result<()> {
+        if rule.uploads_s == 0 {
+            return Ok(());
+        }
+        for upload in self.uploads(&rule.prefix).await? {
+            let is_old = self.find_old(&key_of(&upload.id), rule.uploads_s).await?.is_some();
+            if is_old && self.still_has(setting).await? {
+                round.note(self.remove_upload(&upload.id).await.map(|()| true));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Removes abandoned uploads.
+#[derive(Default)]
+pub struct Sweeper {
+    /// The inodes and versions of those that were too old at the last round, sorted.
+    suspects: Vec<(u64, u64)>,
+}
+
+impl Sweeper {
+    /// Removes the uploads that have got no part for `age`, and returns their number. Older masters
+    /// do not tell the jumps of their clock, so an upload must also seem so old in two rounds.
+    pub async fn sweep(&mut self, store: &Store, age: Duration) -> Result<usize> {
+        let before = std::mem::take(&mut self.suspects);
+        let asks_masters = store.client().has_bucket_settings() && age.as_secs() > 0;
+        let mut removed = 0;
+        for (name, _) in store.buckets(&Rights::Export).await? {
+            let bucket = store.bucket(&name, &Rights::Export).await?;
+            // The gateways of other exports clean up where this one may not.
+            for (id, attr) in bucket.upload_dirs().await.unwrap_or_default() {
+                let seeming_ns = i128::from(store.client().time_ns()) - i128::from(attr.ctime_ns);
+                if seeming_ns < age.as_nanos().cast_signed()
+                    || asks_masters
+                        && !matches!(
+                            bucket.find_old(&key_of(&id), age.as_secs()).await,
+                            Ok(Some(_))
+                        )
+                {
+                    continue;
+                }
+                self.suspects.push((attr.inode, attr.change));
+                if before.binary_search(&(attr.inode, attr.change)).is_ok() {
+                    removed += usize::from(bucket.remove_upload(&id).await.is_ok());
+                }
+            }
+        }
+        self.suspects.sort_unstable();
+        Ok(removed)
+    }
+}

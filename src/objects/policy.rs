@@ -1,0 +1,168 @@
+//! Reads the policy of a bucket. A gateway can keep only statements that let anonymous callers read
+//! or list, and refuses all others, because ignoring one could leave open what it was to close.
+
+use mooseng_core::pb::{Pattern, PublicPolicy, clip};
+use serde_json::{Map, Value};
+
+/// Longest policy, bytes.
+pub const BYTES_MAX: usize = 20 << 10;
+const ARN: &str = "arn:aws:s3:::";
+
+/// Why a policy is not stored.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Refusal {
+    /// S3 would refuse it too.
+    #[error("{0}")]
+    Malformed(String),
+    /// It has this part, which the gateway lacks.
+    #[error(
+        "the gateway does not support {0} in a policy. A policy can allow s3:GetObject and \
+         s3:ListBucket to \"*\"; for other rights see `mooseng s3 key create --help`"
+    )]
+    Unsupported(String),
+}
+
+type Parsed<T> = Result<T, Refusal>;
+
+fn malformed(why: &str) -> Refusal {
+    Refusal::Malformed(why.to_owned())
+}
+
+fn unsupported(what: &str, value: impl ToString) -> Refusal {
+    Refusal::Unsupported(format!("{what} {}", clip(&value.to_string(), 200)))
+}
+
+/// What this policy of the bucket with this name allows.
+pub fn parse(bucket: &str, document: &str) -> Parsed<PublicPolicy> {
+    if document.len() > BYTES_MAX {
+        return Err(malformed("a policy has at most 20 KiB"));
+    }
+    let json = serde_json::from_str(document)
+        .map_err(|why| Refusal::Malformed(format!("the policy is no JSON: {why}")))?;
+    let top = fields(&json, &["Version", "Id", "Statement"])?;
+    let mut policy = PublicPolicy::default();
+    for statement in one_or_many(required(top, "Statement")?) {
+        add(&mut policy, bucket, statement)?;
+    }
+    Ok(policy)
+}
+
+fn fields<'a>(value: &'a Value, known: &[&str]) -> Parsed<&'a Map<String, Value>> {
+    let all =
+        value.as_object().ok_or_else(|| malformed("the policy has a part that is no object"))?;
+    match all.keys().find(|name| !known.contains(&name.as_str())) {
+        Some(name) => Err(unsupported("the element", name)),
+        None => Ok(all),
+    }
+}
+
+fn required<'a>(fields: &'a Map<String, Value>, name: &str) -> Parsed<&'a Value> {
+    fields
+        .get(name)
+        .ok_or_else(|| Refusal::Malformed(format!("the policy lacks the element {name}")))
+}
+
+fn one_or_many(value: &Value) -> &[Value] {
+    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
+}
+
+fn texts(value: &Value) -> Parsed<Vec<&str>> {
+    let all = one_or_many(value).iter().map(Value::as_str).collect::<Option<_>>();
+    all.ok_or_else(|| malformed("actions, resources and prefixes are strings"))
+}
+
+/// A text that may end with a star.
+fn pattern(text: &str) -> Parsed<Pattern> {
+    let start = text.trim_end_matches('*');
+    if start.contains(['*', '?']) || start.contains("${") {
+        return Err(unsupported("the inner wildcard or variable of", text));
+    }
+    Ok(Pattern { text: start.to_owned(), is_prefix: start != text })
+}
+
+fn add(policy: &mut PublicPolicy, bucket: &str, statement: &Value) -> Parsed<()> {
+    let known = ["Sid", "Effect", "Principal", "Action", "Resource", "Condition"];
+    let statement = fields(statement, &known)?;
+    let effect = required(statement, "Effect")?;
+    if effect != "Allow" {
+        return Err(unsupported("the Effect", effect));
+    }
+    let principal = required(statement, "Principal")?;
+    let only_aws = principal.as_object().filter(|it| it.len() == 1).and_then(|it| it.get("AWS"));
+    if one_or_many(only_aws.unwrap_or(principal)) != ["*"] {
+        return Err(unsupported("the Principal", principal));
+    }
+    let (has_bucket, keys) = resources(bucket, required(statement, "Resource")?)?;
+    let condition = statement.get("Condition").filter(|it| **it != Value::Object(Map::new()));
+    let mut lists = false;
+    let mut reads = false;
+    for action in texts(required(statement, "Action")?)? {
+        match &action.to_ascii_lowercase()[..] {
+            "s3:getobject" => reads = true,
+            "s3:listbucket" => lists = true,
+            "s3:getbucketlocation" | "s3:getobjectversion" => {}
+            _ => return Err(unsupported("the Action", action)),
+        }
+    }
+    let prefixes = match condition {
+        Some(condition) if reads => {
+            return Err(unsupported("for s3:GetObject the Condition", condition));
+        }
+        Some(condition) => prefixes(condition)?,
+        None => vec![pattern("*")?],
+    };
+    if (reads || lists) && !(reads && !keys.is_empty() || lists && has_bucket) {
+        return Err(malformed(
+            "s3:GetObject needs a Resource BUCKET/KEY, and s3:ListBucket a BUCKET",
+        ));
+    }
+    policy.reads.extend(keys.into_iter().filter(|_| reads));
+    policy.lists.extend(prefixes.into_iter().filter(|_| lists && has_bucket));
+    Ok(())
+}
+
+/// Whether the resources include the bucket itself, and their keys.
+fn resources(bucket: &str, value: &Value) -> Parsed<(bool, Vec<Pattern>)> {
+    let mut has_bucket = false;
+    let mut keys = Vec::new();
+    for resource in texts(value)? {
+        let path = resource.strip_prefix(ARN).or((resource == "*").then_some(resource));
+        let rest =
+            path.and_then(|path| path.strip_prefix(bucket).or((path == "*").then_some(path)));
+        match rest {
+            Some("") => has_bucket = true,
+            Some("*") => {
+                has_bucket = true;
+                keys.push(pattern("*")?);
+            }
+            Some(rest) if rest.starts_with('/') => keys.push(pattern(&rest[1..])?),
+            _ => {
+                let resource = clip(resource, 200);
+                let why = format!("the Resource {resource} does not lie within {ARN}{bucket}");
+                return Err(Refusal::Malformed(why));
+            }
+        }
+    }
+    Ok((has_bucket, keys))
+}
+
+/// The prefixes with which a condition allows a listing.
+fn prefixes(condition: &Value) -> Parsed<Vec<Pattern>> {
+    fn only(value: &Value) -> Option<(&str, &Value)> {
+        let all = value.as_object().filter(|all| all.len() == 1)?;
+        all.iter().next().map(|(name, value)| (name.as_str(), value))
+    }
+    let exact = |text: &str| match text.contains("${") {
+        true => Err(unsupported("the variable of", text)),
+        false => Ok(Pattern { text: text.to_owned(), is_prefix: false }),
+    };
+    match only(condition).and_then(|(operator, keys)| Some((operator, only(keys)?))) {
+        Some(("StringEquals", ("s3:prefix", values))) => {
+            texts(values)?.into_iter().map(exact).collect()
+        }
+        Some(("StringLike", ("s3:prefix", values))) => {
+            texts(values)?.into_iter().map(pattern).collect()
+        }
+        _ => Err(unsupported("the Condition", condition)),
+    }
+}
