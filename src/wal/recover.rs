@@ -201,8 +201,9 @@ pub fn recover(disk: &dyn Disk) -> Result<Recovered, WalError> {
         .iter()
         .find(|item| item.header.sequence > seen.durable)
         .map_or(last.end(), |item| item.at);
-    // The last segment of a chain is the newest one.
-    out.unconfirmed = newest.1[out.unconfirmed_from as usize..out.end as usize].to_vec();
+    // The last segment of a chain is the newest one. Its file may end within a record's padding.
+    newest.1.resize(out.end as usize, 0);
+    out.unconfirmed = newest.1[out.unconfirmed_from as usize..].to_vec();
     out.torn = seen.sequence > out.last_sequence;
     out.generation_seen = seen.generation;
     out.sequence_seen = seen.sequence;

@@ -385,6 +385,24 @@ fn a_shortened_segment_is_refused() {
 }
 
 #[test]
+fn a_segment_may_end_within_the_padding_of_a_record() {
+    use record::{Head, Header, Kind};
+    let _alone = alone();
+    let header = Header { kind: Kind::Head, generation: 1, sequence: 1, durable: 0, index: 0 };
+    let head = Head { first_generation: 1, vote: Some(vote(3, 1)), ..Head::default() }.encode();
+    let mut bytes = Vec::new();
+    record::encode(&mut bytes, 0, &header, &[&head]);
+    assert!(bytes.len() > record::HEADER_BYTES + head.len(), "the head has no padding");
+    bytes.pop();
+    let disk = MemDisk::default();
+    disk.create_dir(recover::DIR).unwrap();
+    disk.put(&recover::slot_path(0), bytes);
+    for _ in 0..2 {
+        assert_eq!(open(&disk).expect("opens").vote(), Some(vote(3, 1)));
+    }
+}
+
+#[test]
 fn a_damaged_head_is_refused() {
     let _alone = alone();
     let disk = MemDisk::with_write_cache();
