@@ -267,16 +267,8 @@ fn the_tutorial_prints_what_it_shows() {
         let home = TempDir::new("tutorial");
         let path = format!("{}:/usr/bin:/bin", program("mooseng").with_file_name("").display());
         let mut shell = Command::new("timeout");
-        shell.args([
-            "-s",
-            "KILL",
-            "400",
-            "unshare",
-            "-mpf",
-            "--kill-child",
-            "--mount-proc",
-            "bash",
-        ]);
+        shell.args(["-s", "KILL", "400"]).args(common::OWN_MOUNTS);
+        shell.args(["unshare", "-pf", "--kill-child", "--mount-proc", "bash"]);
         shell.current_dir(repository).env_clear().env("PATH", path).env("HOME", home.path());
         let page = page.unwrap().replace("/home/ann", &home.path().to_string_lossy());
         mooseng_proptests::tutorial::follow(&page, &mut shell);

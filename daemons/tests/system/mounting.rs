@@ -2,7 +2,9 @@
 //! after the other on the same directory.
 
 use crate::common::cluster::{Cluster, Mount, Options, mounted};
-use crate::common::{self, Daemon, TempDir, need_fuse, one_line, program, text, turn, until};
+use crate::common::{
+    self, Daemon, OWN_MOUNTS, TempDir, need_fuse, one_line, program, text, turn, until,
+};
 use mooseng_client::{Client, ClientConfig};
 use rustix::mount::MountFlags;
 use rustix::process::Signal;
@@ -79,8 +81,8 @@ fn a_mount_point_may_be_one_already() {
         test "$(types dead) $(cat dead/file)" = "fuse.mooseng here"
         echo all of it
     "#;
-    let mut command = Command::new("unshare");
-    command.args(["--mount", "sh", "-exc", script]).current_dir(cluster.temp.dir("points"));
+    let mut command = Command::new("env");
+    command.args(OWN_MOUNTS).args(["sh", "-exc", script]).current_dir(cluster.temp.dir("points"));
     command.env("MASTERS", cluster.masters_flag()).env("BIN", program("mooseng"));
     let output = command.stdin(Stdio::null()).output().unwrap();
     let said = text(&output.stdout);
@@ -288,8 +290,8 @@ fn mount_8_and_fstab_work(cluster: &Cluster) {
         test $code = 32
         echo all of it
     "#;
-    let mut command = Command::new("unshare");
-    command.args(["--mount", "sh", "-exc", script]).current_dir(temp.path());
+    let mut command = Command::new("env");
+    command.args(OWN_MOUNTS).args(["sh", "-exc", script]).current_dir(temp.path());
     let output: Output = command.env("MASTERS", masters).stdin(Stdio::null()).output().unwrap();
     let said = text(&output.stdout) + &text(&output.stderr);
     assert!(output.status.success() && said.contains("\nall of it\n"), "{said}");

@@ -75,6 +75,11 @@ fn take(places: usize) -> Turn {
     Turn(places)
 }
 
+/// The start of a command that runs a program in a namespace of mounts of its own. It removes the
+/// copies of other tests' mounts, because these could not end while the namespace lives.
+pub const OWN_MOUNTS: [&str; 6] =
+    ["unshare", "--mount", "sh", "-c", r#"umount -acilqt fuse.mooseng; exec "$@""#, "sh"];
+
 /// Fails with one line where mounting is impossible. Tests that need a mount are never skipped
 /// silently.
 pub fn need_fuse() {
