@@ -80,6 +80,7 @@ pub const ALL: &[(&str, &str, u64, Branch)] = &[
     ("a_late_piece_of_a_snapshot_delays_it_only_once", "claims", 2, Mark("raft: snapshot piece sent again")),
     ("a_successor_keeps_the_pages_of_open_files", "takeovers", 2132, Mark("successor gets a notice again")),
     ("the_kernel_counts_a_removed_name_once", "linked_after_unlink", 1, Bug("REMOVAL_COUNTS_TWICE")),
+    ("the_kernel_counts_a_slow_removal_once", "linked_after_unlink", 2, Bug("SLOW_REMOVAL_COUNTS_TWICE")),
     ("a_promise_from_before_a_quota_takes_no_allowance", "quota_lowered", 1, Bug("OLD_PROMISE_TAKES_NEW_ALLOWANCE")),
     ("a_truncated_file_lingers_after_its_removal", "cut_then_removed", 1, Bug("PURGE_OF_CUTS_ENDS_LINGERING")),
     ("the_audit_waits_for_a_clone_whose_caller_has_left", "later_features", 57, Mark("audit waits for a call without an answer")),

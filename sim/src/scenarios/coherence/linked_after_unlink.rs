@@ -1,8 +1,9 @@
 //! A program gives a file a second name and removes or replaces that again, while another one on
-//! its mount looks at the file.
+//! its mount looks at the file. With even seeds some removals wait for another mount, which knows
+//! the name and is stopped.
 //!
 //! Checked (O20): the file can always be linked again, and has its true link count. Not checked:
-//! faults.
+//! other faults.
 
 use crate::failure::violation;
 use crate::harness::Scenario;
@@ -22,12 +23,31 @@ pub const SCENARIO: Scenario = Scenario {
     run: |seed| Box::pin(run(seed)),
 };
 
+/// So long the other mount is stopped.
+const STOP: Duration = Duration::from_millis(600);
+
 async fn run(seed: u64) {
     let day = CalmDay::new(seed).begin().await;
-    day.program(1, work).ends(Duration::from_secs(200), "the program does not end").await;
+    let has_neighbour = seed.is_multiple_of(2);
+    if has_neighbour {
+        day.program(2, neighbour);
+    }
+    let program = day.program(1, move |machine| work(machine, has_neighbour));
+    program.ends(Duration::from_secs(200), "the program does not end").await;
 }
 
-async fn work(machine: Machine) {
+async fn neighbour(machine: Machine) {
+    let kernel =
+        Kernel::new(machine.mount().await, machine.config.limits.attr_ttl, machine.rng("kernel"));
+    let process = kernel.process();
+    loop {
+        let _ = process.stat("/b/second").await;
+        sleep(Duration::from_millis(5)).await;
+    }
+}
+
+async fn work(machine: Machine, has_neighbour: bool) {
+    let world = machine.world();
     let kernel =
         Kernel::new(machine.mount().await, machine.config.limits.attr_ttl, machine.rng("kernel"));
     let linker = kernel.process();
@@ -47,6 +67,17 @@ async fn work(machine: Machine) {
         let pause = Duration::from_millis(rng.below(12));
         let replaces = rng.chance(1, 2);
         let lists = rng.chance(1, 2);
+        let is_slow = has_neighbour && round % 4 == 0;
+        if is_slow {
+            sleep(Duration::from_millis(50)).await;
+            world.pause("c2");
+        }
+        let resume = async {
+            if is_slow {
+                sleep(STOP).await;
+                world.resume("c2");
+            }
+        };
         let remove = async {
             calm(if replaces {
                 linker.rename("/b/other", "/b/second").await
@@ -63,7 +94,7 @@ async fn work(machine: Machine) {
                 looker.fstat(file).await.map(drop)
             });
         };
-        futures_util::future::join(remove, look).await;
+        futures_util::future::join3(remove, look, resume).await;
         if rng.chance(1, 4) && calm(linker.stat("/a/file").await).nlink != 1 {
             violation("O20", "a file with one name shows another link count".to_owned());
         }

@@ -227,6 +227,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "the purge of a truncation frees a file that has just been removed, under a mount that has just opened it";
     REMOVAL_COUNTS_TWICE in [linked_after_unlink 5]:
         "the kernel takes a file that has lost one of two names for one without a name";
+    SLOW_REMOVAL_COUNTS_TWICE in [linked_after_unlink 6]:
+        "the kernel counts the removal of a name twice if the removal waits for a stopped mount";
     SUCCESSOR_FORGETS_LOST_LOCK in [takeovers 200]:
         "after a takeover a descriptor writes although its lock was lost";
 };

@@ -12,17 +12,22 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 /// The files of which the kernel has yet to count a removal, each with its former link count.
-/// Answers wait for the sender's end.
-pub(super) type Uncounted = BTreeMap<InodeId, (u32, watch::Sender<()>)>;
+/// The sender tells whether the removal has been answered, and other answers wait for its end.
+pub(super) type Uncounted = BTreeMap<InodeId, (u32, watch::Sender<bool>)>;
 
 /// A removal whose answer is sent after this is dropped.
-pub struct Unlinking(Arc<Files>, InodeId, watch::Receiver<()>);
+pub struct Unlinking(Arc<Files>, InodeId, watch::Receiver<bool>);
 
 impl Drop for Unlinking {
     fn drop(&mut self) {
         let files = self.0.clone();
         let ino = self.1;
         let own = self.2.clone();
+        if let Some((_, answered)) =
+            files.uncounted.lock().get(&ino).filter(|_| own.has_changed().is_ok())
+        {
+            answered.send_replace(true);
+        }
         self.0.client.runtime.spawn(async move {
             // The kernel keeps the file locked until it has counted.
             files.cache.drop_names(ino, Vec::new()).await;
@@ -38,7 +43,7 @@ impl Files {
         let attr = self.client.cache.hint(dir, name)?.lock().attr?;
         let has_others = attr.nlink > 1 && attr.kind() != FileKind::Directory;
         guard!(REMOVAL_COUNTS_TWICE, has_others).then(|| {
-            let (sender, own) = watch::channel(());
+            let (sender, own) = watch::channel(false);
             self.uncounted.lock().insert(InodeId(attr.inode), (attr.nlink, sender));
             Unlinking(self.clone(), InodeId(attr.inode), own)
         })
@@ -51,20 +56,25 @@ impl Files {
     }
 
     /// The removal that these attributes show, and that the kernel has yet to count.
-    pub(super) fn uncounted_in(&self, attr: &Attr) -> Option<watch::Receiver<()>> {
+    pub(super) fn uncounted_in(&self, attr: &Attr) -> Option<watch::Receiver<bool>> {
         let all = self.uncounted.lock();
         all.get(&InodeId(attr.inode)).filter(|it| attr.nlink < it.0).map(|it| it.1.subscribe())
     }
 
-    /// Waits for that count, and then takes the newest attributes. The wait is short, because its
-    /// request may hold the file's lock.
+    /// Waits for that count, and then takes the newest attributes.
     pub(super) async fn await_count(&self, attr: &mut Attr) {
-        let counted = async {
-            while let Some(mut removal) = self.uncounted_in(attr) {
-                let _ = removal.changed().await;
-                *attr = self.client.known_attr(InodeId(attr.inode)).unwrap_or(*attr);
+        while let Some(mut removal) = self.uncounted_in(attr) {
+            // Until its answer the removal holds the file's lock, so this request does not.
+            if guard!(SLOW_REMOVAL_COUNTS_TWICE, true) {
+                let _ = removal.wait_for(|is_answered| *is_answered).await;
             }
-        };
-        let _ = tokio::time::timeout(APPLIED_AFTER, counted).await;
+            // Afterwards this request may hold the lock, so the wait is short.
+            let counted = async { while removal.changed().await.is_ok() {} };
+            let is_late = tokio::time::timeout(APPLIED_AFTER, counted).await.is_err();
+            *attr = self.client.known_attr(InodeId(attr.inode)).unwrap_or(*attr);
+            if is_late {
+                return;
+            }
+        }
     }
 }
