@@ -1,6 +1,7 @@
 //! Unit tests of the state machine. They apply commands one by one, as a master applies its log.
 
 mod acls;
+mod buckets;
 mod chunks;
 mod claims;
 mod clones;
@@ -105,6 +106,20 @@ impl Rig {
         self.end_session(self.session);
         let session = self.open_session(2);
         Rig { session: session.session, next_inode: session.first_inode, seq: 0, ..self }
+    }
+
+    /// Sends the next operations in a session of a new export with this grant.
+    pub fn enter(&mut self, client_nonce: u64, grant: pb::Grant) {
+        let export = format!("e{client_nonce}");
+        let row = pb::ExportRow { name: export.clone(), grant: Some(grant), ..Default::default() };
+        self.ns.db_mut().put::<Exports>(&export.clone().into_bytes(), &row).unwrap();
+        let cmd = pb::OpenSessionCmd { client_nonce, export, ..Default::default() };
+        let Some(outcome::Kind::Session(reply)) = self.ask(Kind::OpenSession(cmd)).kind else {
+            panic!("no session")
+        };
+        self.session = reply.session;
+        self.seq = 0;
+        self.next_inode = reply.first_inode;
     }
 
     pub fn check(&self) {

@@ -143,15 +143,7 @@ fn an_export_discards_only_what_it_owns() {
         (pb::Grant { volume: own, all_as: all_as(ANN), ..Default::default() }, None),
     ];
     for (client_nonce, (grant, wanted)) in (10..).zip(grants) {
-        let export = format!("e{client_nonce}");
-        let row = pb::ExportRow { name: export.clone(), grant: Some(grant), ..Default::default() };
-        rig.ns.db_mut().put::<Exports>(&export.clone().into_bytes(), &row).unwrap();
-        let cmd = pb::OpenSessionCmd { client_nonce, export, ..Default::default() };
-        let Some(outcome::Kind::Session(reply)) = rig.ask(Kind::OpenSession(cmd)).kind else {
-            panic!("no session")
-        };
-        rig.session = reply.session;
-        rig.seq = 0;
+        rig.enter(client_nonce, grant);
         assert_eq!(rig.op(Op::Discard(op)).err(), wanted, "{grant:?}");
     }
 }
