@@ -5,7 +5,7 @@
 use super::inode::InodeState;
 use bytes::Bytes;
 use mooseng_core::posix::CAPABILITY;
-use mooseng_core::{guard, seam};
+use mooseng_core::{guard, mark, seam};
 
 /// Most names that are cached for one inode.
 const NAMES_MAX: usize = 8;
@@ -35,13 +35,27 @@ impl InodeState {
     /// changes the inode, because `Client::run_on_xattrs` drops them when it sets or removes one.
     fn xattrs(&mut self) -> Option<&mut Xattrs> {
         let change = self.fresh(seam::now())?.change;
-        let at = self.xattrs.as_ref()?.change;
-        let own = || self.file.as_ref().is_some_and(|file| file.extents.is_own_since(at));
         // Other mounts can change no attribute of a held inode.
-        if at != change && !own() && !self.is_alone() {
+        if self.xattrs_are_older(change) && !self.is_alone() {
             self.xattrs = None;
         }
         self.xattrs.as_deref_mut()
+    }
+
+    /// Whether another mount may have changed the inode after the cached extended attributes were
+    /// read. `change` is its change counter now.
+    fn xattrs_are_older(&self, change: u64) -> bool {
+        let own = |at| self.file.as_ref().is_some_and(|file| file.extents.is_own_since(at));
+        self.xattrs.as_ref().is_some_and(|known| known.change != change && !own(known.change))
+    }
+
+    /// Must be called when a lease begins at this change counter, because the lease keeps the cached
+    /// extended attributes valid.
+    pub(super) fn drop_older_xattrs(&mut self, change: u64) {
+        if self.xattrs_are_older(change) {
+            mark!("new lease drops extended attributes");
+            self.xattrs = None;
+        }
     }
 
     /// The value of an extended attribute: `Some(None)` if it is absent, `None` if the cache does

@@ -257,6 +257,9 @@ impl Cache {
             state.outdate();
             state.file.iter_mut().for_each(|file| file.extents.reset(attr.change));
         }
+        if !born {
+            state.drop_older_xattrs(attr.change);
+        }
 
         let is_own = state.is_own();
         let in_held_dir =
