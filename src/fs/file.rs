@@ -2,6 +2,7 @@
 
 use super::{Caller, Metadata};
 use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::future::OptionFuture;
 use mooseng_client::connection::{OwnedFile, PIECE_BYTES};
 use mooseng_client::{Manner, SetAttr};
@@ -224,13 +225,17 @@ impl File {
 
     /// Closes the file, and reports errors as close(2) does.
     pub async fn close(mut self) -> io::Result<()> {
-        let flushed = self.flush().await;
+        let flushed = self.flush().await.map_err(Errno::from);
         self.is_writable = false;
-        self.begin(|open| async move {
-            open.client().release(open.handle).await;
-            Ok(Done::Flushed)
-        });
-        flushed.and(self.settle().await)
+        let release =
+            |open: Arc<OwnedFile>| async move { open.client().release(open.handle).await };
+        if guard!(CANCELLED_CLOSE_HIDES_LOSS, flushed.is_err()) {
+            // This step keeps the error, in case the caller gives up during the release.
+            self.begin_writing(Done::Flushed, |open| release(open).map(move |()| flushed));
+        } else {
+            self.begin(|open| release(open).map(move |()| flushed.map(|()| Done::Flushed)));
+        }
+        self.settle().await
     }
 }
 

@@ -112,7 +112,7 @@ async fn rival_renames(seed: u64) {
 }
 
 /// O28: a cancelled write comes before the next one, and the filesystem reports what a quota has
-/// refused of a dropped file.
+/// refused of a dropped file, and of one whose close is cancelled.
 async fn given_up_files(seed: u64) {
     let day = CalmDay::new(seed).production_limits().begin().await;
     masters_know_rules(&day).await;
@@ -133,9 +133,17 @@ async fn given_up_files(seed: u64) {
         }
         let mut file = files.create("/g").await.expect("the name is free");
         file.write_all(&[4; 30 << 10]).await.expect("there is no quota yet");
+        let others = Filesystem::over(machine.mount().await, Caller::new(0, 0));
+        let mut other = others.create("/h").await.expect("the name is free");
+        other.write_all(&[5; 30 << 10]).await.expect("there is no quota yet");
         machine.steps.reach(1);
         machine.steps.wait_for(2).await;
+        assert!(other.sync_all().now_or_never().is_none());
         sleep(machine.config.limits.dirty_age_max * 2).await;
+        let closed = other.close().now_or_never().unwrap_or(Ok(()));
+        if closed.and(others.close().await).is_ok() {
+            violation("O28", "close succeeds although a cancelled close has found lost bytes");
+        }
         drop(file);
         if files.close().await.is_ok() {
             violation("O28", "close succeeds although a dropped file has lost its bytes");

@@ -13,6 +13,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "a chunkserver without a working disk takes a new key, and is locked out after a restart";
     DROPPED_FILE_HIDES_LOSS in [given_up_files 2]:
         "no call reports that the bytes of a file which the program has dropped are lost";
+    CANCELLED_CLOSE_HIDES_LOSS in [given_up_files 2]:
+        "no call reports that the bytes of a file are lost whose close the program has cancelled";
     CANCELLED_WRITE_AT_OVERTAKEN in [given_up_files 2]:
         "a write at an offset that was given up takes effect after a later call of its file";
     BOTH_RENAMES_SUCCEED in [rival_renames 4, drawn_calls 100]:
