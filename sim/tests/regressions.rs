@@ -100,4 +100,7 @@ pub const ALL: &[(&str, &str, u64, Branch)] = &[
     ("an_outage_outlasts_the_offsets_of_the_masters_clocks", "invitations", 349_839_409, Bug("INVITATION_OUTLASTS_OUTAGE")),
     ("an_open_directory_lists_new_names_while_it_is_busy", "exact_caches", 162, Bug("BUSY_LISTING_STAYS_CACHED")),
     ("a_wrong_clock_costs_a_busy_directory_some_waits", "busy_directory", 28, Mark("raft: a wrong clock hands over")),
+    ("a_new_lease_keeps_no_old_extended_attributes", "mounts_in_turns", 710_789_813, Mark("new lease drops extended attributes")),
+    ("a_close_that_is_given_up_hides_no_error", "given_up_files", 1, Bug("CANCELLED_CLOSE_HIDES_LOSS")),
+    ("two_shards_on_a_server_part_although_their_kind_of_disk_is_scarce", "later_features", 1666, Mark("one of two shards on a server leaves its kind of disk")),
 ];

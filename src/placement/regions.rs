@@ -7,9 +7,9 @@ use super::domains::Domains;
 use super::repair::{Bad, Repair, ServerView, Shards, distinct, plan_on};
 use super::tiers::Wish;
 use mooseng_core::erasure::Layout;
-use mooseng_core::guard;
 use mooseng_core::ids::{Generation, ServerId};
 use mooseng_core::pb::{self, Policy, region_of};
+use mooseng_core::{guard, mark};
 use std::collections::BTreeMap;
 
 /// The policy of a class, applied to the servers of the cluster.
@@ -27,6 +27,11 @@ pub struct Regions<'a> {
 
 pub(super) fn servers_of<'a>(replicas: impl IntoIterator<Item = &'a pb::Replica>) -> Vec<ServerId> {
     replicas.into_iter().map(|replica| ServerId(replica.server)).collect()
+}
+
+/// Whether the replica's server has another one of this chunk, which a moved disk may have brought.
+fn shares_server(chunk: &pb::Chunk, replica: &pb::Replica) -> bool {
+    chunk.stored().any(|it| it.server == replica.server && it != replica)
 }
 
 impl Regions<'_> {
@@ -198,7 +203,7 @@ impl Regions<'_> {
     }
 
     /// The same with disks of this kind. No replica leaves the wished kind for that, because it
-    /// would be moved back.
+    /// would be moved back. One that shares its server may, because it cannot return there.
     fn spread_on(&self, kind: &str, chunk: &pb::Chunk, bad: &Bad, seed: u64) -> Option<Repair> {
         if chunk.state() == pb::ChunkState::Deleting {
             return None;
@@ -212,7 +217,10 @@ impl Regions<'_> {
         let mut own =
             self.servers.get(&ServerId(moved.server)).into_iter().flat_map(|it| &*it.kinds);
         if kind != self.wish.kind && own.any(|it| it.kind == self.wish.kind) {
-            return None;
+            if !shares_server(chunk, moved) {
+                return None;
+            }
+            mark!("one of two shards on a server leaves its kind of disk");
         }
         let others = self.shards(chunk, bad).others(moved.shard);
         let from = ServerId(moved.server);
@@ -251,8 +259,8 @@ impl Regions<'_> {
         target.and_then(|target| self.moving(chunk, bad, moved, target)).unwrap_or(Repair::Blocked)
     }
 
-    /// The replica's own server if that has room on this kind of disk, or else another one of its
-    /// region.
+    /// The replica's own server if that has room on this kind of disk and no other shard, or else
+    /// another one of its region.
     fn refuge(
         &self,
         (chunk, bad): (&pb::Chunk, &Bad),
@@ -263,7 +271,9 @@ impl Regions<'_> {
         let length = Layout::try_from(&chunk.layout?).ok()?.shard_len(chunk.committed_len);
         let own = ServerId(moved.server);
         let taken = servers_of(chunk.stored());
-        if self.servers.get(&own)?.offer(own, kind, can_wait).can_take(length) {
+        // The tables refuse a new replica on a server that has another shard.
+        let is_doubled = shares_server(chunk, moved);
+        if self.servers.get(&own)?.offer(own, kind, can_wait).can_take(length) && !is_doubled {
             return Some(own);
         }
         let near = self
