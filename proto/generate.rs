@@ -12,7 +12,7 @@ use tonic_build::Builder;
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 /// The files of the package `mooseng.v1`.
-const MOOSENG: [&str; 13] = [
+const MOOSENG: [&str; 14] = [
     "takeover.proto",
     "objects.proto",
     "usage.proto",
@@ -21,6 +21,7 @@ const MOOSENG: [&str; 13] = [
     "monitor.proto",
     "trust.proto",
     "fs.proto",
+    "feed.proto",
     "raft.proto",
     "chunk.proto",
     "disk.proto",

@@ -184,8 +184,15 @@ impl MooseFilesystem {
                 work.await
             });
         }
+        if let Some(turn) = self.shared.frontend.turn(call) {
+            work = Box::pin(async move {
+                turn.await;
+                work.await
+            });
+        }
+        let mut work = call.actor.runs(work);
         let _runtime = self.runtime.enter();
-        match seam::poll_once(work.as_mut()) {
+        match seam::poll_once(Pin::new(&mut work)) {
             Some(Poll::Ready(outcome)) => return send(reply, outcome),
             Some(Poll::Pending) => {}
             // A panic ends the request, not this thread.

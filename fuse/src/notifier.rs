@@ -4,6 +4,7 @@ use crate::attach::Place;
 use crate::convert::Root;
 use bytes::Bytes;
 use fuser::{INodeNo, Notifier};
+use mooseng_client::Program;
 use mooseng_client::kernel::{Dropping, KernelCache, NameChange, Probing};
 use mooseng_core::ids::InodeId;
 use mooseng_core::limits::FILE_BYTES_MAX;
@@ -108,6 +109,11 @@ impl KernelCache for KernelNotifier {
             }
             found.ok().map(|found| found.stx_size)
         }))
+    }
+
+    fn program(&self, thread: u32) -> Program {
+        let read = |name| crate::callers::read(thread, name).unwrap_or_default();
+        Program::new(&read("cgroup"), &read("comm"))
     }
 
     fn drop_names(&self, dir: InodeId, mut names: Vec<(Bytes, NameChange)>) -> Dropping {

@@ -63,6 +63,22 @@ proptest::proptest! {
         text[at] = byte;
         assert_eq!(Entry::parse(&text) == Some(entry), text == entry.text());
     }
+
+    #[test]
+    fn the_text_of_a_remover_gives_back_its_user_and_host(user: Option<u32>, host: String) {
+        use mooseng_core::posix::trash::Remover;
+        let remover = Remover { user, host };
+        assert_eq!(Remover::parse(remover.text().as_bytes()), Some(remover));
+    }
+
+    #[test]
+    fn only_the_text_of_a_cursor_gives_back_that_cursor(numbers: [u64; 4], rest in "[-0-9a-z ]{1,9}") {
+        use mooseng_core::posix::feed::Start;
+        let [dir, volume, id, serial] = numbers;
+        let start = Start::After(mooseng_core::pb::FeedCursor { dir, volume, id, serial });
+        assert_eq!(Start::parse(&start.to_string()), Some(start));
+        assert_ne!(Start::parse(&format!("{start}-{rest}")), Some(start));
+    }
 }
 
 #[test]

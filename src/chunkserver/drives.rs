@@ -21,9 +21,7 @@ const SLOW_PROBES: u32 = 3;
 /// An open disk.
 pub(super) struct Drive {
     pub writer: Arc<Writer>,
-    /// See [`seam::Device::filesystem`].
-    pub filesystem: u64,
-    pub encryption: pb::Encryption,
+    pub device: seam::Device,
     pub state: Mutex<State>,
     /// Begins a scrub.
     pub scrub_now: Notify,
@@ -43,6 +41,8 @@ pub(super) struct State {
     /// These are from the last probe.
     pub latency_us: Option<u64>,
     pub errors: u64,
+    pub traffic: Option<(pb::Traffic, seam::Mono)>,
+    pub per_second: Option<pb::Traffic>,
     /// How many probes in a row were slow.
     pub slow_probes: u32,
     pub stored_bytes: u64,
@@ -104,8 +104,12 @@ impl Drive {
             latency_us: state.latency_us,
             errors: state.errors,
             stored_bytes: state.stored_bytes,
-            filesystem: self.filesystem,
-            encryption: self.encryption.into(),
+            filesystem: self.device.filesystem,
+            encryption: self.device.encryption.into(),
+            device: self.device.name.clone(),
+            serial: self.device.serial.clone(),
+            traffic: state.per_second.and(state.traffic).map(|(traffic, _)| traffic),
+            per_second: state.per_second,
             is_ailing: self.ails(),
             is_slow: state.slow_probes >= SLOW_PROBES,
             ..Default::default()

@@ -24,11 +24,10 @@ impl Drive {
     ) -> Result<Arc<Drive>, DiskError> {
         let device = disk.disk().device();
         let store = Arc::new(Store::open(disk, limits.clone())?);
-        let kind = if kind.is_empty() { device.kind } else { kind };
+        let kind = if kind.is_empty() { device.kind.clone() } else { kind };
         let drive = Drive {
             writer: Writer::new(store.clone()),
-            filesystem: device.filesystem,
-            encryption: device.encryption,
+            device,
             state: Mutex::new(State { kind, ..State::default() }),
             scrub_now: Default::default(),
             stop: watch::Sender::new(false),
@@ -66,6 +65,15 @@ impl Drive {
         let state = &mut self.state.lock();
         state.latency_us = Some(self.store().take_latency().as_micros() as u64);
         state.errors = state.record.errors + self.store().errors();
+        let traffic = self.store().traffic();
+        let now = seam::now();
+        state.per_second = state.traffic.replace((traffic, now)).map(|(before, then)| {
+            let ms = (now.since(then).as_millis() as u64).max(1);
+            pb::Traffic {
+                read_bytes: (traffic.read_bytes - before.read_bytes) * 1000 / ms,
+                written_bytes: (traffic.written_bytes - before.written_bytes) * 1000 / ms,
+            }
+        });
     }
 }
 

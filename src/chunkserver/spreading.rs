@@ -116,9 +116,11 @@ impl Shared {
         for mut alike in kinds.into_values() {
             alike.sort_by_cached_key(|drive| drive.fill().ppm());
             let emptiest = alike[0].fill();
-            let filesystem = alike[0].filesystem;
-            let givers =
-                alike.iter().rev().filter(|it| filesystem == 0 || it.filesystem != filesystem);
+            let filesystem = alike[0].device.filesystem;
+            let givers = alike
+                .iter()
+                .rev()
+                .filter(|it| filesystem == 0 || it.device.filesystem != filesystem);
             // A disk that is full of other files has nothing to give.
             if let Some((named, bytes)) =
                 givers.map(|it| it.surplus(emptiest, builds)).find(|it| it.1 > 0)

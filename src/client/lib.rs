@@ -35,6 +35,8 @@ mod writeback;
 pub use attempts::{Attempt, Way};
 pub use masters::caller::Caller;
 pub use masters::caller::as_user;
+pub use masters::meter::{Actor, Program};
+pub use masters::throttle::Use;
 pub use ops::commands::volumes::{QUOTA, SNAPSHOTS_AFTER, VERDICT, VolumeQuestion};
 pub use ops::listing::{ListedEntry, OpenDir};
 pub use ops::locks::{LockFound, LockRequest};
@@ -102,8 +104,6 @@ pub struct Client {
     sync_close: AtomicBool,
     /// Where the client is mounted.
     dir: OnceLock<String>,
-    /// Whether it serves S3 instead.
-    is_gateway: AtomicBool,
     /// Bounds the small objects whose bytes are on their way.
     small_objects: Arc<tokio::sync::Semaphore>,
     /// The directory that takes the place of the export's root.
@@ -268,7 +268,6 @@ impl Client {
             last_loaded: AtomicU64::new(0),
             sync_close: AtomicBool::new(false),
             dir: OnceLock::new(),
-            is_gateway: AtomicBool::new(false),
             small_objects: Arc::new(tokio::sync::Semaphore::new(SMALL_OBJECTS_MAX)),
             subdir: OnceLock::new(),
             tasks: Mutex::default(),
@@ -429,7 +428,8 @@ impl Client {
         mooseng_core::pb::MountReport {
             version: mooseng_core::limits::VERSION.to_owned(),
             dir: self.dir.get().cloned().unwrap_or_default(),
-            is_gateway: self.is_gateway.load(Ordering::Relaxed),
+            usage: self.masters.meter.report(self.masters.grant()),
+            is_gateway: self.masters.is_gateway.load(Ordering::Relaxed),
             open_files: self.open_files() as u64,
             dirty_bytes,
             lost_bytes,
@@ -540,6 +540,7 @@ async fn housekeeping(client: Weak<Client>, interval: Duration) {
         let Some(client) = client.upgrade() else { return };
         client.writeback.advance_all();
         client.writeback.tidy();
+        client.writeback.tell_closes();
         client.pin_open_files();
         bound_open(&client.handles.inodes(), client.limits.data_cache_bytes / 2);
         client.writers.retire_due();

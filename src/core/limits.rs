@@ -256,6 +256,9 @@ pub struct Limits {
     /// Most inodes that a client holds, so that it need not wait for the masters. With 0 it holds
     /// none, and waits for them at each change.
     pub inodes_held_max: usize,
+    /// Most jobs whose load a client tells the leader, for `mooseng top`. With 0 it names no user,
+    /// job or volume.
+    pub jobs_reported_max: usize,
     /// Most records of shares in the leader's memory. A record covers 64 consecutive inodes of one
     /// mount, and takes about 100 bytes. With 0 a leader grants no shares, and a mount takes none.
     pub share_blocks_max: usize,
@@ -423,6 +426,7 @@ impl Limits {
             query_reply_bytes: 4 << 20,
             inodes_cached_max: 1 << 17,
             inodes_held_max: 100_000,
+            jobs_reported_max: 16,
             share_blocks_max: 2 << 20,
             requests_in_flight_max: 1024,
             network_threads: 2,

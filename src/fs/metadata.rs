@@ -34,7 +34,7 @@ pub enum FileType {
     BlockDevice,
 }
 
-fn type_of(kind: FileKind) -> FileType {
+pub(super) fn type_of(kind: FileKind) -> FileType {
     match kind {
         FileKind::Regular | FileKind::Unspecified => FileType::File,
         FileKind::Directory => FileType::Dir,

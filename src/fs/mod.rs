@@ -17,12 +17,14 @@ mod metadata;
 mod names;
 mod opening;
 mod paths;
+mod watch;
 
 pub use caller::Caller;
 pub use connecting::ConnectOptions;
 pub use file::File;
 pub use metadata::{DirEntry, FileType, Metadata, ReadDir};
 pub use opening::OpenOptions;
+pub use watch::{Change, ChangeKind, Cursor, Watch};
 
 use mooseng_client::Client;
 use mooseng_client::connection::Connection;
@@ -113,6 +115,7 @@ impl Filesystem {
         &self,
         attempt: impl Fn() -> F,
     ) -> io::Result<T> {
+        self.client().turn(mooseng_client::Use::Calls).await;
         for _ in 0..ATTEMPTS_MAX {
             match self.caller.runs(Box::pin(attempt())).await {
                 Err(Errno::ESTALE) => {}

@@ -149,6 +149,8 @@ pub(crate) struct Shared {
     leader_state: Mutex<LeaderState>,
     watches: Arc<Watches>,
     sharing: Arc<Sharing>,
+    /// Notified when this master has applied an entry of the log.
+    applied: Arc<tokio::sync::Notify>,
     readers: Arc<DirectoryReaders>,
     /// One permit for each thread that may read for background work.
     readers_aside: tokio::sync::Semaphore,
@@ -201,6 +203,7 @@ struct LeaderState {
     cleared: mounts::recall::Cleared,
     room: mounts::space::Room,
     loads: mounts::loads::Loads,
+    parts: mounts::rates::Parts,
     logged: mounts::logged::Logged,
     /// `None` before the first audit.
     audited: Option<jobs::audit::Findings>,
@@ -266,11 +269,14 @@ impl Shared {
         let sharing = Arc::new(Sharing::default());
         let observers = (watches.clone(), sharing.clone(), readers.clone(), config.observe.clone());
         let blocks_max = config.limits.share_blocks_max;
+        let applied = Arc::new(tokio::sync::Notify::new());
+        let feed_readers = applied.clone();
         let observe: Observe = Arc::new(move |applied| {
             let (watches, sharing, readers, other) = &observers;
             sharing.applied(applied, blocks_max);
             watches.applied(applied);
             readers.applied(applied);
+            feed_readers.notify_waiters();
             other.iter().for_each(|observe| observe(applied));
         });
         let raft_config = RaftConfig {
@@ -297,6 +303,7 @@ impl Shared {
             leader_state: Mutex::default(),
             watches,
             sharing,
+            applied,
             readers,
             readers_aside: tokio::sync::Semaphore::new(READERS_ASIDE),
             reading: Default::default(),

@@ -3,6 +3,7 @@
 //! servers, stay in memory.
 
 mod chunks;
+mod feeds;
 mod files;
 mod history;
 mod leases;
@@ -73,6 +74,7 @@ pub fn check(read: &impl Read) -> Result<(), Violation> {
 ///   bytes are in chunks of its volume. Each open session has the present grant of its export.
 /// - History: each past row is kept by one snapshot that shows it, and each past extent has its
 ///   reference.
+/// - Feeds: the pages follow each other without holes, and the places are those of the names.
 /// - Totals, the accounts of volumes and the sums of directories agree with the rows. So do the
 ///   names in the trash.
 pub fn violations(read: &View) -> Vec<Violation> {
@@ -90,6 +92,7 @@ fn pass(read: &impl Read, tally: &mut Tally) {
         files::check,
         history::check,
         usage::check,
+        feeds::check,
         chunks::check,
         sessions::check,
         locks::check,

@@ -13,14 +13,18 @@ use mooseng_core::limits::LINKS_MAX;
 use mooseng_core::pb::{self, Amount, Attr, CreateOp, DentryRow, FileKind, OpResult, SessionRow};
 use mooseng_core::posix::{Feature, effects};
 
+/// A name in a directory, with its cookie.
+pub(super) type Entry<'a> = (&'a Inode, &'a [u8], u64);
+
 impl State<'_> {
     // ---- entries: each is a row in `Dentries` and one in `Cookies` ----
 
     /// Adds a name that is not in the directory yet; the caller saves the directory and the inode.
     pub fn add_entry(&mut self, dir: &mut Inode, name: &[u8], to: &mut Inode) -> Outcome<()> {
         self.name_gained(to, (dir.id(), name))?;
-        let to = &to.attr;
         let cookie = dir.row.next_cookie;
+        self.place_gained(to, pb::Place { dir: dir.attr.inode, cookie })?;
+        let to = &to.attr;
         dir.row.next_cookie += 1;
         dir.row.entries += 1;
         self.insert_row::<Cookies>(&(dir.id(), cookie), self.cookie_row(name, to))?;
@@ -44,6 +48,7 @@ impl State<'_> {
         cookie: u64,
     ) -> Outcome<()> {
         self.name_gained(to, (dir.id(), name))?;
+        self.place_gained(to, pb::Place { dir: dir.attr.inode, cookie })?;
         if guard!(COOKIE_KEEPS_OLD_INODE, self.has(Feature::CookieTargets)) {
             self.put_row::<Cookies>(
                 self.scope(dir),
@@ -60,6 +65,13 @@ impl State<'_> {
         self.delete_row::<Cookies>(self.scope(dir), &(dir.id(), entry.cookie))?;
         dir.row.entries -= 1;
         Ok(())
+    }
+
+    /// Must be called for each name that an inode loses, before its count of links falls; the caller
+    /// saves the inode.
+    pub fn unname(&mut self, inode: &mut Inode, (dir, name, cookie): Entry<'_>) -> Outcome<()> {
+        self.name_lost(inode, (dir.id(), name))?;
+        Ok(self.place_lost(inode, pb::Place { dir: dir.attr.inode, cookie })?)
     }
 
     // ---- operations ----
@@ -146,8 +158,12 @@ impl State<'_> {
         refuse_if(entry.kind() == FileKind::Directory, Errno::EISDIR)?;
         let inode = self.inode(entry.inode)?;
         self.remove_entry(&mut dir, &op.name, &entry)?;
-        let victim =
-            self.lose_name(op.pin.then_some(session), inode, (&dir, &op.name), op.writer)?;
+        let victim = self.lose_name(
+            op.pin.then_some(session),
+            inode,
+            (&dir, &op.name, entry.cookie),
+            op.writer,
+        )?;
         effects::names_changed(&mut dir.attr, 0, self.at);
         let parent = Some(self.save(dir)?);
         Ok(OpResult { attr: Some(victim), parent, victim: Some(victim), ..OpResult::default() })
@@ -160,10 +176,10 @@ impl State<'_> {
         &mut self,
         pin: Option<SessionId>,
         mut inode: Inode,
-        (dir, name): (&Inode, &[u8]),
+        (dir, name, cookie): Entry<'_>,
         writer: u32,
     ) -> Outcome<Attr> {
-        self.name_lost(&mut inode, (dir.id(), name))?;
+        self.unname(&mut inode, (dir, name, cookie))?;
         self.trash(&mut inode, (dir, name), writer)?;
         self.forget_name(pin, inode)
     }
@@ -179,6 +195,7 @@ impl State<'_> {
         if inode.attr.volume == inode.attr.inode {
             self.end_stage(inode.id())?;
             self.close_account(inode.attr.volume)?;
+            self.end_feed(inode.attr.volume)?;
             self.end_history(inode.attr.volume)?;
             self.delete_row::<Volumes>(self.scope(&inode), &inode.id())?;
         }
@@ -200,7 +217,7 @@ impl State<'_> {
         }
         self.vet_removal(&victim)?;
         self.remove_entry(&mut dir, &op.name, &entry)?;
-        let victim = self.lose_name(None, victim, (&dir, &op.name), op.writer)?;
+        let victim = self.lose_name(None, victim, (&dir, &op.name, entry.cookie), op.writer)?;
         effects::names_changed(&mut dir.attr, -1, self.at);
         let parent = Some(self.save(dir)?);
         Ok(OpResult { attr: Some(victim), parent, victim: Some(victim), ..OpResult::default() })

@@ -28,6 +28,7 @@ mod chunks;
 mod clones;
 mod dirs;
 mod extents;
+mod feed;
 mod files;
 mod history;
 mod holes;
@@ -54,6 +55,7 @@ mod xattrs;
 pub use check::{VIOLATIONS_MAX, Violation, check, violations};
 pub use chunks::loans::{lent_to, loans_of};
 pub use chunks::totals::chunk_totals;
+pub use feed::{FEEDS_MAX, feed_of, has_feed, read_feed};
 pub use history::{
     MARKS, SNAPSHOTS_MAX, due_ahead, hidden_snapshots, history_of, is_in_snapshot, is_replaced,
     locked_within, marked_ns, query_past, snapshot_sizes, snapshots_of,
@@ -61,14 +63,14 @@ pub use history::{
 pub use holes::{dead_ranges, hole_unit, next_holes};
 pub use leases::holder;
 pub use locks::{has_wanted_lock, sessions_in_the_way};
-pub use monitor::EVENTS_KEPT;
+pub use monitor::{EVENTS_KEPT, server_samples};
 pub use objects::{secret_of, signing_key};
 pub use older::vet_piece;
 pub use query::{chunk_info, cluster, query, query_by, query_settled, time_ns};
 pub use regions::{EPOCHS, first_id};
 pub use servers::DEFAULT_CLASS;
 pub use state::apply_limits;
-pub use usage::{account, is_limited, quotas, room};
+pub use usage::{account, is_limited, quotas, rates_of, room};
 pub use volumes::Covers;
 pub use volumes::snapshot_for;
 
@@ -146,6 +148,7 @@ impl Namespace {
 impl State<'_> {
     fn propose(&mut self, proposal: &pb::Proposal) -> Result<pb::Outcome, TableError> {
         let outcome = settle(self.dispatch(proposal))?;
+        self.write_drafts()?;
         let errno = Errno::code(&outcome);
         let granted = std::mem::take(&mut self.granted);
         let sealed = std::mem::take(&mut self.sealed);
@@ -187,6 +190,7 @@ impl State<'_> {
             }
             Kind::Snapshot(cmd) => Reply::Id(self.snapshot(cmd)?),
             Kind::Stage(cmd) => return self.set_stage(cmd).map(|()| None),
+            Kind::Feed(cmd) => return self.feed(cmd).map(|()| None),
             Kind::Usage(cmd) => Reply::Id(self.usage(cmd)?),
             Kind::Upkeep(cmd) => return self.upkeep(cmd).map(|()| None),
             Kind::InheritReplicas(cmd) => Reply::Id(self.inherit_replicas(cmd)?),

@@ -2,11 +2,11 @@
 //! of maintenance.
 
 use super::state::{Outcome, State};
-use super::tables::{Events, Samples, Servers};
+use super::tables::{Counters, Events, Samples, ServerSamples, Servers};
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::ServerId;
 use mooseng_core::pb;
-use mooseng_tables::Read;
+use mooseng_tables::{Read, TableError};
 
 /// Number of events that are kept.
 pub const EVENTS_KEPT: u64 = 4096;
@@ -17,6 +17,16 @@ const DAY: u64 = 24 * 60;
 const THINNED: [(u64, u64); 2] = [(DAY, 15), (30 * DAY, 360)];
 /// Samples are kept for this many minutes.
 const SAMPLES_KEPT: u64 = 730 * DAY;
+
+/// The samples of a chunkserver, the oldest first.
+pub fn server_samples(
+    read: &impl Read,
+    server: ServerId,
+) -> Result<Vec<pb::SampleRow>, TableError> {
+    let last = read.get::<Counters>(&0)?.unwrap_or_default().sampled_minute;
+    let minutes = last.saturating_sub(DAY)..=last;
+    minutes.filter_map(|minute| read.get::<ServerSamples>(&(minute, server)).transpose()).collect()
+}
 
 impl State<'_> {
     /// Appends events and a sample, at the time of the command.
@@ -30,7 +40,21 @@ impl State<'_> {
                 self.db.delete::<Events>(&oldest)?;
             }
         }
-        cmd.sample.map_or(Ok(()), |sample| self.add_sample(pb::SampleRow { time_ns, ..sample }))
+        cmd.sample.map_or(Ok(()), |sample| self.add_sample(pb::SampleRow { time_ns, ..sample }))?;
+        let minute = self.counters.sampled_minute;
+        for (server, sample) in &cmd.servers {
+            let sample = pb::SampleRow { time_ns, ..*sample };
+            self.db.put::<ServerSamples>(&(minute, ServerId(*server)), &sample)?;
+        }
+        if !cmd.servers.is_empty() {
+            let [from, to] = [0, minute.saturating_sub(DAY)].map(|minute| (minute, ServerId(0)));
+            for (key, _) in
+                self.db.first_rows::<ServerSamples>(&from, Some(&to), cmd.servers.len() * 4)?
+            {
+                self.db.delete::<ServerSamples>(&key)?;
+            }
+        }
+        Ok(())
     }
 
     /// The key is the minute of steady time, so that a jump of the clock thins out no samples.

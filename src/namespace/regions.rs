@@ -54,6 +54,7 @@ impl State<'_> {
                 .for_each(|key| key.epoch += (epoch - row.cluster_epoch) << EPOCH_SHIFT);
             self.db.put::<Gate>(&0, &gate)?;
         }
+        self.renew_feeds()?;
         self.end_sessions(|_| true)
     }
 

@@ -10,7 +10,7 @@ use mooseng_core::posix::effects;
 use mooseng_core::{guard, mark};
 
 const NOREPLACE: u32 = 1;
-const EXCHANGE: u32 = 2;
+pub(super) const EXCHANGE: u32 = 2;
 
 /// One side of a rename: a name in a directory and its inode.
 struct Side {
@@ -68,7 +68,7 @@ impl State<'_> {
         let mut dirs = Dirs { old, new: across.then_some(new) };
         let target_is_dir = target.as_ref().is_some_and(|target| target.inode.is_dir());
         let subdirs = effects::moved_subdirs((source.inode.is_dir(), target_is_dir), exchange);
-        self.name_lost(&mut source.inode, (dirs.old.id(), &op.name))?;
+        self.unname(&mut source.inode, (&dirs.old, &op.name, source.entry.cookie))?;
         let (attr, victim) = match target {
             Some(target) if exchange => self.exchange(&mut dirs, source, target)?,
             Some(target) => {
@@ -179,7 +179,7 @@ impl State<'_> {
     ) -> Outcome<(Attr, Option<Attr>)> {
         let new_dir = dirs.new_dir().id();
         let old_dir = dirs.old.id();
-        self.name_lost(&mut target.inode, (new_dir, &target.name))?;
+        self.unname(&mut target.inode, (dirs.new_dir(), &target.name, target.entry.cookie))?;
         self.put_entry(dirs.new_dir(), &target.name, &mut source.inode, target.entry.cookie)?;
         self.put_entry(&dirs.old, &source.name, &mut target.inode, source.entry.cookie)?;
         source.inode.moved(new_dir);
@@ -203,7 +203,12 @@ impl State<'_> {
         self.put_entry(dirs.new_dir(), &target.name, &mut source.inode, target.entry.cookie)?;
         source.inode.moved(new_dir);
         self.at.touch(&mut source.inode.attr);
-        let victim = self.lose_name(pin, target.inode, (dirs.new_dir(), &target.name), 0)?;
+        let victim = self.lose_name(
+            pin,
+            target.inode,
+            (dirs.new_dir(), &target.name, target.entry.cookie),
+            0,
+        )?;
         Ok((self.save(source.inode)?, Some(victim)))
     }
 

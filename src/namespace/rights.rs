@@ -130,7 +130,7 @@ impl State<'_> {
             // The permissions of the directories were checked above.
             (Op::Create(_) | Op::Unlink(_) | Op::Rmdir(_) | Op::Rename(_), _) => Ok(()),
             (Op::Pin(_) | Op::Unpin(_) | Op::Lock(_) | Op::Unlock(_), _) => Ok(()),
-            (Op::SetLocks(_) | Op::Reserve(_) | Op::Discard(_), _) => Ok(()),
+            (Op::SetLocks(_) | Op::Reserve(_) | Op::Discard(_) | Op::Close(_), _) => Ok(()),
             (Op::Hold(_), User::Mapped(_)) | (Op::Release(_) | Op::MakeVolume(_), _) => Ok(()),
             (Op::AllocInodes(_) | Op::SealOwn(_) | Op::Refused(_), _) => Ok(()),
         }?)

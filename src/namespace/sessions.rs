@@ -15,6 +15,9 @@ use mooseng_core::posix::effects::Moment;
 use mooseng_core::{guard, mark, maybe};
 use mooseng_tables::Read;
 
+/// Feeds and the trash keep so much of the name of a machine, bytes.
+const HOST_BYTES_MAX: usize = 64;
+
 impl State<'_> {
     /// Opens a session, or finds the one that an earlier request with the same nonce opened. ESTALE
     /// if that session has ended.
@@ -69,6 +72,7 @@ impl State<'_> {
             errno: 0,
             rules: self.rules,
             grant: session.grant,
+            has_feed: self.counters.feeds > 0,
             ..Default::default()
         }
     }
@@ -186,6 +190,9 @@ impl State<'_> {
             mark!("batch out of order refused");
             return Ok(self.refuse_batch(Errno::EPROTO, session.last_seq));
         }
+        if self.has(Feature::Feeds) {
+            self.host = pb::clip(pb::machine_of(&session.host), HOST_BYTES_MAX);
+        }
         let acked = batch.acked_seq.min(session.last_seq);
         let mut reply = BatchReply { time_ns: self.counters.time_ns, ..BatchReply::default() };
         let mut refuses = false;
@@ -268,7 +275,13 @@ impl State<'_> {
         let (errno, held) = match self.operate(session, op) {
             Err(Fault::Errno(errno)) => (errno, 0),
             Err(Fault::Held(inode)) => (Errno::EAGAIN, inode.get()),
-            other => return other,
+            Ok(result) => {
+                if let Some(kind) = op.op.as_ref().filter(|_| result.errno == 0) {
+                    self.record(kind, &result)?;
+                }
+                return Ok(result);
+            }
+            Err(broken) => return Err(broken),
         };
         Ok(OpResult { errno: errno.get(), held, ..OpResult::default() })
     }
@@ -293,6 +306,7 @@ impl State<'_> {
         self.session = id;
         self.at = Moment::new(self.now, op.at_ns, self.rules);
         self.early = op.early;
+        self.user = op.user.filter(|_| self.has(Feature::Feeds));
         self.squashed = session.grant.is_some_and(|grant| grant.squash);
         let kind = op.op.as_ref().ok_or(Errno::EINVAL)?;
         if let Some(grant) = &session.grant {
@@ -314,6 +328,7 @@ impl State<'_> {
             op::Op::SetAcl(op) => self.set_acl(op),
             op::Op::Pin(op) => self.pin_op(id, op.inode),
             op::Op::Unpin(op) => self.unpin_op(id, op.inode),
+            op::Op::Close(op) => self.inode(op.inode).map(|_| OpResult::default()),
             op::Op::AllocInodes(op) => Ok(self.alloc_inodes(session, op)),
             op::Op::SealOwn(op) => self.seal_own(id, op),
             op::Op::Lock(op) => self.lock(id, op),

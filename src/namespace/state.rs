@@ -1,6 +1,7 @@
 //! The state in which one command is applied: the tables, the counters, and the command's time and
 //! log position.
 
+use super::feed::Drafts;
 use super::history::{Scope, Stamped, Version};
 use super::leases::open_sessions;
 use super::tables::{Classes, Cluster, Counters, Dentries, Inodes};
@@ -183,6 +184,9 @@ pub(super) struct State<'a> {
     pub rules: u32,
     /// The session whose operation is being applied.
     pub session: SessionId,
+    /// The machine of that session, and the user that the operation names.
+    pub host: String,
+    pub user: Option<u32>,
     /// When that operation happens.
     pub at: Moment,
     /// Whether the client has told a program already that the operation succeeded.
@@ -209,6 +213,7 @@ pub(super) struct State<'a> {
     /// The last result of [`State::keeper`]. Successive rows mostly have the same scope.
     pub last_keeper: Option<(Scope, u64)>,
     pub ledger: Ledger,
+    pub drafts: Drafts,
     /// The directory that was saved last, until its row is written. Successive operations often
     /// change the same directory, and then its row is written only once.
     unwritten: Option<Inode>,
@@ -249,6 +254,8 @@ impl<'a> State<'a> {
             now,
             rules,
             session: SessionId(0),
+            host: String::new(),
+            user: None,
             at: Moment::new(now, 0, rules),
             early: false,
             squashed: false,
@@ -262,6 +269,7 @@ impl<'a> State<'a> {
             sealed: Vec::new(),
             last_keeper: None,
             ledger: Ledger::default(),
+            drafts: Drafts::default(),
             unwritten: None,
         })
     }
@@ -330,6 +338,7 @@ impl<'a> State<'a> {
             old.row.holder = row.holder;
             old.row.pins = row.pins;
             old.row.summed_in = row.summed_in;
+            old.row.place = row.place;
             old.row.charged = row.charged;
             old.row.trashed = row.trashed;
             if old.row == row {

@@ -184,4 +184,14 @@ tables! {
     OwnerAllowances = 67: (SessionId, u64, u64) => pb::Amount;
     /// The volumes whose older inodes do not all count for their owners yet.
     Uncounted = 68: u64 => pb::EmptyRow;
+    /// Volume -> its feed, while that is on or has pages.
+    Feeds = 69: u64 => pb::FeedRow;
+    /// (volume, serial of the first change) -> some changes in its feed.
+    FeedPages = 70: (u64, u64) => pb::FeedPage;
+    /// (file, directory, cookie): a name of the file besides that in its row.
+    Places = 71: (InodeId, InodeId, u64) => pb::EmptyRow;
+    /// One row, key 0, while the names from before the first feed get their places.
+    Unplaced = 72: u64 => pb::CensusRow;
+    /// (minute since 1970, chunkserver) -> its space and traffic, for a day.
+    ServerSamples = 73: (u64, ServerId) => pb::SampleRow;
 }

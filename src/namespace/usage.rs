@@ -7,7 +7,7 @@ pub mod room;
 mod sums;
 
 pub(super) use accounts::statfs;
-pub use accounts::{account, is_limited, quotas};
+pub use accounts::{account, is_limited, quotas, rates_of};
 pub(super) use sums::{is_counted, sum_below};
 
 use super::state::{Inode, Outcome, State};
@@ -125,6 +125,7 @@ impl State<'_> {
             Kind::CountOwners(_) => self.count_owners().map(|()| 0),
             Kind::SumUp(_) => self.sum_up().map(u64::from),
             Kind::Limit(limit) => self.set_limit(limit).map(|()| 0),
+            Kind::Rates(rates) => self.set_rates(rates).map(|()| 0),
             Kind::GiveUp(names) => self.give_up(&names.times),
         }
     }

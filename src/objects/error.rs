@@ -45,6 +45,10 @@ pub enum Error {
     Changed,
     #[error("the cluster has not stored the change within 25 s: repeat the request")]
     Late,
+    #[error(
+        "the volume has reached a limit of its load, which `mooseng quota` shows: send requests more slowly"
+    )]
+    Limited,
     #[error("{0}")]
     Failed(Errno),
 }

@@ -28,6 +28,7 @@ mod writing;
 pub use bucket::{Bucket, Listing, Page};
 pub use error::{Error, Result};
 pub use expiry::Sweeper;
+pub use mooseng_client::Use;
 pub use reading::Object;
 pub use rights::Rights;
 pub use settings::{Acl, Setting};
@@ -50,6 +51,8 @@ use std::sync::Arc;
 const BEFORE_SNAPSHOT: &str = "--";
 /// How often a change starts again, if others keep removing the directories that it needs.
 const ATTEMPTS_MAX: u32 = 16;
+/// A request that would wait longer for a limit of load is refused.
+const LIMITED_WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(1);
 /// The umask of new files and directories.
 const UMASK: u32 = 0o022;
 
@@ -163,6 +166,17 @@ impl Store {
         known.retain(|_, (_, then)| asked.since(*then) < SECRET_RELIED_ON);
         known.insert(id.to_owned(), (signer.clone(), asked));
         Ok(Some(signer))
+    }
+
+    /// Waits a moment until the limits of the export's volume let a request begin. `bytes` says whether
+    /// it reads or writes an object.
+    pub async fn admit(&self, bytes: Option<Use>) -> Result<()> {
+        let turns = async {
+            for what in bytes.into_iter().chain([Use::Calls]) {
+                self.client().turn(what).await;
+            }
+        };
+        tokio::time::timeout(LIMITED_WAIT_MAX, turns).await.map_err(|_| Error::Limited)
     }
 
     /// Fails unless the leader answers a query about the export.

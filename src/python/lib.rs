@@ -8,6 +8,7 @@ mod forks;
 mod process;
 mod session;
 mod stat;
+mod watch;
 
 use pyo3::prelude::*;
 
@@ -16,5 +17,6 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     forks::watch()?;
     module.add("VERSION", env!("CARGO_PKG_VERSION"))?;
     module.add_class::<file::OpenFile>()?;
+    module.add_class::<watch::Watcher>()?;
     module.add_class::<session::Session>()
 }

@@ -4,6 +4,7 @@ use crate::errors::os_error;
 use crate::file::OpenFile;
 use crate::process::{Local, wait, wait_in_drop};
 use crate::stat::{Stat, stat};
+use crate::watch::Watcher;
 use futures_util::{StreamExt, stream};
 use mooseng::fs::{Caller, ConnectOptions, File, Filesystem, OpenOptions};
 use pyo3::prelude::*;
@@ -190,6 +191,12 @@ impl Session {
     fn touch(&self, py: Python<'_>, path: PathBuf) -> PyResult<()> {
         let now = Some(std::time::SystemTime::now());
         wait(py, &[&path], async { self.files.get()?.set_times(&path, now, now).await })
+    }
+
+    fn watch(&self, py: Python<'_>, path: PathBuf, cursor: &str) -> PyResult<Watcher> {
+        let watch =
+            wait(py, &[&path], async { self.files.get()?.watch(&path, cursor.parse()?).await })?;
+        Ok(Watcher::new(watch, path)?)
     }
 
     fn sync(&self, py: Python<'_>) -> PyResult<()> {

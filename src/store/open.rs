@@ -54,6 +54,9 @@ pub struct Store {
     pub(super) hung: AtomicBool,
     /// Number of fdatasyncs of replicas since the start.
     pub(super) syncs: AtomicU64,
+    /// See [`Store::traffic`].
+    pub(super) read_bytes: AtomicU64,
+    pub(super) written_bytes: AtomicU64,
     /// Damaged replicas that no heartbeat has reported to the masters yet.
     bad: Mutex<BTreeSet<ReplicaId>>,
 }
@@ -81,6 +84,8 @@ impl Store {
             calls: Mutex::default(),
             hung: AtomicBool::new(false),
             syncs: AtomicU64::new(0),
+            read_bytes: AtomicU64::new(0),
+            written_bytes: AtomicU64::new(0),
             bad: Mutex::default(),
         };
         let examined = store.examine_all();
@@ -308,6 +313,13 @@ impl Store {
     /// Failed calls and damaged replicas since the start.
     pub fn errors(&self) -> u64 {
         self.errors.load(Ordering::Relaxed)
+    }
+
+    /// The bytes of replicas that were read and written since the start.
+    pub fn traffic(&self) -> mooseng_core::pb::Traffic {
+        let [read_bytes, written_bytes] =
+            [&self.read_bytes, &self.written_bytes].map(|it| it.load(Ordering::Relaxed));
+        mooseng_core::pb::Traffic { read_bytes, written_bytes }
     }
 
     /// fdatasyncs of replicas since the start.

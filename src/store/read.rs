@@ -12,6 +12,7 @@ use mooseng_core::seam::DiskFile;
 use mooseng_core::{mark, shrunk};
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// Reads of sealed replicas map the file if they have at least this many bytes. Shorter reads are
 /// cheaper as a copy.
@@ -97,6 +98,7 @@ impl Store {
         let crcs = file
             .read_resident(id.crc_at(span.from), span.crc_bytes())
             .filter(|crcs| crcs.len() == span.crc_bytes());
+        crcs.is_some().then(|| self.read_bytes.fetch_add(data.len() as u64, Relaxed));
         Ok(crcs.map(|crcs| span.blocks(&crcs, data)))
     }
 
@@ -109,6 +111,7 @@ impl Store {
             return Ok(span.blocks(&[], Bytes::new()));
         }
         let file = self.file(&span.replica)?;
+        self.read_bytes.fetch_add(span.bytes() as u64, Relaxed);
         let error = match read_span(&*file, id, &span) {
             Ok((crcs, data)) => return Ok(span.blocks(&crcs, data)),
             Err(error) => error,
@@ -178,6 +181,7 @@ impl Store {
             return Ok(None);
         }
         let file = self.file(&replica)?;
+        self.read_bytes.fetch_add(to - at, Relaxed);
         let mut found = bad_blocks(&*file, id, at, to);
         if !found.is_empty() {
             // A seal may have cut off blocks during the read; then they no longer belong to the

@@ -100,6 +100,7 @@ impl Build {
         if self.store.lock_building().get(&id) != Some(&false) {
             return Err(StoreError::NoSuchReplica(id));
         }
+        self.store.written_bytes.fetch_add(data.len() as u64, std::sync::atomic::Ordering::Relaxed);
         let end = at + data.len() as u64;
         if !end.is_multiple_of(BLOCK) || end > id.len_max() {
             return Err(StoreError::Bad(format!("replica {id}: not whole blocks")));

@@ -129,6 +129,7 @@ impl Store {
         }
         self.check_room(append.padded())?;
         let file = self.file(&replica)?;
+        self.written_bytes.fetch_add(append.bytes() as u64, Ordering::Relaxed);
         let prewritten = self.prewrite(&replica, &*file, append);
         if let Err(error) = prewritten.and_then(|()| self.write_blocks(&*file, append)) {
             return Err(self.undo(&replica, &*file, append, error));

@@ -69,7 +69,12 @@ pub struct Note {
 #[serde(tag = "what", rename_all = "snake_case")]
 pub enum What {
     /// The name comes back from the trash.
-    Back { removed_ns: u64 },
+    Back {
+        removed_ns: u64,
+        /// Who has removed it, and on which machine, if the trash knows that.
+        user: Option<u32>,
+        host: Option<String>,
+    },
     /// The name comes back from a snapshot.
     Missing,
     /// The file makes way for another version. Both are given by their mtime.

@@ -29,6 +29,51 @@ pub struct Asked {
     pub is_dry: bool,
 }
 
+/// A name in the trash of a directory.
+pub struct Listed {
+    /// Of its removal, nanoseconds since 1970.
+    pub time_ns: u64,
+    pub name: PathBuf,
+    pub is_dir: bool,
+    /// Unknown for a removal under an older release.
+    pub remover: Option<trash::Remover>,
+}
+
+/// The names that were removed from a directory, as far as the caller may see them, the oldest first.
+/// The directory may itself be an entry of the trash.
+pub fn list(typed: &Path) -> io::Result<Vec<Listed>> {
+    let failed = |error: io::Error| io::Error::other(format!("{}: {error}", typed.display()));
+    let mut dir = system().real(typed);
+    if !system().stat_target(&dir).map_err(failed)?.is_dir() {
+        return Err(failed(io::Error::other("it is no directory: name the one that had the file")));
+    }
+    if !paths::is_on_mount(&dir) {
+        return Err(failed(io::Error::other("not on a MooseNG mount")));
+    }
+    dir.push("");
+    if !is_past(&stat(&dir).map_err(failed)?) {
+        let Some(past) = paths::past_of(&dir).map_err(failed)? else { return Ok(Vec::new()) };
+        dir = past.join(trash::NAME);
+    }
+    let entries = match system().list(&short(&dir)?) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+        listed => listed.map_err(failed)?,
+    };
+    let listed = entries.iter().filter_map(|(text, target)| {
+        let trash::Entry { time_ns, name, .. } = trash::Entry::parse(text.as_bytes())?;
+        let name = OsStr::from_bytes(name).into();
+        Some(Listed { time_ns, name, is_dir: target.is_dir, remover: remover(&dir, time_ns) })
+    });
+    let mut all = Vec::from_iter(listed);
+    all.sort_by_key(|it| it.time_ns);
+    Ok(all)
+}
+
+/// Who has removed the entry with this time from a directory of the trash.
+fn remover(dir: &Path, time_ns: u64) -> Option<trash::Remover> {
+    trash::Remover::parse(&paths::xattr_of(dir, &format!("{}{time_ns}", trash::REMOVER)).ok()?)
+}
+
 /// The path that an entry of the trash had; `None` for a path outside of the trash.
 fn origin(entry: &Path) -> Option<PathBuf> {
     let name = |path: &Path| {
@@ -138,7 +183,10 @@ pub fn undo(typed: &Path, asked: Asked) -> io::Result<(PathBuf, Report)> {
     for (removed, name) in
         plan.missing.iter().filter(|it| asked.is_dry || (it.1 == *path && !it.0.is_dir))
     {
-        report.note(name, What::Back { removed_ns: removed.time_ns });
+        let remover = remover(directory_of(&removed.entry), removed.time_ns);
+        let user = remover.as_ref().and_then(|it| it.user);
+        let host = remover.map(|it| it.host);
+        report.note(name, What::Back { removed_ns: removed.time_ns, user, host });
     }
     let mut has_stopped = restore(&mut plan, &top, asked.is_dry, &mut report);
     if !has_stopped && let Err(error) = paths::sync(dir) {

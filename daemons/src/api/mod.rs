@@ -14,12 +14,14 @@ macro_rules! method {
 
 pub(crate) mod access_keys;
 pub(crate) mod backups;
+pub(crate) mod busiest;
 mod channel;
 pub(crate) mod classes;
 mod connect;
 mod convert;
 pub(crate) mod disks;
 pub(crate) mod exports;
+pub(crate) mod feeds;
 pub(crate) mod files;
 pub(crate) mod identity;
 pub(crate) mod machine;

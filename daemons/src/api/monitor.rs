@@ -41,13 +41,11 @@ impl From<pb::Load> for Load {
 }
 
 impl Mount {
-    /// A number that orders mounts by their load. One call of a master counts as much as 64 KiB.
+    /// A number that orders mounts by their load.
     pub(super) fn weight(&self) -> u128 {
         let Load { operations, queries, read_bytes, written_bytes } =
             self.per_second.unwrap_or_default();
-        let [calls, bytes] = [(operations, queries), (read_bytes, written_bytes)]
-            .map(|(a, b)| u128::from(a) + u128::from(b));
-        (calls << 16) + bytes
+        pb::Load { operations, queries, read_bytes, written_bytes }.weight()
     }
 }
 
@@ -175,8 +173,8 @@ impl Status {
 }
 
 impl Masters {
-    /// The mounts, the busiest first.
-    pub(crate) async fn list_mounts(&self) -> Result<Vec<Mount>, Fail> {
+    /// The status from a leader that lists the mounts.
+    pub(crate) async fn status_with_mounts(&self) -> Result<Status, Fail> {
         let status = self.status().await?;
         if status.leader == 0 {
             return Err(Fail::new(
@@ -186,7 +184,7 @@ impl Masters {
         if status.mounts.len() as u64 != status.sessions {
             return Err(Fail::new("the leader is too old to list mounts: upgrade the masters"));
         }
-        Ok(status.mounts)
+        Ok(status)
     }
 
     /// Ends the session of a mount.
@@ -220,16 +218,19 @@ impl Masters {
         Ok(reply.await?.events.into_iter().map(event).collect())
     }
 
-    /// The samples that the masters keep, the oldest first.
-    pub(crate) async fn list_samples(&self) -> Result<Vec<Sample>, Fail> {
-        let reply = self.call(pb::EmptyRow {}, method!(list_samples));
+    /// The samples that the masters keep of the cluster or of one chunkserver, the oldest first.
+    pub(crate) async fn list_samples(&self, server: Option<u64>) -> Result<Vec<Sample>, Fail> {
+        let reply = match server.map(|server| pb::ServerSamplesRequest { server }) {
+            Some(request) => self.call(request, method!(list_server_samples)).await?,
+            None => self.call(pb::EmptyRow {}, method!(list_samples)).await?,
+        };
         let sample = |pb::SampleRow { time_ns, bytes, free_bytes, load, .. }| Sample {
             time: time_ns / 1_000_000_000,
             bytes,
             free_bytes,
             load: load.unwrap_or_default().into(),
         };
-        Ok(reply.await?.samples.into_iter().map(sample).collect())
+        Ok(reply.samples.into_iter().map(sample).collect())
     }
 
     /// The files at risk if these servers were gone too.

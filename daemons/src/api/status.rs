@@ -54,6 +54,9 @@ pub(crate) struct Status {
     /// The busiest first.
     #[serde(skip)]
     pub mounts: Vec<Mount>,
+    /// Unknown without a leader, and with older masters.
+    #[serde(skip)]
+    pub busiest: Option<super::busiest::Busiest>,
     #[serde(skip)]
     pub default_layout: pb::Layout,
 }
@@ -230,6 +233,12 @@ pub(crate) struct Disk {
     pub errors: Option<u64>,
     /// Further disks on its file system. Its space is its share of that.
     pub sharers: u32,
+    /// The block device below its file system, and the serial number of that.
+    pub device: Option<String>,
+    pub serial: Option<String>,
+    /// Bytes of replicas, also for repair and scrubs. Unknown for older servers.
+    pub read_per_second: Option<u64>,
+    pub written_per_second: Option<u64>,
     /// See [`encryption`].
     pub encryption: Option<&'static str>,
 }
@@ -281,6 +290,7 @@ impl From<pb::StatusReply> for Status {
                 .map(|_| reply.quotas.into_iter().map(Into::into).collect()),
             history: reply.history.map(Into::into),
             mounts,
+            busiest: reply.busiest.map(Into::into),
             default_layout: reply.default_layout.unwrap_or_default(),
             cluster: reply.cluster,
             leader: reply.leader,
@@ -347,6 +357,10 @@ impl From<pb::ServerStatus> for Server {
             latency_us: disk.latency_us,
             errors: disk.latency_us.map(|_| disk.errors),
             sharers: disk.sharers,
+            device: known(disk.device.clone()),
+            serial: known(disk.serial.clone()),
+            read_per_second: disk.per_second.map(|it| it.read_bytes),
+            written_per_second: disk.per_second.map(|it| it.written_bytes),
             encryption: encryption(disk.encryption()),
         };
         Server {

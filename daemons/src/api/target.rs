@@ -26,7 +26,7 @@ pub(crate) struct Target {
     /// The path as the user typed it, for results and errors.
     pub(super) typed: PathBuf,
     /// The path on this machine, if its mount answers commands.
-    mounted: Option<PathBuf>,
+    pub(super) mounted: Option<PathBuf>,
     /// What its mount says about itself; null without a mount.
     about: Value,
 }

@@ -18,6 +18,19 @@ pub(crate) struct Quota {
     /// Its users and groups, the fullest first, if it counts for them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub owners: Option<Owners>,
+    /// Its limits of load, if it has any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub per_second: Option<Rates>,
+}
+
+/// How much the mounts and gateways whose export lies in a volume may do together in a second.
+#[derive(Serialize)]
+pub(crate) struct Rates {
+    pub calls_max: Option<u64>,
+    pub read_bytes_max: Option<u64>,
+    pub written_bytes_max: Option<u64>,
+    /// So many obey these limits now.
+    pub mounts: u64,
 }
 
 #[derive(Serialize)]
@@ -78,7 +91,16 @@ impl From<pb::QuotaStatus> for Quota {
             user_inodes_max,
             all: quota.owners.iter().map(one).collect(),
         };
+        let rates = quota.rates.unwrap_or_default().parts().map(|most| (most > 0).then_some(most));
+        let [calls_max, read_bytes_max, written_bytes_max] = rates;
+        let mounts = quota.limited_mounts;
         Quota {
+            per_second: (rates != [None; 3]).then_some(Rates {
+                calls_max,
+                read_bytes_max,
+                written_bytes_max,
+                mounts,
+            }),
             volume: String::from_utf8_lossy(&quota.volume).into_owned(),
             all: Use::new(quota.used, quota.limit),
             owners: quota.user_limit.map(|_| owners),
@@ -131,8 +153,10 @@ impl Target {
         &self,
         bytes: Option<u64>,
         inodes: Option<u64>,
+        rates: Option<pb::RatesChange>,
     ) -> Result<Quota, Fail> {
         if bytes.or(inodes).is_none()
+            && rates.is_none()
             && let Some(Answer::Quota(quota)) = self.ask_about_volume(mooseng_client::QUOTA)?
         {
             return Ok(quota.into());
@@ -142,9 +166,16 @@ impl Target {
             path: self.path.clone(),
             bytes,
             inodes,
+            rates,
             ..Default::default()
         };
-        Ok(self.masters.call(request, method!(quota)).await?.into())
+        let found = Quota::from(self.masters.call(request, method!(quota)).await?);
+        let is_limited =
+            rates.is_some_and(|it| it.calls.max(it.read_bytes).max(it.written_bytes) > Some(0));
+        if is_limited && found.per_second.is_none() {
+            return Err(Fail::new("the masters know no limits of load: upgrade them"));
+        }
+        Ok(found)
     }
 
     /// The same for a user or group in that volume.

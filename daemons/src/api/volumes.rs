@@ -73,6 +73,21 @@ impl Masters {
         };
         self.call(request, method!(volume)).await
     }
+
+    /// At most so many volumes.
+    pub(crate) async fn first_volumes(&self, most: usize) -> Result<Vec<Details>, Fail> {
+        let mut all = Vec::new();
+        let mut page = pb::Page::default();
+        loop {
+            page.limit = (most - all.len()).try_into().unwrap_or_default();
+            let reply = self.volume_page(page.clone(), "").await?;
+            all.extend(reply.volumes.into_iter().map(Details::from));
+            if reply.next.is_empty() || all.len() >= most {
+                return Ok(all);
+            }
+            page.from = reply.next;
+        }
+    }
 }
 
 impl Target {

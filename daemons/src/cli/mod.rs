@@ -4,6 +4,7 @@
 mod admin;
 mod backup;
 mod ca;
+mod changes;
 mod check;
 mod class;
 mod events;
@@ -19,6 +20,7 @@ mod restore;
 mod s3;
 mod snapshot;
 pub(crate) mod status;
+mod top;
 mod trees;
 mod umount;
 mod usage;
@@ -115,8 +117,22 @@ enum Command {
     },
     /// Show the mounts with their load, or evict one
     Mounts(mounts::MountsArgs),
-    /// Show the busiest mounts; on a terminal again and again
-    Top,
+    /// Show the busiest mounts, users, jobs or volumes; on a terminal again and again
+    Top {
+        /// What each line is about
+        #[arg(long, value_enum, default_value = "mount", ignore_case = true)]
+        by: top::By,
+    },
+    /// Print each change below a directory, from any machine; with --json one object in each line
+    Watch(changes::WatchArgs),
+    /// Show or switch the feed of a volume, from which `watch` gets the changes
+    Feed(changes::FeedArgs),
+    /// Show what was removed from a directory, by whom and on which machine
+    Trash {
+        /// A directory on a mount
+        #[arg(default_value = ".")]
+        dir: PathBuf,
+    },
     /// Show which programs have locked a file, and which wait
     Locks {
         /// Path of a file on a mount; with --masters or --grpc, also its path from the root of the
@@ -149,7 +165,7 @@ enum Command {
     Undo(trees::UndoArgs),
     /// Show or set what a volume keeps without being asked: the trash, and snapshots of each minute
     History(snapshot::HistoryArgs),
-    /// Show or set how much a volume may hold
+    /// Show or set how much a volume may hold, and how much load it may cause
     Quota(usage::QuotaArgs),
     /// Read files into the cache that their mount has on a local disk
     Warm {
@@ -288,7 +304,10 @@ fn run(cli: Cli) -> Result<(), Fail> {
         Command::Events { last } => wait(events::run(&common, last)),
         Command::Ui { port } => wait(ui(&common, port.unwrap_or(0))),
         Command::Mounts(args) => wait(mounts::mounts(&common, args)),
-        Command::Top => wait(mounts::top(&common)),
+        Command::Top { by } => wait(top::run(&common, by)),
+        Command::Watch(args) => wait(changes::watch(&common, args)),
+        Command::Feed(args) => wait(changes::feed(&common, args)),
+        Command::Trash { dir } => changes::trash(&common, &dir),
         Command::Locks { path } => wait(mounts::locks(&common, &path)),
         Command::Stats { dir } => mounts::stats(&common, &dir),
         Command::Clone { source, target } => trees::clone(&common, &source, &target),

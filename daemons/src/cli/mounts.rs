@@ -1,22 +1,17 @@
-//! `mooseng mounts`, `top`, `locks` and `stats`.
+//! `mooseng mounts`, `locks` and `stats`.
 
 use super::out::{self, say};
 use super::status::known;
 use super::{Common, admin};
-use crate::api::monitor::{Load, Mount};
+use crate::api::monitor::Mount;
 use crate::fail::Fail;
 use clap::{Args, Subcommand};
 use serde_json::Value;
-use std::io::IsTerminal;
 use std::path::Path;
 use std::time::Duration;
 
-/// Time between two looks of `top` and of `stats`.
-const INTERVAL: Duration = Duration::from_secs(2);
 /// Longest wait of `stats` for the mount.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
-/// Most mounts that `top` shows.
-const TOP_MAX: usize = 20;
 
 #[derive(Args)]
 pub(super) struct MountsArgs {
@@ -41,7 +36,7 @@ pub(super) async fn mounts(common: &Common, args: MountsArgs) -> Result<(), Fail
         common.print(&evicted, &format!("the session of mount x{mount} has ended"));
         return Ok(());
     }
-    let mut mounts = common.connect()?.list_mounts().await?;
+    let mut mounts = common.connect()?.status_with_mounts().await?.mounts;
     mounts.sort_by_key(|mount| mount.mount);
     if common.json {
         out::json(&mounts)
@@ -51,43 +46,7 @@ pub(super) async fn mounts(common: &Common, args: MountsArgs) -> Result<(), Fail
     Ok(())
 }
 
-/// On a terminal this runs until it is interrupted, and otherwise prints once.
-pub(super) async fn top(common: &Common) -> Result<(), Fail> {
-    let masters = common.connect()?;
-    let repeats = std::io::stdout().is_terminal() && !common.json;
-    loop {
-        let mounts = masters.list_mounts().await?;
-        if common.json {
-            out::json(&mounts);
-            return Ok(());
-        }
-        if repeats {
-            out::clear_screen();
-        }
-        let sum = |part: fn(Load) -> u64| {
-            mounts
-                .iter()
-                .filter_map(|mount| mount.per_second)
-                .map(part)
-                .fold(0, u64::saturating_add)
-        };
-        say!(
-            "{} mounts; each second {} operations, {} queries, {} read, {} written\n",
-            mounts.len(),
-            sum(|load| load.operations),
-            sum(|load| load.queries),
-            out::size(sum(|load| load.read_bytes)),
-            out::size(sum(|load| load.written_bytes))
-        );
-        table(&mounts[..mounts.len().min(TOP_MAX)]);
-        if !repeats {
-            return Ok(());
-        }
-        tokio::time::sleep(INTERVAL).await;
-    }
-}
-
-fn table(mounts: &[Mount]) {
+pub(super) fn table(mounts: &[Mount]) {
     let rows = mounts.iter().map(|mount| {
         let load = mount.per_second;
         let silent = match mount.silent_seconds {

@@ -70,6 +70,12 @@ pub(crate) fn json(value: &impl Serialize) {
     write(format_args!("{value:#}\n"));
 }
 
+/// The same in one line, for results that come one after another.
+pub(crate) fn json_line(value: &impl Serialize) {
+    let value = serde_json::to_value(value).expect("results hold only text and numbers");
+    write(format_args!("{value}\n"));
+}
+
 /// Prints a table without borders.
 pub(crate) fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) {
     let mut table = Table::new();

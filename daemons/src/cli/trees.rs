@@ -2,6 +2,7 @@
 
 use super::Common;
 use super::out::{self, say};
+use crate::api::busiest::User;
 use crate::fail::Fail;
 use crate::units::moment_ns;
 use mooseng_trees::snapshots::{self, Change, Wanted};
@@ -30,8 +31,10 @@ fn wanted(word: &str) -> Wanted<'_> {
 
 fn text(what: &What) -> String {
     match what {
-        What::Back { removed_ns } => {
-            format!("in the trash since {}", date(removed_ns.cast_signed()))
+        What::Back { removed_ns, user, host } => {
+            let by = |host| format!(", removed by {} on {host}", User::new(*user));
+            let by = out::plain(&host.as_ref().map(by).unwrap_or_default());
+            format!("in the trash since {}{by}", date(removed_ns.cast_signed()))
         }
         What::Missing => "missing since the snapshot".into(),
         What::Replaced { present_ns, version_ns } => {

@@ -6,6 +6,7 @@ use crate::api::machine::Sight;
 use crate::api::usage::{self, Quota, Use};
 use crate::fail::Fail;
 use crate::units;
+use mooseng_core::pb::RatesChange;
 use mooseng_core::posix::owners::Who;
 use std::path::PathBuf;
 
@@ -29,6 +30,19 @@ pub(super) struct QuotaArgs {
     /// For each user but root that has no limit of its own
     #[arg(long, requires = "dir", group = "who")]
     each_user: bool,
+    /// Most calls of the masters in a second, such as 5k, for all mounts and gateways together whose
+    /// export lies in the volume; `none` takes the limit away
+    #[arg(long, value_name = "COUNT", requires = "dir", conflicts_with = "who")]
+    #[arg(allow_hyphen_values = true)]
+    calls: Option<String>,
+    /// Most bytes that their programs read in a second, such as 100M
+    #[arg(long, value_name = "SIZE", requires = "dir", conflicts_with = "who")]
+    #[arg(allow_hyphen_values = true)]
+    read: Option<String>,
+    /// Most bytes that their programs write in a second
+    #[arg(long, value_name = "SIZE", requires = "dir", conflicts_with = "who")]
+    #[arg(allow_hyphen_values = true)]
+    write: Option<String>,
 }
 
 /// The limit that a flag gives. 0 stands for none, but for a user for the default.
@@ -54,10 +68,24 @@ fn limit(
     word.map(limit).transpose()
 }
 
+impl QuotaArgs {
+    /// The limits of load that the flags change, if any.
+    fn rates(&self) -> Result<Option<RatesChange>, Fail> {
+        let calls = |word: &str| units::count(word.trim().trim_end_matches("/s"));
+        let change = RatesChange {
+            calls: limit(("calls", false), self.calls.as_deref(), calls, "5k")?,
+            read_bytes: limit(("read", false), self.read.as_deref(), units::bytes, "100M")?,
+            written_bytes: limit(("write", false), self.write.as_deref(), units::bytes, "100M")?,
+        };
+        Ok(Some(change).filter(|it| *it != RatesChange::default()))
+    }
+}
+
 pub(super) async fn quota(common: &Common, args: QuotaArgs) -> Result<(), Fail> {
     let bytes = limit(("bytes", args.user.is_some()), args.bytes.as_deref(), units::bytes, "500G")?;
     let inodes =
         limit(("inodes", args.user.is_some()), args.inodes.as_deref(), units::count, "5M")?;
+    let rates = args.rates()?;
     let who = match (&args.user, &args.group) {
         (Some(name), _) => Some(Who::user(units::user(name)?.0)),
         (_, Some(name)) => Some(Who::group(units::group(name)?)),
@@ -70,7 +98,7 @@ pub(super) async fn quota(common: &Common, args: QuotaArgs) -> Result<(), Fail> 
                 Some(Who(who)) => {
                     volume.owner_quota(mooseng_core::pb::OwnerLimit { who, bytes, inodes }).await?
                 }
-                None => volume.quota(bytes, inodes).await?,
+                None => volume.quota(bytes, inodes, rates).await?,
             }]
         }
         None => {
@@ -88,7 +116,21 @@ pub(super) async fn quota(common: &Common, args: QuotaArgs) -> Result<(), Fail> 
         _ if common.json => out::json(&all),
         _ => out::table(&["VOLUME", "USED", "QUOTA", "INODES", "QUOTA"], all.iter().flat_map(rows)),
     }
+    if !common.json && all.iter().any(|it| it.per_second.is_some()) {
+        out::say!("");
+        let header = ["VOLUME", "CALLS/S", "READ/S", "WRITTEN/S", "LIMITED MOUNTS"];
+        out::table(&header, all.iter().filter_map(rates_row));
+    }
     Ok(())
+}
+
+fn rates_row(quota: &Quota) -> Option<Vec<String>> {
+    let rates = quota.per_second.as_ref()?;
+    let calls = rates.calls_max.map(|most| most.to_string());
+    let [calls, read, written] =
+        [calls, rates.read_bytes_max.map(out::size), rates.written_bytes_max.map(out::size)]
+            .map(|it| it.unwrap_or("none".to_owned()));
+    Some(vec![quota.volume.clone(), calls, read, written, rates.mounts.to_string()])
 }
 
 /// The lines of a volume and of its users and groups.

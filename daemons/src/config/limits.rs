@@ -116,6 +116,7 @@ limits! {
         data_cache_bytes,
         inodes_cached_max,
         inodes_held_max,
+        jobs_reported_max,
         share_blocks_max,
         network_threads,
         connections_max,

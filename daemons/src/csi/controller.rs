@@ -247,7 +247,7 @@ impl Controller {
             .quota()?;
         let claims = self.0.claims().await?;
         let bytes = bytes.max(size(&claims.get(&request.volume_id).await?).cast_unsigned());
-        claims.at(&request.volume_id)?.quota(Some(bytes), None).await?;
+        claims.at(&request.volume_id)?.quota(Some(bytes), None, None).await?;
         Ok(ControllerExpandVolumeResponse { capacity_bytes: bytes.cast_signed() })
     }
 }

@@ -220,7 +220,7 @@ impl Plan {
     /// a tree.
     pub async fn conclude(&self, locator: &Locator, target: &Path) -> Result<(), Fail> {
         for (path, it) in &self.volumes {
-            locator.resolve_directory(&target.join(path))?.quota(it.bytes, it.inodes).await?;
+            locator.resolve_directory(&target.join(path))?.quota(it.bytes, it.inodes, None).await?;
         }
         for Export { name, volume, rights } in &self.exports {
             let volume = locator.resolve_directory(&target.join(volume))?;

@@ -145,6 +145,36 @@ fn owner_quotas(
     all
 }
 
+/// Two parts of the load of each volume in this term, each with its name.
+fn volume_loads(
+    status: &StatusReply,
+    parts: fn(pb::Load) -> [(&'static str, u64); 2],
+) -> Vec<Series> {
+    // A volume that was made anew has the path of the old one.
+    let mut sums = std::collections::BTreeMap::<_, u64>::new();
+    for total in status.busiest.iter().flat_map(|it| &it.totals) {
+        let path = String::from_utf8_lossy(&total.volume);
+        let volume = if path.is_empty() { "others" } else { &path };
+        for (name, number) in parts(total.load.unwrap_or_default()) {
+            let sum = sums.entry(vec![volume.to_owned(), name.to_owned()]).or_default();
+            *sum = sum.saturating_add(number);
+        }
+    }
+    sums.into_iter().map(|(labels, sum)| (labels, Value::Number(sum))).collect()
+}
+
+fn rates(status: &StatusReply) -> Vec<Series> {
+    let mut all = Vec::new();
+    for quota in &status.quotas {
+        let limits = quota.rates.unwrap_or_default().parts();
+        for (unit, limit) in ["calls", "read_bytes", "written_bytes"].into_iter().zip(limits) {
+            let labels = vec![String::from_utf8_lossy(&quota.volume).into_owned(), unit.to_owned()];
+            all.extend((limit > 0).then_some((labels, Value::Number(limit))));
+        }
+    }
+    all
+}
+
 fn disks(status: &StatusReply) -> impl Iterator<Item = &pb::DiskStatus> {
     status.servers.iter().filter(|server| server.alive).flat_map(|server| &server.disks)
 }
@@ -191,6 +221,11 @@ pub(crate) const METRICS: &[Metric<Sample>] = metrics! {
     Gauge cluster_quota_limit [volume, unit] "Bytes or inodes that it may use." |now| now.led(|it| quotas(it, |it| it.limit));
     Gauge cluster_owner_quota_used [volume, kind, id, unit] "Bytes or inodes that a user or group with a quota uses in a volume." |now| now.led(|it| owner_quotas(it, |it| it.used));
     Gauge cluster_owner_quota_limit [volume, kind, id, unit] "Bytes or inodes that it may use there." |now| now.led(|it| owner_quotas(it, |it| it.limit));
+    Counter cluster_volume_calls [volume, call] "Operations and queries in a volume under this leader. Volumes beyond the first 256 count as `others`."
+        |now| now.led(|it| volume_loads(it, |it| [("operation", it.operations), ("query", it.queries)]));
+    Counter cluster_volume_bytes [volume, direction] "Bytes that programs have read and written there."
+        |now| now.led(|it| volume_loads(it, |it| [("read", it.read_bytes), ("written", it.written_bytes)]));
+    Gauge cluster_load_limit [volume, unit] "The calls, read_bytes or written_bytes that a volume with such a limit may use in a second." |now| now.led(rates);
     Gauge cluster_sessions [] "Sessions of mounts." |now| now.led(|it| one(it.sessions));
     Gauge cluster_gateways [] "Those of them that belong to gateways of S3, one for each export that a gateway serves."
         |now| now.led(|it| one(it.mounts.iter().flat_map(|mount| &mount.report).filter(|report| report.is_gateway).count() as u64));

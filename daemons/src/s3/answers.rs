@@ -48,7 +48,7 @@ pub fn refusal(error: Error) -> S3Error {
         Error::InvalidPart => (400, "InvalidPart"),
         Error::InvalidPartOrder => (400, "InvalidPartOrder"),
         Error::PartTooSmall => (400, "EntityTooSmall"),
-        Error::Changed => (503, "SlowDown"),
+        Error::Changed | Error::Limited => (503, "SlowDown"),
         Error::Late => (503, "ServiceUnavailable"),
         Error::Failed(errno) => return failure(errno),
     };

@@ -252,6 +252,7 @@ pub async fn post(
     vet_features("PutObject", &Method::PUT, &Uri::default(), &headers)?;
     let receiver = Receiver::of_form(blob(file).into(), &headers, allowed)?;
     let stored = async {
+        caller.store.admit(Some(mooseng_objects::Use::Write)).await.answer()?;
         let bucket = caller.bucket(bucket).await?;
         let about = with_canned(&bucket, &key, fields.about(&headers)?, &headers).await?;
         let mut writer = bucket.begin(&key, Condition::default()).await.answer()?;

@@ -9,7 +9,7 @@ use super::vetting::vet_features;
 use hyper::StatusCode;
 use mooseng_core::errno::Errno;
 use mooseng_core::posix::objects::KEY_ID_BYTES_MAX;
-use mooseng_objects::{Bucket, Error, Rights, Signer, Store};
+use mooseng_objects::{Bucket, Error, Rights, Signer, Store, Use};
 use s3s::access::{S3Access, S3AccessContext};
 use s3s::auth::{S3Auth, SecretKey};
 use s3s::config::{S3Config, StaticConfigProvider};
@@ -174,6 +174,12 @@ impl S3Access for Gate {
             None => return Err(needs_signature()),
         };
         vet_features(operation, context.method(), uri, headers)?;
+        let bytes = match operation {
+            "GetObject" => Some(Use::Read),
+            "PutObject" | "UploadPart" => Some(Use::Write),
+            _ => None,
+        };
+        caller.store.admit(bytes).await.answer()?;
         if !context.method().is_safe() && !is_in("PutObject UploadPart", operation) {
             exchange.buffer(headers, operation != "CompleteMultipartUpload").await?;
         }

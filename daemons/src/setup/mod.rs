@@ -4,7 +4,7 @@
 //! That changes nothing, and gives the steps that are missing. So a second run has no steps, and a
 //! run after an interrupted one takes the remaining steps.
 
-mod dirs;
+pub(crate) mod dirs;
 mod founding;
 mod fstab;
 mod plan;

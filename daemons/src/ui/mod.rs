@@ -5,7 +5,7 @@ use crate::api::{Locator, Masters};
 use crate::fail::Fail;
 use crate::http;
 use axum::Router;
-use axum::extract::{Request, State};
+use axum::extract::{Path, Request, State};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
@@ -75,6 +75,7 @@ impl Pages {
             .route("/{secret}/page.js", asset("text/javascript", include_str!("page.js")))
             .route("/{secret}/state", get(state))
             .route("/{secret}/samples", get(samples))
+            .route("/{secret}/samples/{server}", get(server_samples))
             .route("/{secret}/volumes", get(volumes))
             .route("/{secret}/at-risk", get(at_risk))
             .layer(middleware::from_fn_with_state(self.site.clone(), guard))
@@ -126,23 +127,36 @@ async fn state(State(site): State<Arc<Site>>) -> Response {
         let status = site.masters.status().await?;
         let events = site.masters.list_events().await?;
         let events = &events[events.len().saturating_sub(LISTED_MAX)..];
-        Ok(
-            json!({ "status": status, "mounts": status.mounts, "regions": status.regions(), "events": events }),
-        )
+        Ok(json!({
+            "status": status,
+            "mounts": status.mounts,
+            "busiest": status.busiest,
+            "regions": status.regions(),
+            "events": events,
+        }))
     };
     answer(found.await)
 }
 
 async fn samples(State(site): State<Arc<Site>>) -> Response {
-    answer(site.for_lists.list_samples().await)
+    answer(site.for_lists.list_samples(None).await)
+}
+
+async fn server_samples(
+    State(site): State<Arc<Site>>,
+    Path((_, server)): Path<(String, u64)>,
+) -> Response {
+    answer(site.for_lists.list_samples(Some(server)).await)
 }
 
 async fn volumes(State(site): State<Arc<Site>>) -> Response {
     let found = async {
         let volumes = site.for_lists.list_volumes().await?;
         let exports = site.for_lists.list_exports().await?;
+        let classes = site.for_lists.list_classes().await?;
+        let some = site.for_lists.first_volumes(LISTED_MAX).await?;
         Ok(
-            json!({ "count": volumes.len(), "volumes": volumes[..volumes.len().min(LISTED_MAX)], "exports": exports }),
+            json!({ "count": volumes.len(), "volumes": some, "exports": exports, "classes": classes }),
         )
     };
     answer(found.await)

@@ -3,12 +3,16 @@
 
 const UNKNOWN = '?';
 const SHOWN_OF_A_CHECK = 5;
+const SHOWN_BUSIEST = 15;
+const SHOWN_OWNERS = 100;
 const SPANS = [['Hour', 3600], ['Day', 86400], ['Month', 30 * 86400], ['Year', 365 * 86400]];
 // The latest answer to each request, or its error.
 const got = {};
 let span = SPANS[0][1];
 // The servers whose disks the user has shown or hidden.
 const unfolded = new Map();
+// When the samples of each server were last asked for.
+const askedAt = new Map();
 
 function el(tag, attributes, ...children) {
   const isSvg = tag === 'svg' || tag === 'path';
@@ -86,14 +90,33 @@ function chart(title, show, lines) {
   );
 }
 
-function charts() {
-  if (!Array.isArray(got.samples)) return waiting(got.samples);
-  const samples = got.samples.filter(sample => sample.time > Date.now() / 1000 - span);
+// Two functions that make the points of a line from the samples. The counters of a server begin anew when it starts.
+function lines(samples) {
   const level = key => samples.map(sample => [sample.time, sample[key]]);
   const rate = key => samples.slice(1).map((sample, before) => {
     const earlier = samples[before];
-    return [sample.time, (sample[key] - earlier[key]) / Math.max(1, sample.time - earlier.time)];
+    const grown = sample[key] < earlier[key] ? sample[key] : sample[key] - earlier[key];
+    return [sample.time, grown / Math.max(1, sample.time - earlier.time)];
   });
+  return { level, rate };
+}
+
+function serverCharts(server) {
+  const name = `samples/${server}`;
+  if (Date.now() - (askedAt.get(name) ?? 0) > 60000) {
+    askedAt.set(name, Date.now());
+    load(name);
+  }
+  if (!Array.isArray(got[name])) return waiting(got[name]);
+  const { level, rate } = lines(got[name]);
+  return el('div', { class: 'charts' },
+    chart('Throughput of its disks', bytes => `${size(bytes)}/s`, [['written', rate('written_bytes')], ['read', rate('read_bytes')]]),
+    chart('Space', size, [['used', level('bytes')], ['free', level('free_bytes')]]));
+}
+
+function charts() {
+  if (!Array.isArray(got.samples)) return waiting(got.samples);
+  const { level, rate } = lines(got.samples.filter(sample => sample.time > Date.now() / 1000 - span));
   return el('div', {},
     SPANS.map(([name, seconds]) => button(name, span === seconds, () => { span = seconds; draw(); })),
     el('div', { class: 'charts' },
@@ -108,6 +131,8 @@ function charts() {
 const waiting = answer => el('section', {}, faint(answer instanceof Error ? answer.message : 'Asking the masters…'));
 
 const meter = (free, total) => [el('meter', { max: total, low: 0.1 * total, optimum: total, value: free }), `${size(free)} of ${size(total)}`];
+
+const used = (value, max, show) => (max ? [el('meter', { max, high: 0.9 * max, optimum: 0, value }), `${show(value)} of ${show(max)}`] : show(value));
 
 // Chunks that lack shards, and bytes that wait for repair or for a move.
 function work({ upkeep, chunks_by_missing: lacking }) {
@@ -135,7 +160,6 @@ function overview({ status, regions, events }) {
   const counted = text => (status.counted ? text : UNKNOWN);
   const alive = status.servers.filter(server => server.alive).length;
   const role = master => (master.leader ? 'leader' : master.voter ? 'voter' : master.observer ? 'observer' : 'learner');
-  const used = (value, max, show) => (max ? [el('meter', { max, high: 0.9 * max, optimum: 0, value }), `${show(value)} of ${show(max)}`] : show(value));
   const named = Object.entries(regions).filter(([name]) => name);
   return [
     el('div', { class: 'tiles' },
@@ -173,12 +197,14 @@ function disks(server) {
     const errors = disk.errors ? marked('warning', count(disk.errors)) : known(disk.errors);
     const scrub = disk.scrubbed === null ? ended : `${ended}; now at ${disk.scrubbed} of ${disk.replicas}`;
     return [
-      known(disk.path), disk.kind ?? '-', state, disk.failed ? UNKNOWN : meter(disk.free_bytes, disk.total_bytes),
+      known(disk.path), known(disk.device), known(disk.serial), disk.kind ?? '-', state, disk.failed ? UNKNOWN : meter(disk.free_bytes, disk.total_bytes),
       disk.free_inodes === null ? '-' : marked(disk.free_inodes < 1000 ? 'warning' : '', count(disk.free_inodes)),
-      count(disk.replicas), errors, known(disk.latency_us, us => `${(us / 1000).toFixed(1)} ms`), disk.fault ?? scrub,
+      count(disk.replicas), known(disk.read_per_second, size), known(disk.written_per_second, size),
+      errors, known(disk.latency_us, us => `${(us / 1000).toFixed(1)} ms`), disk.fault ?? scrub,
     ];
   };
-  return table(['Disk', 'Kind', 'State', 'Free', 'Free inodes', 'Replicas', 'Errors', 'Latency', 'Read whole'], server.disks.map(row));
+  const header = ['Disk', 'Device', 'Serial number', 'Kind', 'State', 'Free', 'Free inodes', 'Replicas', 'Read/s', 'Written/s', 'Errors', 'Latency', 'Read whole'];
+  return table(header, server.disks.map(row));
 }
 
 function servers({ status }) {
@@ -201,10 +227,34 @@ function servers({ status }) {
     const summary = el('summary', {}, cells.map(cell => el('span', {}, cell)));
     const box = el('details', {}, summary, server.alive ? disks(server) : faint('The server does not answer, so its disks are not known.'));
     box.open = unfolded.get(server.server) ?? (!isFine(server) || status.servers.length <= 4);
-    summary.addEventListener('click', () => unfolded.set(server.server, !box.open));
+    // Many servers may be in trouble at once, and each chart is a call of the leader.
+    if (box.open && (unfolded.has(server.server) || status.servers.length <= 4)) box.append(serverCharts(server.server));
+    summary.addEventListener('click', event => {
+      event.preventDefault();
+      unfolded.set(server.server, !box.open);
+      draw();
+    });
     return box;
   });
   return [kinds(status), card('Chunkservers and their disks', boxes.length ? boxes : faint('None.'))];
+}
+
+const loadCells = it => [count(it.operations + it.queries), size(it.read_bytes), size(it.written_bytes)];
+
+function busiest({ busiest: all, status }) {
+  if (!all) return [card('Load', faint(status.leader ? 'The leader is too old to tell users apart.' : 'Only a leader knows the load.'))];
+  const jobs = (title, last, some) => card(title, table(
+    ['User', 'Requests/s', 'Calls/s', 'Read/s', 'Written/s', 'Host', 'Program', last],
+    some.slice(0, SHOWN_BUSIEST).map(it => [
+      it.user ?? known(it.uid), count(it.requests_per_second), ...loadCells(it.per_second),
+      it.host + (it.mounts > 1 ? ` +${it.mounts - 1}` : ''), known(it.program), known(it.job),
+    ]), 'All mounts are idle.'));
+  return [
+    jobs('Users, the busiest first', 'Busiest job', all.users),
+    jobs('Jobs, the busiest first', 'Job', all.jobs),
+    card('Volumes, the busiest first', table(['Calls/s', 'Read/s', 'Written/s', 'Volume'],
+      all.volumes.slice(0, SHOWN_BUSIEST).map(it => [...loadCells(it.per_second), it.volume]), 'All mounts are idle.')),
+  ];
 }
 
 function mounts(state) {
@@ -220,16 +270,52 @@ function mounts(state) {
   return [card('Mounts, the busiest first', table(header, rows, state.status.leader ? 'None.' : 'Only a leader knows the mounts.'))];
 }
 
-function volumes() {
+function classes(all) {
+  const layout = ({ data, parity }) => (data === 1 ? `${parity + 1} ${parity ? 'copies' : 'copy'}` : `${data}+${parity} erasure code`);
+  const on = kind => (kind ? ` on ${kind}` : '');
+  return card('Storage classes', table(['Class', 'Stored as', 'Later', 'Home', 'Copies in'], all.map(it => [
+    it.name + (it.default ? ' (default)' : ''), layout(it) + on(it.kind),
+    it.after ? `${layout(it.after)}${on(it.after.kind)} after ${age(it.after.seconds)}` : '-',
+    it.survive_region ? 'several regions' : it.home || '-', it.copies.join(', ') || '-',
+  ])));
+}
+
+function owners(quotas) {
+  const share = it => Math.max(it.bytes / (it.bytes_max ?? Infinity), it.inodes / (it.inodes_max ?? Infinity));
+  const all = quotas.flatMap(quota => (quota.owners?.all ?? []).map(it => ({ ...it, quota })));
+  const rows = all.toSorted((one, other) => share(other) - share(one)).slice(0, SHOWN_OWNERS).map(it => [
+    `${it.kind} ${it.id}${it.quota.owners.counting ? ' (counted so far)' : ''}`,
+    used(it.bytes, it.bytes_max, size), used(it.inodes, it.inodes_max, count), it.quota.volume,
+  ]);
+  return rows.length ? card('Quotas of users and groups, the fullest first', table(['Who', 'Bytes', 'Inodes', 'Volume'], rows)) : null;
+}
+
+function volumes({ status }) {
   if (!got.volumes?.volumes) return [waiting(got.volumes)];
   const { count: all, volumes: some, exports } = got.volumes;
+  const quotas = new Map((status.quotas ?? []).map(it => [it.volume, it]));
+  const limits = ({ calls_max: calls, read_bytes_max: read, written_bytes_max: written }) => (
+    [calls && `${count(calls)} calls`, read && `${size(read)} read`, written && `${size(written)} written`].filter(Boolean).join(', '));
+  const copy = it => el('div', {}, `${it.store}: `, it.age_seconds === null ? marked('warning', 'not finished') : `${age(it.age_seconds)} old`,
+    it.lacking_files ? marked('warning', `, lacks ${count(it.lacking_files)} files`) : null);
+  const row = (number, path, bytes, inodes) => {
+    const quota = quotas.get(path);
+    const copies = (status.history?.copies ?? []).filter(it => it.volume === path).map(copy);
+    return [
+      number, path, used(bytes, quota?.bytes_max, size), used(inodes, quota?.inodes_max, count),
+      quota?.per_second ? limits(quota.per_second) : '-', copies.length ? copies : '-',
+    ];
+  };
+  const rows = [row('-', '/', status.bytes, status.inodes), ...some.map(it => row(String(it.volume), it.path, it.used_bytes, it.used_inodes))];
   return [
     card('Exports', table(['Export', 'Rights', 'From', 'Volume'], exports.map(it => [
       it.name, [it.read_only ? 'read' : 'read, write', it.root && 'root', it.open && 'no credential'].filter(Boolean).join(', '),
       it.from.join(', ') || 'any address', it.volume,
     ]))),
     card('Volumes', all > some.length ? faint(`The first ${some.length} of ${count(all)}; mooseng volume list shows all.`) : null,
-      table(['Volume', 'Path'], some.map(it => [String(it.volume), it.path]))),
+      table(['Volume', 'Path', 'Bytes', 'Inodes', 'Limits each second', 'Copies elsewhere'], rows)),
+    owners(status.quotas ?? []),
+    classes(got.volumes.classes),
   ];
 }
 
@@ -254,6 +340,7 @@ function eventTable(events) {
 const PAGES = new Map([
   ['#overview', [overview, 'samples']],
   ['#servers', [servers]],
+  ['#load', [busiest]],
   ['#mounts', [mounts]],
   ['#volumes', [volumes, 'volumes']],
   ['#risk', [risk, 'at-risk']],

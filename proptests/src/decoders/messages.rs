@@ -150,7 +150,7 @@ fn batch() -> pb::Batch {
     let commit = pb::CommitOp { inode: 7, extents: vec![extent], ..Default::default() };
     let ops = [pb::op::Op::Create(create), pb::op::Op::Commit(commit)];
     let at_ns = 1 << 60;
-    let op = |op| pb::Op { op: Some(op), at_ns, early: true, needed: true, by_root: false };
+    let op = |op| pb::Op { op: Some(op), at_ns, early: true, needed: true, ..Default::default() };
     let ops = ops.into_iter().map(op).collect();
     pb::Batch { session: 4, first_seq: 9, acked_seq: 8, ops, settles: false }
 }

@@ -136,6 +136,9 @@ impl Kernel {
     pub(super) async fn begin(&self, thread: u32, kind: Request, ino: InodeId) -> (Sent<'_>, Call) {
         let sent = self.send().await;
         let call = sent.frontend.begin(Caller { thread, user: 0 }, kind, ino);
+        if let Some(turn) = sent.frontend.turn(call) {
+            turn.await;
+        }
         (sent, call)
     }
 

@@ -35,6 +35,7 @@ mod regions;
 mod repair;
 mod scale;
 mod sessions;
+mod sharing;
 mod support;
 mod upkeep;
 mod writeback;
@@ -72,6 +73,7 @@ static SUBJECTS: &[&Subject] = &[
     &objects::SUBJECT,
     &claims::SUBJECT,
     &imports::SUBJECT,
+    &sharing::SUBJECT,
 ];
 
 /// Every scenario.

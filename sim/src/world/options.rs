@@ -338,6 +338,7 @@ impl Options {
         }
         if !self.monitored {
             limits.check_period = Duration::ZERO;
+            limits.jobs_reported_max = 0;
         }
         if !self.monitored || self.measured.is_some() {
             limits.probe_period = Duration::ZERO;

@@ -3,6 +3,7 @@
 use super::extents::ExtentMap;
 use super::truncated_tail::TruncatedTail;
 use super::uncommitted::Uncommitted;
+use crate::masters::meter::Actor;
 use mooseng_core::errno::Errno;
 use mooseng_core::pb::{CommitOp, HandedInode};
 use mooseng_core::seam::Mono;
@@ -18,6 +19,10 @@ pub struct FileData {
     pub failures: Failures,
     /// The open file descriptions on this mount, and the pin that they need.
     pub opens: Opens,
+    /// Who has last changed the content. The write-back counts for this actor.
+    pub writer: Actor,
+    /// Whether the file was made or changed since its last writer on this mount has closed it.
+    pub is_written: bool,
     /// Whether commits clear setuid and setgid.
     pub privileges: Privileges,
     /// Number of the file's entry among the closed files with extents (`ClosedExtents`), if the
@@ -36,6 +41,12 @@ impl FileData {
     /// Whether the file has uncommitted bytes.
     pub fn is_dirty(&self) -> bool {
         self.uncommitted.is_dirty()
+    }
+
+    /// Records that a program makes or changes the file.
+    pub fn written_by(&mut self, actor: Actor) {
+        self.writer = actor.or(self.writer);
+        self.is_written |= self.opens.any_writer();
     }
 
     /// Whether an uncommitted write clears setuid and setgid.

@@ -40,7 +40,7 @@ impl Cache {
             SetAcl(op) => self.forget(InodeId(op.inode)),
             Setxattr(_) | Removexattr(_) | Pin(_) | Unpin(_) | AllocInodes(_) | Reserve(_)
             | Discard(_) | SealOwn(_) | Rewrite(_) | Refused(_) | Lock(_) | Unlock(_)
-            | SetLocks(_) | Hold(_) | Release(_) | MakeVolume(_) => {}
+            | SetLocks(_) | Hold(_) | Release(_) | MakeVolume(_) | Close(_) => {}
         }
     }
 

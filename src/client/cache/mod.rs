@@ -395,7 +395,7 @@ impl Cache {
             }
             Commit(_) | Clone(_) | Pin(_) | Unpin(_) | AllocInodes(_) | Reserve(_) | Discard(_)
             | SealOwn(_) | Rewrite(_) | Refused(_) | Lock(_) | Unlock(_) | SetLocks(_)
-            | Hold(_) | Release(_) | MakeVolume(_) => {}
+            | Hold(_) | Release(_) | MakeVolume(_) | Close(_) => {}
         }
     }
 
@@ -496,7 +496,7 @@ impl Cache {
             Create(_) | Object(_) | Clone(_) | Unlink(_) | Rmdir(_) | Rename(_) | Pin(_)
             | Unpin(_) | AllocInodes(_) | Reserve(_) | Discard(_) | SealOwn(_) | Rewrite(_)
             | Refused(_) | Lock(_) | Unlock(_) | SetLocks(_) | Hold(_) | Release(_)
-            | MakeVolume(_) => return,
+            | MakeVolume(_) | Close(_) => return,
         }
         file.extents.change = attr.change;
     }

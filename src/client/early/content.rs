@@ -4,6 +4,7 @@
 
 use super::{Early, changes};
 use crate::cache::inode::{Inode, InodeState};
+use crate::session::Operation;
 use crate::writeback::commit::{commit_op, inline_extents};
 use mooseng_core::pb::CommitOp;
 use mooseng_core::pb::op::Op;
@@ -41,6 +42,7 @@ impl Early {
         let mtime_ns = Some(file.uncommitted.written_at());
         let keep_mtime = file.uncommitted.keeps_mtime();
         let kill_priv = file.privileges.are_to_clear();
+        let actor = file.writer;
         let when = &self.when();
         let lease = state.may_answer(when.now)?;
         if !state.is_changed_alone() || lease.session != written_in || self.session.is_busy() {
@@ -56,7 +58,8 @@ impl Early {
         let _ = effects::commit(&mut attr, &op, when.moment);
         attr.allocated = bytes;
         let changed = changes([inode]);
-        let place = self.session.submit_early(&lease, Op::Commit(op), when.at_ns, changed)?;
+        let op = Operation { actor, ..Op::Commit(op).into() };
+        let place = self.session.submit_early(&lease, op, when.at_ns, changed)?;
         let file = state.file();
         file.uncommitted.clear();
         file.privileges.take();

@@ -7,6 +7,7 @@ pub mod reported_errors;
 
 use crate::cache::inode::{Inode, InodeState, Table};
 use crate::chunks::readahead::ReadAhead;
+use crate::masters::meter::Actor;
 use crate::types::{Handle, Manner};
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::{InodeId, NthSession};
@@ -28,6 +29,8 @@ pub struct OpenFile {
     pub inode: Arc<Inode>,
     /// Linux open flags.
     pub flags: i32,
+    /// Its reads and writes count for this actor if the kernel names no other.
+    pub opener: Actor,
     /// Whether the kernel's reads and writes through this description bypass its page cache.
     pub direct: AtomicBool,
     /// The failures that it has reported. **Lock order:** after the inode.
@@ -136,6 +139,7 @@ impl Handles {
         let file = OpenFile {
             inode,
             flags,
+            opener: Actor::current(),
             direct: AtomicBool::new(false),
             reports: Mutex::new(Reports::after(reported)),
             locked_in: NO_LOCK.into(),
@@ -143,6 +147,13 @@ impl Handles {
         };
         self.open.lock().insert(handle, Arc::new(file));
         Handle(handle)
+    }
+
+    /// [`Handles::open`] for a file that the present task has just made.
+    pub fn open_new(&self, inode: Arc<Inode>, flags: i32, now: Mono) -> Handle {
+        let handle = self.open(inode.clone(), flags, now);
+        inode.lock().file().written_by(Actor::current());
+        handle
     }
 
     /// The open file of a handle.
@@ -176,9 +187,12 @@ impl Handles {
         for old in &from.files {
             let inode = table.get_or_new(InodeId(old.inode));
             inode.lock().file().opens.open(now, old.flags);
+            // The predecessor may have written the file.
+            inode.lock().file().written_by(Actor::default());
             let file = OpenFile {
                 inode,
                 flags: old.flags,
+                opener: Actor::default(),
                 direct: old.is_direct.into(),
                 reports: Mutex::new(Reports::taken(old)),
                 locked_in: old

@@ -6,12 +6,13 @@
 //! (`src/client/attempts.rs` has the rules). This module keeps track of both. Every error of the
 //! client passes through it on its way to the kernel.
 
+mod turns;
 mod unnumbered;
 
 use super::Frontend;
 use super::requests::Request as Kind;
 use crate::masters::caller::Caller;
-use crate::{Attempt, Handle, Way};
+use crate::{Actor, Attempt, Handle, Way};
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
 use mooseng_core::seam::{Mono, Mutex, now};
@@ -32,6 +33,8 @@ const ENTRIES_BEFORE_CLEANUP: usize = 256;
 #[derive(Clone, Copy, Debug)]
 pub struct Call {
     pub caller: Caller,
+    /// The work for the request must run as this actor.
+    pub actor: Actor,
     /// The request.
     pub kind: Kind,
     /// The inode that the request is about; for a lookup, the directory.
@@ -58,7 +61,13 @@ impl Frontend {
             0 => self.callers.unnumbered.attempt(kind, ino),
             thread => self.callers.attempt(thread, kind, ino),
         };
-        Call { caller, kind, ino, handle: None, attempt }
+        // The kernel names root for its own requests.
+        let is_of_kernel = matches!(kind, Kind::Release | Kind::Releasedir)
+            || (kind == Kind::Write && (caller.thread, caller.user) == (0, 0));
+        let program = || self.cache.program(caller.thread);
+        let count = || self.client.masters.meter.request(caller.thread, caller.user, program);
+        let actor = if is_of_kernel { Actor::default() } else { count() };
+        Call { caller, actor, kind, ino, handle: None, attempt }
     }
 
     /// Whether the export may deny the caller a look into the inode although the kernel has allowed

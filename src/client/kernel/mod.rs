@@ -79,6 +79,10 @@ pub trait KernelCache: Send + Sync {
     /// Invalidates names in a directory. This waits for the inode's lock, even if there are no
     /// names and it is a file's, so it must not run on the threads that answer requests.
     fn drop_names(&self, dir: InodeId, names: Vec<(Bytes, NameChange)>) -> Dropping;
+    /// The program of a thread that waits for an answer; an empty one if that is not known.
+    fn program(&self, _thread: u32) -> crate::Program {
+        Default::default()
+    }
 }
 
 /// Why the kernel must not use a cached name any more.

@@ -59,9 +59,10 @@ impl Frontend {
         });
         let before = self.known_size(call)?;
         if !for_pages {
-            return self.client.read_cached(handle, off, len);
+            return call.actor.does(|| self.client.read_cached(handle, off, len));
         }
-        let pages = self.client.read_pages_cached(handle, off, len, call.caller.thread)?;
+        let read_pages = || self.client.read_pages_cached(handle, off, len, call.caller.thread);
+        let pages = call.actor.does(read_pages)?;
         self.judge(call, read, &pages, Start { before, may_lower: true }).ok()?;
         Some(self.send_pages(pages))
     }

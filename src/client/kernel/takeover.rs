@@ -83,6 +83,8 @@ impl Frontend {
         requests: &dyn Requests,
     ) -> Result<Handover, &'static str> {
         let attempt = Attempt(self, requests);
+        // The takeover waits for all requests under way.
+        let _lift = self.client.masters.throttle.lift();
         self.client.session.leases.is_leaving.store(true, SeqCst);
         let pauses = async {
             let mut longest = PAUSES[0];

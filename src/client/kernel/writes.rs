@@ -5,6 +5,7 @@ use super::parts::PART_BYTES_MIN;
 use super::{Call, Frontend};
 use crate::cache::uncommitted::Placing;
 use crate::cache::validity::Fact;
+use crate::ops::write::How;
 use crate::{Handle, Manner};
 use bytes::Bytes;
 use mooseng_core::errno::Errno;
@@ -96,7 +97,8 @@ impl Frontend {
         }
         let how = self.how(writing, off, data.len());
         let kept = &data[..self.kept(writing, off, data.len())];
-        let outcome = self.client.write_part_buffered(writing.handle, off, kept, how)?;
+        let write = || self.client.write_part_buffered(writing.handle, off, kept, how);
+        let outcome = writing.call.actor.does(write)?;
         Some(self.written(writing, off, outcome.map(|_| data.len())))
     }
 
@@ -149,7 +151,7 @@ impl Frontend {
     /// How the client does a write, and whether the rest of a record may follow (invariant K5). In
     /// the page cache the kernel ends a request with the first page, unless that page is cached or
     /// written as a whole.
-    fn how(&self, writing: Writing, off: u64, len: usize) -> (Manner, bool) {
+    fn how(&self, writing: Writing, off: u64, len: usize) -> How {
         let fills_page =
             !off.is_multiple_of(PAGE_BYTES) && (off + len as u64).is_multiple_of(PAGE_BYTES);
         let unfinished = guard!(APPEND_SPLIT_AT_PAGE, writing.manner.appends && fills_page)
@@ -157,7 +159,8 @@ impl Frontend {
             && self.client.masters_append();
         // The kernel's FSYNC follows a synchronous write through its pages.
         let synchronous = writing.manner.synchronous && !unfinished;
-        (Manner { synchronous, ..writing.manner }, unfinished)
+        let manner = Manner { synchronous, ..writing.manner };
+        How { manner, unfinished, is_write_back: writing.route == Route::Back }
     }
 
     fn written(&self, writing: Writing, off: u64, outcome: Result<usize, Errno>) -> Written {

@@ -40,6 +40,11 @@ impl Caller {
     }
 }
 
+/// The user that the present task works for.
+pub(super) fn user() -> Option<u32> {
+    CALLER.try_with(|(caller, _)| caller.user).ok()
+}
+
 /// Whether the thread that the present task works for is a member of the group; `None` if that is
 /// not known.
 fn is_in(gid: u32) -> Option<bool> {

@@ -3,9 +3,11 @@
 pub mod caller;
 pub mod classes;
 pub mod clock;
+pub mod meter;
 pub mod nearest;
 pub mod query;
 pub mod recall;
+pub mod throttle;
 pub mod views;
 
 use clock::Clock;
@@ -139,6 +141,13 @@ pub struct Masters {
     pub restoring: Mutex<bool>,
     /// Whether the mount's options forbid early answers.
     pub answers_late: AtomicBool,
+    /// Whether a feed may record the changes of this mount.
+    pub has_feed: AtomicBool,
+    /// Whether the client serves S3.
+    pub is_gateway: AtomicBool,
+    /// Who causes the mount's load, and how much of it the limits allow.
+    pub meter: meter::Meter,
+    pub throttle: throttle::Throttle,
     targets: Mutex<Targets>,
     closed: Mutex<bool>,
     retries: AtomicU64,
@@ -150,6 +159,10 @@ impl Masters {
         let targets = Targets { known, leader: None, turn: 0, others_asked: Mono(0) };
         Masters {
             pool,
+            meter: meter::Meter::new(limits.jobs_reported_max),
+            throttle: Default::default(),
+            has_feed: AtomicBool::new(false),
+            is_gateway: AtomicBool::new(false),
             limits,
             clock: Clock::default(),
             nearest: Nearest::default(),
@@ -180,6 +193,7 @@ impl Masters {
         self.session.store(reply.session, Ordering::Relaxed);
         *self.grant.lock() = reply.grant.unwrap_or_default();
         *self.restoring.lock() = reply.restoring;
+        self.has_feed.store(reply.has_feed, Ordering::Relaxed);
     }
 
     /// What the client's session may do.
@@ -190,6 +204,7 @@ impl Masters {
     /// Calls that fail from now on are not repeated.
     pub fn close(&self) {
         *self.closed.lock() = true;
+        self.throttle.set_part(None);
     }
 
     fn is_closed(&self) -> bool {

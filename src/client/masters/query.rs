@@ -2,6 +2,8 @@
 //! calls are under way at once; queries that come meanwhile wait, and share the next call. Those
 //! for the nearest master have a queue of their own, so that they do not wait for a far leader.
 
+use super::meter::Actor;
+use super::throttle::Use;
 use super::views::Views;
 use super::{MasterError, Masters};
 use mooseng_core::errno::Errno;
@@ -227,7 +229,9 @@ impl Queries {
         if begin {
             seam::spawn_eager(self.clone().work(to));
         }
+        self.masters.throttle.charge(Use::Calls, 1);
         let mut answer = answer.await.unwrap_or(Err(Errno::EIO))?;
+        self.count(&answer.result);
         if let Some(past) = past {
             demanded.inspect(|demanded| close_top(&mut answer.result, *demanded));
             self.views.renumber(past, &mut answer.result)?;
@@ -236,6 +240,21 @@ impl Queries {
             answer.basis.busy = InodeId(listing.map_or(0, |dir| dir.inode));
         }
         Ok(answer)
+    }
+
+    /// Counts a query for the present task, in the volume that its result names.
+    fn count(&self, result: &pb::QueryResult) {
+        use pb::query_result::Result as Found;
+        let attr = match &result.result {
+            Some(Found::Attr(attr)) => Some(*attr),
+            Some(Found::Extents(found)) => found.attr,
+            Some(Found::Object(found)) => found.dir,
+            _ => None,
+        };
+        let volume =
+            result.dir.or(attr).map_or_else(|| self.masters.grant().volume, |it| it.volume);
+        let load = pb::Load { queries: 1, ..Default::default() };
+        self.masters.meter.count([(Actor::current(), volume, load)]);
     }
 
     /// Sends queued queries until none is left.

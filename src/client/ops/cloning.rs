@@ -93,7 +93,9 @@ impl Client {
             // This call reports the failure, so that a later fsync does not repeat it.
             return open.failure(&open.inode.lock(), Reporter::SyncOrWrite).and(Err(errno));
         }
-        open.inode.lock().end_own_cut();
+        let mut state = open.inode.lock();
+        state.end_own_cut();
+        state.file().written_by(crate::Actor::current().or(open.opener));
         Ok(session)
     }
 

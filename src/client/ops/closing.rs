@@ -76,7 +76,10 @@ impl Client {
         let Some((open, last)) = self.handles.close(handle) else { return };
         let inode = &open.inode;
         self.cache.locks.closing(inode.id, handle);
+        // The operation that gives an object its key also tells of its close.
+        let tells = open.writable() && !self.masters.is_gateway.load(Ordering::Relaxed);
         if !last {
+            tells.then(|| self.writeback.writer_closed(inode));
             return self.unlock_closed(inode, handle).await;
         }
         inode.lock().forget_cut();
@@ -96,6 +99,7 @@ impl Client {
             }
             inode.changed.notify_waiters();
         }
+        (tells && !unlinked).then(|| self.writeback.writer_closed(inode));
         self.unlock_closed(inode, handle).await;
         self.cache.dirty.remove(inode);
         self.cache.closed_extents.closed(inode);

@@ -2,6 +2,8 @@
 //! needs no credential and has the rights of the mount.
 
 mod changes;
+mod feed;
+mod load;
 pub mod volumes;
 
 use crate::Client;

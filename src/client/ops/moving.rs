@@ -62,7 +62,7 @@ impl Client {
         let op = pb::CreateOp { nameless: true, donor, ..create_op(parent, &[], node, &[], true) };
         let attr = self.session.run(Op::Create(op)).await?.attr.ok_or(Errno::EIO)?;
         let inode = self.cache.table.get_or_new(InodeId(attr.inode));
-        let handle = self.handles.open(inode, flags, seam::now());
+        let handle = self.handles.open_new(inode, flags, seam::now());
         if !self.classes.knows(attr.class)
             && let Err(errno) = self.classes.refresh(&self.queries).await
         {

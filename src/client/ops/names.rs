@@ -149,7 +149,7 @@ impl Client {
         self.permit_name(parent, None, false).await?;
         let node = self.owned(node);
         if let Some((inode, attr)) = self.early.create(parent, name, node, &[]) {
-            return Ok((attr, self.handles.open(inode, new.flags, seam::now())));
+            return Ok((attr, self.handles.open_new(inode, new.flags, seam::now())));
         }
         let op = Op::Create(create_op(parent, name, node, &[], true));
         // The waits for the masters are boxed, because an early answer would pay for the size of
@@ -184,7 +184,7 @@ impl Client {
                 return Err(errno);
             }
         }
-        let handle = self.handles.open(inode.clone(), new.flags, seam::now());
+        let handle = self.handles.open_new(inode.clone(), new.flags, seam::now());
         let view = inode.lock().view();
         Ok((view.unwrap_or(attr), handle))
     }

@@ -9,6 +9,7 @@ use crate::cache::parts::{Part, plan};
 use crate::cache::validity::Fact;
 use crate::chunks::fetch::ReadError;
 use crate::handles::OpenFile;
+use crate::masters::throttle::Use;
 use crate::types::Handle;
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -37,12 +38,18 @@ impl Client {
         let open = self.handles.get(handle)?;
         refuse_if(!open.readable(), Errno::EBADF)?;
         open.check_lock(|| self.session.writing())?;
+        if self.masters.throttle.is_limited() {
+            let rest = open.inode.lock().size().saturating_sub(off);
+            self.masters.throttle.turn(Use::Read, rest.min(len as u64)).await;
+        }
         let _no_appends = self.land_before(&open.inode, off.saturating_add(len as u64)).await?;
         if open.bypasses_pages() {
             self.refresh(&open.inode).await?;
         }
         let found = self.read_range(&open.inode, off, len as u64).await?;
-        self.read_ahead(&open, off, found.iter().map(Bytes::len).sum());
+        let bytes = found.iter().map(Bytes::len).sum();
+        self.count_bytes(&open, Use::Read, bytes);
+        self.read_ahead(&open, off, bytes);
         Ok(found)
     }
 
@@ -50,7 +57,8 @@ impl Client {
     pub fn read_cached(&self, handle: Handle, off: u64, len: usize) -> Option<Vec<Bytes>> {
         let open = self.handles.get(handle).ok().filter(|open| open.readable())?;
         open.check_lock(|| self.session.writing()).ok()?;
-        if open.bypasses_pages() && !is_fresh(&open.inode) {
+        let is_stale = open.bypasses_pages() && !is_fresh(&open.inode);
+        if is_stale || !self.masters.throttle.is_open(Use::Read) {
             return None;
         }
         let parts = {
@@ -61,7 +69,10 @@ impl Client {
             plan(&mut state, off, len as u64)
         };
         let found = self.cached(parts)?;
-        self.read_ahead(&open, off, found.iter().map(Bytes::len).sum());
+        let bytes = found.iter().map(Bytes::len).sum();
+        self.masters.throttle.charge(Use::Read, bytes as u64);
+        self.count_bytes(&open, Use::Read, bytes);
+        self.read_ahead(&open, off, bytes);
         Some(found)
     }
 

@@ -48,6 +48,7 @@ impl Client {
             let file = state.file();
             let dropped = file.uncommitted.truncate(size);
             file.uncommitted.settle_if_clean();
+            file.written_by(crate::Actor::current());
             self.cache.dirty.changed(dropped, 0);
         }
         self.cache.dirty.remove(inode);

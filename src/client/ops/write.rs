@@ -9,6 +9,8 @@ use crate::cache::inode::Inode;
 use crate::cache::uncommitted::Placing;
 use crate::handles::OpenFile;
 use crate::handles::reported_errors::Reporter;
+use crate::masters::meter::Actor;
+use crate::masters::throttle::Use;
 use crate::types::{Handle, Manner};
 use bytes::Bytes;
 use mooseng_core::errno::{Errno, refuse_if};
@@ -40,6 +42,22 @@ enum Buffered {
     Refused(Placing),
 }
 
+/// How a part of a write is done.
+#[derive(Clone, Copy)]
+pub(crate) struct How {
+    pub manner: Manner,
+    /// The next write may have the rest of this append's record.
+    pub unfinished: bool,
+    /// The kernel writes back pages of a mapping.
+    pub is_write_back: bool,
+}
+
+impl How {
+    fn of(manner: Manner) -> How {
+        How { manner, unfinished: false, is_write_back: false }
+    }
+}
+
 impl Client {
     /// Writes into the dirty map, after waiting for room there. `O_APPEND` handles ignore `off`.
     /// Returns the length of `data`.
@@ -56,19 +74,23 @@ impl Client {
         data: Bytes,
         manner: Manner,
     ) -> Result<usize, Errno> {
-        self.write_part(handle, off, data, (manner, false)).await
+        self.write_part(handle, off, data, How::of(manner)).await
     }
 
-    /// [`Client::write_with`] for an append that may be `unfinished`: the next write may have the
-    /// rest of its record.
+    /// [`Client::write_with`] for a request of the kernel.
     pub(crate) async fn write_part(
         &self,
         handle: Handle,
         off: u64,
         data: Bytes,
-        (manner, unfinished): (Manner, bool),
+        How { manner, unfinished, is_write_back }: How,
     ) -> Result<usize, Errno> {
         let open = self.handles.get(handle)?;
+        if self.obeys_limit(&open, is_write_back) {
+            self.masters.throttle.turn(Use::Write, data.len() as u64).await;
+        } else {
+            self.masters.throttle.charge(Use::Write, data.len() as u64);
+        }
         if self.waits_for_session(&open.inode) {
             self.session.for_writing().await?;
         }
@@ -115,7 +137,7 @@ impl Client {
         data: &[u8],
         manner: Manner,
     ) -> Option<Result<usize, Errno>> {
-        self.write_part_buffered(handle, off, data, (manner, false))
+        self.write_part_buffered(handle, off, data, How::of(manner))
     }
 
     /// [`Client::write_part`] if it can be done without waiting. Otherwise writes nothing and
@@ -125,13 +147,15 @@ impl Client {
         handle: Handle,
         off: u64,
         data: &[u8],
-        (manner, unfinished): (Manner, bool),
+        How { manner, unfinished, is_write_back }: How,
     ) -> Option<Result<usize, Errno>> {
         let open = match self.handles.get(handle) {
             Ok(open) => open,
             Err(errno) => return Some(Err(errno)),
         };
         let must_wait = manner.synchronous
+            || (!self.masters.throttle.is_open(Use::Write)
+                && self.obeys_limit(&open, is_write_back))
             || self.waits_for_session(&open.inode)
             || !self.gets_room(data.len())
             || (manner.appends && !knows_size(&open.inode))
@@ -141,10 +165,21 @@ impl Client {
         }
         match self.buffer(&open, off, Data::Borrowed(data), (manner, unfinished.then_some(handle)))
         {
-            Ok(Buffered::Taken) => Some(Ok(data.len())),
+            Ok(Buffered::Taken) => {
+                self.masters.throttle.charge(Use::Write, data.len() as u64);
+                Some(Ok(data.len()))
+            }
             Ok(Buffered::Refused(_)) => None,
             Err(errno) => Some(Err(errno)),
         }
+    }
+
+    /// Whether a write waits for the volume's limit. Other mounts may wait for the pages of a mapping,
+    /// and for the rest of a record (invariant Q7).
+    fn obeys_limit(&self, open: &OpenFile, is_write_back: bool) -> bool {
+        self.masters.throttle.is_limited()
+            && !is_write_back
+            && !open.inode.lock().file().uncommitted.is_unfinished()
     }
 
     /// Whether a write must first learn if the session lives. A file with uncommitted bytes is
@@ -250,6 +285,7 @@ impl Client {
                 file.uncommitted.begin_in(self.session.writing());
             }
             open.check_lock(|| file.uncommitted.session())?;
+            file.written_by(Actor::current().or(open.opener));
             let off = file.uncommitted.make_place(placing, (off, len as u64), unfinished);
             match data {
                 Data::Borrowed(data) => file.uncommitted.write(off, data, now),
@@ -263,6 +299,7 @@ impl Client {
             }
             after >= self.limits.flush_bytes || continued.is_some()
         };
+        self.count_bytes(open, Use::Write, len);
         if enough || self.cache.dirty.bytes() > self.writers.dirty_bytes_max() / 2 {
             self.writeback.advance(&open.inode);
         }

@@ -12,7 +12,7 @@ use mooseng_core::pb::op::Op;
 use mooseng_core::pb::query::Query;
 use mooseng_core::pb::query_result::Result as Found;
 use mooseng_core::posix::acl::is_acl;
-use mooseng_core::posix::{CAPABILITY, CHANGES_SINCE};
+use mooseng_core::posix::{CAPABILITY, CHANGES_SINCE, feed, trash};
 
 impl Client {
     /// The value of an extended attribute; `ENODATA` if there is none.
@@ -27,13 +27,18 @@ impl Client {
     }
 
     /// An extended attribute that the masters compute: [`SUMS`](mooseng_core::posix::SUMS), or
-    /// [`SNAPSHOT_BEFORE`](mooseng_core::posix::SNAPSHOT_BEFORE) or [`CHANGES_SINCE`] with their
-    /// numbers. `ENODATA` if the inode or the masters have none.
+    /// [`SNAPSHOT_BEFORE`](mooseng_core::posix::SNAPSHOT_BEFORE), [`CHANGES_SINCE`],
+    /// [`trash::REMOVER`] or [`feed::XATTR`] with their numbers. `ENODATA` if the inode or the masters have none.
     pub async fn computed_xattr(&self, ino: InodeId, name: &[u8]) -> Result<Bytes, Errno> {
         if let Some(numbers) = name.strip_prefix(CHANGES_SINCE.as_bytes()) {
             return self.changes_since(ino, numbers).await;
         }
-        refuse_if(ino.is_past() && !self.queries.views.lists_snapshots(ino), Errno::ENODATA)?;
+        if let Some(start) = name.strip_prefix(feed::XATTR.as_bytes()) {
+            return self.feed_xattr(ino, start).await;
+        }
+        let is_of_past =
+            self.queries.views.lists_snapshots(ino) || name.starts_with(trash::REMOVER.as_bytes());
+        refuse_if(ino.is_past() && !is_of_past, Errno::ENODATA)?;
         let query = pb::GetxattrQuery { inode: ino.get(), name: Bytes::copy_from_slice(name) };
         self.loader.ask_nearest(Query::Getxattr(query)).await.and_then(data)
     }

@@ -18,7 +18,7 @@ impl Session {
     }
 
     /// Sends all queued operations, perhaps together with others that come soon.
-    pub(super) fn go_on(self: &Arc<Session>) {
+    pub fn go_on(self: &Arc<Session>) {
         let mut state = self.state.lock();
         if !state.queue.is_empty() {
             state.urgent = true;

@@ -12,6 +12,7 @@
 
 pub mod batching;
 pub mod doubt;
+mod leasing;
 pub mod local_locks;
 mod notices;
 pub mod queue;
@@ -23,12 +24,12 @@ pub mod watch;
 
 pub use queue::Operation;
 
-use crate::cache::inode::Inode;
 use crate::cache::leases::{Lease, Leases};
 use crate::cache::pending::Changes;
 use crate::cache::shares::Revoked;
 use crate::cache::{Cache, kept_by};
 use crate::masters::query::Basis;
+use crate::masters::throttle::Use;
 use crate::masters::{MasterError, Masters};
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::{InodeId, LogIndex, NthSession, SessionId};
@@ -292,6 +293,7 @@ impl Session {
         self: &Arc<Session>,
         mut op: Operation,
     ) -> Result<oneshot::Receiver<Result<pb::OpResult, Lost>>, Lost> {
+        self.masters.throttle.charge(Use::Calls, 1);
         let (done, outcome) = oneshot::channel();
         let wanted = self.lease_with(&mut op.op);
         let changes = self.cache.begun(&op.op);
@@ -329,68 +331,10 @@ impl Session {
         Ok(outcome)
     }
 
-    /// If `op` is a create, makes it request the lease of the new inode. Returns the directories
-    /// whose leases the client should request, because this mount keeps changing their entries.
-    fn lease_with(&self, op: &mut op::Op) -> [Option<InodeId>; 2] {
-        use op::Op::*;
-        let dirs = match op {
-            Create(op) if op.nameless => return [None; 2],
-            Create(op) => [op.parent, 0],
-            Link(op) => [op.parent, 0],
-            Unlink(op) => [op.parent, 0],
-            Rmdir(op) => [op.parent, 0],
-            Rename(op) if op.parent == op.new_parent => [op.parent, 0],
-            Rename(op) => [op.parent, op.new_parent],
-            Setattr(_) | Commit(_) | Rewrite(_) | Clone(_) | Setxattr(_) | Removexattr(_)
-            | SetAcl(_) | Pin(_) | Unpin(_) | AllocInodes(_) | Reserve(_) | Discard(_)
-            | SealOwn(_) | Refused(_) | Lock(_) | Unlock(_) | SetLocks(_) | Hold(_)
-            | Release(_) | MakeVolume(_) | Object(_) => return [None; 2],
-        };
-        if !self.leases.may_grow() {
-            return [None; 2];
-        }
-        if let Create(create) = op {
-            create.hold = true;
-        }
-        let now = seam::now();
-        let is_wanted = |dir: &InodeId| {
-            let (is_taken, listed) = self.cache.table.get(*dir).map_or((false, false), |inode| {
-                let state = inode.lock();
-                let listed = state.dir.as_ref().is_some_and(|names| names.is_listed(now));
-                let is_contended = Leases::is_contended(state.last_notice(), now);
-                (state.has_hold() || is_contended || state.is_busy_dir(now), listed)
-            });
-            !is_taken && self.leases.wants(*dir, listed, now)
-        };
-        dirs.map(|dir| Some(InodeId(dir)).filter(|dir| dir.get() > 0 && is_wanted(dir)))
-    }
-
-    /// A close waits for the commit of the file. Requests its lease again if a reader has recalled
-    /// a file that this mount has created and keeps writing, so that the next closes need not wait.
-    /// That takes shares: only they tell other mounts that the file is held.
-    pub fn hold_for_closes(self: &Arc<Session>, inode: &Inode) {
-        if inode.lock().is_own() && self.cache.shares.are_granted() {
-            self.request_lease(self.writing(), inode, || false);
-        }
-    }
-
-    /// Requests the lease of a file if this mount keeps using it, or if it is wanted `at_once`.
-    fn request_lease(
-        self: &Arc<Session>,
-        session: NthSession,
-        inode: &Inode,
-        at_once: impl Fn() -> bool,
-    ) {
-        let may = self.leases.may_grow() && !inode.lock().has_hold();
-        if may && (self.leases.wants(inode.id, false, seam::now()) || at_once()) {
-            let hold = op::Op::Hold(pb::HoldOp { inode: inode.id.get() });
-            self.submit_lazy(Operation::of(session, hold));
-        }
-    }
-
     /// Queues an operation that no caller waits for. It is sent with the next one that a caller
     /// waits for, or at the next [`Session::kick`].
     pub fn submit_lazy(self: &Arc<Session>, op: Operation) {
+        self.masters.throttle.charge(Use::Calls, 1);
         let follows = self.cache.follows_only(&op.op);
         let entry = Queued::new(op, None, self.masters.clock.now_ns());
         let mut state = self.state.lock();
@@ -427,14 +371,14 @@ impl Session {
     pub fn submit_early(
         self: &Arc<Session>,
         lease: &Lease,
-        op: op::Op,
+        op: impl Into<Operation>,
         at_ns: i64,
         changes: Changes,
     ) -> Option<u64> {
-        if !self.masters.is_certain(&op) {
+        let op = Operation { session: Some(lease.session), ..op.into() };
+        if !self.masters.is_certain(&op.op) {
             return None;
         }
-        let op = Operation::of(lease.session, op);
         let waits = changes.unwritten.is_some();
         let entry = Queued { changes, early: true, waits, ..Queued::new(op, None, at_ns) };
         let mut state = self.state.lock();
@@ -450,6 +394,7 @@ impl Session {
         }
         let idle = !state.is_stuck() && !std::mem::replace(&mut state.streaming, true);
         drop(state);
+        self.masters.throttle.charge(Use::Calls, 1);
         if idle {
             // Send from another thread, because the program is waiting for this thread's answer.
             self.runtime.spawn(self.clone().stream());
@@ -569,6 +514,7 @@ impl Session {
     /// Forms the next batch. Operations whose callers gave up before they were sent go to
     /// `abandoned`.
     fn next_batch(&self, abandoned: &mut Vec<Queued>) -> Next {
+        let grant = self.masters.grant();
         let mut state = self.state.lock();
         if state.ended {
             return Next::Reopen;
@@ -624,8 +570,8 @@ impl Session {
         state.sending = entries.iter().map(|entry| entry.place).find(|place| *place > 0);
         let op = |entry: &Queued| {
             let op = Some(entry.op.clone());
-            let at_ns = entry.at_ns;
-            pb::Op { op, at_ns, early: entry.early, needed: entry.needed, by_root: entry.by_root }
+            let Queued { at_ns, early, needed, by_root, .. } = *entry;
+            pb::Op { op, at_ns, early, needed, by_root, user: entry.actor.user_under(grant) }
         };
         let ops = entries.iter().map(op).collect();
         let first_seq = state.next_seq;
@@ -686,6 +632,7 @@ impl Session {
     fn answer(self: &Arc<Session>, mut batch: Batch, reply: pb::BatchReply) {
         self.take_back_refused(&mut batch, &reply.results);
         let count = batch.entries.len() as u64;
+        self.count(&batch.entries, &reply.results);
         let unsettled = self.note_notices(batch.request.session, &reply);
         // Another session's change may follow this batch in the same entry of the log.
         let index = LogIndex(reply.index);
@@ -733,6 +680,17 @@ impl Session {
             self.cache.keep_nothing();
         }
         self.state.lock().done += count;
+    }
+
+    /// Counts operations for their actors, each in the volume that its result names.
+    fn count(&self, entries: &[Queued], results: &[pb::OpResult]) {
+        let load = pb::Load { operations: 1, ..Default::default() };
+        let mut volume = self.masters.grant().volume;
+        self.masters.meter.count(entries.iter().zip(results).map(|(entry, result)| {
+            // An operation without attributes mostly belongs to the one before it.
+            volume = result.parent.or(result.attr).map_or(volume, |attr| attr.volume);
+            (entry.actor, volume, load)
+        }));
     }
 
     /// Records the end of an operation that was not answered early.

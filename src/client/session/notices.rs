@@ -2,6 +2,7 @@
 //! have dropped what they name. The kernel may need a while for that, in which the client goes on
 //! watching.
 
+use super::Session;
 use crate::cache::Cache;
 use crate::cache::held_locks::whole;
 use crate::cache::shares::Revoked;
@@ -52,7 +53,8 @@ impl Notices {
     }
 
     /// Takes the answer to a Watch that was sent at `asked`. Returns whether it had news.
-    pub fn take(&mut self, cache: &Arc<Cache>, news: Option<pb::ShareNews>, asked: Mono) -> bool {
+    pub fn take(&mut self, session: &Session, news: Option<pb::ShareNews>, asked: Mono) -> bool {
+        let cache = &session.cache;
         let mut news = news.unwrap_or_default();
         let is_new = news.generation != self.heard.generation;
         // A successor inherits the open notices of its session.
@@ -77,7 +79,10 @@ impl Notices {
             is_inherited.then(|| cache.shares.revoke(Revoked::Changed(&news.notices))).flatten(),
         );
         drop(passing_on);
-        let rest = (!rest.is_empty()).then(|| seam::spawn(join_all(rest).map(drop)));
+        let masters = session.masters.clone();
+        let rest = (!rest.is_empty()).then(|| {
+            seam::spawn(async move { masters.throttle.unhindered(join_all(rest).map(drop)).await })
+        });
         cache.shares.renew(relied_from(&news, asked));
         self.heard.received = news.last;
         match rest {

@@ -2,6 +2,7 @@
 
 use super::{Current, Lost};
 use crate::cache::pending::{Changes, WaitingRename};
+use crate::masters::meter::Actor;
 use mooseng_core::ids::{NthSession, SessionId};
 use mooseng_core::pb::{self, op};
 use mooseng_core::posix::{Touch, touched};
@@ -23,18 +24,26 @@ pub struct Operation {
     pub rename: Option<WaitingRename>,
     /// No program waits for it, so it may be gathered with others.
     pub patient: bool,
+    /// Whose work it is; by default that of the task which has made it.
+    pub actor: Actor,
 }
 
 impl Operation {
     /// An operation that is executed in the session with this number or not at all.
     pub fn of(session: NthSession, op: op::Op) -> Operation {
-        Operation { op, session: Some(session), rename: None, patient: false }
+        Operation {
+            op,
+            session: Some(session),
+            rename: None,
+            patient: false,
+            actor: Actor::current(),
+        }
     }
 }
 
 impl From<op::Op> for Operation {
     fn from(op: op::Op) -> Operation {
-        Operation { op, session: None, rename: None, patient: false }
+        Operation { op, session: None, rename: None, patient: false, actor: Actor::current() }
     }
 }
 
@@ -62,6 +71,7 @@ pub struct Queued {
     pub needed: bool,
     /// Root has asked for it, and the export squashes root.
     pub by_root: bool,
+    pub actor: Actor,
     /// Its place in the stream, from 1. Requests for inode ids have none (0), because they go ahead
     /// of the others.
     pub place: u64,
@@ -70,7 +80,7 @@ pub struct Queued {
 impl Queued {
     /// An operation that was asked for now and changes no inode.
     pub fn new(operation: Operation, done: Option<Done>, at_ns: i64) -> Queued {
-        let Operation { op, session, .. } = operation;
+        let Operation { op, session, actor, .. } = operation;
         let asked = seam::now();
         let changes = Changes::default();
         let early = false;
@@ -87,6 +97,7 @@ impl Queued {
             waits,
             needed,
             by_root: false,
+            actor,
             place: 0,
         }
     }

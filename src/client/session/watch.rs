@@ -28,6 +28,8 @@ use tokio::sync::oneshot;
 const WAIT_HOLDING: Duration = Duration::from_millis(250);
 /// How long a call waits at the leader while this mount has shares. The answers keep them usable.
 const WAIT_SHARING: Duration = Duration::from_millis(500);
+/// How long a call waits at the leader while this mount uses its part of a limit.
+const WAIT_LIMITED: Duration = Duration::from_millis(250);
 /// Shortest time between two reports.
 const REPORTED_EVERY: Duration = Duration::from_secs(1);
 /// A grant can arrive before [`Grants::expect`] is called, because the answer to the request comes
@@ -282,7 +284,16 @@ impl Watcher {
             Some(heard) if heard.generation != 0 => WAIT_SHARING.min(limits.keepalive),
             _ => limits.keepalive,
         };
-        let request = self.request(session.id.get(), wait, shares);
+        let masters = self.masters.clone();
+        let is_urgent = masters.throttle.has_news();
+        let wanted = masters.throttle.wanted();
+        let wait = match wanted {
+            _ if is_urgent => Duration::ZERO,
+            Some(wanted) if wanted != pb::Rates::default() => wait.min(WAIT_LIMITED),
+            _ if wait > REPORTED_EVERY && masters.meter.is_busy() => REPORTED_EVERY / 2,
+            _ => wait,
+        };
+        let request = pb::WatchRequest { wanted, ..self.request(session.id.get(), wait, shares) };
         let began = seam::now();
         let deadline = wait + WATCH_ANSWER_TIME;
         let answer = tokio::select! {
@@ -296,6 +307,8 @@ impl Watcher {
                 return Ended::InOrder;
             }
             () = self.session.leases.began(), if !holding => return Ended::InOrder,
+            () = masters.throttle.stirred(), if !is_urgent => return Ended::InOrder,
+            () = masters.meter.stirred(), if wait > REPORTED_EVERY => return Ended::InOrder,
         };
         match answer {
             Ok((reply, _)) if reply.errno != 0 => {
@@ -311,6 +324,8 @@ impl Watcher {
                     lease.set_has_space(reply.roomy);
                 }
                 *self.masters.restoring.lock() = reply.restoring;
+                masters.has_feed.store(reply.has_feed, std::sync::atomic::Ordering::Relaxed);
+                masters.throttle.set_part(reply.part);
                 if reply.roster_version > 0 {
                     pool.trust().hint(vec![master.to_owned()]);
                     pool.trust().heard(reply.roster_version);
@@ -348,6 +363,7 @@ impl Watcher {
             flushed: self.flushed,
             reserves: true,
             holds_nothing: !self.session.leases.any(),
+            wanted: None,
         }
     }
 
@@ -356,7 +372,7 @@ impl Watcher {
         // A follower must not answer from the state before a change that the client knows of.
         let changed = reply.shares.iter().flat_map(|news| &news.notices).map(|notice| notice.index);
         changed.max().inspect(|index| self.masters.nearest.heard(0, reply.term, *index));
-        let noticed = self.notices.take(&self.session.cache, reply.shares, asked);
+        let noticed = self.notices.take(&self.session, reply.shares, asked);
         self.session.leases.recall(&reply.recalled);
         self.session.grants.heard(&reply.granted);
         if std::mem::replace(&mut self.since, reply.since) != reply.since {

@@ -455,7 +455,7 @@ impl WriteBack {
         mut commit: CommitOp,
         is_all: bool,
     ) -> Result<(), Errno> {
-        let (kills, rename, patient) = {
+        let (kills, rename, patient, actor) = {
             let mut state = inode.lock();
             // The commit may wait before it enters the stream. A change of mtime must not be
             // answered early meanwhile, because the commit would replace that time.
@@ -466,10 +466,11 @@ impl WriteBack {
                 file.complete_commit(&mut commit),
                 file.uncommitted.waiting_rename(flight, is_all),
                 patient,
+                file.writer,
             )
         };
         let commit = Operation::of(flight.session, op::Op::Commit(commit));
-        let commit = Operation { rename, patient, ..commit };
+        let commit = Operation { rename, patient, actor, ..commit };
         let outcome = if guard!(APPEND_REPEATED_AFTER_TIMEOUT, flight.floats) {
             self.await_append(inode, flight, commit).await
         } else {

@@ -143,6 +143,7 @@ impl WriteBack {
         }
         self.cache.dirty.remove(inode);
         self.cache.closed_extents.closed(inode);
+        self.tell_close_of(inode);
         inode.changed.notify_waiters();
         if outcome.is_err() {
             // Writers that wait for room look again, and return this failure.
@@ -305,6 +306,8 @@ impl WriteBack {
     pub async fn commit_everything(&self) -> Result<(), Errno> {
         let dirty = self.cache.dirty.all();
         let commits = dirty.iter().map(|inode| self.commit_all(inode));
-        join_all(commits).await.into_iter().collect()
+        let committed = join_all(commits).await.into_iter().collect();
+        self.tell_closes();
+        committed
     }
 }

@@ -2,6 +2,7 @@
 
 mod appends;
 pub mod closed;
+mod closes;
 pub mod commit;
 pub mod flights;
 mod logged;
@@ -44,6 +45,7 @@ pub struct WriteBack {
     inline_accepted: AtomicU64,
     /// Files that were closed or renamed a moment ago, and whose write-back begins soon.
     gathered: Mutex<Vec<Arc<Inode>>>,
+    closing: Mutex<closes::Closing>,
 }
 
 impl WriteBack {
@@ -70,6 +72,7 @@ impl WriteBack {
             untidy: Mutex::default(),
             inline_accepted: AtomicU64::new(0),
             gathered: Mutex::default(),
+            closing: Mutex::default(),
         }
     }
 

@@ -115,6 +115,7 @@ ranges! {
         data_cache_bytes: 0..=HUGE,
         inodes_cached_max: 16..=HUGE,
         inodes_held_max: 0..=HUGE,
+        jobs_reported_max: 0..=64,
         share_blocks_max: 0..=HUGE,
         network_threads: 0..=256,
         connections_max: 64..=1 << 20,

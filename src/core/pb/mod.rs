@@ -103,6 +103,12 @@ pub fn clip(text: &str, bytes_max: usize) -> String {
     text[..text.floor_char_boundary(bytes_max)].to_owned()
 }
 
+/// The machine in the `HOST:PID` of a session.
+pub fn machine_of(host: &str) -> &str {
+    let split = host.rsplit_once(':').filter(|(_, pid)| pid.parse::<u32>().is_ok());
+    split.map_or(host, |(machine, _)| machine)
+}
+
 /// The version that a daemon has named, as administrators see it. The first versions name none.
 pub fn named_version(version: &str) -> String {
     if version.is_empty() { "older".to_owned() } else { clip(version, 32) }
@@ -173,9 +179,44 @@ impl Load {
         self.with(earlier, u64::saturating_sub)
     }
 
+    /// A number that orders loads. One call of a master counts as much as 64 KiB.
+    pub fn weight(&self) -> u128 {
+        let [calls, bytes] =
+            [(self.operations, self.queries), (self.read_bytes, self.written_bytes)]
+                .map(|(one, other)| u128::from(one) + u128::from(other));
+        (calls << 16) + bytes
+    }
+
     /// The rate of a load that took this time.
     pub fn per_second(&self, time: std::time::Duration) -> Load {
         self.with(self, |count, _| count.saturating_mul(1000) / (time.as_millis() as u64).max(1))
+    }
+}
+
+impl JobLoad {
+    /// A key that orders loads: by that of the cluster, and then by the requests of the kernel.
+    pub fn weight(&self) -> (u128, u64) {
+        (self.load.unwrap_or_default().weight(), self.requests)
+    }
+
+    /// Adds another load. This one keeps its names.
+    pub fn add(&mut self, other: &JobLoad) {
+        self.load.get_or_insert_default().add(&other.load.unwrap_or_default());
+        self.requests = self.requests.saturating_add(other.requests);
+        self.mounts = self.mounts.saturating_add(other.mounts);
+    }
+
+    /// Adds up the loads that have the same key. Each sum has the names of its busiest part, and the
+    /// busiest sum comes first.
+    pub fn sums<K: Ord>(mut parts: Vec<JobLoad>, key: impl Fn(&JobLoad) -> K) -> Vec<JobLoad> {
+        parts.sort_by_key(|part| std::cmp::Reverse(part.weight()));
+        let mut sums = std::collections::BTreeMap::<K, JobLoad>::new();
+        for part in parts {
+            sums.entry(key(&part)).and_modify(|sum| sum.add(&part)).or_insert(part);
+        }
+        let mut sums = Vec::from_iter(sums.into_values());
+        sums.sort_by_key(|sum| std::cmp::Reverse(sum.weight()));
+        sums
     }
 }
 

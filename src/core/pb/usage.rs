@@ -1,6 +1,6 @@
 //! Arithmetic on the messages and rows that count bytes and inodes.
 
-use super::{AccountRow, Amount, OwnerRow, QuotaRequest, QuotaStatus, SumRow, XattrRow};
+use super::{AccountRow, Amount, OwnerRow, QuotaRequest, QuotaStatus, Rates, SumRow, XattrRow};
 use crate::posix::owners::Who;
 
 impl Amount {
@@ -69,6 +69,18 @@ impl AccountRow {
     }
 }
 
+impl Rates {
+    /// Calls, read bytes and written bytes, for code that treats all alike.
+    pub fn parts(self) -> [u64; 3] {
+        [self.calls, self.read_bytes, self.written_bytes]
+    }
+
+    /// The reverse of [`Rates::parts`].
+    pub fn of([calls, read_bytes, written_bytes]: [u64; 3]) -> Rates {
+        Rates { calls, read_bytes, written_bytes }
+    }
+}
+
 impl SumRow {
     /// The sum. It wraps around, because sparse files can add up to any size, and their removal
     /// must take just as much away.
@@ -100,7 +112,7 @@ impl XattrRow {
 impl QuotaRequest {
     /// Whether the call sets a limit.
     pub fn is_change(&self) -> bool {
-        self.bytes.or(self.inodes).is_some() || self.owner.is_some()
+        self.bytes.or(self.inodes).is_some() || self.owner.is_some() || self.rates.is_some()
     }
 }
 

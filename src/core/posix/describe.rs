@@ -165,6 +165,7 @@ pub fn describe(op: &Op) -> Description<'_> {
         }
         Op::Pin(op) => (one(op.inode, Touch::Uses), Keeps, free, ALWAYS, Anytime),
         Op::Unpin(op) => (one(op.inode, Touch::Uses), Keeps, free, ALWAYS, Anytime),
+        Op::Close(op) => (one(op.inode, Touch::Uses), Keeps, free, Some(Feature::Feeds), Anytime),
         Op::Lock(op) => {
             let touches = op.lock.as_ref().map_or(none, |lock| one(lock.inode, Touch::Uses));
             (touches, Keeps, free, Some(Feature::Locks), Anytime)

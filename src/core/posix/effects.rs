@@ -34,6 +34,11 @@ impl Moment {
         Moment { at_ns, latest_ns, rules }
     }
 
+    /// Nanoseconds since 1970.
+    pub fn time_ns(self) -> i64 {
+        self.at_ns
+    }
+
     /// The btime of an inode that is created at this moment.
     pub fn birth(self) -> i64 {
         if Feature::Birth.is_in(self.rules) { self.at_ns } else { 0 }

@@ -6,6 +6,7 @@
 pub mod acl;
 mod describe;
 pub mod effects;
+pub mod feed;
 pub mod locks;
 pub mod notices;
 pub mod objects;

@@ -52,7 +52,9 @@ pub fn caused(op: &Op, result: &OpResult, index: LogIndex) -> impl Iterator<Item
         | MakeVolume(_) => [changed(attr), None, None, None],
         Hold(_) => [changed(attr).map(|notice| Notice { held: true, ..notice }), None, None, None],
         Pin(_) | Unpin(_) | AllocInodes(_) | Reserve(_) | Discard(_) | SealOwn(_) | Rewrite(_)
-        | Refused(_) | Lock(_) | Unlock(_) | SetLocks(_) | Release(_) => Default::default(),
+        | Refused(_) | Lock(_) | Unlock(_) | SetLocks(_) | Release(_) | Close(_) => {
+            Default::default()
+        }
     };
     notices.into_iter().flatten()
 }

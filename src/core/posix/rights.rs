@@ -51,8 +51,10 @@ impl Grant {
     /// Refuses what no caller may do under this grant. `is_dir` tells whether a change of mode is
     /// for a directory, where setgid is no privilege.
     pub fn vet(&self, op: &Op, is_dir: bool) -> Result<(), Errno> {
-        let changes =
-            || matches!(op, Op::Hold(_)) || touched(op).any(|(_, touch)| touch != Touch::Uses);
+        let changes = || {
+            matches!(op, Op::Hold(_) | Op::Close(_))
+                || touched(op).any(|(_, touch)| touch != Touch::Uses)
+        };
         refuse_if(guard!(READ_ONLY_EXPORT_WRITES, self.read_only) && changes(), Errno::EROFS)?;
         let is_privileged = || match describe(op).privilege {
             Privilege::None => false,

@@ -111,6 +111,10 @@ pub enum Feature {
     BucketSettings,
     /// A directory can have more subdirectories than a file has links.
     ManySubdirs,
+    /// Volumes can have feeds, and the trash knows who has removed a name.
+    Feeds,
+    /// Volumes can have limits of their load, and the tables keep samples of each chunkserver.
+    Rates,
 }
 
 impl Feature {
@@ -125,7 +129,8 @@ impl Feature {
             }
             PrivateTrash | Room | RisingCtime | LateConversion | Digests | CookieTargets
             | DefaultMoveLimit | Disks | Clocks | Objects | WholeVolumes | OwnerQuotas => RULES_0_4,
-            ObjectDeadlines | Invitations | Sending | BucketSettings | ManySubdirs => RULES_0_5,
+            ObjectDeadlines | Invitations | Sending | BucketSettings | ManySubdirs | Feeds
+            | Rates => RULES_0_5,
         }
     }
 

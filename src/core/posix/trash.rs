@@ -11,6 +11,32 @@ pub const SNAPSHOT: u64 = (1 << 62) - 1;
 /// is given a time.
 pub const MISTAKE_NS: u64 = 600_000_000_000;
 
+/// With the time of a removal in nanoseconds since 1970: the extended attribute of a directory in the
+/// trash that names the [`Remover`] of that entry.
+pub const REMOVER: &str = "mooseng.remover.";
+
+/// Who has removed a name. Its text is `UID HOST`, with `?` for a user that is not known.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Remover {
+    /// As the mount has stated it.
+    pub user: Option<u32>,
+    /// The machine of the mount or gateway.
+    pub host: String,
+}
+
+impl Remover {
+    /// The value of [`REMOVER`].
+    pub fn text(&self) -> String {
+        format!("{} {}", self.user.map_or("?".to_owned(), |user| user.to_string()), self.host)
+    }
+
+    /// The remover with this text; `None` if there is none.
+    pub fn parse(text: &[u8]) -> Option<Remover> {
+        let (user, host) = str::from_utf8(text).ok()?.split_once(' ')?;
+        Some(Remover { user: user.parse().ok(), host: host.to_owned() })
+    }
+}
+
 /// Length of `TIME-`.
 const PREFIX: usize = 31;
 

@@ -71,6 +71,8 @@ fn parse(name: &[u8]) -> Option<Name> {
         _ if name == SYNC.as_bytes() => Some(Name::Sync),
         _ if name == crate::posix::SUMS.as_bytes()
             || name.starts_with(crate::posix::CHANGES_SINCE.as_bytes())
+            || name.starts_with(crate::posix::feed::XATTR.as_bytes())
+            || name.starts_with(crate::posix::trash::REMOVER.as_bytes())
             || name.starts_with(crate::posix::SNAPSHOT_BEFORE.as_bytes()) =>
         {
             Some(Name::Computed)

@@ -46,6 +46,10 @@ pub struct Device {
     pub filesystem: u64,
     /// What encrypts the directory.
     pub encryption: crate::pb::Encryption,
+    /// The name of its block device, such as `sdb1`; empty if that is not known.
+    pub name: String,
+    /// The serial numbers of the disks below that device, separated by commas.
+    pub serial: String,
 }
 
 /// Whether the disk is full or the quota of its owner is used up.

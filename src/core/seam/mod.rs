@@ -50,6 +50,17 @@ pub fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
+/// A file of `/proc` about this process, such as `cgroup`; empty if it cannot be read. Simulated
+/// processes have none.
+#[cfg_attr(feature = "sim", expect(unused_variables))]
+pub fn about_process(name: &str) -> String {
+    #[cfg(feature = "sim")]
+    return String::new();
+    #[cfg(not(feature = "sim"))]
+    #[expect(clippy::disallowed_methods, reason = "the seam itself")]
+    String::from_utf8_lossy(&std::fs::read(format!("/proc/self/{name}")).unwrap_or_default()).into()
+}
+
 /// The `main` of each program that was built with the feature `sim`, which has no real network and
 /// no real disks.
 #[cfg(feature = "sim")]

@@ -145,6 +145,7 @@ fn outlasts_enforcement(call: &Call) -> bool {
         | Call::DrainServer(_)
         | Call::Enrol(_)
         | Call::Evict(_)
+        | Call::Feed(_)
         | Call::FileInfo(_)
         | Call::FinishRestore(_)
         | Call::LimitRegion(_)
@@ -153,6 +154,7 @@ fn outlasts_enforcement(call: &Call) -> bool {
         | Call::ListEvents(_)
         | Call::ListLocks(_)
         | Call::ListSamples(_)
+        | Call::ListServerSamples(_)
         | Call::ListUnreadable(_)
         | Call::LoseRegion(_)
         | Call::Maintain(_)
@@ -185,6 +187,17 @@ fn is_for_mounts(shared: &Shared, export: &pb::ExportRow, call: &Call) -> Result
     let pass = Pass { grant: export.grant.unwrap_or_default(), ..Pass::default() };
     let (inode, wanted) = match call {
         Call::ListClasses(_) | Call::Verdict(_) => return Ok(true),
+        // A feed has the names of all users. Its reader shows only those within the export.
+        Call::Feed(pb::FeedRequest {
+            base,
+            path,
+            kind: Some(pb::feed_request::Kind::Read(it)),
+        }) => {
+            let row = shared.raft.view().contains::<Inodes>(&InodeId(*base).max(ROOT));
+            let is_seen = !row.map_err(shared.stops())? || pass.sees(shared, *base)?;
+            let is_confined = path.is_empty() && it.within == pass.grant.volume;
+            return Ok(is_seen && is_confined && pass.grant.caller(false).is_none());
+        }
         Call::FileInfo(request) if request.path.is_empty() => (request.base, READ),
         // Questions about the inode's volume need no permission, like statfs(2).
         Call::Quota(it) if it.path.is_empty() && !it.is_change() => (it.base, 0),

@@ -91,6 +91,7 @@ pub(super) fn describe(call: &Call) -> Option<String> {
         Call::Snapshot(it) => snapshots::describe(it)?,
         Call::Volume(it) => volumes::describe(it)?,
         Call::Quota(it) => quotas::describe(it)?,
+        Call::Feed(it) => volumes::feeds::describe(it)?,
         Call::ChangeDisk(it) => drains::describe(it)?,
         Call::SetClass(_) | Call::Enrol(_) | Call::Backup(_) | Call::Scrub(_) => return None,
         Call::Status(_) | Call::ListClasses(_) | Call::FileInfo(_) | Call::ListLocks(_) => {
@@ -100,6 +101,7 @@ pub(super) fn describe(call: &Call) -> Option<String> {
         | Call::ListUnreadable(_)
         | Call::ListAtRisk(_)
         | Call::ListEvents(_)
+        | Call::ListServerSamples(_)
         | Call::ListSamples(_) => return None,
     })
 }
@@ -135,6 +137,12 @@ async fn dispatch(shared: &Arc<Shared>, call: Call) -> Result<Answer, Failure> {
         }
         Call::ListSamples(_) => {
             Answer::Samples(monitor::samples(shared, &linearizable_view(shared).await?)?)
+        }
+        Call::ListServerSamples(pb::ServerSamplesRequest { server }) => {
+            Answer::Samples(Box::pin(monitor::server_samples(shared, ServerId(server))).await?)
+        }
+        Call::Feed(request) => {
+            Answer::Feed(Box::pin(volumes::feeds::carry_out(shared, request)).await?)
         }
         Call::ListLocks(request) => Answer::Locks(mounts::locks(shared, &request).await?),
         Call::Evict(request) => done(mounts::evict(shared, SessionId(request.session)).await?),

@@ -36,7 +36,15 @@ pub(super) async fn carry_out(
             "the leader is still counting the files from before the upgrade: try again in a minute";
         return Err(Failure::not_now(text));
     }
-    if request.is_change() {
+    if let Some(change) = request.rates {
+        vet_rules(shared, Feature::Rates)?;
+        let command = Kind::Rates(pb::RatesCmd { volume, change: Some(change) });
+        Errno::check(usage::commit(shared, command).await?.errno)
+            .map_err(|_| Failure::not_found("the volume was removed meanwhile"))?;
+        // Each mount that may write gets its part before the call returns.
+        snapshots::flush_mounts(shared, volume).await?;
+    }
+    if request.bytes.or(request.inodes).is_some() || request.owner.is_some() {
         let limit = async |bytes, inodes, lenient| {
             let outcome = usage::commit(
                 shared,
@@ -64,7 +72,11 @@ pub(super) async fn carry_out(
     }
     let view = shared.raft.view();
     let row = mooseng_namespace::account(&view, volume).map_err(broken)?;
-    Ok(status(&view, (volume, row), &request.shown).map_err(broken)?)
+    let limited_mounts = shared.leader_state().parts.obeying().remove(&volume).unwrap_or(0);
+    Ok(pb::QuotaStatus {
+        limited_mounts,
+        ..status(&view, (volume, row), &request.shown).map_err(broken)?
+    })
 }
 
 /// With these users and groups, or else with the fullest ones.
@@ -98,6 +110,8 @@ fn status(
         volume: view.get::<Volumes>(&InodeId(volume))?.map_or("/".into(), |row| row.path),
         used: row.used,
         limit: row.limit,
+        rates: row.rates,
+        limited_mounts: 0,
         owners,
         user_limit: row.is_by_owner().then(|| row.user_limit.unwrap_or_default()),
         is_counting: (1..u64::MAX).contains(&row.owners_counted_to),
@@ -105,15 +119,19 @@ fn status(
 }
 
 /// The fullest quotas first, with those of their users and groups.
-pub(super) fn all(view: &View) -> Result<Vec<pb::QuotaStatus>, TableError> {
+pub(super) fn all(shared: &Shared, view: &View) -> Result<Vec<pb::QuotaStatus>, TableError> {
     let mut all = mooseng_namespace::quotas(view).collect::<Result<Vec<_>, _>>()?;
     all.sort_by_cached_key(|(_, row)| {
         std::cmp::Reverse(pb::percents(row.used, row.limit).into_iter().max())
     });
+    let obeying = shared.leader_state().parts.obeying();
     let mut all = all
         .into_iter()
         .take(LISTED_MAX)
-        .map(|it| status(view, it, &[]))
+        .map(|it| {
+            let limited_mounts = obeying.get(&it.0).copied().unwrap_or(0);
+            status(view, it, &[]).map(|it| pb::QuotaStatus { limited_mounts, ..it })
+        })
         .collect::<Result<Vec<_>, _>>()?;
     let most = OWNERS_MAX / all.iter().filter(|it| !it.owners.is_empty()).count().max(1);
     for one in &mut all {

@@ -88,6 +88,8 @@ service! {
     quota: Quota(QuotaRequest) -> Quota(QuotaStatus);
     change_disk: ChangeDisk(ChangeDiskRequest) -> Done(AdminReply);
     volume: Volume(VolumeRequest) -> Volumes(VolumeReply);
+    feed: Feed(FeedRequest) -> Feed(FeedReply);
+    list_server_samples: ListServerSamples(ServerSamplesRequest) -> Samples(SamplesReply);
     scrub: Scrub(ScrubRequest) -> Scrubbed(ScrubReply);
 }
 

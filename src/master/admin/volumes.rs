@@ -1,6 +1,8 @@
 //! The administrator's call about whole volumes: it makes, clones, describes, lists and removes
 //! them.
 
+pub(super) mod feeds;
+
 use super::failure::Failure;
 use super::{access, classes, exports, files, linearizable_view, vet_rules};
 use crate::Shared;

@@ -144,9 +144,13 @@ impl Beats {
         limits: &Limits,
     ) -> &mut Beat {
         for disk in &mut disks {
-            for (text, most) in
-                [(&mut disk.path, 255), (&mut disk.fault, 400), (&mut disk.kind, 32)]
-            {
+            for (text, most) in [
+                (&mut disk.path, 255),
+                (&mut disk.fault, 400),
+                (&mut disk.kind, 32),
+                (&mut disk.device, 128),
+                (&mut disk.serial, 128),
+            ] {
                 text.truncate(text.floor_char_boundary(most));
             }
         }

@@ -5,6 +5,7 @@ pub(super) mod audit;
 pub(super) mod balance;
 pub(super) mod copies;
 mod delay;
+pub(super) mod feeds;
 pub(super) mod garbage;
 pub(super) mod history;
 mod leader_region;
@@ -46,7 +47,7 @@ struct Job {
 }
 
 /// The jobs, in the order in which a round takes their steps.
-const JOBS: [Job; 14] = [
+const JOBS: [Job; 15] = [
     Job { name: "dead servers", step: |shared| Box::pin(chunkservers::declare_dead(shared)) },
     Job { name: "silent sessions", step: |shared| Box::pin(sessions::expire(shared)) },
     Job { name: "reports", step: |shared| Box::pin(reports::step(shared)) },
@@ -55,6 +56,7 @@ const JOBS: [Job; 14] = [
     Job { name: "history", step: |shared| Box::pin(history::step(shared)) },
     Job { name: "room", step: |shared| Box::pin(room::step(shared)) },
     Job { name: "usage", step: |shared| Box::pin(usage::step(shared)) },
+    Job { name: "feeds", step: |shared| Box::pin(feeds::step(shared)) },
     Job { name: "snapshots", step: |shared| Box::pin(snapshots::step(shared)) },
     Job {
         name: "volumes",

@@ -1,5 +1,6 @@
 //! What the mounts report of themselves: their load, and which chunkservers delay their writes.
 
+use super::busiest::{self, Totals};
 use mooseng_core::guard;
 use mooseng_core::ids::SessionId;
 use mooseng_core::pb::{self, clip};
@@ -22,6 +23,10 @@ pub(crate) struct Reported {
     pub report: pb::MountReport,
     /// Its load per second.
     pub rate: pb::Load,
+    /// The same by job and volume, if it has named any.
+    pub usage: Option<pb::Usage>,
+    /// Whether it names them when it is busy.
+    pub names_users: bool,
     /// Its load at the time from which the next rate is measured.
     base: (pb::Load, Mono),
 }
@@ -32,6 +37,7 @@ pub(crate) struct Loads {
     mounts: BTreeMap<SessionId, Reported>,
     /// The load of all mounts in this term.
     total: pb::Load,
+    pub by_volume: Totals,
     /// The findings since `turned`, and those of the span before.
     waits: [BTreeMap<(u64, bool), pb::ServerWait>; 2],
     turned: Mono,
@@ -47,6 +53,7 @@ impl Loads {
                 add(self.waits[0].entry(key).or_default(), &wait);
             }
         }
+        let usage = report.usage.take().inspect(|usage| self.by_volume.add(usage, now));
         report.version = clip(&report.version, 32);
         report.dir = clip(&report.dir, 255);
         let load = report.load.unwrap_or_default();
@@ -59,6 +66,8 @@ impl Loads {
             mount.base = (load, now);
         }
         mount.report = report;
+        mount.names_users |= usage.is_some();
+        mount.usage = usage.map(busiest::per_second);
     }
 
     fn turn(&mut self, now: Mono) {

@@ -1,6 +1,7 @@
 //! The calls of mounts, and what the leader remembers about their sessions.
 
 pub(super) mod batch;
+pub(super) mod busiest;
 pub(super) mod directory_readers;
 pub(super) mod loads;
 pub(super) mod lock_waits;
@@ -8,6 +9,7 @@ pub(super) mod logged;
 pub(super) mod open_chunk;
 pub(super) mod own_session;
 pub(super) mod queries;
+pub(super) mod rates;
 pub(super) mod reading;
 pub(super) mod recall;
 pub(super) mod sessions;

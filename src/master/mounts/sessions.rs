@@ -250,6 +250,7 @@ pub(crate) async fn end(
 pub(crate) fn ended(shared: &Shared, session: SessionId) {
     shared.leader_state().sessions.forget(session);
     shared.leader_state().loads.forget(session);
+    shared.leader_state().parts.forget(session);
     shared.watches.end(session);
 }
 

@@ -347,8 +347,11 @@ pub(crate) async fn watch(
     // The flush is read first: a client that has carried it out must know the quota for which it
     // was asked.
     let flush = shared.watches.flush(session);
-    let Terms { limited, by_owner, trash, restoring } =
+    let Terms { limited, by_owner, trash, has_feed, bounds, restoring } =
         terms::of(shared, session).map_err(shared.stops())?;
+    let time = (seam::now(), shared.limits.keepalive * 2 + WATCH_ANSWER_TIME);
+    let tell = || shared.leader_state().parts.tell(session, bounds, request.wanted, time);
+    let part = (errno == 0).then(tell).flatten();
     let reply = pb::WatchReply {
         errno,
         ttl_ms: sessions::ttl_ms(shared),
@@ -360,6 +363,8 @@ pub(crate) async fn watch(
         limited,
         by_owner,
         trash,
+        has_feed,
+        part,
         restoring,
         flush,
         roster_version: shared.pool.trust().credential().roster().version,

@@ -51,7 +51,11 @@ fn in_snapshot(grant: &Grant, then: &Then<'_>, query: &pb::Query) -> Outcome<Que
         other => subject(other),
     };
     let (inode, _) = inode_then(then, id.ok_or(Errno::EINVAL)?)?;
-    if query.snapshot() == trash::SNAPSHOT && matches!(kind, Query::Lookup(_) | Query::Readdir(_)) {
+    let is_about_names = match kind {
+        Query::Getxattr(asked) => asked.name.starts_with(trash::REMOVER.as_bytes()),
+        other => matches!(other, Query::Lookup(_) | Query::Readdir(_)),
+    };
+    if query.snapshot() == trash::SNAPSHOT && is_about_names {
         return removed::names(
             grant,
             then,

@@ -60,7 +60,7 @@ pub(super) fn newest(
     Ok(last.filter(|(key, _)| key.0 == dir && !grant.read_only).map(|(key, _)| key.1))
 }
 
-/// Answers a lookup or a listing.
+/// Answers a lookup, a listing, or the question for a remover.
 pub(super) fn names(
     grant: &Grant,
     then: &Then<'_>,
@@ -95,6 +95,14 @@ pub(super) fn names(
                 });
             };
             Found::Attr(found)
+        }
+        Query::Getxattr(asked) => {
+            let time_ns = asked.name.strip_prefix(trash::REMOVER.as_bytes());
+            let time_ns = time_ns.and_then(|time| str::from_utf8(time).ok()?.parse().ok());
+            let row = then.get::<Trash>(&(id, time_ns.ok_or(Errno::ENODATA)?))?;
+            let row = row.filter(|row| !row.host.is_empty()).ok_or(Errno::ENODATA)?;
+            shown(grant, then, (id, &row), judge)?.ok_or(Errno::ENODATA)?;
+            Found::Data(trash::Remover { user: row.user, host: row.host }.text().into())
         }
         _ => return Err(Errno::EINVAL.into()),
     };

@@ -102,6 +102,8 @@ impl State<'_> {
             name: name.to_vec().into(),
             inode: inode.attr.inode,
             writer,
+            user: self.user,
+            host: self.host.clone(),
             dir_mtime_ns: dir.attr.mtime_ns,
             mtime_ns: has_others.then_some(inode.attr.mtime_ns),
             closed: self.closed_path(dir)?,

@@ -1,6 +1,7 @@
 //! Makes, replaces and removes objects, each by one operation that also decides about its condition
 //! (invariant W1).
 
+use crate::dirs::Entry;
 use crate::state::{Inode, Outcome, State, vet_name};
 use crate::tables::Pins;
 use mooseng_core::errno::{Errno, refuse_if};
@@ -114,7 +115,7 @@ impl State<'_> {
         match old {
             Some((entry, old)) => {
                 self.put_entry(&dir, &op.name, &mut new, entry.cookie)?;
-                victim = Some(self.lose_key(old, &dir, op)?);
+                victim = Some(self.lose_key(old, (&dir, &op.name, entry.cookie))?);
             }
             None => self.add_entry(&mut dir, &op.name, &mut new)?,
         }
@@ -134,17 +135,17 @@ impl State<'_> {
         refuse_if(old.attr.volume == old.attr.inode, Errno::EBUSY)?;
         self.remove_entry(&mut dir, &op.name, &entry)?;
         let subdirs = -i32::from(old.is_dir());
-        let victim = Some(self.lose_key(old, &dir, op)?);
+        let victim = Some(self.lose_key(old, (&dir, &op.name, entry.cookie))?);
         effects::names_changed(&mut dir.attr, subdirs, self.at);
         let is_hollow = dir.is_hollow() || (op.prunes_plain && dir.is_bare());
         Ok(OpResult { parent: Some(self.save(dir)?), victim, is_hollow, ..OpResult::default() })
     }
 
-    fn lose_key(&mut self, mut old: Inode, dir: &Inode, op: &ObjectOp) -> Outcome<Attr> {
+    fn lose_key(&mut self, mut old: Inode, entry: Entry<'_>) -> Outcome<Attr> {
         if !guard!(PARTS_FILL_TRASH, old.row.origin() == Origin::Upload) {
-            return self.lose_name(None, old, (dir, &op.name), 0);
+            return self.lose_name(None, old, entry, 0);
         }
-        self.name_lost(&mut old, (dir.id(), &op.name))?;
+        self.unname(&mut old, entry)?;
         self.forget_name(None, old)
     }
 }

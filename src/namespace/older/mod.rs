@@ -28,6 +28,9 @@ pub(super) fn proposal(kind: &Kind, rules: u32) -> Result<Cow<'_, Kind>, Errno> 
             let policy = cmd.policy.clone().filter(|_| !lacks(Feature::Regions));
             Kind::PutClass(pb::PutClassCmd { policy, after: None, ..cmd.clone() })
         }
+        Kind::Monitor(cmd) if lacks(Feature::Rates) => {
+            Kind::Monitor(pb::MonitorCmd { servers: Default::default(), ..cmd.clone() })
+        }
         _ => return Ok(Cow::Borrowed(kind)),
     }))
 }
@@ -57,7 +60,9 @@ fn needed_by(kind: &Kind) -> Option<Feature> {
         AllowAcls(_) => Feature::Acls,
         Snapshot(_) => Feature::History,
         Usage(pb::UsageCmd { kind: Some(usage_cmd::Kind::GiveUp(_)) }) => Feature::Room,
+        Usage(pb::UsageCmd { kind: Some(usage_cmd::Kind::Rates(_)) }) => Feature::Rates,
         Usage(_) => Feature::Quotas,
+        Feed(_) => Feature::Feeds,
     })
 }
 

@@ -16,7 +16,10 @@ impl Rig {
         self.time = minute * MINUTE_NS;
         let load = Some(pb::Load { operations: 1, ..Default::default() });
         let sample = Some(pb::SampleRow { load, ..Default::default() });
-        assert_eq!(self.apply(Kind::Monitor(pb::MonitorCmd { events: vec![], sample })).errno, 0);
+        assert_eq!(
+            self.apply(Kind::Monitor(pb::MonitorCmd { sample, ..Default::default() })).errno,
+            0
+        );
     }
 
     /// The minute of each sample, and the operations until then.
@@ -31,7 +34,7 @@ fn only_the_latest_events_are_kept() {
     let mut rig = rig();
     for _ in 0..100 {
         let events = vec![pb::EventRow::default(); 50];
-        rig.apply(Kind::Monitor(pb::MonitorCmd { events, sample: None }));
+        rig.apply(Kind::Monitor(pb::MonitorCmd { events, ..Default::default() }));
     }
     let kept = Vec::from_iter(rig.ns.db().range::<Events>(&0, None).map(|row| row.unwrap().0));
     assert_eq!(kept, Vec::from_iter(5000 - EVENTS_KEPT..5000));

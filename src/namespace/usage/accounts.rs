@@ -24,10 +24,21 @@ pub fn account(read: &impl Read, volume: u64) -> Result<AccountRow, TableError> 
     Ok(read.get::<Accounts>(&(volume, 0))?.unwrap_or_default())
 }
 
-/// The volumes that have a quota.
+/// The volumes that have a quota, or limits of their load.
 pub fn quotas(read: &impl Read) -> impl Iterator<Item = Result<(u64, AccountRow), TableError>> {
     let all = read.range::<Accounts>(&(0, 0), None).map(|row| row.map(|(key, row)| (key.0, row)));
-    all.filter(|row| row.as_ref().map_or(true, |(_, row)| row.has_limit()))
+    all.filter(|row| row.as_ref().map_or(true, |(_, row)| row.has_limit() || row.rates.is_some()))
+}
+
+/// The limits that bind a mount with this grant, each with its volume, from the inside out.
+pub fn rates_of(read: &impl Read, grant: &pb::Grant) -> Result<Vec<(u64, pb::Rates)>, TableError> {
+    let mut all = Vec::new();
+    if read.get::<Counters>(&0)?.unwrap_or_default().has_rates {
+        for volume in outwards(read, grant.volume)?.into_iter().chain([0]) {
+            all.extend(account(read, volume)?.rates.map(|rates| (volume, rates)));
+        }
+    }
+    Ok(all)
 }
 
 /// Whether a quota may refuse an operation of a mount with this grant. Each Watch asks, so among
@@ -180,6 +191,21 @@ impl State<'_> {
         let has = row.has_limit() || cmd.owner.is_some();
         self.counters.quotas = self.counters.quotas + u64::from(has) - u64::from(had);
         cmd.owner.map_or(Ok(()), |owner| self.limit_owner(cmd.volume, owner))
+    }
+
+    /// ESTALE if the volume is gone.
+    pub(crate) fn set_rates(&mut self, cmd: &pb::RatesCmd) -> Outcome<()> {
+        let row = &mut self.account(cmd.volume)?.ok_or(Errno::ESTALE)?.row;
+        let old = row.rates.unwrap_or_default();
+        let change = cmd.change.unwrap_or_default();
+        let new = pb::Rates {
+            calls: change.calls.unwrap_or(old.calls),
+            read_bytes: change.read_bytes.unwrap_or(old.read_bytes),
+            written_bytes: change.written_bytes.unwrap_or(old.written_bytes),
+        };
+        row.rates = Some(new).filter(|new| *new != pb::Rates::default());
+        self.counters.has_rates = true;
+        Ok(())
     }
 
     /// The last check of an operation that adds so many bytes and inodes for this inode (EDQUOT).

@@ -13,6 +13,7 @@ Libraries that use fsspec reach the same files by URLs such as `mooseng://greeti
 from ._file import File
 from ._filesystem import Filesystem, connect
 from ._native import VERSION
+from ._watch import Change, Watch
 
-__all__ = ["File", "Filesystem", "connect"]
+__all__ = ["Change", "File", "Filesystem", "Watch", "connect"]
 __version__ = VERSION

@@ -10,6 +10,7 @@ from typing import IO, TYPE_CHECKING, Any, Literal, SupportsIndex, TypeAlias, ca
 
 from ._file import File, os_error, stat_result
 from ._sessions import Connection, Settings
+from ._watch import Watch
 
 if TYPE_CHECKING:
     from _typeshed import OpenBinaryMode, OpenTextMode, ReadableBuffer
@@ -278,6 +279,15 @@ class Filesystem:
             self._session().touch(os.fsdecode(path))
         except FileNotFoundError:
             self.open(path, "ab", 0).close()
+
+    def watch(self, path: Path, cursor: str = "now") -> Watch:
+        """Begin to watch a directory, from `now`, from the `oldest` change or from a cursor.
+
+        Raises:
+            PermissionError: The process is not root, or the export does not allow root.
+            OSError: ENODATA if the volume has no feed, and EINVAL if `cursor` is none.
+        """
+        return Watch(self._session().watch(os.fsdecode(path), cursor))
 
     def sync(self) -> None:
         """Make all changes durable, except for bytes in the buffers of open files."""

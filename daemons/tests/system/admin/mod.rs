@@ -10,6 +10,7 @@ mod past;
 mod quotas;
 mod room;
 mod serving;
+mod sharing;
 mod snapshots;
 mod trash;
 mod without_credential;
@@ -52,7 +53,7 @@ fn scrape(address: &str) -> String {
 }
 
 /// A running `mooseng ui`.
-struct Pages {
+pub(super) struct Pages {
     address: String,
     /// The path with the secret.
     path: String,
@@ -60,7 +61,7 @@ struct Pages {
 }
 
 impl Pages {
-    fn start(cluster: &Cluster) -> Pages {
+    pub fn start(cluster: &Cluster) -> Pages {
         let mut command = std::process::Command::new("sh");
         let said = cluster.temp.path().join("url");
         command.args(["-c", r#"exec "$0" --masters "$1" ui > "$2""#]);
@@ -72,6 +73,10 @@ impl Pages {
         let (address, secret) =
             url.trim().strip_prefix("http://").unwrap().split_once('/').unwrap();
         Pages { address: address.to_owned(), path: format!("/{secret}"), _daemon: daemon }
+    }
+
+    pub fn url(&self, name: &str) -> String {
+        format!("http://{}{}{name}", self.address, self.path)
     }
 
     fn json(&self, name: &str) -> serde_json::Value {

@@ -1,4 +1,4 @@
-"""What clients see while chunkservers do not answer."""
+"""What clients see while chunkservers do not answer, and at a limit of load."""
 
 import os
 import signal
@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from harness import KEY, MIB, Bucket, client, code, run, send
+from harness import KEY, MIB, Bucket, admin, client, code, run, send, until
 
 CHUNKSERVERS = [int(pid) for pid in os.environ["CHUNKSERVERS"].split()]
 
@@ -39,6 +39,19 @@ def check_a_missing_chunkserver_is_a_passing_fault(one: Bucket, two: Bucket, hom
     patient = Bucket(one.name, client(KEY, read_timeout=120))
     with stopped(CHUNKSERVERS[:1]):
         assert code(patient.put_object, "a", Body=os.urandom(MIB)) == "ServiceUnavailable"
+
+
+def check_a_limit_of_load_answers_slow_down(one: Bucket, two: Bucket, home: Path) -> None:
+    def put() -> str | None:
+        return code(one.put_object, "a", Body=os.urandom(20_000))
+
+    admin("quota", "/", "--write", "1k")
+    try:
+        until("the gateway refuses a write", lambda: put() == "SlowDown")
+        assert one.keys() in ([], ["a"])
+    finally:
+        admin("quota", "/", "--write", "none")
+    until("the gateway writes again", lambda: put() is None)
 
 
 run(globals())

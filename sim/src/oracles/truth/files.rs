@@ -7,7 +7,7 @@ use mooseng_core::pb::{self, extent::Source, op::Op};
 use std::sync::Arc;
 
 /// The flag of renameat2(2).
-const EXCHANGE: u32 = 2;
+pub(super) const EXCHANGE: u32 = 2;
 /// The extended attributes of an access ACL and a default ACL.
 pub const ACLS: [&str; 2] = ["system.posix_acl_access", "system.posix_acl_default"];
 
@@ -75,7 +75,7 @@ impl Model {
             Op::AllocInodes(_) | Op::SealOwn(_) | Op::Refused(_) | Op::Hold(_) | Op::Release(_) => {
                 return None;
             }
-            Op::Lock(_) | Op::Unlock(_) | Op::SetLocks(_) => return None,
+            Op::Lock(_) | Op::Unlock(_) | Op::SetLocks(_) | Op::Close(_) => return None,
         })
     }
 

@@ -15,6 +15,7 @@
 
 mod accounts;
 mod content;
+mod feed;
 mod files;
 mod history;
 pub mod objects;
@@ -23,6 +24,7 @@ mod tree;
 mod volumes;
 
 pub use content::Content;
+pub use feed::{Place, ROOMY};
 pub use files::ACLS;
 pub use history::{Removed, Snapshot, may_lack_room};
 pub use owners::OWNERS_REFUSED;
@@ -99,6 +101,10 @@ pub struct Model {
     pub is_in_use: bool,
     /// What the bucket has held.
     pub objects: objects::Objects,
+    /// What readers of feeds must get.
+    pub feeds: feed::Feeds,
+    /// The hosts of the sessions that the leader has ended because they were silent.
+    pub expired: Vec<String>,
     /// Whether the administrator may remove empty volumes.
     pub removes_empty_volumes: bool,
     index: u64,
@@ -307,6 +313,8 @@ impl Model {
                 self.now.sessions.entry(reply.session).or_insert(new);
             }
             (Kind::EndSession(end), _) => {
+                let session = self.now.sessions.get(&end.session).filter(|_| end.expired);
+                self.expired.extend(session.map(|it| it.host.clone()));
                 self.end_session(end.session);
                 let pins = self.now.pins.iter().filter(|(by, _)| *by == end.session);
                 let dropped: Vec<_> = pins.take(number as usize).copied().collect();
@@ -322,6 +330,7 @@ impl Model {
                 let is_same = command.runs.iter().all(|run| form(Some(&run.chunk)) == new);
                 stats::count(if is_same { COMPACTED } else { CONVERTED });
             }
+            (Kind::Feed(command), _) => self.feeds.obey(command),
             (Kind::Stage(command), _) => self.set_stage(command),
             (Kind::PurgeInode(_), _) => stats::add(PURGED, number),
             (Kind::Snapshot(command), _) => {
@@ -386,7 +395,11 @@ impl Model {
         self.vet_removal(session, kind);
         let before = self.now.accounts.has_quotas().then(|| self.now.used());
         let owned = self.now.owned();
-        let Some((ino, what)) = self.operate(session, kind, result) else { return };
+        let is_void = matches!(kind, pb::op::Op::Clone(_)) && result.covered == 0;
+        let tree = (self.feeds.are_used() && !is_void).then(|| self.now.tree.clone());
+        let done = self.operate(session, kind, result);
+        tree.inspect(|before| self.feed(session, (op, kind), before));
+        let Some((ino, what)) = done else { return };
         if let (pb::op::Op::Create(_) | pb::op::Op::Setattr(_), Some(attr)) = (kind, result.attr) {
             self.now.tree.change(ino).owner = attr.owner();
         }

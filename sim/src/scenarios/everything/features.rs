@@ -73,6 +73,10 @@ pub enum Feature {
     MissedDeadlines,
     /// Senders, receivers and `prune` use a store, snapshots are locked, and `diff` asks the masters.
     Copies,
+    /// Volumes have feeds, and programs watch directories.
+    Feeds,
+    /// Volumes have low limits of calls and bytes.
+    Limits,
     /// These three commands need a kernel.
     CloneCommand,
     UndoCommand,
@@ -115,6 +119,9 @@ const REGRESSIONS: [u64; 4] = [548, 3_893, 15_702, 20_023];
 /// Further regressions that would lose theirs with a sender. The hunted seeds lack it too, and the
 /// scenario `copies` always has it.
 const WITHOUT_COPIES: &[u64] = &[130_001, 130_003, 130_010, 130_017, 144_348];
+/// The seeds below this one lack these, because many are regressions. The scenario `feeds` always has
+/// the first, and `low_limits` the second.
+const SHARING: (u64, &[Feature]) = (1_000_000, &[Feature::Feeds, Feature::Limits]);
 
 impl Feature {
     fn counter(self) -> String {
@@ -132,12 +139,14 @@ impl Feature {
             Feature::Regions
             | Feature::ReplacedDisks
             | Feature::Buckets
+            | Feature::Limits
             | Feature::Claims
             | Feature::ScatteredRot
             | Feature::UnevenServers
             | Feature::AilingDisks => 1,
             Feature::Exports
             | Feature::Copies
+            | Feature::Feeds
             | Feature::ObjectCalls
             | Feature::AdminCalls
             | Feature::LostFiles
@@ -176,6 +185,7 @@ impl Features {
         let has_generators = seed > HUNTED_SEEDS && !REGRESSIONS.contains(&seed);
         let is_on = |it: &Feature| {
             (*it != Feature::Copies || has_generators && !WITHOUT_COPIES.contains(&seed))
+                && (seed >= SHARING.0 || !SHARING.1.contains(it))
                 && (has_generators || !GENERATORS.contains(it))
                 && (seed > HUNTED_SEEDS || !LATER.contains(it) && !HARDWARE.contains(it))
                 && Rng::new(seed).fork(&it.counter()).chance(it.sixths(), 6)
@@ -207,6 +217,8 @@ pub fn count_effects() {
             Feature::Buckets => stats::get(crate::scenarios::objects::STORED),
             Feature::OwnerQuotas => stats::get(truth::OWNERS_REFUSED),
             Feature::Grpc => stats::get(crate::cluster::grpc::ANSWERED),
+            Feature::Feeds => stats::get(crate::scenarios::sharing::watchers::JUDGED),
+            Feature::Limits => marked("call waits for a limit"),
             Feature::Claims => stats::get(truth::CLONED),
             Feature::Drains => stats::get("chunkservers emptied"),
             Feature::MovedDisks => marked("replicas moved with their disk"),

@@ -29,6 +29,7 @@ mod neighbours;
 mod own_files;
 mod replaced_disk;
 mod restore;
+mod sharing;
 mod tenant;
 mod visits;
 
@@ -36,12 +37,14 @@ use super::Subject;
 use super::claims::Claims;
 use super::objects::Users;
 use super::regions::region_chaos;
+use super::sharing::watchers::{self, Watchers};
 use super::support::calm_day::CalmDay;
 use super::support::calm_day::Day;
 use super::support::strikes::masters_know_rules;
 use crate::cluster::administrator::Administrator;
 use crate::cluster::full::Cluster;
 use crate::cluster::grpc::{self, Console};
+use crate::failure::violation;
 use crate::harness::Scenario;
 use crate::oracles::liveness::{CONVERGED, within};
 use crate::oracles::persist_chunks::PersistChunks;
@@ -129,6 +132,24 @@ const COPIES: Scenario = Scenario {
     ..SCENARIO
 };
 
+const FEEDS: Scenario = Scenario {
+    name: "feeds",
+    about: "the same with feeds and their readers, and a restore",
+    seeds: 4,
+    must_count: &[stats::FSYNCS, watchers::JUDGED],
+    run: |seed| Box::pin(run(seed, &[Feature::Feeds, Feature::Backups], false)),
+    ..SCENARIO
+};
+
+const LOW_LIMITS: Scenario = Scenario {
+    name: "low_limits",
+    about: "the same with low limits of load and without faults, so that no session may end",
+    seeds: 3,
+    must_count: &[stats::FSYNCS],
+    run: |seed| Box::pin(low_limits(seed)),
+    ..SCENARIO
+};
+
 pub(super) static SUBJECT: Subject = Subject {
     scenarios: &[
         SCENARIO,
@@ -137,6 +158,8 @@ pub(super) static SUBJECT: Subject = Subject {
         ODD_HARDWARE,
         DRAWN_CALLS,
         COPIES,
+        FEEDS,
+        LOW_LIMITS,
         copies::many::SCENARIO,
         coincidences::SCENARIO,
         coincidences::RENAMES,
@@ -245,7 +268,27 @@ pub fn settings(seed: u64) -> Vec<String> {
 async fn run(seed: u64, certain: &[Feature], changes_modes: bool) {
     let mut features = Features::draw(seed);
     features.0.extend(certain);
-    let day = CalmDay::of(options(seed, &features)).prepare();
+    work(options(seed, &features), features, changes_modes).await;
+}
+
+async fn low_limits(seed: u64) {
+    let mut features = Features::draw(seed);
+    features.0.insert(Feature::Limits);
+    // These bring faults of their own.
+    let faults = [Feature::Regions, Feature::Deafness, Feature::MissedDeadlines, Feature::Backups];
+    features.0.retain(|it| !faults.contains(it) && *it != Feature::Claims);
+    let mut options = options(seed, &features).calm();
+    options.damage.kinds.clear();
+    let mut expired = work(options, features, false).await.model().expired.clone();
+    // The leader lets its own sessions expire.
+    expired.retain(|host| host != "administration");
+    if !expired.is_empty() {
+        violation("O31", format!("the sessions of {expired:?} expire below a limit"));
+    }
+}
+
+async fn work(options: Options, features: Features, changes_modes: bool) -> Truth {
+    let day = CalmDay::of(options).prepare();
     trace::line("world", &format!("{features:?}"));
     let (stage, log) = begin(&day, features, changes_modes).await;
     let world = &stage.world;
@@ -267,6 +310,11 @@ async fn run(seed: u64, certain: &[Feature], changes_modes: bool) {
         stage.claims.add(world.options.clients + 3);
     }
     calls::add_programs(&stage, world.options.clients + 4);
+    let has = |feature| stage.features.has(feature);
+    let watchers =
+        has(Feature::Feeds).then(|| Watchers::add(world, &stage.truth, world.options.clients + 9));
+    let sharing =
+        (has(Feature::Feeds) || has(Feature::Limits)).then(|| seam::spawn(stage.clone().share()));
     let commands =
         stage.features.has(Feature::AdminCalls).then(|| seam::spawn(calls::command(stage.clone())));
     let backup = stage.features.has(Feature::Backups).then(|| seam::spawn(stage.clone().back_up()));
@@ -287,7 +335,16 @@ async fn run(seed: u64, certain: &[Feature], changes_modes: bool) {
     chaos(world.clone(), Budget::of(world), time).await;
     let healed = world.heal().await;
     healed.is_led(|| cluster.leader(world).is_some()).await;
+    if let Some(sharing) = sharing {
+        sharing.await.expect("the administrator of feeds and limits ends");
+    }
+    if watchers.is_some() {
+        stage.stopped.lock().insert(format!("c{}", world.options.clients + 9));
+    }
     stop_tenants(&stage, &users).await;
+    if let Some(watchers) = &watchers {
+        watchers.finish().await;
+    }
     administrator.await.expect("the administrator ends");
     if let Some(commands) = commands {
         commands.await.expect("the second administrator ends");
@@ -323,7 +380,12 @@ async fn run(seed: u64, certain: &[Feature], changes_modes: bool) {
     }
     stage.audit(Job::Compare).await;
     match backup {
-        Some(backup) => stage.restore(backup.await.expect("the backup ends")).await,
+        Some(backup) => {
+            stage.restore(backup.await.expect("the backup ends")).await;
+            if let Some(watchers) = &watchers {
+                stage.restore_gives_gap(watchers).await;
+            }
+        }
         None => {
             audit::purges_pause().await;
             chunks::check(world, cluster).await;
@@ -340,6 +402,7 @@ async fn run(seed: u64, certain: &[Feature], changes_modes: bool) {
     }
     world.count_disk_faults();
     features::count_effects();
+    stage.truth.clone()
 }
 
 /// Starts the oracles and the cluster, and sets the features up.

@@ -3,6 +3,8 @@
 use crate::harness::Planted;
 
 pub(super) const ALL: &[Planted] = planted! {
+    RESTORE_HIDES_GAP in [feeds 20]:
+        "a reader goes on after a restore as if the changes that it has had were still there";
     SYNC_OVERTAKES_WRITE in [drawn_calls 100]:
         "`File::sync_all` of the library does not wait for the write in the background";
     DIR_COUNTS_BEFORE_MKDIR in [drawn_calls 100]:

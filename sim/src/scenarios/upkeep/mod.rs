@@ -66,7 +66,7 @@ async fn form_with_movers(day: &Day, seed: u64) {
 }
 
 /// Repeats an administrator's call until a leader has answered it.
-async fn insist(day: &Day, call: Call) -> Answer {
+pub(super) async fn insist(day: &Day, call: Call) -> Answer {
     loop {
         if let Ok(answer) = day.cluster.ask(&day.world, call.clone()).await {
             return answer;

@@ -6,7 +6,7 @@ use crate::chunks::writers::{Placed, Writers};
 use crate::operations::create_op;
 use crate::ops::attributes::data;
 use crate::session::Operation;
-use crate::{Client, Handle, NewNode};
+use crate::{Actor, Client, Handle, NewNode, Use};
 use bytes::Bytes;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
@@ -39,7 +39,7 @@ impl Drop for Placements {
 impl Client {
     /// Makes this the client of the gateway at this URL. Returns whether the masters know objects.
     pub fn serve_objects(&self, url: &str) -> bool {
-        self.is_gateway.store(true, Ordering::Relaxed);
+        self.masters.is_gateway.store(true, Ordering::Relaxed);
         self.set_mount_point(url);
         self.set_exact();
         self.session.masters_have(Feature::Objects)
@@ -159,6 +159,8 @@ impl Client {
             |dir: &Arc<Inode>| dir.lock().attr.is_some_and(|attr| self.classes.knows(attr.class));
         let dir =
             self.cache.table.get(InodeId(op.parent)).filter(knows_class).ok_or(Errno::EAGAIN)?;
+        self.masters.throttle.turn(Use::Write, bytes.len() as u64).await;
+        self.count_bytes_of(Actor::current(), &dir, Use::Write, bytes.len());
         let (mut commit, _placements) = self.store_small(dir.clone(), bytes).await?;
         if fault!("client: commit of a small object refused") {
             commit.epochs.clear();

@@ -46,6 +46,31 @@ pub mod snapshot_cmd {
         Expire(u64),
     }
 }
+/// About the feed of a volume, of which feed.proto has the rest.
+#[allow(clippy::all)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FeedCmd {
+    #[prost(uint64, tag = "1")]
+    pub volume: u64,
+    #[prost(oneof = "feed_cmd::Kind", tags = "2, 3, 4")]
+    pub kind: ::core::option::Option<feed_cmd::Kind>,
+}
+/// Nested message and enum types in `FeedCmd`.
+pub mod feed_cmd {
+    #[allow(clippy::all)]
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Kind {
+        /// switches it on, or with 0 off. ENOSPC: the cluster has too many feeds
+        #[prost(uint64, tag = "2")]
+        BytesMax(u64),
+        /// one bounded step over the pages beyond its size
+        #[prost(bool, tag = "3")]
+        Trim(bool),
+        /// one bounded step over the names from before the first feed
+        #[prost(bool, tag = "4")]
+        Place(bool),
+    }
+}
 /// Neither the snapshot nor its volume can be removed for so long (invariant X15). A longer lock stays. EBUSY: the leader
 /// has taken the snapshot for its own needs.
 #[allow(clippy::all)]
@@ -169,6 +194,12 @@ pub struct TrashRow {
     /// of its path at that time, innermost first (invariant X7)
     #[prost(message, repeated, tag = "10")]
     pub closed: ::prost::alloc::vec::Vec<ClosedDir>,
+    /// as in Op
+    #[prost(uint32, optional, tag = "11")]
+    pub user: ::core::option::Option<u32>,
+    /// empty before rules 16
+    #[prost(string, tag = "12")]
+    pub host: ::prost::alloc::string::String,
 }
 /// A directory that was not open to all users, with all that decides who may use it.
 #[allow(clippy::all)]
@@ -440,6 +471,9 @@ pub struct MonitorCmd {
     pub events: ::prost::alloc::vec::Vec<EventRow>,
     #[prost(message, optional, tag = "2")]
     pub sample: ::core::option::Option<SampleRow>,
+    /// By chunkserver: its used and free bytes, and in the load the bytes of its disks since its start.
+    #[prost(btree_map = "uint64, message", tag = "3")]
+    pub servers: ::prost::alloc::collections::BTreeMap<u64, SampleRow>,
 }
 /// The leader declares none of these servers dead for so long; 0 ends that.
 #[allow(clippy::all)]
@@ -488,6 +522,66 @@ pub struct MountReport {
     /// it serves S3, and `dir` is its URL
     #[prost(bool, tag = "8")]
     pub is_gateway: bool,
+    /// absent from older mounts, and while the mount is idle
+    #[prost(message, optional, tag = "9")]
+    pub usage: ::core::option::Option<Usage>,
+}
+/// Who has used a mount in the last so many milliseconds, and where. Bytes are those that programs read and write.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Usage {
+    #[prost(uint64, tag = "1")]
+    pub ms: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub jobs: ::prost::alloc::vec::Vec<JobLoad>,
+    #[prost(btree_map = "uint64, message", tag = "3")]
+    pub volumes: ::prost::alloc::collections::BTreeMap<u64, Load>,
+}
+/// The load of one user in one cgroup. What is not known is absent or empty.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JobLoad {
+    #[prost(uint32, optional, tag = "1")]
+    pub user: ::core::option::Option<u32>,
+    #[prost(string, tag = "2")]
+    pub job: ::prost::alloc::string::String,
+    /// the busiest one
+    #[prost(string, tag = "3")]
+    pub program: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "4")]
+    pub load: ::core::option::Option<Load>,
+    /// of the kernel, also those that the mount has answered from its caches
+    #[prost(uint64, tag = "5")]
+    pub requests: u64,
+    /// from the leader: that of the busiest mount
+    #[prost(string, tag = "6")]
+    pub host: ::prost::alloc::string::String,
+    /// from the leader: so many have this load together
+    #[prost(uint64, tag = "7")]
+    pub mounts: u64,
+}
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeLoad {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub volume: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "2")]
+    pub load: ::core::option::Option<Load>,
+}
+/// The busiest first, and at most 100 of each, with their load for each second.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Busiest {
+    /// each with its busiest job
+    #[prost(message, repeated, tag = "1")]
+    pub users: ::prost::alloc::vec::Vec<JobLoad>,
+    #[prost(message, repeated, tag = "2")]
+    pub jobs: ::prost::alloc::vec::Vec<JobLoad>,
+    #[prost(message, repeated, tag = "3")]
+    pub volumes: ::prost::alloc::vec::Vec<VolumeLoad>,
+    /// in this term, of at most 256 volumes. That of all others has no path
+    #[prost(message, repeated, tag = "4")]
+    pub totals: ::prost::alloc::vec::Vec<VolumeLoad>,
 }
 /// Of the writes that went to this and other servers of its region at once: how many the server has delayed, and for how
 /// long in all. Calls that sync count apart from the others, because a slow disk delays only them.
@@ -1546,6 +1640,38 @@ pub struct AccountRow {
     /// of each user but root, unless that has its own
     #[prost(message, optional, tag = "6")]
     pub user_limit: ::core::option::Option<Amount>,
+    #[prost(message, optional, tag = "7")]
+    pub rates: ::core::option::Option<Rates>,
+}
+/// Limits of load for each second (invariant Q7). 0 stands for no limit.
+#[allow(clippy::all)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Rates {
+    #[prost(uint64, tag = "1")]
+    pub calls: u64,
+    #[prost(uint64, tag = "2")]
+    pub read_bytes: u64,
+    #[prost(uint64, tag = "3")]
+    pub written_bytes: u64,
+}
+/// An absent limit stays as it is.
+#[allow(clippy::all)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RatesChange {
+    #[prost(uint64, optional, tag = "1")]
+    pub calls: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "2")]
+    pub read_bytes: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "3")]
+    pub written_bytes: ::core::option::Option<u64>,
+}
+#[allow(clippy::all)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RatesCmd {
+    #[prost(uint64, tag = "1")]
+    pub volume: u64,
+    #[prost(message, optional, tag = "2")]
+    pub change: ::core::option::Option<RatesChange>,
 }
 /// A user or group in one volume. In its limit 0 stands for the default, and 2^64 - 1 for none.
 #[allow(clippy::all)]
@@ -1612,7 +1738,7 @@ pub struct ReserveOp {
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UsageCmd {
-    #[prost(oneof = "usage_cmd::Kind", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "usage_cmd::Kind", tags = "1, 2, 3, 4, 5, 6")]
     pub kind: ::core::option::Option<usage_cmd::Kind>,
 }
 /// Nested message and enum types in `UsageCmd`.
@@ -1633,6 +1759,8 @@ pub mod usage_cmd {
         /// one bounded step for a volume that has got its first quota of a user or group
         #[prost(bool, tag = "5")]
         CountOwners(bool),
+        #[prost(message, tag = "6")]
+        Rates(super::RatesCmd),
     }
 }
 /// The names with these times leave the trash, to make room. EINVAL: they are more than `purge_extents`.
@@ -1674,6 +1802,8 @@ pub struct QuotaRequest {
     /// the reply has these users and groups; if there are none, the 1,000 fullest
     #[prost(uint64, repeated, tag = "6")]
     pub shown: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, optional, tag = "7")]
+    pub rates: ::core::option::Option<RatesChange>,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1693,6 +1823,11 @@ pub struct QuotaStatus {
     /// their use still lacks older inodes
     #[prost(bool, tag = "6")]
     pub is_counting: bool,
+    #[prost(message, optional, tag = "7")]
+    pub rates: ::core::option::Option<Rates>,
+    /// the mounts and gateways that obey these rates
+    #[prost(uint64, tag = "8")]
+    pub limited_mounts: u64,
 }
 /// The limit is that in effect, and 0 stands for none.
 #[allow(clippy::all)]
@@ -2185,9 +2320,12 @@ pub struct Op {
     /// the program has uid 0, and the mount's export squashes root
     #[prost(bool, tag = "22")]
     pub by_root: bool,
+    /// whose program has caused it, as the mount states; for feeds and the trash
+    #[prost(uint32, optional, tag = "24")]
+    pub user: ::core::option::Option<u32>,
     #[prost(
         oneof = "op::Op",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 19, 23, 26, 27, 28, 40, 41, 50, 51"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 19, 23, 26, 27, 28, 40, 41, 50, 51, 52"
     )]
     pub op: ::core::option::Option<op::Op>,
 }
@@ -2249,6 +2387,8 @@ pub mod op {
         Discard(super::DiscardOp),
         #[prost(message, tag = "51")]
         Object(super::ObjectOp),
+        #[prost(message, tag = "52")]
+        Close(super::CloseOp),
     }
 }
 /// The leader replaces an operation that it does not propose by this one, which keeps the sequence number. The errno is
@@ -2581,6 +2721,12 @@ pub struct UnpinOp {
 }
 #[allow(clippy::all)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CloseOp {
+    #[prost(uint64, tag = "1")]
+    pub inode: u64,
+}
+#[allow(clippy::all)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AllocInodesOp {
     #[prost(uint32, tag = "1")]
     pub count: u32,
@@ -2747,6 +2893,9 @@ pub struct OpenSessionReply {
     /// the session can only read, until the restore is finished
     #[prost(bool, tag = "9")]
     pub restoring: bool,
+    /// as in WatchReply
+    #[prost(bool, tag = "10")]
+    pub has_feed: bool,
 }
 /// Operations of one session, in order: ops\[i\] has sequence number first_seq + i.
 #[allow(clippy::all)]
@@ -2833,6 +2982,9 @@ pub struct WatchRequest {
     /// it answers nothing early until a batch gets it a lease, so it needs no room
     #[prost(bool, tag = "10")]
     pub holds_nothing: bool,
+    /// With a limit: what the mount would use, in thousandths for each second. 2^64 - 1 stands for more than it gets.
+    #[prost(message, optional, tag = "11")]
+    pub wanted: ::core::option::Option<Rates>,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2878,6 +3030,12 @@ pub struct WatchReply {
     /// each pair of user and group needs an allowance of its own
     #[prost(bool, tag = "14")]
     pub by_owner: bool,
+    /// a feed may concern the mount, so it sends CloseOp
+    #[prost(bool, tag = "15")]
+    pub has_feed: bool,
+    /// the mount's part of the limits, in thousandths for each second; absent without limits
+    #[prost(message, optional, tag = "16")]
+    pub part: ::core::option::Option<Rates>,
 }
 /// A session's shares belong to a generation, whose notices are numbered from 1. The first number stands for the end of
 /// all earlier generations.
@@ -3641,7 +3799,7 @@ pub struct Command {
 pub struct Proposal {
     #[prost(
         oneof = "proposal::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41"
     )]
     pub kind: ::core::option::Option<proposal::Kind>,
 }
@@ -3726,6 +3884,8 @@ pub mod proposal {
         CountChunks(super::CountChunksCmd),
         #[prost(message, tag = "40")]
         Stage(super::StageCmd),
+        #[prost(message, tag = "41")]
+        Feed(super::FeedCmd),
     }
 }
 #[allow(clippy::all)]
@@ -4136,6 +4296,18 @@ pub struct InodeRow {
     /// changes of the content other than growth, since `has_objects` and rules 16
     #[prost(uint64, tag = "28")]
     pub overwritten: u64,
+    /// of one of its names, since the cluster has had a feed; `Places` has the others
+    #[prost(message, optional, tag = "31")]
+    pub place: ::core::option::Option<Place>,
+}
+/// A name, by its key in `Cookies`.
+#[allow(clippy::all)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Place {
+    #[prost(uint64, tag = "1")]
+    pub dir: u64,
+    #[prost(uint64, tag = "2")]
+    pub cookie: u64,
 }
 #[allow(clippy::all)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4447,6 +4619,14 @@ pub struct CountersRow {
     /// since `has_objects`; times and skews both rise (invariant W6)
     #[prost(message, repeated, tag = "37")]
     pub earlier_skews: ::prost::alloc::vec::Vec<EarlierSkew>,
+    /// rows of `Feeds`
+    #[prost(uint64, tag = "38")]
+    pub feeds: u64,
+    #[prost(enumeration = "Placing", tag = "39")]
+    pub placing: i32,
+    /// a volume has limits of its load, or has had some
+    #[prost(bool, tag = "40")]
+    pub has_rates: bool,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4718,6 +4898,38 @@ impl ServerState {
         }
     }
 }
+/// Whether inodes know their names.
+#[allow(clippy::all)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Placing {
+    None = 0,
+    /// new names are recorded, and the leader adds the older ones
+    UnderWay = 1,
+    Done = 2,
+}
+impl Placing {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::None => "PLACING_NONE",
+            Self::UnderWay => "PLACING_UNDER_WAY",
+            Self::Done => "PLACING_DONE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "PLACING_NONE" => Some(Self::None),
+            "PLACING_UNDER_WAY" => Some(Self::UnderWay),
+            "PLACING_DONE" => Some(Self::Done),
+            _ => None,
+        }
+    }
+}
 /// A mount sends this to each process that connects to its socket, with a descriptor of /dev/fuse.
 #[allow(clippy::all)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4949,6 +5161,224 @@ pub struct KernelPages {
     pub run_from: ::core::option::Option<u64>,
     #[prost(bool, tag = "10")]
     pub has_failed: bool,
+}
+/// Changes have serial numbers without holes.
+#[allow(clippy::all)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FeedRow {
+    /// changes when the feed is switched on, and with the cluster's epoch
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// the first serial with this id
+    #[prost(uint64, tag = "2")]
+    pub begun: u64,
+    /// of the oldest page
+    #[prost(uint64, tag = "3")]
+    pub first: u64,
+    #[prost(uint64, tag = "4")]
+    pub next: u64,
+    /// of its pages
+    #[prost(uint64, tag = "5")]
+    pub bytes: u64,
+    /// 0: the feed is off, and the leader deletes its pages
+    #[prost(uint64, tag = "6")]
+    pub bytes_max: u64,
+}
+/// Changes of one batch. Directories are named by their position in `dirs`, from 1 on.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FeedPage {
+    #[prost(string, tag = "1")]
+    pub host: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub dirs: ::prost::alloc::vec::Vec<FeedDir>,
+    #[prost(message, repeated, tag = "3")]
+    pub entries: ::prost::alloc::vec::Vec<FeedEntry>,
+}
+/// A directory at the time of a change. Only the root has no parent.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FeedDir {
+    #[prost(uint64, tag = "1")]
+    pub inode: u64,
+    #[prost(uint32, tag = "2")]
+    pub parent: u32,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub name: ::prost::bytes::Bytes,
+}
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FeedEntry {
+    #[prost(enumeration = "ChangeKind", tag = "1")]
+    pub kind: i32,
+    #[prost(fixed64, tag = "2")]
+    pub time_ns: u64,
+    #[prost(uint32, optional, tag = "3")]
+    pub user: ::core::option::Option<u32>,
+    #[prost(uint64, tag = "4")]
+    pub inode: u64,
+    #[prost(enumeration = "FileKind", tag = "5")]
+    pub file: i32,
+    #[prost(uint64, tag = "6")]
+    pub size: u64,
+    /// 0 for a change of the root
+    #[prost(uint32, tag = "7")]
+    pub dir: u32,
+    #[prost(bytes = "bytes", tag = "8")]
+    pub name: ::prost::bytes::Bytes,
+    /// of a rename or exchange
+    #[prost(uint32, tag = "9")]
+    pub old_dir: u32,
+    #[prost(bytes = "bytes", tag = "10")]
+    pub old_name: ::prost::bytes::Bytes,
+}
+/// Where a reader of the directory `dir` goes on.
+#[allow(clippy::all)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FeedCursor {
+    #[prost(uint64, tag = "1")]
+    pub dir: u64,
+    #[prost(uint64, tag = "2")]
+    pub volume: u64,
+    #[prost(uint64, tag = "3")]
+    pub id: u64,
+    #[prost(uint64, tag = "4")]
+    pub serial: u64,
+}
+/// A call about the volume that has this path. Without a kind it only describes the feed.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FeedRequest {
+    #[prost(uint64, tag = "1")]
+    pub base: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub path: ::prost::bytes::Bytes,
+    #[prost(oneof = "feed_request::Kind", tags = "3, 4")]
+    pub kind: ::core::option::Option<feed_request::Kind>,
+}
+/// Nested message and enum types in `FeedRequest`.
+pub mod feed_request {
+    #[allow(clippy::all)]
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Kind {
+        /// switches the feed on, or with 0 off
+        #[prost(uint64, tag = "3")]
+        BytesMax(u64),
+        #[prost(message, tag = "4")]
+        Read(super::FeedRead),
+    }
+}
+/// Asks for the changes below the directory with the request's path.
+#[allow(clippy::all)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FeedRead {
+    /// absent: from now on
+    #[prost(message, optional, tag = "1")]
+    pub after: ::core::option::Option<FeedCursor>,
+    /// without a cursor: from the oldest change that the feed has
+    #[prost(bool, tag = "2")]
+    pub from_oldest: bool,
+    /// at most 10,000: so long the reply waits for a change
+    #[prost(uint32, tag = "3")]
+    pub wait_ms: u32,
+    /// from a mount: the volume of its export
+    #[prost(uint64, tag = "4")]
+    pub within: u64,
+}
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FeedReply {
+    /// Of a read. ENODATA: no feed has the directory. EBUSY: see is_preparing. ENOENT: the directory is gone, and the reader has
+    /// had all its changes. ENOTDIR: the path leads to no directory.
+    #[prost(int32, tag = "1")]
+    pub errno: i32,
+    #[prost(message, repeated, tag = "2")]
+    pub changes: ::prost::alloc::vec::Vec<FeedChange>,
+    #[prost(message, optional, tag = "3")]
+    pub next: ::core::option::Option<FeedCursor>,
+    /// except of a read: the path of the volume whose feed has the changes there; empty if none has
+    #[prost(bytes = "bytes", tag = "4")]
+    pub volume: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "5")]
+    pub feed: ::core::option::Option<FeedRow>,
+    /// the leader is recording where the existing names are, and the feed is empty until then
+    #[prost(bool, tag = "6")]
+    pub is_preparing: bool,
+}
+/// Paths begin at the directory, and are empty for itself. One that lies outside is absent.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FeedChange {
+    #[prost(enumeration = "ChangeKind", tag = "1")]
+    pub kind: i32,
+    #[prost(uint64, tag = "2")]
+    pub time_ns: u64,
+    #[prost(uint32, optional, tag = "3")]
+    pub user: ::core::option::Option<u32>,
+    #[prost(string, tag = "4")]
+    pub host: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "5")]
+    pub inode: u64,
+    #[prost(enumeration = "FileKind", tag = "6")]
+    pub file: i32,
+    #[prost(uint64, tag = "7")]
+    pub size: u64,
+    #[prost(bytes = "bytes", optional, tag = "8")]
+    pub path: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(bytes = "bytes", optional, tag = "9")]
+    pub old_path: ::core::option::Option<::prost::bytes::Bytes>,
+    /// with the other fields of the reply's cursor, where a reader goes on after this change
+    #[prost(uint64, tag = "10")]
+    pub next_serial: u64,
+}
+#[allow(clippy::all)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ChangeKind {
+    /// changes are missing here
+    Gap = 0,
+    /// a name was made, or an object was put
+    Create = 1,
+    Remove = 2,
+    Rename = 3,
+    Exchange = 4,
+    /// the content or the size has changed
+    Write = 5,
+    /// the last writer of a mount has closed the file, and its bytes are committed
+    Close = 6,
+    Attrib = 7,
+}
+impl ChangeKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Gap => "CHANGE_KIND_GAP",
+            Self::Create => "CHANGE_KIND_CREATE",
+            Self::Remove => "CHANGE_KIND_REMOVE",
+            Self::Rename => "CHANGE_KIND_RENAME",
+            Self::Exchange => "CHANGE_KIND_EXCHANGE",
+            Self::Write => "CHANGE_KIND_WRITE",
+            Self::Close => "CHANGE_KIND_CLOSE",
+            Self::Attrib => "CHANGE_KIND_ATTRIB",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "CHANGE_KIND_GAP" => Some(Self::Gap),
+            "CHANGE_KIND_CREATE" => Some(Self::Create),
+            "CHANGE_KIND_REMOVE" => Some(Self::Remove),
+            "CHANGE_KIND_RENAME" => Some(Self::Rename),
+            "CHANGE_KIND_EXCHANGE" => Some(Self::Exchange),
+            "CHANGE_KIND_WRITE" => Some(Self::Write),
+            "CHANGE_KIND_CLOSE" => Some(Self::Close),
+            "CHANGE_KIND_ATTRIB" => Some(Self::Attrib),
+            _ => None,
+        }
+    }
 }
 #[allow(clippy::all)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5720,6 +6150,27 @@ pub struct DiskStatus {
     pub is_slow: bool,
     #[prost(enumeration = "Encryption", tag = "22")]
     pub encryption: i32,
+    /// such as sdb1; empty if it is not known
+    #[prost(string, tag = "23")]
+    pub device: ::prost::alloc::string::String,
+    /// the same for the device's serial number
+    #[prost(string, tag = "24")]
+    pub serial: ::prost::alloc::string::String,
+    /// until the last probe; absent until it was probed twice
+    #[prost(message, optional, tag = "25")]
+    pub traffic: ::core::option::Option<Traffic>,
+    /// between the last two probes
+    #[prost(message, optional, tag = "26")]
+    pub per_second: ::core::option::Option<Traffic>,
+}
+/// Bytes of replicas that a disk has read and written, also for repair and scrubs.
+#[allow(clippy::all)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Traffic {
+    #[prost(uint64, tag = "1")]
+    pub read_bytes: u64,
+    #[prost(uint64, tag = "2")]
+    pub written_bytes: u64,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6150,6 +6601,9 @@ pub struct StatusReply {
     /// if it names kinds of disk
     #[prost(message, optional, tag = "38")]
     pub default_class: ::core::option::Option<StorageClass>,
+    /// absent without a leader, and from older masters
+    #[prost(message, optional, tag = "39")]
+    pub busiest: ::core::option::Option<Busiest>,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6410,6 +6864,12 @@ pub struct EventsReply {
 pub struct SamplesReply {
     #[prost(message, repeated, tag = "1")]
     pub samples: ::prost::alloc::vec::Vec<SampleRow>,
+}
+#[allow(clippy::all)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ServerSamplesRequest {
+    #[prost(uint64, tag = "1")]
+    pub server: u64,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6763,7 +7223,7 @@ pub struct AdminCall {
     pub caller: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(
         oneof = "admin_call::Call",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 33, 34"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 33, 34, 35, 36"
     )]
     pub call: ::core::option::Option<admin_call::Call>,
 }
@@ -6837,6 +7297,10 @@ pub mod admin_call {
         /// from a mount: the answer is a status with only the cluster and the verdict
         #[prost(message, tag = "34")]
         Verdict(super::EmptyRow),
+        #[prost(message, tag = "35")]
+        Feed(super::FeedRequest),
+        #[prost(message, tag = "36")]
+        ListServerSamples(super::ServerSamplesRequest),
     }
 }
 #[allow(clippy::all)]
@@ -6849,7 +7313,7 @@ pub struct AdminAnswer {
     pub message: ::prost::alloc::string::String,
     #[prost(
         oneof = "admin_answer::Answer",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
     )]
     pub answer: ::core::option::Option<admin_answer::Answer>,
 }
@@ -6890,6 +7354,8 @@ pub mod admin_answer {
         Scrubbed(super::ScrubReply),
         #[prost(message, tag = "18")]
         Volumes(super::VolumeReply),
+        #[prost(message, tag = "19")]
+        Feed(super::FeedReply),
     }
 }
 #[allow(clippy::all)]

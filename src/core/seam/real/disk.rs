@@ -239,7 +239,10 @@ impl Disk for RealDisk {
             super::host::is_rotational(stat.st_dev).map_or("", |is| if is { "hdd" } else { "ssd" });
         let boot = super::boot_id().replace('-', "");
         let boot = boot.get(..16).and_then(|digits| u64::from_str_radix(digits, 16).ok());
+        let (name, serial) = super::host::name_and_serial(stat.st_dev);
         Device {
+            name,
+            serial,
             kind: kind.to_owned(),
             filesystem: boot.map_or(0, |boot| boot ^ stat.st_dev),
             encryption: super::encryption::of(&self.root),

@@ -3,6 +3,7 @@
 #![expect(clippy::disallowed_methods, reason = "the seam itself")]
 
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 
 /// Whether this is root or the user of this process. Both can read the process's credential anyway.
 pub fn is_own_user(uid: u32) -> bool {
@@ -20,6 +21,34 @@ pub(super) fn is_rotational(device: u64) -> Option<bool> {
     let dir = format!("/sys/dev/block/{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
     let read = |queue| std::fs::read_to_string(format!("{dir}/{queue}/rotational")).ok();
     Some(read("queue").or_else(|| read("../queue"))?.trim() == "1")
+}
+
+/// The name of the block device with this number, and the serial numbers of its disks.
+pub(super) fn name_and_serial(device: u64) -> (String, String) {
+    let dir = format!("/sys/dev/block/{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
+    let Ok(dir) = std::fs::canonicalize(dir) else { return Default::default() };
+    let name = std::fs::read_to_string(dir.join("dm/name"));
+    let name = name.unwrap_or_else(|_| dir.file_name().unwrap_or_default().display().to_string());
+    (name.trim().to_owned(), crate::pb::clip(&serials(&dir).join(","), 128))
+}
+
+/// Those of a device in sysfs, which may lie on partitions, LVM or RAID.
+fn serials(device: &Path) -> Vec<String> {
+    if device.join("partition").exists() {
+        return serials(&device.join(".."));
+    }
+    // virtio, NVMe, and SCSI or SATA, whose page of product data has a header of four bytes.
+    let places = [("serial", 0), ("device/serial", 0), ("device/vpd_pg80", 4)];
+    let own = places.into_iter().find_map(|(file, header)| {
+        let bytes = std::fs::read(device.join(file)).ok()?;
+        let text = String::from_utf8_lossy(bytes.get(header..)?);
+        Some(text.trim_matches(['\0', ' ', '\n']).to_owned()).filter(|text| !text.is_empty())
+    });
+    let below = device.join("slaves").read_dir().into_iter().flatten().flatten();
+    let mut all = Vec::from_iter(own.into_iter().chain(below.flat_map(|it| serials(&it.path()))));
+    all.sort();
+    all.dedup();
+    all
 }
 
 /// The user whose socket on this machine is connected from `peer` to `local`.
@@ -92,6 +121,21 @@ pub fn interfaces() -> Vec<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_volume_has_the_serial_numbers_of_the_disks_below_it() {
+        let top = std::env::temp_dir().join(format!("mooseng-{}", crate::seam::rng::random_u64()));
+        let put = |path: &str, bytes: &[u8]| {
+            std::fs::create_dir_all(top.join(path).parent().unwrap()).unwrap();
+            std::fs::write(top.join(path), bytes).unwrap();
+        };
+        put("slaves/nvme0n1/device/serial", b"S64F   \n");
+        put("slaves/sda/device/vpd_pg80", b"\0\x80\0\x14   ZA1B");
+        put("slaves/sda/sda1/partition", b"1");
+        assert_eq!(serials(&top), ["S64F", "ZA1B"]);
+        assert_eq!(serials(&top.join("slaves/sda/sda1")), ["ZA1B"]);
+        std::fs::remove_dir_all(top).unwrap();
+    }
 
     #[tokio::test]
     async fn only_an_open_socket_names_its_user() {

@@ -23,7 +23,9 @@ pub(super) fn only_reads(call: &Call) -> bool {
         | Call::ListClasses(_)
         | Call::ListEvents(_)
         | Call::ListSamples(_)
+        | Call::ListServerSamples(_)
         | Call::ListUnreadable(_) => true,
+        Call::Feed(it) => it.kind.is_none(),
         Call::Quota(it) => !it.is_change(),
         Call::Snapshot(it) => it.command.is_none(),
         Call::Volume(it) => matches!(it.kind, None | Some(volume_request::Kind::List(_))),

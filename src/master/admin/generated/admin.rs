@@ -809,6 +809,52 @@ pub mod admin_client {
             req.extensions_mut().insert(GrpcMethod::new("mooseng.v1.Admin", "Volume"));
             self.inner.unary(req, path, codec).await
         }
+        pub async fn feed(
+            &mut self,
+            request: impl tonic::IntoRequest<::mooseng_core::pb::FeedRequest>,
+        ) -> std::result::Result<
+            tonic::Response<::mooseng_core::pb::FeedReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/mooseng.v1.Admin/Feed");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("mooseng.v1.Admin", "Feed"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Those of the last day.
+        pub async fn list_server_samples(
+            &mut self,
+            request: impl tonic::IntoRequest<::mooseng_core::pb::ServerSamplesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<::mooseng_core::pb::SamplesReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/mooseng.v1.Admin/ListServerSamples",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("mooseng.v1.Admin", "ListServerSamples"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -1042,6 +1088,21 @@ pub mod admin_server {
             request: tonic::Request<::mooseng_core::pb::VolumeRequest>,
         ) -> std::result::Result<
             tonic::Response<::mooseng_core::pb::VolumeReply>,
+            tonic::Status,
+        >;
+        async fn feed(
+            &self,
+            request: tonic::Request<::mooseng_core::pb::FeedRequest>,
+        ) -> std::result::Result<
+            tonic::Response<::mooseng_core::pb::FeedReply>,
+            tonic::Status,
+        >;
+        /// Those of the last day.
+        async fn list_server_samples(
+            &self,
+            request: tonic::Request<::mooseng_core::pb::ServerSamplesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<::mooseng_core::pb::SamplesReply>,
             tonic::Status,
         >;
     }
@@ -2522,6 +2583,99 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = VolumeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/mooseng.v1.Admin/Feed" => {
+                    #[allow(non_camel_case_types)]
+                    struct FeedSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<::mooseng_core::pb::FeedRequest>
+                    for FeedSvc<T> {
+                        type Response = ::mooseng_core::pb::FeedReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<::mooseng_core::pb::FeedRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::feed(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FeedSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/mooseng.v1.Admin/ListServerSamples" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListServerSamplesSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<
+                        ::mooseng_core::pb::ServerSamplesRequest,
+                    > for ListServerSamplesSvc<T> {
+                        type Response = ::mooseng_core::pb::SamplesReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                ::mooseng_core::pb::ServerSamplesRequest,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::list_server_samples(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListServerSamplesSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

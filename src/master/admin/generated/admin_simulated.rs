@@ -643,6 +643,42 @@ pub mod admin_client {
             let path = http::uri::PathAndQuery::from_static("/mooseng.v1.Admin/Volume");
             self.inner.unary(request.into_request(), path, codec).await
         }
+        pub async fn feed(
+            &mut self,
+            request: impl tonic::IntoRequest<::mooseng_core::pb::FeedRequest>,
+        ) -> Result<tonic::Response<::mooseng_core::pb::FeedReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::new(
+                        tonic::Code::Unknown,
+                        format!("Service was not ready: {e}"),
+                    )
+                })?;
+            let codec = ();
+            let path = http::uri::PathAndQuery::from_static("/mooseng.v1.Admin/Feed");
+            self.inner.unary(request.into_request(), path, codec).await
+        }
+        pub async fn list_server_samples(
+            &mut self,
+            request: impl tonic::IntoRequest<::mooseng_core::pb::ServerSamplesRequest>,
+        ) -> Result<tonic::Response<::mooseng_core::pb::SamplesReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::new(
+                        tonic::Code::Unknown,
+                        format!("Service was not ready: {e}"),
+                    )
+                })?;
+            let codec = ();
+            let path = http::uri::PathAndQuery::from_static(
+                "/mooseng.v1.Admin/ListServerSamples",
+            );
+            self.inner.unary(request.into_request(), path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -788,6 +824,14 @@ pub mod admin_server {
             &self,
             request: tonic::Request<::mooseng_core::pb::VolumeRequest>,
         ) -> Result<tonic::Response<::mooseng_core::pb::VolumeReply>, tonic::Status>;
+        async fn feed(
+            &self,
+            request: tonic::Request<::mooseng_core::pb::FeedRequest>,
+        ) -> Result<tonic::Response<::mooseng_core::pb::FeedReply>, tonic::Status>;
+        async fn list_server_samples(
+            &self,
+            request: tonic::Request<::mooseng_core::pb::ServerSamplesRequest>,
+        ) -> Result<tonic::Response<::mooseng_core::pb::SamplesReply>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct AdminServer<T: Admin, F> {
@@ -1561,6 +1605,50 @@ pub mod admin_server {
                             });
                         let response: tonic::Response<_> = (*inner)
                             .volume(request)
+                            .await?;
+                        Ok(
+                            response
+                                .map(|msg| {
+                                    stream::once(async move { Ok(Box::new(msg) as BoxMessage) })
+                                        .boxed()
+                                }),
+                        )
+                    })
+                }
+                "/mooseng.v1.Admin/Feed" => {
+                    let inner = self.inner.clone();
+                    Box::pin(async move {
+                        let request = request
+                            .map(|mut stream| {
+                                let first = stream.next().now_or_never().unwrap().unwrap();
+                                *first
+                                    .unwrap()
+                                    .downcast::<::mooseng_core::pb::FeedRequest>()
+                                    .unwrap()
+                            });
+                        let response: tonic::Response<_> = (*inner).feed(request).await?;
+                        Ok(
+                            response
+                                .map(|msg| {
+                                    stream::once(async move { Ok(Box::new(msg) as BoxMessage) })
+                                        .boxed()
+                                }),
+                        )
+                    })
+                }
+                "/mooseng.v1.Admin/ListServerSamples" => {
+                    let inner = self.inner.clone();
+                    Box::pin(async move {
+                        let request = request
+                            .map(|mut stream| {
+                                let first = stream.next().now_or_never().unwrap().unwrap();
+                                *first
+                                    .unwrap()
+                                    .downcast::<::mooseng_core::pb::ServerSamplesRequest>()
+                                    .unwrap()
+                            });
+                        let response: tonic::Response<_> = (*inner)
+                            .list_server_samples(request)
                             .await?;
                         Ok(
                             response

@@ -14,7 +14,7 @@ use super::access;
 use super::failure::Failure;
 use crate::Shared;
 use crate::node::survey::Outage;
-use mooseng_core::ids::Term;
+use mooseng_core::ids::{ServerId, Term};
 use mooseng_core::pb::{self, EventKind, EventRow, Problem, Severity, clip};
 use mooseng_core::posix::Feature;
 use mooseng_core::seam::{self, Mono, Mutex};
@@ -268,12 +268,30 @@ impl Watcher {
             }
         });
         if shared.raft.has(Feature::Monitor) && (sample.is_some() || !events.is_empty()) {
-            let command = pb::proposal::Kind::Monitor(pb::MonitorCmd { events, sample });
+            let is_sampled = sample.is_some() && shared.raft.has(Feature::Rates);
+            let servers =
+                status.servers.iter().filter(|_| is_sampled).filter_map(sample_of).collect();
+            let command = pb::proposal::Kind::Monitor(pb::MonitorCmd { events, sample, servers });
             // If the outcome is unknown, the next check reads from the tables what is open.
             shared.propose(command).await.inspect_err(|_| self.term = Term::default())?;
         }
         Ok(())
     }
+}
+
+/// The number of a chunkserver with its space and traffic; `None` if these are not known.
+fn sample_of(server: &pb::ServerStatus) -> Option<(u64, pb::SampleRow)> {
+    let mut sample = pb::SampleRow::default();
+    for disk in server.disks.iter().filter(|disk| server.alive && !disk.failed) {
+        sample.bytes =
+            sample.bytes.saturating_add(disk.total_bytes.saturating_sub(disk.free_bytes));
+        sample.free_bytes = sample.free_bytes.saturating_add(disk.free_bytes);
+        if let Some(pb::Traffic { read_bytes, written_bytes }) = disk.traffic {
+            let load = pb::Load { read_bytes, written_bytes, ..Default::default() };
+            sample.load.get_or_insert_default().add(&load);
+        }
+    }
+    server.alive.then_some((server.server, sample))
 }
 
 fn log(kind: EventKind, problem: &Problem) {
@@ -302,5 +320,15 @@ pub(super) fn samples(shared: &Shared, view: &View) -> Result<pb::SamplesReply, 
     // Those that a wrong clock has dated ahead are left out.
     let horizon_ns = shared.raft.clock_ns().saturating_add_signed(mooseng_core::posix::SET_BACK_NS);
     samples.retain(|one| one.time_ns <= horizon_ns);
+    Ok(pb::SamplesReply { samples })
+}
+
+/// The same of one chunkserver.
+pub(super) async fn server_samples(
+    shared: &Shared,
+    server: ServerId,
+) -> Result<pb::SamplesReply, Failure> {
+    let view = super::linearizable_view(shared).await?;
+    let samples = shared.aside(move || mooseng_namespace::server_samples(&view, server)).await?;
     Ok(pb::SamplesReply { samples })
 }

@@ -5,12 +5,14 @@ use crate::Shared;
 use crate::admin::failure::Failure;
 use crate::admin::{access, linearizable_view, quotas, upkeep};
 use crate::chunkservers;
+use crate::mounts::busiest::{OTHERS, Sums};
 use crate::mounts::statfs;
 use crate::node::survey;
 use mooseng_core::ids::{ChunkId, InodeId, NodeId, ServerId, SessionId};
+use mooseng_core::limits::WATCH_ANSWER_TIME;
 use mooseng_core::{guard, pb, seam};
 use mooseng_namespace::tables::{
-    Classes, Counters, Masters, RegionSettings, ServerChunks, SessionLocks, Sessions,
+    Classes, Counters, Masters, RegionSettings, ServerChunks, SessionLocks, Sessions, Volumes,
 };
 use mooseng_tables::{Read, TableError, View};
 
@@ -44,7 +46,7 @@ pub(in crate::admin) async fn of_cluster(shared: &Shared) -> Result<pb::StatusRe
     }
     status.chunks_by_missing = census.by_missing;
     status.history = Some(crate::jobs::history::status(shared, &view).map_err(broken)?);
-    status.quotas = quotas::all(&view).map_err(broken)?;
+    status.quotas = quotas::all(shared, &view).map_err(broken)?;
     status.regions = census.policies.lag.regions();
     status.servers = servers(shared, &view, true).map_err(broken)?;
     let drained = |server: &pb::ServerStatus| -> u64 {
@@ -59,7 +61,11 @@ pub(in crate::admin) async fn of_cluster(shared: &Shared) -> Result<pb::StatusRe
     status.upkeep =
         Some(pb::UpkeepStatus { freeing_bytes: census.deleting_bytes, repairing_bytes, ..upkeep });
     status.default_class = view.get::<Classes>(&0).map_err(broken)?.filter(|it| it.tiers.is_some());
-    status.mounts = mounts(shared, &view).map_err(broken)?;
+    let mut sums = Sums::default();
+    status.mounts = mounts(shared, &view, &mut sums).map_err(broken)?;
+    if shared.limits.jobs_reported_max > 0 {
+        status.busiest = Some(busiest(shared, &view, sums).map_err(broken)?);
+    }
     status.classes = access::rows::<Classes>(shared, &view, &1)?;
     // A removed class keeps its row.
     status.classes.retain(|class| !class.name.is_empty());
@@ -225,7 +231,12 @@ fn servers(shared: &Shared, view: &View, leads: bool) -> Result<Vec<pb::ServerSt
     Ok(rows.into_iter().map(server).collect())
 }
 
-fn mounts(shared: &Shared, view: &View) -> Result<Vec<pb::MountStatus>, TableError> {
+/// The mounts. Their loads go into `sums`.
+fn mounts(
+    shared: &Shared,
+    view: &View,
+    sums: &mut Sums,
+) -> Result<Vec<pb::MountStatus>, TableError> {
     let mut mounts = Vec::new();
     for row in view.range::<Sessions>(&SessionId(0), None) {
         let (id, row) = row?;
@@ -238,17 +249,42 @@ fn mounts(shared: &Shared, view: &View) -> Result<Vec<pb::MountStatus>, TableErr
             view.range::<SessionLocks>(&from, Some(&to)).take(COUNTED_MAX).count() as u64;
         let leader = shared.leader_state();
         let reported = leader.loads.of(id);
+        let silence = leader.sessions.silence(id);
+        let is_heard = silence <= shared.limits.keepalive + WATCH_ANSWER_TIME;
+        if let Some(mount) =
+            reported.filter(|it| is_heard && (it.usage.is_some() || !it.names_users))
+        {
+            sums.add(&row, mount.usage.as_ref(), mount.rate);
+        }
         mounts.push(pb::MountStatus {
             session: row.id,
             host: row.host,
             export: row.export,
             locked_files,
-            silent_ms: leader.sessions.silence(id).as_millis() as u64,
+            silent_ms: silence.as_millis() as u64,
             report: reported.map(|mount| mount.report.clone()),
             rate: reported.map(|mount| mount.rate),
         });
     }
     Ok(mounts)
+}
+
+fn busiest(shared: &Shared, view: &View, sums: Sums) -> Result<pb::Busiest, TableError> {
+    let with_paths = |loads: Vec<(u64, pb::Load)>| {
+        let mut all = Vec::new();
+        for (volume, load) in loads {
+            let path = match volume {
+                0 => Some("/".into()),
+                OTHERS => Some(Default::default()),
+                _ => view.get::<Volumes>(&InodeId(volume))?.map(|row| row.path),
+            };
+            all.extend(path.map(|volume| pb::VolumeLoad { volume, load: Some(load) }));
+        }
+        Ok::<_, TableError>(all)
+    };
+    let (users, jobs, volumes) = sums.busiest();
+    let totals = shared.leader_state().loads.by_volume.all();
+    Ok(pb::Busiest { users, jobs, volumes: with_paths(volumes)?, totals: with_paths(totals)? })
 }
 
 /// Active servers whose full report of their current boot has not arrived, or has not been compared

@@ -79,8 +79,9 @@ pub fn draw(rng: &mut Rng) -> Call {
         1 Evict(pb::EvictRequest { session: UNKNOWN }),
         1 Backup(pb::BackupRequest { backup: UNKNOWN, after: disk }),
         1 FinishRestore(pb::FinishRestoreRequest { lost: vec![server], confirmed: true }),
-        // A master passes this on for each new process of the run.
-        never Enrol
+        // A master passes the first on for each new process of the run. The administrator in `sharing`
+        // draws the others.
+        never Enrol | Feed | ListServerSamples
     }
 }
 

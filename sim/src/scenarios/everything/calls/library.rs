@@ -132,6 +132,7 @@ impl Generator for Library {
 
     fn weight(method: Method) -> usize {
         match method {
+            FilesystemWatch => 0,
             FilesystemClose => 1,
             FileWrite | FileSyncAll | FileRead | FilesystemOpenWith | FilesystemRename => 40,
             FileWriteAt | FileReadAt => 20,
@@ -158,6 +159,7 @@ impl Generator for Library {
             FilesystemAsCaller | FilesystemOver | FilesystemConnect | FilesystemConnectWith => {
                 Ok(())
             }
+            FilesystemWatch => unreachable!("the watchers call it, and O30 judges them"),
             FilesystemCreateDir => {
                 at_once(delays, || files.create_dir(path), || model.mkdir(one)).await
             }

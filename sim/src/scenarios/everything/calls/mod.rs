@@ -140,7 +140,8 @@ impl Process {
         // Each process prefers some methods, so that these often follow each other.
         let mut rng = self.stage.world.rng(&self.host);
         let repeated = |it: &G::Method| vec![*it; G::weight(*it) * rng.pick(&[1, 1, 1, 5])];
-        let methods = Vec::from_iter(G::Method::value_variants().iter().flat_map(repeated));
+        let drawn = G::Method::value_variants().iter().filter(|it| G::weight(**it) > 0);
+        let methods = Vec::from_iter(drawn.flat_map(repeated));
         for number in 0.. {
             if self.stage.stops.load(Relaxed) || generator.is_closed() {
                 break;

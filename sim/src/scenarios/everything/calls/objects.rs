@@ -124,10 +124,10 @@ impl Generator for Gateway {
     }
 
     fn weight(method: Method) -> usize {
-        if matches!(method, BucketDelete | BucketCreateUpload | BucketComplete | UploadCopy) {
-            3
-        } else {
-            1
+        match method {
+            StoreAdmit => 0,
+            BucketDelete | BucketCreateUpload | BucketComplete | UploadCopy => 3,
+            _ => 1,
         }
     }
 
@@ -172,9 +172,13 @@ impl Gateway {
             let dir = client.lookup(client.root(), name.as_bytes()).await?.inode;
             client.convert(InodeId(dir), rng.below(2) as u32).await?;
         }
+        // A gateway answers SlowDown, and the request has no effect.
+        if store.admit(Some(mooseng_objects::Use::Write)).await.is_err() {
+            return Ok(());
+        }
         match method {
-            // Each process calls these. `connect` needs a real file.
-            StoreClient | StoreConnect | StoreLimits | StoreOver | StoreUid => {}
+            // Each process or step calls these. `connect` needs a real file.
+            StoreAdmit | StoreClient | StoreConnect | StoreLimits | StoreOver | StoreUid => {}
             StoreVetServed => store.vet_served().await?,
             StoreSigner | StoreKnownSigner => {
                 same(store.signer(key).await?.or(store.known_signer(key)).is_some(), false)?

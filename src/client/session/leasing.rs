@@ -1,0 +1,70 @@
+//! Decides which leases the client requests together with its operations.
+
+use super::{Operation, Session};
+use crate::cache::inode::Inode;
+use crate::cache::leases::Leases;
+use mooseng_core::ids::{InodeId, NthSession};
+use mooseng_core::pb::{self, op};
+use mooseng_core::seam;
+use std::sync::Arc;
+
+impl Session {
+    /// If `op` is a create, makes it request the lease of the new inode. Returns the directories
+    /// whose leases the client should request, because this mount keeps changing their entries.
+    pub(super) fn lease_with(&self, op: &mut op::Op) -> [Option<InodeId>; 2] {
+        use op::Op::*;
+        let dirs = match op {
+            Create(op) if op.nameless => return [None; 2],
+            Create(op) => [op.parent, 0],
+            Link(op) => [op.parent, 0],
+            Unlink(op) => [op.parent, 0],
+            Rmdir(op) => [op.parent, 0],
+            Rename(op) if op.parent == op.new_parent => [op.parent, 0],
+            Rename(op) => [op.parent, op.new_parent],
+            Setattr(_) | Commit(_) | Rewrite(_) | Clone(_) | Setxattr(_) | Removexattr(_)
+            | SetAcl(_) | Pin(_) | Unpin(_) | AllocInodes(_) | Reserve(_) | Discard(_)
+            | SealOwn(_) | Refused(_) | Lock(_) | Unlock(_) | SetLocks(_) | Hold(_)
+            | Release(_) | MakeVolume(_) | Object(_) | Close(_) => return [None; 2],
+        };
+        if !self.leases.may_grow() {
+            return [None; 2];
+        }
+        if let Create(create) = op {
+            create.hold = true;
+        }
+        let now = seam::now();
+        let is_wanted = |dir: &InodeId| {
+            let (is_taken, listed) = self.cache.table.get(*dir).map_or((false, false), |inode| {
+                let state = inode.lock();
+                let listed = state.dir.as_ref().is_some_and(|names| names.is_listed(now));
+                let is_contended = Leases::is_contended(state.last_notice(), now);
+                (state.has_hold() || is_contended || state.is_busy_dir(now), listed)
+            });
+            !is_taken && self.leases.wants(*dir, listed, now)
+        };
+        dirs.map(|dir| Some(InodeId(dir)).filter(|dir| dir.get() > 0 && is_wanted(dir)))
+    }
+
+    /// A close waits for the commit of the file. Requests its lease again if a reader has recalled
+    /// a file that this mount has created and keeps writing, so that the next closes need not wait.
+    /// That takes shares: only they tell other mounts that the file is held.
+    pub fn hold_for_closes(self: &Arc<Session>, inode: &Inode) {
+        if inode.lock().is_own() && self.cache.shares.are_granted() {
+            self.request_lease(self.writing(), inode, || false);
+        }
+    }
+
+    /// Requests the lease of a file if this mount keeps using it, or if it is wanted `at_once`.
+    pub(super) fn request_lease(
+        self: &Arc<Session>,
+        session: NthSession,
+        inode: &Inode,
+        at_once: impl Fn() -> bool,
+    ) {
+        let may = self.leases.may_grow() && !inode.lock().has_hold();
+        if may && (self.leases.wants(inode.id, false, seam::now()) || at_once()) {
+            let hold = op::Op::Hold(pb::HoldOp { inode: inode.id.get() });
+            self.submit_lazy(Operation::of(session, hold));
+        }
+    }
+}
