@@ -9,6 +9,7 @@ import os
 import statistics
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -76,6 +77,9 @@ def step_of(kind: str, mount: str) -> Callable[[], int]:
         return lambda: os.pwrite(file, buffer, 0)
     if kind == "read":
         return lambda: os.preadv(file, [buffer], 0)
+    if kind == "creates":
+        own = tempfile.mkdtemp(dir=mount)
+        return lambda: bool(tempfile.mkdtemp(dir=own))
     modes = itertools.cycle([0o600, 0o644])
 
     def change_mode() -> int:
@@ -138,7 +142,7 @@ def neighbour(modest: str, *others: str) -> None:
         found["alone"].append(median_ms())
         for limit in "none", "500":
             admin("quota", "/greedy", "--calls", limit)
-            with greedy("calls", others * 2):
+            with greedy("creates", others * 2):
                 time.sleep(1)
                 found[limit].append(median_ms())
         time.sleep(1)

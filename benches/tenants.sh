@@ -39,7 +39,7 @@ neighbour() {
 }
 
 storm() {
-    local_cluster 1 && mounts one && chmod 755 . && work storm one
+    local_cluster 2 && mounts one && chmod 755 . && work storm one
 }
 
 "${1:?name a measurement}"

@@ -40,7 +40,7 @@ impl MooseFilesystem {
             clears_setid: write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
         };
         let writing = self.shared.frontend.begin_write(call, Handle(handle.0), request);
-        let call = if route == Route::Back { of_kernel(call) } else { call };
+        let call = if route == Route::Back { of_kernel(call) } else { writing.call };
         if self.shared.orphans.before(call).is_none()
             && let Some(done) = self.shared.frontend.write_buffered(writing, offset, data)
         {

@@ -32,7 +32,7 @@ pub(super) struct FeedArgs {
     /// Without this the command shows the feed that has the changes at the path
     #[arg(value_name = "on|off")]
     state: Option<String>,
-    /// How much the masters keep of it; a change takes about 50 bytes [default: 64M]
+    /// How much the masters keep of it, 1M to 1T; a change takes about 50 bytes [default: 64M]
     #[arg(long, value_name = "SIZE", allow_hyphen_values = true)]
     size: Option<String>,
 }
@@ -147,7 +147,8 @@ pub(super) async fn watch(common: &Common, args: WatchArgs) -> Result<(), Fail> 
         changes.iter().for_each(|it| if common.json { out::json_line(it) } else { print(it) });
         let is_due = has_begun || !changes.is_empty() || seam::now().since(stored.1) > STORED_EVERY;
         if let Some(file) = args.cursor_file.as_ref().filter(|_| is_due && reader.at != stored.0) {
-            replace(file, &format!("{}\n", reader.at), 0o600)?;
+            let file = std::path::absolute(file).map_err(|error| Fail::at(file, error))?;
+            replace(&file, &format!("{}\n", reader.at), 0o600)?;
             stored = (reader.at, seam::now());
         }
         if has_begun {

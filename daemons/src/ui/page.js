@@ -221,7 +221,7 @@ function servers({ status }) {
     const failed = server.disks.filter(disk => disk.failed).length;
     const cells = [
       el('b', {}, `s${server.server}`), known(server.host), state(server), server.address,
-      server.alive ? [`${server.disks.length} disks`, failed ? marked('critical', `, ${failed} failed`) : null] : UNKNOWN,
+      server.alive ? [`${server.disks.length} ${server.disks.length === 1 ? 'disk' : 'disks'}`, failed ? marked('critical', `, ${failed} failed`) : null] : UNKNOWN,
       server.alive ? meter(sum('free_bytes'), sum('total_bytes')) : UNKNOWN, known(server.version), server.labels.join(', '),
     ];
     const summary = el('summary', {}, cells.map(cell => el('span', {}, cell)));

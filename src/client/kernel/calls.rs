@@ -61,13 +61,16 @@ impl Frontend {
             0 => self.callers.unnumbered.attempt(kind, ino),
             thread => self.callers.attempt(thread, kind, ino),
         };
-        // The kernel names root for its own requests.
-        let is_of_kernel = matches!(kind, Kind::Release | Kind::Releasedir)
-            || (kind == Kind::Write && (caller.thread, caller.user) == (0, 0));
-        let program = || self.cache.program(caller.thread);
-        let count = || self.client.masters.meter.request(caller.thread, caller.user, program);
-        let actor = if is_of_kernel { Actor::default() } else { count() };
+        // The kernel names root for its own requests. Only `begin_write` can tell whether a write is one.
+        let is_unknown = matches!(kind, Kind::Release | Kind::Releasedir | Kind::Write);
+        let actor = if is_unknown { Actor::default() } else { self.count_for(caller) };
         Call { caller, actor, kind, ino, handle: None, attempt }
+    }
+
+    /// Counts a request of a program, and returns its actor.
+    pub(super) fn count_for(&self, caller: Caller) -> Actor {
+        let program = || self.cache.program(caller.thread);
+        self.client.masters.meter.request(caller.thread, caller.user, program)
     }
 
     /// Whether the export may deny the caller a look into the inode although the kernel has allowed

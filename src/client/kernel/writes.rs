@@ -33,7 +33,8 @@ pub struct WriteRequest {
 /// A write that has begun.
 #[derive(Clone, Copy, Debug)]
 pub struct Writing {
-    call: Call,
+    /// The request, which now has its actor.
+    pub call: Call,
     handle: Handle,
     manner: Manner,
     route: Route,
@@ -64,10 +65,12 @@ impl Written {
 
 impl Frontend {
     /// Must be called once before each [`Frontend::write_buffered`] or [`Frontend::write`].
-    pub fn begin_write(&self, call: Call, handle: Handle, request: WriteRequest) -> Writing {
+    pub fn begin_write(&self, mut call: Call, handle: Handle, request: WriteRequest) -> Writing {
         let route = request.route;
         if route == Route::Back {
             self.check_mapped_write(call.ino);
+        } else {
+            call.actor = self.count_for(call.caller);
         }
         // Pages that the kernel writes back go to their own offset, so the flags of their handle do
         // not count.

@@ -208,6 +208,8 @@ impl Queries {
         let snapshot = past.map(|past| past.snapshot);
         let viewer = past.and_then(|past| self.views.viewer(past));
         let demanded = viewer.as_ref().and_then(demanded_group);
+        // A gateway checks the key of each request, also of one that it then refuses for a limit.
+        let is_free = matches!(query, Kind::AccessKey(_) | Kind::SigningKey(_));
         let by_time = past.is_some_and(|past| past.door == mooseng_core::posix::BY_TIME_DIR);
         let query = pb::Query {
             with_content: guard!(COLD_OPEN_ASKS_TWICE, matches!(query, Kind::Lookup(_)))
@@ -229,7 +231,7 @@ impl Queries {
         if begin {
             seam::spawn_eager(self.clone().work(to));
         }
-        self.masters.throttle.charge(Use::Calls, 1);
+        self.masters.throttle.charge(Use::Calls, u64::from(!is_free));
         let mut answer = answer.await.unwrap_or(Err(Errno::EIO))?;
         self.count(&answer.result);
         if let Some(past) = past {

@@ -1,8 +1,7 @@
 //! Who has changed what, who causes the load, and limits of the load.
 
-use super::Pages;
+use super::{Pages, get};
 use crate::common::cluster::{Cluster, Options};
-use crate::common::probe::counters;
 use crate::common::{
     Daemon, json, ok, one_line, program, refused, text, turn, unprivileged, until,
 };
@@ -37,7 +36,10 @@ fn shared(name: &str, masters: usize) -> Cluster {
 
 /// Starts `mooseng` with these arguments, and waits until it watches.
 fn watch(cluster: &Cluster, name: &str, args: &[&str]) -> Daemon {
-    let daemon = cluster.run_beside(name, Command::new(program("mooseng")).args(args));
+    let daemon = cluster.run_beside(
+        name,
+        Command::new(program("mooseng")).args(args).current_dir(cluster.temp.path()),
+    );
     until("the watch begins", 30, || daemon.log().contains("note: watching").then_some(()));
     daemon
 }
@@ -75,8 +77,7 @@ fn a_watch_prints_the_changes_of_another_mount_and_goes_on_after_restarts() {
     let mut stranger = unprivileged(&cluster.temp, "mooseng");
     assert!(refused("mooseng", stranger.args(["watch", &dir]), 1).contains("root"));
 
-    let cursor = cluster.temp.path().join("cursor").display().to_string();
-    let kept = ["--json", "watch", &dir, "--cursor-file", &cursor];
+    let kept = ["--json", "watch", &dir, "--cursor-file", "cursor"];
     let first = watch(&cluster, "first", &kept);
     let plain = watch(&cluster, "plain", &["watch", &dir]);
     let masters = cluster.masters_flag();
@@ -103,6 +104,24 @@ fn a_watch_prints_the_changes_of_another_mount_and_goes_on_after_restarts() {
     cluster.admin("feed / off");
     cluster.admin("feed / on");
     assert_eq!(paths(&changes(&watch(&cluster, "third", &kept), "gap")), json!([["gap", null]]));
+}
+
+#[test]
+fn the_pages_of_a_mapping_count_for_the_user_who_has_opened_the_file() {
+    if !is_root() || !is_installed("python3", "test -x /usr/bin/python3") {
+        return;
+    }
+    let _turn = turn();
+    let cluster = shared("mapper", 1);
+    let mount = cluster.mount("m");
+    fs::set_permissions(&mount.dir, Permissions::from_mode(0o777)).unwrap();
+    cluster.admin("feed / on");
+    let script = "/usr/bin/python3 -c 'import mmap; f = open(\"f\", \"w+b\"); f.truncate(9)
+m = mmap.mmap(f.fileno(), 9); m[0] = 1; m.flush()'";
+    let watch = watch(&cluster, "watch", &["--json", "watch", mount.dir.to_str().unwrap()]);
+    assert!(as_user(&mount.dir, script).status().unwrap().success());
+    assert!(changes(&watch, "close").iter().all(|it| it["uid"] == USER), "{}", watch.log());
+    assert!(!watch.log().contains("root"), "{}", watch.log());
 }
 
 #[test]
@@ -177,9 +196,9 @@ fn top_and_the_page_name_the_user_and_the_cgroup_of_a_storm() {
     }
     storm.kill();
     fs::write(mount.path("blue/file"), [1; 5000]).unwrap();
-    let series = r#"mooseng_cluster_volume_bytes_total{volume="/blue",direction="written"}"#;
-    let written = || counters(&cluster.master_metrics(0)).get(series).copied();
-    until("the metrics have the volume", 30, || written().filter(|bytes| *bytes == 5000));
+    let series = r#"mooseng_cluster_volume_bytes_total{volume="/blue",direction="written"} 5000"#;
+    let metrics = || get(&cluster.master_metrics(0), "localhost", "/metrics");
+    until("the metrics have the volume", 30, || metrics().filter(|(_, all)| all.contains(series)));
 }
 
 #[test]

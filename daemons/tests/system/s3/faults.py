@@ -54,4 +54,13 @@ def check_a_limit_of_load_answers_slow_down(one: Bucket, two: Bucket, home: Path
     until("the gateway writes again", lambda: put() is None)
 
 
+def check_refused_requests_use_no_limit_up(one: Bucket, two: Bucket, home: Path) -> None:
+    admin("quota", "/", "--calls", "2")
+    try:
+        for key in "abc":
+            until("a write is let through", lambda key=key: not code(one.put_object, key))
+    finally:
+        admin("quota", "/", "--calls", "none")
+
+
 run(globals())

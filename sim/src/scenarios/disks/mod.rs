@@ -28,6 +28,7 @@ pub(super) static SUBJECT: Subject = Subject {
         hung_disk_repaired::SCENARIO,
         slow_server_start::SCENARIO,
         moved_disks::SCENARIO,
+        moved_disks::FAST_DISKS,
         drained_disk::SCENARIO,
         too_many_disks_lost::SCENARIO,
         master_disk_damage::SCENARIO,

@@ -13,7 +13,8 @@ use crate::oracles::chunks;
 use crate::oracles::liveness::{CONVERGED, within};
 use crate::scenarios::support::calm_day::{CalmDay, Day};
 use crate::scenarios::support::files::{MADE, READ, REPAIRED, makes_and_reads_long};
-use crate::world::{Role, World};
+use crate::scenarios::support::strikes::masters_know_rules;
+use crate::world::{Options, Role, World};
 use crate::{stats, trace};
 use mooseng_core::ids::Uuid;
 use mooseng_core::seam::Disk;
@@ -33,6 +34,42 @@ pub const SCENARIO: Scenario = Scenario {
     must_count: &[MOVED, DOOMED, "chunks with two shards on a server", "files read again"],
     run: |seed| Box::pin(run(seed)),
 };
+
+pub const FAST_DISKS: Scenario = Scenario {
+    name: "moved_fast_disks",
+    about: "all fast disks move into one server, and the copies on them part although their class wants that kind",
+    seeds: 1,
+    must_count: &["files read again"],
+    run: |seed| Box::pin(gather_fast_disks(seed)),
+    ..SCENARIO
+};
+
+async fn gather_fast_disks(seed: u64) {
+    let options = CalmDay::new(seed).chunkservers(2).server_disks(2).options();
+    let day = CalmDay::of(Options { tiered: true, ..options }).begin().await;
+    let Day { world, steps, .. } = &day;
+    masters_know_rules(&day).await;
+    let class = pb::CreateClassRequest {
+        name: "default".into(),
+        layout: Some(pb::Layout { data: 1, parity: 1 }),
+        tiers: Some(pb::Tiers { kind: "ssd".into(), ..Default::default() }),
+        ..Default::default()
+    };
+    super::stage::order(&day, pb::admin_call::Call::CreateClass(class)).await;
+    day.program(1, |machine| makes_and_reads_long(machine, 4, 5_000));
+    steps.wait_for(MADE).await;
+    let machines = ["s1", "s2"].map(str::to_owned);
+    day.kill(&machines);
+    let before = machines.each_ref().map(|name| ids(world, name));
+    // The second disk of s1 is slow, and that of s2 is fast.
+    let slow = world.replace_disk("s1", 1, world.disks("s2")[1].clone());
+    world.replace_disk("s2", 1, slow);
+    machines.iter().zip(&before).for_each(|(name, before)| prepare(world, name, before));
+    day.restart(&machines).await;
+    spreads(&day).await;
+    steps.reach(REPAIRED);
+    steps.wait_for(READ).await;
+}
 
 async fn run(seed: u64) {
     let (data, parity) = [(1, 0), (1, 1), (2, 1), (1, 2)][(seed % 4) as usize];

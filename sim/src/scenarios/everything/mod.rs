@@ -38,8 +38,7 @@ use super::claims::Claims;
 use super::objects::Users;
 use super::regions::region_chaos;
 use super::sharing::watchers::{self, Watchers};
-use super::support::calm_day::CalmDay;
-use super::support::calm_day::Day;
+use super::support::calm_day::{CalmDay, Day, Machine};
 use super::support::strikes::masters_know_rules;
 use crate::cluster::administrator::Administrator;
 use crate::cluster::full::Cluster;
@@ -62,6 +61,7 @@ pub(super) use administrator::about_history;
 use audit::Job;
 pub(super) use features::HUNTED_SEEDS;
 use features::{Feature, Features};
+use mooseng::fs::{Caller, Filesystem};
 use mooseng_client::Client;
 use mooseng_core::seam::{self, Mutex};
 pub(super) use mount::Mount;
@@ -150,6 +150,15 @@ const LOW_LIMITS: Scenario = Scenario {
     ..SCENARIO
 };
 
+const LINKED_FILES: Scenario = Scenario {
+    name: "linked_files",
+    about: "the audit of `everything` alone, for a file with names in two directories",
+    seeds: 1,
+    must_count: &["files audited"],
+    run: |seed| Box::pin(linked_files(seed)),
+    ..SCENARIO
+};
+
 pub(super) static SUBJECT: Subject = Subject {
     scenarios: &[
         SCENARIO,
@@ -160,6 +169,7 @@ pub(super) static SUBJECT: Subject = Subject {
         COPIES,
         FEEDS,
         LOW_LIMITS,
+        LINKED_FILES,
         copies::many::SCENARIO,
         coincidences::SCENARIO,
         coincidences::RENAMES,
@@ -285,6 +295,23 @@ async fn low_limits(seed: u64) {
     if !expired.is_empty() {
         violation("O31", format!("the sessions of {expired:?} expire below a limit"));
     }
+}
+
+async fn linked_files(seed: u64) {
+    let features = Features(BTreeSet::new());
+    let day = CalmDay::of(options(seed, &features).calm()).prepare();
+    let (stage, _log) = begin(&day, features, false).await;
+    let program = day.program(1, |machine: Machine| async move {
+        let files = Filesystem::over(machine.mount().await, Caller::new(0, 0));
+        for dir in ["/one", "/other"] {
+            files.create_dir(dir).await.expect("the name is free");
+        }
+        files.write("/one/file", [1; 300]).await.expect("no fault strikes");
+        files.hard_link("/one/file", "/other/file").await.expect("the name is free");
+        files.close().await.expect("no fault strikes");
+    });
+    program.ends(CONVERGED, "the file is not made").await;
+    stage.audit(Job::Compare).await;
 }
 
 async fn work(options: Options, features: Features, changes_modes: bool) -> Truth {
