@@ -313,7 +313,9 @@ impl Model {
                 self.now.sessions.entry(reply.session).or_insert(new);
             }
             (Kind::EndSession(end), _) => {
-                let session = self.now.sessions.get(&end.session).filter(|_| end.expired);
+                // The leader repeats the command until a closed session's rows are gone.
+                let session = self.now.sessions.get(&end.session);
+                let session = session.filter(|it| end.expired && !it.has_ended);
                 self.expired.extend(session.map(|it| it.host.clone()));
                 self.end_session(end.session);
                 let pins = self.now.pins.iter().filter(|(by, _)| *by == end.session);

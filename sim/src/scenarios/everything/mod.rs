@@ -290,7 +290,7 @@ async fn low_limits(seed: u64) {
     let mut options = options(seed, &features).calm();
     options.damage.kinds.clear();
     let mut expired = work(options, features, false).await.model().expired.clone();
-    // The leader lets its own sessions expire.
+    // A leader that hands over leaves its own session behind.
     expired.retain(|host| host != "administration");
     if !expired.is_empty() {
         violation("O31", format!("the sessions of {expired:?} expire below a limit"));

@@ -3,13 +3,13 @@
 use crate::harness::Planted;
 
 pub(super) const ALL: &[Planted] = planted! {
-    LINK_LOSES_PATH in [feed_readers 40]:
+    LINK_LOSES_PATH in [feed_readers 10]:
         "a file that has lost the first of its names appears in no feed";
-    FEED_KEEPS_OLD_PATH in [feed_readers 200]:
+    FEED_KEEPS_OLD_PATH in [feed_readers 40]:
         "a change has the path that its directory had earlier in the same batch";
-    LATE_READER_GETS_NO_GAP in [feed_readers 40]:
+    LATE_READER_GETS_NO_GAP in [feed_readers 10]:
         "a reader whose changes the feed has dropped goes on with the oldest one, and is not told";
-    FEED_REPEATS_PAGE in [feed_readers 40]:
+    FEED_REPEATS_PAGE in [feed_readers 10]:
         "a reader that stopped within a page gets the whole page again";
     FEED_SHOWS_OTHER_EXPORT in [feed_readers 4]:
         "a mount that names a directory outside its export gets the changes there";
