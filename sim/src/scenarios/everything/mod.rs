@@ -284,9 +284,12 @@ async fn run(seed: u64, certain: &[Feature], changes_modes: bool) {
 async fn low_limits(seed: u64) {
     let mut features = Features::draw(seed);
     features.0.insert(Feature::Limits);
-    // These bring faults of their own.
-    let faults = [Feature::Regions, Feature::Deafness, Feature::MissedDeadlines, Feature::Backups];
-    features.0.retain(|it| !faults.contains(it) && *it != Feature::Claims);
+    // These bring faults of their own, such as a successor that dies and outlasts the session.
+    let faults = {
+        use Feature::*;
+        [Regions, Deafness, MissedDeadlines, Backups, Claims, Takeovers]
+    };
+    features.0.retain(|it| !faults.contains(it));
     let mut options = options(seed, &features).calm();
     options.damage.kinds.clear();
     let mut expired = work(options, features, false).await.model().expired.clone();
