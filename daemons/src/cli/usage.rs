@@ -56,7 +56,7 @@ fn limit(
         "none" | "off" | "unlimited" => Ok(if is_user { u64::MAX } else { 0 }),
         "default" if is_user => Ok(0),
         "default" => Err(Fail::usage(format!(
-            "--{flag} has no default, which only the quotas of a --user have: give a limit, or `none`"
+            "--{flag}: `default` works only with --user, for bytes and inodes: give a limit, or `none`"
         ))),
         _ => read(word).filter(|most| (1..1 << 63).contains(most)).ok_or_else(|| {
             Fail::usage(format!(

@@ -10,7 +10,8 @@ const FUNCTIONS: &str = r#"
 trap 'echo "failed in line $LINENO: $BASH_COMMAND"; cat out' ERR
 import() { "$MOOSENG" import --state state "$@" &> out; }
 fails() { ! import "${@:2}" && grep -q -- "$1" out; }
-killed() { timeout --signal KILL "$1" "$MOOSENG" import --state state --limit 1M "${@:2}" &> out || true; }
+# Without --foreground, timeout kills itself too, and returns while the import still has its lock.
+killed() { timeout --foreground --signal KILL "$1" "$MOOSENG" import --state state --limit 1M "${@:2}" &> out || true; }
 list() { /usr/bin/python3 "$TREE" list "$1"; }
 /usr/bin/python3 "$TREE" make source 90 && truncate -s 3M source/sparse
 "#;
@@ -27,7 +28,7 @@ fn run(name: &str, lines: &str) {
         .env("MANUAL", concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guide/moosefs.md"))
         .env("TREE", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/import/tree.py"));
     let output = bash
-        .args(["-euc", &[FUNCTIONS, lines].concat()])
+        .args(["-Eeuc", &[FUNCTIONS, lines].concat()])
         .current_dir(cluster.temp.path())
         .output()
         .unwrap();
