@@ -328,18 +328,7 @@ async fn work(options: Options, features: Features, changes_modes: bool) -> Trut
     } else {
         None
     };
-    (1..=world.options.clients).for_each(|number| tenant::add(&stage, number));
-    let users = Users::new(world, &stage.truth);
-    if stage.features.has(Feature::Buckets) {
-        users.has_expiry.store(true, Ordering::Relaxed);
-        // A mount and two gateways, whose numbers are odd.
-        let first = world.options.clients + 1;
-        [first, first + 1, (first + 6) | 1].into_iter().for_each(|number| users.add(number));
-    }
-    if stage.features.has(Feature::Claims) {
-        stage.claims.add(world.options.clients + 3);
-    }
-    calls::add_programs(&stage, world.options.clients + 4);
+    let users = add_programs(&stage);
     let has = |feature| stage.features.has(feature);
     let watchers =
         has(Feature::Feeds).then(|| Watchers::add(world, &stage.truth, world.options.clients + 9));
@@ -433,6 +422,24 @@ async fn work(options: Options, features: Features, changes_modes: bool) -> Trut
     world.count_disk_faults();
     features::count_effects();
     stage.truth.clone()
+}
+
+/// Adds the machines of the tenants and of the other programs that change files.
+fn add_programs(stage: &Arc<Stage>) -> Arc<Users> {
+    let world = &stage.world;
+    (1..=world.options.clients).for_each(|number| tenant::add(stage, number));
+    let users = Users::new(world, &stage.truth);
+    if stage.features.has(Feature::Buckets) {
+        users.has_expiry.store(true, Ordering::Relaxed);
+        // A mount and two gateways, whose numbers are odd.
+        let first = world.options.clients + 1;
+        [first, first + 1, (first + 6) | 1].into_iter().for_each(|number| users.add(number));
+    }
+    if stage.features.has(Feature::Claims) {
+        stage.claims.add(world.options.clients + 3);
+    }
+    calls::add_programs(stage, world.options.clients + 4);
+    users
 }
 
 /// Starts the oracles and the cluster, and sets the features up.
