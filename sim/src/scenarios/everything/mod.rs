@@ -37,7 +37,7 @@ use super::Subject;
 use super::claims::Claims;
 use super::objects::Users;
 use super::regions::region_chaos;
-use super::sharing::watchers::{self, Watchers};
+use super::sharing::watchers;
 use super::support::calm_day::{CalmDay, Day, Machine};
 use super::support::strikes::masters_know_rules;
 use crate::cluster::administrator::Administrator;
@@ -330,8 +330,7 @@ async fn work(options: Options, features: Features, changes_modes: bool) -> Trut
     };
     let users = add_programs(&stage);
     let has = |feature| stage.features.has(feature);
-    let watchers =
-        has(Feature::Feeds).then(|| Watchers::add(world, &stage.truth, world.options.clients + 9));
+    let watchers = has(Feature::Feeds).then(|| stage.add_watchers());
     let sharing =
         (has(Feature::Feeds) || has(Feature::Limits)).then(|| seam::spawn(stage.clone().share()));
     let commands =
@@ -356,9 +355,6 @@ async fn work(options: Options, features: Features, changes_modes: bool) -> Trut
     healed.is_led(|| cluster.leader(world).is_some()).await;
     if let Some(sharing) = sharing {
         sharing.await.expect("the administrator of feeds and limits ends");
-    }
-    if watchers.is_some() {
-        stage.stopped.lock().insert(format!("c{}", world.options.clients + 9));
     }
     stop_tenants(&stage, &users).await;
     if let Some(watchers) = &watchers {

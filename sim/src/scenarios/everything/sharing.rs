@@ -12,6 +12,13 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 impl Stage {
+    /// Adds the machine of the readers. They stop after the tenants, so the wait for those leaves them out.
+    pub fn add_watchers(&self) -> Arc<Watchers> {
+        let number = self.world.options.clients + 9;
+        self.stopped.lock().insert(format!("c{number}"));
+        Watchers::add(&self.world, &self.truth, number)
+    }
+
     /// Gives commands until the faults end. Then the root has a feed, and no volume a limit.
     pub async fn share(self: Arc<Stage>) {
         let has_feeds = self.features.has(Feature::Feeds);
