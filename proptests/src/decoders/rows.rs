@@ -91,6 +91,11 @@ tables!(
     Owners,
     OwnerAllowances,
     Uncounted,
+    Feeds,
+    FeedPages,
+    Places,
+    Unplaced,
+    ServerSamples,
 );
 
 /// The input has a byte that chooses the table, a byte with the length of the key, the key, and the

@@ -28,7 +28,7 @@ fn run(name: &str, lines: &str) {
         .env("MANUAL", concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guide/moosefs.md"))
         .env("TREE", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/import/tree.py"));
     let output = bash
-        .args(["-Eeuc", &[FUNCTIONS, lines].concat()])
+        .args(["-euc", &[FUNCTIONS, lines].concat()])
         .current_dir(cluster.temp.path())
         .output()
         .unwrap();
