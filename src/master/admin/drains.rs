@@ -214,7 +214,13 @@ pub(super) async fn drain_disk(shared: &Shared, request: pb::DrainDiskCmd) -> Re
             .sum::<u64>()
             .saturating_sub(room.fold(0, u64::saturating_add))
     };
-    if !request.force && !request.cancel {
+    // The command refuses a server's last disk, and no added room would change that.
+    let is_last = chunkservers::rows(shared).map_err(shared.stops())?.iter().any(|row| {
+        let leaves =
+            |disk: &bytes::Bytes| *disk == request.disk || row.draining_disks.contains(disk);
+        row.id == request.server && row.disks.iter().all(leaves)
+    });
+    if !request.force && !request.cancel && !is_last {
         vet_strict(shared, &servers, &request)?;
         vet_room("that disk", unfit, false)?;
     }

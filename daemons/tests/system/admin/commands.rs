@@ -143,6 +143,9 @@ fn a_drained_disk_can_be_taken_out_with_the_only_copies() {
     let mount = cluster.mount("mount");
     fs::write(mount.path("file"), noise(1, 3 << 20)).unwrap();
     mount.unmount();
+    until("the leader knows that the disk has bytes which fit nowhere else", 20, || {
+        (cluster.status()["servers"][0]["replicas"].as_u64()? > 0).then_some(())
+    });
     let drain = format!("chunkserver drain s1 --disk {}/", first.display());
     assert!(cluster.refusal(&drain).contains("drain the whole server"));
     assert!(cluster.refusal("chunkserver drain s1 --disk /none").contains("no disk /none"));
