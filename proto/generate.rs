@@ -74,6 +74,7 @@ fn generate() -> Result<BTreeMap<PathBuf, String>> {
         .boxed(".mooseng.v1.QueryResult.result.changes")
         .boxed(".mooseng.v1.QueryResult.result.object")
         .boxed(".mooseng.v1.QueryResult.content")
+        .boxed(".mooseng.v1.TrashRow.volume")
         .boxed(".mooseng.v1.MakeVolumeOp.like");
     let messages = compile(messages, &MOOSENG, "mooseng.v1")?;
     // The service is apart from its messages, so that a client needs no tonic.

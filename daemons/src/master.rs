@@ -7,6 +7,7 @@ use crate::nodes::{self, MasterPlan, RunningMaster};
 use crate::signals::{self, Stop};
 use crate::{alone, credentials, files, logging, metrics};
 use clap::Parser;
+use mooseng_core::limits::Limits;
 use mooseng_master::MasterConfig;
 use mooseng_wire::address::DEFAULT_HOST;
 use std::path::PathBuf;
@@ -61,7 +62,9 @@ pub fn main() -> ExitCode {
 
 fn run(cli: Cli) -> Result<(), Fail> {
     let config = Config::load(cli.config.as_deref())?;
-    let limits = Arc::new(config.limits.limits()?);
+    // This is no setting, because masters of version 0.4.0 would refuse one that they do not know.
+    let is_in_chart = std::env::var_os("MOOSENG_CHART").is_some();
+    let limits = Arc::new(Limits { is_in_chart, ..config.limits.limits()? });
     logging::start(&config.log)?;
     files::raise_limit(limits.connections_max);
     let listen = nodes::listen_address(cli.listen, &config, address::MASTER_PORT)?;

@@ -6,6 +6,7 @@ pub(crate) mod predecessors;
 pub(crate) mod socket;
 mod takeover;
 pub(crate) mod unmounting;
+mod views;
 mod waiting;
 
 use crate::config::{Config, address};
@@ -17,6 +18,7 @@ use clap::Parser;
 use mooseng_admission::Admission;
 use mooseng_client::{Client, ClientConfig, ConnectError};
 use mooseng_core::backoff::Backoff;
+use mooseng_core::errno::Errno;
 use mooseng_core::limits::Limits;
 use mooseng_core::pb::Greeting;
 use mooseng_fuse::{MountConfig, MountError, Mounted};
@@ -30,6 +32,7 @@ use takeover::{Door, Left, Predecessor};
 const NAME: &str = "mooseng-mount";
 /// The option that changes an existing mount.
 const REMOUNT: &str = "remount";
+const SUBDIR_REMEDY: &str = "name a directory of the export";
 /// Line by which the background process reports that the mount is up.
 pub(crate) const READY: &str = "mounted";
 /// After a signal the mount stays in place for at most this time, while it writes back.
@@ -45,7 +48,7 @@ pub(crate) struct Cli {
     #[arg(value_name = "[FILE|MASTERS] DIR", num_args = 1..=2, required = true)]
     places: Vec<String>,
     /// Mount options as for mount(8), separated by commas: ro, noexec, suid, dev, noatime,
-    /// allow_other, noallow_other, nolock, sync_close, exact, open_age=SECONDS, retry, remount, ...;
+    /// allow_other, noallow_other, nolock, sync_close, exact, open_age=SECONDS, allow_idmap, retry, remount, ...;
     /// also config=FILE, threads=N, credential=FILE, subdir=PATH, region=NAME, metrics=ADDR,
     /// cache_dir=DIR, cache_size=SIZE, and export=NAME for an open export
     #[arg(short = 'o', value_name = "OPTIONS")]
@@ -72,6 +75,9 @@ pub(crate) struct Cli {
     /// Serve the mount at DIR whose process has crashed; its connection comes on standard input
     #[arg(long, hide = true, requires = "foreground")]
     after_crash: bool,
+    /// The file in which the mount records the numbers of snapshots for --after-crash
+    #[arg(long, hide = true, requires = "foreground")]
+    views: Option<PathBuf>,
     /// Report on standard output that the mount is up
     #[arg(long, hide = true)]
     report: bool,
@@ -140,6 +146,8 @@ struct Plan {
     options: Vec<String>,
     flags: OptionFlags,
     detach: Detach,
+    /// The file of [`views`].
+    views: Option<PathBuf>,
 }
 
 /// When the process detaches from the terminal. Later log lines go to syslog.
@@ -217,7 +225,10 @@ fn check(cli: &Cli) -> Result<(Config, Plan), Fail> {
         true if cli.by_mount || cli.takeover => Detach::BeforeLogging,
         true => Detach::AfterLogging,
     };
-    Ok((config, Plan { admission, masters, mount, options, flags, detach }))
+    Ok((
+        config,
+        Plan { admission, masters, mount, options, flags, detach, views: cli.views.clone() },
+    ))
 }
 
 /// Flags of this program that are mount options too, because a line of fstab can only have options.
@@ -277,6 +288,20 @@ fn remount(dir: &str, options: &[String]) -> Result<(), Fail> {
     })
 }
 
+/// Fails unless a mount would accept these options. Their `cache_dir` is given later.
+pub(crate) fn check_options(options: &[String]) -> Result<(), Fail> {
+    let mut flags = OptionFlags::default();
+    let mut options = options.to_vec();
+    options.retain(|option| !flags.take(option));
+    mooseng_fuse::check_options(&options).map_err(Fail::usage)?;
+    cache::Options { dir: Some("/".into()), ..flags.cache }.check().map(drop)
+}
+
+/// Whether a mount has ended with this line because its `subdir` is missing.
+pub(crate) fn lacks_subdir(line: &str) -> bool {
+    line.ends_with(SUBDIR_REMEDY) && line.contains(&Errno::ENOENT.to_string())
+}
+
 /// Whether this program knows the mount option.
 fn is_known(option: &str) -> bool {
     let mut flags = OptionFlags::default();
@@ -334,6 +359,10 @@ impl Process<'_> {
         if let Some(region) = &plan.flags.region {
             client.set_region(region).await;
         }
+        if let Some(file) = plan.views.as_ref().filter(|_| !inherits) {
+            predecessor.is_some().then(|| views::recall(&client, file));
+            views::record(&client, file);
+        }
         if !inherits && let Err(fail) = prepare(&client, &plan.flags).await {
             let _ = client.end().await;
             return Err(fail);
@@ -355,6 +384,7 @@ impl Process<'_> {
         };
         let remembering = remembering.unwrap_or_else(remember);
         if inherits {
+            plan.views.iter().for_each(|file| views::record(&client, file));
             let lacks = |fail: &Fail| tracing::warn!("the mount goes on without an option: {fail}");
             listener = listen().await.inspect_err(lacks).unwrap_or_default();
             match self.stopped.take() {
@@ -363,7 +393,7 @@ impl Process<'_> {
             }
         }
         let crashes = greeting.unwrap_or_default().crashes;
-        let door = Door::open(&mounted, crashes, self.started_in.clone());
+        let door = Door::open(&mounted, crashes, self.started_in.clone(), plan.views.clone());
         announce(&mounted, &client, plan.detach, greeting.is_some())?;
         let requests = mounted.requests();
         let sample = || Sample {
@@ -454,9 +484,7 @@ async fn prepare(client: &Arc<Client>, flags: &OptionFlags) -> Result<(), Fail> 
         tracing::info!("this mount uses the open export {export}; -o export=NAME chooses another");
     }
     flags.cache.open(client).await?;
-    let failed = |errno| {
-        Fail::new(format!("subdir={}: {errno}; name a directory of the export", flags.subdir))
-    };
+    let failed = |errno| Fail::new(format!("subdir={}: {errno}; {SUBDIR_REMEDY}", flags.subdir));
     client.enter(flags.subdir.as_bytes()).await.map_err(failed)?;
     if let Some(line) = client.unreachable_servers().await {
         tracing::warn!("{line}");

@@ -9,7 +9,9 @@ use crate::locks::KernelLock;
 use crate::shared::{Shared, attr, attr_with_birth, created, done, entry, opened, pieces, written};
 use bytes::Bytes;
 use fuser::*;
-use mooseng_client::kernel::{Call, Caller, ReadRequest, Request as Kind, is_always_asked};
+use mooseng_client::kernel::{
+    Call, Caller, NO_USER, ReadRequest, Request as Kind, is_always_asked,
+};
 use mooseng_client::{Handle, NewFile, NewNode, SetAttr, with_umask};
 use mooseng_core::pb::FileKind;
 use mooseng_core::posix::SNAPSHOTS_DIR;
@@ -33,10 +35,9 @@ impl MooseFilesystem {
     /// Must be called once for each request about an inode, before all else. The turn must last
     /// until its handler returns.
     fn begin(&self, request: &Request, ino: INodeNo, kind: Kind) -> (Call, Turn<'_>) {
-        // The kernel leaves the user out only on mounts with mapped ids, which this filesystem does
-        // not allow. No user has the id `u32::MAX`, so such a request would not get the rights of
-        // root.
-        let user = request.uid().unwrap_or(u32::MAX);
+        // The kernel leaves the user out only with `allow_idmap`. Such a request has the rights of
+        // a stranger wherever the client judges in the kernel's place.
+        let user = request.uid().unwrap_or(NO_USER);
         let caller = Caller { thread: request.pid(), user };
         let frontend = &self.shared.frontend;
         (
@@ -84,7 +85,9 @@ impl Filesystem for MooseFilesystem {
         }
         let checked_reads = self.shared.frontend.needs_checked_reads();
         let acls = self.shared.client.grant().all_as.is_none();
-        let granted = init::negotiate(config, self.shared.locks, checked_reads, acls);
+        let Shared { locks, allow_idmap, .. } = *self.shared;
+        let granted =
+            init::negotiate(config, init::Chosen { locks, checked_reads, acls, allow_idmap });
         let _ = self.shared.granted.set(granted);
         Ok(())
     }

@@ -37,14 +37,22 @@ const CHECKED_READS: InitFlags = InitFlags::FUSE_AUTO_INVAL_DATA;
 /// users count as one.
 const ACLS: InitFlags = InitFlags::FUSE_POSIX_ACL;
 
-/// Requests the features and limits above, [`LOCKS`], [`CHECKED_READS`] and [`ACLS`] only if their
-/// flags are set. Returns what the kernel granted, for [`crate::STATS`].
-pub(crate) fn negotiate(
-    config: &mut KernelConfig,
-    locks: bool,
-    checked_reads: bool,
-    acls: bool,
-) -> Granted {
+/// With this the kernel allows mounts with mapped ids, since Linux 6.12. fuser accepts it only after
+/// [`ACLS`].
+const IDMAP: InitFlags = InitFlags::FUSE_ALLOW_IDMAP;
+
+/// Which of [`LOCKS`], [`CHECKED_READS`], [`ACLS`] and [`IDMAP`] a mount wants.
+#[derive(Clone, Copy)]
+pub(crate) struct Chosen {
+    pub(crate) locks: bool,
+    pub(crate) checked_reads: bool,
+    pub(crate) acls: bool,
+    pub(crate) allow_idmap: bool,
+}
+
+/// Requests the features and limits above. Returns what the kernel granted, for [`crate::STATS`].
+pub(crate) fn negotiate(config: &mut KernelConfig, chosen: Chosen) -> Granted {
+    let Chosen { locks, checked_reads, acls, allow_idmap } = chosen;
     // fuser requests these by itself.
     let mut granted = InitFlags::FUSE_ASYNC_READ | InitFlags::FUSE_BIG_WRITES;
     granted |= config.capabilities() & InitFlags::FUSE_MAX_PAGES;
@@ -53,7 +61,8 @@ pub(crate) fn negotiate(
     // direct write at once.
     let bypasses = config.capabilities().contains(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);
     let chosen = chosen.chain(bypasses.then_some(InitFlags::FUSE_ASYNC_DIO));
-    for flag in WANTED.into_iter().chain(chosen).chain(acls.then_some(ACLS)) {
+    let chosen = chosen.chain(acls.then_some(ACLS)).chain(allow_idmap.then_some(IDMAP));
+    for flag in WANTED.into_iter().chain(chosen) {
         match config.add_capabilities(flag) {
             Ok(()) => granted |= flag,
             Err(_) => tracing::info!("this kernel lacks {flag:?}; the mount works without it"),

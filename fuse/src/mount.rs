@@ -72,6 +72,9 @@ pub enum MountError {
     /// The value of `open_age` is no time, or too long.
     #[error("mount option `{0}`: name at most one second, such as open_age=1 or open_age=500ms")]
     BadAge(String),
+    /// The export judges by the caller, whom the kernel would not name.
+    #[error("mount option `allow_idmap`: use an export with --root and without --all-as")]
+    NeedsCallers,
     /// Any other error of the operating system.
     #[error("{}: mount failed: {}", .0.display(), .1)]
     Failed(PathBuf, String),
@@ -200,6 +203,9 @@ pub fn mount(
         options.flags |= rustix::mount::MountFlags::RDONLY;
     }
     options.one_user = client.grant().all_as.is_some();
+    if options.allow_idmap && (options.one_user || client.grant().squash) {
+        return Err(MountError::NeedsCallers);
+    }
     let source = options.source.clone().unwrap_or_else(|| config.masters.join(","));
     let dir = check_mount_point(&config.dir)?;
     clear_dead(&dir)?;
@@ -248,6 +254,7 @@ pub(crate) fn shared(
         about: about(&client, config, dir),
         frontend: Frontend::new(client.clone(), config.ttl, notifier.clone()),
         locks,
+        allow_idmap: options.allow_idmap,
         client,
         granted: OnceLock::new(),
         kernel: notifier.clone(),

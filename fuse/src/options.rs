@@ -64,6 +64,9 @@ pub(crate) struct Options {
     pub(crate) local_locks: bool,
     /// close(2) always waits until the data of the file is durable.
     pub(crate) sync_close: bool,
+    /// The kernel may show the mount with mapped ids. It then names the caller only in requests
+    /// that create.
+    pub(crate) allow_idmap: bool,
     /// No answer is valid by a time to live.
     pub(crate) exact: bool,
     /// How old the state may be that answers at an open.
@@ -128,6 +131,7 @@ impl Options {
             security,
             one_user: false,
             exact: false,
+            allow_idmap: false,
             open_age: Duration::ZERO,
         }
     }
@@ -154,6 +158,7 @@ impl Options {
             // NFS has the same options.
             "nolock" | "local_lock=all" => self.local_locks = true,
             "lock" | "local_lock=none" => self.local_locks = false,
+            "allow_idmap" => self.allow_idmap = true,
             "exact" => self.exact = true,
             "noexact" => self.exact = false,
             "sync_close" => self.sync_close = true,

@@ -31,6 +31,8 @@ pub(crate) struct Shared {
     pub(crate) about: String,
     /// Whether the masters keep this mount's locks on files.
     pub(crate) locks: bool,
+    /// The option `allow_idmap`.
+    pub(crate) allow_idmap: bool,
     pub(crate) kernel: Arc<KernelNotifier>,
     pub(crate) orphans: Orphans,
     pub(crate) gate: crate::gate::Gate,
@@ -66,6 +68,7 @@ impl Shared {
         serde_json::json!({
             "requests": requests,
             "client": self.client.stats(),
+            "open_files": self.client.open_files(),
             "init": {
                 "flags": granted.flags,
                 "max_write": granted.max_write,

@@ -161,7 +161,8 @@ pub struct NewNode {
 }
 
 /// Counters of a client since it connected.
-#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
 pub struct Stats {
     /// Operations that have ended, with or without an answer of the masters.
     pub operations: u64,

@@ -299,6 +299,9 @@ pub struct Limits {
     pub trust_local_users: bool,
     /// Whether the leader warns of each master's directory and each disk that is not encrypted.
     pub require_encryption: bool,
+    /// Whether the Helm chart runs the masters. Remedies then name its values, and the leader warns
+    /// until there is a backup.
+    pub is_in_chart: bool,
     /// Whether log, snapshots and copies are compressed on their way to and from other regions.
     pub compression: bool,
 
@@ -442,6 +445,7 @@ impl Limits {
             local_sockets: true,
             trust_local_users: false,
             require_encryption: false,
+            is_in_chart: false,
             compression: true,
             ticket_period: Duration::from_secs(600),
             vouch_period: Duration::from_secs(5),

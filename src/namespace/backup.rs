@@ -94,7 +94,12 @@ fn prefix(head: &BackupHead) -> String {
 /// Removes all but `last` of the cluster's backups up to this one, and what killed commands have
 /// left of theirs. Blocks.
 pub fn prune(head: &BackupHead, disk: &dyn Disk, last: usize) -> Result<(), BackupError> {
-    let mut older = disk.list("")?;
+    Ok(outdated(head, disk.list("")?, last).iter().try_for_each(|name| disk.remove(name))?)
+}
+
+/// Those of the names in a directory that [`prune`] removes.
+pub fn outdated(head: &BackupHead, mut older: Vec<String>, last: usize) -> Vec<String> {
+    older.sort();
     let prefix = prefix(head);
     let own = file_name(head);
     // Files with later names are from a time when the clock was ahead, or another command is
@@ -102,7 +107,12 @@ pub fn prune(head: &BackupHead, disk: &dyn Disk, last: usize) -> Result<(), Back
     older.retain(|name| name.starts_with(&prefix) && *name < own);
     let whole = older.iter().filter(|name| name.ends_with(SUFFIX)).rev().skip(last - 1);
     let parts = older.iter().filter(|name| name.ends_with(PART));
-    Ok(whole.chain(parts).try_for_each(|name| disk.remove(name))?)
+    whole.chain(parts).cloned().collect()
+}
+
+/// The beginning of the cluster's id, if [`file_name`] has given this name.
+pub fn cluster_in(name: &str) -> Option<&str> {
+    Some(name.strip_prefix("mooseng-")?.strip_suffix(SUFFIX)?.split_once('-')?.0)
 }
 
 /// Writes the file `name` from a backup's first piece on, and gets the other pieces by `ask`. Only

@@ -8,6 +8,7 @@ use super::tables::{Exports, Past, Schedules, Unready, Volumes};
 use mooseng_core::errno::{Errno, refuse_if};
 use mooseng_core::ids::{InodeId, ROOT};
 use mooseng_core::pb::{self, History, OpResult, VolumeStage, snapshot_cmd};
+use mooseng_core::posix::Feature;
 use mooseng_tables::{Read, TableError, decode_row};
 
 /// Most volumes inside each other.
@@ -78,6 +79,9 @@ impl State<'_> {
                         export?.1.grant.is_some_and(|it| it.volume == cmd.volume && !it.read_only);
                     refuse_if(is_writer, Errno::EBUSY)?;
                 }
+                if row.stage() == Ready && self.has(Feature::Claims) {
+                    row.removed = self.before_removal(&row)?;
+                }
                 self.end_stage(id)?;
                 self.db.delete::<Schedules>(&cmd.volume)?;
                 row.set_history(row.history().min(History::Removals));
@@ -89,6 +93,26 @@ impl State<'_> {
             filling: cmd.filling,
             ..row
         })?)
+    }
+
+    /// What brings the volume back later (invariant Y7); `None` if it has no trash.
+    fn before_removal(
+        &mut self,
+        row: &pb::VolumeRow,
+    ) -> Result<Option<pb::RemovedVolume>, TableError> {
+        self.write_accounts()?;
+        let pb::AccountRow { used, limit, .. } = crate::account(self.db, row.volume)?;
+        let limit = limit.unwrap_or_default();
+        let has_trash = crate::history_of(self.db, row.volume)? >= History::Removals;
+        Ok(has_trash.then(|| pb::RemovedVolume {
+            after_ns: self.counters.trash_ns,
+            inodes: used.unwrap_or_default().inodes,
+            bytes_max: limit.bytes,
+            inodes_max: limit.inodes,
+            history: row.history,
+            allows_acls: row.acls != 0,
+            claim: row.claim.clone(),
+        }))
     }
 
     /// Must be called before a volume leaves its stage, or goes.

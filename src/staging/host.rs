@@ -23,6 +23,21 @@ pub struct Record {
     pub export: String,
     pub dir: PathBuf,
     pub options: Vec<String>,
+    /// The options before the driver has added its own. Version 0.4.0 has not recorded them.
+    #[serde(default)]
+    pub asked: Option<Vec<String>>,
+    /// As in [`Exported`].
+    #[serde(default)]
+    pub claim: String,
+}
+
+/// What a new export offers of a volume.
+#[derive(Default)]
+pub struct Exported {
+    /// The path of the snapshot or directory in the export; empty for all of it.
+    pub subdir: String,
+    /// The name for people: that of the claim, or else the id.
+    pub claim: String,
 }
 
 /// Why the driver refuses a call. The text names the remedy.
@@ -30,7 +45,7 @@ pub struct Record {
 pub enum Refusal {
     /// The request is wrong.
     Invalid(String),
-    /// The path has another mount.
+    /// The path has another mount, or one with other options.
     Occupied(String),
     /// Pods or another node use the volume.
     InUse(String),
@@ -56,13 +71,13 @@ pub trait Host {
     fn is_dead(&self, dir: &Path) -> bool;
     /// Makes a directory with its parents, unless it exists.
     fn make_dir(&self, dir: &Path) -> Result<(), Self::Error>;
-    /// Shows what lies at `staged` at `dir` too.
-    fn bind(&self, staged: &Path, dir: &Path) -> Result<(), Self::Error>;
-    /// Makes such a bind mount read-only.
-    fn protect(&self, dir: &Path) -> Result<(), Self::Error>;
+    /// Shows what lies at `staged` at `dir` too. A read-only mount is never writable there.
+    fn bind(&self, staged: &Path, dir: &Path, is_read_only: bool) -> Result<(), Self::Error>;
     /// Takes a mount out of the table, and waits for nothing.
     fn detach(&self, dir: &Path) -> Result<(), Self::Error>;
-    /// Removes the record and the credential of an export.
+    /// Where the mount of an export may keep a cache.
+    fn cache_dir(&self, export: &str) -> PathBuf;
+    /// Removes the record, the credential and the cache of an export.
     fn forget(&self, export: &str);
     /// Stores the record, and starts the process of its mount.
     async fn start(&self, record: &Record) -> Result<(), Self::Error>;
@@ -72,8 +87,8 @@ pub trait Host {
     async fn end(&self, staged: &Mount) -> Result<(), Self::Error>;
     /// Asks the masters about a volume.
     async fn volume(&self, id: &str) -> Result<VolumeInfo, Self::Error>;
-    /// Makes an export, and stores its credential. Returns the mount option for a snapshot.
-    async fn create_export(&self, id: &str, name: &str) -> Result<Option<String>, Self::Error>;
+    /// Makes an export, and stores its credential.
+    async fn create_export(&self, id: &str, name: &str) -> Result<Exported, Self::Error>;
     /// Removes an export unless it is gone, which ends the session of its mount.
     async fn remove_export(&self, name: &str) -> Result<(), Self::Error>;
 }

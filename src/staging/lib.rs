@@ -10,8 +10,9 @@ mooseng_core::assert_same_world!();
 mod host;
 mod options;
 
-pub use host::{Host, Mount, Record, Refusal};
+pub use host::{Exported, Host, Mount, Record, Refusal};
 
+use mooseng_core::pb::VolumeInfo;
 use mooseng_core::trust::{fingerprint, hex};
 use mooseng_core::{guard, mark};
 use options::Options;
@@ -25,6 +26,20 @@ pub fn digest(text: &str, digits: usize) -> String {
 /// How the names of the exports for this volume begin. Each node that stages it has one.
 pub fn exports_of(id: &str) -> String {
     format!("csi-{}-", digest(id, 32))
+}
+
+/// Whether the driver has named this export.
+pub fn is_of_driver(export: &str) -> bool {
+    let digest = export.strip_prefix("csi-").and_then(|it| it.split_once('-')).map(|it| it.0);
+    digest.is_some_and(|it| it.len() == 32 && it.bytes().all(|byte| byte.is_ascii_hexdigit()))
+}
+
+/// The exports that nodes have left of this volume, apart from `own`. `None` if a node still has it
+/// mounted.
+pub fn left_by_nodes<'a>(id: &str, found: &'a VolumeInfo, own: &str) -> Option<Vec<&'a String>> {
+    let is_other = |name: &&String| name.starts_with(&exports_of(id)) && *name != own;
+    let others = Vec::from_iter(found.exports.iter().filter(is_other));
+    others.iter().all(|name| found.idle_exports.contains(name)).then_some(others)
 }
 
 /// The mount of this volume at a path. Any other mount there is an error.
@@ -53,21 +68,19 @@ pub fn publish<H: Host>(
     is_read_only: bool,
 ) -> Result<(), H::Error> {
     match mount_at(host, volume, target)? {
-        Some(old) if old.is_read_only && !is_read_only => {
-            let text = "the volume is published read-only there".to_owned();
+        Some(old) if old.is_read_only != is_read_only => {
+            let access = if old.is_read_only { "read-only" } else { "writable" };
+            let text = format!("the volume is published {access} there");
             return Err(H::refuse(Refusal::Occupied(text)));
         }
-        Some(old) if old.device == staged.device && old.is_read_only == is_read_only => {
-            return Ok(());
-        }
+        Some(old) if old.device == staged.device => return Ok(()),
         Some(old) => host.detach(&old.point)?,
         None => host.make_dir(Path::new(target))?,
     }
     let dir = host.point(target);
-    host.bind(&staged.point, &dir)?;
+    host.bind(&staged.point, &dir, is_read_only)?;
     // The staged mount may just have ended, and the pod must not get the directory below it.
-    mount_at(host, volume, target).inspect_err(|_| drop(host.detach(&dir)))?;
-    if is_read_only { host.protect(&dir) } else { Ok(()) }
+    mount_at(host, volume, target).inspect_err(|_| drop(host.detach(&dir))).map(drop)
 }
 
 /// Takes a pod's mount away when its files are durable. A drain waits only for this call, and the
@@ -119,13 +132,25 @@ impl<H: Host> Staging<'_, H> {
         if !is_for_one_node || self.is_alone(&mount.source).await? {
             return Ok(mount);
         }
-        if self.pod_of(&mount)?.is_none() {
+        if self.pods_of(&mount)?.is_empty() {
             self.unstage().await?;
         }
         Err(H::refuse(Refusal::InUse(format!(
             "volume {} is ReadWriteOnce, and another node has taken it: end its older pods, or use ReadWriteMany",
             self.volume
         ))))
+    }
+
+    /// Refuses to call the staged mount read-only while a pod writes to it. Each pod can still get
+    /// a read-only mount of its own.
+    pub fn vet_access(&self, options: &[String]) -> Result<(), H::Error> {
+        let Some(staged) = self.mounted()?.filter(|_| asks_read_only(options)) else {
+            return Ok(());
+        };
+        if self.pods_of(&staged)?.iter().all(|pod| pod.is_read_only) {
+            return Ok(());
+        }
+        Err(H::refuse(Refusal::Occupied("the volume is staged for pods that write".to_owned())))
     }
 
     /// Whether no other node has the volume. This node has mounted it already, so of two that ask
@@ -137,11 +162,7 @@ impl<H: Host> Staging<'_, H> {
             mark!("staging: node has lost its export");
             return Ok(false);
         }
-        let is_other = |name: &&String| name.starts_with(&exports_of(self.volume)) && *name != own;
-        let others = Vec::from_iter(found.exports.iter().filter(is_other));
-        if others.iter().any(|name| !found.idle_exports.contains(name)) {
-            return Ok(false);
-        }
+        let Some(others) = left_by_nodes(self.volume, &found, own) else { return Ok(false) };
         for name in others {
             self.host.remove_export(name).await?;
         }
@@ -153,7 +174,7 @@ impl<H: Host> Staging<'_, H> {
         match self.mounted()? {
             Some(found) if !host.is_dead(&found.point) => {
                 if let Some(record) = self.record() {
-                    wanted.vet_beside(&record.options).map_err(H::refuse)?;
+                    wanted.vet_beside(&record).map_err(H::refuse)?;
                 }
                 return Ok(found);
             }
@@ -163,9 +184,10 @@ impl<H: Host> Staging<'_, H> {
         let export = self.export();
         // This ends the session of a mount from before a reboot.
         host.remove_export(&export).await?;
-        let mut options = wanted.shared;
-        options.extend(host.create_export(self.volume, &export).await?);
-        host.start(&Record { export, dir: host.point(self.path), options }).await?;
+        let Exported { subdir, claim } = host.create_export(self.volume, &export).await?;
+        let options = wanted.complete(&subdir, &host.cache_dir(&export));
+        let dir = host.point(self.path);
+        host.start(&Record { export, dir, options, asked: Some(wanted.shared), claim }).await?;
         self.mounted()?.ok_or_else(|| {
             H::refuse(Refusal::Broken(format!(
                 "{}: the driver does not see the new mount: both its pods need mountPropagation Bidirectional",
@@ -174,20 +196,20 @@ impl<H: Host> Staging<'_, H> {
         })
     }
 
-    /// The mount of any pod that uses this staged one.
-    fn pod_of(&self, staged: &Mount) -> Result<Option<Mount>, H::Error> {
+    /// The mounts of the pods that use this staged one.
+    fn pods_of(&self, staged: &Mount) -> Result<Vec<Mount>, H::Error> {
         // The kubelet's directory may show at several paths, and the staged mount in each.
         let is_of_pod = |it: &Mount| {
             it.device == staged.device && it.point.file_name() != staged.point.file_name()
         };
-        Ok(self.host.mounts()?.into_iter().find(is_of_pod))
+        Ok(self.host.mounts()?.into_iter().filter(is_of_pod).collect())
     }
 
     /// Ends the mount when all its data is durable. Fails while a pod has it.
     pub async fn unstage(&self) -> Result<(), H::Error> {
         let export = self.export();
         if let Some(own) = self.mounted()? {
-            if let Some(pod) = self.pod_of(&own)? {
+            if let Some(pod) = self.pods_of(&own)?.first() {
                 let text = format!("a pod still has the volume at {}", pod.point.display());
                 return Err(H::refuse(Refusal::InUse(text)));
             }

@@ -1,9 +1,10 @@
 //! The mount options of a PersistentVolume. The kubelet stages a volume once on a node, even if
 //! several PersistentVolumes with different options name it.
 
-use crate::Refusal;
+use crate::{Record, Refusal};
 use mooseng_core::posix::HISTORY_DIR;
 use std::collections::BTreeSet;
+use std::path::Path;
 
 /// The options that the driver sets itself, or that only one mount of a node could have.
 const REFUSED: [&str; 5] = ["credential", "export", "remount", "cache_dir", "metrics"];
@@ -28,8 +29,23 @@ impl Options {
         Ok(Options { read_only: access.last().is_some_and(|it| it == "ro"), shared })
     }
 
-    /// Fails unless a mount that was staged with these options gives a pod what it asks for.
-    pub fn vet_beside(&self, staged: &[String]) -> Result<(), Refusal> {
+    /// The options for the mount of this directory of an export.
+    pub fn complete(&self, subdir: &str, cache_dir: &Path) -> Vec<String> {
+        let value = |name| self.shared.iter().rev().find_map(|it| it.strip_prefix(name));
+        let mut all = self.shared.clone();
+        if !subdir.is_empty() {
+            let below = value("subdir=").map(|it| format!("/{}", it.trim_matches('"')));
+            all.push(format!("subdir=\"{subdir}{}\"", below.unwrap_or_default()));
+        }
+        if value("cache_size=").is_some() {
+            all.push(format!("cache_dir=\"{}\"", cache_dir.display()));
+        }
+        all
+    }
+
+    /// Fails unless the mount of this record gives a pod what it asks for.
+    pub fn vet_beside(&self, record: &Record) -> Result<(), Refusal> {
+        let staged = record.asked.as_ref().unwrap_or(&record.options);
         let of_snapshot = format!("subdir=\"{HISTORY_DIR}/");
         let present = Options::parse(staged)?;
         let asked = |it: &&String| !it.starts_with(&of_snapshot);
@@ -39,7 +55,7 @@ impl Options {
         if own == other && (self.read_only || !present.read_only) {
             return Ok(());
         }
-        Err(Refusal::InUse(format!(
+        Err(Refusal::Occupied(format!(
             "pods on this node have the volume with the options {:?}: give all its \
              PersistentVolumes the same mountOptions except for ro, and use subPath for subdir",
             staged.join(",")

@@ -69,6 +69,8 @@ pub(crate) struct Job {
 pub(crate) struct Volume {
     /// Its path. The volumes inside it count by themselves.
     pub volume: String,
+    /// The claim of Kubernetes for which it was made.
+    pub claim: Option<String>,
     pub per_second: Load,
 }
 
@@ -93,6 +95,7 @@ impl From<pb::Busiest> for Busiest {
         };
         let volume = |it: pb::VolumeLoad| Volume {
             volume: String::from_utf8_lossy(&it.volume).into_owned(),
+            claim: Some(it.claim).filter(|claim| !claim.is_empty()),
             per_second: it.load.unwrap_or_default().into(),
         };
         Busiest {

@@ -14,6 +14,8 @@ pub(crate) struct Volume {
     pub path: String,
     /// `ready`, `cloning`, `removed` or `view`.
     pub state: &'static str,
+    /// `NAMESPACE/NAME` of the claim of Kubernetes for which it was made.
+    pub claim: Option<String>,
 }
 
 impl From<pb::VolumeRow> for Volume {
@@ -24,7 +26,13 @@ impl From<pb::VolumeRow> for Volume {
             pb::VolumeStage::Removing => "removed",
             pb::VolumeStage::View => "view",
         };
-        Volume { state, volume: row.volume, path: String::from_utf8_lossy(&row.path).into_owned() }
+        let path = String::from_utf8_lossy(&row.path).into_owned();
+        Volume {
+            state,
+            volume: row.volume,
+            path,
+            claim: Some(row.claim).filter(|it| !it.is_empty()),
+        }
     }
 }
 

@@ -147,9 +147,22 @@ impl Masters {
         place: &Place,
     ) -> Result<NewCredential, Fail> {
         let new = Credential { reads_only: true, ..Credential::draw(NodeRole::Tool) };
-        let request = pb::AddReaderRequest { name: name.to_owned(), public_key: new.public_key() };
+        let request = pb::AddReaderRequest {
+            name: name.to_owned(),
+            public_key: new.public_key(),
+            administers: false,
+        };
         let reply = self.access_since_0_5(Kind::AddReader(request)).await?;
         NewCredential::store(name, new, reply, place)
+    }
+
+    /// Stores a further credential of an administrator at `place`.
+    pub(crate) async fn add_administrator(&self, place: &Place) -> Result<NewCredential, Fail> {
+        let new = Credential::draw(NodeRole::Tool);
+        let public_key = new.public_key();
+        let request = pb::AddReaderRequest { public_key, administers: true, name: String::new() };
+        let reply = self.access_since_0_5(Kind::AddReader(request)).await?;
+        NewCredential::store("administrator", new, reply, place)
     }
 
     /// Older masters drop a kind that they do not know, and then find the request empty.

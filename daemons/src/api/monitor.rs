@@ -14,6 +14,10 @@ pub(crate) struct Mount {
     pub mount: u64,
     pub host: String,
     pub export: String,
+    /// The claim of Kubernetes for which the export's volume was made.
+    pub claim: Option<String>,
+    /// If the driver for Kubernetes has mounted it: `claim NAMESPACE/NAME`, or else `volume PATH`.
+    pub staged: Option<String>,
     pub locked_files: u64,
     pub silent_seconds: u64,
     pub dir: Option<String>,
@@ -55,6 +59,11 @@ impl From<pb::MountStatus> for Mount {
         // its present one.
         let report = mount.report.as_ref();
         let is_heard = mount.silent_ms <= 6_000;
+        let is_staged = mooseng_staging::is_of_driver(&mount.export) && !mount.volume.is_empty();
+        let staged = is_staged.then(|| match &mount.claim[..] {
+            "" => format!("volume {}", String::from_utf8_lossy(&mount.volume)),
+            claim => format!("claim {claim}"),
+        });
         Mount {
             mount: mount.session,
             locked_files: mount.locked_files,
@@ -67,6 +76,8 @@ impl From<pb::MountStatus> for Mount {
             per_second: mount.rate.filter(|_| is_heard).map(Load::from),
             host: mount.host,
             export: mount.export,
+            staged,
+            claim: Some(mount.claim).filter(|it| !it.is_empty()),
         }
     }
 }

@@ -20,6 +20,8 @@ pub(crate) struct Details {
     pub quota_bytes: Option<u64>,
     /// The volume or snapshot that it was cloned from.
     pub source: Option<String>,
+    /// If it has come back from the trash: how many inodes it had at its removal.
+    pub removed_inodes: Option<u64>,
     /// Why the clone does not go on.
     pub problem: Option<String>,
     pub snapshots: Vec<String>,
@@ -50,6 +52,7 @@ impl From<VolumeInfo> for Details {
             used_inodes: used.inodes,
             quota_bytes: info.limit.map(|it| it.bytes).filter(|bytes| *bytes > 0),
             source: row.descent.as_ref().map(source),
+            removed_inodes: row.descent.as_ref().and_then(|it| Some(it.removed.as_ref()?.inodes)),
             problem: Errno::check(row.filling.unwrap_or_default().errno).err().map(problem),
             snapshots: info.snapshots.iter().map(|one| text(&one.name)).collect(),
             exports: info.exports,
@@ -121,16 +124,26 @@ impl Target {
     /// A new volume with the files of this one, or with those of its snapshot unless that name is
     /// empty.
     pub(crate) fn as_source(&self, snapshot: &str) -> pb::NewVolume {
-        let source =
-            pb::Descent { path: self.path.clone(), name: snapshot.to_owned().into(), volume: 0 };
+        let source = pb::Descent {
+            path: self.path.clone(),
+            name: snapshot.to_owned().into(),
+            ..Default::default()
+        };
         pb::NewVolume { source: Some(source), source_base: self.base, ..Default::default() }
     }
 
-    /// Makes this volume as a clone, and waits until it has all files.
+    /// A new volume with the files that this one had when it was removed.
+    pub(crate) fn as_removed(&self) -> pb::NewVolume {
+        let mut new = self.as_source(mooseng_core::posix::trash::NAME);
+        new.source.iter_mut().for_each(|source| source.removed = Some(Default::default()));
+        new
+    }
+
+    /// Makes this volume as a clone, and waits until it has all files. `new` names the source.
     pub(crate) async fn clone_volume(
         &self,
         source: &Target,
-        snapshot: &str,
+        new: pb::NewVolume,
     ) -> Result<Details, Fail> {
         if (source.base, self.base) != (0, 0)
             && !source.is_in(&self.masters).await
@@ -143,7 +156,7 @@ impl Target {
         {
             return Err(Fail::at(&self.typed, "this volume exists: choose another name"));
         }
-        let mut kind = Some(Kind::Create(source.as_source(snapshot)));
+        let mut kind = Some(Kind::Create(new));
         loop {
             let new = Details::from(self.existing_volume(kind.take(), WAIT_MS).await?);
             match (new.volume.state, &new.problem) {

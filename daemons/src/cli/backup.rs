@@ -2,6 +2,7 @@
 
 use super::{Common, key, out};
 use crate::api::Masters;
+use crate::copies::backups::Bucket;
 use crate::fail::Fail;
 use crate::units;
 use clap::{Args, Subcommand};
@@ -18,10 +19,11 @@ use std::sync::Arc;
 #[derive(Args)]
 #[command(subcommand_negates_reqs = true)]
 pub(super) struct BackupArgs {
-    /// The file to write, or a directory, in which the file is named after the cluster and the time
+    /// The file to write; or a directory or s3://BUCKET/PREFIX, in which the file is named after the
+    /// cluster and the time
     #[arg(required = true)]
     file: Option<PathBuf>,
-    /// With a directory: afterwards remove all but so many of the cluster's backups there
+    /// With a directory or bucket: afterwards remove all but so many of the cluster's backups there
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     last: Option<u32>,
     /// Encrypt the backup with the key in this file, which `mooseng key` has written
@@ -128,21 +130,35 @@ async fn back_up(
     last: Option<u32>,
     key: Option<&Key>,
 ) -> Result<(), Fail> {
+    let bucket = Bucket::is_named(path).then(|| Bucket::open(path)).transpose()?;
     let means_directory = last.is_some() || path.as_os_str().as_encoded_bytes().ends_with(b"/");
-    if means_directory && !path.is_dir() {
+    if bucket.is_some() && key.is_none() {
+        return Err(Fail::usage(
+            "a backup has the cluster's keys, so a bucket gets it only encrypted: add --key; `mooseng key` writes one",
+        ));
+    } else if bucket.is_none() && means_directory && !path.is_dir() {
         let remedy = if last.is_some() { "--last needs one" } else { "create it" };
         return Err(Fail::usage(format!("{} is no directory: {remedy}", path.display())));
     }
     let masters = common.connect()?;
-    let (file, head, bytes) = fetch(&masters, path, key).await?;
+    let (file, head, bytes) = match &bucket {
+        Some(bucket) => fetch_into(&masters, bucket, key).await?,
+        None => fetch(&masters, path, key).await?,
+    };
     let keep_ms = masters.set_upkeep(Kind::BackupNs(head.time_ns)).await?;
-    if let Some(last) = last {
-        place(&file)
+    match (last, &bucket) {
+        (None, _) => {}
+        (Some(last), Some(bucket)) => {
+            for name in backup::outdated(&head, bucket.names().await?, last as usize) {
+                bucket.delete(&name).await?;
+            }
+        }
+        (Some(last), None) => place(&file)
             .and_then(|(disk, _)| backup::prune(&head, &*disk, last as usize))
-            .map_err(|error| Fail::at(path, error))?;
+            .map_err(|error| Fail::at(path, error))?,
     }
     let mut text = format!("{}: {}, {}", file.display(), describe(&head), out::size(bytes));
-    if common.locator().is_inside(&file, &masters).await {
+    if bucket.is_none() && common.locator().is_inside(&file, &masters).await {
         eprintln!(
             "mooseng: warning: {} lies in the cluster itself, and would be lost with its masters: copy it elsewhere",
             file.display()
@@ -172,6 +188,68 @@ pub(super) async fn fetch(
     let written = backup::write(place, key, first, |request| masters.backup_piece(request)).await?;
     let bytes = written.map_err(|error| Fail::at(&file, error))?;
     Ok((file, head, bytes))
+}
+
+/// [`fetch`] for a bucket. Returns the object's URL as the file.
+async fn fetch_into(
+    masters: &Masters,
+    bucket: &Bucket,
+    key: Option<&Key>,
+) -> Result<(PathBuf, pb::BackupHead, u64), Fail> {
+    let scratch = scratch()?;
+    let (file, head, bytes) = fetch(masters, scratch.path(), key).await?;
+    let name = backup::file_name(&head);
+    bucket.upload(&file, &name).await?;
+    Ok((bucket.url(&name).into(), head, bytes))
+}
+
+/// A private directory that goes with the returned value.
+pub(super) fn scratch() -> Result<tempfile::TempDir, Fail> {
+    let no_room = |error| Fail::new(format!("no temporary directory: {error}; set TMPDIR"));
+    tempfile::Builder::new().prefix("mooseng-backup-").tempdir().map_err(no_room)
+}
+
+/// The local file of the backup at this path, or of the `newest` one in it. One from a bucket is
+/// stored in `scratch`.
+pub(super) async fn find(path: &Path, newest: bool, scratch: &Path) -> Result<PathBuf, Fail> {
+    if !Bucket::is_named(path) {
+        if !newest {
+            return Ok(path.to_owned());
+        }
+        let names = RealDisk::open(path).and_then(|disk| disk.list(""));
+        return Ok(path.join(newest_of(path, names.map_err(|error| Fail::at(path, error))?)?));
+    }
+    let url = path.to_string_lossy();
+    let (bucket, name) = if newest {
+        let bucket = Bucket::open(path)?;
+        let name = newest_of(path, bucket.names().await?)?;
+        (bucket, name)
+    } else {
+        let named = url.rsplit_once('/').filter(|(_, name)| name.ends_with(".backup"));
+        let (prefix, name) =
+            named.ok_or_else(|| Fail::usage(format!("{url}: name a backup in it")))?;
+        (Bucket::open(prefix.as_ref())?, name.to_owned())
+    };
+    let file = scratch.join(&name);
+    bucket.download(&name, &file).await.map(|()| file)
+}
+
+fn newest_of(path: &Path, mut names: Vec<String>) -> Result<String, Fail> {
+    names.retain(|name| backup::cluster_in(name).is_some() && !name.contains('/'));
+    names.sort();
+    match (names.first(), names.last()) {
+        (Some(first), Some(last)) if backup::cluster_in(first) == backup::cluster_in(last) => {
+            Ok(last.clone())
+        }
+        (_, Some(last)) => Err(Fail::at(
+            path,
+            format!("the backups there are of several clusters: name one, such as {last}"),
+        )),
+        (_, None) => Err(Fail::at(
+            path,
+            "there is no backup: name the place that `mooseng backup` was given",
+        )),
+    }
 }
 
 /// The directory of a file, and its name there.

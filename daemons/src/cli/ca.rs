@@ -54,6 +54,12 @@ pub(super) enum CaCommand {
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
     },
+    /// Write a credential with all rights, for a job that makes backups on another machine
+    Administrator {
+        /// File for the credential
+        #[arg(long, value_name = "FILE", default_value = "administrator.credential")]
+        out: PathBuf,
+    },
     /// Forget an admitted key, except that of a master in the group and the first one of an export
     Revoke {
         /// The key, as `ca list` shows it
@@ -124,6 +130,14 @@ pub(super) async fn run(common: &Common, command: CaCommand) -> Result<(), Fail>
                 &made,
                 &format!("{place} only reads; use it as:  mooseng --credential {place} health"),
             );
+            return Ok(());
+        }
+        CaCommand::Administrator { out } => {
+            let place = export::new_file(&out)?;
+            let made = masters.add_administrator(&place).await?;
+            let line =
+                format!("{place} has all rights; use it as:  mooseng --credential {place} status");
+            common.print(&made, &line);
             return Ok(());
         }
         CaCommand::Enforce(consent) => {

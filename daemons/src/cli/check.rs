@@ -19,8 +19,7 @@ pub(super) async fn run(
     key: Option<&Path>,
 ) -> Result<(), Fail> {
     let key = key.map(super::key::read).transpose()?;
-    let no_room = |error| Fail::new(format!("no temporary directory: {error}; set TMPDIR"));
-    let scratch = tempfile::Builder::new().prefix("mooseng-check-").tempdir().map_err(no_room)?;
+    let scratch = backup::scratch()?;
     // The directory has the cluster's keys, and may be large.
     let mut stop = crate::signals::Stop::catch()?;
     let dir = scratch.path();
@@ -40,7 +39,7 @@ async fn check(
     dir: std::path::PathBuf,
 ) -> Result<(), Fail> {
     let (file, masters) = match file {
-        Some(file) => (file.to_owned(), None),
+        Some(file) => (backup::find(file, false, &dir).await?, None),
         None => {
             let masters = common.connect()?;
             (backup::fetch(&masters, &dir, None).await?.0, Some(masters))

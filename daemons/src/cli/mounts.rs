@@ -53,11 +53,17 @@ pub(super) fn table(mounts: &[Mount]) {
             0 => String::new(),
             seconds => format!(" (silent for {seconds} s)"),
         };
+        // The driver for Kubernetes and the kubelet name export and directory by hashes.
+        let [dir, export] = match &mount.staged {
+            Some(name) => [name.clone(), "csi".to_owned()],
+            None if mount.export.is_empty() => [known(mount.dir.as_ref()), "-".to_owned()],
+            None => [known(mount.dir.as_ref()), mount.export.clone()],
+        };
         vec![
             format!("x{}", mount.mount),
             format!("{}{silent}", mount.host),
-            known(mount.dir.as_ref()),
-            if mount.export.is_empty() { "-".to_owned() } else { mount.export.clone() },
+            dir,
+            export,
             known(mount.version.as_ref()),
             known(load.map(|load| load.operations.saturating_add(load.queries))),
             known(load.map(|load| out::size(load.read_bytes))),

@@ -4,6 +4,7 @@ use super::{Common, admin, backup, out};
 use crate::api::identity::Key;
 use crate::api::regions::Unreadable;
 use crate::cli::out::say;
+use crate::copies::backups::Bucket;
 use crate::fail::Fail;
 use crate::nodes;
 use clap::{Args, Subcommand};
@@ -15,9 +16,12 @@ use std::path::{Path, PathBuf};
 #[derive(Args)]
 #[command(subcommand_negates_reqs = true)]
 pub(super) struct RestoreArgs {
-    /// A file that `mooseng backup` has written
+    /// A file that `mooseng backup` has written, also as s3://BUCKET/PREFIX/NAME
     #[arg(required = true)]
     file: Option<PathBuf>,
+    /// FILE is a directory or s3://BUCKET/PREFIX: restore the newest backup there
+    #[arg(long)]
+    newest: bool,
     /// The new master's data directory: empty, or created if it is missing
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
@@ -64,6 +68,10 @@ async fn restore(common: &Common, file: &Path, args: &RestoreArgs) -> Result<(),
     };
     let limits = nodes::limits(&config)?;
     let key = args.key.as_deref().map(super::key::read).transpose()?;
+    // A local backup needs no temporary directory, and a machine in trouble may have none.
+    let scratch = Bucket::is_named(file).then(backup::scratch).transpose()?;
+    let file =
+        &backup::find(file, args.newest, scratch.as_ref().map_or(file, |it| it.path())).await?;
     let found = backup::open(file, key.as_ref())?;
     let revoke = args.revoke.iter().map(|key| key.trim().to_lowercase()).collect();
     let plan = RestorePlan { cluster: config.cluster_id()?, epoch: args.epoch, revoke };

@@ -3,7 +3,7 @@
 use super::out::{self, say};
 use super::status::known;
 use super::{Common, mounts};
-use crate::api::busiest::{Busiest, Job};
+use crate::api::busiest::{Busiest, Job, Volume};
 use crate::api::monitor::{Load, Mount};
 use crate::fail::Fail;
 use std::io::IsTerminal;
@@ -84,7 +84,11 @@ fn table(busiest: &Busiest, by: By) {
     };
     if by == By::Volume {
         let rows = busiest.volumes.iter().take(SHOWN_MAX);
-        let rows = rows.map(|it| [load(it.per_second), vec![it.volume.clone()]].concat());
+        let name = |it: &Volume| match &it.claim {
+            Some(claim) => format!("claim {claim}"),
+            None => it.volume.clone(),
+        };
+        let rows = rows.map(|it| [load(it.per_second), vec![name(it)]].concat());
         return out::table(&[&LOAD[..], &["VOLUME"]].concat(), rows);
     }
     let row = |it: &Job| {

@@ -42,6 +42,14 @@ pub(super) enum VolumeCommand {
         #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
         snapshot: Option<String>,
     },
+    /// Bring a volume back from the trash after `remove --recursive`, without copying its bytes
+    Restore {
+        /// The path that the volume had: on a mount, or from the root of the cluster's filesystem
+        dir: PathBuf,
+        /// Give it this path instead; needed while snapshots keep its old directory
+        #[arg(long, value_name = "DIR")]
+        to: Option<PathBuf>,
+    },
     /// Show the state, use, snapshots and exports of one volume
     Show {
         /// The volume on a mount, or its path from the root of the cluster's filesystem
@@ -68,9 +76,12 @@ pub(super) async fn run(common: &Common, command: VolumeCommand) -> Result<(), F
         VolumeCommand::Clone { source, dir, snapshot } => {
             let source = common.locator().resolve_directory(&source)?;
             let target = common.locator().resolve_directory(&dir)?;
-            let new = target.clone_volume(&source, &snapshot.unwrap_or_default()).await?;
+            let new = target
+                .clone_volume(&source, source.as_source(&snapshot.unwrap_or_default()))
+                .await?;
             common.print(&new, &describe(&new));
         }
+        VolumeCommand::Restore { dir, to } => restore(common, &dir, to.as_deref()).await?,
         VolumeCommand::Show { dir } => {
             let found =
                 common.locator().resolve_directory(&dir)?.existing_volume(None, 0).await?.into();
@@ -90,19 +101,48 @@ pub(super) async fn run(common: &Common, command: VolumeCommand) -> Result<(), F
             if common.json {
                 out::json(&volumes);
             } else {
-                let path = |one: Volume| {
-                    if one.state == "ready" {
-                        one.path
-                    } else {
-                        format!("{} ({})", one.path, one.state)
-                    }
-                };
-                let rows = volumes.into_iter().map(|one| vec![one.volume.to_string(), path(one)]);
-                out::table(&["VOLUME", "PATH"], rows);
+                table(volumes);
             }
         }
     }
     Ok(())
+}
+
+fn table(volumes: Vec<Volume>) {
+    let columns = if volumes.iter().any(|it| it.claim.is_some()) { 3 } else { 2 };
+    let row = |one: Volume| {
+        let path = match one.state {
+            "ready" => one.path,
+            state => format!("{} ({state})", one.path),
+        };
+        [one.volume.to_string(), path, one.claim.unwrap_or("-".to_owned())][..columns].to_vec()
+    };
+    out::table(&["VOLUME", "PATH", "CLAIM"][..columns], volumes.into_iter().map(row));
+}
+
+async fn restore(common: &Common, dir: &Path, to: Option<&Path>) -> Result<(), Fail> {
+    let source = common.locator().resolve_directory(dir)?;
+    let target = common.locator().resolve_directory(to.unwrap_or(dir))?;
+    if to.is_none()
+        && target
+            .volume(None, 0)
+            .await
+            .is_ok_and(|it| it.is_some_and(|it| Details::from(it).volume.state == "removed"))
+    {
+        return Err(Fail::at(
+            dir,
+            "the directory of the removed volume is still there: name another path with --to",
+        ));
+    }
+    let new = target.clone_volume(&source, source.as_removed()).await?;
+    common.print(&new, &describe(&new));
+    match new.removed_inodes {
+        Some(all) if all > new.used_inodes => Err(Fail::new(format!(
+            "only {} of {all} inodes are back, because the trash did not have the others",
+            new.used_inodes
+        ))),
+        _ => Ok(()),
+    }
 }
 
 async fn remove_all(common: &Common, dir: &Path) -> Result<(), Fail> {
@@ -125,6 +165,7 @@ fn describe(it: &Details) -> String {
     let lines = [
         ("volume", Some(it.volume.path.clone())),
         ("state", Some(it.volume.state.to_owned())),
+        ("claim", it.volume.claim.clone()),
         ("problem", it.problem.clone()),
         ("source", it.source.clone()),
         ("used", Some(format!("{} in {} inodes", out::size(it.used_bytes), it.used_inodes))),

@@ -1,5 +1,6 @@
-//! `mooseng send`, `receive` and `prune`.
+//! `mooseng send`, `receive` and `prune`, and the bucket of `mooseng backup`.
 
+pub(crate) mod backups;
 pub(crate) mod prune;
 pub(crate) mod receive;
 pub(crate) mod send;

@@ -23,7 +23,7 @@ const PAGE_TIME: Duration = Duration::from_secs(60);
 
 /// A store outside of the cluster.
 pub(super) struct Outside {
-    objects: Box<dyn ObjectStore>,
+    pub objects: Box<dyn ObjectStore>,
     /// Its directory, if it is one.
     pub dir: Option<PathBuf>,
     /// Its URL or absolute path.
@@ -144,7 +144,7 @@ fn explain(error: &Error) -> Failure {
     Failure::Other(format!("{cause:.300}; {remedy}"))
 }
 
-fn failure(error: Error) -> Failure {
+pub(super) fn failure(error: Error) -> Failure {
     match error {
         Error::NotFound { .. } if !error.to_string().contains("NoSuchBucket") => Failure::Missing,
         Error::AlreadyExists { .. } => Failure::Exists,

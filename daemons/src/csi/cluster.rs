@@ -1,12 +1,14 @@
 //! What the names and ids of Kubernetes mean in the cluster.
 //!
 //! The id of a volume is its path: from the credential's volume on, or for a static one also from
-//! the root. That of a snapshot is `VOLUME/.snapshots/NAME`.
+//! the root. That of a snapshot is `VOLUME/.snapshots/NAME`. A static volume can be any directory.
 
 use super::{Result, given, if_found};
 use crate::api::{Locator, Masters, Target};
 use mooseng_core::pb::{self, VolumeInfo, VolumeStage, access_request::Kind};
+use mooseng_core::posix::PAST_DIRS;
 use mooseng_staging::digest;
+use std::path::{Component, Path};
 use tonic::Status;
 
 /// Stands between the volume and the name in the id of a snapshot.
@@ -39,6 +41,11 @@ pub struct Claims<'a> {
 }
 
 impl Cluster {
+    /// The file of the driver's credential.
+    pub fn credential(&self) -> &Path {
+        self.0.credential.as_deref().expect("the driver does not start without one")
+    }
+
     pub async fn claims(&self) -> Result<Claims<'_>> {
         let masters = self.0.connect()?;
         let top =
@@ -55,7 +62,7 @@ impl Cluster {
 
 impl Claims<'_> {
     pub fn at(&self, id: &str) -> Result<Target> {
-        Ok(self.locator.at_root(&std::path::Path::new(&self.top).join(given(id, "volume")?))?)
+        Ok(self.locator.at_root(&Path::new(&self.top).join(given(id, "volume")?))?)
     }
 
     pub fn id_of(&self, volume: &VolumeInfo) -> String {
@@ -66,6 +73,28 @@ impl Claims<'_> {
     /// The volume, also if only its snapshots are left.
     pub async fn find(&self, id: &str) -> Result<Option<VolumeInfo>> {
         Ok(if_found(self.at(id)?.volume(None, 0).await)?.flatten())
+    }
+
+    /// The id of the innermost volume that has this directory, and the rest of its path. The id is
+    /// empty for the credential's own volume.
+    pub async fn around(&self, id: &str) -> Result<(String, String)> {
+        let whole = Path::new(&self.top).join(given(id, "volume")?);
+        let inside = whole.strip_prefix(&self.top).ok();
+        let is_plain = |it: &&Path| it.components().all(|it| matches!(it, Component::Normal(_)));
+        // A quotation mark would end the mount's option.
+        let path = inside.filter(is_plain).filter(|_| !id.contains('"')).ok_or_else(|| {
+            Status::invalid_argument(format!(
+                "volumeHandle {id:?}: name a directory in {}, without `..` and quotation marks",
+                self.top
+            ))
+        })?;
+        let names = Vec::from_iter(path.iter().map(|name| name.to_string_lossy()));
+        let present = names.iter().take_while(|name| !PAST_DIRS.contains(&&name[..])).count();
+        let mut depth = present;
+        while depth > 0 && self.find(&names[..depth].join("/")).await?.is_none() {
+            depth -= 1;
+        }
+        Ok((names[..depth].join("/"), names[depth..].join("/")))
     }
 
     /// A volume that was not removed.

@@ -1,15 +1,17 @@
 //! The controller's calls about volumes.
 
 use super::cluster::{Claims, Cluster, SNAPSHOTS, file_name, size, stage, viewed};
+use super::parameters::Parameters;
 use super::pb::controller_service_capability::{Rpc, rpc};
 use super::pb::validate_volume_capabilities_response::Confirmed;
 use super::pb::volume_content_source::Type as Source;
 use super::pb::{self, *};
-use super::{ONE_NODE, Result, given, if_found};
+use super::{GROUP_OF_FILES, ONE_NODE, Result, WRITABLE, given, if_found};
+use crate::api::Target;
 use crate::api::volumes::{Details, WAIT_MS};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as TOKEN, Engine};
-use mooseng_core::pb::{self as masters, History, VolumeStage, volume_request::Kind};
-use mooseng_staging::exports_of;
+use mooseng_core::pb::{self as masters, VolumeInfo, VolumeStage, volume_request::Kind};
+use mooseng_staging::left_by_nodes;
 use tonic::{Code, Status};
 
 pub struct Controller(pub Cluster);
@@ -46,38 +48,24 @@ fn vet_capabilities(capabilities: &[VolumeCapability]) -> Result<()> {
     capabilities.iter().try_for_each(|one| one.mount().map(drop))
 }
 
-/// Takes a parameter of a StorageClass.
-fn configure(new: &mut masters::NewVolume, name: &str, value: &str) -> Result<()> {
-    let wrong = |remedy| {
-        Status::invalid_argument(format!(
-            "the StorageClass has the parameter {name}: {value:?}; {remedy}"
-        ))
-    };
-    match name {
-        "class" => value.clone_into(&mut new.class),
-        "owner" => new.owner = Some(crate::units::owner(value)?),
-        "mode" => {
-            let mode = u32::from_str_radix(value.trim_start_matches("0o"), 8)
-                .ok()
-                .filter(|it| *it <= 0o7777);
-            new.mode = Some(mode.ok_or_else(|| wrong("give an octal mode such as \"0770\""))?);
-        }
-        "history" => new.set_history(match &value.to_ascii_lowercase()[..] {
-            // YAML reads a bare `off` as false.
-            "off" | "false" => History::Off,
-            "removals" => History::Removals,
-            "all" => History::All,
-            _ => return Err(wrong("give off, removals or all")),
-        }),
-        _ if name.starts_with("csi.storage.k8s.io/") => {}
-        _ => return Err(wrong("there are class, history, mode and owner")),
-    }
-    Ok(())
+/// What the nodes must know of a new volume with these access modes.
+fn context(capabilities: &[VolumeCapability]) -> impl Iterator<Item = (String, String)> {
+    let readers = capabilities.iter().filter(|it| it.only_reads()).count();
+    let facts = [
+        (ONE_NODE, capabilities.iter().all(VolumeCapability::is_for_one_node)),
+        (WRITABLE, (1..capabilities.len()).contains(&readers)),
+        (GROUP_OF_FILES, true),
+    ];
+    facts.into_iter().filter(|it| it.1).map(|(key, _)| (key.to_owned(), "true".to_owned()))
 }
 
 /// The volume that the masters must make for a claim.
-async fn wanted(claims: &Claims<'_>, request: &CreateVolumeRequest) -> Result<masters::NewVolume> {
-    let mut new = match request.volume_content_source.as_ref().map(|it| &it.r#type) {
+async fn wanted(
+    claims: &Claims<'_>,
+    request: &CreateVolumeRequest,
+    parameters: &Parameters,
+) -> Result<masters::NewVolume> {
+    let new = match request.volume_content_source.as_ref().map(|it| &it.r#type) {
         Some(Some(Source::Snapshot(source))) => {
             let id = &source.snapshot_id;
             let parts = id.rsplit_once(SNAPSHOTS).filter(|(_, name)| !name.is_empty());
@@ -97,13 +85,42 @@ async fn wanted(claims: &Claims<'_>, request: &CreateVolumeRequest) -> Result<ma
         Some(None) => return Err(Status::invalid_argument("the request names no volume")),
         None => masters::NewVolume::default(),
     };
-    new.mode = Some(0o777);
-    new.limit = Some(masters::Amount::new(request.capacity_range.unwrap_or_default().quota()?, 0));
-    request
-        .parameters
-        .iter()
-        .try_for_each(|(name, value)| configure(&mut new, name, value.trim()))
-        .map(|()| new)
+    let bytes = request.capacity_range.unwrap_or_default().quota()?;
+    // A clone gets its limit when it has all files, because the source may have more.
+    let inodes = if new.source.is_some() { 0 } else { parameters.inodes(bytes) };
+    let masters::NewVolume { source, source_base, is_view, .. } = new;
+    let limit = Some(masters::Amount::new(bytes, inodes));
+    Ok(masters::NewVolume { source, source_base, is_view, limit, ..parameters.volume.clone() })
+}
+
+/// Makes the volume, unless it exists.
+async fn make(claims: &Claims<'_>, id: &str, new: masters::NewVolume) -> Result<VolumeInfo> {
+    let class = new.class.clone();
+    let made = claims.at(id)?.existing_volume(Some(Kind::Create(new)), WAIT_MS).await;
+    match made.map_err(Status::from) {
+        // NOT_FOUND is only for a missing source.
+        Err(status)
+            if status.code() == Code::NotFound
+                && !class.is_empty()
+                && !claims.masters.list_classes().await?.iter().any(|it| it.name == class) =>
+        {
+            Err(Status::invalid_argument(status.message()))
+        }
+        other => other,
+    }
+}
+
+/// Sets the limits that the volume could not get at its beginning.
+async fn limit(target: &Target, made: &VolumeInfo, parameters: &Parameters) -> Result<()> {
+    let masters::Amount { bytes, inodes } = made.limit.unwrap_or_default();
+    let used = made.used.unwrap_or_default().inodes;
+    let wanted = Some(parameters.inodes(bytes)).filter(|wanted| *wanted > 0 && inodes == 0);
+    let inodes = wanted.map(|wanted| wanted.max(used + used.div_ceil(4)));
+    let rates = Some(parameters.rates).filter(|it| *it != masters::RatesChange::default());
+    if stage(made) == VolumeStage::Ready && (inodes.is_some() || rates.is_some()) {
+        target.quota(None, inodes, rates).await?;
+    }
+    Ok(())
 }
 
 impl Controller {
@@ -128,14 +145,13 @@ impl Controller {
     async fn create_volume(&self, request: CreateVolumeRequest) -> Result<CreateVolumeResponse> {
         let id = file_name(given(&request.name, "name")?);
         vet_capabilities(&request.volume_capabilities)?;
+        let parameters = Parameters::parse(&request.parameters)?;
         let claims = self.0.claims().await?;
         let target = claims.at(&id)?;
-        let made = target
-            .existing_volume(Some(Kind::Create(wanted(&claims, &request).await?)), WAIT_MS)
-            .await?;
+        let made = make(&claims, &id, wanted(&claims, &request, &parameters).await?).await?;
         let bytes = size(&made);
         let stage = stage(&made);
-        let Details { problem, used_inodes, .. } = made.into();
+        let Details { problem, used_inodes, .. } = made.clone().into();
         if let Some(why) = problem {
             // After a final error Kubernetes does not ask for the removal.
             target.volume(Some(Kind::Remove(masters::EmptyRow {})), 0).await?;
@@ -151,11 +167,9 @@ impl Controller {
                 "volume {id} exists with a size of {bytes} bytes"
             )));
         }
+        limit(&target, &made, &parameters).await?;
         let content_source = request.volume_content_source;
-        let is_exclusive =
-            request.volume_capabilities.iter().all(VolumeCapability::is_for_one_node);
-        let volume_context =
-            is_exclusive.then(|| (ONE_NODE.to_owned(), "true".to_owned())).into_iter().collect();
+        let volume_context = context(&request.volume_capabilities).collect();
         let volume =
             Volume { capacity_bytes: bytes, volume_id: id, volume_context, content_source };
         Ok(CreateVolumeResponse { volume: Some(volume) })
@@ -173,8 +187,12 @@ impl Controller {
         if let Some((source, _)) = viewed(&found) {
             found = claims.find(&source).await?.unwrap_or_default();
         }
-        // Nodes that have died have left these.
-        for name in found.exports.iter().filter(|name| name.starts_with(&exports_of(&id))) {
+        let in_use = || {
+            Status::failed_precondition(format!(
+                "a node has volume {id} mounted: end its pods; `mooseng mounts` names the node"
+            ))
+        };
+        for name in left_by_nodes(&id, &found, "").ok_or_else(in_use)? {
             self.0.remove_export(name).await?;
         }
         if_found(
@@ -246,8 +264,11 @@ impl Controller {
             .ok_or_else(|| Status::invalid_argument("the request names no size"))?
             .quota()?;
         let claims = self.0.claims().await?;
-        let bytes = bytes.max(size(&claims.get(&request.volume_id).await?).cast_unsigned());
-        claims.at(&request.volume_id)?.quota(Some(bytes), None, None).await?;
+        let old = claims.get(&request.volume_id).await?.limit.unwrap_or_default();
+        let bytes = bytes.max(old.bytes);
+        let inodes = (u128::from(old.inodes) * u128::from(bytes)).checked_div(old.bytes.into());
+        let inodes = inodes.map(|it| it.min(i64::MAX as u128) as u64);
+        claims.at(&request.volume_id)?.quota(Some(bytes), inodes, None).await?;
         Ok(ControllerExpandVolumeResponse { capacity_bytes: bytes.cast_signed() })
     }
 }

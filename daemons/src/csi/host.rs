@@ -6,15 +6,17 @@ use super::node::Node;
 use super::staged::line_of;
 use crate::api::exports::RightsChange;
 use crate::credentials;
-use crate::mount::unmounting;
+use crate::mount::{self, unmounting};
 use mooseng_core::pb::VolumeInfo;
 use mooseng_core::posix::HISTORY_DIR;
+use mooseng_core::seam::real::protect_mount;
 use mooseng_fuse::KIND;
 use mooseng_fuse::mountinfo::{self, MountEntry};
-use mooseng_staging::{Host, Mount, Record, Refusal};
+use mooseng_staging::{Exported, Host, Mount, Record, Refusal, is_of_driver};
 use rustix::fs::CWD;
-use rustix::mount::{MountFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags};
+use rustix::mount::{MoveMountFlags, OpenTreeFlags, UnmountFlags};
 use std::fs;
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tonic::Status;
@@ -29,6 +31,19 @@ fn has(entry: &MountEntry, option: &str) -> bool {
 
 fn table() -> Result<Vec<MountEntry>> {
     mountinfo::read().map_err(failed(Path::new("/proc/self/mountinfo")))
+}
+
+impl Node {
+    /// Removes the caches of the mounts that a reboot has ended.
+    pub fn remove_stale_caches(&self) {
+        let records = self.records();
+        for entry in fs::read_dir(&self.cache).into_iter().flatten().flatten() {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if is_of_driver(&name) && !records.iter().any(|it| it.export == name) {
+                let _ = fs::remove_dir_all(entry.path());
+            }
+        }
+    }
 }
 
 impl Host for Node {
@@ -73,31 +88,20 @@ impl Host for Node {
         fs::create_dir_all(dir).map_err(failed(dir))
     }
 
-    fn bind(&self, staged: &Path, dir: &Path) -> Result<()> {
-        rustix::mount::mount_bind(staged, dir).map_err(failed(dir))
+    fn bind(&self, staged: &Path, dir: &Path, is_read_only: bool) -> Result<()> {
+        // A remount would not propagate from this container to the node.
+        let bind = || {
+            let how = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
+            let copy = rustix::mount::open_tree(CWD, staged, how)?;
+            is_read_only.then(|| protect_mount(copy.as_fd())).transpose()?;
+            let how = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
+            std::io::Result::Ok(rustix::mount::move_mount(copy, "", CWD, dir, how)?)
+        };
+        bind().map_err(failed(dir))
     }
 
-    fn protect(&self, dir: &Path) -> Result<()> {
-        let bound = mountinfo::at(dir).map_err(failed(dir))?;
-        let bound = bound.ok_or_else(|| failed(dir)("the pod's mount has gone"))?;
-        let kept = [
-            ("nosuid", MountFlags::NOSUID),
-            ("nodev", MountFlags::NODEV),
-            ("noexec", MountFlags::NOEXEC),
-            ("nosymfollow", MountFlags::NOSYMFOLLOW),
-        ];
-        let flags =
-            MountFlags::from_iter(kept.into_iter().filter(|it| has(&bound, it.0)).map(|it| it.1));
-        // A remount does not propagate from this container to the node, but a new mount takes its
-        // flags along.
-        let replace = || {
-            rustix::mount::mount_remount(dir, flags | MountFlags::BIND | MountFlags::RDONLY, "")?;
-            let how = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
-            let copy = rustix::mount::open_tree(CWD, dir, how)?;
-            rustix::mount::unmount(dir, UnmountFlags::DETACH)?;
-            rustix::mount::move_mount(copy, "", CWD, dir, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)
-        };
-        replace().map_err(failed(dir))
+    fn cache_dir(&self, export: &str) -> PathBuf {
+        self.cache.join(export)
     }
 
     fn detach(&self, dir: &Path) -> Result<()> {
@@ -106,6 +110,7 @@ impl Host for Node {
     }
 
     fn forget(&self, export: &str) {
+        let _ = fs::remove_dir_all(self.cache_dir(export));
         self.keeper.shelf.remove(export);
     }
 
@@ -113,7 +118,19 @@ impl Host for Node {
         let Record { export, dir, .. } = record;
         let shelf = &self.keeper.shelf;
         shelf.put(record).map_err(failed(dir))?;
-        shelf.start(export, None).map_err(|error| Status::unavailable(error.to_string()))?;
+        match shelf.start(export, None).map_err(|error| error.to_string()) {
+            Ok(()) => {}
+            // After this answer the kubelet does not unstage.
+            Err(line) if mount::lacks_subdir(&line) => {
+                self.remove_export(export).await?;
+                self.forget(export);
+                return Err(Status::not_found(format!(
+                    "there is no volume or directory {:?}: check its volumeHandle and subdir, and see `mooseng volume list`",
+                    record.claim
+                )));
+            }
+            Err(line) => return Err(Status::unavailable(line)),
+        }
         line_of(record, &table()?)
             .map_or(Ok(()), |new| self.keeper.keep(export, &new.device).map_err(failed(dir)))
     }
@@ -135,23 +152,36 @@ impl Host for Node {
         self.cluster.claims().await?.get(id).await
     }
 
-    async fn create_export(&self, id: &str, export: &str) -> Result<Option<String>> {
+    async fn create_export(&self, id: &str, export: &str) -> Result<Exported> {
         let claims = self.cluster.claims().await?;
-        let snapshot = match id.rsplit_once(SNAPSHOTS) {
-            Some((volume, name)) => Some((volume.to_owned(), name.to_owned())),
-            None => viewed(&claims.get(id).await?),
-        };
-        let rights = RightsChange {
-            root: Some(true),
-            read_only: Some(snapshot.is_some()),
-            ..Default::default()
-        };
         let place = credentials::place(&self.keeper.shelf.credential(export))?;
-        claims
-            .at(snapshot.as_ref().map_or(id, |it| &it.0))?
-            .create_export(export, rights, Some(&place))
-            .await?;
-        Ok(snapshot.map(|(_, name)| format!("subdir=\"{HISTORY_DIR}/{name}\"")))
+        let (mut volume, mut subdir) = claims.around(id).await?;
+        let mut claim = id.to_owned();
+        // A removed volume still has its snapshots.
+        let mut is_past = false;
+        if let Some(name) = subdir.strip_prefix(&SNAPSHOTS[1..]) {
+            subdir = format!("{HISTORY_DIR}/{name}");
+            is_past = true;
+        } else if !volume.is_empty() {
+            let found = claims.get(&volume).await?;
+            let named = found.row.as_ref().map(|row| &row.claim).filter(|it| !it.is_empty());
+            claim = named.filter(|_| subdir.is_empty()).cloned().unwrap_or(claim);
+            if let Some((source, name)) = viewed(&found) {
+                subdir = format!("{HISTORY_DIR}/{name}/{subdir}");
+                volume = source;
+                is_past = true;
+            }
+        }
+        if volume.is_empty() {
+            // A manager cannot export its own volume, but can mount it.
+            let (_, own) = credentials::load(self.cluster.credential())?;
+            place.store(&own).map_err(|error| Status::internal(format!("{place}: {error}")))?;
+        } else {
+            let rights =
+                RightsChange { root: Some(true), read_only: Some(is_past), ..Default::default() };
+            claims.at(&volume)?.create_export(export, rights, Some(&place)).await?;
+        }
+        Ok(Exported { subdir, claim })
     }
 
     async fn remove_export(&self, name: &str) -> Result<()> {

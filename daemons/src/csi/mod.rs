@@ -20,10 +20,14 @@ macro_rules! service {
 
 mod cluster;
 mod controller;
+mod group;
+mod health;
 mod host;
 mod keeper;
 mod mounts;
 mod node;
+mod parameters;
+mod recovery;
 mod snapshots;
 mod staged;
 
@@ -34,10 +38,10 @@ pub mod pb {
 }
 
 use crate::api::Locator;
-use crate::config::Config;
+use crate::config::{Config, address::MOUNT_METRICS_PORT};
 use crate::fail::Fail;
 use crate::signals::Stop;
-use crate::{credentials, logging, mount::socket};
+use crate::{credentials, logging, mount::socket, nodes};
 use pb::plugin_capability::{self, Service, VolumeExpansion, service, volume_expansion};
 use pb::volume_capability::{AccessType, MountVolume, access_mode::Mode};
 use pb::{
@@ -53,9 +57,16 @@ type Result<T, E = Status> = std::result::Result<T, E>;
 
 /// Longest time for a call. Kubernetes repeats it.
 const CALL_DEADLINE: Duration = Duration::from_secs(50);
-/// With the value `true` in a volume's context: only one node may have the volume at a time.
-/// Volumes of version 0.4.0 lack it, and their pods may run on several nodes.
+
+// The keys of a volume's context, which count with the value `true`. Volumes of version 0.4.0 have
+// none, so their pods go on as before.
+/// Only one node may have the volume at a time.
 const ONE_NODE: &str = "oneNode";
+/// Pods may write although their access mode only reads. The kubelet passes only the first of a
+/// volume's modes.
+const WRITABLE: &str = "writable";
+/// A pod's `fsGroup` reaches the existing files too.
+const GROUP_OF_FILES: &str = "fsGroupOfFiles";
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -83,6 +94,13 @@ enum Part {
         /// Name of this node
         #[arg(long, value_name = "NAME")]
         node: String,
+        /// Keep the caches of mounts with the option cache_size below this directory, which the
+        /// process of the mounts must see too [default: that of the socket]
+        #[arg(long, value_name = "DIR")]
+        cache: Option<PathBuf>,
+        /// Serve the metrics of the node's mounts at this address
+        #[arg(long, value_name = "ADDR")]
+        metrics: Option<String>,
     },
     /// Run the mounts of one node, and take over those that run there already
     Mounts {
@@ -130,13 +148,23 @@ pub(crate) fn run(locator: Locator, Args { name, part }: Args) -> Result<(), Fai
                 let controller = controller::Controller(cluster()?);
                 (Routes::new(ControllerServer::new(controller)), path_of(socket))
             }
-            Part::Node { socket, node } => {
+            Part::Node { socket, node, cache, metrics } => {
                 let cluster = Arc::new(cluster()?);
                 let socket = path_of(socket);
                 let identity = node::identity(&socket).map_err(|e| unusable(&socket, &e))?;
                 let identity = format!("{node} {identity}");
                 let keeper = keeper::Keeper::start(staged::Shelf::of(&name)?);
-                let node = node::Node { name: node, identity, cluster, keeper };
+                let cache = cache
+                    .unwrap_or_else(|| socket.with_file_name(""))
+                    .join(format!("{name}.caches"));
+                let cache = std::path::absolute(&cache).map_err(|error| Fail::at(&cache, error))?;
+                let node = node::Node { name: node, identity, cluster, keeper, cache };
+                node.remove_stale_caches();
+                let own = node.clone();
+                std::thread::spawn(move || own.follow_recoveries());
+                let metrics = nodes::metrics_address(metrics.as_deref(), MOUNT_METRICS_PORT)?;
+                let listener = crate::metrics::listen(metrics.as_deref(), "--metrics").await?;
+                tokio::spawn(node.clone().serve_metrics(listener));
                 (Routes::new(NodeServer::new(node)), socket)
             }
         };

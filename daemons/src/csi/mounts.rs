@@ -176,7 +176,8 @@ impl Parent {
         command
             .arg(self.shelf.credential(export))
             .arg(&record.dir)
-            .args(["--foreground", "--report"])
+            .args(["--foreground", "--report", "--views"])
+            .arg(self.shelf.views(export))
             .args(flag);
         command
             .args(record.options.iter().map(|it| format!("-o={it}")))

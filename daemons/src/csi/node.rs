@@ -1,20 +1,18 @@
 //! The kubelet's calls as gRPC. The crate `mooseng-staging` decides what they mount.
 //!
-//! **Invariant:** no call removes more than an empty directory.
+//! **Invariant:** no call removes more than an empty directory and a mount's cache.
 
 use super::cluster::Cluster;
 use super::host::failed;
 use super::keeper::Keeper;
 use super::pb::node_service_capability::{Rpc, rpc};
-use super::pb::volume_usage::Unit;
 use super::pb::{self, *};
-use super::{ONE_NODE, Result, given};
+use super::{GROUP_OF_FILES, ONE_NODE, Result, WRITABLE, given, group};
 use mooseng_fuse::split_options;
 use mooseng_staging::{Host, Mount, Staging, asks_read_only, mount_at, publish, unpublish};
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -27,6 +25,8 @@ pub struct Node {
     pub identity: String,
     pub cluster: Arc<Cluster>,
     pub keeper: Arc<Keeper>,
+    /// The directory with a cache for each mount that wants one.
+    pub cache: PathBuf,
 }
 
 service! { pb::node_server::Node, Node:
@@ -58,14 +58,18 @@ pub fn identity(socket: &Path) -> io::Result<String> {
 }
 
 /// The mount options of a PersistentVolume, one by one.
-fn options_of(capability: &VolumeCapability) -> Result<Vec<String>> {
-    Ok(capability.mount()?.mount_flags.iter().flat_map(|it| split_options(it)).collect())
+fn options_of(capability: Option<&VolumeCapability>) -> Result<Vec<String>> {
+    let missing = || Status::invalid_argument("the request names no access mode");
+    let flags = &capability.ok_or_else(missing)?.mount()?.mount_flags;
+    let options = Vec::from_iter(flags.iter().flat_map(|it| split_options(it)));
+    crate::mount::check_options(&options)?;
+    Ok(options)
 }
 
 impl Node {
     /// Runs work that blocks, after earlier work with this key. So a mount that hangs takes one
     /// thread.
-    async fn alone<T: Send + 'static>(
+    pub(super) async fn alone<T: Send + 'static>(
         &self,
         key: String,
         work: impl FnOnce(&Node) -> Result<T> + Send + 'static,
@@ -95,8 +99,12 @@ impl Node {
         &self,
         _: NodeGetCapabilitiesRequest,
     ) -> Result<NodeGetCapabilitiesResponse> {
-        let calls =
-            [rpc::Type::StageUnstageVolume, rpc::Type::GetVolumeStats, rpc::Type::VolumeMountGroup];
+        let calls = [
+            rpc::Type::StageUnstageVolume,
+            rpc::Type::GetVolumeStats,
+            rpc::Type::VolumeCondition,
+            rpc::Type::VolumeMountGroup,
+        ];
         let capability = |call: rpc::Type| NodeServiceCapability {
             r#type: Some(node_service_capability::Type::Rpc(Rpc { r#type: call.into() })),
         };
@@ -111,7 +119,12 @@ impl Node {
         &self,
         request: NodeStageVolumeRequest,
     ) -> Result<NodeStageVolumeResponse> {
-        self.alone(request.staging_target_path.clone(), move |node| node.stage(&request)).await?;
+        self.alone(request.staging_target_path.clone(), move |node| {
+            let staging = node.staging(&request.volume_id, &request.staging_target_path)?;
+            staging.vet_access(&options_of(request.volume_capability.as_ref())?)?;
+            node.stage(&request)
+        })
+        .await?;
         Ok(NodeStageVolumeResponse {})
     }
 
@@ -168,26 +181,9 @@ impl Node {
     ) -> Result<NodeGetVolumeStatsResponse> {
         let volume = given(&request.volume_id, "volume")?;
         let path = given(&request.volume_path, "path")?;
-        let dir = self.point(path);
-        mount_at(self, volume, path)
-            .ok()
-            .flatten()
-            .ok_or_else(|| Status::not_found(format!("{path}: the volume is not mounted there")))?;
-        let it = self
-            .alone(format!("figures of {path}"), move |_| {
-                rustix::fs::statvfs(&dir).map_err(failed(&dir))
-            })
-            .await?;
-        let usage = |unit: Unit, total: u64, free: u64| {
-            let [total, free] = [total, free].map(|it| it.try_into().unwrap_or(i64::MAX));
-            VolumeUsage { available: free, total, used: total - free, unit: unit.into() }
-        };
-        Ok(NodeGetVolumeStatsResponse {
-            usage: vec![
-                usage(Unit::Bytes, it.f_blocks * it.f_frsize, it.f_bfree * it.f_frsize),
-                usage(Unit::Inodes, it.f_files, it.f_ffree),
-            ],
-        })
+        let mount = mount_at(self, volume, path).ok().flatten();
+        let missing = || Status::not_found(format!("{path}: the volume is not mounted there"));
+        Ok(self.figures(mount.ok_or_else(missing)?.point).await)
     }
 
     fn staging<'a>(&'a self, volume: &'a str, path: &'a str) -> Result<Staging<'a, Node>> {
@@ -197,8 +193,7 @@ impl Node {
 
     fn stage(&self, request: &NodeStageVolumeRequest) -> Result<Mount> {
         let staging = self.staging(&request.volume_id, &request.staging_target_path)?;
-        let missing = || Status::invalid_argument("the request names no access mode");
-        let options = options_of(request.volume_capability.as_ref().ok_or_else(missing)?)?;
+        let options = options_of(request.volume_capability.as_ref())?;
         let is_for_one_node = request.volume_context.get(ONE_NODE).is_some_and(|it| it == "true");
         Handle::current().block_on(staging.stage(&options, is_for_one_node))
     }
@@ -209,26 +204,17 @@ impl Node {
 
     fn publish(&self, staged: &Mount, request: &NodePublishVolumeRequest) -> Result<()> {
         let capability = request.volume_capability.clone().unwrap_or_default();
+        let says = |key| request.volume_context.get(key).is_some_and(|it| it == "true");
         let is_read_only = request.readonly
-            || capability.only_reads()
-            || asks_read_only(&options_of(&capability)?)
+            || (capability.only_reads() && !says(WRITABLE))
+            || asks_read_only(&options_of(Some(&capability))?)
             || staged.is_read_only;
         let group = &capability.mount()?.volume_mount_group;
         if !group.is_empty() && !is_read_only {
             let wrong = |_| Status::invalid_argument(format!("the group {group:?} is no number"));
-            open_to(&staged.point, group.parse().map_err(wrong)?).map_err(failed(&staged.point))?;
+            group::open_to(&staged.point, group.parse().map_err(wrong)?, says(GROUP_OF_FILES))
+                .map_err(failed(&staged.point))?;
         }
         publish(self, &request.volume_id, staged, &request.target_path, is_read_only)
     }
-}
-
-/// Gives the volume's root to the group of a pod. New files inherit that, so no tree is walked.
-fn open_to(root: &Path, group: u32) -> io::Result<()> {
-    let found = root.metadata()?;
-    let bits = 0o2070;
-    if found.gid() != group || found.mode() & bits != bits {
-        std::os::unix::fs::chown(root, None, Some(group))?;
-        fs::set_permissions(root, fs::Permissions::from_mode(found.mode() & 0o7777 | bits))?;
-    }
-    Ok(())
 }

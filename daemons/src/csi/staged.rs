@@ -47,6 +47,11 @@ impl Shelf {
         self.0.join(export).with_extension("credential")
     }
 
+    /// The file in which the mount records the numbers of snapshots.
+    pub fn views(&self, export: &str) -> PathBuf {
+        self.0.join(export).with_extension("views")
+    }
+
     fn file(&self, export: &str) -> PathBuf {
         self.0.join(export).with_extension("json")
     }
@@ -63,7 +68,7 @@ impl Shelf {
     }
 
     pub fn remove(&self, export: &str) {
-        [self.credential(export), self.file(export)]
+        [self.credential(export), self.views(export), self.file(export)]
             .iter()
             .for_each(|path| drop(fs::remove_file(path)));
     }

@@ -2,6 +2,7 @@
 //! path.
 
 pub(crate) mod chunkserver;
+pub(crate) mod claims;
 pub(crate) mod master;
 pub(crate) mod mount;
 pub(crate) mod s3;
@@ -78,7 +79,7 @@ use metrics;
 struct Family {
     name: String,
     kind: MetricType,
-    labels: &'static [&'static str],
+    labels: Vec<&'static str>,
     meaning: &'static str,
     series: Vec<Series>,
 }
@@ -130,6 +131,15 @@ fn escaped(text: &str) -> String {
 
 /// The metrics of this sample in Prometheus' text format 0.0.4.
 fn render<T>(metrics: &[Metric<T>], now: &T) -> String {
+    render_each(metrics, &[], &[(Vec::new(), now)])
+}
+
+/// The same for several samples, which the values of `further` labels tell apart.
+fn render_each<T>(
+    metrics: &[Metric<T>],
+    further: &[&'static str],
+    samples: &[(Vec<String>, &T)],
+) -> String {
     let mut out = String::new();
     for metric in metrics {
         let kinds: &[MetricType] = match metric.kind {
@@ -140,7 +150,11 @@ fn render<T>(metrics: &[Metric<T>], now: &T) -> String {
         };
         for kind in kinds.iter().copied() {
             let name = format!("mooseng_{}", metric.name);
-            let series = (metric.series)(now);
+            let mut series = Vec::new();
+            for (own, now) in samples {
+                let labelled = |(values, value): Series| ([&own[..], &values].concat(), value);
+                series.extend((metric.series)(now).into_iter().map(labelled));
+            }
             if series.is_empty() {
                 continue;
             }
@@ -150,7 +164,7 @@ fn render<T>(metrics: &[Metric<T>], now: &T) -> String {
             registry.register_collector(Box::new(Family {
                 name: name.clone(),
                 kind,
-                labels,
+                labels: [further, labels].concat(),
                 meaning,
                 series,
             }));
@@ -189,6 +203,14 @@ pub(crate) async fn serve<T>(
     metrics: &[Metric<T>],
     sample: impl Fn() -> T,
 ) -> std::convert::Infallible {
+    serve_text(listener, || std::future::ready(render(metrics, &sample()))).await
+}
+
+/// The same for a process that renders its metrics itself.
+pub(crate) async fn serve_text<F: Future<Output = String>>(
+    listener: Option<TcpListener>,
+    text: impl Fn() -> F,
+) -> std::convert::Infallible {
     let Some(listener) = listener else { return std::future::pending().await };
     // The handler cannot borrow the daemon, so it asks this future for the text.
     let (ask, mut asked) = mpsc::channel::<oneshot::Sender<String>>(1);
@@ -202,7 +224,7 @@ pub(crate) async fn serve<T>(
     };
     let answering = async {
         while let Some(reply) = asked.recv().await {
-            let _ = reply.send(render(metrics, &sample()));
+            let _ = reply.send(text().await);
         }
         std::future::pending().await
     };

@@ -170,16 +170,23 @@ pub(super) struct Door {
     /// The directory in which this process has started; `None` if its parent would take its end for
     /// that of the mount.
     started_in: Option<PathBuf>,
+    /// The file of [`super::views`].
+    views: Option<PathBuf>,
 }
 
 impl Door {
-    pub(super) fn open(mounted: &Mounted, crashes: u32, started_in: Option<PathBuf>) -> Door {
+    pub(super) fn open(
+        mounted: &Mounted,
+        crashes: u32,
+        started_in: Option<PathBuf>,
+        views: Option<PathBuf>,
+    ) -> Door {
         let listener =
             socket::path(&mounted.device()).and_then(|path| Ok((socket::listen(&path)?, path)));
         let listener = listener.inspect_err(
             |error| tracing::info!(%error, "this mount cannot be upgraded without an unmount"),
         );
-        Door { listener: listener.ok(), crashes, started_in }
+        Door { listener: listener.ok(), crashes, started_in, views }
     }
 
     /// Returns when this process no longer serves the mount. Cancel safe.
@@ -197,7 +204,7 @@ impl Door {
                     let Ok(Ok((greeted, request, stream))) = visitor else { continue };
                     if !request.program.is_empty() {
                         self.start(OsStr::from_bytes(&request.program), stream);
-                    } else if let Some(left) = hand_over(mounted, greeted, request.confirms, stream).await {
+                    } else if let Some(left) = hand_over(mounted, greeted, request.confirms, stream, self.views.as_deref()).await {
                         return Ok(left);
                     }
                 }
@@ -256,6 +263,7 @@ async fn hand_over(
     greeted: Greeted,
     confirms: bool,
     stream: UnixStream,
+    views: Option<&Path>,
 ) -> Option<Left> {
     let has_left = async {
         // A successor sends nothing more, so this can only find the end of the stream.
@@ -270,6 +278,9 @@ async fn hand_over(
         () = has_left => Err("the new process has ended"),
         outcome = mounted.hand_over(greeted.greeting.nonce) => outcome,
     };
+    if let Some(file) = views.filter(|_| outcome.is_ok()) {
+        super::views::discard(file);
+    }
     let refusal = outcome.as_ref().err().copied().unwrap_or_default().to_owned();
     let reply = TakeoverReply { refusal, handover: outcome.ok() };
     let is_sent = socket::send(&stream, &reply).is_ok();

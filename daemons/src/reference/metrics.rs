@@ -2,7 +2,7 @@
 
 use super::Page;
 use crate::api::status::severity_name;
-use crate::metrics::{Kind, Metric, chunkserver, master, mount, s3};
+use crate::metrics::{Kind, Metric, chunkserver, claims, master, mount, s3};
 use mooseng_master::admin::CHECKS;
 
 fn item<T>(metric: &Metric<T>) -> String {
@@ -43,6 +43,12 @@ fn the_page_lists_the_checks_and_the_metrics_of_the_daemons() {
     page.list(chunkserver::METRICS.iter().map(item));
     page.heading(2, "Mount");
     page.list(mount::METRICS.iter().map(item));
+    page.heading(2, "Node of Kubernetes");
+    page.paragraph(
+        "The driver serves the metrics of each mount on its node, apart from those about the kernel's requests. \
+         All series have the labels `claim` and `export`.",
+    );
+    page.list(claims::METRICS.iter().map(item));
     page.heading(2, "Gateway");
     page.list(s3::METRICS.iter().map(item));
     page.compare("docs/reference/metrics.md");
@@ -54,6 +60,11 @@ const OTHER_ALERTS: &str = r#"      - alert: MooseNGDaemonDown
         for: 5m
         labels: { severity: warning }
         annotations: { summary: "Prometheus gets no metrics from {{ $labels.instance }}." }
+      - alert: MooseNGClaimSilent
+        expr: mooseng_mount_answers == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "The mount of the claim {{ $labels.claim }} does not answer." }
       - alert: MooseNGNotWatched
         expr: absent(mooseng_cluster_problems)
         for: 1m

@@ -253,7 +253,7 @@ function busiest({ busiest: all, status }) {
     jobs('Users, the busiest first', 'Busiest job', all.users),
     jobs('Jobs, the busiest first', 'Job', all.jobs),
     card('Volumes, the busiest first', table(['Calls/s', 'Read/s', 'Written/s', 'Volume'],
-      all.volumes.slice(0, SHOWN_BUSIEST).map(it => [...loadCells(it.per_second), it.volume]), 'All mounts are idle.')),
+      all.volumes.slice(0, SHOWN_BUSIEST).map(it => [...loadCells(it.per_second), it.claim ? `claim ${it.claim}` : it.volume]), 'All mounts are idle.')),
   ];
 }
 
@@ -263,7 +263,8 @@ function mounts(state) {
     return [
       `x${mount.mount}`, [mount.host, mount.silent_seconds ? marked('warning', ` silent for ${age(mount.silent_seconds)}`) : null],
       load(it => count(it.operations + it.queries)), load(it => size(it.read_bytes)), load(it => size(it.written_bytes)),
-      known(mount.open_files), String(mount.locked_files), mount.export || '-', known(mount.version), known(mount.dir),
+      known(mount.open_files), String(mount.locked_files), mount.staged ? 'csi' : mount.export || '-', known(mount.version),
+      known(mount.staged ?? mount.dir),
     ];
   });
   const header = ['Mount', 'Host:pid', 'Calls/s', 'Read/s', 'Written/s', 'Open', 'Locked', 'Export', 'Version', 'Directory'];
@@ -298,15 +299,15 @@ function volumes({ status }) {
     [calls && `${count(calls)} calls`, read && `${size(read)} read`, written && `${size(written)} written`].filter(Boolean).join(', '));
   const copy = it => el('div', {}, `${it.store}: `, it.age_seconds === null ? marked('warning', 'not finished') : `${age(it.age_seconds)} old`,
     it.lacking_files ? marked('warning', `, lacks ${count(it.lacking_files)} files`) : null);
-  const row = (number, path, bytes, inodes) => {
+  const row = (number, path, bytes, inodes, claim) => {
     const quota = quotas.get(path);
     const copies = (status.history?.copies ?? []).filter(it => it.volume === path).map(copy);
     return [
-      number, path, used(bytes, quota?.bytes_max, size), used(inodes, quota?.inodes_max, count),
+      number, claim ? [el('div', {}, `claim ${claim}`), faint(path)] : path, used(bytes, quota?.bytes_max, size), used(inodes, quota?.inodes_max, count),
       quota?.per_second ? limits(quota.per_second) : '-', copies.length ? copies : '-',
     ];
   };
-  const rows = [row('-', '/', status.bytes, status.inodes), ...some.map(it => row(String(it.volume), it.path, it.used_bytes, it.used_inodes))];
+  const rows = [row('-', '/', status.bytes, status.inodes), ...some.map(it => row(String(it.volume), it.path, it.used_bytes, it.used_inodes, it.claim))];
   return [
     card('Exports', table(['Export', 'Rights', 'From', 'Volume'], exports.map(it => [
       it.name, [it.read_only ? 'read' : 'read, write', it.root && 'root', it.open && 'no credential'].filter(Boolean).join(', '),

@@ -31,6 +31,7 @@ mod view;
 mod writes;
 
 pub use crate::masters::caller::Caller;
+pub use crate::masters::meter::NO_USER;
 pub use crate::{LockFound, LockRequest};
 pub use calls::Call;
 pub use entries::Cacheable;

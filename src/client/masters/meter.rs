@@ -113,6 +113,9 @@ pub struct Meter {
     stirred: Notify,
 }
 
+/// Stands for the caller where the kernel names none.
+pub const NO_USER: u32 = u32::MAX;
+
 impl Meter {
     /// A meter that reports so many jobs; with 0 it counts nothing.
     pub fn new(jobs_max: usize) -> Meter {
@@ -122,7 +125,7 @@ impl Meter {
     /// Counts a request of the kernel, and returns its actor. `find` is called about once a second for
     /// each thread.
     pub fn request(&self, thread: u32, user: u32, find: impl FnOnce() -> Program) -> Actor {
-        let mut actor = Actor { user: Some(user), program: 0 };
+        let mut actor = Actor { user: Some(user).filter(|it| *it != NO_USER), program: 0 };
         if self.jobs_max == 0 {
             return actor;
         }

@@ -51,6 +51,30 @@ struct State {
     users: Vec<Person>,
     /// The number of the first view.
     first: u64,
+    recorder: Option<Recorder>,
+}
+
+/// Gets each new view and user before the kernel can know its number.
+pub type Recorder = Box<dyn FnMut(&pb::Handover) + Send>;
+
+impl From<&Past> for pb::HandedView {
+    fn from(&Past { snapshot, top, inode, door, user }: &Past) -> pb::HandedView {
+        pb::HandedView { snapshot, top, inode, door: door.to_owned(), user: user as u64 }
+    }
+}
+
+impl From<Person> for pb::HandedUser {
+    fn from(Person { uid, groups }: Person) -> pb::HandedUser {
+        pb::HandedUser { uid, groups }
+    }
+}
+
+impl State {
+    fn hand_over(&self, to: &mut pb::Handover) {
+        to.first_view = Some(self.first);
+        to.views.extend(self.views.iter().map(pb::HandedView::from));
+        to.users.extend(self.users.iter().cloned().map(pb::HandedUser::from));
+    }
 }
 
 /// The views of one mount.
@@ -66,21 +90,24 @@ impl Views {
 
     /// Adds the views to what a successor gets.
     pub fn hand_over(&self, to: &mut pb::Handover) {
-        let state = self.0.lock();
-        to.views.extend(state.views.iter().map(|&Past { snapshot, top, inode, door, user }| {
-            pb::HandedView { snapshot, top, inode, door: door.to_owned(), user: user as u64 }
-        }));
-        to.users.extend(
-            state
-                .users
-                .iter()
-                .cloned()
-                .map(|Person { uid, groups }| pb::HandedUser { uid, groups }),
-        );
+        self.0.lock().hand_over(to);
+    }
+
+    /// Gives the recorder all views now, and each later one. Merged, these messages are what
+    /// [`Views::take_over`] needs after a crash (invariant J3).
+    pub fn record(&self, mut recorder: Recorder) {
+        let mut all = pb::Handover::default();
+        let mut state = self.0.lock();
+        state.hand_over(&mut all);
+        recorder(&all);
+        state.recorder = Some(recorder);
     }
 
     /// Gives the views of a predecessor their numbers again. There must be none yet.
     pub fn take_over(&self, from: &pb::Handover) {
+        if let Some(first) = from.first_view {
+            self.0.lock().first = first;
+        }
         for &pb::HandedView { snapshot, top, inode, ref door, user } in &from.views {
             let door = mooseng_core::posix::PAST_DIRS
                 .into_iter()
@@ -109,8 +136,14 @@ impl Views {
 
     /// The number of the top of a trash for this user.
     pub fn for_user(&self, top: Past, user: Person) -> Result<InodeId, Errno> {
-        let users = |State { users, .. }: &mut State| {
+        let users = |State { users, recorder, .. }: &mut State| {
             1 + users.iter().position(|known| *known == user).unwrap_or_else(|| {
+                if let Some(record) = recorder {
+                    record(&pb::Handover {
+                        users: vec![user.clone().into()],
+                        ..Default::default()
+                    });
+                }
                 users.push(user.clone());
                 users.len() - 1
             })
@@ -143,7 +176,7 @@ impl Views {
 
     fn number(&self, past: Past) -> Result<u64, Errno> {
         let view = Past { inode: past.inode & !LOW, ..past };
-        let State { views, numbers, first, .. } = &mut *self.0.lock();
+        let State { views, numbers, first, recorder, .. } = &mut *self.0.lock();
         let number = *first
             ^ match numbers.entry(view) {
                 Entry::Occupied(known) => *known.get(),
@@ -154,6 +187,9 @@ impl Views {
                     return Err(Errno::EOVERFLOW);
                 }
                 Entry::Vacant(new) => {
+                    if let Some(record) = recorder {
+                        record(&pb::Handover { views: vec![(&view).into()], ..Default::default() });
+                    }
                     views.push(view);
                     *new.insert(views.len() as u64 - 1)
                 }
@@ -243,6 +279,32 @@ impl Views {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn recorded_views_keep_their_numbers_through_crashes() {
+        use prost::Message;
+        let recorded = Arc::new(Mutex::new(Vec::new()));
+        let mut given = Vec::new();
+        for crashes in 0..3 {
+            let views = Views::default();
+            views.follow_crashes(crashes);
+            let before = std::mem::take(&mut *recorded.lock());
+            views.take_over(&pb::Handover::decode(&before[..]).unwrap());
+            let file = recorded.clone();
+            views.record(Box::new(move |new| file.lock().extend(new.encode_to_vec())));
+            let door = mooseng_core::posix::SNAPSHOTS_DIR;
+            let top = Past { snapshot: crashes.into(), top: 5, inode: 5, door, user: 0 };
+            let id = views.for_user(top, Person { uid: crashes, groups: Vec::new() }).unwrap();
+            given.push((id, crashes));
+            for (id, then) in &given {
+                let past = views.past(*id).unwrap();
+                assert_eq!(
+                    (past.snapshot, views.viewer(past).unwrap().uid),
+                    ((*then).into(), *then)
+                );
+            }
+        }
+    }
 
     #[test]
     fn numbers_are_exact_as_floats_and_differ_from_the_ids_of_all_epochs() {

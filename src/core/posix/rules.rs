@@ -115,6 +115,8 @@ pub enum Feature {
     Feeds,
     /// Volumes can have limits of their load, and the tables keep samples of each chunkserver.
     Rates,
+    /// A volume knows its claim of Kubernetes, and a removed volume can come back from the trash.
+    Claims,
 }
 
 impl Feature {
@@ -130,7 +132,7 @@ impl Feature {
             PrivateTrash | Room | RisingCtime | LateConversion | Digests | CookieTargets
             | DefaultMoveLimit | Disks | Clocks | Objects | WholeVolumes | OwnerQuotas => RULES_0_4,
             ObjectDeadlines | Invitations | Sending | BucketSettings | ManySubdirs | Feeds
-            | Rates => RULES_0_5,
+            | Rates | Claims => RULES_0_5,
         }
     }
 

@@ -254,18 +254,23 @@ pub(super) async fn admit(shared: &Shared, party: pb::PartyRow) -> Result<(), Fa
     Ok(())
 }
 
-/// Admits and signs a key that only reads.
+/// Admits and signs a key that only reads, or that of an administrator.
 pub(super) async fn add_reader(
     shared: &Shared,
     request: pb::AddReaderRequest,
 ) -> Result<pb::AccessReply, Failure> {
     // Older masters would take the key for an administrator's.
     super::vet_rules(shared, Feature::Invitations)?;
-    super::exports::vet_name("a reader", &request.name)?;
+    let reader = if request.administers {
+        String::new()
+    } else {
+        super::exports::vet_name("a reader", &request.name)?;
+        request.name
+    };
     let reply = signed(shared, &request.public_key, NodeRole::Tool)?;
     let key = fingerprint(&request.public_key);
     let role = NodeRole::Tool.into();
-    admit(shared, pb::PartyRow { key, role, reader: request.name, ..Default::default() }).await?;
+    admit(shared, pb::PartyRow { key, role, reader, ..Default::default() }).await?;
     Ok(reply)
 }
 

@@ -52,6 +52,9 @@ pub(super) fn describe(call: &Call) -> Option<String> {
             Kind::Enforce(_) => "made the cluster refuse strangers".to_owned(),
             Kind::Rotate(_) => "renewed the cluster's root".to_owned(),
             Kind::Invite(it) => format!("invited a {}", it.role().word()),
+            Kind::AddReader(it) if it.administers => {
+                "made an administrator's credential".to_owned()
+            }
             Kind::AddReader(it) => format!("made a credential for the reader {}", it.name),
             Kind::Revoke(_) => "revoked a key".to_owned(),
             Kind::Admit(it) => it.confirmed.then(|| "admitted a process".to_owned())?,

@@ -2,6 +2,7 @@
 //! them.
 
 pub(super) mod feeds;
+mod removed;
 
 use super::failure::Failure;
 use super::{access, classes, exports, files, linearizable_view, vet_rules};
@@ -15,7 +16,7 @@ use mooseng_core::pb::{self, VolumeReply, VolumeRow, VolumeStage, op::Op, volume
 use mooseng_core::posix::Feature;
 use mooseng_core::seam;
 use mooseng_namespace::Covers;
-use mooseng_namespace::tables::{Counters, Exports, Sessions, Snapshots, Volumes};
+use mooseng_namespace::tables::{Counters, Exports, Inodes, Sessions, Snapshots, Volumes};
 use mooseng_namespace::{account, snapshots_of};
 use mooseng_tables::{Read, TableError, View};
 use std::sync::Arc;
@@ -25,6 +26,9 @@ use tonic::Code;
 /// Longest wait for the leader's work, and how often the call looks meanwhile.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 const CHECKED_EVERY: Duration = Duration::from_millis(10);
+/// Longest name of a claim, and longest recipe; bytes. Kubernetes allows 63 for a namespace and 253
+/// for a name.
+const CLAIM_BYTES_MAX: usize = 320;
 
 fn text(path: &[u8]) -> String {
     format!("/{}", String::from_utf8_lossy(path).trim_start_matches('/'))
@@ -181,6 +185,9 @@ async fn create(
         let line =
             format!("volume {} exists, and has another source: choose another name", text(place.1));
         return Err(Failure::new(Code::AlreadyExists, line));
+    } else if !row.recipe.is_empty() && !new.recipe.is_empty() && row.recipe != new.recipe {
+        let line = format!("volume {} exists with other parameters", text(place.1));
+        return Err(Failure::new(Code::AlreadyExists, line));
     } else if row.stage() == VolumeStage::Filling {
         if let Some(old) = row.filling.filter(|it| it.errno != 0) {
             // The caller may have removed the obstacle, and is to hear of the next attempt.
@@ -214,7 +221,7 @@ async fn make(
     let names = Vec::from_iter(path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()));
     let (name, above) =
         names.split_last().ok_or_else(|| Failure::invalid("a new volume needs a new name"))?;
-    let like = Some(Box::new(like(shared, new).await?));
+    let like = like(shared, new).await?;
     let (view, parent) = files::resolve(shared, base, &above.join(&b'/')).await?;
     let broken = shared.stops();
     let refused = |why| Err(Failure::not_now(why));
@@ -228,9 +235,14 @@ async fn make(
     } else if space::vet_growth(shared).is_err() {
         return refused("the leader's disk is nearly full: make room there");
     }
-    let class = match &new.source {
+    let class = match &like.descent {
         _ if !new.class.is_empty() => classes::usable(shared, &view, &new.class)?,
-        Some(source) => files::resolve(shared, new.source_base, &source.path).await?.1.class,
+        Some(source) => {
+            let root = view.get::<Inodes>(&InodeId(source.volume)).map_err(broken)?;
+            root.and_then(|it| it.attr)
+                .ok_or_else(|| Failure::not_found("the source has gone"))?
+                .class
+        }
         None => parent.class,
     };
     let whole =
@@ -238,7 +250,10 @@ async fn make(
     let pb::Owner { uid, gid } = new.owner.unwrap_or_default();
     let kind = pb::FileKind::Directory.into();
     let mode = Some(new.mode.unwrap_or(0o755) & 0o7777);
-    let limit = new.limit.filter(|it| *it != pb::Amount::ZERO);
+    let removed = like.descent.as_ref().and_then(|it| it.removed.as_ref());
+    let limit = new.limit.or(removed.map(|it| pb::Amount::new(it.bytes_max, it.inodes_max)));
+    let limit = limit.filter(|it| *it != pb::Amount::ZERO);
+    let like = Some(Box::new(like));
     let ops = |inode| {
         vec![
             Op::Create(pb::CreateOp {
@@ -264,11 +279,24 @@ async fn make(
 
 /// The history, the stage and the source of a new volume.
 async fn like(shared: &Shared, new: &pb::NewVolume) -> Result<VolumeRow, Failure> {
-    let mut row = VolumeRow { history: new.history().into(), ..Default::default() };
+    if new.claim.len().max(new.recipe.len()) > CLAIM_BYTES_MAX {
+        return Err(Failure::invalid(format!(
+            "a claim's name has at most {CLAIM_BYTES_MAX} bytes"
+        )));
+    }
+    let mut row = VolumeRow {
+        history: new.history().into(),
+        claim: new.claim.clone(),
+        recipe: new.recipe.clone(),
+        ..Default::default()
+    };
     if new.is_view && new.source.as_ref().is_none_or(|it| it.name.is_empty()) {
         return Err(Failure::invalid("a view needs a snapshot as its source"));
     }
     let Some(named) = &new.source else { return Ok(row) };
+    if named.removed.is_some() {
+        return removed::like(shared, new.source_base, named).await;
+    }
     let source = find(shared, (new.source_base, &named.path)).await?;
     let view = shared.raft.view();
     let (snapshot, bytes) = if named.name.is_empty() {

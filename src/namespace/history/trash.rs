@@ -98,7 +98,10 @@ impl State<'_> {
         self.counters.trash_ns = time_ns;
         inode.row.trashed += 1;
         inode.row.removed_by = if inode.is_dir() { writer } else { 0 };
+        let is_root = inode.attr.volume == inode.attr.inode;
+        let volume = if is_root { self.db.get::<Volumes>(&inode.id())? } else { None };
         let row = pb::TrashRow {
+            volume: volume.and_then(|it| it.removed).map(Box::new),
             name: name.to_vec().into(),
             inode: inode.attr.inode,
             writer,

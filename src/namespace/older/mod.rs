@@ -90,6 +90,14 @@ pub(super) fn operation(op: &Op, rules: u32) -> Result<Cow<'_, Op>, Errno> {
             Cow::Owned(Op::Create(pb::CreateOp { upload_for: 0, ..op.clone() }))
         }
         Op::MakeVolume(_) if lacks(Feature::Access) => return Err(Errno::EINVAL),
+        Op::MakeVolume(op) if lacks(Feature::Claims) => {
+            let mut op = op.clone();
+            if let Some(row) = &mut op.like {
+                (row.claim, row.recipe, row.removed) = Default::default();
+                row.descent.iter_mut().for_each(|source| source.removed = None);
+            }
+            Cow::Owned(Op::MakeVolume(op))
+        }
         _ => Cow::Borrowed(op),
     };
     if describe(&known).needs.is_some_and(lacks) { Err(Errno::EOPNOTSUPP) } else { Ok(known) }

@@ -585,6 +585,7 @@ pub mod node_service_capability {
             Unknown = 0,
             StageUnstageVolume = 1,
             GetVolumeStats = 2,
+            VolumeCondition = 4,
             /// The driver applies `fsGroup` itself, so the kubelet walks no tree.
             VolumeMountGroup = 6,
         }
@@ -598,6 +599,7 @@ pub mod node_service_capability {
                     Self::Unknown => "UNKNOWN",
                     Self::StageUnstageVolume => "STAGE_UNSTAGE_VOLUME",
                     Self::GetVolumeStats => "GET_VOLUME_STATS",
+                    Self::VolumeCondition => "VOLUME_CONDITION",
                     Self::VolumeMountGroup => "VOLUME_MOUNT_GROUP",
                 }
             }
@@ -607,6 +609,7 @@ pub mod node_service_capability {
                     "UNKNOWN" => Some(Self::Unknown),
                     "STAGE_UNSTAGE_VOLUME" => Some(Self::StageUnstageVolume),
                     "GET_VOLUME_STATS" => Some(Self::GetVolumeStats),
+                    "VOLUME_CONDITION" => Some(Self::VolumeCondition),
                     "VOLUME_MOUNT_GROUP" => Some(Self::VolumeMountGroup),
                     _ => None,
                 }
@@ -706,6 +709,16 @@ pub struct NodeGetVolumeStatsRequest {
 pub struct NodeGetVolumeStatsResponse {
     #[prost(message, repeated, tag = "1")]
     pub usage: ::prost::alloc::vec::Vec<VolumeUsage>,
+    #[prost(message, optional, tag = "2")]
+    pub volume_condition: ::core::option::Option<VolumeCondition>,
+}
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeCondition {
+    #[prost(bool, tag = "1")]
+    pub abnormal: bool,
+    #[prost(string, tag = "2")]
+    pub message: ::prost::alloc::string::String,
 }
 #[allow(clippy::all)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -19,7 +19,7 @@ fn name(path: &Path) -> &str {
 }
 
 /// Deletes the master's directory, and starts all daemons on a backup.
-fn restore(cluster: &mut Cluster, backup: &Path, epoch: &str) {
+pub fn restore(cluster: &mut Cluster, backup: &Path, epoch: &str) {
     cluster.kill_all();
     let dir = cluster.master_dir(0);
     fs::remove_dir_all(&dir).unwrap();

@@ -192,7 +192,25 @@ fn a_copy_in_minio_outlives_its_cluster() {
         "AWS_SECRET_ACCESS_KEY=x mooseng receive s3://bucket --key key --list",
         &["check AWS_"],
     );
+    keeps_backups(&mut shell, "s3://bucket/masters");
     outlives_its_cluster(shell, "minio", "s3://bucket/a/b");
+}
+
+fn keeps_backups(shell: &mut Shell, store: &str) {
+    let cluster = Cluster::start("bucket", Options::new(1, 1));
+    let backup = format!("mooseng --masters {} backup {store}", cluster.masters_flag());
+    shell.fails(&backup, &["add --key"]);
+    shell.fails(&format!("mooseng restore {store} --newest --data none"), &["there is no backup"]);
+    let made = [0, 1].map(|nth| {
+        cluster.admin(&format!("volume create /v{nth}"));
+        let made = shell.json(&format!("sleep 1; {backup} --key key --last 1"));
+        made["file"].as_str().unwrap().to_owned()
+    });
+    shell.fails(&format!("mooseng check {} --key key", made[0]), &["no such backup"]);
+    shell.ok(&format!("mooseng check {} --key key", made[1]));
+    drop(cluster);
+    let restored = shell.json(&format!("mooseng restore {store} --newest --key key --data new"));
+    assert_eq!(restored["backup"]["inodes"], 3);
 }
 
 #[test]

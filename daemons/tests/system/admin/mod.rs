@@ -1,6 +1,6 @@
 //! What an administrator is told, and the commands that look into a running cluster.
 
-mod backups;
+pub mod backups;
 mod commands;
 mod containers;
 mod copies;
@@ -48,7 +48,7 @@ fn get(address: &str, host: &str, path: &str) -> Option<(u16, String)> {
     Some((said[9..12].parse().unwrap(), said.split_once("\r\n\r\n").unwrap().1.to_owned()))
 }
 
-fn scrape(address: &str) -> String {
+pub fn scrape(address: &str) -> String {
     get(address, "any", "/metrics").map(|(_, body)| body).unwrap_or_default()
 }
 

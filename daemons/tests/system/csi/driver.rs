@@ -1,8 +1,10 @@
 //! The three processes of the driver, and the calls that Kubernetes would make.
 
-use crate::common::cluster::{Cluster, Mount, Options};
-use crate::common::{Daemon, need_fuse, until};
-use mooseng_daemons::csi::pb::volume_capability::{AccessMode, AccessType, access_mode::Mode};
+use crate::common::cluster::{Cluster, Mount, Options, mounted};
+use crate::common::{Daemon, free_ports, need_fuse, until};
+use mooseng_daemons::csi::pb::volume_capability::{
+    AccessMode, AccessType, MountVolume, access_mode::Mode,
+};
 use mooseng_daemons::csi::pb::*;
 use std::path::PathBuf;
 use tonic::Status;
@@ -14,6 +16,8 @@ pub struct Driver {
     /// How often the node has changed.
     node: u32,
     pub credential: String,
+    /// Where the node's driver serves its metrics.
+    pub metrics: String,
     pub cluster: Cluster,
 }
 
@@ -42,6 +46,22 @@ pub fn claim(name: &str, required_bytes: i64) -> CreateVolumeRequest {
     }
 }
 
+/// The wish of a writer with these mount options.
+pub fn with_options(options: &str) -> VolumeCapability {
+    let mount = MountVolume { mount_flags: vec![options.into()], ..MountVolume::default() };
+    VolumeCapability { access_type: Some(AccessType::Mount(mount)), ..writer() }
+}
+
+/// The wish of a writer with this `fsGroup`.
+pub fn of_group(group: &str) -> VolumeCapability {
+    let mount = MountVolume { volume_mount_group: group.into(), ..MountVolume::default() };
+    VolumeCapability { access_type: Some(AccessType::Mount(mount)), ..writer() }
+}
+
+pub fn writer() -> VolumeCapability {
+    capability(Mode::MultiNodeMultiWriter)
+}
+
 impl Driver {
     /// `None` if the test must be skipped.
     pub fn start(name: &str) -> Option<Driver> {
@@ -58,6 +78,7 @@ impl Driver {
             name: format!("{name}.{}", std::process::id()),
             node: 0,
             credential,
+            metrics: format!("127.0.0.1:{}", free_ports(1)),
             cluster,
         };
         new.parts = ["controller", "node", "mounts"].map(|part| new.run(part)).into();
@@ -84,10 +105,10 @@ impl Driver {
         let file = self.file(part);
         let _ = std::fs::remove_file(&file);
         command.args(["csi", part, "--name", &self.name, "--credential", &self.credential]);
-        command
-            .arg(if part == "mounts" { "--ready" } else { "--socket" })
-            .arg(&file)
-            .args((part == "node").then_some("--node=n"));
+        command.arg(if part == "mounts" { "--ready" } else { "--socket" }).arg(&file);
+        if part == "node" {
+            command.args(["--node=n", "--metrics", &self.metrics]);
+        }
         let mut daemon = self.cluster.run_beside(part, &mut command);
         until("the process is ready", 70, || {
             assert!(daemon.running(), "{}", daemon.log());
@@ -102,8 +123,19 @@ impl Driver {
         Q: prost::Message + Clone + 'static,
         A: prost::Message + Default + PartialEq + 'static,
     {
+        let first: A = self.call_once(method, request.clone())?;
+        let second: A = self.call_once(method, request).unwrap();
+        assert!(second == first, "{method} gives another answer the second time");
+        Ok(first)
+    }
+
+    pub fn call_once<Q, A>(&self, method: &str, request: Q) -> Result<A, Status>
+    where
+        Q: prost::Message + 'static,
+        A: prost::Message + Default + 'static,
+    {
         let service = if method.starts_with("Node") { "Node" } else { "Controller" };
-        let once = async || {
+        let call = async {
             let socket = tonic::transport::Endpoint::try_from(format!(
                 "unix://{}",
                 self.file(service).display()
@@ -114,17 +146,12 @@ impl Driver {
             let path = format!("/csi.v1.{service}/{method}").parse().unwrap();
             let codec = tonic_prost::ProstCodec::default();
             client
-                .unary(tonic::Request::new(request.clone()), path, codec)
+                .unary(tonic::Request::new(request), path, codec)
                 .await
                 .map(tonic::Response::into_inner)
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let first: A = runtime.block_on(once())?;
-        assert!(
-            runtime.block_on(once()).unwrap() == first,
-            "{method} gives another answer the second time"
-        );
-        Ok(first)
+        runtime.block_on(call)
     }
 
     /// A call whose answer does not matter.
@@ -134,6 +161,20 @@ impl Driver {
         request: impl prost::Message + Clone + 'static,
     ) -> Result<(), Status> {
         self.call(method, request)
+    }
+
+    pub fn create(&self, request: CreateVolumeRequest) -> Volume {
+        self.call::<_, CreateVolumeResponse>("CreateVolume", request).unwrap().volume.unwrap()
+    }
+
+    /// Kills the only mount of the node, as soon as the node's driver has its connection.
+    pub fn crash_mount(&self) {
+        let in_proc = |line: String| super::shell("/proc".as_ref(), &line);
+        until("the node's driver has the connection", 10, || {
+            let open = in_proc(format!("ls -l {}/fd || true", self.parts[1].pid()));
+            open.contains("/dev/fuse").then_some(())
+        });
+        in_proc(format!("kill -KILL $(cat {}/task/*/children || true)", self.parts[2].pid()));
     }
 
     pub fn pod(&self, name: &str, volume: &str, capability: VolumeCapability) -> Pod {
@@ -149,7 +190,8 @@ impl Driver {
         capability: VolumeCapability,
     ) -> Result<Pod, Status> {
         let Volume { volume_id, volume_context, .. } = volume;
-        let dirs = [name, &format!("staged{}-{volume_id}", self.node)].map(|name| self.file(name));
+        let staged = format!("staged{}-{}", self.node, volume_id.replace('/', "_"));
+        let dirs = [name, &staged].map(|name| self.file(name));
         let [target, staged] = dirs.each_ref().map(|it| it.to_str().unwrap().to_owned());
         let request = NodePublishVolumeRequest {
             volume_id: volume_id.clone(),
@@ -165,7 +207,10 @@ impl Driver {
             staging_target_path: staged,
             volume_capability: Some(capability),
         };
-        self.ask("NodeStageVolume", staging)?;
+        // The kubelet stages a volume once for all pods of its node.
+        if !mounted(&dirs[1]) {
+            self.ask("NodeStageVolume", staging)?;
+        }
         self.ask("NodePublishVolume", request.clone())?;
         let [target, staged] = dirs.map(|dir| Mount { dir, daemon: None });
         Ok(Pod { target, staged, request })

@@ -1,21 +1,22 @@
 //! The driver for Kubernetes over its sockets, with real mounts.
 //! `daemons/packaging/kubernetes/trial` has a real node.
 
+mod claims;
 mod driver;
 mod nodes;
+mod operators;
 
 use crate::common::cluster::mounted;
 use crate::common::{noise, one_line, text, tree, turn, until};
-use driver::{Driver, capability, claim};
+use driver::{Driver, capability, claim, of_group};
 use mooseng_daemons::csi::pb::volume_capability::access_mode::Mode::{
     MultiNodeMultiWriter, MultiNodeReaderOnly,
 };
-use mooseng_daemons::csi::pb::volume_capability::{AccessType, MountVolume};
 use mooseng_daemons::csi::pb::volume_content_source::{
     SnapshotSource, Type as Source, VolumeSource,
 };
 use mooseng_daemons::csi::pb::*;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
@@ -57,12 +58,7 @@ fn pods_share_a_claim_within_its_size() {
     let wrong =
         CreateVolumeRequest { parameters: [("clas".into(), "x".into())].into(), ..claim("b", 1) };
     assert!(driver.ask("CreateVolume", wrong).unwrap_err().message().contains("class, history"));
-    let mount = MountVolume { volume_mount_group: "77".into(), mount_flags: Vec::new() };
-    let of_group = VolumeCapability {
-        access_type: Some(AccessType::Mount(mount)),
-        ..capability(MultiNodeMultiWriter)
-    };
-    let writer = driver.pod("writer", "a", of_group);
+    let writer = driver.pod("writer", "a", of_group("77"));
     let reader = driver.pod("reader", "a", capability(MultiNodeReaderOnly));
     assert_eq!(
         store(&writer.target.path("f"), 3 << 20).unwrap_err().kind(),
@@ -206,19 +202,8 @@ fn a_pod_outlives_each_process_of_the_driver() {
     file.write_all(b"2").and_then(|()| file.sync_all()).unwrap();
     assert!(File::open(outside.path("k8s/a/f")).unwrap().try_lock().is_err());
 
-    let children =
-        |parent: u32| shell(Path::new("/proc"), &format!("cat {parent}/task/*/children || true"));
-    until("the node's driver has the connection", 10, || {
-        shell(Path::new("/proc"), &format!("ls -l {}/fd || true", driver.parts[1].pid()))
-            .contains("/dev/fuse")
-            .then_some(())
-    });
     file.write_all(b"3").unwrap();
-    kill_process(
-        Pid::from_raw(children(driver.parts[2].pid()).trim().parse().unwrap()).unwrap(),
-        Signal::KILL,
-    )
-    .unwrap();
+    driver.crash_mount();
     until("new opens work", 30, || store(&pod.target.path("new"), 10).ok());
     assert_eq!(file.sync_all().unwrap_err().raw_os_error(), Some(libc::EIO));
     assert!(fs::read(pod.target.path("f")).unwrap().starts_with(b"12"));

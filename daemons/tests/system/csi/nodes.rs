@@ -1,36 +1,23 @@
 //! What a node does at a drain and at a rollback, and whom it lets use a claim.
 
-use super::driver::{Driver, capability, claim};
+use super::driver::{Driver, capability, claim, with_options};
 use super::store;
 use crate::common::cluster::mounted;
 use crate::common::{noise, pause, turn, until};
 use mooseng_daemons::csi::pb::volume_capability::access_mode::Mode::{
     MultiNodeMultiWriter, SingleNodeWriter,
 };
-use mooseng_daemons::csi::pb::volume_capability::{AccessType, MountVolume};
 use mooseng_daemons::csi::pb::*;
 use rustix::process::Signal;
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use tonic::Code;
 
-fn with_options(options: &str) -> VolumeCapability {
-    let mount = MountVolume { mount_flags: vec![options.into()], ..MountVolume::default() };
-    VolumeCapability {
-        access_type: Some(AccessType::Mount(mount)),
-        ..capability(MultiNodeMultiWriter)
-    }
-}
-
-fn create(driver: &Driver, request: CreateVolumeRequest) -> Volume {
-    driver.call::<_, CreateVolumeResponse>("CreateVolume", request).unwrap().volume.unwrap()
-}
-
 #[test]
 fn a_pod_is_gone_only_when_its_files_are_durable() {
     let _turn = turn();
     let Some(driver) = Driver::start("drain") else { return };
-    create(&driver, claim("a", 1 << 30));
+    driver.create(claim("a", 1 << 30));
     let pod = driver.pod("pod", "a", capability(MultiNodeMultiWriter));
     fs::create_dir(pod.target.path("out")).unwrap();
     store(&pod.target.path("out/first"), 200_000).unwrap();
@@ -55,7 +42,7 @@ fn a_pod_is_gone_only_when_its_files_are_durable() {
 fn a_process_that_outlives_its_pod_does_not_block_the_claim() {
     let _turn = turn();
     let Some(driver) = Driver::start("leftover") else { return };
-    create(&driver, claim("a", 1 << 30));
+    driver.create(claim("a", 1 << 30));
     let old = driver.pod("old", "a", capability(MultiNodeMultiWriter));
     fs::write(old.target.path("f"), "kept").unwrap();
     let _leftover = File::open(&old.target.dir).unwrap();
@@ -70,13 +57,13 @@ fn a_process_that_outlives_its_pod_does_not_block_the_claim() {
 fn the_old_parent_gets_the_mounts_back_after_a_rollback() {
     let _turn = turn();
     let Some(driver) = Driver::start("rollback") else { return };
-    create(&driver, claim("a", 1 << 30));
+    driver.create(claim("a", 1 << 30));
     let first = driver.pod("first", "a", capability(MultiNodeMultiWriter));
     let mut newer = driver.run("mounts");
     newer.signal(Signal::TERM);
     until("the newer parent has ended", 60, || (!newer.running()).then_some(()));
     store(&first.target.path("f"), 10).unwrap();
-    create(&driver, claim("b", 1 << 30));
+    driver.create(claim("b", 1 << 30));
     let second = driver.pod("second", "b", capability(MultiNodeMultiWriter));
     store(&second.target.path("f"), 10).unwrap();
     [first, second].iter().for_each(|pod| driver.end(pod).unwrap());
@@ -86,7 +73,7 @@ fn the_old_parent_gets_the_mounts_back_after_a_rollback() {
 fn each_persistent_volume_of_one_handle_gets_its_own_options_or_a_refusal() {
     let _turn = turn();
     let Some(driver) = Driver::start("handle") else { return };
-    let volume = create(&driver, claim("a", 1 << 30));
+    let volume = driver.create(claim("a", 1 << 30));
     let reader = driver.pod("reader", "a", with_options("ro"));
     let writer = driver.pod("writer", "a", capability(MultiNodeMultiWriter));
     let later = driver.pod("later", "a", with_options("ro"));
@@ -109,7 +96,7 @@ fn only_one_node_has_a_claim_that_is_read_write_once() {
     let Some(mut driver) = Driver::start("once") else { return };
     let once = || capability(SingleNodeWriter);
     let request = CreateVolumeRequest { volume_capabilities: vec![once()], ..claim("a", 1 << 30) };
-    let volume = create(&driver, request);
+    let volume = driver.create(request);
     let first = driver.try_pod("first", &volume, once()).unwrap();
     let beside = driver.try_pod("beside", &volume, once()).unwrap();
     driver.change_node();

@@ -29,7 +29,7 @@ pub use files::ACLS;
 pub use history::{Removed, Snapshot, may_lack_room};
 pub use owners::OWNERS_REFUSED;
 pub use tree::{Node, ROOT, Tree};
-pub use volumes::{CLONED, REMOVED};
+pub use volumes::{CLONED, REMOVED, RETURNED};
 
 use super::Applies;
 use crate::failure::violation;
@@ -70,6 +70,8 @@ pub struct Moment {
     owners: owners::Owners,
     /// The volumes that the leader fills or removes.
     pub unready: BTreeMap<u64, pb::VolumeRow>,
+    /// The volumes that were removed into the trash.
+    pub removed: BTreeMap<u64, volumes::Removed>,
     /// Sessions, and the inodes that they keep open.
     pins: BTreeSet<(u64, u64)>,
     sessions: BTreeMap<u64, Session>,

@@ -1,13 +1,25 @@
-//! O23 for whole volumes: a clone is ready only when it equals its snapshot, and the leader removes
-//! only what it was told to.
+//! O23 for whole volumes: a clone is ready only when it equals its snapshot, or the volume that
+//! it brings back from the trash. The leader removes only what it was told to.
 
-use super::{Model, Tree};
-use crate::stats;
+use super::{Model, ROOT, Tree};
+use crate::{stats, trace};
 use mooseng_core::pb::{self, VolumeStage, op::Op};
+use std::sync::Arc;
 
 /// The counters of volumes that the leader has filled, and of those that it has removed.
 pub const CLONED: &str = "volumes cloned";
 pub const REMOVED: &str = "volumes removed";
+/// The counter of volumes that have come back from the trash with all their names.
+pub const RETURNED: &str = "volumes back from the trash";
+
+/// A volume at the beginning of its removal.
+#[derive(Clone, Debug)]
+pub struct Removed {
+    pub path: String,
+    tree: Arc<Tree>,
+    /// When the first master applied that, simulated nanoseconds.
+    began_ns: u64,
+}
 
 impl Model {
     pub(super) fn make_volume(&mut self, op: &pb::MakeVolumeOp) -> String {
@@ -38,13 +50,20 @@ impl Model {
         let volume = command.volume;
         let stage = command.stage();
         let old = self.now.unready.remove(&volume).unwrap_or_default();
-        if stage == VolumeStage::Ready {
+        let source = old.descent.clone().unwrap_or_default();
+        if stage == VolumeStage::Removing && old.stage() == VolumeStage::Ready {
+            self.note_removal(volume);
+        }
+        if stage == VolumeStage::Ready && source.removed.is_some() {
+            self.vet_return(volume, source.volume);
+        } else if stage == VolumeStage::Ready {
             let snapshot =
                 self.now.history.snapshots.get(&old.filling.unwrap_or_default().snapshot);
             // The deletion of the snapshot may have been under way when the clone began.
-            snapshot.inspect(|it| {
-                self.vet_clone(volume, &it.tree, old.descent.unwrap_or_default().volume)
-            });
+            if let Some(snapshot) = snapshot {
+                self.vet_clone(volume, &snapshot.tree, source.volume);
+                stats::count(CLONED);
+            }
         } else {
             self.now.unready.insert(
                 volume,
@@ -77,7 +96,41 @@ impl Model {
                 );
             }
         }
-        stats::count(CLONED);
+    }
+
+    fn note_removal(&mut self, volume: u64) {
+        let now = &mut self.now;
+        let path = now.tree.paths(ROOT).into_iter().find(|it| it.1 == volume);
+        if let Some((path, _)) = path.filter(|_| now.history.has_trash(&now.tree, volume)) {
+            let tree = Arc::new(now.tree.clone());
+            now.removed.insert(volume, Removed { path, tree, began_ns: trace::now_ns() });
+        }
+    }
+
+    /// The volume must have all that the trash still has of its source. It may lack other names, but
+    /// none of its files may differ.
+    fn vet_return(&self, volume: u64, source: u64) {
+        let now = &self.now;
+        let Some(Removed { tree: past, began_ns, .. }) = now.removed.get(&source) else {
+            self.wrong(volume, "a volume comes back that had no trash");
+        };
+        let is_kept = |(path, ino): &(String, u64)| {
+            let (dir, name) = path.rsplit_once('/').expect("a path begins with a slash");
+            let key = (past.find(source, dir), name, *ino);
+            let mut trash = now.history.trash.values().filter(|it| it.removed_ns >= *began_ns);
+            trash.any(|it| (Some(it.dir), &it.name[..], it.ino) == key)
+        };
+        if past.paths(source).iter().all(is_kept) {
+            self.vet_clone(volume, past, source);
+            return stats::count(RETURNED);
+        }
+        for (path, ino) in now.tree.paths(volume) {
+            let state = |it: &super::tree::Node| (it.is_dir, it.xattrs.clone(), it.content.bytes());
+            let old = past.find(source, &path).map(|old| state(past.node(old)));
+            if old != Some(state(now.tree.node(ino))) {
+                self.wrong(ino, &format!("{path} has come back from the trash as it never was"));
+            }
+        }
     }
 
     pub(super) fn is_removing(&self, volume: u64) -> bool {

@@ -123,8 +123,11 @@ async fn outlast_an_export(day: &Day, administrator: &Administrator) {
 
 async fn misuse_a_reader(day: &Day, administrator: &Administrator) {
     let [reader, other] = [NodeRole::Tool; 2].map(Credential::draw);
-    let request =
-        pb::AddReaderRequest { name: "reader".to_owned(), public_key: reader.public_key() };
+    let request = pb::AddReaderRequest {
+        name: "reader".to_owned(),
+        public_key: reader.public_key(),
+        administers: false,
+    };
     administrator.run(Kind::AddReader(request)).await;
     let enrol =
         pb::EnrolRequest { role: other.role, public_key: other.public_key(), ..Default::default() };

@@ -12,6 +12,7 @@ use mooseng_core::pb::{
     self, Credential, VolumeStage, admin_answer::Answer, admin_call::Call, snapshot_cmd,
     volume_request::Kind,
 };
+use mooseng_core::posix::trash;
 use mooseng_core::trust::Trust;
 use mooseng_wire::{Identity, Pool, Role, calls};
 use std::sync::Arc;
@@ -86,9 +87,16 @@ impl Claims {
 fn clone_of(path: &str, snapshot: Option<&String>) -> pb::NewVolume {
     let name = snapshot.cloned().unwrap_or_default().into();
     pb::NewVolume {
-        source: Some(pb::Descent { path: path.to_owned().into(), name, volume: 0 }),
+        source: Some(pb::Descent { path: path.to_owned().into(), name, ..Default::default() }),
         ..Default::default()
     }
+}
+
+/// The request for the volume that was removed at this path.
+fn removed_at(path: &str) -> pb::NewVolume {
+    let mut new = clone_of(path, Some(&trash::NAME.to_owned()));
+    new.source.iter_mut().for_each(|source| source.removed = Some(Default::default()));
+    new
 }
 
 impl Driver {
@@ -137,6 +145,22 @@ impl Driver {
                 ))
                 .await,
             );
+        }
+        let removed = self
+            .claims
+            .truth
+            .model()
+            .now
+            .removed
+            .values()
+            .map(|it| it.path.clone())
+            .collect::<Vec<_>>();
+        if !removed.is_empty()
+            && own.len() < CLAIMS_MAX
+            && self.claims.world.rng(&path).chance(1, 3)
+        {
+            let new = removed_at(&removed[rng.index(removed.len())]);
+            return drop(self.ask(about_volume(&path, Kind::Create(new))).await);
         }
         let claim = *rng.pick(&own);
         let any = rng.pick(&all);

@@ -3,7 +3,7 @@
 //! mover compacts the shared chunks in some runs.
 //!
 //! Checked: that a clone equals its snapshot, and stays right when its source changes or goes; that
-//! snapshots outlive their volume (O23); that neither a manager nor a clone's export reaches
+//! snapshots outlive their volume, and that a removed volume comes back as it was (O23); that neither a manager nor a clone's export reaches
 //! another volume (O17); that the leader's work ends, and leaves nothing (O6, O7); O5, O10, O13 and
 //! O22. Not checked: owners, modes and times of clones, and the controller's calls of CSI, which
 //! tests with real mounts have.
@@ -25,7 +25,7 @@ use crate::failure::stuck;
 use crate::harness::Scenario;
 use crate::oracles::liveness::{CONVERGED, within};
 use crate::oracles::log::Log;
-use crate::oracles::truth::{CLONED, Moment, REMOVED, ROOT, Truth};
+use crate::oracles::truth::{CLONED, Moment, REMOVED, RETURNED, ROOT, Truth};
 use crate::rng::{Ratio, Rng};
 use crate::world::damage::damage;
 use crate::world::inject::{Budget, chaos};
@@ -53,6 +53,7 @@ const SCENARIO: Scenario = Scenario {
     must_count: &[
         CLONED,
         REMOVED,
+        RETURNED,
         "files of pods compared",
         "blocks refused to a clone",
         "calls refused to a manager",

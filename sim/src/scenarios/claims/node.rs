@@ -10,7 +10,7 @@ use mooseng_core::pb::access_request::Kind;
 use mooseng_core::pb::{self, Credential, admin_answer::Answer, admin_call::Call};
 use mooseng_core::seam::Mutex;
 use mooseng_core::trust::credential::Place;
-use mooseng_staging::{Host, Mount, Record, Refusal};
+use mooseng_staging::{Exported, Host, Mount, Record, Refusal};
 use mooseng_wire::{Pool, calls};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -99,18 +99,15 @@ impl Host for Node {
         self.step()
     }
 
-    fn bind(&self, staged: &Path, dir: &Path) -> Result<()> {
+    fn bind(&self, staged: &Path, dir: &Path, is_read_only: bool) -> Result<()> {
         self.step()?;
         let (mount, client) = self.at(staged).expect("the volume is staged");
-        self.memory.lock().table.push((Mount { point: dir.into(), ..mount }, client));
+        self.memory.lock().table.push((Mount { point: dir.into(), is_read_only, ..mount }, client));
         Ok(())
     }
 
-    fn protect(&self, dir: &Path) -> Result<()> {
-        self.step()?;
-        let table = &mut self.memory.lock().table;
-        table.iter_mut().rfind(|it| it.0.point == dir).expect("a mount").0.is_read_only = true;
-        Ok(())
+    fn cache_dir(&self, export: &str) -> PathBuf {
+        export.into()
     }
 
     fn detach(&self, dir: &Path) -> Result<()> {
@@ -175,7 +172,7 @@ impl Host for Node {
         }
     }
 
-    async fn create_export(&self, id: &str, name: &str) -> Result<Option<String>> {
+    async fn create_export(&self, id: &str, name: &str) -> Result<Exported> {
         let new = Credential::draw(pb::NodeRole::Client);
         let request = pb::CreateExportRequest {
             export: Some(pb::ExportRow { name: name.to_owned(), ..Default::default() }),
@@ -190,7 +187,7 @@ impl Host for Node {
         self.step()?;
         let signed = new.signed(made.certificate, made.roster.unwrap_or_default());
         self.memory.lock().credentials.insert(name.to_owned(), signed);
-        Ok(None)
+        Ok(Exported::default())
     }
 
     async fn remove_export(&self, name: &str) -> Result<()> {

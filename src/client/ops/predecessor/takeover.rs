@@ -12,6 +12,18 @@ use mooseng_core::{guard, seam};
 use std::sync::Arc;
 
 impl Client {
+    /// Calls `record` with the numbers that this client has given to snapshots, and again with each
+    /// new one. The call must not wait long.
+    pub fn record_views(&self, record: impl FnMut(&Handover) + Send + 'static) {
+        self.queries.views.record(Box::new(record));
+    }
+
+    /// Gives snapshots the numbers that a crashed predecessor has recorded. Must be called before
+    /// this client enters a snapshot.
+    pub fn recall_views(&self, recorded: &Handover) {
+        self.queries.views.take_over(recorded);
+    }
+
     /// Stores the changes so far, and begins to give all leases back.
     pub(crate) async fn unload(&self) {
         let mut held = Vec::new();

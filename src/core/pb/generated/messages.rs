@@ -200,6 +200,28 @@ pub struct TrashRow {
     /// empty before rules 16
     #[prost(string, tag = "12")]
     pub host: ::prost::alloc::string::String,
+    /// of the root of a volume that the leader has removed into the trash
+    #[prost(message, optional, boxed, tag = "13")]
+    pub volume: ::core::option::Option<::prost::alloc::boxed::Box<RemovedVolume>>,
+}
+/// A volume at the beginning of its removal. Its names have entered the trash after after_ns (invariant Y7).
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemovedVolume {
+    #[prost(uint64, tag = "1")]
+    pub after_ns: u64,
+    #[prost(uint64, tag = "2")]
+    pub inodes: u64,
+    #[prost(uint64, tag = "3")]
+    pub bytes_max: u64,
+    #[prost(uint64, tag = "4")]
+    pub inodes_max: u64,
+    #[prost(enumeration = "History", tag = "5")]
+    pub history: i32,
+    #[prost(bool, tag = "6")]
+    pub allows_acls: bool,
+    #[prost(string, tag = "7")]
+    pub claim: ::prost::alloc::string::String,
 }
 /// A directory that was not open to all users, with all that decides who may use it.
 #[allow(clippy::all)]
@@ -567,6 +589,8 @@ pub struct VolumeLoad {
     pub volume: ::prost::bytes::Bytes,
     #[prost(message, optional, tag = "2")]
     pub load: ::core::option::Option<Load>,
+    #[prost(string, tag = "3")]
+    pub claim: ::prost::alloc::string::String,
 }
 /// The busiest first, and at most 100 of each, with their load for each second.
 #[allow(clippy::all)]
@@ -1390,8 +1414,18 @@ pub struct VolumeRow {
     pub descent: ::core::option::Option<Descent>,
     #[prost(message, optional, tag = "8")]
     pub filling: ::core::option::Option<Filling>,
+    /// NAMESPACE/NAME of the claim of Kubernetes for which it was made
+    #[prost(string, tag = "9")]
+    pub claim: ::prost::alloc::string::String,
+    /// as in NewVolume
+    #[prost(string, tag = "10")]
+    pub recipe: ::prost::alloc::string::String,
+    /// while it is being removed into the trash
+    #[prost(message, optional, tag = "11")]
+    pub removed: ::core::option::Option<RemovedVolume>,
 }
 /// The source of a volume, as the request has named it, and its number. Without a name the leader takes a snapshot of its own.
+/// removed: the source is the volume that was last removed at this path, and the name is `trash`. The leader fills it in.
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Descent {
@@ -1401,6 +1435,8 @@ pub struct Descent {
     pub name: ::prost::bytes::Bytes,
     #[prost(uint64, tag = "3")]
     pub volume: u64,
+    #[prost(message, optional, tag = "4")]
+    pub removed: ::core::option::Option<RemovedVolume>,
 }
 /// So many steps of the walk through the snapshot with this id are done. errno: why the last attempt has stopped.
 #[allow(clippy::all)]
@@ -5025,6 +5061,9 @@ pub struct Handover {
     pub real_dirs: ::prost::alloc::collections::BTreeMap<u64, u64>,
     #[prost(uint64, repeated, tag = "21")]
     pub layers: ::prost::alloc::vec::Vec<u64>,
+    /// the number of the first of `views`; otherwise it follows from the crashes
+    #[prost(uint64, optional, tag = "22")]
+    pub first_view: ::core::option::Option<u64>,
 }
 /// An inode that is open, or has a failure to report.
 #[allow(clippy::all)]
@@ -6625,6 +6664,12 @@ pub struct MountStatus {
     /// per second
     #[prost(message, optional, tag = "7")]
     pub rate: ::core::option::Option<Load>,
+    /// the path of its export's volume
+    #[prost(bytes = "bytes", tag = "8")]
+    pub volume: ::prost::bytes::Bytes,
+    /// of that volume
+    #[prost(string, tag = "9")]
+    pub claim: ::prost::alloc::string::String,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7025,6 +7070,7 @@ pub struct InviteRequest {
     pub rotate: bool,
 }
 /// Admits a key that may read the state of the cluster, but no file.
+/// With administers the key is an administrator's, and has no name.
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddReaderRequest {
@@ -7032,6 +7078,8 @@ pub struct AddReaderRequest {
     pub name: ::prost::alloc::string::String,
     #[prost(bytes = "bytes", tag = "2")]
     pub public_key: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "3")]
+    pub administers: bool,
 }
 #[allow(clippy::all)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7169,6 +7217,11 @@ pub struct NewVolume {
     pub source_base: u64,
     #[prost(bool, tag = "8")]
     pub is_view: bool,
+    #[prost(string, tag = "9")]
+    pub claim: ::prost::alloc::string::String,
+    /// any digest of what the caller wants; the call fails if the volume exists with another one
+    #[prost(string, tag = "10")]
+    pub recipe: ::prost::alloc::string::String,
 }
 /// A volume that has gone is missing. within: the path of the page's volume.
 #[allow(clippy::all)]

@@ -48,3 +48,21 @@ pub fn replace_descriptor(old: BorrowedFd, new: OwnedFd) -> io::Result<()> {
     let is_done = unsafe { libc::dup3(new.as_raw_fd(), old.as_raw_fd(), libc::O_CLOEXEC) } >= 0;
     if is_done { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
+
+/// Makes the mount of a descriptor from open_tree(2) read-only, before any path leads to it.
+pub fn protect_mount(mount: BorrowedFd) -> io::Result<()> {
+    let change = libc::mount_attr {
+        attr_set: libc::MOUNT_ATTR_RDONLY,
+        attr_clr: 0,
+        propagation: 0,
+        userns_fd: 0,
+    };
+    let call = libc::SYS_mount_setattr;
+    let mount = mount.as_raw_fd();
+    let size = size_of_val(&change);
+    // SAFETY: the kernel reads the empty path, and `size` bytes of `change`.
+    let outcome = unsafe {
+        libc::syscall(call, mount, c"".as_ptr(), libc::AT_EMPTY_PATH, &raw const change, size)
+    };
+    if outcome == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}

@@ -11,7 +11,7 @@ mod watched;
 
 pub use disk::RealDisk;
 pub use forks::at_fork;
-pub use fuse::{clone_fuse_device, raise_fuse_size, replace_descriptor};
+pub use fuse::{clone_fuse_device, protect_mount, raise_fuse_size, replace_descriptor};
 pub use host::{boot_id, interfaces, is_own_user, tcp_peer_user};
 pub use paths::Linux;
 pub use watched::WatchedDisk;

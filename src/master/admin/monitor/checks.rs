@@ -75,6 +75,7 @@ checks! {
     chunks_below_policy, Warning, "Chunks crowd a failure domain, or lie in the wrong region.";
     copies_late, Warning, "The copies in a region are behind by more than two minutes.";
     writes_lost, Warning, "A mount has lost written bytes while no program could be told.";
+    backup_missing, Warning, "The Helm chart runs the cluster, and no backup has been made.";
     backup_old, Warning, "Freeing is delayed for backups, and the newest backup is older than that delay.";
     backup_lacks_bytes, Warning, "Nearly full disks have freed bytes that the newest backup needs.";
     copy_old, Warning, "The copy of a volume in a store is older than its sender has promised, and its snapshot keeps space.";
@@ -156,12 +157,14 @@ fn chunks(count: u64) -> String {
 
 // ---- masters ----
 
-fn no_leader(status: &StatusReply, _: &Limits) -> Vec<Found> {
+fn no_leader(status: &StatusReply, limits: &Limits) -> Vec<Found> {
     let voters = || status.masters.iter().filter(|master| master.voter);
     let all = voters().count();
     let answer = voters().filter(|master| master.answers).count();
     let remedy = if answer * 2 > all {
         "an election takes seconds; if this lasts, check the network between the masters and their logs"
+    } else if limits.is_in_chart {
+        "start the missing masters; only if their volumes are gone for good, see `recovery` in the chart's values"
     } else {
         "start the missing masters; only if they are gone for good, see `mooseng-master --alone`"
     };
@@ -575,6 +578,15 @@ fn restoring(status: &StatusReply, _: &Limits) -> Vec<Found> {
         status.upkeep.as_ref().is_some_and(|upkeep| upkeep.restoring),
         "the cluster is being restored, so mounts can only read".to_owned(),
         "look at the files, and run `mooseng restore finish`",
+    )
+}
+
+fn backup_missing(status: &StatusReply, limits: &Limits) -> Vec<Found> {
+    let lacks = |upkeep: &pb::UpkeepStatus| upkeep.backup_age_ms.is_none() && !upkeep.restoring;
+    whole(
+        limits.is_in_chart && status.upkeep.as_ref().is_some_and(lacks),
+        "there is no backup, so all files are lost with the masters' volumes".to_owned(),
+        "set backup.claim or backup.store in the chart's values, and check that the CronJob runs",
     )
 }
 

@@ -247,6 +247,8 @@ fn mounts(
         let to = (SessionId(row.id + 1), InodeId(0));
         let locked_files =
             view.range::<SessionLocks>(&from, Some(&to)).take(COUNTED_MAX).count() as u64;
+        let volume = InodeId(row.grant.unwrap_or_default().volume);
+        let volume = view.get::<Volumes>(&volume)?.unwrap_or_default();
         let leader = shared.leader_state();
         let reported = leader.loads.of(id);
         let silence = leader.sessions.silence(id);
@@ -264,6 +266,8 @@ fn mounts(
             silent_ms: silence.as_millis() as u64,
             report: reported.map(|mount| mount.report.clone()),
             rate: reported.map(|mount| mount.rate),
+            volume: volume.path,
+            claim: volume.claim,
         });
     }
     Ok(mounts)
@@ -273,12 +277,13 @@ fn busiest(shared: &Shared, view: &View, sums: Sums) -> Result<pb::Busiest, Tabl
     let with_paths = |loads: Vec<(u64, pb::Load)>| {
         let mut all = Vec::new();
         for (volume, load) in loads {
-            let path = match volume {
-                0 => Some("/".into()),
+            let row = match volume {
+                0 => Some(pb::VolumeRow { path: "/".into(), ..Default::default() }),
                 OTHERS => Some(Default::default()),
-                _ => view.get::<Volumes>(&InodeId(volume))?.map(|row| row.path),
+                _ => view.get::<Volumes>(&InodeId(volume))?,
             };
-            all.extend(path.map(|volume| pb::VolumeLoad { volume, load: Some(load) }));
+            let load = Some(load);
+            all.extend(row.map(|row| pb::VolumeLoad { volume: row.path, load, claim: row.claim }));
         }
         Ok::<_, TableError>(all)
     };

@@ -3,6 +3,9 @@
 //!
 //! The walk through a snapshot always has the same steps. After an interruption it begins anew,
 //! only looks up what the recorded steps have made, and repeats the others.
+//!
+//! The source can also be a removed volume in the trash (invariant Y7). Names may leave the trash
+//! between two walks, so there each walk repeats all steps.
 
 use super::{Entries, PAGE, ask, row_of, set_stage};
 use crate::jobs::snapshots;
@@ -11,12 +14,15 @@ use crate::mounts::own_session::{OwnSession, Stop};
 use crate::mounts::space;
 use bytes::Bytes;
 use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{
     self, Attr, FileKind, VolumeRow, VolumeStage, op::Op, query::Query,
     query_result::Result as Found,
 };
-use mooseng_core::posix::acl;
+use mooseng_core::posix::{acl, trash};
 use mooseng_core::{fault, guard, maybe, shrunk};
+use mooseng_namespace::tables::Trash;
+use mooseng_tables::Read;
 use std::collections::BTreeMap;
 
 /// The mode of an inode until it is complete. Such a directory passes nothing on, and keeps users
@@ -31,6 +37,8 @@ struct Level {
     target: u64,
     /// This walk has made the target.
     is_new: bool,
+    /// In the trash: the names up to this time were removed before their volume, and stay there.
+    after_ns: u64,
 }
 
 struct Walk<'a, 'b> {
@@ -39,6 +47,10 @@ struct Walk<'a, 'b> {
     /// As in the tables.
     filling: pb::Filling,
     steps: u64,
+    /// How many inodes of the source this walk has met.
+    inodes: u64,
+    /// Only if the source is in the trash.
+    removed: Option<pb::RemovedVolume>,
     /// The classes of the two roots. Files with the first one get the second.
     classes: (u32, u32),
     /// The targets of the files that have further names, and how many of these are left.
@@ -53,9 +65,21 @@ pub(super) async fn fill(session: &mut OwnSession<'_>, row: VolumeRow) -> Result
     let shared = session.shared;
     let volume = row.volume;
     let filling = row.filling.unwrap_or_default();
-    let (steps, classes, linked, making, finishing) = Default::default();
-    let mut walk = Walk { session, volume, filling, steps, classes, linked, making, finishing };
-    match walk.run(row.descent.unwrap_or_default().volume).await {
+    let pb::Descent { volume: source, removed, .. } = row.descent.unwrap_or_default();
+    let (steps, inodes, classes, linked, making, finishing) = Default::default();
+    let mut walk = Walk {
+        session,
+        volume,
+        filling,
+        steps,
+        inodes,
+        removed,
+        classes,
+        linked,
+        making,
+        finishing,
+    };
+    match walk.run(source).await {
         Ok(()) => set_stage(shared, volume, VolumeStage::Ready, None).await,
         // EAGAIN: a mount has not given an inode back yet.
         Err(Stop::Failed(errno)) if errno != Errno::EAGAIN => walk.record(errno.get()).await,
@@ -105,7 +129,8 @@ impl Walk<'_, '_> {
             self.filling.snapshot = id;
             self.record(0).await?;
         }
-        if row_of(shared, source)?.is_some_and(|row| row.acls != 0) {
+        let had_acls = self.removed.as_ref().is_some_and(|it| it.allows_acls);
+        if had_acls || row_of(shared, source)?.is_some_and(|row| row.acls != 0) {
             shared.propose(pb::proposal::Kind::AllowAcls(inode)).await.map_err(refusal)?;
         }
         let snapshot = Some(self.filling.snapshot);
@@ -129,13 +154,46 @@ impl Walk<'_, '_> {
                 ..Default::default()
             }));
         }
-        Ok(Level {
+        let root = Level {
             entries: Entries::of(snapshot, source.inode),
             source,
             has_xattrs: true,
             target: inode,
             is_new: false,
-        })
+            after_ns: self.removed.as_ref().map_or(0, |it| it.after_ns),
+        };
+        self.enter(root, None)
+    }
+
+    /// Makes a directory of the trash what it was before the removal of its volume. `key` is that
+    /// of its own name there.
+    fn enter(&self, mut dir: Level, key: Option<(InodeId, u64)>) -> Result<Level, Stop> {
+        if self.removed.is_none() {
+            return Ok(dir);
+        }
+        let view = self.session.shared.raft.view();
+        let broken = self.session.shared.stops();
+        let own = key.map(|key| view.get::<Trash>(&key)).transpose().map_err(broken)?.flatten();
+        // The removal of a volume inside begins later.
+        dir.after_ns = own.and_then(|it| it.volume).map_or(dir.after_ns, |it| it.after_ns);
+        if guard!(VOLUME_RETURNS_WITH_OLDER_TRASH, dir.after_ns > 0) {
+            dir.entries.cookie = Some(dir.after_ns);
+        }
+        let id = InodeId(dir.source.inode);
+        let first = view.range::<Trash>(&(id, dir.after_ns + 1), Some(&(id, u64::MAX))).next();
+        if let Some((_, first)) = first.transpose().map_err(broken)? {
+            dir.source.mtime_ns = first.dir_mtime_ns;
+        }
+        Ok(dir)
+    }
+
+    /// Fails if an earlier walk has made an inode whose source has left the trash. That inode may
+    /// lack its bytes.
+    fn vet_leftovers(&self) -> Result<(), Stop> {
+        let shared = self.session.shared;
+        let account = mooseng_namespace::account(&shared.raft.view(), self.volume);
+        let inodes = account.map_err(shared.stops())?.used.unwrap_or_default().inodes;
+        Ok(refuse_if(self.removed.is_some() && inodes > self.inodes, Errno::ESTALE)?)
     }
 
     async fn run(&mut self, source: u64) -> Result<(), Stop> {
@@ -161,14 +219,18 @@ impl Walk<'_, '_> {
                 self.flush().await?;
             }
         }
-        self.flush().await
+        self.flush().await?;
+        self.vet_leftovers()
     }
 
     /// Gives the target the name of an entry. Returns the directory to go on in, if it is one.
     async fn visit(&mut self, dir: &Level, entry: pb::DirEntry) -> Result<Option<Level>, Stop> {
         let source = entry.attr.ok_or(Errno::EIO)?;
         let parent = dir.target;
-        let name = entry.name;
+        let name = match self.removed {
+            Some(_) => trash::Entry::parse(&entry.name).ok_or(Errno::EIO)?.name.to_vec().into(),
+            None => entry.name,
+        };
         let mut found = None;
         if !dir.is_new {
             match self
@@ -201,9 +263,10 @@ impl Walk<'_, '_> {
             has_xattrs: !entry.no_xattrs,
             target,
             is_new: found.is_none(),
+            after_ns: dir.after_ns,
         };
         if source.kind() == FileKind::Directory {
-            return Ok(Some(new));
+            return self.enter(new, Some((InodeId(dir.source.inode), entry.cookie))).map(Some);
         }
         self.linked
             .extend((source.nlink > 1).then_some((source.inode, (target, source.nlink - 1))));
@@ -237,7 +300,9 @@ impl Walk<'_, '_> {
         &mut self,
         Level { source, has_xattrs, target: inode, is_new, .. }: Level,
     ) -> Result<(), Stop> {
-        if !is_new && !guard!(HALF_CLONED_FILE_COUNTS, self.steps >= self.filling.done) {
+        self.inodes += 1;
+        let is_open = self.steps >= self.filling.done || self.removed.is_some();
+        if !is_new && !guard!(HALF_CLONED_FILE_COUNTS, is_open) {
             return Ok(());
         }
         let snapshot = self.filling.snapshot;

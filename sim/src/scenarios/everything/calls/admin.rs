@@ -187,7 +187,7 @@ fn name_existing_snapshot(stage: &Stage, call: &mut Call, rng: &mut Rng) {
     {
         for snapshot in now.history.snapshots.values().filter(|it| it.volume == *ino) {
             let name = snapshot.name.clone().into();
-            sources.push(pb::Descent { path: path.clone().into(), name, volume: 0 });
+            sources.push(pb::Descent { path: path.clone().into(), name, ..Default::default() });
         }
     }
     if !sources.is_empty() && rng.chance(1, 2) {

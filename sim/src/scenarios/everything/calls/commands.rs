@@ -112,7 +112,7 @@ fn access(rng: &mut Rng) -> access_request::Kind {
         1 AllowAcls(volume),
         1 AddAccessKey(key),
         1 AddLimitedKey(pb::AccessKeyRow { limit, ..key }),
-        1 AddReader(pb::AddReaderRequest { name: name(rng), public_key: pb::Credential::draw(pb::NodeRole::Tool).public_key() }),
+        1 AddReader(pb::AddReaderRequest { name: name(rng), public_key: pb::Credential::draw(pb::NodeRole::Tool).public_key(), administers: false }),
         1 RevokeAccessKey(id),
         1 List(Default::default()),
         1 ListPage(pb::Page { limit: 2, ..Default::default() }),
@@ -129,7 +129,7 @@ fn access(rng: &mut Rng) -> access_request::Kind {
 
 fn volume(rng: &mut Rng) -> pb::VolumeRequest {
     let snapshot = if rng.chance(1, 2) { name(rng) } else { String::new() };
-    let source = pb::Descent { path: path(rng), name: snapshot.into(), volume: 0 };
+    let source = pb::Descent { path: path(rng), name: snapshot.into(), ..Default::default() };
     let new = pb::NewVolume {
         class: if rng.chance(1, 4) { name(rng) } else { String::new() },
         source: rng.chance(1, 2).then_some(source),
