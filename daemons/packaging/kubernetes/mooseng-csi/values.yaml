@@ -17,8 +17,9 @@ storageClass:
   name: mooseng
   default: false
   reclaimPolicy: Delete
+  # For example cache_size=10Gi for a cache on each node's disk, and allow_idmap for pods with `hostUsers: false`.
   mountOptions: []
-  # class: a storage class of MooseNG; history: "off", removals or all; mode: "0777"; owner: "UID:GID"
+  # class, history, mode, owner, bytesPerInode, callsPerSecond, readPerSecond and writePerSecond, each in quotes.
   parameters: {}
 
 controller:
@@ -27,12 +28,16 @@ controller:
     requests: {cpu: 10m, memory: 32Mi}
   nodeSelector: {}
   tolerations: []
+  podAnnotations: {}
 
 node:
   resources:
     requests: {cpu: 10m, memory: 32Mi}
   # This selector also places the pods of the mounts.
   nodeSelector: {kubernetes.io/os: linux}
+  podAnnotations: {}
+  # A directory of the nodes for the caches of mounts with the option cache_size. The default lies in kubeletDir.
+  cacheDir: ""
 
 mounts:
   # One pod has all mounts of its node, so a memory limit would end them all. An upgrade needs room for a second pod.
@@ -40,6 +45,13 @@ mounts:
     requests: {cpu: 50m, memory: 256Mi}
   # How long a deleted pod may go on serving the mounts that no other pod takes over.
   terminationGracePeriodSeconds: 86400
+  podAnnotations: {}
+
+monitoring:
+  # The `node` pods serve the metrics of their mounts, and a ServiceMonitor names them to the Prometheus Operator.
+  enabled: false
+  # The labels by which your Prometheus selects it.
+  labels: {}
 
 sidecars:
   registrar: registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.17.0

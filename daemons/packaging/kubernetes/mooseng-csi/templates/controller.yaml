@@ -12,7 +12,7 @@ spec:
   template:
     metadata:
       labels: {{ $labels }}
-      annotations: {kubectl.kubernetes.io/default-container: controller}
+      annotations: {{ merge (dict "kubectl.kubernetes.io/default-container" "controller") (.Values.controller.podAnnotations | default dict) | toJson }}
     spec:
       serviceAccountName: {{ .Release.Name }}-controller
       enableServiceLinks: false
@@ -45,7 +45,10 @@ spec:
             - --timeout=60s
             # A long restore answers ABORTED until it is complete.
             - --retry-interval-max=10s
-            {{- if eq $name "resizer" }}
+            {{- if eq $name "provisioner" }}
+            # The masters then know each volume by the name of its claim.
+            - --extra-create-metadata
+            {{- else if eq $name "resizer" }}
             # A volume grows while it is in use, so the resizer need not watch all pods.
             - --handle-volume-inuse-error=false
             {{- end }}

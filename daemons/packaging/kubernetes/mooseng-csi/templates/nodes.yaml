@@ -1,5 +1,7 @@
 {{- $kubelet := clean .Values.kubeletDir }}
 {{- $plugin := printf "%s/plugins/%s" $kubelet .Values.driverName }}
+{{- $cache := .Values.node.cacheDir }}
+{{- $isWatched := (.Values.monitoring | default dict).enabled }}
 {{- range $role := list "node" "mounts" }}
 {{- $labels := include "csi.labels" (list $ $role) }}
 ---
@@ -19,6 +21,7 @@ spec:
   template:
     metadata:
       labels: {{ $labels }}
+      annotations: {{ toJson ((get $.Values $role).podAnnotations | default dict) }}
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -37,6 +40,9 @@ spec:
         - {name: kubelet, hostPath: {path: {{ $kubelet }}, type: Directory}}
         - {name: run, hostPath: {path: /run/mooseng, type: DirectoryOrCreate}}
         - {name: fuse, hostPath: {path: /dev/fuse, type: CharDevice}}
+        {{- with $cache }}
+        - {name: cache, hostPath: {path: {{ quote . }}, type: DirectoryOrCreate}}
+        {{- end }}
         {{- if eq $role "node" }}
         - {name: plugin, hostPath: {path: {{ $plugin }}, type: DirectoryOrCreate}}
         - {name: registry, hostPath: {path: {{ $kubelet }}/plugins_registry, type: Directory}}
@@ -54,6 +60,9 @@ spec:
             - {name: kubelet, mountPath: {{ $kubelet }}, mountPropagation: Bidirectional}
             - {name: run, mountPath: /run/mooseng}
             - {name: fuse, mountPath: /dev/fuse}
+            {{- with $cache }}
+            - {name: cache, mountPath: {{ quote . }}}
+            {{- end }}
             # This volume also hides the image's mooseng.toml, which names a master on 127.0.0.1.
             - {name: config, mountPath: /etc/mooseng}
           command: [mooseng, csi, {{ $role }}]
@@ -63,7 +72,16 @@ spec:
             - --socket={{ $plugin }}/csi.sock
             - --node=$(NODE)
             - --credential=/etc/mooseng/credential
-          env: [{name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}]
+            {{- with $cache }}
+            - --cache={{ . }}
+            {{- end }}
+            {{- if $isWatched }}
+            - --metrics=$(POD_IP)
+          ports: [{name: metrics, containerPort: 9425}]
+            {{- end }}
+          env:
+            - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+            - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
         - name: registrar
           image: {{ $.Values.sidecars.registrar }}
           args: [--csi-address=/csi/csi.sock, --kubelet-registration-path={{ $plugin }}/csi.sock]

@@ -9,8 +9,50 @@
 {{ $root.Release.Name }}-{{ last . }}.{{ $root.Release.Namespace }}.svc.{{ $root.Values.clusterDomain }}
 {{- end }}
 
-{{/* The fields that all containers share. A container can go on with the list `env`. */}}
+{{/*
+The values that version 0.4.0 lacks, as JSON. `helm upgrade --reuse-values` leaves out the defaults of values.yaml,
+so those that are not empty stand here again.
+*/}}
+{{- define "mooseng.newer" -}}
+{{- $defaults := dict "zoneLabel" "" "recovery" dict "monitoring" dict
+  "backup" (dict "schedule" "17 * * * *" "last" 24 "keep" "3h")
+  "copies" (dict "schedule" "37 * * * *")
+  "s3" (dict "replicas" 0 "owner" "1000:1000" "serviceType" "ClusterIP") }}
+{{- mergeOverwrite $defaults (deepCopy (pick .Values "zoneLabel" "recovery" "monitoring" "backup" "copies" "s3")) | toJson }}
+{{- end }}
+
+{{/* The fields that all pods share. */}}
+{{- define "mooseng.pod" -}}
+enableServiceLinks: false
+imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
+priorityClassName: {{ quote .Values.priorityClassName }}
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 9420
+  runAsGroup: 9420
+  fsGroup: 9420
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+{{- end }}
+
+{{/* The volumes that all pods share. */}}
+{{- define "mooseng.volumes" -}}
+- {name: config, configMap: {name: {{ .Release.Name }}-config}}
+- {name: tmp, emptyDir: {}}
+{{- end }}
+
+{{/* The volume with a credential that the steward publishes, for a list of the root and the credential's name. */}}
+{{- define "mooseng.credential" -}}
+{name: credential, secret: {secretName: {{ (first .).Release.Name }}-{{ last . }}, items: [{key: credential, path: credential}]}}
+{{- end }}
+
+{{/*
+The fields that all containers share, for a list of the root and further volumes with their paths. A container can go
+on with the list `env`.
+*/}}
 {{- define "mooseng.container" -}}
+{{- $paths := last . }}
+{{- with first . -}}
 image: "{{ .Values.image.repository }}:{{ .Values.image.tag }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 securityContext:
@@ -19,7 +61,9 @@ securityContext:
   capabilities: {drop: [ALL]}
 workingDir: /tmp
 volumeMounts:
-  - {name: data, mountPath: /var/lib/mooseng}
+  {{- range $name, $path := $paths }}
+  - {name: {{ $name }}, mountPath: {{ $path }}}
+  {{- end }}
   - {name: config, mountPath: /etc/mooseng}
   - {name: tmp, mountPath: /tmp}
 env:
@@ -29,4 +73,5 @@ env:
   - {name: MOOSENG_CREDENTIALS, value: /tmp/credentials}
   # The kubelet may open the files of a claim to the pod's fsGroup.
   - {name: MOOSENG_CLUSTER__READABLE_CREDENTIALS, value: "true"}
+{{- end }}
 {{- end }}

@@ -1,14 +1,35 @@
+{{- $zoneLabel := .Values.zoneLabel }}
 {{- range $role, $port := dict "master" 9420 "chunkserver" 9422 }}
 {{- $name := printf "%s-%s" $.Release.Name $role }}
 {{- $labels := include "mooseng.labels" (list $ $role) }}
 {{- $own := get $.Values $role }}
 {{- $isMaster := eq $role "master" }}
+{{- $hasZone := and $zoneLabel (not $isMaster) }}
+{{- $disks := prepend ($own.extraDisks | default list) (dict "name" "data" "size" $own.size "storageClass" $own.storageClass) }}
+{{- $paths := dict "data" "/var/lib/mooseng" }}
+{{- $dirs := list "/var/lib/mooseng" }}
+{{- range rest $disks }}
+{{- if or (hasKey $paths .name) (has .name (list "config" "tmp")) }}
+{{- fail (printf "chunkserver.extraDisks: the name %s is taken, so choose another one" .name) }}
+{{- end }}
+{{- $_ := set $paths .name (printf "/disks/%s" .name) }}
+{{- $dirs = append $dirs (get $paths .name) }}
+{{- end }}
+{{- /* A StatefulSet keeps the templates of its claims for ever, so the steward raises the sizes of the claims. */}}
+{{- $first := dict }}
+{{- range dig "spec" "volumeClaimTemplates" list (lookup "apps/v1" "StatefulSet" $.Release.Namespace $name) }}
+{{- $_ := set $first .metadata.name .spec.resources.requests.storage }}
+{{- end }}
+{{- if and $first (ne (keys $first | sortAlpha | toJson) (keys $paths | sortAlpha | toJson)) }}
+{{- fail (printf "the disks have changed: run `kubectl delete statefulset %s --cascade=orphan`, and upgrade again" $name) }}
+{{- end }}
 ---
 apiVersion: v1
 kind: Service
 metadata:
   name: {{ $name }}
   labels: {{ $labels }}
+  annotations: {{ toJson ($own.serviceAnnotations | default dict) }}
 spec:
   clusterIP: None
   # The daemons must find each other to become ready.
@@ -39,29 +60,38 @@ spec:
   selector:
     matchLabels: {{ $labels }}
   volumeClaimTemplates:
-    - metadata: {name: data}
+    {{- range $disks }}
+    - metadata: {name: {{ .name }}}
       spec:
         accessModes: [ReadWriteOnce]
-        {{- with $own.storageClass }}
+        {{- with .storageClass }}
         storageClassName: {{ quote . }}
         {{- end }}
         resources:
-          requests: {storage: {{ $own.size }}}
+          requests: {storage: {{ get $first .name | default .size }}}
+    {{- end }}
   template:
     metadata:
       labels: {{ $labels }}
       annotations:
         kubectl.kubernetes.io/default-container: {{ $role }}
         mooseng/config: {{ print $.Values.config ($.Files.Glob "scripts/*").AsConfig | sha256sum | quote }}
+        {{- with $own.podAnnotations }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
     spec:
-      {{- if $isMaster }}
+      {{- include "mooseng.pod" $ | nindent 6 }}
+      {{- if or $isMaster $hasZone }}
       serviceAccountName: {{ $name }}
+      automountServiceAccountToken: true
+      {{- else }}
+      automountServiceAccountToken: false
       {{- end }}
-      automountServiceAccountToken: {{ $isMaster }}
-      enableServiceLinks: false
       readinessGates: [{conditionType: mooseng/healthy}]
-      imagePullSecrets: {{ toJson $.Values.image.pullSecrets }}
-      priorityClassName: {{ quote $.Values.priorityClassName }}
+      {{- with $zoneLabel }}
+      topologySpreadConstraints:
+        - {maxSkew: 1, topologyKey: {{ quote . }}, whenUnsatisfiable: ScheduleAnyway, labelSelector: {matchLabels: {{ $labels }}}}
+      {{- end }}
       nodeSelector: {{ toJson $own.nodeSelector }}
       tolerations: {{ toJson $own.tolerations }}
       affinity:
@@ -74,19 +104,11 @@ spec:
           {{- else }}
           {{- fail "antiAffinity must be required or preferred" }}
           {{- end }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 9420
-        runAsGroup: 9420
-        fsGroup: 9420
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
       volumes:
-        - {name: config, configMap: {name: {{ $.Release.Name }}-config}}
-        - {name: tmp, emptyDir: {}}
+        {{- include "mooseng.volumes" $ | nindent 8 }}
       containers:
         - name: {{ $role }}
-          {{- include "mooseng.container" $ | nindent 10 }}
+          {{- include "mooseng.container" (list $ $paths) | nindent 10 }}
             - {name: LAYOUT, value: {{ quote $.Values.layout }}}
             - {name: MOOSENG_NODE__METRICS, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
@@ -94,6 +116,18 @@ spec:
             - name: MOOSENG_CLUSTER__TOKEN
               valueFrom:
                 secretKeyRef: {name: {{ $.Release.Name }}-tokens, key: {{ $role }}, optional: {{ $isMaster }}}
+            {{- if $isMaster }}
+            - {name: MOOSENG_CHART, value: "true"}
+            {{- else }}
+            # The steward publishes this key after a recovery of the masters.
+            - name: MOOSENG_CLUSTER__SURVIVOR
+              valueFrom:
+                secretKeyRef: {name: {{ $.Release.Name }}-tokens, key: survivor, optional: true}
+            {{- end }}
+            {{- if $hasZone }}
+            - {name: ZONE_LABEL, value: {{ quote $zoneLabel }}}
+            - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+            {{- end }}
           resources: {{ toJson $own.resources }}
           ports: [{name: mooseng, containerPort: {{ $port }}}, {name: metrics, containerPort: 9423}]
           # A daemon serves its metrics once it has joined and opened its disk, which may take hours.
@@ -104,7 +138,7 @@ spec:
           readinessProbe: {grpc: {port: 9421}, timeoutSeconds: 5, periodSeconds: 5}
           command: [bash, /etc/mooseng/master]
         - name: steward
-          {{- include "mooseng.container" $ | nindent 10 }}
+          {{- include "mooseng.container" (list $ $paths) | nindent 10 }}
             - {name: DRIVER_SECRET, value: {{ quote $.Values.driverSecret }}}
           resources:
             requests: {cpu: 20m, memory: 32Mi}
@@ -112,8 +146,12 @@ spec:
           {{- else }}
           readinessProbe: {httpGet: {port: metrics, path: /metrics}, timeoutSeconds: 5, periodSeconds: 5}
           command:
+            {{- if $hasZone }}
+            - bash
+            - /etc/mooseng/in-zone
+            {{- end }}
             - mooseng-chunkserver
-            - --data=/var/lib/mooseng
+            - --data={{ join "," $dirs }}
             - --join=$(MASTERS)
             # Mounts dial the second address while the DNS is down or out of date.
             - --advertise=$(POD).{{ include "mooseng.domain" (list $ $role) }},$(POD_IP)

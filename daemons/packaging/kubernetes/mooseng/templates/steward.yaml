@@ -1,5 +1,40 @@
 {{- $name := printf "%s-master" .Release.Name }}
+{{- $newer := include "mooseng.newer" . | fromJson }}
+{{- $recovery := $newer.recovery }}
+{{- /* The credentials that the steward publishes beside that of the driver, each in the Secret RELEASE-NAME. */}}
+{{- $credentials := list }}
+{{- range $name, $isUsed := dict "backup" (or $newer.backup.claim $newer.backup.store) "copies" (or $newer.copies.claim $newer.copies.store) "s3" (int $newer.s3.replicas) }}
+{{- if $isUsed }}
+{{- $credentials = append $credentials $name }}
+{{- end }}
+{{- end }}
 {{- $secrets := list (printf "%s-tokens" .Release.Name) .Values.driverSecret }}
+{{- range $credentials }}
+{{- $secrets = append $secrets (printf "%s-%s" $.Release.Name .) }}
+{{- end }}
+{{- $pods := dict }}
+{{- $sizes := dict }}
+{{- range $role := list "master" "chunkserver" }}
+{{- $own := get $.Values $role }}
+{{- $names := list }}
+{{- /* An empty list of names in a Role would allow all. */}}
+{{- range $own.replicas | int | max 1 | int | until }}
+{{- $pod := printf "%s-%s-%d" $.Release.Name $role . }}
+{{- $names = append $names $pod }}
+{{- range prepend ($own.extraDisks | default list) (dict "name" "data" "size" $own.size) }}
+{{- $_ := set $sizes (printf "%s-%s" .name $pod) .size }}
+{{- end }}
+{{- end }}
+{{- $_ := set $pods $role $names }}
+{{- end }}
+{{- if and $recovery.survivor $recovery.backup }}
+{{- fail "recovery has both a survivor and a backup: empty one of them" }}
+{{- else if and $recovery.survivor (not (has $recovery.survivor $pods.master)) }}
+{{- fail (printf "recovery.survivor is no master's pod: name one of %s" (join ", " $pods.master)) }}
+{{- else if and $recovery.survivor (not $recovery.lost) }}
+{{- fail "recovery.lost is empty: name the masters that `mooseng status` shows as silent, such as {m1,m2}" }}
+{{- end }}
+# The scripts read these files again and again, so a change needs no restart.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -7,15 +42,23 @@ metadata:
 data:
   mooseng.toml: {{ quote .Values.config }}
   masters: {{ quote .Values.master.replicas }}
+  credentials: {{ join " " $credentials | quote }}
+  s3-owner: {{ quote $newer.s3.owner }}
+  sizes.json: {{ toJson $sizes | quote }}
+  survivor: {{ $recovery.survivor | default "" | quote }}
+  lost: {{ $recovery.lost | default list | join "," | quote }}
+  restored-backup: {{ $recovery.backup | default "" | quote }}
   {{- (.Files.Glob "scripts/*").AsConfig | nindent 2 }}
-{{- range $secrets }}
+{{- range $nth, $secret := $secrets }}
 ---
-# The steward fills this Secret. It belongs to the data on the claims, so it outlasts `helm uninstall` as they do.
 apiVersion: v1
 kind: Secret
 metadata:
-  name: {{ . }}
+  name: {{ $secret }}
+  {{- if lt $nth 2 }}
+  # The steward fills this Secret. It belongs to the data on the claims, so it outlasts `helm uninstall` as they do.
   annotations: {helm.sh/resource-policy: keep}
+  {{- end }}
 {{- end }}
 ---
 apiVersion: v1
@@ -29,17 +72,10 @@ metadata:
   name: {{ $name }}
 rules:
   - {apiGroups: [""], resources: [secrets], verbs: [get, patch], resourceNames: {{ toJson $secrets }}}
-  - {apiGroups: [""], resources: [pods], verbs: [list]}
-  - apiGroups: [""]
-    resources: [pods/status]
-    verbs: [patch]
-    resourceNames:
-      {{- range $role := list "master" "chunkserver" }}
-      {{- /* An empty list would allow all pods. */}}
-      {{- range (get $.Values $role).replicas | max 1 | int | until }}
-      - {{ $.Release.Name }}-{{ $role }}-{{ . }}
-      {{- end }}
-      {{- end }}
+  - {apiGroups: [""], resources: [pods, persistentvolumeclaims], verbs: [list]}
+  - {apiGroups: [""], resources: [pods], verbs: [delete], resourceNames: {{ toJson $pods.chunkserver }}}
+  - {apiGroups: [""], resources: [pods/status], verbs: [patch], resourceNames: {{ concat $pods.master $pods.chunkserver | toJson }}}
+  - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [patch], resourceNames: {{ keys $sizes | sortAlpha | toJson }}}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
