@@ -78,6 +78,7 @@ pub const ALL: &[(&str, &str, u64, Branch)] = &[
     ("the_next_descriptor_of_a_library_reports_a_loss", "library_loss", 1, Mark("loss reported in a later step")),
     ("a_failed_write_after_a_takeover_undoes_no_truncation", "takeovers", 4, Bug("SUCCESSOR_TRUNCATES_WITHOUT_SHARE")),
     ("a_late_piece_of_a_snapshot_delays_it_only_once", "claims", 4, Mark("raft: snapshot piece sent again")),
+    ("a_refused_mount_fails_its_writes_at_once", "drained_nodes", 28, Mark("write-back of a refused mount given up")),
     ("a_successor_keeps_the_pages_of_open_files", "takeovers", 2132, Mark("successor gets a notice again")),
     ("the_kernel_counts_a_removed_name_once", "linked_after_unlink", 1, Bug("REMOVAL_COUNTS_TWICE")),
     ("the_kernel_counts_a_slow_removal_once", "linked_after_unlink", 2, Bug("SLOW_REMOVAL_COUNTS_TWICE")),

@@ -476,7 +476,11 @@ impl Writers {
         lane: usize,
         current: Current,
     ) -> Result<Arc<OpenChunk>, OpenError> {
-        if self.session.is_over(current.nth) {
+        if self.session.is_denied() {
+            // Bytes for the next session would wait for it until their deadline.
+            mark!("write-back of a refused mount given up");
+            return Err(OpenError::Closed);
+        } else if self.session.is_over(current.nth) {
             return Err(OpenError::Expired(current.nth));
         }
         let busy =

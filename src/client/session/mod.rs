@@ -95,6 +95,8 @@ pub struct Session {
     hurried: Notify,
     /// Notified when the masters have opened another session.
     opened: Notify,
+    /// Whether they have refused this mount another session.
+    is_denied: std::sync::atomic::AtomicBool,
     /// Bounds the number of operations that callers wait for.
     room: Semaphore,
     /// While this many operations wait, none is answered early.
@@ -153,6 +155,7 @@ impl Session {
             progress: Notify::new(),
             hurried: Notify::new(),
             opened: Notify::new(),
+            is_denied: false.into(),
             grants: Grants::default(),
             leases,
         });

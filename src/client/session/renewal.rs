@@ -9,6 +9,7 @@ use mooseng_core::seam::{self, Mono};
 use mooseng_core::{mark, pb};
 use mooseng_wire::calls;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 impl Session {
@@ -58,9 +59,13 @@ impl Session {
         self.start_stream();
     }
 
+    /// Whether the session is over, and the masters refuse this mount the next one.
+    pub fn is_denied(&self) -> bool {
+        self.is_denied.load(Relaxed)
+    }
+
     /// Opens the next session. Returns `false` if the client is closed before that succeeds.
     pub(super) async fn reopen(&self) -> bool {
-        let mut was_denied = false;
         let mut backoff = Backoff::constant(self.limits.retry_pause_max);
         loop {
             if self.state.lock().closed {
@@ -72,6 +77,7 @@ impl Session {
                     if opened.epoch > self.masters.epoch() {
                         self.cache.forget_history();
                     }
+                    self.is_denied.store(false, Relaxed);
                     self.masters.opened(&opened);
                     self.was_alive(asked);
                     self.state.lock().begin(&opened, nonce);
@@ -81,7 +87,7 @@ impl Session {
                 }
                 Err(MasterError::Closed) => return false,
                 Err(MasterError::Denied(why)) => {
-                    if !std::mem::replace(&mut was_denied, true) {
+                    if !self.is_denied.swap(true, Relaxed) {
                         tracing::error!(
                             "programs get EACCES, because the masters refuse this mount: {why}"
                         );
