@@ -13,7 +13,7 @@ use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::net::TcpListener;
-use tonic::Status;
+use tonic::{Code, Status};
 
 /// Longer than an election, and shorter than the 10 s that Prometheus waits by default.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(8);
@@ -40,8 +40,11 @@ impl Node {
             let bytes = usage(Unit::Bytes, it.f_blocks * it.f_frsize, it.f_bfree * it.f_frsize);
             Ok((vec![bytes, usage(Unit::Inodes, it.f_files, it.f_ffree)], sample(&dir)?))
         });
-        let silent = |_| Status::unavailable("it waits for the masters");
-        tokio::time::timeout(ANSWERED_WITHIN, answer).await.map_err(silent)?
+        match tokio::time::timeout(ANSWERED_WITHIN, answer).await {
+            // ABORTED: an earlier question has no answer yet.
+            Ok(answer) if !answer.as_ref().is_err_and(|it| it.code() == Code::Aborted) => answer,
+            _ => Err(Status::unavailable("it waits for the masters")),
+        }
     }
 
     /// The use and the condition of the mount at `dir`.

@@ -8,7 +8,9 @@ use crate::mount::socket;
 use crate::signals::Stop;
 use mooseng_core::seam::{Mutex, blocking};
 use mooseng_fuse::mountinfo;
-use std::collections::BTreeSet;
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use std::collections::btree_map::{BTreeMap, Entry};
+use std::fs::File;
 use std::io::{self, BufRead, BufReader, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
@@ -27,9 +29,16 @@ const LOOKED_EVERY: Duration = Duration::from_secs(1);
 struct Parent {
     shelf: Shelf,
     program: PathBuf,
-    /// The exports of its processes.
-    children: Arc<Mutex<BTreeSet<String>>>,
+    /// Its processes by their exports; `None` while one starts.
+    children: Arc<Mutex<BTreeMap<String, Option<Child>>>>,
     is_ending: Arc<AtomicBool>,
+}
+
+/// The process of a mount.
+struct Child {
+    pidfd: OwnedFd,
+    /// Its record, which is locked while this file is open.
+    record: File,
 }
 
 /// One parent's turn at the node's socket.
@@ -85,6 +94,7 @@ pub async fn run(shelf: Shelf, mut ready: Option<PathBuf>, mut stop: Stop) -> Re
             if !door.is_open() && !answers(&door.path) {
                 std::mem::replace(&mut door, Door::open(&parent)?).serving.abort();
             }
+            parent.end_forgotten();
             let parent = parent.clone();
             if door.is_open()
                 && blocking(move || parent.adopt()).await
@@ -104,6 +114,7 @@ pub async fn run(shelf: Shelf, mut ready: Option<PathBuf>, mut stop: Stop) -> Re
         "this process ends when its mounts are unstaged or taken over"
     );
     while !parent.children.lock().is_empty() {
+        parent.end_forgotten();
         tokio::time::sleep(LOOKED_EVERY / 10).await;
     }
     outcome
@@ -124,6 +135,16 @@ impl Parent {
         }
     }
 
+    /// Kills the processes whose records `csi node` has removed. Such a process has nothing that it
+    /// could still store, but may wait for the masters for minutes, and block its volume meanwhile.
+    fn end_forgotten(&self) {
+        for child in self.children.lock().values().flatten() {
+            if child.record.metadata().is_ok_and(|it| it.nlink() == 0) {
+                let _ = pidfd_send_signal(&child.pidfd, Signal::KILL);
+            }
+        }
+    }
+
     /// Takes over the running mounts of other parents, one after the other. Returns whether none is
     /// left.
     fn adopt(&self) -> bool {
@@ -131,7 +152,7 @@ impl Parent {
         let mut is_done = true;
         for record in self.shelf.all().into_iter().take_while(|_| !self.is_ending.load(Relaxed)) {
             let runs = |device| socket::path(device).and_then(UnixStream::connect).is_ok();
-            if self.children.lock().contains(&record.export)
+            if self.children.lock().contains_key(&record.export)
                 || !line_of(&record, &table).is_some_and(|it| runs(&it.device))
             {
                 continue;
@@ -154,7 +175,11 @@ impl Parent {
 
     /// Runs one process to its end. The stream gets its report, or the reason for its end.
     fn attend(&self, export: &str, flag: Option<&str>, mut stream: UnixStream) -> io::Result<()> {
-        if !self.children.lock().insert(export.to_owned()) {
+        let is_new = match self.children.lock().entry(export.to_owned()) {
+            Entry::Vacant(place) => place.insert(None).is_none(),
+            Entry::Occupied(_) => false,
+        };
+        if !is_new {
             return writeln!(stream, "another process of this volume still runs");
         }
         let last_line = self
@@ -170,7 +195,7 @@ impl Parent {
         flag: Option<&str>,
         stream: &UnixStream,
     ) -> io::Result<String> {
-        let (record, _locked) = self.shelf.take(export)?;
+        let (record, locked) = self.shelf.take(export)?;
         let copy = || stream.try_clone().map(OwnedFd::from);
         let mut command = Command::new(&self.program);
         command
@@ -189,6 +214,11 @@ impl Parent {
             .stdout(copy()?)
             .stderr(Stdio::piped())
             .spawn()?;
+        // Without a pidfd, which a sandbox may refuse, the process ends at its own deadlines.
+        let pidfd = pidfd_open(Pid::from_child(&child), PidfdFlags::empty());
+        let known =
+            pidfd.ok().zip(locked.try_clone().ok()).map(|(pidfd, record)| Child { pidfd, record });
+        self.children.lock().insert(export.to_owned(), known);
         let log = child
             .stderr
             .take()

@@ -2,12 +2,9 @@
 //! for ever, so their pods could neither end nor get a new mount.
 
 use super::node::Node;
-use super::staged::line_of;
 use crate::credentials;
-use mooseng_fuse::mountinfo;
 use mooseng_namespace::first_id;
 use mooseng_staging::Host;
-use rustix::mount::UnmountFlags;
 use std::path::Path;
 use std::time::Duration;
 
@@ -36,22 +33,14 @@ impl Node {
         let (cluster, epoch) = epoch_in(self.cluster.credential()).filter(|it| it.1 > 0)?;
         for record in self.records() {
             let own = epoch_in(&self.keeper.shelf.credential(&record.export));
-            let path = record.dir.to_string_lossy().into_owned();
-            if own.is_none_or(|own| own.0 != cluster || own.1 >= epoch) {
-                continue;
-            }
-            // A call of the kubelet may hang in this very mount, so this one takes no turn.
-            if line_of(&record, &mountinfo::read().ok()?).is_some() {
-                let how = UnmountFlags::FORCE | UnmountFlags::DETACH | UnmountFlags::NOFOLLOW;
-                match rustix::mount::unmount(&record.dir, how) {
-                    Ok(()) => tracing::warn!(
-                        claim = record.claim,
-                        "a mount has not followed the recovered masters, and is ended: restart its pods"
-                    ),
-                    Err(error) => {
-                        tracing::error!(%error, path, "cannot end a mount of the lost masters")
-                    }
-                }
+            if own.is_some_and(|own| own.0 == cluster && own.1 < epoch) {
+                tracing::warn!(
+                    claim = record.claim,
+                    "a mount has not followed the recovered masters, and ends: restart its pods"
+                );
+                // `csi mounts` kills a process without a record. The kubelet's calls then find a
+                // dead mount.
+                self.forget(&record.export);
             }
         }
         Some(())

@@ -5,7 +5,7 @@ use super::claims::of_class;
 use super::driver::{Driver, writer};
 use super::store;
 use crate::admin::scrape;
-use crate::common::cluster::{Cluster, Options, mounted};
+use crate::common::cluster::{Cluster, Options};
 use crate::common::{text, turn, until};
 use mooseng_daemons::csi::pb::*;
 use rustix::process::Signal;
@@ -84,11 +84,15 @@ fn after_a_restore_the_pods_of_the_lost_masters_end_and_new_ones_get_their_claim
     driver.cluster.admin(&format!("backup {}", backup.display()));
     crate::admin::backups::restore(&mut driver.cluster, &backup, "1");
     driver.cluster.admin("restore finish --yes");
+    // The mount would wait for this change for minutes before it ends by itself.
+    let path = old.target.path("unanswered");
+    let stuck = std::thread::spawn(move || store(&path, 100_000));
     let new = format!("{}.new", driver.credential);
     driver.cluster.admin(&format!("export credential k8s --out {new}"));
     std::fs::rename(new, &driver.credential).unwrap();
-    until("the old mount has ended", 30, || (!mounted(&old.staged.dir)).then_some(()));
-    let new = until("a new pod gets the claim", 90, || {
+    until("the old mount has ended", 30, || mooseng_fuse::is_dead(&old.staged.dir).then_some(()));
+    assert!(stuck.join().unwrap().is_err());
+    let new = until("a new pod gets the claim", 30, || {
         let volume = Volume { volume_id: "a".into(), ..Volume::default() };
         driver.try_pod("new", &volume, writer()).ok()
     });
