@@ -1,6 +1,7 @@
 //! The driver for Kubernetes over its sockets, with real mounts.
-//! `daemons/packaging/kubernetes/trial` has a real node.
+//! `daemons/packaging/kubernetes/trial` has real nodes.
 
+mod charts;
 mod claims;
 mod driver;
 mod nodes;

@@ -21,7 +21,7 @@
 {{- $_ := set $first .metadata.name .spec.resources.requests.storage }}
 {{- end }}
 {{- if and $first (ne (keys $first | sortAlpha | toJson) (keys $paths | sortAlpha | toJson)) }}
-{{- fail (printf "the disks have changed: run `kubectl delete statefulset %s --cascade=orphan`, and upgrade again" $name) }}
+{{- fail (printf "the disks have changed: run `kubectl delete statefulset %s --cascade=orphan`, upgrade again, and delete its pods one after the other" $name) }}
 {{- end }}
 ---
 apiVersion: v1
