@@ -184,6 +184,7 @@ impl Controller {
         }
         let claims = self.0.claims().await?;
         let Some(mut found) = claims.find(&id).await? else { return Ok(DeleteVolumeResponse {}) };
+        let claim = found.row.clone().unwrap_or_default().claim;
         if let Some((source, _)) = viewed(&found) {
             found = claims.find(&source).await?.unwrap_or_default();
         }
@@ -195,10 +196,11 @@ impl Controller {
         for name in left_by_nodes(&id, &found, "").ok_or_else(in_use)? {
             self.0.remove_export(name).await?;
         }
-        if_found(
-            claims.at(&id)?.volume(Some(Kind::Remove(masters::EmptyRow {})), WAIT_MS / 10).await,
-        )
-        .map(|_| DeleteVolumeResponse {})
+        let removal = Some(Kind::Remove(masters::EmptyRow {}));
+        if_found(claims.at(&id)?.volume(removal, WAIT_MS / 10).await)?;
+        // Kubernetes forgets the volume of a deleted claim, and `mooseng volume restore` needs it.
+        tracing::info!(claim, volume = id, "the volume of a claim is removed");
+        Ok(DeleteVolumeResponse {})
     }
 
     async fn validate_volume_capabilities(

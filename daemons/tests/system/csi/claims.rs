@@ -119,6 +119,7 @@ fn a_static_volume_is_any_directory_that_the_credential_reaches() {
         ("plain/x", "rw", true),
         ("/k8s/plain", "subdir=x", true),
         ("a/in/x/", "rw", true),
+        ("/k8s", "subdir=plain/x", true),
         ("a/.snapshots/s/in/x", "rw", false),
     ] {
         let pod = driver.pod("pod", id, with_options(options));

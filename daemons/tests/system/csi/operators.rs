@@ -49,6 +49,9 @@ fn commands_and_metrics_name_a_claim_and_notice_a_silent_mount() {
     assert_eq!(answers, 0);
     until("the mount is normal again", 60, || (!is_abnormal()).then_some(()));
     driver.end(&pod).unwrap();
+    driver.ask("DeleteVolume", super::deletion("pvc-1")).unwrap();
+    let log = driver.parts[0].log();
+    assert!(log.lines().any(|it| it.contains("shop/db") && it.contains("pvc-1")), "{log}");
 }
 
 #[test]

@@ -7,6 +7,12 @@ spec:
   fsGroupPolicy: File
 {{- $class := .Values.storageClass }}
 {{- if $class.name }}
+{{- /* Kubernetes would refuse the change only when the upgrade is half done. */}}
+{{- with lookup "storage.k8s.io/v1" "StorageClass" "" $class.name }}
+{{- if ne (list (.parameters | default dict) .reclaimPolicy | toJson) (list ($class.parameters | default dict) $class.reclaimPolicy | toJson) }}
+{{- fail (printf "a StorageClass cannot change: run `kubectl delete storageclass %s`, and upgrade again; its claims stay" $class.name) }}
+{{- end }}
+{{- end }}
 ---
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
