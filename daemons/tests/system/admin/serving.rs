@@ -35,7 +35,8 @@ fn a_cluster_serves_each_metric_that_alerts_and_dashboard_use() {
         files.iter().flat_map(|file| file.split(|c: char| !c.is_ascii_alphanumeric() && c != '_'));
     let used: Vec<&str> = words.filter(|word| word.starts_with("mooseng_")).collect();
     assert!(used.len() > 30, "{used:?}");
-    for name in used {
+    // Only the driver for Kubernetes has this one, and `csi::operators` scrapes it there.
+    for name in used.into_iter().filter(|name| *name != "mooseng_mount_answers") {
         let mut series = served
             .iter()
             .flat_map(|all| all.lines())
