@@ -104,4 +104,6 @@ pub const ALL: &[(&str, &str, u64, Branch)] = &[
     ("a_new_lease_keeps_no_old_extended_attributes", "mounts_in_turns", 710_789_813, Mark("new lease drops extended attributes")),
     ("a_close_that_is_given_up_hides_no_error", "given_up_files", 1, Bug("CANCELLED_CLOSE_HIDES_LOSS")),
     ("two_shards_on_a_server_part_although_their_kind_of_disk_is_scarce", "moved_fast_disks", 1, Mark("one of two shards on a server leaves its kind of disk")),
+    ("a_restored_volume_lacks_older_names_that_are_dated_later", "volume_removed_in_the_past", 1, Mark("older name in the trash is dated after its volume's removal")),
+    ("the_last_removed_volume_returns_whatever_its_date", "volume_removed_in_the_past", 1, Bug("OLDER_VOLUME_RETURNS")),
 ];

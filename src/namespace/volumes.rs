@@ -105,7 +105,7 @@ impl State<'_> {
         let limit = limit.unwrap_or_default();
         let has_trash = crate::history_of(self.db, row.volume)? >= History::Removals;
         Ok(has_trash.then(|| pb::RemovedVolume {
-            after_ns: self.counters.trash_ns,
+            index: self.index.get(),
             inodes: used.unwrap_or_default().inodes,
             bytes_max: limit.bytes,
             inodes_max: limit.inodes,

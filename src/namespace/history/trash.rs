@@ -100,7 +100,9 @@ impl State<'_> {
         inode.row.removed_by = if inode.is_dir() { writer } else { 0 };
         let is_root = inode.attr.volume == inode.attr.inode;
         let volume = if is_root { self.db.get::<Volumes>(&inode.id())? } else { None };
+        let goes_with_volume = self.has(Feature::Claims) && self.is_removing(dir.attr.volume)?;
         let row = pb::TrashRow {
+            index: if goes_with_volume { self.index.get() } else { 0 },
             volume: volume.and_then(|it| it.removed).map(Box::new),
             name: name.to_vec().into(),
             inode: inode.attr.inode,

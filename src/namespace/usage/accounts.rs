@@ -129,13 +129,15 @@ impl State<'_> {
         Ok(self.ledger.accounts.get_mut(&volume).and_then(Option::as_mut))
     }
 
+    /// Whether the leader is removing the volume.
+    pub(crate) fn is_removing(&mut self, volume: u64) -> Result<bool, TableError> {
+        Ok(volume != 0 && self.account(volume)?.is_some_and(|it| it.is_removed))
+    }
+
     /// EROFS if the volume is being removed, so that the leader would take each new name away at
     /// once (invariant Y6).
     pub(crate) fn vet_stage(&mut self, volume: u64) -> Outcome<()> {
-        Ok(refuse_if(
-            volume != 0 && self.account(volume)?.is_some_and(|it| it.is_removed),
-            Errno::EROFS,
-        )?)
+        Ok(refuse_if(self.is_removing(volume)?, Errno::EROFS)?)
     }
 
     /// Visits the volume and those around it, from the inside out. A removed volume has none.

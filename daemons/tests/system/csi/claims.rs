@@ -183,6 +183,16 @@ fn a_deleted_claim_comes_back_from_the_trash_without_a_copy() {
     assert_eq!(state(&pod.target.dir), before);
     driver.end(&pod).unwrap();
 
+    for bytes in [2 << 30, 3 << 30] {
+        driver.create(claim("twice", bytes));
+        delete("twice");
+        until("the volume has gone", 30, || {
+            (!driver.cluster.tool("volume show /k8s/twice").status.success()).then_some(())
+        });
+    }
+    assert!(restore("twice").status.success());
+    assert_eq!(driver.cluster.admin("volume show /k8s/twice")["quota_bytes"], 3_u64 << 30);
+
     driver.create(of_class("c", 1 << 30, &[("history", "off")]));
     delete("c");
     assert!(text(&restore("c").stderr).contains("the trash has no volume /k8s/c"));

@@ -93,7 +93,7 @@ fn clone_of(path: &str, snapshot: Option<&String>) -> pb::NewVolume {
 }
 
 /// The request for the volume that was removed at this path.
-fn removed_at(path: &str) -> pb::NewVolume {
+pub(super) fn removed_at(path: &str) -> pb::NewVolume {
     let mut new = clone_of(path, Some(&trash::NAME.to_owned()));
     new.source.iter_mut().for_each(|source| source.removed = Some(Default::default()));
     new

@@ -13,6 +13,7 @@ mod kubelet;
 mod mutants;
 mod node;
 mod pod;
+mod set_back;
 
 use super::Subject;
 use super::chaos::damage_chaos;
@@ -61,8 +62,11 @@ const SCENARIO: Scenario = Scenario {
     run: |seed| Box::pin(run(seed)),
 };
 
-pub(super) static SUBJECT: Subject =
-    Subject { scenarios: &[SCENARIO, kubelet::SCENARIO], planted: mutants::ALL, shares: &[] };
+pub(super) static SUBJECT: Subject = Subject {
+    scenarios: &[SCENARIO, kubelet::SCENARIO, set_back::SCENARIO],
+    planted: mutants::ALL,
+    shares: &[],
+};
 
 /// The manager's volume, and one beside it.
 const TOP: &str = "/claims";

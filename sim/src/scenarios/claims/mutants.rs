@@ -9,6 +9,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "after an interruption the leader takes each file that a clone has for complete";
     VOLUME_RETURNS_WITH_OLDER_TRASH in [claims 60]:
         "a volume comes back from the trash with files that were removed before it";
+    OLDER_VOLUME_RETURNS in [volume_removed_in_the_past 2]:
+        "of two volumes that were removed at one path, the one with the later date comes back";
     SNAPSHOTS_GO_WITH_VOLUME in [claims 20]:
         "the removal of a volume deletes the snapshots that an administrator has taken";
     MANAGER_CLONES_ANY_VOLUME in [claims 20]:

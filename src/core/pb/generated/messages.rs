@@ -203,13 +203,17 @@ pub struct TrashRow {
     /// of the root of a volume that the leader has removed into the trash
     #[prost(message, optional, boxed, tag = "13")]
     pub volume: ::core::option::Option<::prost::alloc::boxed::Box<RemovedVolume>>,
+    /// of its command in the log; 0 unless its volume was being removed (invariant Y7)
+    #[prost(uint64, tag = "14")]
+    pub index: u64,
 }
-/// A volume at the beginning of its removal. Its names have entered the trash after after_ns (invariant Y7).
+/// A volume at the beginning of its removal (invariant Y7).
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemovedVolume {
+    /// of the command in the log that began the removal
     #[prost(uint64, tag = "1")]
-    pub after_ns: u64,
+    pub index: u64,
     #[prost(uint64, tag = "2")]
     pub inodes: u64,
     #[prost(uint64, tag = "3")]

@@ -4,6 +4,7 @@ use super::text;
 use crate::Shared;
 use crate::admin::failure::Failure;
 use crate::admin::{files, vet_rules};
+use mooseng_core::guard;
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{self, RemovedVolume, VolumeRow, VolumeStage};
 use mooseng_core::posix::{Feature, trash};
@@ -59,16 +60,23 @@ async fn find(
     Ok(shared.aside(move || newest(&view, InodeId(dir.inode), &name)).await?)
 }
 
+/// The volume of this name whose removal began last. The times in the trash do not tell that,
+/// because the leader's clock may have been set back.
 fn newest(
     view: &View,
     dir: InodeId,
     name: &[u8],
 ) -> Result<Option<(u64, RemovedVolume)>, TableError> {
-    let mut newest = None;
+    let mut newest: Option<(u64, RemovedVolume)> = None;
     for row in view.range::<Trash>(&(dir, 0), Some(&(dir, u64::MAX))) {
         let (_, row) = row?;
-        if row.name == name {
-            newest = row.volume.map(|it| (row.inode, *it));
+        if row.name == name
+            && let Some(volume) = row.volume
+        {
+            let is_older = newest.as_ref().is_some_and(|(_, other)| volume.index < other.index);
+            if !guard!(OLDER_VOLUME_RETURNS, is_older) {
+                newest = Some((row.inode, *volume));
+            }
         }
     }
     Ok(newest)

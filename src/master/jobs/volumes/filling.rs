@@ -37,8 +37,8 @@ struct Level {
     target: u64,
     /// This walk has made the target.
     is_new: bool,
-    /// In the trash: the names up to this time were removed before their volume, and stay there.
-    after_ns: u64,
+    /// In the trash: the mtime of the directory before the removal of its volume took a name.
+    old_mtime_ns: Option<i64>,
 }
 
 struct Walk<'a, 'b> {
@@ -154,37 +154,33 @@ impl Walk<'_, '_> {
                 ..Default::default()
             }));
         }
-        let root = Level {
+        Ok(Level {
             entries: Entries::of(snapshot, source.inode),
             source,
             has_xattrs: true,
             target: inode,
             is_new: false,
-            after_ns: self.removed.as_ref().map_or(0, |it| it.after_ns),
-        };
-        self.enter(root, None)
+            old_mtime_ns: None,
+        })
     }
 
-    /// Makes a directory of the trash what it was before the removal of its volume. `key` is that
-    /// of its own name there.
-    fn enter(&self, mut dir: Level, key: Option<(InodeId, u64)>) -> Result<Level, Stop> {
-        if self.removed.is_none() {
-            return Ok(dir);
+    /// Whether the new volume gets this entry. A name in the trash stays there unless the removal of
+    /// its volume has taken it.
+    fn wants(&self, dir: &mut Level, entry: &pb::DirEntry) -> Result<bool, Stop> {
+        let Some(removed) = &self.removed else { return Ok(true) };
+        let shared = self.session.shared;
+        let row = shared.raft.view().get::<Trash>(&(InodeId(dir.source.inode), entry.cookie));
+        let row = row.map_err(shared.stops())?.filter(|row| row.inode == entry.inode);
+        let Some(row) = row else { return Ok(false) };
+        if guard!(VOLUME_RETURNS_WITH_OLDER_TRASH, row.index < removed.index) {
+            maybe!(
+                dir.old_mtime_ns.is_some(),
+                "older name in the trash is dated after its volume's removal"
+            );
+            return Ok(false);
         }
-        let view = self.session.shared.raft.view();
-        let broken = self.session.shared.stops();
-        let own = key.map(|key| view.get::<Trash>(&key)).transpose().map_err(broken)?.flatten();
-        // The removal of a volume inside begins later.
-        dir.after_ns = own.and_then(|it| it.volume).map_or(dir.after_ns, |it| it.after_ns);
-        if guard!(VOLUME_RETURNS_WITH_OLDER_TRASH, dir.after_ns > 0) {
-            dir.entries.cookie = Some(dir.after_ns);
-        }
-        let id = InodeId(dir.source.inode);
-        let first = view.range::<Trash>(&(id, dir.after_ns + 1), Some(&(id, u64::MAX))).next();
-        if let Some((_, first)) = first.transpose().map_err(broken)? {
-            dir.source.mtime_ns = first.dir_mtime_ns;
-        }
-        Ok(dir)
+        dir.old_mtime_ns.get_or_insert(row.dir_mtime_ns);
+        Ok(true)
     }
 
     /// Fails if an earlier walk has made an inode whose source has left the trash. That inode may
@@ -208,6 +204,7 @@ impl Walk<'_, '_> {
                 self.session.ids = more.first_inode..more.first_inode + u64::from(more.inode_count);
             }
             match level.entries.next(self.session).await? {
+                Some(entry) if !self.wants(level, &entry)? => {}
                 Some(entry) => {
                     let below = self.visit(level, entry).await?;
                     open.extend(below);
@@ -263,10 +260,10 @@ impl Walk<'_, '_> {
             has_xattrs: !entry.no_xattrs,
             target,
             is_new: found.is_none(),
-            after_ns: dir.after_ns,
+            old_mtime_ns: None,
         };
         if source.kind() == FileKind::Directory {
-            return self.enter(new, Some((InodeId(dir.source.inode), entry.cookie))).map(Some);
+            return Ok(Some(new));
         }
         self.linked
             .extend((source.nlink > 1).then_some((source.inode, (target, source.nlink - 1))));
@@ -298,7 +295,7 @@ impl Walk<'_, '_> {
     /// Gives an inode its bytes and its attributes, unless a recorded step has.
     async fn finish(
         &mut self,
-        Level { source, has_xattrs, target: inode, is_new, .. }: Level,
+        Level { source, has_xattrs, target: inode, is_new, old_mtime_ns, .. }: Level,
     ) -> Result<(), Stop> {
         self.inodes += 1;
         let is_open = self.steps >= self.filling.done || self.removed.is_some();
@@ -344,7 +341,7 @@ impl Walk<'_, '_> {
             inode,
             mode: Some(source.mode),
             atime_ns: Some(source.atime_ns),
-            mtime_ns: Some(source.mtime_ns),
+            mtime_ns: Some(old_mtime_ns.unwrap_or(source.mtime_ns)),
             class: Some(if source.class == self.classes.0 { self.classes.1 } else { source.class }),
             ..Default::default()
         }));
