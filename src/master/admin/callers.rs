@@ -4,7 +4,7 @@ mod managers;
 mod readers;
 
 use super::failure::Failure;
-use super::ops;
+use super::{ops, volumes};
 use crate::Shared;
 use crate::access::authority;
 use crate::access::gate::{self, Pass, Standing};
@@ -102,6 +102,7 @@ impl Caller {
             (user, Some(key)) if user.is_empty() => format!(" (key {key})"),
             (user, Some(key)) => format!(" ({user}, key {key})"),
         };
+        let change = volumes::describe_claim(shared, &call).await.or(change);
         ops::carry_out(shared, call, change.map(|change| change + &by)).await
     }
 

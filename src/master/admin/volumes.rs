@@ -12,6 +12,7 @@ use crate::jobs::{snapshots, usage, volumes};
 use crate::leadership::is_restoring;
 use crate::mounts::space;
 use mooseng_core::ids::InodeId;
+use mooseng_core::pb::admin_call::Call;
 use mooseng_core::pb::{self, VolumeReply, VolumeRow, VolumeStage, op::Op, volume_request::Kind};
 use mooseng_core::posix::Feature;
 use mooseng_core::seam;
@@ -41,6 +42,18 @@ pub(super) fn describe(request: &pb::VolumeRequest) -> Option<String> {
         Kind::Remove(_) => Some(format!("removed volume {} with its files", text(&request.path))),
         Kind::List(_) => None,
     }
+}
+
+/// Replaces [`describe`] if the call removes the volume of a claim. Kubernetes forgets which volume
+/// a deleted claim had, and `mooseng volume restore` needs its whole path.
+pub(super) async fn describe_claim(shared: &Shared, call: &Call) -> Option<String> {
+    let Call::Volume(request @ pb::VolumeRequest { kind: Some(Kind::Remove(_)), .. }) = call else {
+        return None;
+    };
+    let row = find(shared, (request.base, &request.path)).await.ok()?;
+    (!row.claim.is_empty()).then(|| {
+        format!("removed volume {} of claim {} with its files", text(&row.path), row.claim)
+    })
 }
 
 pub(super) async fn carry_out(
