@@ -136,7 +136,7 @@ impl<H: Host> Staging<'_, H> {
             self.unstage().await?;
         }
         Err(H::refuse(Refusal::InUse(format!(
-            "volume {} is ReadWriteOnce, and another node has taken it: end its older pods, or use ReadWriteMany",
+            "volume {} is ReadWriteOnce, and another node has taken it: end its pods there, wait for a dead node's session to end, or use ReadWriteMany",
             self.volume
         ))))
     }
