@@ -106,4 +106,5 @@ pub const ALL: &[(&str, &str, u64, Branch)] = &[
     ("two_shards_on_a_server_part_although_their_kind_of_disk_is_scarce", "moved_fast_disks", 1, Mark("one of two shards on a server leaves its kind of disk")),
     ("a_restored_volume_lacks_older_names_that_are_dated_later", "volume_removed_in_the_past", 1, Mark("older name in the trash is dated after its volume's removal")),
     ("the_last_removed_volume_returns_whatever_its_date", "volume_removed_in_the_past", 1, Bug("OLDER_VOLUME_RETURNS")),
+    ("a_full_queue_does_not_slow_the_moves_between_kinds", "later_features", 1250, Mark("more replicas wait for their kind than the queue holds")),
 ];

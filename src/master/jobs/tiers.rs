@@ -11,7 +11,7 @@ use crate::chunks::{bad_replicas, replicas};
 use crate::{Shared, chunkservers};
 use mooseng_core::ids::{ChunkId, ReplicaKey, ServerId};
 use mooseng_core::seam::{self, Mono};
-use mooseng_core::{maybe, pb, shrunk};
+use mooseng_core::{mark, maybe, pb, shrunk};
 use mooseng_namespace::tables::{Chunks, Classes};
 use mooseng_placement::{Repair, ServerView, tiers};
 use mooseng_tables::Read;
@@ -27,6 +27,8 @@ const IN_ROUND: usize = 64;
 /// The pause after a search is this many times as long as the search, and at least the second time.
 const PAUSE_FACTOR: u32 = 20;
 const PAUSE_MIN: Duration = Duration::from_secs(2);
+/// The pause is only this many times as long if the queue had no room for all that the search found.
+const PAUSE_FACTOR_FULL: u32 = 4;
 /// While replicas wait, the next search comes so much later.
 const PAUSE_MORE: Duration = Duration::from_secs(60);
 
@@ -40,6 +42,8 @@ struct Found {
     /// The bytes of all replicas on another kind, and of those for which there is no room.
     bytes: u64,
     stuck_bytes: u64,
+    /// The queue had no room for further replicas that could move.
+    has_more: bool,
 }
 
 /// What the job remembers from round to round.
@@ -181,9 +185,15 @@ async fn search_once(shared: Arc<Shared>) {
     }
     let leader = &mut *shared.leader_state();
     if leader.term == term {
-        let pause = seam::now().since(began).saturating_sub(unanswered) * PAUSE_FACTOR;
+        let took = seam::now().since(began).saturating_sub(unanswered);
+        let pause = if found.has_more {
+            mark!("more replicas wait for their kind than the queue holds");
+            took * PAUSE_FACTOR_FULL
+        } else {
+            PAUSE_MIN.max(took * PAUSE_FACTOR)
+        };
         leader.tiering.found = found;
-        leader.tiering.due = seam::now() + pause.max(PAUSE_MIN);
+        leader.tiering.due = seam::now() + pause;
     }
 }
 
@@ -245,6 +255,8 @@ async fn search_page(
             found.stuck_bytes += bytes;
         } else if found.queue.len() < shrunk!(QUEUE_MAX) {
             found.queue.push_back((chunk.id, replica.key()));
+        } else {
+            found.has_more = true;
         }
     }
     Ok(next)
