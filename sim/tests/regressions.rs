@@ -107,4 +107,5 @@ pub const ALL: &[(&str, &str, u64, Branch)] = &[
     ("a_restored_volume_lacks_older_names_that_are_dated_later", "volume_removed_in_the_past", 1, Mark("older name in the trash is dated after its volume's removal")),
     ("the_last_removed_volume_returns_whatever_its_date", "volume_removed_in_the_past", 1, Bug("OLDER_VOLUME_RETURNS")),
     ("a_full_queue_does_not_slow_the_moves_between_kinds", "later_features", 1250, Mark("more replicas wait for their kind than the queue holds")),
+    ("no_shard_of_a_busy_server_is_computed_from_a_stopped_one", "slow_server", 1318, Mark("slow server asked, because too few others are quick")),
 ];

@@ -7,7 +7,7 @@ use futures_util::future::{join_all, try_join3};
 use mooseng_core::erasure::{Codec, Layout, Piece};
 use mooseng_core::ids::ServerId;
 use mooseng_core::seam::Mutex;
-use mooseng_core::{guard, mark};
+use mooseng_core::{guard, mark, maybe};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -132,7 +132,10 @@ impl Replicas {
         range: (u64, u64),
     ) -> Result<Bytes, Bad> {
         let holds = |site: &&Site| site.replica.shard as usize == shard;
-        let is_doubtful = |site: &&Site| self.is_doubtful(info, site);
+        // Computing the shard from another doubtful server would wait for that one, with no hedge.
+        let is_doubtful = |site: &&Site| {
+            info.dead.contains(&site.server) || (self.is_slow(site) && !self.is_needed(info, shard))
+        };
         // The servers of the shard and of its copies, nearest first.
         let mut holders: Vec<&Site> = info.sites.iter().filter(holds).collect();
         if holders.len() > 1 {
@@ -167,6 +170,15 @@ impl Replicas {
             }
             None => Box::pin(otherwise()).await,
         }
+    }
+
+    /// Whether fewer than k other shards have a server that is not doubtful.
+    fn is_needed(&self, info: &Info, shard: usize) -> bool {
+        let good = info.sites.iter().filter(|site| !self.is_doubtful(info, site));
+        let others = good.map(|site| site.replica.shard as usize).filter(|other| *other != shard);
+        let is_needed = BTreeSet::from_iter(others).len() < info.layout.data();
+        maybe!(is_needed, "slow server asked, because too few others are quick");
+        is_needed
     }
 
     /// Reads from one replica, except what the same read has asked of it before.
