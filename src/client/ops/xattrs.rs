@@ -7,12 +7,12 @@ use bytes::Bytes;
 use mooseng_core::errno::{Errno, refuse_if};
 use mooseng_core::ids::InodeId;
 use mooseng_core::limits::XATTR_NAME_BYTES_MAX;
-use mooseng_core::pb;
 use mooseng_core::pb::op::Op;
 use mooseng_core::pb::query::Query;
 use mooseng_core::pb::query_result::Result as Found;
 use mooseng_core::posix::acl::is_acl;
 use mooseng_core::posix::{CAPABILITY, CHANGES_SINCE, feed, trash};
+use mooseng_core::{maybe, pb};
 
 impl Client {
     /// The value of an extended attribute; `ENODATA` if there is none.
@@ -121,14 +121,7 @@ impl Client {
         if is_acl(name) {
             return self.set_acl(ino, name, value, false).await;
         }
-        if name == CAPABILITY
-            && let Some(inode) = self.cache.table.get(ino)
-        {
-            // If data that was written before were committed later, it would remove the new
-            // capabilities. The error is ignored here, because the descriptors that are open for
-            // writing report it.
-            let _ = self.writeback.commit_all(&inode).await;
-        }
+        self.follow_writes(ino, name).await;
         let op = Op::Setxattr(pb::SetxattrOp {
             inode: ino.get(),
             name: Bytes::copy_from_slice(name),
@@ -143,8 +136,21 @@ impl Client {
         if is_acl(name) {
             return self.set_acl(ino, name, &[], false).await;
         }
+        self.follow_writes(ino, name).await;
         let name = Bytes::copy_from_slice(name);
         self.change_xattr(ino, Op::Removexattr(pb::RemovexattrOp { inode: ino.get(), name })).await
+    }
+
+    /// Commits earlier writes if the attribute is the file's capabilities. The commit removes the
+    /// capabilities, so a later change of them must not overtake it.
+    async fn follow_writes(&self, ino: InodeId, name: &[u8]) {
+        if name == CAPABILITY
+            && let Some(inode) = self.cache.table.get(ino)
+        {
+            maybe!(inode.lock().loses_capabilities(), "change of capabilities waits for a write");
+            // The descriptors that are open for writing report the error.
+            let _ = self.writeback.commit_all(&inode).await;
+        }
     }
 
     async fn change_xattr(&self, ino: InodeId, op: Op) -> Result<(), Errno> {
