@@ -109,4 +109,5 @@ pub const ALL: &[(&str, &str, u64, Branch)] = &[
     ("a_full_queue_does_not_slow_the_moves_between_kinds", "later_features", 1250, Mark("more replicas wait for their kind than the queue holds")),
     ("no_shard_of_a_busy_server_is_computed_from_a_stopped_one", "slow_server", 1318, Mark("slow server asked, because too few others are quick")),
     ("a_write_has_removed_capabilities_before_removexattr", "mounts_in_turns", 634_629_449, Mark("change of capabilities waits for a write")),
+    ("a_third_lane_may_keep_its_chunk_open", "servers_fail", 634_629_439, Mark("lane helps another")),
 ];

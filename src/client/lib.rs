@@ -398,6 +398,11 @@ impl Client {
         self.fetcher.drop_cache();
     }
 
+    /// How many chunks the client keeps open for further writes.
+    pub fn open_chunks(&self) -> usize {
+        self.writers.open_chunks()
+    }
+
     /// How often written bytes were lost before their commit. The kernel's page cache may still
     /// hold the lost bytes.
     pub fn losses(&self) -> u64 {

@@ -72,6 +72,11 @@ impl Group {
         self.lanes.iter().filter(|lane| lane.busy).count()
     }
 
+    /// How many lanes have a chunk with room.
+    pub fn open_chunks(&self) -> usize {
+        self.lanes.iter().filter_map(Lane::servers).count()
+    }
+
     /// Names each server once for every lane that works with it, or did so a moment ago.
     pub fn used_servers(&self) -> impl Iterator<Item = ServerId> {
         let is_used = |lane: &&Lane| lane.busy || seam::now() < lane.used_until;

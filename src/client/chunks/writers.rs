@@ -124,6 +124,11 @@ impl Writers {
         if is_leaving { most.min(self.limits.flush_bytes * 8) } else { most }
     }
 
+    /// How many chunks can take further bytes.
+    pub fn open_chunks(&self) -> usize {
+        self.groups.lock().values().map(Group::open_chunks).sum()
+    }
+
     /// Logical bytes that suit the slowest link to a server of the chunk (invariant N2).
     fn piece(&self, chunk: &OpenChunk) -> usize {
         let pool = &self.masters.pool;

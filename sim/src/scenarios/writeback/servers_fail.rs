@@ -54,8 +54,6 @@ const RESTARTS: u64 = 12;
 const OVERWRITES: u64 = 4;
 /// While all servers run, an fsync must end within this time.
 const SOON: Duration = Duration::from_secs(5);
-/// Most open chunks of a mount that writes files of one layout: one for each of its two lanes.
-const OPEN_MAX: usize = 2;
 /// Most chunks that the two lanes give up while no server answers. The masters offer new chunks for
 /// three seconds, because they do not suspect the servers earlier. Each lane pauses before it asks
 /// again, at last for half a second.
@@ -102,8 +100,8 @@ impl Writer {
         self.client.stats().failed_writebacks
     }
 
-    /// O6: restarts a server between write and fsync, again and again. Afterwards few chunks are
-    /// open.
+    /// O6: restarts a server between write and fsync, again and again. Afterwards only the
+    /// chunks of the writer's lanes are open.
     async fn writes_while_servers_restart(&mut self) {
         let world = self.machine.world();
         let (_, handle) = create(&self.client, "restarts").await;
@@ -133,11 +131,10 @@ impl Writer {
         tokio::time::sleep(Duration::from_secs(3)).await;
         let open =
             self.cluster.calm_view(&world).range::<OpenChunks>(&Default::default(), None).count();
-        if open > OPEN_MAX {
-            violation(
-                "O6",
-                format!("{open} chunks are open, although the writer has synced everything"),
-            );
+        // The number of lanes follows the speed of the links (invariant N4).
+        let in_use = self.client.open_chunks();
+        if open > in_use {
+            violation("O6", format!("{open} chunks are open, but the writer uses only {in_use}"));
         }
         self.client.release(handle).await;
     }
