@@ -113,8 +113,13 @@ pub(super) async fn decide(
         }
         _ if request.renewal && request.role() == NodeRole::Chunkserver => {
             let key = trust::short(&enrolment.key);
+            // The call names no chunkserver, so the leader cannot tell the two causes apart.
+            let or_new = match shared.raft.epoch() {
+                0 => "",
+                _ => ", or is newer than the backup or log that the masters have gone on with",
+            };
             return Err(refused(gate::keep_disks(&format!(
-                "the key {key} was replaced or revoked"
+                "the key {key} was replaced or revoked{or_new}"
             ))));
         }
         _ if request.renewal || party.key != enrolment.key => {
