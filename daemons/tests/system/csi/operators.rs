@@ -52,8 +52,10 @@ fn commands_and_metrics_name_a_claim_and_notice_a_silent_mount() {
     driver.ask("DeleteVolume", super::deletion("pvc-1")).unwrap();
     let log = driver.parts[0].log();
     assert!(log.lines().any(|it| it.contains("shop/db") && it.contains("pvc-1")), "{log}");
-    let events = text(&driver.cluster.tool("events").stdout);
-    assert!(events.contains("removed volume /k8s/pvc-1 of claim shop/db with"), "{events}");
+    until("an event names the claim of the removed volume", 20, || {
+        let events = text(&driver.cluster.tool("events").stdout);
+        events.contains("removed volume /k8s/pvc-1 of claim shop/db with").then_some(())
+    });
 }
 
 #[test]
