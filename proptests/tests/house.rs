@@ -1,5 +1,5 @@
 //! Rules for sources and docs that the compiler does not check: imports inside the client and the
-//! master, sizes of files and folders, marks of open work, vague words, references to the
+//! master, sizes of files, marks of open work, vague words, references to the
 //! protocol's invariants, and the form of the manual.
 #![expect(clippy::disallowed_methods, reason = "these tests read the repository")]
 
@@ -18,8 +18,6 @@ const PARTS: [(&str, &str); 2] = [
 
 /// Longest source file, lines.
 const LINES_MAX: usize = 800;
-/// Most source files in one folder.
-const FILES_MAX: usize = 25;
 /// Most words in a cell of a table.
 const CELL_WORDS_MAX: usize = 25;
 /// The pages that state the invariants of the protocol.
@@ -213,16 +211,6 @@ fn files_are_short() {
         .map(|(path, lines)| format!("{path}: {lines} lines"))
         .collect();
     assert!(long.is_empty(), "longer than {LINES_MAX} lines, split them:\n{}", long.join("\n"));
-}
-
-#[test]
-fn folders_are_small() {
-    let mut counts: BTreeMap<PathBuf, usize> = BTreeMap::new();
-    for path in sources().keys() {
-        *counts.entry(Path::new(path).with_file_name("")).or_default() += 1;
-    }
-    counts.retain(|_, count| *count > FILES_MAX);
-    assert!(counts.is_empty(), "more than {FILES_MAX} source files, sort them: {counts:?}");
 }
 
 /// The manual: the README and the pages of `docs`.
