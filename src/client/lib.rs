@@ -41,7 +41,7 @@ pub use ops::commands::volumes::{QUOTA, SNAPSHOTS_AFTER, VERDICT, VolumeQuestion
 pub use ops::listing::{ListedEntry, OpenDir};
 pub use ops::locks::{LockFound, LockRequest};
 pub use ops::moving::{Destination, Donor};
-pub use ops::names::objects::commit_window;
+pub use ops::objects::commit_window;
 pub use ops::syncing::NotDurable;
 pub use types::*;
 

@@ -1,9 +1,6 @@
 //! What `mooseng file` and `mooseng class` ask about a path. They go through the mount, so a user
 //! needs no credential and has the rights of the mount.
 
-mod changes;
-mod feed;
-mod load;
 pub mod volumes;
 
 use crate::Client;

@@ -2,8 +2,6 @@
 
 mod absent;
 mod fleeting;
-pub mod objects;
-mod snapshots;
 
 use super::opening::is_open;
 use crate::Client;

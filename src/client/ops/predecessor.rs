@@ -1,8 +1,6 @@
 //! Ends the session of a mount process that has died. Other mounts wait 10 s or more for that
 //! session's leases and locks, unless the next mount process on the same machine ends the session.
 
-mod takeover;
-
 use crate::Client;
 use crate::masters::MasterError;
 use mooseng_core::errno::Errno;

@@ -1,7 +1,7 @@
 //! The administrator's calls about the cluster's identity: its root, tokens and admitted keys.
 
 use super::failure::Failure;
-use super::{access_keys, admission, exports, linearizable_view};
+use super::{access_keys, admission, exports, invitations, linearizable_view};
 use crate::Shared;
 use crate::access::authority::{self, Change};
 use crate::chunkservers;
@@ -49,7 +49,7 @@ pub(super) async fn carry_out(
         Kind::List(_) => return list(shared, &view),
         Kind::ListPage(page) => return list_page(shared, &view, &page),
         Kind::Token(request) => return token(shared, request).await,
-        Kind::Invite(request) => return admission::invitations::invite(shared, request).await,
+        Kind::Invite(request) => return invitations::invite(shared, request).await,
         Kind::AddReader(request) => return admission::add_reader(shared, request).await,
         Kind::Admit(request) => return admission::admit_by_code(shared, request).await,
         Kind::CreateVolume(request) => return exports::create_volume(shared, request).await,

@@ -1,9 +1,7 @@
 //! The masters' side of an admission (invariant H3).
 
-pub(super) mod invitations;
-
 use super::failure::Failure;
-use super::{Admin, linearizable_view};
+use super::{Admin, invitations, linearizable_view};
 use crate::Shared;
 use crate::access::{authority, gate};
 use bytes::Bytes;
@@ -35,7 +33,7 @@ const WAITING_SILENCE: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(crate) struct Waiting(BTreeMap<String, (pb::PartyRow, Mono)>);
 
-fn refused(why: impl Into<String>) -> Failure {
+pub(super) fn refused(why: impl Into<String>) -> Failure {
     Failure::new(Code::PermissionDenied, why)
 }
 

@@ -13,11 +13,13 @@ mod classes;
 mod drains;
 mod exports;
 mod failure;
+mod feeds;
 mod files;
 #[cfg(not(feature = "sim"))]
 mod grpc;
 #[cfg(feature = "sim")]
 mod grpc_sim;
+mod invitations;
 mod masters;
 pub(super) mod monitor;
 mod mounts;

@@ -2,8 +2,8 @@
 
 use super::failure::Failure;
 use super::{
-    access, admission, chunkservers, classes, drains, files, linearizable_view, masters, monitor,
-    mounts, quotas, regions, scrubs, snapshots, status, unreadable, upkeep, volumes,
+    access, admission, chunkservers, classes, drains, feeds, files, linearizable_view, masters,
+    monitor, mounts, quotas, regions, scrubs, snapshots, status, unreadable, upkeep, volumes,
 };
 use crate::Shared;
 use mooseng_core::ids::{NodeId, ServerId, SessionId, Uuid};
@@ -94,7 +94,7 @@ pub(super) fn describe(call: &Call) -> Option<String> {
         Call::Snapshot(it) => snapshots::describe(it)?,
         Call::Volume(it) => volumes::describe(it)?,
         Call::Quota(it) => quotas::describe(it)?,
-        Call::Feed(it) => volumes::feeds::describe(it)?,
+        Call::Feed(it) => feeds::describe(it)?,
         Call::ChangeDisk(it) => drains::describe(it)?,
         Call::SetClass(_) | Call::Enrol(_) | Call::Backup(_) | Call::Scrub(_) => return None,
         Call::Status(_) | Call::ListClasses(_) | Call::FileInfo(_) | Call::ListLocks(_) => {
@@ -144,9 +144,7 @@ async fn dispatch(shared: &Arc<Shared>, call: Call) -> Result<Answer, Failure> {
         Call::ListServerSamples(pb::ServerSamplesRequest { server }) => {
             Answer::Samples(Box::pin(monitor::server_samples(shared, ServerId(server))).await?)
         }
-        Call::Feed(request) => {
-            Answer::Feed(Box::pin(volumes::feeds::carry_out(shared, request)).await?)
-        }
+        Call::Feed(request) => Answer::Feed(Box::pin(feeds::carry_out(shared, request)).await?),
         Call::ListLocks(request) => Answer::Locks(mounts::locks(shared, &request).await?),
         Call::Evict(request) => done(mounts::evict(shared, SessionId(request.session)).await?),
         Call::Maintain(request) => done(chunkservers::maintain(shared, request).await?),

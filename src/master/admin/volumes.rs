@@ -1,7 +1,6 @@
 //! The administrator's call about whole volumes: it makes, clones, describes, lists and removes
 //! them.
 
-pub(super) mod feeds;
 mod removed;
 
 use super::failure::Failure;
@@ -25,13 +24,13 @@ use std::time::Duration;
 use tonic::Code;
 
 /// Longest wait for the leader's work, and how often the call looks meanwhile.
-const WAIT_MAX: Duration = Duration::from_secs(10);
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(10);
 const CHECKED_EVERY: Duration = Duration::from_millis(10);
 /// Longest name of a claim, and longest recipe; bytes. Kubernetes allows 63 for a namespace and 253
 /// for a name.
 const CLAIM_BYTES_MAX: usize = 320;
 
-fn text(path: &[u8]) -> String {
+pub(super) fn text(path: &[u8]) -> String {
     format!("/{}", String::from_utf8_lossy(path).trim_start_matches('/'))
 }
 

@@ -15,18 +15,12 @@ impl Client {
     }
 
     /// Counts bytes that a program has read from an open file, or written to it.
-    pub(in crate::ops) fn count_bytes(&self, open: &OpenFile, what: Use, bytes: usize) {
+    pub(super) fn count_bytes(&self, open: &OpenFile, what: Use, bytes: usize) {
         self.count_bytes_of(Actor::current().or(open.opener), &open.inode, what, bytes);
     }
 
     /// The same for an actor, in the volume of this inode.
-    pub(in crate::ops) fn count_bytes_of(
-        &self,
-        actor: Actor,
-        inode: &Inode,
-        what: Use,
-        bytes: usize,
-    ) {
+    pub(super) fn count_bytes_of(&self, actor: Actor, inode: &Inode, what: Use, bytes: usize) {
         let volume = inode.lock().attr.map_or(0, |attr| attr.volume);
         let of = |own| if what == own { bytes as u64 } else { 0 };
         let load =

@@ -1,6 +1,6 @@
 //! The call about a volume's feed: it switches the feed, describes it, or reads its changes.
 
-use super::{WAIT_MAX, text};
+use super::volumes::{WAIT_MAX, text};
 use crate::Shared;
 use crate::admin::failure::Failure;
 use crate::admin::{files, linearizable_view, vet_rules};
@@ -21,13 +21,13 @@ use tonic::Code;
 const LOOKED_AT_EVERY: Duration = Duration::from_millis(5);
 
 /// What the call does, for the list of events.
-pub(in crate::admin) fn describe(request: &pb::FeedRequest) -> Option<String> {
+pub(super) fn describe(request: &pb::FeedRequest) -> Option<String> {
     let Some(Kind::BytesMax(bytes_max)) = request.kind else { return None };
     let state = if bytes_max == 0 { "off" } else { "on" };
     Some(format!("switched the feed of {} {state}", text(&request.path)))
 }
 
-pub(in crate::admin) async fn carry_out(
+pub(super) async fn carry_out(
     shared: &Shared,
     request: pb::FeedRequest,
 ) -> Result<FeedReply, Failure> {

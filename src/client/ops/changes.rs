@@ -52,11 +52,7 @@ impl Client {
 
     /// The value of [`CHANGES_SINCE`](mooseng_core::posix::CHANGES_SINCE) with these numbers behind it,
     /// for a directory of a snapshot.
-    pub(in crate::ops) async fn changes_since(
-        &self,
-        dir: InodeId,
-        numbers: &[u8],
-    ) -> Result<Bytes, Errno> {
+    pub(super) async fn changes_since(&self, dir: InodeId, numbers: &[u8]) -> Result<Bytes, Errno> {
         let numbers = str::from_utf8(numbers).unwrap_or_default().split('.');
         let numbers: Result<Vec<u64>, _> = numbers.map(str::parse).collect();
         let (to, next) = match numbers.as_deref() {

@@ -46,11 +46,7 @@ impl Client {
     }
 
     /// The value of [`XATTR`](mooseng_core::posix::feed::XATTR) with this text behind it.
-    pub(in crate::ops) async fn feed_xattr(
-        &self,
-        dir: InodeId,
-        start: &[u8],
-    ) -> Result<Bytes, Errno> {
+    pub(super) async fn feed_xattr(&self, dir: InodeId, start: &[u8]) -> Result<Bytes, Errno> {
         let start = str::from_utf8(start).ok().and_then(Start::parse).ok_or(Errno::EINVAL)?;
         Ok(self.read_feed(dir, start).await?.encode_to_vec().into())
     }

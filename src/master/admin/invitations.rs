@@ -1,6 +1,6 @@
 //! Invitations: the tokens with which `mooseng setup` joins (invariant H3).
 
-use super::refused;
+use super::admission::refused;
 use crate::access::{authority, gate};
 use crate::admin::failure::Failure;
 use crate::admin::{access, vet_rules};
@@ -25,7 +25,7 @@ const PORTS_MAX: usize = 2;
 const SERVERS_MAX: usize = 64;
 
 /// Commits an invitation, and returns its token.
-pub(in crate::admin) async fn invite(
+pub(super) async fn invite(
     shared: &Shared,
     request: pb::InviteRequest,
 ) -> Result<pb::AccessReply, Failure> {
