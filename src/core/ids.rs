@@ -72,6 +72,8 @@ ids! {
 /// the cluster's epoch. So each of them is higher than all that masters of earlier epochs can reach
 /// (invariant R4).
 pub const EPOCH_SHIFT: u32 = 32;
+/// The bits of an id from this one on are the cluster's epoch (invariant B4).
+pub const ID_SHIFT: u32 = 40;
 
 impl Term {
     /// The epoch of the cluster that this term belongs to (invariant R4).

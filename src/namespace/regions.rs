@@ -3,13 +3,11 @@
 use super::state::{Outcome, State};
 use super::tables::{Cluster, Gate, Masters, RegionSettings};
 use mooseng_core::errno::{Errno, refuse_if};
-use mooseng_core::ids::{EPOCH_SHIFT, NodeId};
+use mooseng_core::ids::{EPOCH_SHIFT, ID_SHIFT, NodeId};
 use mooseng_core::pb::{self, regions_cmd::Kind};
 use mooseng_tables::Read;
 
-/// The bits of an id from this one on are the cluster's epoch, and those of a class's number from
-/// the second one on.
-const ID_SHIFT: u32 = 40;
+/// The bits of a class's number from this one on are the cluster's epoch.
 const CLASS_SHIFT: u32 = 16;
 /// Epochs end below this, so that they fit into the numbers of classes.
 pub const EPOCHS: u64 = 1 << (u32::BITS - CLASS_SHIFT);

@@ -46,7 +46,7 @@ fn with_user<T>(message: T) -> tonic::Request<T> {
     let text = mooseng_core::pb::clip(&format!("{user}@{}", mooseng_core::seam::host_name()), 64);
     let mut request = tonic::Request::new(message);
     let value = tonic::metadata::MetadataValue::from_bytes(text.as_bytes());
-    request.metadata_mut().insert_bin(mooseng_master::admin::USER_HEADER, value);
+    request.metadata_mut().insert_bin(mooseng_core::pb::USER_HEADER, value);
     request
 }
 

@@ -3,7 +3,7 @@
 
 use super::node::Node;
 use crate::credentials;
-use mooseng_namespace::first_id;
+use mooseng_core::ids::ID_SHIFT;
 use mooseng_staging::Host;
 use std::path::Path;
 use std::time::Duration;
@@ -15,7 +15,7 @@ fn epoch_in(file: &Path) -> Option<(bytes::Bytes, u64)> {
     let (_, credential) = credentials::load(file).ok()?;
     let roster = credential.roster();
     let newest = roster.masters.iter().map(|master| master.node).max()?;
-    Some((roster.cluster.clone(), newest >> first_id(1).ilog2()))
+    Some((roster.cluster.clone(), newest >> ID_SHIFT))
 }
 
 impl Node {

@@ -10,6 +10,12 @@ pub use usage::percents;
 
 use crate::ids::{Generation, ReplicaKey};
 
+/// The gRPC header of the reply to Health in which a master names its directory to root and its own
+/// user on its machine.
+pub const DIRECTORY_HEADER: &str = "mooseng-directory-bin";
+/// The gRPC header of a request in which its sender names the user, for the events.
+pub const USER_HEADER: &str = "mooseng-user-bin";
+
 impl Replica {
     /// Names this replica among those of its chunk.
     pub fn key(&self) -> ReplicaKey {

@@ -69,11 +69,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Code, Request, Response, Status};
 
-/// The header of the reply to Health in which a master names its directory to root and its own user
-/// on its machine.
-pub const DIRECTORY_HEADER: &str = "mooseng-directory-bin";
-/// The header of a request in which its sender names the user, for the events.
-pub const USER_HEADER: &str = "mooseng-user-bin";
 /// How long a follower waits for the leader's reply: longer than the leader itself waits in any
 /// call.
 const FORWARD_DEADLINE: Duration = Duration::from_secs(25);
@@ -94,7 +89,7 @@ impl Admin {
     /// The service for the caller of a gRPC request.
     fn of<T>(&self, request: &Request<T>) -> Admin {
         let caller = request.extensions().get::<Caller>().unwrap_or(&self.caller).clone();
-        let user = request.metadata().get_bin(USER_HEADER).and_then(|it| it.to_bytes().ok());
+        let user = request.metadata().get_bin(pb::USER_HEADER).and_then(|it| it.to_bytes().ok());
         let user = pb::clip(&String::from_utf8_lossy(&user.unwrap_or_default()), 64);
         Admin { shared: self.shared.clone(), caller, user }
     }

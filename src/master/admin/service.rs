@@ -1,7 +1,7 @@
 //! The methods of the gRPC service. Most of them only have the leader carry out their call.
 
 use super::callers::Caller;
-use super::{Admin, DIRECTORY_HEADER, monitor, status, unexpected};
+use super::{Admin, monitor, status, unexpected};
 use mooseng_core::pb;
 use mooseng_core::pb::admin_answer::Answer;
 use mooseng_core::pb::admin_call::Call;
@@ -128,7 +128,7 @@ impl Admin {
         let mut reply = Response::new(pb::HealthReply { serving: reason.is_empty(), reason });
         if matches!(self.of(request).caller, Caller::Neighbour) {
             let directory = MetadataValue::from_bytes(&self.shared.superblock.directory);
-            reply.metadata_mut().insert_bin(DIRECTORY_HEADER, directory);
+            reply.metadata_mut().insert_bin(pb::DIRECTORY_HEADER, directory);
         }
         reply
     }
