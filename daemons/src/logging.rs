@@ -1,9 +1,11 @@
 //! Log lines on standard error, in a file or in the system's log, as text or JSON.
 
+mod moved;
+
 use crate::config::{Log, LogFormat};
 use crate::fail::Fail;
-use mooseng_core::moved::former_path;
 use mooseng_core::seam::Mutex;
+use moved::{SINCE_0_4_0, SINCE_0_5_0, former_path};
 use rustix::fs::Stat;
 use std::fmt::Display;
 use std::fs::{File, OpenOptions};
@@ -88,18 +90,21 @@ fn levels(log: &Log) -> Result<Levels, Fail> {
 }
 
 /// The level of each target. A setting may name a module as its lines do, such as `mooseng_raft`,
-/// or by its path in version 0.4.0, such as `mooseng::raft`.
+/// or by its path in an earlier release, such as `mooseng::raft`.
 struct Levels(Targets);
 
 impl Levels {
     fn allow(&self, target: &str, level: &Level) -> bool {
-        let is_named = |former: &String| {
-            self.0
-                .iter()
-                .any(|(named, _)| named.starts_with("mooseng::") && former.starts_with(named))
+        let in_0_5_0 = former_path(SINCE_0_5_0, target);
+        let in_0_4_0 = former_path(SINCE_0_4_0, &in_0_5_0);
+
+        // A prefix that two releases share, such as `mooseng`, does not choose between them.
+        let is_named = |path: &&str| {
+            let mut prefixes = self.0.iter().map(|(prefix, _)| prefix);
+            prefixes.any(|prefix| path.starts_with(prefix) && !in_0_5_0.starts_with(prefix))
         };
-        let former = former_path(target).filter(is_named);
-        self.0.would_enable(former.as_deref().unwrap_or(target), level)
+        let path = [target, &in_0_4_0].into_iter().find(is_named).unwrap_or(&in_0_5_0);
+        self.0.would_enable(path, level)
     }
 }
 
@@ -187,6 +192,11 @@ impl Write for Line {
 mod tests {
     use super::*;
 
+    fn debugs(setting: &str, target: &str) -> bool {
+        let log = Log { level: Some(setting.into()), ..Log::default() };
+        levels(&log).unwrap().allow(target, &Level::DEBUG)
+    }
+
     #[test]
     fn a_wrong_level_is_refused() {
         let log = Log { level: Some("loud".into()), ..Log::default() };
@@ -195,10 +205,6 @@ mod tests {
 
     #[test]
     fn the_targets_of_version_0_4_0_keep_their_effect() {
-        let debugs = |setting: &str, target: &str| {
-            let log = Log { level: Some(setting.into()), ..Log::default() };
-            levels(&log).unwrap().allow(target, &Level::DEBUG)
-        };
         assert!(debugs("mooseng::raft=debug", "mooseng_raft::log"));
         assert!(debugs("mooseng_raft=debug", "mooseng_raft::log"));
         assert!(debugs("mooseng=debug", "mooseng_raft::log"));
@@ -207,5 +213,16 @@ mod tests {
         assert!(!debugs("mooseng::client=debug", "mooseng_chunkserver::link"));
         assert!(!debugs("mooseng::raft=debug", "mooseng_master"));
         assert!(!debugs("mooseng=debug,mooseng::wire=warn", "mooseng_wire::pool"));
+    }
+
+    #[test]
+    fn a_moved_module_answers_to_the_paths_of_all_releases() {
+        let target = "mooseng_master::admin::invitations";
+        assert!(debugs("mooseng_master::admin::invitations=debug", target));
+        assert!(debugs("mooseng_master::admin::admission=debug", target));
+        assert!(debugs("mooseng::master::admin::admission=debug", target));
+        assert!(debugs("mooseng_master=debug", target));
+        assert!(!debugs("mooseng_master=debug,mooseng_master::admin::admission=warn", target));
+        assert!(!debugs("mooseng_master::admin::volumes=debug", target));
     }
 }

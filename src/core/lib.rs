@@ -21,7 +21,6 @@ pub mod labels;
 pub mod latency;
 pub mod limits;
 pub mod marks;
-pub mod moved;
 pub mod pb;
 pub mod posix;
 pub mod seam;
