@@ -79,6 +79,8 @@ fn generate() -> Result<BTreeMap<PathBuf, String>> {
     let messages = compile(messages, &MOOSENG, "mooseng.v1")?;
     // The service is apart from its messages, so that a client needs no tonic.
     let admin = tonic_build::configure().extern_path(".mooseng.v1", "::mooseng_core::pb");
+    // The tools have a client of their own, so that they do not depend on the master.
+    let admin_client = compile(admin.clone().build_server(false), &MOOSENG, "mooseng.v1")?;
     let admin = compile(admin, &MOOSENG, "mooseng.v1")?;
     let health = compile(tonic_build::configure(), &["health.proto"], "grpc.health.v1")?;
     let csi = compile(tonic_build::configure(), &["csi.proto"], "csi.v1")?;
@@ -89,7 +91,8 @@ fn generate() -> Result<BTreeMap<PathBuf, String>> {
         ("src/master/admin/generated/admin_simulated.rs", admin.simulated),
         ("src/master/admin/generated/health.rs", health.real),
         ("src/offsite/generated/messages.rs", store.real),
-        ("daemons/src/csi/generated/csi.rs", csi.real),
+        ("daemons/admin/src/generated/client.rs", admin_client.real),
+        ("daemons/csi/src/generated/csi.rs", csi.real),
     ];
     Ok(files.map(|(path, code)| (proto_dir().join("..").join(path), code)).into())
 }

@@ -1,8 +1,8 @@
 //! `mooseng-master --alone`.
 
-use crate::fail::Fail;
 use crate::nodes::{self, MasterPlan};
 use mooseng_master::AloneError;
+use mooseng_process::fail::Fail;
 
 /// Makes the master the only one of its group. If no lost regions are named, asks for them on the
 /// standard input.

@@ -1,13 +1,16 @@
 //! `mooseng-chunkserver`.
 
-use crate::config::{Config, address};
-use crate::fail::{self, Fail};
-use crate::metrics::chunkserver::{METRICS, Sample};
-use crate::signals::{self, Stop};
-use crate::{credentials, files, logging, metrics, nodes};
+pub(crate) mod metrics;
+
+use crate::nodes;
 use clap::Parser;
+use metrics::{METRICS, Sample};
 use mooseng_chunkserver::ChunkserverConfig;
 use mooseng_core::ids::Uuid;
+use mooseng_process::config::{Config, address};
+use mooseng_process::fail::{self, Fail};
+use mooseng_process::signals::{self, Stop};
+use mooseng_process::{credentials, files, logging};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -98,8 +101,11 @@ fn run(cli: Cli) -> Result<(), Fail> {
         ..ChunkserverConfig::default()
     };
     let metrics = match config.node.chunkserver_metrics.as_deref() {
-        None => nodes::metrics_address(config.node.metrics.as_deref(), address::METRICS_PORT)?,
-        own => nodes::metrics_address(own, address::CHUNKSERVER_METRICS_PORT)?,
+        None => mooseng_process::metrics::address(
+            config.node.metrics.as_deref(),
+            address::METRICS_PORT,
+        )?,
+        own => mooseng_process::metrics::address(own, address::CHUNKSERVER_METRICS_PORT)?,
     };
     let compressed = match cli.compressed_dirs {
         none if none.is_empty() => config.node.compressed_dirs.clone(),
@@ -164,14 +170,16 @@ async fn serve(
         signal = stop.wait() => return Err(Fail::new(format!("stopped by {signal} while starting"))),
         server = nodes::start_chunkserver(plan, dirs, compressed) => server?,
     };
-    let listener = metrics::listen(metrics, "`chunkserver_metrics` in [node], or set it").await?;
+    let listener =
+        mooseng_process::metrics::listen(metrics, "`chunkserver_metrics` in [node], or set it")
+            .await?;
     signals::notify_ready();
-    nodes::warn_if_open(server.trust());
+    mooseng_process::exposure::warn_if_open(server.trust());
     tracing::info!(address = %server.local_addr(), disks = server.disks().len(), "chunkserver started");
     let signal = tokio::select! {
         biased;
         signal = stop.wait() => signal,
-        never = metrics::serve(listener, METRICS, || Sample::of(&server)) => match never {},
+        never = mooseng_process::metrics::serve(listener, METRICS, || Sample::of(&server)) => match never {},
         why = server.refused() => {
             server.stop().await;
             return Err(Fail::new(why));

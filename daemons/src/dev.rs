@@ -6,13 +6,10 @@
 
 mod gateway;
 
-use crate::api::{Locator, Masters};
-use crate::fail::Fail;
 use crate::nodes::{self, MasterPlan, RunningMaster};
-use crate::signals::Stop;
 use crate::ui::Pages;
-use crate::{config, files, logging};
 use clap::Args;
+use mooseng_admin::{Locator, Masters};
 use mooseng_admission::Admission;
 use mooseng_chunkserver::{Chunkserver, ChunkserverConfig};
 use mooseng_client::{ClientConfig, SetAttr};
@@ -22,6 +19,9 @@ use mooseng_core::limits::Limits;
 use mooseng_core::seam;
 use mooseng_fuse::{MountConfig, Mounted};
 use mooseng_master::MasterConfig;
+use mooseng_process::fail::Fail;
+use mooseng_process::signals::Stop;
+use mooseng_process::{config, files, logging};
 use rustix::process::{
     Pid, Resource, Rlimit, Signal, getegid, geteuid, getrlimit, kill_process, setrlimit,
 };
@@ -264,7 +264,7 @@ async fn serve(
         let how = if args.command.is_empty() { "Ctrl-C" } else { "end the command" };
         println!("  stop it     {how}, or kill {}", std::process::id());
         tokio::spawn(pages.serve());
-        nodes::warn_if_open(client.trust());
+        mooseng_process::exposure::warn_if_open(client.trust());
         let outcome =
             serve_mount(args, (open_files, variables), &mut mounted, &mut stop, &mut failed).await;
         if let Some(gateway) = gateway {

@@ -1,14 +1,17 @@
 //! `mooseng-master`.
 
-use crate::config::{Config, address};
-use crate::fail::{self, Fail};
-use crate::metrics::master::{METRICS, Sample};
+pub(crate) mod metrics;
+
+use crate::alone;
 use crate::nodes::{self, MasterPlan, RunningMaster};
-use crate::signals::{self, Stop};
-use crate::{alone, credentials, files, logging, metrics};
 use clap::Parser;
+use metrics::{METRICS, Sample};
 use mooseng_core::limits::Limits;
 use mooseng_master::MasterConfig;
+use mooseng_process::config::{Config, address};
+use mooseng_process::fail::{self, Fail};
+use mooseng_process::signals::{self, Stop};
+use mooseng_process::{credentials, files, logging};
 use mooseng_wire::address::DEFAULT_HOST;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -79,7 +82,8 @@ fn run(cli: Cli) -> Result<(), Fail> {
     let Some(dir) = cli.data.or(config.node.data_dir.clone()) else {
         return Err(Fail::usage("no data directory: use --data DIR, or set data_dir in [node]"));
     };
-    let metrics = nodes::metrics_address(config.node.metrics.as_deref(), address::METRICS_PORT)?;
+    let metrics =
+        mooseng_process::metrics::address(config.node.metrics.as_deref(), address::METRICS_PORT)?;
     let (admission, mut join) =
         credentials::joining("mooseng-master", (&cli.join, &cli.masters), &config)?;
     let named = config.masters_or(&cli.masters)?;
@@ -133,9 +137,9 @@ async fn serve(
         running = RunningMaster::start(plan) => running?,
     };
     let master = running.master();
-    let listener = metrics::listen(metrics, "`metrics` in [node]").await?;
+    let listener = mooseng_process::metrics::listen(metrics, "`metrics` in [node]").await?;
     signals::notify_ready();
-    nodes::warn_if_open(master.trust());
+    mooseng_process::exposure::warn_if_open(master.trust());
     tracing::info!(
         node = %master.node(),
         cluster = %master.cluster(),
@@ -146,7 +150,7 @@ async fn serve(
     tokio::select! {
         biased;
         signal = stop.wait() => tracing::info!(signal, "signal received: the master stops"),
-        never = metrics::serve(listener, METRICS, || Sample::of(master)) => match never {},
+        never = mooseng_process::metrics::serve(listener, METRICS, || Sample::of(master)) => match never {},
         // The log or the tables failed. The process ends at once, so that it writes no more to
         // them.
         reason = failed.recv() => return Err(Fail::new(reason.unwrap_or_default())),

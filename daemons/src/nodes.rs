@@ -1,7 +1,5 @@
 //! Starts masters and chunkservers in this process, for the two daemons and `mooseng dev`.
 
-use crate::config::{Config, address};
-use crate::fail::Fail;
 use mooseng_chunkserver::{Chunkserver, ChunkserverConfig, Opener};
 use mooseng_core::erasure::Layout;
 use mooseng_core::ids::Uuid;
@@ -10,6 +8,8 @@ use mooseng_core::seam::Disk;
 use mooseng_core::seam::real::RealDisk;
 use mooseng_master::admin::AdminServer;
 use mooseng_master::{Master, MasterConfig};
+use mooseng_process::config::{Config, address};
+use mooseng_process::fail::Fail;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -39,7 +39,7 @@ pub fn format_master(
              user and root need none"
         )
     };
-    Ok(crate::credentials::leave(&administrator).inspect_err(warn).ok())
+    Ok(mooseng_process::credentials::leave(&administrator).inspect_err(warn).ok())
 }
 
 fn unusable(dir: &Path, error: &io::Error) -> Fail {
@@ -185,19 +185,6 @@ fn unfit(dir: &Path) -> Option<String> {
     Some(format!("{} lies {place}: name a directory on a disk of its own", dir.display()))
 }
 
-/// Logs one line if strangers can use the cluster.
-pub fn warn_if_open(trust: &mooseng_core::trust::Trust) {
-    let (state, command) = match trust.stage() {
-        _ if trust.is_enforced() => return,
-        mooseng_core::trust::Stage::Member => ("still takes calls in clear", "enforce"),
-        _ => ("has no identity yet", "create"),
-    };
-    tracing::warn!(
-        "the cluster {state}, so every process that reaches it can read and change everything: \
-         run `mooseng ca {command}`"
-    );
-}
-
 /// The address to listen at, from the flag or the configuration. By default it is this port of all
 /// addresses, or of loopback while the cluster does not refuse strangers.
 pub fn listen_address(flag: Option<String>, config: &Config, port: u16) -> Result<String, Fail> {
@@ -215,12 +202,6 @@ pub fn advertised(
 ) -> Result<Option<String>, Fail> {
     let typed = flag.or(config.node.advertise.clone()).filter(|typed| !typed.trim().is_empty());
     typed.map(|typed| address::advertised(&typed, address::port_of(listen))).transpose()
-}
-
-/// Where a daemon serves its metrics, at `port` unless the setting names another; `None` if it does
-/// not serve them.
-pub fn metrics_address(typed: Option<&str>, port: u16) -> Result<Option<String>, Fail> {
-    typed.map(|typed| address::parse(typed, port)).transpose()
 }
 
 /// The production limits with the changes of the configuration.

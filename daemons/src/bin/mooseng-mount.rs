@@ -1,4 +1,4 @@
 #[cfg(feature = "sim")]
 use mooseng_core::seam::refuse_simulated_build as main;
 #[cfg(not(feature = "sim"))]
-use mooseng_daemons::mount::main;
+use mooseng_mount::main;

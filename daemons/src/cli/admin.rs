@@ -1,9 +1,10 @@
 //! `mooseng master` and `mooseng chunkserver`.
 
-use super::{Common, out, status};
-use crate::config::address;
-use crate::fail::Fail;
+use super::{Common, status};
 use clap::Subcommand;
+use mooseng_process::config::address;
+use mooseng_process::fail::Fail;
+use mooseng_process::out;
 
 #[derive(Subcommand)]
 pub(super) enum MasterCommand {
@@ -199,7 +200,7 @@ async fn maintain(common: &Common, words: &[String], time: &str) -> Result<(), F
     let bad = || {
         Fail::usage(format!("--for `{time}` is no time: name one with a unit, such as 30m or 2h"))
     };
-    let for_ms = crate::units::time_ms(time).ok_or_else(bad)?;
+    let for_ms = mooseng_process::units::time_ms(time).ok_or_else(bad)?;
     let masters = common.connect()?;
     let servers = masters.status().await?.select(words)?;
     let names = servers.iter().map(|server| format!("s{server}")).collect::<Vec<_>>().join(", ");

@@ -1,17 +1,17 @@
 //! `mooseng backup` and `mooseng move`.
 
-use super::{Common, key, out};
-use crate::api::Masters;
-use crate::copies::backups::Bucket;
-use crate::fail::Fail;
-use crate::units;
+use super::{Common, key};
+use crate::cli::copies::backups::Bucket;
 use clap::{Args, Subcommand};
+use mooseng_admin::Masters;
 use mooseng_core::pb::{self, upkeep_cmd::Kind};
 use mooseng_core::seam::real::RealDisk;
 use mooseng_core::seam::{Disk, OpenMode};
 use mooseng_core::trust::sealing::Key;
 use mooseng_master::admin::span;
 use mooseng_namespace::backup::{self, Backup, BackupError};
+use mooseng_process::fail::Fail;
+use mooseng_process::{out, units};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,11 +1,12 @@
 //! `mooseng ca`, `mooseng token`, `mooseng invite` and `mooseng admit`.
 
-use super::{Common, export, out};
-use crate::fail::Fail;
-use crate::{credentials, setup, units};
+use super::{Common, export};
+use crate::setup;
 use clap::{Args, Subcommand, ValueEnum};
 use mooseng_core::ids::Uuid;
 use mooseng_core::pb::{InviteRequest, NodeRole};
+use mooseng_process::fail::Fail;
+use mooseng_process::{credentials, out, units};
 use std::path::PathBuf;
 
 #[derive(Args)]

@@ -1,16 +1,15 @@
 //! `mooseng feed`, `watch` and `trash`: who has changed what.
 
 use super::Common;
-use super::out::{self, say};
-use crate::api::Locator;
-use crate::api::busiest::User;
-use crate::api::feeds::{Change, Found};
-use crate::fail::Fail;
 use crate::setup::dirs::replace;
-use crate::signals::Stop;
-use crate::units;
+use mooseng_admin::Locator;
+use mooseng_admin::busiest::User;
+use mooseng_admin::feeds::{Change, Found};
 use mooseng_core::posix::feed::Start;
 use mooseng_core::seam;
+use mooseng_process::fail::Fail;
+use mooseng_process::signals::Stop;
+use mooseng_process::{out, say, units};
 use mooseng_trees::{date, trash};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};

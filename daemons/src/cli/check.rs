@@ -1,13 +1,13 @@
 //! `mooseng check`.
 
-use super::{Common, backup, out};
-use crate::cli::out::say;
-use crate::fail::Fail;
+use super::{Common, backup};
 use crate::nodes;
 use mooseng_core::pb;
 use mooseng_core::trust::sealing::Key;
 use mooseng_namespace::VIOLATIONS_MAX;
 use mooseng_namespace::backup::BackupError;
+use mooseng_process::fail::Fail;
+use mooseng_process::{out, say};
 use mooseng_tables::{Db, Read};
 use serde_json::json;
 use std::path::Path;
@@ -21,7 +21,7 @@ pub(super) async fn run(
     let key = key.map(super::key::read).transpose()?;
     let scratch = backup::scratch()?;
     // The directory has the cluster's keys, and may be large.
-    let mut stop = crate::signals::Stop::catch()?;
+    let mut stop = mooseng_process::signals::Stop::catch()?;
     let dir = scratch.path();
     tokio::select! {
         signal = stop.wait() => {

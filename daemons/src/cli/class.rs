@@ -1,10 +1,11 @@
 //! `mooseng class`.
 
-use super::{Common, out};
-use crate::api::classes::{Class, ClassOfPath, Stored, parse_layout};
-use crate::fail::Fail;
+use super::Common;
 use clap::Subcommand;
+use mooseng_admin::classes::{Class, ClassOfPath, Stored, parse_layout};
 use mooseng_core::pb;
+use mooseng_process::fail::Fail;
+use mooseng_process::out;
 use std::path::{Path, PathBuf};
 
 #[derive(Subcommand)]
@@ -229,7 +230,7 @@ fn aging(words: &[String], kept: Option<pb::Layout>) -> Result<Option<pb::Aging>
         [] => Ok(None),
         [word] if word.eq_ignore_ascii_case("never") => Ok(Some(pb::Aging::default())),
         [age, layout @ ..] => {
-            let ms = crate::units::time_ms(age).filter(|ms| *ms > 0).ok_or_else(bad)?;
+            let ms = mooseng_process::units::time_ms(age).filter(|ms| *ms > 0).ok_or_else(bad)?;
             let layout = layout.first().map_or(kept.ok_or_else(bad), |it| parse_layout(it))?;
             Ok(Some(pb::Aging { ms, layout: Some(layout) }))
         }

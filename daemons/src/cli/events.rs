@@ -1,7 +1,8 @@
 //! `mooseng events`.
 
-use super::{Common, out};
-use crate::fail::Fail;
+use super::Common;
+use mooseng_process::fail::Fail;
+use mooseng_process::out;
 use time::UtcDateTime;
 
 pub(super) async fn run(common: &Common, last: Option<usize>) -> Result<(), Fail> {

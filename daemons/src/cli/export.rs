@@ -1,12 +1,12 @@
 //! `mooseng export`.
 
-use super::{Common, out};
-use crate::api::exports::{Export, ExportCopy, RightsChange};
-use crate::credentials;
-use crate::fail::Fail;
-use crate::units::owner;
+use super::Common;
 use clap::{Args, Subcommand};
+use mooseng_admin::exports::{Export, ExportCopy, RightsChange};
 use mooseng_core::trust::credential::Place;
+use mooseng_process::fail::Fail;
+use mooseng_process::units::owner;
+use mooseng_process::{credentials, out};
 use std::path::{Path, PathBuf};
 
 /// The help of `export set --all-as`, which can do less than the same flag of `export create`.

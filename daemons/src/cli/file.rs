@@ -1,9 +1,9 @@
 //! `mooseng file`.
 
-use super::{Common, out};
-use crate::api::files::{Extent, FileInfo, Replica, Source};
-use crate::cli::out::say;
-use crate::fail::Fail;
+use super::Common;
+use mooseng_admin::files::{Extent, FileInfo, Replica, Source};
+use mooseng_process::fail::Fail;
+use mooseng_process::{out, say};
 use std::path::Path;
 
 pub(super) async fn info(common: &Common, path: &Path) -> Result<(), Fail> {

@@ -1,13 +1,13 @@
 //! `mooseng init`.
 
-use super::{Common, out};
-use crate::api::classes;
-use crate::cli::out::say;
-use crate::fail::Fail;
+use super::Common;
 use clap::Args;
+use mooseng_admin::classes;
 use mooseng_core::erasure::Layout;
 use mooseng_core::ids::Uuid;
 use mooseng_core::seam;
+use mooseng_process::fail::Fail;
+use mooseng_process::{out, say};
 use std::path::PathBuf;
 
 #[derive(Args)]

@@ -1,8 +1,8 @@
 //! `mooseng key`, and the flag `--key` of other commands.
 
 use super::Common;
-use crate::fail::Fail;
 use mooseng_core::trust::sealing::Key;
+use mooseng_process::fail::Fail;
 use std::io::{ErrorKind, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;

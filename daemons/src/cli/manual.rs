@@ -1,8 +1,8 @@
 //! `mooseng manual`: writes the man pages and the completions of all four programs, for packages.
 
-use crate::fail::Fail;
 use clap::{Command, CommandFactory};
 use clap_complete::Shell;
+use mooseng_process::fail::Fail;
 use std::path::Path;
 
 pub(super) fn write(dir: &Path) -> Result<(), Fail> {
@@ -10,7 +10,7 @@ pub(super) fn write(dir: &Path) -> Result<(), Fail> {
         super::Cli::command(),
         crate::master::Cli::command(),
         crate::chunkserver::Cli::command(),
-        crate::mount::Cli::command(),
+        mooseng_mount::Cli::command(),
     ];
     let pages = dir.join("man");
     let completions = dir.join("completions");

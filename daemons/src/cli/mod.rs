@@ -1,5 +1,5 @@
 //! `mooseng`: creates a cluster, shows its state and changes it. The commands parse their
-//! arguments, call [`crate::api`] and print its results.
+//! arguments, call [`mooseng_admin`] and print its results.
 
 mod admin;
 mod backup;
@@ -7,6 +7,7 @@ mod ca;
 mod changes;
 mod check;
 mod class;
+mod copies;
 mod events;
 mod export;
 mod file;
@@ -14,7 +15,6 @@ mod init;
 pub(crate) mod key;
 mod manual;
 mod mounts;
-pub(crate) mod out;
 mod region;
 mod restore;
 mod s3;
@@ -26,11 +26,12 @@ mod umount;
 mod usage;
 mod volume;
 
-use crate::api::{Locator, Masters};
-use crate::config::Config;
-use crate::fail::{self, Fail};
-use crate::{bench, copies, dev};
+use crate::dev;
 use clap::{Args, Parser, Subcommand};
+use mooseng_admin::{Locator, Masters};
+use mooseng_process::config::Config;
+use mooseng_process::fail::{self, Fail};
+use mooseng_process::{out, say};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -82,7 +83,7 @@ impl Common {
 
     /// Prints the result of a command: `value` for programs, or `text` for people.
     pub(crate) fn print(&self, value: &impl serde::Serialize, text: &str) {
-        if self.json { out::json(value) } else { out::say!("{text}") }
+        if self.json { out::json(value) } else { say!("{text}") }
     }
 }
 
@@ -247,9 +248,9 @@ enum Command {
     #[command(subcommand)]
     S3(s3::S3Command),
     /// Run a part of the driver that gives Kubernetes its volumes
-    Csi(crate::csi::Args),
+    Csi(mooseng_csi::Args),
     /// Measure how fast a directory is, on a mount or anywhere else
-    Bench(bench::BenchArgs),
+    Bench(mooseng_bench::BenchArgs),
     /// Unmount a directory, also after its mount process was killed
     Umount(umount::UmountArgs),
     /// Write the man pages and the completions for bash, zsh and fish
@@ -296,8 +297,8 @@ fn run(cli: Cli) -> Result<(), Fail> {
         Command::Init(args) => init::run(&common, &args),
         Command::Dev(args) => dev::run(&args),
         Command::S3(command) => s3::run(&common, command),
-        Command::Csi(args) => crate::csi::run(common.locator(), args),
-        Command::Bench(args) => bench::run(common.json, &args),
+        Command::Csi(args) => mooseng_csi::run(common.locator(), args),
+        Command::Bench(args) => mooseng_bench::run(common.json, &args),
         Command::Umount(args) => umount::run(&common, &args),
         Command::Status => wait(status::run(&common)),
         Command::Health => std::process::exit(wait(status::health(&common))?.into()),

@@ -1,11 +1,11 @@
 //! `mooseng mounts`, `locks` and `stats`.
 
-use super::out::{self, say};
 use super::status::known;
 use super::{Common, admin};
-use crate::api::monitor::Mount;
-use crate::fail::Fail;
 use clap::{Args, Subcommand};
+use mooseng_admin::monitor::Mount;
+use mooseng_process::fail::Fail;
+use mooseng_process::{out, say};
 use serde_json::Value;
 use std::path::Path;
 use std::time::Duration;
@@ -115,7 +115,7 @@ pub(super) async fn locks(common: &Common, path: &Path) -> Result<(), Fail> {
 fn counters(path: &Path) -> Result<Value, Fail> {
     let (sender, answer) = std::sync::mpsc::channel();
     let own = path.to_owned();
-    std::thread::spawn(move || sender.send(crate::api::stats_of_mount(&own)));
+    std::thread::spawn(move || sender.send(mooseng_admin::stats_of_mount(&own)));
     answer.recv_timeout(ANSWERED_WITHIN).unwrap_or_else(|_| {
         Err(Fail::new(format!(
             "{}: the mount does not answer; `mooseng health` shows whether it waits for the masters",
@@ -150,12 +150,12 @@ pub(super) fn stats(common: &Common, path: &Path) -> Result<(), Fail> {
 }
 
 pub(super) fn warm(common: &Common, paths: &[std::path::PathBuf]) -> Result<(), Fail> {
-    let all = paths.iter().map(|path| crate::api::warm::warm(path));
+    let all = paths.iter().map(|path| mooseng_admin::warm::warm(path));
     let all = all.collect::<Result<Vec<_>, _>>()?;
     if common.json {
         out::json(&all);
     } else {
-        let row = |it: &crate::api::warm::Warmed| {
+        let row = |it: &mooseng_admin::warm::Warmed| {
             vec![
                 it.files.to_string(),
                 out::size(it.bytes),

@@ -1,10 +1,10 @@
 //! `mooseng region`.
 
-use super::out::{self, say};
 use super::{Common, status};
-use crate::api::regions::Unreadable;
-use crate::fail::Fail;
 use clap::Subcommand;
+use mooseng_admin::regions::Unreadable;
+use mooseng_process::fail::Fail;
+use mooseng_process::{out, say};
 
 #[derive(Subcommand)]
 pub(super) enum RegionCommand {
@@ -128,7 +128,7 @@ fn parse_rate(text: &str) -> Result<u64, Fail> {
     if ["none", "off"].contains(&word.as_str()) {
         return Ok(0);
     }
-    crate::units::bytes(&word).ok_or_else(bad)
+    mooseng_process::units::bytes(&word).ok_or_else(bad)
 }
 
 /// Prints the paths, and on the standard error their number after the words `before`.

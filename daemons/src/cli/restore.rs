@@ -1,14 +1,14 @@
 //! `mooseng restore`.
 
-use super::{Common, admin, backup, out};
-use crate::api::identity::Key;
-use crate::api::regions::Unreadable;
-use crate::cli::out::say;
-use crate::copies::backups::Bucket;
-use crate::fail::Fail;
+use super::{Common, admin, backup};
+use crate::cli::copies::backups::Bucket;
 use crate::nodes;
 use clap::{Args, Subcommand};
+use mooseng_admin::identity::Key;
+use mooseng_admin::regions::Unreadable;
 use mooseng_master::{RestoreError, RestorePlan};
+use mooseng_process::fail::Fail;
+use mooseng_process::{out, say};
 use serde_json::json;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};

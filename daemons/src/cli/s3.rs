@@ -1,15 +1,16 @@
 //! `mooseng s3`.
 
-use super::{Common, out};
-use crate::api::access_keys::{KeyWish, Limit};
-use crate::fail::Fail;
+use super::Common;
 use clap::{Args, Subcommand};
+use mooseng_admin::access_keys::{KeyWish, Limit};
+use mooseng_process::fail::Fail;
+use mooseng_process::out;
 use std::io::{BufRead, Read};
 
 #[derive(Subcommand)]
 pub(super) enum S3Command {
     /// Run a gateway: each directory in the root of an export is a bucket, and each file an object
-    Serve(crate::s3::ServeArgs),
+    Serve(mooseng_s3::ServeArgs),
     /// Make, show and revoke the keys with which clients sign their requests
     #[command(subcommand)]
     Key(KeyCommand),
@@ -99,7 +100,7 @@ fn quoted(text: &str) -> String {
 
 pub(super) fn run(common: &Common, command: S3Command) -> Result<(), Fail> {
     match command {
-        S3Command::Serve(args) => crate::s3::run(common.config.as_deref(), &args),
+        S3Command::Serve(args) => mooseng_s3::run(common.config.as_deref(), &args),
         S3Command::Key(command) => super::wait(key(common, command)),
     }
 }

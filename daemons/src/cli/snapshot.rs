@@ -1,11 +1,11 @@
 //! `mooseng snapshot` and `history`.
 
 use super::Common;
-use super::out::{self, say};
-use crate::api::snapshots::{Schedule, Snapshot, Snapshots};
-use crate::fail::Fail;
 use clap::Subcommand;
+use mooseng_admin::snapshots::{Schedule, Snapshot, Snapshots};
 use mooseng_core::pb::{self, snapshot_cmd::Kind};
+use mooseng_process::fail::Fail;
+use mooseng_process::{out, say};
 use std::path::PathBuf;
 use time::UtcDateTime;
 
@@ -82,7 +82,7 @@ pub(super) async fn run(common: &Common, command: SnapshotCommand) -> Result<(),
         SnapshotCommand::Delete { dir, name } => (dir, Some(Kind::Delete(name.into()))),
         SnapshotCommand::Lock { dir, name, time } => {
             let why = "is no time in the future: name one such as 30d or 2027-03-01";
-            let for_ms = crate::units::ms_until(&time);
+            let for_ms = mooseng_process::units::ms_until(&time);
             let for_ms = for_ms.ok_or_else(|| Fail::usage(format!("`{time}` {why}")))?;
             (dir, Some(Kind::Lock(pb::SnapshotLock { name: name.into(), for_ms })))
         }

@@ -1,11 +1,12 @@
 //! `mooseng status` and `mooseng health`.
 
-use super::{Common, out};
-use crate::api::machine::{Mounts, Sight};
-use crate::api::status::{Behind, Disk, Problem, Server, Status};
-use crate::cli::out::{plain, say};
-use crate::fail::Fail;
+use super::Common;
+use mooseng_admin::machine::{Mounts, Sight};
+use mooseng_admin::status::{Behind, Disk, Problem, Server, Status};
 use mooseng_master::admin::span;
+use mooseng_process::fail::Fail;
+use mooseng_process::out::{self, plain};
+use mooseng_process::say;
 use serde_json::json;
 
 /// Most findings of one check that are printed for people.
@@ -109,7 +110,7 @@ fn encrypted(status: &Status) {
 }
 
 /// A full user is no problem of the cluster, so this line leaves the verdict alone.
-fn full_owners(quota: &crate::api::usage::Quota) {
+fn full_owners(quota: &mooseng_admin::usage::Quota) {
     let mut full = quota.owners.iter().flat_map(|it| &it.all).filter(|it| it.own.is_nearly_full());
     let mut names =
         Vec::from_iter(full.by_ref().take(5).map(|it| format!("{} {}", it.kind, it.id)));
@@ -121,7 +122,7 @@ fn full_owners(quota: &crate::api::usage::Quota) {
 }
 
 /// Prints the age of the newest backup, and the bytes that wait.
-fn upkeep(upkeep: &crate::api::backups::Upkeep) {
+fn upkeep(upkeep: &mooseng_admin::backups::Upkeep) {
     let span = |seconds: u64| mooseng_master::admin::span(seconds.saturating_mul(1000));
     let backup = upkeep.backup_age_seconds.map(|age| format!("newest backup {} old", span(age)));
     let kept = match upkeep.keep_seconds {

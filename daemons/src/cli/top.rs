@@ -1,11 +1,11 @@
 //! `mooseng top`.
 
-use super::out::{self, say};
 use super::status::known;
 use super::{Common, mounts};
-use crate::api::busiest::{Busiest, Job, Volume};
-use crate::api::monitor::{Load, Mount};
-use crate::fail::Fail;
+use mooseng_admin::busiest::{Busiest, Job, Volume};
+use mooseng_admin::monitor::{Load, Mount};
+use mooseng_process::fail::Fail;
+use mooseng_process::{out, say};
 use std::io::IsTerminal;
 use std::time::Duration;
 

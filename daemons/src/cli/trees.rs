@@ -1,10 +1,10 @@
 //! `mooseng clone`, `undo` and `diff`.
 
 use super::Common;
-use super::out::{self, say};
-use crate::api::busiest::User;
-use crate::fail::Fail;
-use crate::units::moment_ns;
+use mooseng_admin::busiest::User;
+use mooseng_process::fail::Fail;
+use mooseng_process::units::moment_ns;
+use mooseng_process::{out, say};
 use mooseng_trees::snapshots::{self, Change, Wanted};
 use mooseng_trees::{Note, Report, What, clone, date, trash};
 use std::collections::BTreeSet;

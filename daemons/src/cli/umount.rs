@@ -1,9 +1,10 @@
 //! `mooseng umount`.
 
-use super::{Common, out};
-use crate::fail::Fail;
-use crate::mount::unmounting::{Manner, unmount};
+use super::Common;
 use clap::Args;
+use mooseng_mount::unmounting::{Manner, unmount};
+use mooseng_process::fail::Fail;
+use mooseng_process::out;
 use std::path::PathBuf;
 
 #[derive(Args)]

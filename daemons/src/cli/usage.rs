@@ -1,13 +1,12 @@
 //! `mooseng quota` and `du`.
 
 use super::Common;
-use super::out;
-use crate::api::machine::Sight;
-use crate::api::usage::{self, Quota, Use};
-use crate::fail::Fail;
-use crate::units;
+use mooseng_admin::machine::Sight;
+use mooseng_admin::usage::{self, Quota, Use};
 use mooseng_core::pb::RatesChange;
 use mooseng_core::posix::owners::Who;
+use mooseng_process::fail::Fail;
+use mooseng_process::{out, say, units};
 use std::path::PathBuf;
 
 #[derive(clap::Args)]
@@ -117,7 +116,7 @@ pub(super) async fn quota(common: &Common, args: QuotaArgs) -> Result<(), Fail> 
         _ => out::table(&["VOLUME", "USED", "QUOTA", "INODES", "QUOTA"], all.iter().flat_map(rows)),
     }
     if !common.json && all.iter().any(|it| it.per_second.is_some()) {
-        out::say!("");
+        say!("");
         let header = ["VOLUME", "CALLS/S", "READ/S", "WRITTEN/S", "LIMITED MOUNTS"];
         out::table(&header, all.iter().filter_map(rates_row));
     }

@@ -1,12 +1,13 @@
 //! `mooseng volume`.
 
-use super::{Common, out};
-use crate::api::exports::Volume;
-use crate::api::volumes::Details;
-use crate::fail::Fail;
-use crate::units::owner;
+use super::Common;
 use clap::Subcommand;
+use mooseng_admin::exports::Volume;
+use mooseng_admin::volumes::Details;
 use mooseng_core::pb::{EmptyRow, volume_request::Kind};
+use mooseng_process::fail::Fail;
+use mooseng_process::out;
+use mooseng_process::units::owner;
 use std::path::{Path, PathBuf};
 
 /// How long `remove --recursive` waits for a small volume to go, milliseconds.

@@ -2,13 +2,13 @@
 //! and kept with the data.
 
 use super::{Node, Plan, Variable};
-use crate::api::Locator;
-use crate::api::access_keys::NewAccessKey;
-use crate::api::exports::RightsChange;
-use crate::fail::Fail;
-use crate::s3::{Gateway, ServeArgs};
+use mooseng_admin::Locator;
+use mooseng_admin::access_keys::NewAccessKey;
+use mooseng_admin::exports::RightsChange;
 use mooseng_core::limits::Limits;
 use mooseng_core::pb::Owner;
+use mooseng_process::fail::Fail;
+use mooseng_s3::{Gateway, ServeArgs};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use tokio::sync::oneshot;
@@ -30,7 +30,7 @@ impl Running {
 pub async fn start(plan: &Plan, data: &Path, locator: &Locator) -> Result<Running, Fail> {
     let credential = data.join("s3.credential");
     let masters = locator.connect()?;
-    let place = crate::credentials::place(&credential)?;
+    let place = mooseng_process::credentials::place(&credential)?;
     if masters.find_export(EXPORT).await.is_err() {
         // Objects belong to the user who has the mount.
         let user = Owner {
@@ -75,7 +75,7 @@ pub async fn start(plan: &Plan, data: &Path, locator: &Locator) -> Result<Runnin
     let start = async move || {
         let gateway = Gateway::open(&args, &Limits::production()).await?;
         let (running, stopped) = oneshot::channel::<()>();
-        Ok((running, tokio::spawn(gateway.serve(async { _ = stopped.await }))))
+        Ok((running, tokio::spawn(gateway.serve(Box::pin(async { _ = stopped.await })))))
     };
     let finish = async |(running, served): (_, tokio::task::JoinHandle<()>)| {
         drop(running);

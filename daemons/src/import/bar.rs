@@ -1,8 +1,8 @@
 //! Shows an import's progress on the terminal, and lists the names that it has left out.
 
-use crate::cli::out;
 use indicatif::{ProgressBar, ProgressStyle};
 use mooseng_import::Progress;
+use mooseng_process::out;
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;

@@ -8,15 +8,15 @@ mod survey;
 
 pub use moosefs::parse_as_all;
 
-use crate::api::Locator;
-use crate::cli::out::{self, say};
 use crate::cli::wait;
-use crate::fail::Fail;
 use bar::Bar;
+use mooseng_admin::Locator;
 use mooseng_core::seam::paths::{Entered, Stat, system};
 use mooseng_core::seam::real::RealDisk;
 use mooseng_core::trust::{fingerprint, hex};
 use mooseng_import::{Clock, Counts, Excluded, Import, Ledger, Manner, Options};
+use mooseng_process::fail::Fail;
+use mooseng_process::{out, say};
 use mooseng_trees::hold;
 use plan::Plan;
 use std::io;
@@ -61,7 +61,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "K/N", default_value = "1/1", value_parser = part)]
     part: (u32, u32),
     /// Most bytes that are read from the source in a second, such as 100M
-    #[arg(long, value_name = "SIZE", value_parser = |text: &str| crate::units::bytes(text).filter(|it| *it > 0).ok_or("give a rate such as 100M"))]
+    #[arg(long, value_name = "SIZE", value_parser = |text: &str| mooseng_process::units::bytes(text).filter(|it| *it > 0).ok_or("give a rate such as 100M"))]
     limit: Option<u64>,
     /// How many files are copied at once
     #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=256))]

@@ -1,16 +1,16 @@
 //! What an import makes beside the files, and how it does that. Each step can be repeated.
 
 use super::moosefs::{self, exports::Rights};
-use crate::api::Locator;
-use crate::api::exports::RightsChange;
-use crate::cli::out::{self, plain, say};
-use crate::credentials;
-use crate::fail::Fail;
+use mooseng_admin::Locator;
+use mooseng_admin::exports::RightsChange;
 use mooseng_core::pb::{self, snapshot_cmd::Kind};
 use mooseng_core::posix::xattrs::CONVERT;
 use mooseng_core::seam::paths::{Stat, system};
 use mooseng_core::seam::wall_ns;
 use mooseng_import::{CHUNK_BYTES, Entry, Origin};
+use mooseng_process::fail::Fail;
+use mooseng_process::out::{self, plain};
+use mooseng_process::{credentials, say};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;
@@ -117,7 +117,7 @@ impl Origin for Plan {
     }
 
     fn convert(&self, target: &Path, class: &str) -> io::Result<()> {
-        let number = crate::api::class_number(target, class).map_err(io::Error::other)?;
+        let number = mooseng_admin::class_number(target, class).map_err(io::Error::other)?;
         system().set_xattr(target, CONVERT.as_bytes(), Some(number.to_string().as_bytes()))
     }
 

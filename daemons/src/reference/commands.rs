@@ -1,7 +1,7 @@
 //! The page of commands, from the parsers of the four programs.
 
 use super::Page;
-use crate::{chunkserver, cli, master, mount};
+use crate::{chunkserver, cli, master};
 use clap::{Arg, Command, CommandFactory};
 
 /// Describes a command and all below it. `above` are the words that lead to it.
@@ -60,7 +60,7 @@ fn the_page_lists_the_commands_and_flags_of_the_programs() {
         cli::Cli::command(),
         master::Cli::command(),
         chunkserver::Cli::command(),
-        mount::Cli::command(),
+        mooseng_mount::Cli::command(),
     ];
     for mut program in programs {
         program.build();

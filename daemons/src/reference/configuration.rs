@@ -2,9 +2,9 @@
 //! files have.
 
 use super::{Page, in_repository};
-use crate::config::DEFAULT_FILE;
-use crate::config::limits::{KEYS, Key};
 use mooseng_core::limits::{CHUNK_BYTES_MAX, Limits};
+use mooseng_process::config::DEFAULT_FILE;
+use mooseng_process::config::limits::{KEYS, Key};
 
 /// A value above the range of every limit.
 const TOO_MUCH: u64 = 1 << 50;
@@ -60,7 +60,7 @@ fn for_users(docstring: &str) -> String {
 
 /// Describes all sections but `[limits]`.
 fn sections(page: &mut Page) {
-    let source = source("daemons/src/config/mod.rs");
+    let source = source("daemons/process/src/config/mod.rs");
     for section in fields(&source, "Config").iter().filter(|section| section.name != "limits") {
         let title = format!("`[{}]`", section.name);
         let (_, about) = source.split_once(&format!("/// {title}: ")).expect("its docstring");

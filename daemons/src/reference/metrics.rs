@@ -1,9 +1,9 @@
 //! The page of checks and metrics, from the lists in the code.
 
 use super::Page;
-use crate::api::status::severity_name;
-use crate::metrics::{Kind, Metric, chunkserver, claims, master, mount, s3};
+use mooseng_admin::status::severity_name;
 use mooseng_master::admin::CHECKS;
+use mooseng_process::metrics::{Kind, Metric};
 
 fn item<T>(metric: &Metric<T>) -> String {
     let labels = match metric.labels {
@@ -38,19 +38,19 @@ fn the_page_lists_the_checks_and_the_metrics_of_the_daemons() {
          0 when their daemon starts. Only the leader serves the metrics `mooseng_cluster_…`, as of its last check, \
          and it leaves out what it does not know.",
     );
-    page.list(master::METRICS.iter().map(item));
+    page.list(crate::master::metrics::METRICS.iter().map(item));
     page.heading(2, "Chunkserver");
-    page.list(chunkserver::METRICS.iter().map(item));
+    page.list(crate::chunkserver::metrics::METRICS.iter().map(item));
     page.heading(2, "Mount");
-    page.list(mount::METRICS.iter().map(item));
+    page.list(mooseng_mount::metrics::METRICS.iter().map(item));
     page.heading(2, "Node of Kubernetes");
     page.paragraph(
         "The driver serves the metrics of each mount on its node, apart from those about the kernel's requests. \
          All series have the labels `claim` and `export`.",
     );
-    page.list(claims::METRICS.iter().map(item));
+    page.list(mooseng_csi::metrics::METRICS.iter().map(item));
     page.heading(2, "Gateway");
-    page.list(s3::METRICS.iter().map(item));
+    page.list(mooseng_s3::metrics::METRICS.iter().map(item));
     page.compare("docs/reference/metrics.md");
 }
 

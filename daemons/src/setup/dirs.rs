@@ -1,8 +1,8 @@
 //! Checks and makes the data directories and the mount point.
 
 use super::systemd;
-use crate::fail::Fail;
 use mooseng_fuse::mountinfo;
+use mooseng_process::fail::Fail;
 use std::fs::Permissions;
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};

@@ -2,11 +2,11 @@
 //! `setup --new` prints the same ones and makes no further secrets.
 
 use super::{dirs, own_cluster, systemd};
-use crate::api::exports::RightsChange;
-use crate::api::identity::Invitation;
-use crate::credentials;
-use crate::fail::Fail;
+use mooseng_admin::exports::RightsChange;
+use mooseng_admin::identity::Invitation;
 use mooseng_core::pb::{InviteRequest, JoinToken, NodeRole};
+use mooseng_process::credentials;
+use mooseng_process::fail::Fail;
 use std::path::Path;
 
 pub const FILE: &str = "/etc/mooseng/invitations.json";

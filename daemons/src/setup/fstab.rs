@@ -1,6 +1,6 @@
 //! The mount's line in fstab.
 
-use crate::fail::Fail;
+use mooseng_process::fail::Fail;
 use std::io::{ErrorKind, Write};
 use std::path::Path;
 

@@ -17,10 +17,10 @@ mod wanted;
 
 pub(crate) use founding::usual_invitation;
 
-use crate::api::{Locator, daemon_credential};
-use crate::cli::out::say;
-use crate::config::{Config, address};
-use crate::fail::Fail;
+use mooseng_admin::{Locator, daemon_credential};
+use mooseng_process::config::{Config, address};
+use mooseng_process::fail::Fail;
+use mooseng_process::say;
 use plan::Plan;
 use report::Report;
 use std::path::PathBuf;

@@ -5,12 +5,12 @@ use super::settings::Settings;
 use super::steps::{BACKUP_TIMER, Step};
 use super::wanted::Wanted;
 use super::{dirs, founding, fstab, systemd};
-use crate::config::{Config, DEFAULT_FILE};
-use crate::credentials;
-use crate::fail::Fail;
 use mooseng_core::pb::{Credential, NodeRole};
 use mooseng_core::trust::hex;
 use mooseng_fuse::mountinfo;
+use mooseng_process::config::{Config, DEFAULT_FILE};
+use mooseng_process::credentials;
+use mooseng_process::fail::Fail;
 use std::path::{Path, PathBuf};
 use toml_edit::Value;
 

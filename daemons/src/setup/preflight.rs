@@ -1,13 +1,13 @@
 //! Finds closed ports, a wrong clock and a token that has ended, before the machine is changed.
 
-use crate::config::{Config, address};
-use crate::fail::Fail;
 use futures_util::future::join_all;
 use mooseng_admission::{Admission, Keeper, NotAdmitted, Process};
 use mooseng_core::limits::Limits;
 use mooseng_core::pb::{EnrolReply, JoinToken, NodeRole};
 use mooseng_core::seam;
 use mooseng_master::admin::span;
+use mooseng_process::config::{Config, address};
+use mooseng_process::fail::Fail;
 use mooseng_wire::{Identity, Role};
 use std::net::TcpListener;
 use std::time::Duration;

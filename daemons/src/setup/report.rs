@@ -3,15 +3,15 @@
 use super::plan::{DAEMONS, Plan};
 use super::wanted::Wanted;
 use super::{founding, own_cluster, systemd};
-use crate::api::identity::Invitation;
-use crate::api::machine::{Mounts, Sight};
-use crate::api::status::{Problem, Status};
-use crate::cli::out::{self, say};
-use crate::fail::Fail;
+use mooseng_admin::identity::Invitation;
+use mooseng_admin::machine::{Mounts, Sight};
+use mooseng_admin::status::{Problem, Status};
 use mooseng_core::pb::Credential;
 use mooseng_core::seam;
 use mooseng_core::trust::hex;
 use mooseng_master::admin::span;
+use mooseng_process::fail::Fail;
+use mooseng_process::{out, say};
 use serde::Serialize;
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! Sets keys in the configuration file. It replaces only values that are still the package's, and
 //! keeps all other lines and comments.
 
-use crate::config::{Config, DEFAULT_FILE, text};
-use crate::fail::Fail;
+use mooseng_process::config::{Config, DEFAULT_FILE, text};
+use mooseng_process::fail::Fail;
 use std::path::Path;
 use toml_edit::{DocumentMut, Item, Value};
 

@@ -3,11 +3,12 @@
 use super::settings::Settings;
 use super::wanted::Wanted;
 use super::{dirs, founding, fstab, preflight, systemd};
-use crate::config::DEFAULT_FILE;
-use crate::fail::Fail;
-use crate::{credentials, nodes};
+use crate::nodes;
 use mooseng_core::pb::{JoinToken, NodeRole};
 use mooseng_core::seam;
+use mooseng_process::config::DEFAULT_FILE;
+use mooseng_process::credentials;
+use mooseng_process::fail::Fail;
 use std::fmt;
 use std::path::{Path, PathBuf};
 

@@ -1,9 +1,9 @@
 //! Asks systemd about the package's units, and starts them.
 
 use super::dirs;
-use crate::fail::Fail;
 use mooseng_core::pb::{JoinToken, NodeRole, Owner};
 use mooseng_core::seam;
+use mooseng_process::fail::Fail;
 use std::fs::File;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
@@ -24,7 +24,7 @@ pub fn unit_of(role: NodeRole) -> String {
 /// The user as which the daemons run.
 pub fn user() -> Result<Owner, Fail> {
     let missing = |_| Fail::new("the user mooseng is missing: install the package mooseng again");
-    let (uid, gid) = crate::units::user("mooseng").map_err(missing)?;
+    let (uid, gid) = mooseng_process::units::user("mooseng").map_err(missing)?;
     Ok(Owner { uid, gid: gid.unwrap_or(uid) })
 }
 

@@ -1,13 +1,13 @@
 //! Reads the flags and the tokens, and refuses those that do not fit together.
 
 use super::Args;
-use crate::api::classes;
-use crate::config::address;
-use crate::fail::Fail;
+use mooseng_admin::classes;
 use mooseng_core::erasure::Layout;
 use mooseng_core::labels;
 use mooseng_core::pb::{Credential, Invitation, JoinToken, NodeRole};
 use mooseng_core::trust::token::is_token;
+use mooseng_process::config::address;
+use mooseng_process::fail::Fail;
 use std::io::Read;
 use std::path::Path;
 

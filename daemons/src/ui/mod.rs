@@ -1,15 +1,15 @@
 //! `mooseng ui`: pages about the cluster, on loopback. They only read. Every path begins with a
 //! secret, so that other users of the machine get nothing.
 
-use crate::api::{Locator, Masters};
-use crate::fail::Fail;
-use crate::http;
 use axum::Router;
 use axum::extract::{Path, Request, State};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use mooseng_admin::{Locator, Masters};
+use mooseng_process::fail::Fail;
+use mooseng_process::http;
 use serde::Serialize;
 use serde_json::json;
 use std::convert::Infallible;

@@ -1,8 +1,8 @@
 //! Reads `mfsexports.cfg` as MooseFS does, so that no export gets more rights than it had. No result
 //! or error has a password.
 
-use crate::units;
 use ipnet::{Ipv4Net, Ipv4Subnets};
+use mooseng_process::units;
 use std::ffi::OsStr;
 use std::net::Ipv4Addr;
 use std::os::unix::ffi::OsStrExt;

@@ -2,10 +2,8 @@
 
 use crate::common::cluster::{Cluster, Mount, Options, mounted};
 use crate::common::{Daemon, free_ports, need_fuse, until};
-use mooseng_daemons::csi::pb::volume_capability::{
-    AccessMode, AccessType, MountVolume, access_mode::Mode,
-};
-use mooseng_daemons::csi::pb::*;
+use mooseng_csi::pb::volume_capability::{AccessMode, AccessType, MountVolume, access_mode::Mode};
+use mooseng_csi::pb::*;
 use std::path::PathBuf;
 use tonic::Status;
 

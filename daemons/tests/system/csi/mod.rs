@@ -10,13 +10,11 @@ mod operators;
 use crate::common::cluster::mounted;
 use crate::common::{noise, one_line, text, tree, turn, until};
 use driver::{Driver, capability, claim, of_group};
-use mooseng_daemons::csi::pb::volume_capability::access_mode::Mode::{
+use mooseng_csi::pb::volume_capability::access_mode::Mode::{
     MultiNodeMultiWriter, MultiNodeReaderOnly,
 };
-use mooseng_daemons::csi::pb::volume_content_source::{
-    SnapshotSource, Type as Source, VolumeSource,
-};
-use mooseng_daemons::csi::pb::*;
+use mooseng_csi::pb::volume_content_source::{SnapshotSource, Type as Source, VolumeSource};
+use mooseng_csi::pb::*;
 use rustix::process::Signal;
 use std::fs::{self, File};
 use std::io::{self, Write};

@@ -4,10 +4,10 @@ use super::driver::{Driver, capability, claim, with_options};
 use super::store;
 use crate::common::cluster::mounted;
 use crate::common::{noise, pause, turn, until};
-use mooseng_daemons::csi::pb::volume_capability::access_mode::Mode::{
+use mooseng_csi::pb::volume_capability::access_mode::Mode::{
     MultiNodeMultiWriter, SingleNodeWriter,
 };
-use mooseng_daemons::csi::pb::*;
+use mooseng_csi::pb::*;
 use rustix::process::Signal;
 use std::fs::{self, File};
 use std::io::ErrorKind;

@@ -7,7 +7,7 @@ use super::store;
 use crate::admin::scrape;
 use crate::common::cluster::{Cluster, Options};
 use crate::common::{text, turn, until};
-use mooseng_daemons::csi::pb::*;
+use mooseng_csi::pb::*;
 use rustix::process::Signal;
 
 #[test]

@@ -1,0 +1,182 @@
+//! The connections of a gateway: their number, their TLS and their deadlines.
+
+use super::bodies::{DRAINED_FOR, Exchange};
+use super::front::Front;
+use hyper::body::Incoming;
+use hyper::header::{CONNECTION, EXPECT, HeaderValue};
+use hyper::server::conn::http1;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use mooseng_process::fail::Fail;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+use s3s::{HttpRequest, HttpResponse};
+use std::convert::Infallible;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+
+/// Most connections at once. Further ones are refused.
+pub const CONNECTIONS_MAX: usize = 1024;
+/// A connection ends when its client has neither sent nor taken a byte for so long, or needs longer
+/// for a request's head.
+pub const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// The buffer of a connection, bytes.
+const BUFFER_BYTES: usize = 256 << 10;
+/// At its end the gateway waits so long for the requests under way.
+const PATIENCE: Duration = Duration::from_secs(30);
+const TOO_MANY: &[u8] = b"HTTP/1.1 503 Slow Down\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+
+/// A certificate with its key, and their files.
+pub struct Tls(TlsAcceptor, [PathBuf; 2]);
+
+impl Tls {
+    pub fn load((cert, key): (&Path, &Path)) -> Result<Tls, Fail> {
+        let wrong = |flag, file: &Path, why: &dyn std::fmt::Display| {
+            Fail::usage(format!(
+                "{flag} {}: {why}; name a certificate and its key in PEM",
+                file.display()
+            ))
+        };
+        let chain: Vec<_> = CertificateDer::pem_file_iter(cert)
+            .and_then(Iterator::collect)
+            .map_err(|why| wrong("--cert", cert, &why))?;
+        chain.first().ok_or_else(|| wrong("--cert", cert, &"the file has no certificate"))?;
+        let secret = PrivateKeyDer::from_pem_file(key).map_err(|why| wrong("--key", key, &why))?;
+        let builder =
+            rustls::ServerConfig::builder_with_provider(mooseng_wire::tls::PROVIDER.clone());
+        let config = builder
+            .with_safe_default_protocol_versions()
+            .and_then(|it| it.with_no_client_auth().with_single_cert(chain, secret));
+        Ok(Tls(
+            Arc::new(config.map_err(|why| wrong("--cert", cert, &why))?).into(),
+            [cert.into(), key.into()],
+        ))
+    }
+
+    fn reload(&mut self) {
+        match Tls::load((&self.1[0], &self.1[1])) {
+            Ok(new) => *self = new,
+            Err(why) => tracing::warn!("the gateway keeps its certificate: {why}"),
+        }
+    }
+}
+
+trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+pub struct Server {
+    pub listener: TcpListener,
+    pub tls: Option<Tls>,
+    pub front: Arc<Front>,
+}
+
+/// A connection. It counts as open until its last request has ended too.
+struct Connection {
+    front: Arc<Front>,
+    is_secure: bool,
+    stops: watch::Receiver<()>,
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.front.counts.connections.fetch_sub(1, Relaxed);
+    }
+}
+
+impl Server {
+    /// Accepts connections until `stop` ends, and then waits for their requests.
+    pub async fn serve(mut self, stop: impl Future<Output = ()>) {
+        let stopping = watch::Sender::new(());
+        let mut stop = std::pin::pin!(stop);
+        let mut hangups = self.tls.as_ref().and_then(|_| signal(SignalKind::hangup()).ok());
+        loop {
+            tokio::select! {
+                () = &mut stop => break,
+                Some(()) = async { hangups.as_mut()?.recv().await } => self.tls.iter_mut().for_each(Tls::reload),
+                stream = mooseng_process::http::accept(&self.listener) => self.admit(stream, stopping.subscribe()),
+            }
+        }
+        drop(self.listener);
+        stopping.send_replace(());
+        let _ = timeout(PATIENCE, stopping.closed()).await;
+    }
+
+    fn admit(&self, stream: TcpStream, stops: watch::Receiver<()>) {
+        let connection =
+            Connection { front: self.front.clone(), is_secure: self.tls.is_some(), stops };
+        if self.front.counts.connections.fetch_add(1, Relaxed) < CONNECTIONS_MAX as u64 {
+            mooseng_core::seam::spawn(
+                Arc::new(connection).serve(stream, self.tls.as_ref().map(|tls| tls.0.clone())),
+            );
+            return;
+        }
+        self.front.counts.refused.fetch_add(1, Relaxed);
+        if self.tls.is_none() {
+            let _ = stream.into_std().and_then(|mut stream| stream.write(TOO_MANY));
+        }
+    }
+}
+
+impl Connection {
+    async fn serve(
+        self: Arc<Connection>,
+        stream: TcpStream,
+        tls: Option<TlsAcceptor>,
+    ) -> Option<()> {
+        stream.set_nodelay(true).ok()?;
+        // The kernel ends a connection whose client takes no bytes.
+        rustix::net::sockopt::set_tcp_user_timeout(&stream, SILENCE_MAX.as_millis() as u32).ok()?;
+        let mut stream: Box<dyn Stream> = match tls {
+            Some(tls) => Box::new(timeout(SILENCE_MAX, tls.accept(stream)).await.ok()?.ok()?),
+            None => Box::new(stream),
+        };
+        let mut http = http1::Builder::new();
+        let mut stops = self.stops.clone();
+        // Without half_close a request is dropped when its client leaves (invariant W5).
+        http.timer(TokioTimer::new())
+            .header_read_timeout(SILENCE_MAX)
+            .max_buf_size(BUFFER_BYTES)
+            .half_close(false);
+        let service = hyper::service::service_fn(|request| Box::pin(self.clone().answer(request)));
+        {
+            let mut served =
+                std::pin::pin!(http.serve_connection(TokioIo::new(&mut stream), service));
+            tokio::select! {
+                ended = &mut served => ended.ok()?,
+                _ = stops.changed() => {
+                    served.as_mut().graceful_shutdown();
+                    return served.await.ok();
+                }
+            }
+        }
+        // A client may send a body although it was refused. If that failed, the client would not
+        // read the refusal.
+        let mut sink = tokio::io::sink();
+        timeout(DRAINED_FOR, tokio::io::copy(&mut stream, &mut sink)).await.ok().map(drop)
+    }
+
+    async fn answer(
+        self: Arc<Connection>,
+        request: HttpRequest<Incoming>,
+    ) -> Result<HttpResponse, Infallible> {
+        let (head, body) = request.into_parts();
+        let waits = head.headers.contains_key(EXPECT);
+        let exchange = Exchange::new(&head.headers, body, self.is_secure);
+        let mut response = self.front.clone().answer(head, exchange.clone()).await;
+        if waits && !exchange.has_begun() {
+            // The client has not been told to send its body, so the next bytes could be that or a
+            // request.
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        } else {
+            exchange.drain();
+        }
+        Ok(response)
+    }
+}

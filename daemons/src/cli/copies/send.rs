@@ -1,0 +1,131 @@
+//! `mooseng send`.
+
+use super::{Copy, Place};
+use crate::cli::Common;
+use crate::nodes;
+use mooseng_offsite::send::{Options, Progress, Report, send};
+use mooseng_process::fail::Fail;
+use mooseng_process::{out, units};
+use serde_json::json;
+use std::convert::Infallible;
+use std::fs::{File, TryLockError};
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+/// The sender reads each byte once, so its cache need hold only what it has read ahead.
+const CACHE_BYTES: usize = 64 << 20;
+const BAR_PERIOD: Duration = Duration::from_millis(200);
+
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// The credential file that `mooseng export create --send` has written
+    #[arg(value_name = "CREDENTIAL")]
+    export: PathBuf,
+    #[command(flatten)]
+    place: Place,
+    /// Send at most so many bytes a second, such as 10M
+    #[arg(long, value_name = "RATE")]
+    limit: Option<String>,
+    /// `mooseng health` warns when the copy is older than this
+    #[arg(long, value_name = "TIME", default_value = "2d")]
+    alert_after: String,
+    /// Send all bytes again, and rely on nothing in the store
+    #[arg(long)]
+    full: bool,
+}
+
+pub(crate) fn run(common: &Common, args: &Args) -> Result<(), Fail> {
+    let rate = |text: &String| {
+        units::bytes(text)
+            .ok_or_else(|| Fail::usage(format!("--limit: `{text}` is no rate such as 10M")))
+    };
+    let bytes_per_second = args.limit.as_ref().map(rate).transpose()?.filter(|rate| *rate > 0);
+    let age_max_ms = units::time_ms(&args.alert_after).filter(|ms| *ms > 0).ok_or_else(|| {
+        Fail::usage(format!("--alert-after: `{}` is no time such as 36h or 7d", args.alert_after))
+    })?;
+    let mut limits = std::sync::Arc::unwrap_or_clone(nodes::limits(&common.load()?)?);
+    limits.data_cache_bytes = CACHE_BYTES;
+    // A second sender would harm no copy, but each would spoil the work of the other.
+    let credential = File::open(&args.export);
+    if credential.as_ref().is_ok_and(|it| matches!(it.try_lock(), Err(TryLockError::WouldBlock))) {
+        let why = "another `mooseng send` runs with this file: wait until it has ended, or give each store a copy of the file";
+        return Err(Fail::at(&args.export, why));
+    }
+    super::wait(async {
+        let (store, archive) = args.place.open().await?;
+        if store.dir.as_deref().is_some_and(mooseng_trees::is_on_mount) {
+            eprintln!(
+                "mooseng: the store lies on a MooseNG mount, and is lost together with that cluster"
+            );
+        }
+        let options = Options {
+            place: store.place.clone(),
+            age_max_ms,
+            bytes_per_second,
+            is_full: args.full,
+        };
+        let client =
+            mooseng_client::connection::connect(&args.export, limits).await.map_err(Fail::new)?;
+        let progress = Progress::default();
+        let sent = tokio::select! {
+            sent = send(&client, &archive, &options, &progress) => sent,
+            never = show(&progress) => match never {},
+        };
+        // The session has changed nothing, so its end cannot lose anything.
+        let _ = client.end().await;
+        tell(common, &sent.map_err(|error| args.place.failed(&error))?, &progress)
+    })
+}
+
+async fn show(progress: &Progress) -> Infallible {
+    let bar = super::bar();
+    loop {
+        tokio::time::sleep(BAR_PERIOD).await;
+        let [bytes, expected] =
+            [&progress.bytes, &progress.bytes_expected].map(|it| it.load(Relaxed));
+        if expected > 0 {
+            bar.set_style(super::style(
+                "{bar:20} {percent}%  {bytes}  {bytes_per_sec}  {msg}  {eta} left",
+            ));
+            bar.set_length(expected.max(bytes));
+        }
+        bar.set_position(bytes);
+        bar.set_message(format!("{} files", progress.inodes.load(Relaxed)));
+    }
+}
+
+fn tell(common: &Common, report: &Report, progress: &Progress) -> Result<(), Fail> {
+    let [inodes, bytes] = [&progress.inodes, &progress.bytes].map(|it| it.load(Relaxed));
+    let lacking = Vec::from_iter(report.lacking.iter().map(|path| path.to_string_lossy()));
+    let volume = String::from_utf8_lossy(&report.volume);
+    let value = json!({
+        "volume": volume, "copy": Copy::from(&report.copy), "changed_inodes": inodes, "changed_bytes": bytes,
+        "stored_bytes": report.stored_bytes, "lacking": lacking, "silent": report.silent,
+    });
+    let text = format!(
+        "copy {} of volume {} is stored: {inodes} files and directories with {} of changes took {}",
+        report.copy.number,
+        out::plain(&volume),
+        out::size(bytes),
+        out::size(report.stored_bytes),
+    );
+    common.print(&value, &text);
+    if report.has_walked {
+        eprintln!("mooseng: the snapshot of the last copy was gone, so all files were compared");
+    }
+    out::warn_of_silent("copy", &report.silent);
+    for path in &report.lacking {
+        eprintln!("unreadable: {}", out::path(path.as_os_str().as_bytes()));
+    }
+    match report.copy.lacking_files {
+        0 if report.is_rolled_back => Err(Fail::new(
+            "the new copy is stored, but the store had lost the one before: check it with `mooseng receive --verify`",
+        )),
+        0 => Ok(()),
+        count => Err(Fail::new(format!(
+            "the copy lacks bytes of {count} files, which the next `mooseng send` tries again: see `mooseng file at-risk`"
+        ))),
+    }
+}
