@@ -62,7 +62,7 @@ pub const NOTICE_WAIT_MAX: Duration = Duration::from_millis(2500);
 /// Number of the newest apply rules that this program knows (invariant V1).
 /// docs/internals/invariants.md lists what each number changed. Version 0.1.0 of the program has no
 /// such number and counts as 0.
-pub const RULES: u32 = 16;
+pub const RULES: u32 = 17;
 /// Most holes of a chunk. If more of its ranges are unreferenced, only the largest become holes.
 pub const HOLES_MAX: usize = 1024;
 /// A gateway uses the secret of a key for so long after it has asked for it (invariant W4).

@@ -12,8 +12,11 @@ pub const RULES_0_3: u32 = 14;
 pub const RULES_0_4: u32 = 15;
 /// The rules of version 0.5.0.
 pub const RULES_0_5: u32 = 16;
+/// The rules of version 0.6.0. Until they are active, programs store only what version 0.5.0 can
+/// use (invariant V4).
+pub const RULES_0_6: u32 = 17;
 /// The rules of all releases, oldest first. Each release takes one number.
-const RELEASED: [u32; 5] = [0, RULES_0_2, RULES_0_3, RULES_0_4, RULES_0_5];
+const RELEASED: [u32; 6] = [0, RULES_0_2, RULES_0_3, RULES_0_4, RULES_0_5, RULES_0_6];
 
 const _: () = assert!(RELEASED[RELEASED.len() - 1] == RULES);
 

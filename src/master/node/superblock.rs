@@ -551,7 +551,7 @@ mod tests {
             store(&disk, &pb::MasterSuperblock { rules, ..member.clone() }).unwrap();
             recording.take_calls();
             let refusal = load(&disk, &config).err().map(|error| error.to_string());
-            assert_eq!(refusal.is_none(), [0, 3, 14, 15, 16].contains(&rules), "rules {rules}");
+            assert_eq!(refusal.is_none(), [0, 3, 14, 15, 16, 17].contains(&rules), "rules {rules}");
             if let Some(line) = refusal {
                 assert!(line.starts_with(&disk.describe()) && line.contains("0.3.0"), "{line}");
                 assert_eq!(recording.take_calls(), [""; 0]);
