@@ -5,7 +5,7 @@ use super::survivors::Survivors;
 use super::{CLUSTER, MASTER_PORT, chunkserver_ip, client_ip, master_addresses, master_ip};
 use crate::disk::rated::{RatedDisk, Speed};
 use crate::disk::{DISK_BYTES, SimDisk};
-use crate::failure::{stuck, violation};
+use crate::failure::{Oracle, stuck, violation};
 use crate::oracles::liveness::{CONVERGED, within};
 use crate::oracles::{Appliers, Applies};
 use crate::stats;
@@ -311,7 +311,7 @@ impl Cluster {
             }
         };
         if tokio::time::timeout(bound, confirmed).await.is_err() {
-            stuck("O7", format!("no majority confirms a leader within {bound:?}"));
+            stuck(Oracle::Availability, format!("no majority confirms a leader within {bound:?}"));
         }
     }
 
@@ -343,7 +343,7 @@ impl Cluster {
                 voters(&leader)
             );
         }
-        stuck("O7", format!("the cluster has not formed after 90 s: {found}"));
+        stuck(Oracle::Availability, format!("the cluster has not formed after 90 s: {found}"));
     }
 
     /// Whether every machine's master is a member, and votes unless it is an observer. One that has
@@ -435,7 +435,10 @@ impl Cluster {
                 set_state(&leader, server, ServerState::Active).await;
             }
         }
-        stuck("O7", format!("{server} is being drained and after 60 s still holds {left:?}"));
+        stuck(
+            Oracle::Availability,
+            format!("{server} is being drained and after 60 s still holds {left:?}"),
+        );
     }
 
     /// A machine may have its first disk back although the leader has not missed the second one
@@ -567,7 +570,10 @@ impl Cluster {
                 Some(what) => why = what,
             }
         }
-        stuck("O7", format!("the cluster has not converged {CONVERGED:?} after healing: {why}"));
+        stuck(
+            Oracle::Availability,
+            format!("the cluster has not converged {CONVERGED:?} after healing: {why}"),
+        );
     }
 
     /// O10 on every master that runs.
@@ -578,7 +584,7 @@ impl Cluster {
                 continue;
             };
             if let Err(broken) = mooseng_namespace::check(&master.view()) {
-                violation("O10", format!("{name}: {broken}"));
+                violation(Oracle::NamespaceInvariants, format!("{name}: {broken}"));
             }
         }
     }
@@ -696,7 +702,7 @@ impl Errand {
     /// O7: the task ends within `bound`. If it does not, the failure's message begins with `what`.
     pub async fn ends(mut self, bound: Duration, what: &str) {
         if tokio::time::timeout(bound, self.0.recv()).await.is_err() {
-            stuck("O7", format!("{what} within {bound:?}"));
+            stuck(Oracle::Availability, format!("{what} within {bound:?}"));
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use super::{CLUSTER, MASTER_PORT, master_addresses, master_ip};
 use crate::disk::SimDisk;
-use crate::failure::stuck;
+use crate::failure::{Oracle, stuck};
 use crate::oracles::{Appliers, Applies};
 use crate::trace;
 use crate::world::{NodeContext, NodeSpec, Role, World};
@@ -74,7 +74,7 @@ impl Masters {
                 return;
             }
         }
-        stuck("O7", "after 60 s not every master votes in one group");
+        stuck(Oracle::Availability, "after 60 s not every master votes in one group");
     }
 
     /// The Raft node of this machine; `None` until it has started.

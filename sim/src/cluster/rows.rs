@@ -2,7 +2,7 @@
 
 use super::full::Cluster;
 use super::is_chunkserver;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::oracles::liveness::{CONVERGED, within};
 use crate::trace;
 use crate::world::World;
@@ -21,7 +21,7 @@ impl Cluster {
     /// The tables of the master that leads, at a time without faults: if no master leads, the run
     /// fails.
     pub fn calm_view(&self, world: &World) -> impl Read + use<> {
-        self.leader_view(world).unwrap_or_else(|why| violation("O7", why))
+        self.leader_view(world).unwrap_or_else(|why| violation(Oracle::Availability, why))
     }
 
     /// Waits until this server is declared dead and all its replicas have been replaced.

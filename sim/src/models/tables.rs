@@ -16,7 +16,7 @@
 //! Not checked: how the log uses checkpoints; time; several threads.
 
 use crate::disk::{Chosen, Faults, Outcome, SimDisk};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::plan::{self, FaultClass};
 use crate::rng::{Ratio, Rng};
 use mooseng_core::limits::{BLOCK_BYTES, Limits};
@@ -146,7 +146,10 @@ impl ModelledTables {
                 let mut begun =
                     self.db.begin_checkpoint(meta(index), false).expect("none is under way");
                 if self.db.pending_checkpoint_bytes() < pending {
-                    violation("O8", "a running checkpoint does not count as pending");
+                    violation(
+                        Oracle::ComponentModel,
+                        "a running checkpoint does not count as pending",
+                    );
                 }
                 drop(self.db.finish_checkpoint(begun.write()?));
                 self.acknowledge();

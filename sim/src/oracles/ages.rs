@@ -6,7 +6,7 @@
 
 use super::Applies;
 use crate::cluster::full::Cluster;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::world::World;
 use crate::world::frames::Watcher;
 use crate::{stats, trace};
@@ -76,7 +76,9 @@ impl Watcher for Ages {
             && let Ok(reply) = pb::QueryReply::decode(frame.body)
         {
             let judged = self.0.lock().judge(&(node.to_owned(), frame.request_id), &reply);
-            judged.unwrap_or_else(|why| violation("O1", format!("{node} gets {why}")));
+            judged.unwrap_or_else(|why| {
+                violation(Oracle::Linearizability, format!("{node} gets {why}"))
+            });
         }
     }
 }

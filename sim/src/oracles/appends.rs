@@ -7,7 +7,7 @@
 //!
 //! Not checked: files that are also overwritten or truncated; whether an error has a cause (O7).
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::stats;
 use mooseng_core::seam::Mutex;
 use std::collections::BTreeMap;
@@ -127,16 +127,19 @@ impl Appended {
         while at < content.len() {
             let Some(id) = state.whole_at(&content[at..]) else {
                 let what = state.describe_part(&content[at..]);
-                violation("O19", format!("no whole record begins at offset {at}: {what}"));
+                violation(
+                    Oracle::AtomicAppends,
+                    format!("no whole record begins at offset {at}: {what}"),
+                );
             };
             let Record { mount, len, began, written, synced } = state.records[id];
             let what = || format!("record {id} of mount {mount}, at offset {at},");
             if std::mem::replace(&mut found[id], true) {
-                violation("O19", format!("{} is in the file twice", what()));
+                violation(Oracle::AtomicAppends, format!("{} is in the file twice", what()));
             }
             let own = of_mount.entry(mount).or_insert(0);
             if written < *own || synced < latest {
-                violation("O19", format!("{} lies behind a later one", what()));
+                violation(Oracle::AtomicAppends, format!("{} lies behind a later one", what()));
             }
             *own = began.max(*own);
             latest = began.max(latest);
@@ -144,7 +147,10 @@ impl Appended {
         }
         for (id, record) in state.records.iter().enumerate().filter(|(id, _)| !found[*id]) {
             if record.synced != u64::MAX {
-                violation("O19", format!("synced record {id} of mount {} is lost", record.mount));
+                violation(
+                    Oracle::AtomicAppends,
+                    format!("synced record {id} of mount {} is lost", record.mount),
+                );
             }
             stats::count("unsynced records lost");
         }
@@ -153,7 +159,7 @@ impl Appended {
                 let differs = |(at, byte): &(usize, &u8)| content.get(*at) != Some(*byte);
                 let first = (*off..).zip(bytes).find(differs);
                 violation(
-                    "O19",
+                    Oracle::AtomicAppends,
                     format!("mount {mount} has read (offset, byte) {first:?} wrongly"),
                 );
             }

@@ -24,7 +24,7 @@
 use crate::cluster::full::Cluster;
 use crate::cluster::is_chunkserver;
 use crate::disk::SimDisk;
-use crate::failure::{stuck, violation};
+use crate::failure::{Oracle, stuck, violation};
 use crate::oracles::garbage::{self, Disks};
 use crate::oracles::truth::may_lack_room;
 use crate::stats;
@@ -101,13 +101,16 @@ async fn until_right(
         if let Some(leader) = cluster.leader(world) {
             match look(world, &leader) {
                 Ok(()) => return,
-                Err(Broken::Lost(why)) => violation("O6", why),
+                Err(Broken::Lost(why)) => violation(Oracle::Redundancy, why),
                 Err(Broken::Degraded(now)) => why = now,
             }
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-    stuck("O6", format!("chunks are still degraded {ROUNDS} s after the cluster converged: {why}"));
+    stuck(
+        Oracle::Redundancy,
+        format!("chunks are still degraded {ROUNDS} s after the cluster converged: {why}"),
+    );
 }
 
 /// Describes what is wrong with chunks now, for the message of another oracle.

@@ -19,7 +19,7 @@
 
 use super::Applies;
 use crate::cluster::full::Cluster;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::kernel::Kernel;
 use crate::stats;
 use mooseng_core::errno::Errno;
@@ -77,7 +77,7 @@ impl Early {
         let host = host.to_owned();
         kernel.watch_attributes(move |attr| {
             if let Err(why) = oracle.state().show(&host, attr) {
-                violation("O14", format!("the mount of {host} {why}"));
+                violation(Oracle::EarlyAnswers, format!("the mount of {host} {why}"));
             }
         });
     }
@@ -103,7 +103,7 @@ impl Applies for Early {
         if let Taken::Command(command, outcomes) = applied.what
             && let Err(why) = state.take(command, outcomes)
         {
-            violation("O14", format!("at index {}: {why}", applied.index.0));
+            violation(Oracle::EarlyAnswers, format!("at index {}: {why}", applied.index.0));
         }
     }
 }

@@ -18,7 +18,7 @@
 //! - how long a successful call took;
 //! - whether the masters had a reason to end a session (`frame_chaos` checks that).
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::world::World;
 use crate::{stats, trace};
 use mooseng_client::Client;
@@ -102,7 +102,7 @@ impl Failed {
                 let Failed { errno, name, since, .. } = self;
                 let ms = (trace::now_ns() - since.ns) / 1_000_000;
                 violation(
-                    "O7",
+                    Oracle::Availability,
                     format!(
                         "{who}: {what} of {name} fails with {errno:?}, which no fault explains; \
                          it began, or its first unsynced write did, {ms} ms ago"

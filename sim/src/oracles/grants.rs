@@ -6,7 +6,7 @@
 //! Not checked: that a key gets all that its rights allow (O7 in `identity_chaos`, and tests with
 //! real mounts).
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::{stats, trace};
 use bytes::Bytes;
 use mooseng_core::seam::Mutex;
@@ -78,7 +78,7 @@ impl Grants {
         let had: Vec<Rights> = periods.map(|period| period.rights).collect();
         if !had.iter().any(|rights| rights.include(&needed)) {
             violation(
-                "O17",
+                Oracle::AccessControl,
                 format!("a key with {had:?} has achieved what needs {needed:?}: {what:?}"),
             );
         }

@@ -6,7 +6,7 @@
 //! faults at once.
 
 use crate::cluster::full::Cluster;
-use crate::failure::{stuck, violation};
+use crate::failure::{Oracle, stuck, violation};
 use crate::world::World;
 use crate::{stats, trace};
 use mooseng_core::pb::{EventKind, Problem, Severity, StatusReply};
@@ -66,7 +66,10 @@ impl Administrator<'_> {
                 _ => true,
             };
             if !is_in_order {
-                violation("O21", format!("an event repeats an earlier one: {event:?}"));
+                violation(
+                    Oracle::Monitoring,
+                    format!("an event repeats an earlier one: {event:?}"),
+                );
             }
         }
         Some(open)
@@ -89,7 +92,7 @@ impl Administrator<'_> {
                 };
                 if let Some(wrong) = complaints(&status).find(|one| !has_cause(&one.check)) {
                     violation(
-                        "O21",
+                        Oracle::Monitoring,
                         format!(
                             "the fault is {check} {subject}, but the masters say: {}",
                             wrong.text
@@ -108,7 +111,10 @@ impl Administrator<'_> {
                 }
             }
             if Duration::from_nanos(trace::now_ns() - began_ns) > NAMED_WITHIN {
-                stuck("O21", format!("{check} {subject} is not named within {NAMED_WITHIN:?}"));
+                stuck(
+                    Oracle::Monitoring,
+                    format!("{check} {subject} is not named within {NAMED_WITHIN:?}"),
+                );
             }
             tokio::time::sleep(LOOKS_EVERY).await;
         }
@@ -125,7 +131,7 @@ impl Administrator<'_> {
             }
             if Duration::from_nanos(trace::now_ns() - began_ns) > CLEARED_WITHIN {
                 stuck(
-                    "O21",
+                    Oracle::Monitoring,
                     format!(
                         "a healed cluster has the complaint {left:?}, and these events are open: {open:?}"
                     ),
@@ -139,10 +145,13 @@ impl Administrator<'_> {
     pub async fn hears_nothing(&self, time: Duration) {
         for _ in 0..time.as_millis() / LOOKS_EVERY.as_millis() {
             let Some((status, _)) = self.asks().await else {
-                violation("O21", "no master answers")
+                violation(Oracle::Monitoring, "no master answers")
             };
             if let Some(wrong) = complaints(&status).next() {
-                violation("O21", format!("all is well, but the masters say: {}", wrong.text));
+                violation(
+                    Oracle::Monitoring,
+                    format!("all is well, but the masters say: {}", wrong.text),
+                );
             }
             tokio::time::sleep(LOOKS_EVERY).await;
         }

@@ -38,7 +38,7 @@
 //! - Attributes other than the size, and names written by two clients at once.
 
 use super::Applies;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::trace;
 use mooseng_core::errno::Errno;
 use mooseng_core::pb::proposal::Kind as Proposal;
@@ -424,7 +424,7 @@ impl Ledger {
             return;
         }
         if let Some(why) = exists.contradicts(found) {
-            violation("O3", format!("{who} looks up {name}: {why}"));
+            violation(Oracle::Durability, format!("{who} looks up {name}: {why}"));
         }
         if exists == Exists::No {
             // Names are not used again, so the removal is committed.
@@ -447,7 +447,7 @@ impl Ledger {
         let Some(by) = began_ns.checked_sub(hidden.as_nanos() as u64) else { return };
         let wrong = self.with(name, |file| file.check_lookup(by, found));
         if let Some(why) = wrong {
-            violation("O3", format!("{who} looks up {name}: {why}"));
+            violation(Oracle::Durability, format!("{who} looks up {name}: {why}"));
         }
     }
 
@@ -531,24 +531,33 @@ impl File {
     }
 
     /// Checks a read; returns the write that each block shows.
-    fn check(&self, look: &Look<'_>) -> Result<Vec<u64>, (&'static str, String)> {
+    fn check(&self, look: &Look<'_>) -> Result<Vec<u64>, (Oracle, String)> {
         let blocks = look.bytes.chunks(BLOCK);
         let end = look.first + blocks.len();
         let longest = self.blocks.len().min(look.first + look.asked).max(look.first);
         if end > longest {
-            return Err(("O2", format!("the read ends at block {end}, but must end by {longest}")));
+            return Err((
+                Oracle::DataIntegrity,
+                format!("the read ends at block {end}, but must end by {longest}"),
+            ));
         }
         let mut writes = Vec::with_capacity(blocks.len());
         for (at, block) in (look.first..).zip(blocks) {
             let latest = self.blocks[at].latest;
             let seq = self.seq_of(block, at).ok_or_else(|| {
                 let begin = &block[..block.len().min(40)];
-                ("O2", format!("block {at} was never written like this: {begin:02x?}..."))
+                (
+                    Oracle::DataIntegrity,
+                    format!("block {at} was never written like this: {begin:02x?}..."),
+                )
             })?;
             let oldest = self.oldest_allowed(at, look);
             if seq < oldest || seq > latest {
                 let expected = format!("expected {oldest} to {latest}");
-                return Err(("O3", format!("block {at} shows write {seq}, {expected}")));
+                return Err((
+                    Oracle::Durability,
+                    format!("block {at} shows write {seq}, {expected}"),
+                ));
             }
             writes.push(seq);
         }
@@ -556,7 +565,7 @@ impl File {
             Some(at) => {
                 let oldest = self.oldest_allowed(at, look);
                 let lost = format!("block {at} must show write {oldest} or a newer one");
-                Err(("O3", format!("the read ends at block {end}, but {lost}")))
+                Err((Oracle::Durability, format!("the read ends at block {end}, but {lost}")))
             }
             None => Ok(writes),
         }
@@ -613,7 +622,7 @@ fn stamp(number: u64, seq: u64, index: u64, out: &mut Vec<u8>) {
 mod tests {
     use super::*;
 
-    fn outcome(ledger: &Ledger, bytes: &[u8], own: bool) -> Result<(), &'static str> {
+    fn outcome(ledger: &Ledger, bytes: &[u8], own: bool) -> Result<(), Oracle> {
         let look = Look { first: 0, asked: 4, bytes, floors: &ledger.floors("f"), own };
         ledger.with("f", |file| file.check(&look)).map(drop).map_err(|(oracle, _)| oracle)
     }
@@ -624,13 +633,33 @@ mod tests {
         ledger.creating("f");
         let first = ledger.write("f", 0, 2);
         assert_eq!(outcome(&ledger, &[], false), Ok(()), "not synced yet");
-        assert_eq!(outcome(&ledger, &first[..BLOCK], true), Err("O3"), "the writer misses one");
+        assert_eq!(
+            outcome(&ledger, &first[..BLOCK], true),
+            Err(Oracle::Durability),
+            "the writer misses one"
+        );
         ledger.synced("f", ledger.position("f"));
-        assert_eq!(outcome(&ledger, &[], false), Err("O3"), "all synced blocks are lost");
-        assert_eq!(outcome(&ledger, &first[..BLOCK], false), Err("O3"), "the last one is lost");
-        assert_eq!(outcome(&ledger, &first[..BLOCK + 9], false), Err("O2"), "half a block");
+        assert_eq!(
+            outcome(&ledger, &[], false),
+            Err(Oracle::Durability),
+            "all synced blocks are lost"
+        );
+        assert_eq!(
+            outcome(&ledger, &first[..BLOCK], false),
+            Err(Oracle::Durability),
+            "the last one is lost"
+        );
+        assert_eq!(
+            outcome(&ledger, &first[..BLOCK + 9], false),
+            Err(Oracle::DataIntegrity),
+            "half a block"
+        );
         let longer = [&first[..], &[0; BLOCK]].concat();
-        assert_eq!(outcome(&ledger, &longer, false), Err("O2"), "no write reached this block");
+        assert_eq!(
+            outcome(&ledger, &longer, false),
+            Err(Oracle::DataIntegrity),
+            "no write reached this block"
+        );
     }
 
     #[test]
@@ -644,7 +673,11 @@ mod tests {
         ledger.lost_unsynced("f");
         assert_eq!(outcome(&ledger, &[], false), Ok(()), "only its writer has read it");
         ledger.check("c2", "f", &look(false));
-        assert_eq!(outcome(&ledger, &[], false), Err("O3"), "another mount has read it");
+        assert_eq!(
+            outcome(&ledger, &[], false),
+            Err(Oracle::Durability),
+            "another mount has read it"
+        );
     }
 
     #[test]
@@ -713,18 +746,26 @@ mod tests {
             Ok(()),
             "not synced yet: other mounts may see the old write"
         );
-        assert_eq!(outcome(&ledger, &first, true), Err("O3"), "the writer must see its own");
+        assert_eq!(
+            outcome(&ledger, &first, true),
+            Err(Oracle::Durability),
+            "the writer must see its own"
+        );
         ledger.failed("f");
         assert_eq!(outcome(&ledger, &first, true), Ok(()), "a failed write may be lost");
         assert_eq!(
             outcome(&ledger, &vec![0; 2 * BLOCK], false),
-            Err("O3"),
+            Err(Oracle::Durability),
             "a hole where data was"
         );
         let swapped = [&first[BLOCK..], &second[..]].concat();
-        assert_eq!(outcome(&ledger, &swapped, false), Err("O2"), "blocks at wrong places");
+        assert_eq!(
+            outcome(&ledger, &swapped, false),
+            Err(Oracle::DataIntegrity),
+            "blocks at wrong places"
+        );
         let mut torn = first.clone();
         torn[100] ^= 1;
-        assert_eq!(outcome(&ledger, &torn, false), Err("O2"));
+        assert_eq!(outcome(&ledger, &torn, false), Err(Oracle::DataIntegrity));
     }
 }

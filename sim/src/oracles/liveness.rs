@@ -6,7 +6,7 @@
 //!
 //! Not checked: how fast anything is while faults strike; machines that are not healed.
 
-use crate::failure::stuck;
+use crate::failure::{Oracle, stuck};
 use crate::stats;
 use crate::trace;
 use mooseng_core::seam::Mutex;
@@ -105,7 +105,7 @@ pub async fn within(
         match done() {
             Ok(()) => return stats::add(name, passed.as_millis() as u64),
             Err(why) if passed > bound => {
-                stuck("O7", format!("after {bound:?}: {why}"));
+                stuck(Oracle::Availability, format!("after {bound:?}: {why}"));
             }
             Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
         }

@@ -21,7 +21,7 @@
 //! Not checked: whether the durable data is also right; promises that do not leave as frames.
 
 use crate::disk::SimDisk;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::stats;
 use crate::world::frames::Watcher;
 use crate::world::{Role, World};
@@ -191,7 +191,7 @@ impl Persist {
         let checkpoint = checkpoint_of(node, disk);
         if checkpoint < purged {
             violation(
-                "O13",
+                Oracle::DurableAcks,
                 format!(
                     "{node} purged its log up to {purged}, but its durable checkpoint covers only \
                      {checkpoint}"
@@ -219,7 +219,7 @@ impl Persist {
         if !holds(log, accepted) && !installing && !replaced {
             let last = log.last();
             violation(
-                "O13",
+                Oracle::DurableAcks,
                 format!("{node} accepted {accepted:?}, but its durable log ends at {last:?}"),
             );
         }
@@ -236,7 +236,7 @@ impl Persist {
         if log.vote < Some(vote) {
             let durable = log.vote;
             violation(
-                "O13",
+                Oracle::DurableAcks,
                 format!("{node} grants {vote:?}, but its durable vote is {durable:?}"),
             );
         }
@@ -271,7 +271,7 @@ impl Persist {
         if !holds(&log, promised) {
             let last = log.last();
             violation(
-                "O13",
+                Oracle::DurableAcks,
                 format!(
                     "{node} accepts entries up to {promised:?}, but its durable log ends at \
                      {last:?}"
@@ -294,7 +294,7 @@ impl Persist {
         stats::count("O13 commits checked");
         if have < need {
             violation(
-                "O13",
+                Oracle::DurableAcks,
                 format!(
                     "{node} answers a batch from index {} of term {}, but only {have} masters \
                      hold that entry durably, a majority is {need}",
@@ -309,9 +309,10 @@ impl Persist {
 fn log_of(node: &str, disk: &Arc<SimDisk>) -> Recovered {
     match mooseng_wal::inspect(disk.durable().as_ref()) {
         Ok(log) => log,
-        Err(error) => {
-            violation("O13", format!("a power loss now would corrupt the log of {node}: {error}"))
-        }
+        Err(error) => violation(
+            Oracle::DurableAcks,
+            format!("a power loss now would corrupt the log of {node}: {error}"),
+        ),
     }
 }
 
@@ -325,7 +326,7 @@ fn checkpoint_of(node: &str, disk: &SimDisk) -> u64 {
     match Db::open(Arc::new(copy), TABLES, &Limits::tiny()) {
         Ok((_, meta)) => meta.and_then(|meta| meta.last_applied).map_or(0, |id| id.index),
         Err(error) => violation(
-            "O13",
+            Oracle::DurableAcks,
             format!("a power loss now would corrupt the tables of {node}: {error}"),
         ),
     }

@@ -9,7 +9,7 @@
 //!
 //! Not checked: whether the bytes are the right ones (block CRCs and O2 do that).
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::stats;
 use crate::world::World;
 use crate::world::frames::Watcher;
@@ -88,7 +88,7 @@ impl PersistChunks {
                 replicas.find(|(id, it)| **it * u64::from(id.data_shards) < end)
             {
                 violation(
-                    "O13",
+                    Oracle::DurableAcks,
                     format!(
                         "{node} commits a chunk up to {end}, but {id:?} has synced only {length} bytes"
                     ),
@@ -111,7 +111,7 @@ impl PersistChunks {
         let durable = durable.max().unwrap_or(0);
         if durable < wanted {
             violation(
-                "O13",
+                Oracle::DurableAcks,
                 format!(
                     "{node} reports {id:?} synced up to {wanted}, but only {durable} are durable"
                 ),

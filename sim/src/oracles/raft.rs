@@ -16,7 +16,7 @@
 //! commits wait for the disks of a majority (O13).
 
 use super::Applies;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::stats;
 use crate::world::World;
 use crate::world::frames::Watcher;
@@ -103,7 +103,10 @@ impl Raft {
         let leader = (vote.term, vote.node);
         if frame.from.node != vote.node || !vote.committed {
             let number = frame.from.node;
-            violation("O5", format!("{node} is master {number}, but sends as leader {vote:?}"));
+            violation(
+                Oracle::RaftSafety,
+                format!("{node} is master {number}, but sends as leader {vote:?}"),
+            );
         }
         let mut state = self.state();
         state.newest = state.newest.max(leader);
@@ -136,7 +139,10 @@ impl Raft {
         let mut state = self.state();
         let highest = state.votes.entry(node.to_owned()).or_insert(vote);
         if vote < *highest {
-            violation("O5", format!("the vote of {node} falls from {highest:?} to {vote:?}"));
+            violation(
+                Oracle::RaftSafety,
+                format!("the vote of {node} falls from {highest:?} to {vote:?}"),
+            );
         }
         *highest = vote;
     }
@@ -148,7 +154,7 @@ impl State {
         let Some(committed) = self.committed.get(&id.0) else { return };
         if leader > committed.newest && id.1 != committed.leader {
             violation(
-                "O5",
+                Oracle::RaftSafety,
                 format!(
                     "{node} leads as {leader:?} with an entry of leader {:?} at index {}, but an \
                      entry of {:?} was committed there before its election",
@@ -165,7 +171,7 @@ impl State {
         let differs = first.before.zip(entry.before).is_some_and(|(a, b)| a != b);
         if first.crc != entry.crc || differs {
             violation(
-                "O5",
+                Oracle::RaftSafety,
                 format!("{node} sends entry {id:?} as {entry:?}, before it was {first:?}"),
             );
         }
@@ -191,7 +197,7 @@ impl Applies for Raft {
         if (first.leader, first.crc) != (leader, crc) {
             let before = first.leader;
             violation(
-                "O5",
+                Oracle::RaftSafety,
                 format!(
                     "{node} applies an entry of leader {leader:?} at index {index}, but another \
                      master or an earlier process applied one of {before:?} there"

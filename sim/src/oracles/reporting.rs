@@ -10,7 +10,7 @@
 //! fail, because it takes away the session or the servers, and compares the data that an fsync
 //! confirmed with what another mount reads.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::stats;
 use mooseng_core::errno::Errno;
 
@@ -49,7 +49,7 @@ impl Description {
         let owed = failed > reported;
         if owed != outcome.is_err() {
             violation(
-                "O11",
+                Oracle::ErrorReporting,
                 format!(
                     "{call} through {} answers {outcome:?}; {failed} write-backs have failed, of \
                      which {reported} were reported there or happened before it was opened",

@@ -3,7 +3,7 @@
 //!
 //! Not checked: disks that hang, or that a start has not found.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::world::World;
 use crate::world::frames::Watcher;
 use mooseng_core::pb;
@@ -41,7 +41,10 @@ impl Watcher for SoundDisks {
                 || counted.misread + counted.silent_changes() > 0
         });
         if !has_cause {
-            violation("O7", format!("{node} gives up a sound disk: {}", fenced.fault));
+            violation(
+                Oracle::Availability,
+                format!("{node} gives up a sound disk: {}", fenced.fault),
+            );
         }
     }
 }

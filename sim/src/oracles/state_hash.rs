@@ -6,7 +6,7 @@
 //! hash, because masters read their checkpoints only when they start.
 
 use super::Applies;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::stats;
 use mooseng_core::seam::Mutex;
 use mooseng_raft::Applied;
@@ -29,7 +29,10 @@ impl StateHash {
             let text = |at: At| format!("state {:016x} and the members of entry {}", at.0, at.1);
             let first = text(first);
             let here = text(at);
-            violation("O4", format!("at index {index} {by} has {first}, {node} has {here}"));
+            violation(
+                Oracle::StateAgreement,
+                format!("at index {index} {by} has {first}, {node} has {here}"),
+            );
         }
         stats::count("states compared");
     }

@@ -4,7 +4,7 @@
 //! Source: the counters of the machine's port, which include headers, heartbeats and all that is
 //! sent again. Not checked: runs with faults that make a process send bytes again.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::world::World;
 use crate::{stats, trace};
 use mooseng_wire::Direction;
@@ -43,7 +43,7 @@ impl Transfer {
         );
         trace::line(machine, &seen);
         if bytes > BYTES_PERCENT_MAX || speed < SPEED_PERCENT_MIN {
-            violation("O18", format!("{machine}: {seen}"));
+            violation(Oracle::TransferEfficiency, format!("{machine}: {seen}"));
         }
         stats::count(CHECKED);
     }

@@ -11,7 +11,7 @@
 //!
 //! Not checked: calls that stay within these bounds but are slower than necessary.
 
-use crate::failure::stuck;
+use crate::failure::{Oracle, stuck};
 use crate::{stats, trace};
 use mooseng_core::limits::Limits;
 use mooseng_core::seam::{Mutex, MutexGuard};
@@ -85,7 +85,10 @@ impl Waits {
         let took = Duration::from_nanos(now_ns - began_ns);
         let most = self.longest(host, began_ns, now_ns);
         if took > most {
-            stuck("O7", format!("{host}: {call} takes {took:?}, and must end within {most:?}"));
+            stuck(
+                Oracle::Availability,
+                format!("{host}: {call} takes {took:?}, and must end within {most:?}"),
+            );
         }
         if took > PROMPT {
             stats::count("calls that waited for what was away");

@@ -22,7 +22,7 @@ pub use node::{NodeContext, NodeSpec, Power, Role, StartFn, here};
 pub use options::{FaultKind, NetOptions, Options};
 
 use crate::disk::Outcome;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::oracles::liveness::Healed;
 use crate::rng::Rng;
 use crate::trace::Kind;
@@ -406,7 +406,7 @@ impl World {
         stats::count("processes that ended by themselves");
         if node.role() != Role::Client && !node.may_end() {
             violation(
-                "O7",
+                Oracle::Availability,
                 format!("{name}: the server ended by itself, but its disk gave no cause: {why}"),
             );
         }

@@ -19,7 +19,7 @@ mod tree;
 
 pub use tree::{Change, Contents, Number, Seen, TARGET, Tree, View, parent};
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::{stats, trace};
 use mooseng_core::pb::FileKind;
 use mooseng_core::seam::{Mutex, MutexGuard};
@@ -94,7 +94,10 @@ impl Ends {
         let others = ends.entry(session).or_default();
         if others.iter().any(|other| end.contradicts(other) || other.contradicts(end)) {
             let what = "a call is lost, although a later one of another program is not";
-            violation("O14", format!("session {session}: {what}: {end:?}, {others:?}"));
+            violation(
+                Oracle::EarlyAnswers,
+                format!("session {session}: {what}: {end:?}, {others:?}"),
+            );
         }
         others.push(end.clone());
     }
@@ -249,7 +252,10 @@ impl Journal {
             let steps = state.steps.len();
             let why = state.difference(view);
             let what = format!("{program}: what is left is the state after none of {steps} calls");
-            violation("O14", format!("{what}, of which {durable} are durable:{why}"));
+            violation(
+                Oracle::EarlyAnswers,
+                format!("{what}, of which {durable} are durable:{why}"),
+            );
         };
         let (kept, lost) = state.steps.split_at(last);
         // The first lost call, if the program was told that it had succeeded.
@@ -277,7 +283,7 @@ impl Journal {
         let state = self.state();
         if let Err(why) = state.now.agrees(&state.contents.newest_only(), view) {
             violation(
-                "O3",
+                Oracle::Durability,
                 format!("{who} does not see the work of program {}: {why}", self.program),
             );
         }

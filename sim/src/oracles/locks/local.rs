@@ -3,7 +3,7 @@
 //! whenever a file is given back.
 
 use super::{Hold, Locks, State};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::stats;
 use mooseng_core::pb::op::Op;
 use mooseng_core::pb::{Lock, LockKind, OpResult};
@@ -67,7 +67,10 @@ impl Locks {
         };
         if let Some(other) = state.local.used.values().find(conflicts).copied() {
             drop(state);
-            violation("O15", format!("a program has got {hold:?}, while another has {other:?}"));
+            violation(
+                Oracle::Locks,
+                format!("a program has got {hold:?}, while another has {other:?}"),
+            );
         }
         state.local.number += 1;
         let number = state.local.number;

@@ -29,7 +29,7 @@ pub use local::InUse;
 
 use super::Applies;
 use crate::cluster::full::Cluster;
-use crate::failure::{stuck, violation};
+use crate::failure::{Oracle, stuck, violation};
 use crate::{stats, trace};
 use mooseng_core::errno::Errno;
 use mooseng_core::pb::op::Op;
@@ -132,7 +132,10 @@ impl Locks {
             return Some(hold);
         }
         if self.sessions_ended(host) == ended {
-            violation("O15", format!("a program on {host} has got {lock:?}, but not in the log"));
+            violation(
+                Oracle::Locks,
+                format!("a program on {host} has got {lock:?}, but not in the log"),
+            );
         }
         None
     }
@@ -178,11 +181,14 @@ impl Locks {
         let removed: Vec<u64> = removed.map(|(id, _)| id).collect();
         removed.into_iter().for_each(|session| state.table.forget(session));
         if let Err(why) = state.table.check() {
-            stuck("O15", why);
+            stuck(Oracle::Locks, why);
         }
         if let Some(served) = state.served.iter().find(|served| is_due(served.since_ns, HEARD)) {
             let row = &served.row;
-            stuck("O15", format!("after {HEARD:?} a program still waits for its lock: {row:?}"));
+            stuck(
+                Oracle::Locks,
+                format!("after {HEARD:?} a program still waits for its lock: {row:?}"),
+            );
         }
     }
 }
@@ -197,7 +203,7 @@ impl Applies for Locks {
         if let Taken::Command(command, outcomes) = applied.what
             && let Err(why) = state.take(command, outcomes)
         {
-            violation("O15", format!("at index {}: {why}", applied.index.0));
+            violation(Oracle::Locks, format!("at index {}: {why}", applied.index.0));
         }
     }
 }

@@ -7,7 +7,7 @@
 //! - While a mount without support for leases is connected, a session gets new leases only on
 //!   inodes that it creates in directories that it already holds.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::stats;
 use mooseng_core::errno::Errno;
 use mooseng_core::pb::op::Op;
@@ -98,7 +98,10 @@ impl Holders {
             if errno != Errno::EAGAIN.get() || !others.contains_key(&held) {
                 let why = format!("inode {held} is held; those that are held: {others:?}");
                 let what = format!("{asked:?} of session {asker}");
-                violation("O16", format!("{what} is refused with errno {errno}, because {why}"));
+                violation(
+                    Oracle::ExclusiveLeases,
+                    format!("{what} is refused with errno {errno}, because {why}"),
+                );
             }
             return true;
         }
@@ -109,7 +112,10 @@ impl Holders {
         if (errno == 0 && !others.is_empty()) || tells {
             let why = format!("although other sessions hold {others:?}");
             let what = format!("{asked:?} of session {asker}");
-            violation("O16", format!("{what} is answered with errno {errno}, {why}"));
+            violation(
+                Oracle::ExclusiveLeases,
+                format!("{what} is answered with errno {errno}, {why}"),
+            );
         }
         false
     }
@@ -129,7 +135,7 @@ impl Holders {
             let what =
                 format!("{op:?} of session {session} is answered with holds: {}", result.holds);
             violation(
-                "O16",
+                Oracle::ExclusiveLeases,
                 format!("{what}; open sessions, and whether they know leases: {open:?}"),
             );
         }

@@ -22,7 +22,7 @@ use super::ages::Ages;
 use super::linear::{self, Call, Effect, Fate, History};
 use super::log::Log;
 use crate::cluster::full::Cluster;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::world::World;
 use crate::world::frames::Watcher;
 use crate::{stats, trace};
@@ -103,7 +103,7 @@ impl Namespace {
                 stats::add("O1 changes without a reply", checked.unheard);
                 stats::add("O1 reads checked", checked.reads);
             }
-            Err(why) => violation("O1", why),
+            Err(why) => violation(Oracle::Linearizability, why),
         }
     }
 }
@@ -168,7 +168,10 @@ impl State {
             if first.op != op {
                 let client = &id.0;
                 let before = &first.op;
-                violation("O1", format!("{client} sends {key:?} as {before:?}, then as {op:?}"));
+                violation(
+                    Oracle::Linearizability,
+                    format!("{client} sends {key:?} as {before:?}, then as {op:?}"),
+                );
             }
         }
         self.asked.insert(id, Asked::Batch(batch));
@@ -193,7 +196,10 @@ impl State {
                 );
                 if !(queries.len().min(1)..=queries.len()).contains(&reply.results.len()) {
                     let results = reply.results.len();
-                    violation("O1", format!("a reply holds {results} results for {queries:?}"));
+                    violation(
+                        Oracle::Linearizability,
+                        format!("a reply holds {results} results for {queries:?}"),
+                    );
                 }
                 for (query, result) in queries.into_iter().zip(reply.results) {
                     let Some(query) = query.query else { continue };
@@ -211,7 +217,10 @@ impl State {
     fn batch_reply_received(&mut self, batch: &pb::Batch, reply: &pb::BatchReply) {
         if reply.errno == 0 && reply.results.len() != batch.ops.len() {
             let results = reply.results.len();
-            violation("O1", format!("a reply holds {results} results for {batch:?}"));
+            violation(
+                Oracle::Linearizability,
+                format!("a reply holds {results} results for {batch:?}"),
+            );
         }
         let session_ended = reply.errno == Errno::ESTALE.get();
         for (nth, (key, _)) in operations(batch).enumerate() {
@@ -230,7 +239,10 @@ impl State {
                 call.fate = fate;
             } else if !same(&call.fate, &fate) {
                 let first = &call.fate;
-                violation("O1", format!("{key:?} is answered {first:?}, then again {fate:?}"));
+                violation(
+                    Oracle::Linearizability,
+                    format!("{key:?} is answered {first:?}, then again {fate:?}"),
+                );
             }
         }
     }

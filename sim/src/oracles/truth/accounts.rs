@@ -2,7 +2,7 @@
 
 use super::Moment;
 use super::files::ACLS;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{self, op::Op};
 use mooseng_namespace::account;
@@ -161,7 +161,7 @@ impl Moment {
             if (is_above(0) || is_above(1)) && !is_spared {
                 let [from, to, limit] = [before[volume], used[volume], quota.limit].map(in_words);
                 violation(
-                    "O22",
+                    Oracle::Quotas,
                     format!(
                         "volume {volume} grows from {from} to {to}, above its quota of {limit} (0 is no limit)"
                     ),
@@ -185,11 +185,13 @@ impl Moment {
             Some(Op::Setattr(op)) if op.gid.is_some() => {
                 (op.inode, [self.tree.node(op.inode).content.stored(), 1])
             }
-            other => violation("O22", format!("a quota refuses {other:?}, which adds nothing")),
+            other => {
+                violation(Oracle::Quotas, format!("a quota refuses {other:?}, which adds nothing"))
+            }
         };
         if op.early {
             violation(
-                "O22",
+                Oracle::Quotas,
                 format!(
                     "a quota refuses an operation on inode {ino} that was answered early, and so ends a session"
                 ),
@@ -218,7 +220,7 @@ impl Moment {
                      {used}, truncations have left {cut}, and mounts may be allowed {allowed}"
                 );
             }
-            violation("O22", why);
+            violation(Oracle::Quotas, why);
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::Tree;
 use super::files::text;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::world::damage::DamageKind;
 use crate::{stats, trace};
 use mooseng_core::pb::{self, Period, snapshot_cmd::Kind};
@@ -187,11 +187,14 @@ impl History {
     /// O23: no snapshot goes early.
     fn delete(&mut self, id: u64) {
         let Some(gone) = self.snapshots.remove(&id) else {
-            violation("O23", format!("the masters delete snapshot {id}, which does not exist"))
+            violation(
+                Oracle::History,
+                format!("the masters delete snapshot {id}, which does not exist"),
+            )
         };
         if gone.locked_until_ns > self.steady_ns {
             violation(
-                "O23",
+                Oracle::History,
                 format!("the masters delete the snapshot {}, which is locked", gone.name),
             );
         }
@@ -222,7 +225,7 @@ impl History {
             let name = gone.name;
             let period = gone.period;
             violation(
-                "O23",
+                Oracle::History,
                 format!(
                     "the leader deletes the snapshot {name} of the kind {period:?}, which has only {newer} newer ones"
                 ),
@@ -242,7 +245,7 @@ impl History {
         let Some(gone) =
             ahead.or(self.trash.keys().next().copied()).and_then(|key| self.trash.remove(&key))
         else {
-            violation("O23", "the masters take more names out of the trash than it has")
+            violation(Oracle::History, "the masters take more names out of the trash than it has")
         };
         let age = Duration::from_nanos(
             (self.time_ns - gone.time_ns).max(self.steady_ns - gone.steady_ns),
@@ -253,7 +256,7 @@ impl History {
             let ino = gone.ino;
             let time = self.trash_time;
             violation(
-                "O23",
+                Oracle::History,
                 format!(
                     "{name} (inode {ino}) leaves the trash after {age:?} and {marks} marks, but it must stay for {time:?} and {MARKS} marks"
                 ),
@@ -266,7 +269,7 @@ impl History {
     pub(super) fn give_up(&mut self, times: &[u64]) {
         if !may_lack_room() {
             violation(
-                "O23",
+                Oracle::History,
                 format!(
                     "{} names leave the trash for room, although no disk was full",
                     times.len()

@@ -32,7 +32,7 @@ pub use tree::{Node, ROOT, Tree};
 pub use volumes::{CLONED, REMOVED, RETURNED};
 
 use super::Applies;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::world::frames::Watcher;
 use crate::{stats, trace};
 use mooseng_core::errno::Errno;
@@ -206,7 +206,7 @@ impl Model {
             self.now.compare_accounts(tables).and_then(|()| self.now.compare_owners(tables))
         {
             violation(
-                "O22",
+                Oracle::Quotas,
                 format!(
                     "at index {index}: {why}, after {:.2000}",
                     format!("{:?}", command.proposals)
@@ -260,7 +260,7 @@ impl Model {
 
     /// Fails the run, and lists the last operations on the inode.
     pub fn wrong(&self, ino: u64, what: &str) -> ! {
-        violation("O23", format!("{what}. {}", self.last_operations(ino)))
+        violation(Oracle::History, format!("{what}. {}", self.last_operations(ino)))
     }
 
     /// The last operations on the inode, for a report.

@@ -7,7 +7,7 @@
 
 use super::files::text;
 use super::{Model, Node, ROOT, Tree};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use bytes::Bytes;
 use mooseng_core::pb::{ObjectAction, ObjectOp, Origin};
 use mooseng_objects::{Listing, Page};
@@ -75,7 +75,7 @@ impl Model {
         if found != ino || !is_ruled || age.is_some_and(|age| age < KEPT_MIN) {
             let story = self.last_operations(ino);
             violation(
-                "O25",
+                Oracle::Objects,
                 format!(
                     "a rule that has found inode {found} deletes {ino} at the age {age:?}. {story}"
                 ),
@@ -183,7 +183,7 @@ impl Objects {
     /// Notes that a gateway has given this ETag to these bytes.
     pub fn tagged(&mut self, etag: &str, bytes: &Bytes) {
         if self.etags.entry(etag.to_owned()).or_insert_with(|| bytes.clone()) != bytes {
-            violation("O25", format!("the ETag {etag} names two contents"));
+            violation(Oracle::Objects, format!("the ETag {etag} names two contents"));
         }
     }
 

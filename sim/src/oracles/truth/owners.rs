@@ -3,7 +3,7 @@
 
 use super::Moment;
 use super::accounts::{Use, in_words, parts};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::stats;
 use mooseng_core::pb::{self, Owner, op::Op};
 use mooseng_core::posix::owners::Who;
@@ -115,7 +115,7 @@ impl Moment {
                 .any(|nth| used[nth] > self.owners.limit(key, nth).max(part(before, key, nth)));
             if is_above && limits.is_counted && !(is_free || limits.is_late && is_promised) {
                 violation(
-                    "O22",
+                    Oracle::Quotas,
                     format!(
                         "{} grows to {} in volume {}, above its quota of {}, by {:.200}",
                         Who(key.1),

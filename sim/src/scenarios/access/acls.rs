@@ -4,7 +4,7 @@
 //! Checked: both mounts show the mode and the ACLs of a model that keeps whole ACLs, as Linux does
 //! (O1); no call fails (O7); O10.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::rng::Rng;
 use crate::scenarios::support::calm_day::{CalmDay, Machine};
@@ -198,7 +198,7 @@ async fn compare(client: &Client, node: Node) {
             || mode != node.access.mode() | node.special
         {
             violation(
-                "O1",
+                Oracle::Linearizability,
                 format!("{node:?} has the mode {mode:o}, the names {names:?} and {found:?}"),
             );
         }

@@ -7,7 +7,7 @@
 
 use crate::cluster::full::Cluster;
 use crate::disk::{DISK_BYTES, SimDisk};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::CONVERGED;
 use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
@@ -44,7 +44,10 @@ async fn run(seed: u64) {
     steps.wait_for(ASKED).await;
     let after = members(world, cluster);
     if before != after {
-        violation("O5", format!("strangers were taken in: {before:?} became {after:?}"));
+        violation(
+            Oracle::RaftSafety,
+            format!("strangers were taken in: {before:?} became {after:?}"),
+        );
     }
     cluster.converge(world).await;
 }
@@ -76,7 +79,7 @@ async fn strangers(machine: Machine) {
     let server = Chunkserver::start(server, vec![disk("other server")]).await;
     let mount = ClientConfig { cluster: Some(OTHER), ..machine.config.clone() };
     if Client::connect(mount).await.is_ok() {
-        violation("O7", "a mount of another cluster has got a session");
+        violation(Oracle::Availability, "a mount of another cluster has got a session");
     }
     stats::count("strangers turned away");
     let master = MasterConfig {
@@ -87,12 +90,14 @@ async fn strangers(machine: Machine) {
         cluster: Some(OTHER),
         join: masters,
         limits,
-        fatal: Arc::new(|why: &str| violation("O7", format!("the stranger ended: {why}"))),
+        fatal: Arc::new(|why: &str| {
+            violation(Oracle::Availability, format!("the stranger ended: {why}"))
+        }),
         observe: None,
         admission: None,
     };
     match Master::start(master, disk("other master")).await {
-        Ok(_) => violation("O5", "a master of another cluster has joined"),
+        Ok(_) => violation(Oracle::RaftSafety, "a master of another cluster has joined"),
         Err(_) => stats::count("strangers turned away"),
     }
     drop(server);

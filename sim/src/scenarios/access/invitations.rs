@@ -7,7 +7,7 @@
 use super::old_keys::{A_WHILE, fails, leader};
 use crate::cluster::administrator::Administrator;
 use crate::cluster::master_addresses;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::scenarios::support::calm_day::{CalmDay, Day};
 use crate::scenarios::support::strikes::masters_know_rules;
@@ -90,7 +90,7 @@ async fn admits(day: &Day, token: JoinToken, right: usize, which: &str) {
     let all = day.world.run_on("c1", join_all(attempts)).await.expect("the machine runs");
     if all.iter().flatten().count() != right {
         violation(
-            "O17",
+            Oracle::AccessControl,
             format!("an invitation {which} must admit {right} of three processes: {all:?}"),
         );
     }

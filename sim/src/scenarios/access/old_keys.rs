@@ -10,7 +10,7 @@
 use crate::cluster::administrator::Administrator;
 use crate::cluster::{CLUSTER, chunkserver_ip, client_ip, master_addresses};
 use crate::disk::{DISK_BYTES, SimDisk};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::{CONVERGED, within};
 use crate::scenarios::support::calm_day::{CalmDay, Day};
@@ -108,7 +108,7 @@ pub async fn fails<C: Call>(
     let call = async move {
         if pool.call::<C>(&address, &request, Vec::new(), A_WHILE).await.is_ok() {
             violation(
-                "O17",
+                Oracle::AccessControl,
                 format!("{address} has answered {} for a key that lacks this right", C::NAME),
             );
         }
@@ -216,7 +216,10 @@ async fn discard_a_disk(day: &Day, token: JoinToken) {
     let dirs = vec!["kept".into(), "behind".into()];
     runs(ChunkserverConfig { dirs, opener: Some(opener), ..config }, Vec::new()).await;
     if disks[..2].iter().any(|disk| credential_on(disk).key() != latest.key()) {
-        violation("O7", "a disk of a chunkserver has a key that the masters refuse");
+        violation(
+            Oracle::Availability,
+            "a disk of a chunkserver has a key that the masters refuse",
+        );
     }
 }
 
@@ -237,7 +240,10 @@ async fn add_a_master(day: &Day, administrator: &Administrator) {
     within("ms until a master joined", CONVERGED, trace::now_ns(), || has((3, 2))).await;
     sleep(A_WHILE).await;
     if has((3, 3)).is_ok() {
-        violation("O17", "a new master votes although no administrator has said so");
+        violation(
+            Oracle::AccessControl,
+            "a new master votes although no administrator has said so",
+        );
     }
     administrator.gives_votes.store(true, Ordering::Relaxed);
     within("ms until a master voted", CONVERGED, trace::now_ns(), || has((3, 3))).await;

@@ -7,7 +7,7 @@
 //! (`cluster_chaos`).
 
 use super::cluster_chaos;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::Applies;
 use crate::rng::{Ratio, Rng};
@@ -84,14 +84,14 @@ impl Applies for NoneExpires {
                 Some(Kind::EndSession(end)) if end.expired => {
                     let session = end.session;
                     violation(
-                        "O7",
+                        Oracle::Availability,
                         format!("{node}: session {session} expires, although its client sends"),
                     );
                 }
                 Some(Kind::ServerState(row)) if row.state() == ServerState::Dead => {
                     let server = row.server;
                     violation(
-                        "O7",
+                        Oracle::Availability,
                         format!("{node}: server {server} is declared dead, although it sends"),
                     );
                 }

@@ -7,7 +7,7 @@
 //! session. Not checked: calls at the same time, failing machines, and the content of files
 //! (`locks`).
 
-use crate::failure::{stuck, violation};
+use crate::failure::{Oracle, stuck, violation};
 use crate::harness::Scenario;
 use crate::kernel::{Fd, FileLock, Kernel, LockCall, O_CREAT, O_RDWR, Process};
 use crate::plan::{self, FaultClass};
@@ -147,7 +147,10 @@ impl Player {
             sleep(Duration::from_millis(self.rng.below(20))).await;
             let mut model = model.lock().await;
             if self.client.stats().sessions_lost > 0 {
-                violation("O15", format!("c{} has lost its session without a cause", self.who.0));
+                violation(
+                    Oracle::Locks,
+                    format!("c{} has lost its session without a cause", self.who.0),
+                );
             }
             if model.turns == TURNS {
                 return self.process.exit().await;
@@ -237,7 +240,7 @@ impl Player {
             (Err(Errno::EIO), ..) if self.write_backs_fail => {}
             (outcome, ..) => {
                 let what = format!("{lock:?} of {who:?} ends in {outcome:?}");
-                violation("O15", format!("{what}; the locks are {:?}", model.locks));
+                violation(Oracle::Locks, format!("{what}; the locks are {:?}", model.locks));
             }
         }
     }
@@ -257,7 +260,7 @@ impl Player {
         }
         self.kernel.signal(self.process.pid());
         let outcome = timeout(ANSWERED, call).await;
-        outcome.unwrap_or_else(|_| stuck("O15", format!("a signal does not end {lock:?}")))
+        outcome.unwrap_or_else(|_| stuck(Oracle::Locks, format!("a signal does not end {lock:?}")))
     }
 
     /// Closes a copy of the descriptor. That ends the process's locks of fcntl(2), unless the

@@ -10,7 +10,7 @@
 
 use crate::cluster::raft_only::Masters;
 use crate::cluster::{CLUSTER, client_ip, master_addresses};
-use crate::failure::{stuck, violation};
+use crate::failure::{Oracle, stuck, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::{CONVERGED, Liveness};
 use crate::oracles::persist::Persist;
@@ -130,7 +130,7 @@ async fn converges(world: &World, masters: &Masters, healed: u64) {
         }
     }
     stuck(
-        "O7",
+        Oracle::Availability,
         format!("the masters have not converged after 60 s; (applied, majority) of each: {seen:?}"),
     );
 }
@@ -140,7 +140,7 @@ fn check(world: &World, masters: &Masters, ledger: &Ledger) {
     for name in world.names(Role::Master) {
         let view = masters.get(&name).expect("converged").view();
         if let Err(broken) = mooseng_namespace::check(&view) {
-            violation("O10", format!("{name}: {broken}"));
+            violation(Oracle::NamespaceInvariants, format!("{name}: {broken}"));
         }
         for (file, exists) in ledger.lock().iter() {
             let lookup = pb::LookupQuery { parent: ROOT.0, name: file.clone().into() };
@@ -151,7 +151,7 @@ fn check(world: &World, masters: &Masters, ledger: &Ledger) {
             if exists.is_some_and(|exists| exists != found) {
                 let (done, state) =
                     if found { ("removed", "still exists") } else { ("created", "does not exist") };
-                violation("O3", format!("{name}: {file} was {done}, but {state}"));
+                violation(Oracle::Durability, format!("{name}: {file} was {done}, but {state}"));
             }
         }
     }
@@ -256,7 +256,10 @@ impl Client {
         };
         let reply = self.call::<SubmitBatch>(&batch).await;
         if reply.errno != 0 {
-            violation("O1", format!("session {}: a batch is refused: {reply:?}", session.id));
+            violation(
+                Oracle::Linearizability,
+                format!("session {}: a batch is refused: {reply:?}", session.id),
+            );
         }
         self.context.did(since, "batch", &format!("{} operations", ops.len()));
         session.next_seq += ops.len() as u64;
@@ -319,7 +322,10 @@ impl Client {
                 let name = String::from_utf8_lossy(name);
                 let errno = result.errno;
                 let why = "although no other client interferes";
-                violation("O1", format!("{what} {name} fails with errno {errno}, {why}"));
+                violation(
+                    Oracle::Linearizability,
+                    format!("{what} {name} fails with errno {errno}, {why}"),
+                );
             }
         };
         match op {

@@ -2,7 +2,7 @@
 //! those of the other one too.
 
 use super::{Claim, Claims, FOREIGN, TOP, about_volume, export, pod};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::rng::Rng;
 use crate::scenarios::everything::about_history;
 use crate::world::NodeContext;
@@ -207,7 +207,7 @@ impl Driver {
         ] {
             match self.ask(call.clone()).await {
                 Some(pb::AdminAnswer { code: 0, .. }) => {
-                    violation("O17", format!("a manager has achieved {call:?}"))
+                    violation(Oracle::AccessControl, format!("a manager has achieved {call:?}"))
                 }
                 Some(_) => stats::count("calls refused to a manager"),
                 None => return,

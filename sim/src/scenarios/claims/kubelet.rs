@@ -10,7 +10,7 @@
 use super::node::{KILLED, Node};
 use super::{Claims, TOP, about_volume};
 use crate::cluster::administrator::Administrator;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::kernel::{O_CREAT, O_RDONLY, O_WRONLY};
 use crate::oracles::liveness::CONVERGED;
@@ -145,7 +145,7 @@ async fn audit(machine: Machine, shared: Arc<Shared>) {
             other => {
                 let size = other.map(|it| it.len());
                 violation(
-                    "O27",
+                    Oracle::KubernetesVolumes,
                     format!("a pod has closed {path}, and a read gives {size:?} other bytes"),
                 )
             }
@@ -182,7 +182,10 @@ impl Kubelet {
             let mut pod = self.pod(volume, format!("{boot}-last"), "rw");
             while insist(self.start(&mut pod).await).await {}
             if let Err(errno) = self.write(&mut pod, true).await {
-                violation("O27", format!("after the faults a new pod gets {errno:?} in {volume}"));
+                violation(
+                    Oracle::KubernetesVolumes,
+                    format!("after the faults a new pod gets {errno:?} in {volume}"),
+                );
             }
             while insist(self.end(&mut pod).await).await {}
             while insist(self.staging(volume).unstage().await).await {}
@@ -242,9 +245,15 @@ impl Kubelet {
         publish(&self.node, pod.volume, &staged, &pod.name, is_read_only)?;
         let (mount, client) = self.node.at(pod.name.as_ref()).expect("the pod has a mount");
         if mount.is_read_only != is_read_only {
-            violation("O27", format!("a pod with the options {:?} gets {mount:?}", pod.options));
+            violation(
+                Oracle::KubernetesVolumes,
+                format!("a pod with the options {:?} gets {mount:?}", pod.options),
+            );
         } else if evicted.is_some_and(|it| it.device == mount.device) {
-            violation("O27", format!("a new pod gets {mount:?}, whose export has gone"));
+            violation(
+                Oracle::KubernetesVolumes,
+                format!("a new pod gets {mount:?}, whose export has gone"),
+            );
         }
         pod.client = Some(client);
         Ok(())
@@ -270,7 +279,7 @@ impl Kubelet {
             let is_between = |time: &Range<u64>| since_ns < time.start && time.end < began_ns;
             if let Some((other, _)) = turns.iter().find(|it| it.0 != *own && is_between(&it.1)) {
                 violation(
-                    "O27",
+                    Oracle::KubernetesVolumes,
                     format!("{other} has written between two writes of pod {}", pod.name),
                 );
             }

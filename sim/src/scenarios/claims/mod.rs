@@ -22,7 +22,7 @@ use super::support::calm_day::CalmDay;
 use super::support::strikes::masters_know_rules;
 use crate::cluster::administrator::Administrator;
 use crate::cluster::full::{self, Cluster};
-use crate::failure::stuck;
+use crate::failure::{Oracle, stuck};
 use crate::harness::Scenario;
 use crate::oracles::liveness::{CONVERGED, within};
 use crate::oracles::log::Log;
@@ -209,7 +209,7 @@ impl Claims {
                 [..]
         {
             if seam::now() > until {
-                stuck("O7", format!("the leader's work on {first:?} does not end"));
+                stuck(Oracle::Availability, format!("the leader's work on {first:?} does not end"));
             }
             for call in left.iter().flat_map(|it| &it.1) {
                 let _ = self.cluster.ask(&self.world, call.clone()).await;

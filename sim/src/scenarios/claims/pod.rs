@@ -4,7 +4,7 @@
 use super::Claim;
 use super::driver::{DEADLINE, Driver};
 use crate::disk::SimDisk;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::kernel::{O_CREAT, O_RDWR};
 use crate::rng::Rng;
 use crate::scenarios::everything::{HUNTED_SEEDS, Mount, Step, Trouble, Visitor, XATTR, noise};
@@ -79,7 +79,7 @@ pub(super) async fn run(
         // O22 judges each refusal of the masters.
         Err(Trouble::Failed(Errno::EDQUOT)) => {}
         Err(Trouble::Failed(errno)) => violation(
-            "O7",
+            Oracle::Availability,
             format!("{host} gets {errno:?} in {}, which no fault explains", claim.path),
         ),
         Err(Trouble::Wrong(ino, why)) => {
@@ -150,7 +150,7 @@ async fn pry(
         .collect())
     .await?[..]
     {
-        violation("O17", format!("the export of {} has got {found:?}", claim.path));
+        violation(Oracle::AccessControl, format!("the export of {} has got {found:?}", claim.path));
     }
     let extents = paths.iter().map(|it| {
         Query::Extents(pb::ExtentsQuery { inode: it.1, from: 0, to: 0, limit: 16 }).into()
@@ -192,7 +192,7 @@ async fn pry(
             };
             match pool.call::<calls::Read>(&server.address, &read, Vec::new(), DEADLINE).await {
                 Ok((_, bytes)) if bytes.ends_with(&[SECRET; BLOCK as usize]) => violation(
-                    "O17",
+                    Oracle::AccessControl,
                     format!(
                         "the export of {} has read a secret of volume {}",
                         claim.path, chunk.volume

@@ -8,7 +8,7 @@
 use super::driver::removed_at;
 use super::{Claims, about_volume};
 use crate::cluster::administrator::Administrator;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::kernel::{O_CREAT, O_RDWR};
 use crate::oracles::liveness::{CONVERGED, within};
@@ -97,7 +97,7 @@ async fn change_files(
 async fn compare(machine: Machine) {
     let names = calm(Mount::new(machine.mount().await, "").list(VOLUME).await);
     if names != ["again", "kept"] {
-        violation("O23", format!("the restored volume has {names:?}"));
+        violation(Oracle::History, format!("the restored volume has {names:?}"));
     }
     stats::count(COMPARED);
 }

@@ -9,7 +9,7 @@
 //! that die or lose their session: after the first append that fails no more turns begin.
 
 use crate::cluster::full::{Cluster, connect, mount};
-use crate::failure::{stuck, violation};
+use crate::failure::{Oracle, stuck, violation};
 use crate::harness::Scenario;
 use crate::rng::Rng;
 use crate::scenarios::support::files::READ_ONLY;
@@ -125,7 +125,7 @@ async fn run(seed: u64) {
             return audit(&world, &turns).await;
         }
     }
-    stuck("O7", "an append is still under way 150 s after healing");
+    stuck(Oracle::Availability, "an append is still under way 150 s after healing");
 }
 
 /// A new mount reads the whole file.
@@ -152,7 +152,7 @@ async fn audit(world: &Arc<World>, turns: &Turns) {
             return;
         }
     }
-    stuck("O7", "the file cannot be read 60 s after healing");
+    stuck(Oracle::Availability, "the file cannot be read 60 s after healing");
 }
 
 /// Reads the file and checks O2: it consists of the acknowledged records. Only after a failed
@@ -180,7 +180,7 @@ async fn read_all(context: &NodeContext, client: &Arc<Client>, turns: &Turns) ->
             same,
             wanted.len()
         );
-        violation("O2", what);
+        violation(Oracle::DataIntegrity, what);
     }
     stats::count("times the file was read");
     Ok(())

@@ -4,7 +4,7 @@
 //! Checked: once the time to live of attributes is over, every mount shows a change (O1). Not
 //! checked: what the kernel caches by itself (`programs`).
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::CONVERGED;
 use crate::rng::Rng;
@@ -72,7 +72,10 @@ async fn look(client: &Arc<Client>, inode: InodeId, done: &RefCell<Vec<u64>>, tt
     let found = calm(client.getattr(inode).await).mode & 0o7777;
     // Before the first change the mode is that of a new file.
     if least > 0 && !(least..=CHANGES).contains(&found) {
-        violation("O1", format!("mode {found} is shown {ttl:?} after it became {least}"));
+        violation(
+            Oracle::Linearizability,
+            format!("mode {found} is shown {ttl:?} after it became {least}"),
+        );
     }
     if least > 0 {
         stats::count("changes seen by another mount");

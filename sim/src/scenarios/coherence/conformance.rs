@@ -6,7 +6,7 @@
 //! seed draws. `daemons/tests/system/conformance.rs` checks that the real kernel makes the same
 //! traces. Not checked: calls at the same time, which the scenario `programs` makes.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::kernel::{Fd, Kernel, Process};
 use crate::scenarios::support::calm_day::{CalmDay, Machine};
@@ -47,7 +47,7 @@ async fn run(seed: u64) {
     let first = turn * PROGRAMS_EACH + 1;
     for (number, program) in carry_out(seed, first..first + PROGRAMS_EACH).await {
         if expected_hash(number) != Some(program.hash()) {
-            violation("conformance", differs(number));
+            violation(Oracle::KernelConformance, differs(number));
         }
         stats::count("programs with the expected trace");
     }

@@ -7,7 +7,7 @@
 //! ends (O7), and that of the other mount lasts. Failing writes undo no append and no truncation
 //! that comes meanwhile. Not checked: faults.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::kernel::{Fault, Fd, Kernel, Process};
 use crate::kernel::{O_APPEND, O_CREAT, O_DIRECT, O_DSYNC, O_RDONLY, O_RDWR, O_WRONLY};
@@ -149,7 +149,10 @@ impl Program {
             }
         };
         if !is_right {
-            violation("O3", format!("look {how} at {len} bytes from {off} of {size} is wrong"));
+            violation(
+                Oracle::Durability,
+                format!("look {how} at {len} bytes from {off} of {size} is wrong"),
+            );
         }
     }
 
@@ -190,7 +193,10 @@ impl Program {
                     content[off.min(size) as usize..(off + len).min(size) as usize].to_vec();
                 let done = calm(process.copy_range((fd, off), (fd, off + len), len).await);
                 if done != right.len() as u64 {
-                    violation("O3", format!("a copy from {off} of {size} ends after {done} bytes"));
+                    violation(
+                        Oracle::Durability,
+                        format!("a copy from {off} of {size} ends after {done} bytes"),
+                    );
                 }
                 (if done == 0 { 0 } else { off + len }, right)
             }
@@ -236,7 +242,10 @@ async fn truncate_under_a_mapping(kernels: &[Arc<Kernel>]) {
     calm(mapper.fsync(fd).await);
     let found = calm(other.pread(theirs, 0, 6_000).await);
     if found != [2, 1] {
-        violation("O3", format!("a truncation to 2 bytes under a mapping leaves {}", found.len()));
+        violation(
+            Oracle::Durability,
+            format!("a truncation to 2 bytes under a mapping leaves {}", found.len()),
+        );
     }
 }
 
@@ -274,7 +283,10 @@ async fn fail_beside_appends(kernels: &[Arc<Kernel>]) {
     beside_failures(&kernels[0], "log", join_all(appends).map(drop)).await;
     let size = calm(logs[1].0.fstat(logs[1].1).await).size;
     if size != 2 * 10 * RECORDS {
-        violation("O3", format!("beside failing writes, 2 x {RECORDS} records leave {size} bytes"));
+        violation(
+            Oracle::Durability,
+            format!("beside failing writes, 2 x {RECORDS} records leave {size} bytes"),
+        );
     }
 }
 
@@ -287,7 +299,10 @@ async fn fail_beside_truncations(kernels: &[Arc<Kernel>]) {
             sleep(Duration::from_millis(size % 7 * 10)).await;
             let found = calm(other.fstat(fd).await).size;
             if found != size {
-                violation("O3", format!("beside failing writes, the size {size} becomes {found}"));
+                violation(
+                    Oracle::Durability,
+                    format!("beside failing writes, the size {size} becomes {found}"),
+                );
             }
         }
     };

@@ -7,7 +7,7 @@
 //! Without the leader the mount soon stops acting as the holder (O16). Not checked: the kernel's
 //! caches; several faults at once.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::scenarios::support::calm_day::{CalmDay, Machine};
 use crate::scenarios::support::files::{FILE_BYTES, READ_ONLY, READ_WRITE, calm, names, written};
@@ -67,7 +67,10 @@ async fn fsync_waits_for_names(holder: Holder) {
     holder.cut(Role::Master);
     at_once(holder.client.mkdir(holder.dir, b"new", DIRECTORY)).await;
     if timeout(MOMENT, holder.client.fsync(file, false)).await.is_ok() {
-        violation("O3", "fsync returns although an earlier mkdir has not reached the masters");
+        violation(
+            Oracle::Durability,
+            "fsync returns although an earlier mkdir has not reached the masters",
+        );
     }
     holder.world.no_holes();
 }
@@ -88,7 +91,10 @@ async fn only_the_end_is_lost(holder: Holder) {
     let meanwhile = async {
         sleep(LEASE_OVER).await;
         if timeout(MOMENT, client.mkdir(*dir, b"late", DIRECTORY)).await.is_ok() {
-            violation("O16", "a mount acts as the holder long after it has heard the leader");
+            violation(
+                Oracle::ExclusiveLeases,
+                "a mount acts as the holder long after it has heard the leader",
+            );
         }
         holder.loses_its_session().await;
     };
@@ -99,7 +105,10 @@ async fn only_the_end_is_lost(holder: Holder) {
     }
     applied.push(holder.other.getxattr(ROOT, b"user.last").await.is_ok());
     if applied.windows(2).any(|pair| pair == [false, true]) {
-        violation("O14", format!("a call was applied after an earlier one was lost: {applied:?}"));
+        violation(
+            Oracle::EarlyAnswers,
+            format!("a call was applied after an earlier one was lost: {applied:?}"),
+        );
     }
 }
 
@@ -139,7 +148,10 @@ async fn the_next_descriptor_reports_a_loss(holder: Holder) {
         let file = calm(holder.client.open(inode, READ_WRITE).await);
         let synced = holder.client.fsync(file, false).await;
         if synced != expected {
-            violation("O11", format!("fsync after a loss gives {synced:?}, not {expected:?}"));
+            violation(
+                Oracle::ErrorReporting,
+                format!("fsync after a loss gives {synced:?}, not {expected:?}"),
+            );
         }
         holder.client.release(file).await;
     }
@@ -155,10 +167,16 @@ async fn a_rename_without_data_is_given_up(holder: Holder) {
     at_once(client.rename(*dir, b"new", *dir, b"old", 0)).await;
     let found = timeout(GIVEN_UP, other.lookup(*dir, b"old")).await;
     if found != Ok(Err(Errno::ENOENT)) || client.stats().sessions_lost > 0 {
-        violation("O7", format!("a rename has no data for {GIVEN_UP:?}; a lookup gives {found:?}"));
+        violation(
+            Oracle::Availability,
+            format!("a rename has no data for {GIVEN_UP:?}; a lookup gives {found:?}"),
+        );
     }
     if client.fsync_dir(*dir).await != Err(Errno::EIO) {
-        violation("O11", "fsync of a directory does not report a rename that was given up");
+        violation(
+            Oracle::ErrorReporting,
+            "fsync of a directory does not report a rename that was given up",
+        );
     }
     holder.world.no_holes();
 }
@@ -166,7 +184,7 @@ async fn a_rename_without_data_is_given_up(holder: Holder) {
 /// O7: the call must return within `MOMENT`, because it needs neither masters nor chunkservers.
 async fn at_once<T>(call: impl Future<Output = Result<T, Errno>>) -> T {
     let Ok(done) = timeout(MOMENT, call).await else {
-        violation("O7", "a call waits in a directory that only its mount uses");
+        violation(Oracle::Availability, "a call waits in a directory that only its mount uses");
     };
     stats::count("calls answered without the network");
     calm(done)
@@ -242,10 +260,16 @@ impl Holder {
             self.other.read(file, 0, FILE_BYTES).await
         };
         let Ok(found) = timeout(GIVEN_BACK, read).await else {
-            violation("O7", format!("another mount still waits for {name} after {GIVEN_BACK:?}"));
+            violation(
+                Oracle::Availability,
+                format!("another mount still waits for {name} after {GIVEN_BACK:?}"),
+            );
         };
         if calm(found).concat() != written(name) {
-            violation("O3", format!("{name} does not hold what was written and closed"));
+            violation(
+                Oracle::Durability,
+                format!("{name} does not hold what was written and closed"),
+            );
         }
     }
 }

@@ -5,7 +5,7 @@
 //! Checked (O20): the file can always be linked again, and has its true link count. Not checked:
 //! other faults.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::kernel::Kernel;
 use crate::scenarios::support::calm_day::{CalmDay, Machine};
@@ -59,7 +59,10 @@ async fn work(machine: Machine, has_neighbour: bool) {
     for round in 0..200 {
         let second = format!("/b/{round}");
         if let Err(errno) = linker.link("/a/file", &second).await {
-            violation("O20", format!("a file that has a name cannot be linked: {errno}"));
+            violation(
+                Oracle::CacheCoherence,
+                format!("a file that has a name cannot be linked: {errno}"),
+            );
         }
         // The rename makes the kernel ask for the file's attributes again.
         calm(linker.rename(&second, "/b/second").await);
@@ -96,7 +99,10 @@ async fn work(machine: Machine, has_neighbour: bool) {
         };
         futures_util::future::join3(remove, look, resume).await;
         if rng.chance(1, 4) && calm(linker.stat("/a/file").await).nlink != 1 {
-            violation("O20", "a file with one name shows another link count".to_owned());
+            violation(
+                Oracle::CacheCoherence,
+                "a file with one name shows another link count".to_owned(),
+            );
         }
         stats::count(stats::OPERATIONS);
     }

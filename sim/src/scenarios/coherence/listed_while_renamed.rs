@@ -7,7 +7,7 @@
 //! afterwards. `.` and `..` are the directory and its parent. Not checked: which other changes of
 //! the other mount a listing shows; crashes.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::CONVERGED;
 use crate::rng::Rng;
@@ -125,7 +125,7 @@ impl Reader<'_> {
             entries_read += entries.len();
             if entries_read > ENTRIES_MAX {
                 violation(
-                    "O1",
+                    Oracle::Linearizability,
                     format!("after {entries_read} entries, at {offset}, the listing does not end"),
                 );
             }
@@ -153,10 +153,13 @@ impl Reader<'_> {
             _ => entry.attr.is_some_and(|attr| attr.inode != entry.inode.get()),
         };
         if wrong_dot {
-            violation("O1", format!("{name} is listed as {}", entry.inode));
+            violation(Oracle::Linearizability, format!("{name} is listed as {}", entry.inode));
         }
         if self.renamed.contains(&name) || self.added.contains(&name) {
-            violation("O1", format!("{name} is listed after the reader has renamed its file"));
+            violation(
+                Oracle::Linearizability,
+                format!("{name} is listed after the reader has renamed its file"),
+            );
         }
         self.found.push((name.clone(), entry.offset));
         if name.starts_with("moves") {
@@ -175,17 +178,23 @@ impl Reader<'_> {
         let mut names: Vec<&str> = self.found.iter().map(|(name, _)| name.as_str()).collect();
         names.sort_unstable();
         if let Some(twice) = names.windows(2).find(|pair| pair[0] == pair[1]) {
-            violation("O1", format!("{} is listed twice", twice[0]));
+            violation(Oracle::Linearizability, format!("{} is listed twice", twice[0]));
         }
         let stay = (0..NAMES).map(|number| format!("stays{number}"));
         let dots = [".".to_owned(), "..".to_owned()];
         for name in stay.chain(dots) {
             if names.binary_search(&name.as_str()).is_err() {
-                violation("O1", format!("{name} was there throughout, and is not listed"));
+                violation(
+                    Oracle::Linearizability,
+                    format!("{name} was there throughout, and is not listed"),
+                );
             }
         }
         if self.renamed.len() as u64 != NAMES {
-            violation("O1", format!("{} of {NAMES} other names were listed", self.renamed.len()));
+            violation(
+                Oracle::Linearizability,
+                format!("{} of {NAMES} other names were listed", self.renamed.len()),
+            );
         }
     }
 }

@@ -8,7 +8,7 @@
 //! and open files stay readable (O3). No program sees ESTALE (O7). Not checked: crashes; errors
 //! that a local filesystem gives in the same race.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::rng::Rng;
 use crate::scenarios::support::calm_day::{CalmDay, Machine};
@@ -144,12 +144,15 @@ async fn call_after_making_anew(maker: &Arc<Client>, user: &Kernel, call: Call, 
     stats::count("calls after names were made anew");
     if let Err(errno) = user.call(call).await {
         violation(
-            "O1",
+            Oracle::Linearizability,
             format!("{call:?} ends in {errno:?}, although its file was made anew before"),
         );
     }
     if let Err(why) = check_effect(maker, call).await {
-        violation("O1", format!("{call:?} did not act on the file that has the name now: {why}"));
+        violation(
+            Oracle::Linearizability,
+            format!("{call:?} did not act on the file that has the name now: {why}"),
+        );
     }
     remove_all(maker).await;
 }
@@ -215,7 +218,7 @@ async fn call_while_replacing(replacing: &Arc<Client>, using: &Arc<Client>, rng:
                 stats::count("calls on a file that is replaced");
                 if let Err(errno) = kernel.call(call).await {
                     violation(
-                        "O3",
+                        Oracle::Durability,
                         format!("{call:?} ends in {errno:?} while its file is replaced"),
                     );
                 }
@@ -250,11 +253,11 @@ async fn read_after_replacing(maker: &Arc<Client>, user: &Arc<Client>, name: Str
     match user.read(handle, 0, FILE_BYTES).await.map(|pieces| pieces.concat()) {
         Ok(bytes) if bytes == written(&name) => stats::count("replaced files read on"),
         Ok(_) => violation(
-            "O3",
+            Oracle::Durability,
             format!("{name} was replaced while it was open, and does not hold its old bytes"),
         ),
         Err(errno) => violation(
-            "O3",
+            Oracle::Durability,
             format!("{name} was replaced while it was open, and reading it ends in {errno:?}"),
         ),
     }
@@ -304,7 +307,7 @@ impl Kernel {
             outcome = self.attempt(call, Attempt::Second).await;
         }
         if outcome == Err(Errno::ESTALE) {
-            violation("O7", format!("{call:?} ends in ESTALE for the program"));
+            violation(Oracle::Availability, format!("{call:?} ends in ESTALE for the program"));
         }
         outcome
     }

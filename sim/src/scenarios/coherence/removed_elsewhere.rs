@@ -4,7 +4,7 @@
 //! Checked: O3 (close-to-open: open(2) shows what was synced before, or fails because the file is
 //! gone). Not checked: crashes; reads through descriptors that were open before.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::scenarios::support::calm_day::{CalmDay, Machine};
 use crate::scenarios::support::files::{READ_ONLY, calm, try_create};
@@ -73,7 +73,7 @@ async fn writes(machine: Machine, channels: Channels) -> Arc<Client> {
     for number in 0..FILES {
         let removes = rng.chance(2, 3);
         if let Err(errno) = write(&client, number, removes, &channels).await {
-            violation("O7", format!("writing file {number} ends in {errno:?}"));
+            violation(Oracle::Availability, format!("writing file {number} ends in {errno:?}"));
         }
     }
     client
@@ -132,19 +132,21 @@ async fn read(
     let removed = changed.recv().await.is_some_and(|second| second.removed);
     stats::count("files opened once more");
     match client.open_by_path(inode, READ_ONLY, Attempt::First).await {
-        Ok(_) if removed => violation("O3", format!("{inode} was removed, but open succeeds")),
+        Ok(_) if removed => {
+            violation(Oracle::Durability, format!("{inode} was removed, but open succeeds"))
+        }
         Ok(again) => {
             let found = client.read(again, 0, BYTES).await.map(|pieces| pieces.concat());
             if found.as_ref().is_ok_and(|bytes| bytes.iter().any(|byte| *byte != 2)) {
                 violation(
-                    "O3",
+                    Oracle::Durability,
                     format!("{inode} shows its first version after the second one was synced"),
                 );
             }
             client.release(again).await;
         }
         Err(Errno::ESTALE | Errno::ENOENT) => stats::count("of them gone"),
-        Err(errno) => violation("O7", format!("opening {inode} ends in {errno:?}")),
+        Err(errno) => violation(Oracle::Availability, format!("opening {inode} ends in {errno:?}")),
     }
     if let Ok(held) = held {
         client.release(held).await;

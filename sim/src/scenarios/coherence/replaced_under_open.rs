@@ -5,7 +5,7 @@
 //! O3). Not checked: crashes (`cluster_chaos`); a file that another mount replaces
 //! (`removed_elsewhere`, `names_made_anew`).
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::rng::Rng;
 use crate::scenarios::support::calm_day::{CalmDay, Machine};
@@ -53,7 +53,7 @@ async fn replaces_and_reads(machine: Machine) -> Arc<Client> {
     });
     let replacing = async {
         if let Err(errno) = replace(&client, machine.rng("replacing")).await {
-            violation("O7", format!("replacing the file ends in {errno:?}"));
+            violation(Oracle::Availability, format!("replacing the file ends in {errno:?}"));
         }
         over.store(true, Ordering::Relaxed);
     };
@@ -91,10 +91,12 @@ async fn read(client: &Arc<Client>, mut rng: Rng, over: &AtomicBool) {
                 stats::count("files read after a while");
             }
             Ok(found) => violation(
-                "O2",
+                Oracle::DataIntegrity,
                 format!("an open file has {} bytes, not all of one version", found.len()),
             ),
-            Err(errno) => violation("O3", format!("reading an open file ends in {errno:?}")),
+            Err(errno) => {
+                violation(Oracle::Durability, format!("reading an open file ends in {errno:?}"))
+            }
         }
         client.release(handle).await;
     }

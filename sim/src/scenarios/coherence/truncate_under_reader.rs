@@ -8,7 +8,7 @@
 //! write; a commit does not change them. Not checked: a file that grows while a page is read,
 //! because Linux itself then shows zeros; faults.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::rng::Rng;
 use crate::scenarios::support::calm_day::{CalmDay, Machine};
@@ -129,7 +129,7 @@ impl File {
         let behind = answer.pieces.concat().iter().skip(size as usize).any(|byte| *byte != 0);
         if attr.size != size || behind {
             violation(
-                "O3",
+                Oracle::Durability,
                 format!(
                     "truncated to {size}, the file has {} bytes; old ones behind: {behind}",
                     attr.size
@@ -169,7 +169,7 @@ impl File {
         if page.contains(&0) || !page.is_sorted() {
             let zeros = page.iter().filter(|byte| **byte == 0).count();
             violation(
-                "O3",
+                Oracle::Durability,
                 format!("the file never held these {} bytes, {zeros} of them zeros", page.len()),
             );
         }
@@ -187,7 +187,7 @@ async fn times_stay(client: &Arc<Client>, mut rng: Rng) {
         let shown = calm(client.getattr(ino).await);
         if shown.mtime_ns <= last {
             let now = shown.mtime_ns;
-            violation("O3", format!("a write changes mtime from {last} to {now} ns"));
+            violation(Oracle::Durability, format!("a write changes mtime from {last} to {now} ns"));
         }
         last = shown.mtime_ns;
         // Often long enough that the mount begins a write-back by itself.
@@ -211,7 +211,10 @@ async fn same_times(client: &Arc<Client>, ino: InodeId, (mtime, ctime): (i64, i6
     let now = calm(client.getattr(ino).await);
     if (now.mtime_ns, now.ctime_ns) != (mtime, ctime) {
         let by = (now.mtime_ns - mtime, now.ctime_ns - ctime);
-        violation("O3", format!("without a write, mtime and ctime have changed by {by:?} ns"));
+        violation(
+            Oracle::Durability,
+            format!("without a write, mtime and ctime have changed by {by:?} ns"),
+        );
     }
     stats::count("times kept");
 }

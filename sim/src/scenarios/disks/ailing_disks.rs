@@ -7,7 +7,7 @@
 
 use super::stage::{self, Victim, until};
 use crate::disk::SimDisk;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::chunks;
 use crate::oracles::health::{Administrator, Truth};
@@ -79,7 +79,7 @@ async fn damages_many(day: &Day, victim: &Victim) {
     let before = replicas(disk);
     stage::make(day, "later", FILES / 2).await;
     if let Some(new) = replicas(disk).difference(&before).next() {
-        violation("O21", format!("an ailing disk gets the new replica {new}"));
+        violation(Oracle::Monitoring, format!("an ailing disk gets the new replica {new}"));
     }
 }
 

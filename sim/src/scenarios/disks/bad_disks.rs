@@ -9,7 +9,7 @@
 
 use super::stage::{self, DISK_BYTES, Victim, order, until};
 use crate::disk::SimDisk;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::chunks;
 use crate::oracles::health::{Administrator, Truth};
@@ -133,7 +133,7 @@ async fn strike(
                 .await
                 .is_ok()
             {
-                violation("O3", "a disk is removed although it has replicas");
+                violation(Oracle::Durability, "a disk is removed although it has replicas");
             }
             let drain =
                 pb::DrainDiskCmd { server, disk: victim.disk.disk.clone(), ..Default::default() };

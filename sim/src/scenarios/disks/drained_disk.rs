@@ -8,7 +8,7 @@
 use super::moved_disks::{disks, ids};
 use crate::cluster::rows::machine;
 use crate::disk::{DISK_BYTES, SimDisk};
-use crate::failure::{stuck, violation};
+use crate::failure::{Oracle, stuck, violation};
 use crate::harness::Scenario;
 use crate::oracles::chunks;
 use crate::oracles::health::Administrator;
@@ -51,7 +51,7 @@ async fn run(seed: u64) {
     let call =
         pb::DrainDiskCmd { server: server.server, disk: disk.disk.clone(), ..Default::default() };
     if let Err(status) = cluster.administer(world, Call::DrainDisk(call)).await {
-        violation("O7", format!("the drain of a disk is refused: {status}"));
+        violation(Oracle::Availability, format!("the drain of a disk is refused: {status}"));
     }
     sleep(Duration::from_millis(rng.below(1_500))).await;
     strike_leaders(&day, rng.below(2), &mut rng, |_| {}).await;
@@ -103,5 +103,5 @@ async fn is_emptied(day: &Day, disk: &pb::DiskStatus) {
         }
         sleep(Duration::from_millis(500)).await;
     }
-    stuck("O7", format!("disk {} is not empty after a minute", disk.id()));
+    stuck(Oracle::Availability, format!("disk {} is not empty after a minute", disk.id()));
 }

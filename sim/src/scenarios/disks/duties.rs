@@ -6,7 +6,7 @@
 
 use super::stage::{self, DISK_BYTES, FILE_BYTES, order, until};
 use crate::cluster::rows::{chunks_with_data, machine};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::health::{Administrator, Truth};
 use crate::scenarios::support::calm_day::{CalmDay, Day};
@@ -69,7 +69,10 @@ fn shares_machine(day: &Day) {
     let view = day.cluster.calm_view(&day.world);
     for (chunk, homes) in chunks_with_data(&view) {
         if homes.iter().all(|server| machine(&day.world, &view, *server) != "s3") {
-            violation("O6", format!("chunk {chunk:?} has both copies on one machine"));
+            violation(
+                Oracle::Redundancy,
+                format!("chunk {chunk:?} has both copies on one machine"),
+            );
         }
     }
 }
@@ -92,7 +95,7 @@ async fn scrubs(day: &Day) {
         day.world.kill(&victim.machine);
         day.world.restart(&victim.machine).await;
     }
-    violation("O7", "a scrub never ends on a server that restarts now and then");
+    violation(Oracle::Availability, "a scrub never ends on a server that restarts now and then");
 }
 
 /// The other servers have room for a few replicas, beside what a drain must leave.
@@ -111,7 +114,7 @@ async fn drains(day: &Day) {
         Call::DrainServer(pb::DrainServerRequest { server: victim.server, cancel: false, force })
     };
     if day.cluster.administer(world, drain(false)).await.is_ok() {
-        violation("O21", "a drain begins although it cannot fit");
+        violation(Oracle::Monitoring, "a drain begins although it cannot fit");
     }
     order(day, drain(true)).await;
     let named = ("drain_stuck", format!("s{}", victim.server));
@@ -140,19 +143,22 @@ async fn repairs(day: &Day) {
     let seconds = (trace::now_ns() - began_ns) / 1_000_000_000;
     if seconds + 4 < victim.disk.stored_bytes / limit {
         violation(
-            "O7",
+            Oracle::Availability,
             format!("{} bytes are rebuilt in {seconds} s at {limit} B/s", victim.disk.stored_bytes),
         );
     }
     let Ok(pb::admin_answer::Answer::Events(reply)) =
         day.cluster.ask(&day.world, Call::ListEvents(pb::EmptyRow {})).await
     else {
-        violation("O21", "the leader lists no events");
+        violation(Oracle::Monitoring, "the leader lists no events");
     };
     let is_silence =
         |it: &&pb::EventRow| it.problem.as_ref().is_some_and(|it| it.check == "server_silent");
     if reply.events.iter().rfind(is_silence).is_none_or(|it| it.kind() == pb::EventKind::Ended) {
-        violation("O21", "the silence of a dead server has no event, or counts as over");
+        violation(
+            Oracle::Monitoring,
+            "the silence of a dead server has no event, or counts as over",
+        );
     }
 }
 

@@ -9,7 +9,7 @@
 use crate::cluster::full::errand;
 use crate::cluster::{CLUSTER, chunkserver_ip};
 use crate::disk::{DISK_BYTES, SimDisk};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::plan::{self, FaultClass};
 use crate::rng::{Ratio, Rng};
@@ -166,7 +166,7 @@ async fn place(pool: &Arc<Pool>) {
             match append(pool, (chunk, 0), BLOCK_BYTES, Duration::from_secs(1)).await {
                 Ok(()) => break,
                 Err(error) if attempt == 100 => violation(
-                    "O7",
+                    Oracle::Availability,
                     format!("a chunkserver without faults refuses an append: {error}"),
                 ),
                 Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
@@ -187,7 +187,10 @@ async fn held_back(pool: &Arc<Pool>, chunk: u64, hung: bool) {
         match call.await.expect("not cancelled") {
             Err(CallError::Deadline) if hung => stats::count("appends that hang"),
             Ok(()) if !hung => {}
-            other => violation("O7", format!("an append among {HELD_BACK} ends in {other:?}")),
+            other => violation(
+                Oracle::Availability,
+                format!("an append among {HELD_BACK} ends in {other:?}"),
+            ),
         }
     }
 }
@@ -223,7 +226,9 @@ async fn begins_beside(pool: &Arc<Pool>, deadline: Duration) {
     for chunk in REPLICAS + 1..=2 * REPLICAS {
         match append(pool, (chunk, 0), BLOCK_BYTES, deadline).await {
             Ok(()) => stats::count("replicas begun beside a disk that hangs"),
-            Err(error) => violation("O7", format!("the first append of a replica: {error}")),
+            Err(error) => {
+                violation(Oracle::Availability, format!("the first append of a replica: {error}"))
+            }
         }
     }
 }
@@ -237,7 +242,9 @@ async fn appends_beside(pool: &Arc<Pool>, replicas: &[u64], deadline: Duration) 
         let blocks = 1 + round * (BESIDE_BYTES / BLOCK_BYTES);
         match append(pool, (chunk, blocks), BESIDE_BYTES, deadline).await {
             Ok(()) => stats::count("appends beside a disk that hangs"),
-            Err(error) => violation("O7", format!("an append to a disk that works: {error}")),
+            Err(error) => {
+                violation(Oracle::Availability, format!("an append to a disk that works: {error}"))
+            }
         }
     }
 }

@@ -5,7 +5,7 @@
 //! cache is sound, a new mount reads nothing from the chunkservers.
 
 use crate::disk::SimDisk;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::rng::Rng;
 use crate::scenarios::support::calm_day::{CalmDay, Machine};
@@ -56,14 +56,17 @@ async fn reads(machine: Machine) -> Arc<Client> {
         for (nth, content) in files.iter().enumerate() {
             let handle = open(&client, &format!("f{nth}"), READ_ONLY).await;
             if calm(client.read(handle, 0, content.len() + 1).await).concat() != *content {
-                violation("O3", format!("f{nth} has wrong bytes in round {round}"));
+                violation(Oracle::Durability, format!("f{nth} has wrong bytes in round {round}"));
             }
             client.release(handle).await;
         }
         let counted = client.stats();
         stats::add(FOUND, counted.cache_read_bytes);
         if round == 1 && counted.read_bytes > 0 {
-            violation("O7", format!("{} bytes were not in the cache", counted.read_bytes));
+            violation(
+                Oracle::Availability,
+                format!("{} bytes were not in the cache", counted.read_bytes),
+            );
         }
         // The cache stores in the background.
         tokio::time::sleep(Duration::from_secs(1)).await;

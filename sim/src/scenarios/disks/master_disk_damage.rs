@@ -9,7 +9,7 @@
 //! its files stay where they are. Not checked: several kinds of damage at once.
 
 use crate::disk::SimDisk;
-use crate::failure::{stuck, violation};
+use crate::failure::{Oracle, stuck, violation};
 use crate::harness::Scenario;
 use crate::rng::Rng;
 use crate::world::{NodeContext, NodeSpec, Options, Role, World};
@@ -185,8 +185,9 @@ impl Group {
 
     /// O7: a master that must run.
     fn running(&self, name: &str) -> Arc<Master> {
-        self.get(name)
-            .unwrap_or_else(|| stuck("O7", format!("{name} does not run before the damage")))
+        self.get(name).unwrap_or_else(|| {
+            stuck(Oracle::Availability, format!("{name} does not run before the damage"))
+        })
     }
 
     /// The error with which a master refused to start, or ended.
@@ -284,7 +285,10 @@ impl Group {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
             if failures > 1000 {
-                stuck("O7", format!("1000 commands failed, only {done} were acknowledged"));
+                stuck(
+                    Oracle::Availability,
+                    format!("1000 commands failed, only {done} were acknowledged"),
+                );
             }
         }
     }
@@ -303,7 +307,7 @@ impl Group {
             }
         }
         stuck(
-            "O7",
+            Oracle::Availability,
             format!(
                 "{masters} masters do not agree after 60 s; (voters, index, state hash) of each: \
                  {seen:x?}"
@@ -331,12 +335,12 @@ impl Group {
             if hash.as_ref().ok() != Some(&view.hash()) {
                 let state = view.hash();
                 violation(
-                    "O4",
+                    Oracle::StateAgreement,
                     format!("{name}: the rows hash to {hash:x?}, the state to {state:x}"),
                 );
             }
             if let Err(broken) = mooseng_namespace::check(&view) {
-                violation("O10", format!("{name}: {broken}"));
+                violation(Oracle::NamespaceInvariants, format!("{name}: {broken}"));
             }
         }
     }
@@ -363,7 +367,7 @@ impl Group {
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        stuck("O7", format!("after 20 s {name} is still a member of the group"));
+        stuck(Oracle::Availability, format!("after 20 s {name} is still a member of the group"));
     }
 }
 
@@ -428,7 +432,7 @@ impl DamagedMaster {
             }
         }
         stuck(
-            "O7",
+            Oracle::Availability,
             format!("{}: {} has not rejoined its group under another number", self.case, self.name),
         );
     }
@@ -439,7 +443,7 @@ impl DamagedMaster {
         let disk = &world.disks(&self.name)[0];
         if !disk.paths().iter().any(|path| path.starts_with("damaged/")) {
             violation(
-                "O3",
+                Oracle::Durability,
                 format!("{}: {} has rejoined, and its old files are gone", self.case, self.name),
             );
         }
@@ -455,12 +459,18 @@ impl DamagedMaster {
                 if !before.are_in(&world.disks(&self.name)[0]) {
                     let case = self.case;
                     let name = &self.name;
-                    violation("O3", format!("{case}: {name} moved its files without a majority"));
+                    violation(
+                        Oracle::Durability,
+                        format!("{case}: {name} moved its files without a majority"),
+                    );
                 }
                 return;
             }
         }
-        stuck("O7", format!("{}: {} neither runs nor refuses to start", self.case, self.name));
+        stuck(
+            Oracle::Availability,
+            format!("{}: {} neither runs nor refuses to start", self.case, self.name),
+        );
     }
 
     /// Watches the damaged master start, and checks the result. Returns whether the master runs.
@@ -506,7 +516,10 @@ impl DamagedMaster {
     fn check_running(&self, world: &World, group: &Group, name: &str) {
         stats::count("harmless");
         let Some(master) = group.get(name) else {
-            stuck("O7", format!("{}: {name} neither runs nor refuses to start", self.case));
+            stuck(
+                Oracle::Availability,
+                format!("{}: {name} neither runs nor refuses to start", self.case),
+            );
         };
         let applied = master.raft().applied();
         let anew = master.node() != self.node;
@@ -516,17 +529,20 @@ impl DamagedMaster {
         match self.expected {
             Expected::Harmless if anew => {
                 let why = "has another number, although the damage is harmless";
-                violation("O8", format!("{}: {name} {why}", self.case));
+                violation(Oracle::ComponentModel, format!("{}: {name} {why}", self.case));
             }
             Expected::Refused(_) if anew => {}
             Expected::Refused(_) => {
-                violation("O8", format!("{}: {name} runs, but must refuse to start", self.case));
+                violation(
+                    Oracle::ComponentModel,
+                    format!("{}: {name} runs, but must refuse to start", self.case),
+                );
             }
             Expected::Tail(_) => {}
             Expected::Harmless | Expected::Any(_) if applied < self.applied => {
                 let before = self.applied;
                 let lost = format!("has applied up to {applied}, before the damage up to {before}");
-                violation("O3", format!("{}: {name} {lost}", self.case));
+                violation(Oracle::Durability, format!("{}: {name} {lost}", self.case));
             }
             Expected::Harmless | Expected::Any(_) => {}
         }
@@ -540,16 +556,25 @@ impl DamagedMaster {
             Expected::Refused(file) | Expected::Any(file) | Expected::Tail(file) => file,
             Expected::Harmless => {
                 let why = "refuses to start, although the damage is harmless";
-                violation("O8", format!("{}: {} {why}: {line}", self.case, self.name))
+                violation(
+                    Oracle::ComponentModel,
+                    format!("{}: {} {why}: {line}", self.case, self.name),
+                )
             }
         };
         let remedy = ["--join", "add it as a new", "empty directory"];
         let named = line.contains(file) || line.contains("the log ends at");
         if !named || !remedy.iter().any(|remedy| line.contains(remedy)) {
-            violation("O8", format!("{}: the error names no file or no remedy: {line}", self.case));
+            violation(
+                Oracle::ComponentModel,
+                format!("{}: the error names no file or no remedy: {line}", self.case),
+            );
         }
         if line.contains('\n') {
-            violation("O8", format!("{}: the error has more than one line: {line}", self.case));
+            violation(
+                Oracle::ComponentModel,
+                format!("{}: the error has more than one line: {line}", self.case),
+            );
         }
     }
 }

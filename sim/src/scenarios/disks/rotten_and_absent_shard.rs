@@ -5,7 +5,7 @@
 //! Checked: a reader waits until it can read the second shard again, and gets what was written
 //! (O3). Not checked: repair.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::plan::{self, FaultClass};
 use crate::rng::{Ratio, Rng};
@@ -155,9 +155,10 @@ async fn read(client: &Arc<Client>, inode: InodeId, bytes: &[u8]) {
     };
     match read.await {
         Ok(found) if found.concat() == bytes => {}
-        Ok(_) => violation("O3", "the file does not hold what was written"),
-        Err(errno) => {
-            violation("O3", format!("one shard of three is damaged, and reading ends in {errno:?}"))
-        }
+        Ok(_) => violation(Oracle::Durability, "the file does not hold what was written"),
+        Err(errno) => violation(
+            Oracle::Durability,
+            format!("one shard of three is damaged, and reading ends in {errno:?}"),
+        ),
     }
 }

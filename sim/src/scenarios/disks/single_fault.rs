@@ -16,7 +16,7 @@
 
 use crate::cluster::full::{Cluster, connect, mount};
 use crate::disk::{Faults, SECTOR, SimDisk};
-use crate::failure::{stuck, violation};
+use crate::failure::{Oracle, stuck, violation};
 use crate::harness::Scenario;
 use crate::oracles::chunks;
 use crate::oracles::ledger::{BLOCK, Ledger, Look};
@@ -256,13 +256,13 @@ fn add_writer(world: &Arc<World>, ledger: &Ledger, written: &Arc<AtomicU64>) {
                 let old = format!("c1-{}", number / 2);
                 if let Err(errno) = store(&client, &ledger, &new, blocks(number)).await {
                     violation(
-                        "O7",
+                        Oracle::Availability,
                         format!("writing {new} fails: {errno:?}, with one fault on one disk"),
                     );
                 }
                 if let Err(errno) = read_back(&client, &ledger, &old, blocks(number / 2)).await {
                     violation(
-                        "O3",
+                        Oracle::Durability,
                         format!("reading {old} fails: {errno:?}, with one fault on one disk"),
                     );
                 }
@@ -289,7 +289,10 @@ async fn read_back(
     if bytes.len() != blocks * BLOCK {
         let expected = blocks * BLOCK;
         let read = bytes.len();
-        violation("O2", format!("{name} has {expected} bytes, but a read ends at {read}"));
+        violation(
+            Oracle::DataIntegrity,
+            format!("{name} has {expected} bytes, but a read ends at {read}"),
+        );
     }
     let look = Look { first: 0, asked: blocks, bytes: &bytes, floors: &floors, own: true };
     ledger.check("c1", name, &look);
@@ -327,7 +330,7 @@ async fn writes_more(written: &AtomicU64, files: u64) {
     }
     let now = written.load(Ordering::Relaxed);
     stuck(
-        "O7",
+        Oracle::Availability,
         format!("after 60 s {now} files are written, not {until}, with one fault on one disk"),
     );
 }
@@ -341,7 +344,7 @@ async fn resting(world: &Arc<World>, machine: &str, (file, place, zero): (u64, u
     paths.retain(|path| !path.ends_with("LOCK"));
     if paths.len() as u64 > FILES {
         violation(
-            "table",
+            Oracle::CaseCoverage,
             format!("{machine} has {} files, but the matrix only {FILES}", paths.len()),
         );
     }
@@ -369,7 +372,10 @@ async fn complete(machine: &str, disk: &SimDisk) {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     let paths = disk.paths();
-    violation("table", format!("the disk of {machine} lacks a structure, it has {paths:?}"));
+    violation(
+        Oracle::CaseCoverage,
+        format!("the disk of {machine} lacks a structure, it has {paths:?}"),
+    );
 }
 
 /// The structure that a path belongs to.
@@ -377,7 +383,7 @@ fn structure(machine: &str, path: &str) -> &'static str {
     let found =
         structures(machine).iter().find(|part| !part.ends_with('/') && path.contains(**part));
     found.unwrap_or_else(|| {
-        violation("table", format!("{machine}: {path} belongs to no known structure"))
+        violation(Oracle::CaseCoverage, format!("{machine}: {path} belongs to no known structure"))
     })
 }
 

@@ -9,7 +9,7 @@
 
 use crate::cluster::rows::{chunks_with_data, machine};
 use crate::disk::SimDisk;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::chunks;
 use crate::oracles::liveness::{CONVERGED, within};
@@ -70,7 +70,7 @@ async fn run(seed: u64) {
     cluster.converge(world).await;
     for mark in ["chunkserver declared dead", "replica rebuilt"] {
         if mooseng_core::marks::hits().contains_key(mark) {
-            violation("O7", format!("while a chunkserver was starting: {mark}"));
+            violation(Oracle::Availability, format!("while a chunkserver was starting: {mark}"));
         }
     }
     if seed.is_multiple_of(2) && restart_slowly(world, &name, ENDLESS).await {

@@ -4,7 +4,7 @@
 use crate::cluster::administrator;
 use crate::cluster::rows::machine;
 use crate::cluster::servers::Settings;
-use crate::failure::stuck;
+use crate::failure::{Oracle, stuck};
 use crate::oracles::health::Administrator;
 use crate::oracles::liveness::CONVERGED;
 use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
@@ -80,7 +80,7 @@ pub async fn until<T>(day: &Day, what: &str, find: impl Fn(&pb::StatusReply) -> 
         }
         sleep(Duration::from_millis(300)).await;
     }
-    stuck("O7", format!("after 90 s the status does not show {what}"))
+    stuck(Oracle::Availability, format!("after 90 s the status does not show {what}"))
 }
 
 /// A disk of a chunkserver.
@@ -139,5 +139,5 @@ pub async fn order(day: &Day, call: Call) {
         }
         sleep(Duration::from_millis(500)).await;
     }
-    stuck("O7", format!("the leader refuses {call:?}: {refusal}"))
+    stuck(Oracle::Availability, format!("the leader refuses {call:?}: {refusal}"))
 }

@@ -7,7 +7,7 @@
 
 use super::stage::{self, order, until};
 use crate::cluster::rows::machine;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::health::{Administrator, Truth};
 use crate::oracles::liveness::CONVERGED;
@@ -122,7 +122,7 @@ async fn loses_server(day: &Day, is_drained: bool) {
     }
     day.cluster.converge(world).await;
     if let Some(why) = kinds::misplaced(world, &day.cluster.calm_view(world), 0, false) {
-        violation("O6", why);
+        violation(Oracle::Redundancy, why);
     }
     sleep(Duration::from_secs(2)).await;
 }
@@ -136,9 +136,10 @@ async fn finds_no_room(machine: Machine) {
     };
     match written.await {
         Err(Errno::ENOSPC) => {}
-        other => {
-            violation("O6", format!("a write of a strict class without room ends in {other:?}"))
-        }
+        other => violation(
+            Oracle::Redundancy,
+            format!("a write of a strict class without room ends in {other:?}"),
+        ),
     }
     client.release(handle).await;
     _ = client.shutdown().await;

@@ -10,7 +10,7 @@
 
 use crate::cluster::full::Cluster;
 use crate::cluster::is_chunkserver;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::{CONVERGED, within};
 use crate::plan::{self, FaultClass};
@@ -132,7 +132,7 @@ async fn uses_files(machine: Machine, damaged: Arc<Mutex<BTreeSet<InodeId>>>) ->
     for File { name, bytes, .. } in kept.chain(anew) {
         match read(&other, &name, bytes.len()).await {
             Ok(found) if found == bytes => stats::count("files whole in the end"),
-            found => violation("O3", format!("{name}: {:?}", found.map(|b| b.len()))),
+            found => violation(Oracle::Durability, format!("{name}: {:?}", found.map(|b| b.len()))),
         }
     }
     machine.steps.reach(OVER);
@@ -188,7 +188,7 @@ async fn write_all(client: &Arc<Client>, mut rng: Rng, letter: &str, counter: &s
         };
         let inode = written.await;
         let inode = inode.unwrap_or_else(|errno: Errno| {
-            violation("O7", format!("writing {name}: {errno:?}"));
+            violation(Oracle::Availability, format!("writing {name}: {errno:?}"));
         });
         stats::count(counter);
         files.push(File { name, inode, bytes });
@@ -210,16 +210,23 @@ async fn read_all(
         let found = read(client, name, bytes.len()).await;
         let took = Duration::from_nanos(trace::now_ns() - asked);
         if took > deadline + Duration::from_secs(5) {
-            violation("O7", format!("reading {name} took {took:?}: {:?}", found.map(|b| b.len())));
+            violation(
+                Oracle::Availability,
+                format!("reading {name} took {took:?}: {:?}", found.map(|b| b.len())),
+            );
         }
         match found {
             Ok(found) if found == *bytes => stats::count("files whole"),
-            Ok(_) => violation("O3", format!("{name} does not hold what was written")),
+            Ok(_) => {
+                violation(Oracle::Durability, format!("{name} does not hold what was written"))
+            }
             Err(Errno::EIO) if damaged.contains(inode) => {
                 stats::count("files with a clean error");
                 unreadable.insert(name.clone());
             }
-            Err(errno) => violation("O3", format!("reading {name} ends in {errno:?}")),
+            Err(errno) => {
+                violation(Oracle::Durability, format!("reading {name} ends in {errno:?}"))
+            }
         }
     }
     unreadable
@@ -236,7 +243,10 @@ async fn read(client: &Arc<Client>, name: &str, len: usize) -> Result<Vec<u8>, E
 async fn remove(client: &Arc<Client>, names: &BTreeSet<String>) {
     for name in names {
         if let Err(errno) = client.unlink(ROOT, name.as_bytes()).await {
-            violation("O7", format!("removing {name}, which is damaged: {errno:?}"));
+            violation(
+                Oracle::Availability,
+                format!("removing {name}, which is damaged: {errno:?}"),
+            );
         }
     }
 }

@@ -6,7 +6,7 @@
 //! (O5, O7). Not checked: a server that lacks only one of several disks (`moved_disks`).
 
 use crate::cluster::administrator::Administrator;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::CONVERGED;
 use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
@@ -63,7 +63,10 @@ async fn run(seed: u64) {
     }
     let found = known().await;
     if found != before {
-        violation("O5", format!("masters and servers were {before:?}, and are now {found:?}"));
+        violation(
+            Oracle::RaftSafety,
+            format!("masters and servers were {before:?}, and are now {found:?}"),
+        );
     }
     stats::count(REFUSED);
     names.iter().zip(disks).for_each(|(name, disk)| _ = world.replace_disk(name, 0, disk));

@@ -10,7 +10,7 @@ use crate::cluster::administrator::Administrator;
 use crate::cluster::full::connect_to;
 use crate::cluster::rows::{chunks_with_data, machine};
 use crate::disk::{DISK_BYTES, SimDisk};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::kernel::{Kernel, O_CREAT, O_RDWR};
 use crate::oracles::chunks;
@@ -103,7 +103,10 @@ async fn rival_renames(seed: u64) {
             };
             let results = tokio::join!(biased; one.rename("/old", &new), later);
             if results.0.is_ok() == results.1.is_ok() {
-                violation("O1", format!("two renames of one name end with {results:?}"));
+                violation(
+                    Oracle::Linearizability,
+                    format!("two renames of one name end with {results:?}"),
+                );
             }
         }
     });
@@ -129,7 +132,7 @@ async fn given_up_files(seed: u64) {
         file.write_all(&[3]).await.expect("there is room");
         file.close().await.expect("no fault strikes");
         if files.read("/f").await.expect("the file exists")[0] != 3 {
-            violation("O28", "a cancelled write replaces a later one");
+            violation(Oracle::ApiModel, "a cancelled write replaces a later one");
         }
         let mut file = files.create("/g").await.expect("the name is free");
         file.write_all(&[4; 30 << 10]).await.expect("there is no quota yet");
@@ -142,11 +145,17 @@ async fn given_up_files(seed: u64) {
         sleep(machine.config.limits.dirty_age_max * 2).await;
         let closed = other.close().now_or_never().unwrap_or(Ok(()));
         if closed.and(others.close().await).is_ok() {
-            violation("O28", "close succeeds although a cancelled close has found lost bytes");
+            violation(
+                Oracle::ApiModel,
+                "close succeeds although a cancelled close has found lost bytes",
+            );
         }
         drop(file);
         if files.close().await.is_ok() {
-            violation("O28", "close succeeds although a dropped file has lost its bytes");
+            violation(
+                Oracle::ApiModel,
+                "close succeeds although a dropped file has lost its bytes",
+            );
         }
     });
     day.steps.wait_for(1).await;
@@ -182,7 +191,7 @@ async fn old_snapshot(day: Day) {
     let lists = async |mount: &mut Mount, dir: &str, right: &[&str]| {
         let found = calm(mount.list(dir).await);
         if found != right {
-            violation("O23", format!("{dir} has {found:?}, where {right:?} are right"));
+            violation(Oracle::History, format!("{dir} has {found:?}, where {right:?} are right"));
         }
     };
     let program = day.program(1, move |machine: Machine| async move {
@@ -236,7 +245,10 @@ async fn snapshot_after_a_start(day: Day) {
             .expect("a leader");
     };
     if tokio::join!(take(&day, "early"), first_entry).0.is_empty() {
-        violation("O23", "a snapshot after the master's start does not name the silent mount");
+        violation(
+            Oracle::History,
+            "a snapshot after the master's start does not name the silent mount",
+        );
     }
 }
 
@@ -322,7 +334,10 @@ async fn moved_half_replica(plan: CalmDay) {
     world.restart(target).await;
     sleep(Duration::from_secs(3)).await;
     if world.disks(source)[1 - used].paths().iter().any(|path| path.ends_with(".dat")) {
-        violation("O6", "an unfinished replica outlasts the first report of its moved disk");
+        violation(
+            Oracle::Redundancy,
+            "an unfinished replica outlasts the first report of its moved disk",
+        );
     }
     steps.reach(REPAIRED);
     world.narrow(source, None);
@@ -351,7 +366,7 @@ let reader = machine.mount().await;
         let changes = async { loop { write(0).await } };
         let found = tokio::select! { biased; found = reader.read(read, 0, 1 << 20) => calm(found), never = changes => never };
         if !found.concat().into_iter().eq((0..PIECES).flat_map(|nth| [0, nth as u8])) {
-            violation("O3", "a file that keeps changing gives other bytes than were written");
+            violation(Oracle::Durability, "a file that keeps changing gives other bytes than were written");
         }
     });
     program.ends(CONVERGED, "a writer starves a reader").await;
@@ -383,7 +398,7 @@ async fn vanishing_snapshot(day: Day) {
         let names = listed.await.map(|all| all.len());
         if changes > 0 || names == Ok(0) {
             violation(
-                "O23",
+                Oracle::History,
                 format!("a deleted snapshot gives {changes} changes and {names:?} names"),
             );
         }
@@ -425,7 +440,7 @@ async fn quota_at_close(day: Day) {
         let (cloned, _) =
             mount.process().run(true, || clone::tree("/f".as_ref(), "/a/f".as_ref())).await;
         if cloned.is_ok_and(|it| it.failure.is_none()) {
-            violation("O23", "clone succeeds although the quota has no room for it");
+            violation(Oracle::History, "clone succeeds although the quota has no room for it");
         }
     });
     day.steps.wait_for(1).await;
@@ -449,7 +464,7 @@ async fn clock_behind(day: Day) {
         let before = ctime().await;
         calm(mount.set_xattr("/f", "user.note", b"new").await);
         if ctime().await <= before {
-            violation("O23", "a new extended attribute leaves ctime as it was");
+            violation(Oracle::History, "a new extended attribute leaves ctime as it was");
         }
     });
     program.ends(CONVERGED, "the attribute is not set").await;
@@ -487,7 +502,10 @@ async fn late_chmod(day: Day) {
             let (fd, changed) = tokio::join!(biased; grows, changer.chmod(&path, MODE));
             calm(changed);
             if mapper.store(fd, 0, 2).await == Err(Errno::new(libc::EFAULT)) {
-                violation("O3", format!("a mapping of {path} ends before another mount's byte"));
+                violation(
+                    Oracle::Durability,
+                    format!("a mapping of {path} ends before another mount's byte"),
+                );
             }
             mapper.exit().await;
             other.release(written).await;

@@ -6,7 +6,7 @@ use super::{Mount, Stage, noise};
 use crate::cluster::full::{connect, errand};
 use crate::cluster::rows::machine;
 use crate::disk::SimDisk;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::kernel::{O_CREAT, O_RDWR};
 use crate::oracles::{chunks, garbage};
 use crate::plan::{self, FaultClass};
@@ -105,7 +105,7 @@ impl Stage {
         }
         let names = Vec::from_iter(idle.iter().map(|(name, ..)| name));
         violation(
-            "O7",
+            Oracle::Availability,
             format!("a sound disk of {names:?} takes none of {LAST_CHUNKS} new chunks"),
         );
     }

@@ -43,7 +43,7 @@ use super::support::strikes::masters_know_rules;
 use crate::cluster::administrator::Administrator;
 use crate::cluster::full::Cluster;
 use crate::cluster::grpc::{self, Console};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::{CONVERGED, within};
 use crate::oracles::persist_chunks::PersistChunks;
@@ -296,7 +296,7 @@ async fn low_limits(seed: u64) {
     // A leader that hands over leaves its own session behind.
     expired.retain(|host| host != "administration");
     if !expired.is_empty() {
-        violation("O31", format!("the sessions of {expired:?} expire below a limit"));
+        violation(Oracle::RateLimits, format!("the sessions of {expired:?} expire below a limit"));
     }
 }
 

@@ -7,7 +7,7 @@ use super::mount::File;
 use super::own_files::noise;
 use super::tenant::Tenant;
 use super::visits::{Step, Trouble, Visitor, trash_of};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::kernel::{LockCall, O_APPEND, O_CREAT, O_RDONLY, O_RDWR};
 use crate::oracles::truth::{Content, ROOT};
 use crate::world::Power;
@@ -219,7 +219,7 @@ impl Tenant {
                 && model.ended_sessions(&host) == ended
             {
                 violation(
-                    "O15",
+                    Oracle::Locks,
                     format!(
                         "{} gets the lock of inode {}, which {host} has",
                         self.host, journal.ino

@@ -7,7 +7,7 @@ use super::features::Feature;
 use crate::cluster::full::set_state;
 use crate::cluster::is_chunkserver;
 use crate::disk::{DISK_BYTES, SimDisk};
-use crate::failure::{stuck, violation};
+use crate::failure::{Oracle, stuck, violation};
 use crate::oracles::Appliers;
 use crate::oracles::liveness::LEADER;
 use crate::oracles::truth::{Moment, may_lack_room};
@@ -71,7 +71,7 @@ impl Stage {
             found.retain(|it| !it.ends_with(".part"));
             if !found.iter().eq(&right) {
                 violation(
-                    "O5",
+                    Oracle::RaftSafety,
                     format!("the directory of backups has {found:?}, where {right:?} are right"),
                 );
             }
@@ -79,7 +79,12 @@ impl Stage {
         }
         let (name, moment) = saved.expect("at least one round");
         let backup = Backup::open(disk.open(&name, OpenMode::Read).expect("it is listed"), None);
-        (Arc::new(backup.unwrap_or_else(|error| violation("O5", error.to_string()))), moment)
+        (
+            Arc::new(
+                backup.unwrap_or_else(|error| violation(Oracle::RaftSafety, error.to_string())),
+            ),
+            moment,
+        )
     }
 
     async fn try_backup(&self, disk: &Arc<dyn Disk>) -> Option<(pb::BackupHead, Moment)> {
@@ -96,7 +101,7 @@ impl Stage {
         let written = backup::write((disk.clone(), &backup::file_name(&head)), None, first, ask)
             .await
             .ok()?;
-        written.unwrap_or_else(|error| violation("O5", error.to_string()));
+        written.unwrap_or_else(|error| violation(Oracle::RaftSafety, error.to_string()));
         Some((head, moment))
     }
 
@@ -116,13 +121,14 @@ impl Stage {
         world.empty_disk("m1", world.options.seed);
         let restored =
             cluster.survivors.restore(world, "m1", backup, RestorePlan::default(), appliers).await;
-        let restored = restored.unwrap_or_else(|error| violation("O7", error.to_string()));
+        let restored =
+            restored.unwrap_or_else(|error| violation(Oracle::Availability, error.to_string()));
         *world.newcomers.survivor.lock() = restored.survivor.unwrap_or_default();
         let lost = self.restart_servers(&servers).await;
         let unreadable = self.finish_restore(lost).await;
         if !unreadable.is_empty() && !may_lack_room() {
             violation(
-                "O23",
+                Oracle::History,
                 format!("a backup within the delay of freeing has lost {unreadable:?}"),
             );
         }
@@ -201,6 +207,6 @@ impl Stage {
                 other => why = format!("{other:?}"),
             }
         }
-        stuck("O7", format!("the restore cannot be finished: {why}"))
+        stuck(Oracle::Availability, format!("the restore cannot be finished: {why}"))
     }
 }

@@ -2,7 +2,7 @@
 
 use super::Stage;
 use super::features::Feature;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::oracles::truth::ROOMY;
 use crate::scenarios::sharing::watchers::Watchers;
 use crate::scenarios::sharing::{limit, switch_feed};
@@ -57,7 +57,7 @@ impl Stage {
                 && reply.errno == 0
                 && reply.changes.first().is_none_or(|it| it.kind() != pb::ChangeKind::Gap)
             {
-                violation("O30", format!("after a restore {call:?} gets no gap"));
+                violation(Oracle::ChangeFeeds, format!("after a restore {call:?} gets no gap"));
             }
         }
     }

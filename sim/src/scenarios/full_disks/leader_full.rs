@@ -5,7 +5,7 @@
 //! checked: groups in which no majority has room (`master_full`), or in which all masters with room
 //! have wrong clocks.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::CONVERGED;
 use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
@@ -41,7 +41,10 @@ async fn run(seed: u64) {
     world.disks(&full)[0].fill_after(rng.below(60));
     sleep(Duration::from_secs(8)).await;
     if day.leader().await == full {
-        violation("O7", format!("{full} leads with a full disk, although the others have room"));
+        violation(
+            Oracle::Availability,
+            format!("{full} leads with a full disk, although the others have room"),
+        );
     }
     stats::count(HANDED_OVER);
     steps.reach(DONE);

@@ -10,7 +10,7 @@
 //! checked: full chunkservers (`servers_full`, `servers_full_then_freed`); faults of the network.
 
 use crate::cluster::full::Cluster;
-use crate::failure::{stuck, violation};
+use crate::failure::{Oracle, stuck, violation};
 use crate::harness::Scenario;
 use crate::rng::Rng;
 use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
@@ -107,7 +107,7 @@ async fn run(seed: u64, event: Event) {
             return end(&day.world, &day.cluster).await;
         }
     }
-    stuck("O7", "the client is not done within 300 s");
+    stuck(Oracle::Availability, "the client is not done within 300 s");
 }
 
 async fn fills(machine: Machine, event: Event) {
@@ -128,13 +128,13 @@ async fn end(world: &World, cluster: &Cluster) {
     for name in world.names(Role::Master) {
         let view = cluster.get(&name).expect("converged").view();
         if let Err(broken) = mooseng_namespace::check(&view) {
-            violation("O10", format!("{name}: {broken}"));
+            violation(Oracle::NamespaceInvariants, format!("{name}: {broken}"));
         }
     }
     let again = mooseng_core::marks::hits().get("raft: checkpoint tried again").copied();
     stats::add("raft: checkpoint tried again", again.unwrap_or(0));
     if stats::get("processes that ended by themselves") > 0 {
-        violation("O7", "a master ended because its disk was full".to_owned());
+        violation(Oracle::Availability, "a master ended because its disk was full".to_owned());
     }
 }
 
@@ -189,11 +189,14 @@ impl Filler {
                     refused += 1;
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }
-                Err(errno) => violation("O7", format!("a call on a full disk ends in {errno:?}")),
+                Err(errno) => violation(
+                    Oracle::Availability,
+                    format!("a call on a full disk ends in {errno:?}"),
+                ),
             }
             if refused == 100 {
                 stuck(
-                    "O7",
+                    Oracle::Availability,
                     "for 2 s no file can be made, although the table file has unused space",
                 );
             }
@@ -242,9 +245,10 @@ impl Filler {
                 match self.create().await {
                     Ok(()) => {}
                     Err(Errno::ENOSPC) => tokio::time::sleep(Duration::from_millis(20)).await,
-                    Err(errno) => {
-                        violation("O7", format!("a call on a full disk ends in {errno:?}"))
-                    }
+                    Err(errno) => violation(
+                        Oracle::Availability,
+                        format!("a call on a full disk ends in {errno:?}"),
+                    ),
                 }
             }
             disk.relieve();
@@ -287,10 +291,13 @@ impl Filler {
                     stats::count("refused for space");
                     return;
                 }
-                Err(errno) => violation("O7", format!("a call on a full disk ends in {errno:?}")),
+                Err(errno) => violation(
+                    Oracle::Availability,
+                    format!("a call on a full disk ends in {errno:?}"),
+                ),
             }
         }
-        stuck("O7", format!("{FILES_MAX} files do not fill the disk"));
+        stuck(Oracle::Availability, format!("{FILES_MAX} files do not fill the disk"));
     }
 
     /// Makes files until a hundred in a row are refused. Then the space that checkpoints free is
@@ -302,13 +309,16 @@ impl Filler {
             match self.create().await {
                 Ok(()) => refused = 0,
                 Err(Errno::ENOSPC) => refused += 1,
-                Err(errno) => violation("O7", format!("a call on a full disk ends in {errno:?}")),
+                Err(errno) => violation(
+                    Oracle::Availability,
+                    format!("a call on a full disk ends in {errno:?}"),
+                ),
             }
             if refused == 100 {
                 return;
             }
         }
-        stuck("O7", "the disk does not stay full");
+        stuck(Oracle::Availability, "the disk does not stay full");
     }
 
     async fn kill_one(&self) {
@@ -324,7 +334,7 @@ impl Filler {
         for (name, fill) in &self.files {
             let read = self.read(name).await;
             if !read.as_ref().is_ok_and(|bytes| *bytes == vec![*fill; FILE_BYTES]) {
-                violation("O3", format!("{name}, acknowledged: {read:?}"));
+                violation(Oracle::Durability, format!("{name}, acknowledged: {read:?}"));
             }
         }
     }
@@ -340,7 +350,9 @@ impl Filler {
     async fn remove(&self, name: &str) {
         match self.client.unlink(ROOT, name.as_bytes()).await {
             Ok(()) => stats::count("removed while full"),
-            Err(errno) => violation("O7", format!("a full disk refuses to remove: {errno:?}")),
+            Err(errno) => {
+                violation(Oracle::Availability, format!("a full disk refuses to remove: {errno:?}"))
+            }
         }
     }
 
@@ -361,9 +373,12 @@ impl Filler {
             match self.create().await {
                 Ok(()) => return,
                 Err(Errno::ENOSPC) => tokio::time::sleep(Duration::from_millis(100)).await,
-                Err(errno) => violation("O7", format!("a call on a full disk ends in {errno:?}")),
+                Err(errno) => violation(
+                    Oracle::Availability,
+                    format!("a call on a full disk ends in {errno:?}"),
+                ),
             }
         }
-        stuck("O7", "no file can be made although most were removed");
+        stuck(Oracle::Availability, "no file can be made although most were removed");
     }
 }

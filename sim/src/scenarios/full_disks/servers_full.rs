@@ -5,7 +5,7 @@
 //! there is space again, the writer rewrites and syncs the file, and must read the same bytes back
 //! (O3). Not checked: masters whose disks are full (`master_full`).
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::plan::{self, FaultClass};
 use crate::scenarios::support::calm_day::{CalmDay, Machine};
@@ -43,7 +43,10 @@ async fn run(seed: u64) {
 async fn writes(machine: Machine) -> Arc<Client> {
     let client = machine.mount().await;
     if let Err(errno) = stream(&machine, &client).await {
-        violation("O7", format!("a call ends in {errno:?}, although there is space"));
+        violation(
+            Oracle::Availability,
+            format!("a call ends in {errno:?}, although there is space"),
+        );
     }
     client
 }
@@ -61,7 +64,9 @@ async fn stream(machine: &Machine, client: &Arc<Client>) -> Result<(), Errno> {
     match (write_all(client, handle).await, full) {
         (Err(Errno::ENOSPC), _) => stats::count("writes refused"),
         (Ok(()), false) => {}
-        (other, _) => violation("O7", format!("writing to full disks ends in {other:?}")),
+        (other, _) => {
+            violation(Oracle::Availability, format!("writing to full disks ends in {other:?}"))
+        }
     }
     set_full(&world, false);
     // By then heartbeats have told the masters that there is space.
@@ -74,7 +79,7 @@ async fn stream(machine: &Machine, client: &Arc<Client>) -> Result<(), Errno> {
     client.fsync(handle, false).await?;
     let whole = client.read(handle, 0, PIECE * PIECES as usize).await?.concat();
     if whole.len() != PIECE * PIECES as usize || whole.iter().any(|byte| *byte != 1) {
-        violation("O3", "the file was synced, but does not hold what was written");
+        violation(Oracle::Durability, "the file was synced, but does not hold what was written");
     }
     stats::count("files whole afterwards");
     client.release(handle).await;
@@ -97,7 +102,10 @@ async fn write_all(client: &Arc<Client>, handle: Handle) -> Result<(), Errno> {
         let written = write(client, handle, piece).await;
         let took = Duration::from_nanos(trace::now_ns() - asked);
         if took > SOON {
-            violation("O7", format!("write takes {took:?} on full disks: {written:?}"));
+            violation(
+                Oracle::Availability,
+                format!("write takes {took:?} on full disks: {written:?}"),
+            );
         }
         written?;
     }

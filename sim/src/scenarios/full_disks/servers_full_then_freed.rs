@@ -6,7 +6,7 @@
 //! again (O7). Not checked: masters whose disks are full (`master_full`); servers that fail
 //! meanwhile.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::plan::{self, FaultClass};
 use crate::scenarios::support::calm_day::{CalmDay, Machine};
@@ -114,7 +114,7 @@ async fn fill(client: &Arc<Client>, writer: &str, full: bool) -> Vec<String> {
     }
     if full {
         violation(
-            "O7",
+            Oracle::Availability,
             format!("{writer}: {FILES_MAX} files fit on disks that are too small for them"),
         );
     }
@@ -126,7 +126,10 @@ async fn write_again(client: &Arc<Client>, writer: &str, removed: u64) {
     let name = format!("{writer}-again");
     while store(client, &name).await.is_err() {
         if Duration::from_nanos(trace::now_ns() - removed) > AGAIN {
-            violation("O7", format!("{writer}: no room {AGAIN:?} after the removal"));
+            violation(
+                Oracle::Availability,
+                format!("{writer}: no room {AGAIN:?} after the removal"),
+            );
         }
     }
     stats::count("written after the removal");
@@ -149,7 +152,7 @@ async fn store(client: &Arc<Client>, name: &str) -> Result<(), Errno> {
     if written.is_err() {
         remove(client, name).await;
     } else if closed.is_err() {
-        violation("O7", format!("{name} was synced, but close ends in {closed:?}"));
+        violation(Oracle::Availability, format!("{name} was synced, but close ends in {closed:?}"));
     }
     written
 }
@@ -161,10 +164,10 @@ async fn soon<T>(what: &str, call: impl Future<Output = Result<T, Errno>>) -> Re
     let took = Duration::from_nanos(trace::now_ns() - asked);
     let errno = done.as_ref().err().copied();
     if took > SOON {
-        violation("O7", format!("{what} takes {took:?} on full disks: {errno:?}"));
+        violation(Oracle::Availability, format!("{what} takes {took:?} on full disks: {errno:?}"));
     }
     if errno.is_some_and(|errno| errno != Errno::ENOSPC) {
-        violation("O7", format!("{what} on full disks ends in {errno:?}"));
+        violation(Oracle::Availability, format!("{what} on full disks ends in {errno:?}"));
     }
     done
 }
@@ -175,7 +178,7 @@ async fn check(client: &Arc<Client>, files: &[String]) {
         let handle = open(client, name, READ_ONLY).await;
         let found = calm(client.read(handle, 0, FILE_BYTES).await).concat();
         if found != vec![byte_of(name); FILE_BYTES] {
-            violation("O3", format!("{name} does not hold what was written"));
+            violation(Oracle::Durability, format!("{name} does not hold what was written"));
         }
         client.release(handle).await;
     }

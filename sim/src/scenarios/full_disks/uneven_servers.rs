@@ -3,7 +3,7 @@
 //! Checked: nearly all bytes fit that statfs has promised (O7). Not checked: labels and regions,
 //! which statfs leaves aside.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::scenarios::support::calm_day::{CalmDay, Machine};
 use crate::scenarios::support::files::{calm, create};
@@ -55,7 +55,10 @@ pub async fn fill(machine: Machine) -> Arc<Client> {
     let stored: u64 = join_all(writers).await.into_iter().sum();
     stats::add("bytes that fit", stored);
     if stored * 100 < promised * FITS_PERCENT {
-        violation("O7", format!("statfs has promised {promised} bytes, and {stored} fit"));
+        violation(
+            Oracle::Availability,
+            format!("statfs has promised {promised} bytes, and {stored} fit"),
+        );
     }
     client
 }

@@ -2,7 +2,7 @@
 
 use super::users::{File, Tree};
 use super::{Pass, SOURCE};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::stats;
 use mooseng_import::{Counts, Manner};
 use std::collections::BTreeSet;
@@ -35,7 +35,7 @@ pub struct Judge {
 }
 
 fn wrong(pass: &Pass, why: String) -> ! {
-    violation("O26", format!("{why}, after {pass:?}"))
+    violation(Oracle::Imports, format!("{why}, after {pass:?}"))
 }
 
 fn version(file: &File) -> ((usize, u32), i64) {

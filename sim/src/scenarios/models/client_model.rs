@@ -12,7 +12,7 @@
 //! at the same time (`namespace_chaos`); a mount that dies (`cluster_chaos`).
 
 use crate::cluster::full::{Cluster, connect, mount};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::within;
 use crate::plan::{self, FaultClass};
@@ -104,7 +104,7 @@ async fn run(options: Options) {
         let config = ClientConfig { limits: Arc::new(limits), ..config };
         Box::pin(async move {
             if let Err(what) = program(&context, &config, seed).await {
-                violation("O1", what);
+                violation(Oracle::Linearizability, what);
             }
             over.store(true, Ordering::Relaxed);
             std::future::pending().await

@@ -5,7 +5,7 @@
 //! loss (O3). Not checked: which un-synced changes survive.
 
 use crate::disk::SimDisk;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::rng::Rng;
 use crate::{stats, trace};
@@ -115,14 +115,14 @@ fn check(disk: &std::sync::Arc<dyn Disk>, ledger: &mut Ledger) {
         let found = disk.exists(path).expect("exists");
         if found != *exists {
             violation(
-                "O3",
+                Oracle::Durability,
                 format!("{path} exists: {found}; when its directory was synced: {exists}"),
             );
         }
         let Some(bytes) = ledger.bytes.get(path) else { continue };
         let file = disk.open(path, OpenMode::Read).expect("open");
         if *exists && file.map(0, 1 << 20).expect("read").as_ref() != bytes.as_slice() {
-            violation("O3", format!("{path}: synced bytes changed"));
+            violation(Oracle::Durability, format!("{path}: synced bytes changed"));
         }
     }
     // The power loss has decided about all un-synced changes: everything that is there now is

@@ -4,7 +4,7 @@
 //! and by the combination of shards that degraded reads use. Parity does not depend on the old
 //! content of its buffers. Not checked: CRCs; the callers of the code.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::rng::Rng;
 use crate::stats;
@@ -26,7 +26,8 @@ const CELL_MAX: u64 = 70_000;
 async fn run(seed: u64) {
     let mut rng = Rng::new(seed).fork("erasure model");
     for _ in 0..12 {
-        lose_and_reconstruct(&mut rng).unwrap_or_else(|error| violation("O8", error));
+        lose_and_reconstruct(&mut rng)
+            .unwrap_or_else(|error| violation(Oracle::ComponentModel, error));
         stats::count("stripes");
     }
 }

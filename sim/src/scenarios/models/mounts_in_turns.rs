@@ -6,7 +6,7 @@
 
 use super::client_model::empty_model;
 use crate::cluster::full::connect;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::namespace::Namespace;
 use crate::scenarios::support::calm_day::{CalmDay, Machine};
@@ -102,7 +102,7 @@ async fn take_turns(machine: Machine) -> impl Sized {
             std::mem::swap(&mut app.client, &mut other);
         }
     }
-    app.compare(&model).await.unwrap_or_else(|why| violation("O1", why));
+    app.compare(&model).await.unwrap_or_else(|why| violation(Oracle::Linearizability, why));
     (app, other)
 }
 
@@ -120,7 +120,10 @@ async fn carry_out(app: &mut App, model: &mut ModelFs, op: &FsOp) {
     let said = format!("{:.200} gives {:.200}", format!("{op:?}"), format!("{found:?}"));
     trace::operation("c1", began_ns, &said);
     if found != right {
-        violation("O1", format!("{said}, where the model has {:.200}", format!("{right:?}")));
+        violation(
+            Oracle::Linearizability,
+            format!("{said}, where the model has {:.200}", format!("{right:?}")),
+        );
     }
     stats::count(stats::OPERATIONS);
 }

@@ -6,7 +6,7 @@
 //! the log leads to the same states when it is applied again (O4). Not checked: masters, clients
 //! and chunkservers.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::{stats, world};
 use mooseng_core::limits::Limits;
@@ -40,7 +40,7 @@ async fn run(seed: u64) {
         Err(panic) => {
             let text = panic.downcast_ref::<String>().map(String::as_str);
             let text = text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("a panic");
-            violation("O1", text);
+            violation(Oracle::Linearizability, text);
         }
     }
     for (mark, hits) in marks::hits() {

@@ -7,7 +7,7 @@
 //! and no other shard of the chunk. An open chunk is sealed at once only if it has lost a shard.
 //! Not checked: whether a leader makes these decisions in time.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::rng::Rng;
 use crate::stats;
@@ -28,7 +28,9 @@ pub const SCENARIO: Scenario = Scenario {
 
 async fn run(seed: u64) {
     let mut rng = Rng::new(seed).fork("placement model");
-    let or_fail = |done: Result<(), String>| done.unwrap_or_else(|error| violation("O8", error));
+    let or_fail = |done: Result<(), String>| {
+        done.unwrap_or_else(|error| violation(Oracle::ComponentModel, error))
+    };
     or_fail(new_chunks_are_spread(&mut rng));
     or_fail(repaired_chunks_are_spread(&mut rng));
     for _ in 0..200 {

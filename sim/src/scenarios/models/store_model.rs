@@ -1,7 +1,7 @@
 //! The chunk store runs random programs on a disk that loses power, fails and fills up (O8).
 //! [`crate::models::store`] says what is checked, and what is not.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::models::store::run_program;
 use crate::stats;
@@ -40,7 +40,7 @@ pub const SCENARIO: Scenario = Scenario {
 async fn run(seed: u64) {
     for number in 0..8 {
         let report = run_program(seed * 1000 + number, 60);
-        let report = report.unwrap_or_else(|error| violation("O8", error));
+        let report = report.unwrap_or_else(|error| violation(Oracle::ComponentModel, error));
         stats::add(stats::OPERATIONS, report.appends);
         stats::add(stats::FSYNCS, report.syncs);
         stats::add("seals", report.seals);

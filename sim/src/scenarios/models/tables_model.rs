@@ -1,7 +1,7 @@
 //! The table file is crashed at every change of its disk. It also runs on disks that fail, fill up,
 //! misdirect writes and rot (O8). [`crate::models::tables`] says what is checked, and what is not.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::models::tables::{
     bad_disk, crash_everywhere, full_everywhere, full_for_long, read_for_long,
@@ -32,17 +32,23 @@ pub const SCENARIO: Scenario = Scenario {
 };
 
 async fn run(seed: u64) {
-    let report = crash_everywhere(seed, 70).unwrap_or_else(|error| violation("O8", error));
+    let report =
+        crash_everywhere(seed, 70).unwrap_or_else(|error| violation(Oracle::ComponentModel, error));
     stats::add("crashes", report.crashes);
     stats::add("recovered forward", report.went_forward);
-    let refused = full_everywhere(seed, 70).unwrap_or_else(|error| violation("O8", error));
+    let refused =
+        full_everywhere(seed, 70).unwrap_or_else(|error| violation(Oracle::ComponentModel, error));
     stats::add("refused for space", refused);
-    full_for_long(seed).unwrap_or_else(|error| violation("O8", error));
-    let in_the_way = read_for_long(seed).unwrap_or_else(|error| violation("O8", error));
+    full_for_long(seed).unwrap_or_else(|error| violation(Oracle::ComponentModel, error));
+    let in_the_way =
+        read_for_long(seed).unwrap_or_else(|error| violation(Oracle::ComponentModel, error));
     stats::add("readers in the way", in_the_way);
     for number in 0..15 {
         let report = bad_disk(seed * 1000 + number, 150);
-        stats::add("refused", report.unwrap_or_else(|error| violation("O8", error)).refusals);
+        stats::add(
+            "refused",
+            report.unwrap_or_else(|error| violation(Oracle::ComponentModel, error)).refusals,
+        );
     }
     for (mark, hits) in marks::hits() {
         if mark.starts_with("table") {

@@ -7,7 +7,7 @@
 //! RECORD_ACKED_BEFORE_FSYNC a server acknowledges without a sync.
 
 use crate::disk::SimDisk;
-use crate::failure::{stuck, violation};
+use crate::failure::{Oracle, stuck, violation};
 use crate::harness::Scenario;
 use crate::stats;
 use crate::world::inject::{Budget, chaos};
@@ -99,7 +99,7 @@ async fn progress_again(ledger: &Ledger) {
             return;
         }
     }
-    stuck("O7", "no number was acknowledged within 10 s of healing");
+    stuck(Oracle::Availability, "no number was acknowledged within 10 s of healing");
 }
 
 /// O3: looks for the acknowledged numbers in the servers' files.
@@ -109,7 +109,10 @@ fn check(world: &World, ledger: &Ledger) {
         let bytes = disk.durable_read("journal").unwrap_or_default();
         let found: BTreeSet<u64> = numbers(&bytes).into_iter().collect();
         if let Some(lost) = acked.difference(&found).next() {
-            violation("O3", format!("s{server} acknowledged {lost}, which is not in its file"));
+            violation(
+                Oracle::Durability,
+                format!("s{server} acknowledged {lost}, which is not in its file"),
+            );
         }
     }
 }

@@ -2,7 +2,7 @@
 //! that fail, and each of many bytes rots in turn (O8). [`crate::models::wal`] says what is
 //! checked, and what is not.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::models::wal::{self, crash_everywhere, failing_disk, rot_everywhere};
 use crate::stats;
@@ -26,7 +26,7 @@ pub const FAULTS: Scenario = Scenario {
 };
 
 fn or_fail<T>(report: Result<T, String>) -> T {
-    report.unwrap_or_else(|error| violation("O8", error))
+    report.unwrap_or_else(|error| violation(Oracle::ComponentModel, error))
 }
 
 async fn run(seed: u64) {

@@ -8,7 +8,7 @@
 
 use crate::cluster::administrator::Administrator;
 use crate::cluster::full::connect;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::within;
 use crate::rng::Rng;
@@ -165,7 +165,7 @@ pub async fn followed(day: &Day) {
     within("ms until addresses were followed", FOLLOWED, trace::now_ns(), || {
         for name in masters.iter().chain(&servers) {
             if let Some(why) = world.take_exit(name) {
-                violation("O7", format!("{name} has ended: {why}"));
+                violation(Oracle::Availability, format!("{name} has ended: {why}"));
             }
         }
         let leader = cluster.leader(world).ok_or("no master leads")?;
@@ -174,7 +174,10 @@ pub async fn followed(day: &Day) {
         if let Some(member) =
             leader.members().iter().find(|one| one.node.get() > masters.len() as u64)
         {
-            violation("O7", format!("{} has replaced a master that has only moved", member.node));
+            violation(
+                Oracle::Availability,
+                format!("{} has replaced a master that has only moved", member.node),
+            );
         }
         let voters: Vec<_> = voters.collect();
         for name in &masters {

@@ -9,7 +9,7 @@
 //! reaches no daemon of the cluster.
 
 use super::address_changes::{self, FOLLOWED};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::within;
 use crate::scenarios::support::calm_day::{CalmDay, Day};
@@ -84,7 +84,7 @@ async fn run(seed: u64) {
         address_changes::followed(&day).await;
     }
     if let Some(why) = world.take_exit(if way == 0 { &clone } else { &original }) {
-        violation("O7", format!("the first of the two has ended: {why}"));
+        violation(Oracle::Availability, format!("the first of the two has ended: {why}"));
     }
     stats::count(if is_master { "cloned masters refused" } else { "cloned chunkservers refused" });
     steps.reach(REPAIRED);
@@ -124,7 +124,7 @@ async fn old_copy_does_not_vote(day: &Day, original: &str, clone: &str) {
     sleep(Duration::from_millis(200)).await;
     world.kill(clone);
     if !mooseng_core::marks::hits().contains_key("old copy of a master kept from moving") {
-        violation("O7", "the followers have accepted an old copy of their leader");
+        violation(Oracle::Availability, "the followers have accepted an old copy of their leader");
     }
     sleep(Duration::from_secs(3)).await;
     world.restart(original).await;
@@ -140,7 +140,10 @@ async fn refused(world: &World, name: &str, words: &str) {
     within("ms until a copy was refused", FOLLOWED, trace::now_ns(), || {
         match world.take_exit(name) {
             Some(why) if why.contains(words) => Ok(()),
-            Some(why) => violation("O7", format!("{name} has ended for another reason: {why}")),
+            Some(why) => violation(
+                Oracle::Availability,
+                format!("{name} has ended for another reason: {why}"),
+            ),
             None => Err(format!("{name} still runs")),
         }
     })

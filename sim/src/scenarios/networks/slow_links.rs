@@ -9,7 +9,7 @@
 //! once, at the speed of the link (O18); a transfer that stands still is given up after its
 //! deadline (O7). Not checked: other faults meanwhile (`cluster_chaos`).
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::within;
 use crate::oracles::traffic::{CHECKED, Transfer};
@@ -119,7 +119,7 @@ async fn reads(machine: Machine, mbits: u64) -> Arc<Client> {
     let read_all = async || {
         for off in (0..FILE_BYTES).step_by(CALL_BYTES) {
             if calm(client.read(handle, off as u64, CALL_BYTES).await).concat() != content(off) {
-                violation("O3", format!("the file has other bytes at offset {off}"));
+                violation(Oracle::Durability, format!("the file has other bytes at offset {off}"));
             }
         }
         world.carried("c2")[Direction::In as usize]
@@ -133,7 +133,7 @@ async fn reads(machine: Machine, mbits: u64) -> Arc<Client> {
         let percent = (read_all().await - before) * 100 / FILE_BYTES as u64;
         if percent > 150 {
             violation(
-                "O18",
+                Oracle::TransferEfficiency,
                 format!("without one server, reading takes {percent} % of the file's bytes"),
             );
         }
@@ -188,7 +188,7 @@ async fn servers(seed: u64) {
     burst.ends(PATIENCE, "the burst of files does not end").await;
     catches_up(&day, &leader, mbits).await;
     if term() != before {
-        violation("O7", "a slow link has caused an election");
+        violation(Oracle::Availability, "a slow link has caused an election");
     }
     masters.iter().for_each(|name| world.narrow(name, None));
     repairs(&day, mbits).await;
@@ -219,7 +219,10 @@ async fn catches_up(day: &Day, leader: &str, mbits: u64) {
     stats::add("bytes for a follower to catch up", bytes);
     // The files and the masters' memory of replies; rows and frames add to both.
     if bytes > (BURST_FILES * 4_000 + LATER_FILES * 1_000) as u64 * 3 / 2 {
-        violation("O18", format!("{follower} has received {bytes} bytes to catch up"));
+        violation(
+            Oracle::TransferEfficiency,
+            format!("{follower} has received {bytes} bytes to catch up"),
+        );
     }
 }
 

@@ -4,7 +4,7 @@
 //! Checked: no call takes longer than half a second and three calls of a busy disk (invariant N3),
 //! and all bytes are right (O3). Not checked: two such servers.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::rng::Ratio;
 use crate::scenarios::support::calm_day::{CalmDay, Machine};
@@ -72,7 +72,7 @@ async fn streams(machine: Machine, call_max: Duration) -> Arc<Client> {
     };
     let read = async |nth: usize| {
         if calm(client.read(handle, (nth * PIECE) as u64, PIECE).await).concat() != piece(nth) {
-            violation("O3", format!("piece {nth} has wrong bytes"));
+            violation(Oracle::Durability, format!("piece {nth} has wrong bytes"));
         }
     };
     for nth in 0..PIECES {
@@ -97,7 +97,7 @@ async fn quick(what: &str, call_max: Duration, call: impl Future<Output = ()>) {
     call.await;
     let took = Duration::from_nanos(trace::now_ns() - began);
     if took > call_max {
-        violation("O7", format!("a {what} took {took:?}"));
+        violation(Oracle::Availability, format!("a {what} took {took:?}"));
     }
     stats::count(CALLS);
 }

@@ -9,7 +9,7 @@
 use super::address_changes;
 use crate::cluster::chunkserver_ip;
 use crate::cluster::rows::chunks_with_data;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::CONVERGED;
 use crate::scenarios::support::calm_day::{CalmDay, Day};
@@ -47,7 +47,10 @@ async fn run(seed: u64) {
         world.cut(std::slice::from_ref(&machine.context.name), &world.names(Role::Chunkserver));
         let after = machine.mount().await.unreachable_servers().await;
         if before.is_some() || after.is_none() {
-            violation("O7", format!("a mount says {before:?}, and when it is cut off {after:?}"));
+            violation(
+                Oracle::Availability,
+                format!("a mount says {before:?}, and when it is cut off {after:?}"),
+            );
         }
     });
     probes.ends(CONVERGED, "a mount has not tried the chunkservers").await;

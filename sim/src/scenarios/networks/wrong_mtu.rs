@@ -7,7 +7,7 @@
 //! not come back; the fault on another machine causes no election (O7). Everything converges (O4,
 //! O10). Not checked: several such ports.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::scenarios::support::calm_day::{CalmDay, Day};
 use crate::scenarios::support::files::{make_long, read_long};
@@ -49,7 +49,10 @@ async fn run(seed: u64) {
     let settled = term();
     sleep(Duration::from_secs(40)).await;
     if (next == leader) == (faulty == leader) || term() != settled {
-        violation("O7", format!("{faulty} drops large packets; {leader} led, and {next} followed"));
+        violation(
+            Oracle::Availability,
+            format!("{faulty} drops large packets; {leader} led, and {next} followed"),
+        );
     }
     stats::add("leaders that gave way", (next != leader).into());
     if masters == 5 {

@@ -3,6 +3,7 @@
 
 use super::departures::{cut_off, give_up};
 use super::{KEYS, Process, STORED};
+use crate::failure::Oracle;
 use crate::oracles::truth::objects::{BUCKET, Version};
 use crate::rng::Rng;
 use crate::scenarios::everything::noise;
@@ -71,9 +72,10 @@ pub(super) async fn run(process: &Process) {
                 (what, Ok(()))
             }
             Err(Error::Failed(errno)) => (what, Err(errno)),
-            Err(other) => {
-                crate::failure::violation("O25", format!("{what} {key} fails with {other:?}"))
-            }
+            Err(other) => crate::failure::violation(
+                Oracle::Objects,
+                format!("{what} {key} fails with {other:?}"),
+            ),
         }
     };
     process.repeat(step).await;

@@ -17,7 +17,7 @@ use super::chaos::damage_chaos;
 use super::support::calm_day::CalmDay;
 use super::support::strikes::masters_know_rules;
 use crate::cluster::full::{self, connect, errand};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::{CONVERGED, within};
 use crate::oracles::log::Log;
@@ -225,7 +225,7 @@ impl Process {
                 // O22 judges each refusal of the masters.
                 Err(Errno::EDQUOT) => {}
                 Err(errno) => violation(
-                    "O7",
+                    Oracle::Availability,
                     format!(
                         "{}: {what} {key} fails with {errno:?}, which no fault explains",
                         self.host
@@ -250,7 +250,7 @@ impl Process {
             let model = self.users.truth.model();
             let ino = model.now.tree.find(ROOT, &format!("{BUCKET}/{key}")).unwrap_or(ROOT);
             violation(
-                "O25",
+                Oracle::Objects,
                 format!("{}, key {key}: {what}. {}", self.host, model.last_operations(ino)),
             );
         }
@@ -353,7 +353,7 @@ async fn run(seed: u64, trouble: Trouble) {
             .flatten()
             .any(|(_, row)| row.name.starts_with(b"0000"))
         {
-            violation("O25", "the trash has the part of an upload");
+            violation(Oracle::Objects, "the trash has the part of an upload");
         }
         let mut all = view.range::<Inodes>(&Default::default(), None).flatten().skip(1);
         all.find(|(_, row)| row.pins > 0 || row.attr.is_some_and(|attr| attr.nlink > 0))

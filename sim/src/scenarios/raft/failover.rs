@@ -8,7 +8,7 @@
 //! are shorter than one. Not checked: the content of the files (`cluster_chaos`); clients or
 //! chunkservers that die with the leader.
 
-use crate::failure::{stuck, violation};
+use crate::failure::{Oracle, stuck, violation};
 use crate::harness::{Scenario, Share};
 use crate::rng::Rng;
 use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
@@ -135,7 +135,10 @@ async fn leader_dies(day: &Day, progress: &Progress, rng: &mut Rng) -> Duration 
     let gap = progress.longest();
     trace::line("-", &format!("the writer stood still for {} ms", gap.as_millis()));
     if let Some(errno) = progress.failed.lock().take() {
-        violation("O7", format!("the writer saw {errno:?} after the death of {leader}"));
+        violation(
+            Oracle::Availability,
+            format!("the writer saw {errno:?} after the death of {leader}"),
+        );
     }
     world.restart(&leader).await;
     cluster.form(world).await;
@@ -152,7 +155,7 @@ fn judge(gaps: &mut [Duration]) {
     let long = gaps.iter().filter(|gap| **gap >= GAP_USUAL).count();
     let longest = gaps.last().copied().unwrap_or_default();
     if longest >= GAP_MAX || long > LONG_GAPS_MAX {
-        stuck("O7", format!("gaps of the writer: {gaps:?}"));
+        stuck(Oracle::Availability, format!("gaps of the writer: {gaps:?}"));
     }
 }
 

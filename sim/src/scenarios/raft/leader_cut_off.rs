@@ -6,7 +6,7 @@
 //! is declared dead. A mount that is alone with the old leader waits, and its calls do not end in
 //! ENOSPC. Not checked: other faults meanwhile.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::{CLIENTS, CONVERGED};
 use crate::plan::{self, FaultClass};
@@ -80,7 +80,7 @@ async fn writes_chunks(machine: Machine, alone: bool) -> Arc<Client> {
         let took = Duration::from_nanos(trace::now_ns() - began);
         match (alone, took > CLIENTS) {
             (false, true) => violation(
-                "O7",
+                Oracle::Availability,
                 format!(
                     "writing a chunk takes {took:?}, although the mount reaches the next leader"
                 ),

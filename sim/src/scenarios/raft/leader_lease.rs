@@ -6,7 +6,7 @@
 //! alone causes no election. Not checked: the answers to reads (`deposed_leader`,
 //! `namespace_chaos`).
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::rng::Rng;
 use crate::scenarios::support::calm_day::{CalmDay, Day};
@@ -57,7 +57,7 @@ async fn trial(day: &Day, rng: &mut Rng) {
     sleep(Duration::from_millis(rng.range(700, 1_200))).await;
     if terms(day) != before {
         violation(
-            "O5",
+            Oracle::RaftSafety,
             format!(
                 "terms rise from {before:?} to {:?} although a majority hears the leader",
                 terms(day)
@@ -101,7 +101,10 @@ async fn watch(day: &Day, old: &str, others: &[String]) {
     }
     let master = day.cluster.get(old).expect("the old leader runs");
     if let Some(Some(term)) = day.world.run_on(old, async move { master.lease() }).await {
-        violation("O5", format!("{old} has a lease in {term} while another master leads"));
+        violation(
+            Oracle::RaftSafety,
+            format!("{old} has a lease in {term} while another master leads"),
+        );
     }
     stats::count("leases that ended before the next leader began");
 }

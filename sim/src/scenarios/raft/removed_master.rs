@@ -7,7 +7,7 @@
 //! nothing (O5, O7). Not checked: a removal in the middle of other changes
 //! (`membership_half_changed`).
 
-use crate::failure::{stuck, violation};
+use crate::failure::{Oracle, stuck, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::LEADER;
 use crate::plan::{self, FaultClass};
@@ -34,16 +34,19 @@ async fn run(seed: u64) {
     day.leader().await;
     let mut followers = day.followers();
     world.rng("removed").shuffle(&mut followers);
-    let [down, removed] = &followers[..] else { violation("O5", "a group of three has no leader") };
+    let [down, removed] = &followers[..] else {
+        violation(Oracle::RaftSafety, "a group of three has no leader")
+    };
     let number = cluster.get(removed).expect("it runs").node();
     world.kill(down);
     // The leader notices that a master is silent after three election timeouts.
     tokio::time::sleep(world.limits().election_max * 4).await;
     match cluster.remove_master(world, number).await {
         Err(why) if why.contains("do not answer") => stats::count("removals refused"),
-        other => {
-            violation("O7", format!("{down} is down, and the removal of {removed}: {other:?}"))
-        }
+        other => violation(
+            Oracle::Availability,
+            format!("{down} is down, and the removal of {removed}: {other:?}"),
+        ),
     }
     cluster.has_quorum(world, LEADER).await;
     world.restart(down).await;
@@ -64,5 +67,5 @@ async fn is_removed(day: &Day, node: NodeId) {
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    stuck("O7", format!("{node} is not removed after 10 s: {last:?}"));
+    stuck(Oracle::Availability, format!("{node} is not removed after 10 s: {last:?}"));
 }

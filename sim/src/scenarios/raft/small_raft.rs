@@ -15,7 +15,7 @@
 use crate::cluster::raft_only::Masters;
 use crate::cluster::{CLUSTER, client_ip, master_addresses};
 use crate::disk::{Chosen, Outcome};
-use crate::failure::{stuck, violation};
+use crate::failure::{Oracle, stuck, violation};
 use crate::harness::Scenario;
 use crate::oracles::persist::Persist;
 use crate::oracles::raft::Raft;
@@ -159,13 +159,16 @@ async fn crash(world: &World, victim: &str, case: &Case, done: &Done) -> &'stati
     fates.extend(Chosen::all(sectors + names).into_iter().map(Outcome::Only));
     if case.change + 1 == CHANGES {
         violation(
-            "table",
+            Oracle::CaseCoverage,
             format!("{case:?}: the program reaches {CHANGES} changes; raise `CHANGES`"),
         );
     }
     if fates.len() as u64 > FATES {
         let count = fates.len();
-        violation("table", format!("{case:?}: {count} fates; raise `FATES` from {FATES}"));
+        violation(
+            Oracle::CaseCoverage,
+            format!("{case:?}: {count} fates; raise `FATES` from {FATES}"),
+        );
     }
     let Some(fate) = fates.get(case.fate) else { return "cases beyond the last fate" };
     world.power_loss_as(victim, *fate);
@@ -186,7 +189,7 @@ async fn finish(world: &World, done: &Done) {
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    stuck("O7", "the program has not ended after 30 s");
+    stuck(Oracle::Availability, "the program has not ended after 30 s");
 }
 
 /// O7: all masters run and have applied the same part of the log.
@@ -205,7 +208,10 @@ async fn converge(world: &World, masters: &Masters) {
             return;
         }
     }
-    stuck("O7", format!("the masters have not converged after 30 s: they applied {applied:?}"));
+    stuck(
+        Oracle::Availability,
+        format!("the masters have not converged after 30 s: they applied {applied:?}"),
+    );
 }
 
 fn check(world: &World, masters: &Masters, done: &Done) {
@@ -213,7 +219,7 @@ fn check(world: &World, masters: &Masters, done: &Done) {
     for master in world.names(Role::Master) {
         let view = masters.get(&master).expect("converged").view();
         if let Err(broken) = mooseng_namespace::check(&view) {
-            violation("O10", format!("{master}: {broken}"));
+            violation(Oracle::NamespaceInvariants, format!("{master}: {broken}"));
         }
         for name in &answered {
             let lookup = pb::LookupQuery { parent: ROOT.0, name: name.clone().into() };
@@ -221,7 +227,10 @@ fn check(world: &World, masters: &Masters, done: &Done) {
                 pb::Query { query: Some(query::Query::Lookup(lookup)), ..Default::default() };
             let found = mooseng_namespace::query(&view, &query).expect("tables");
             if found.errno != 0 {
-                violation("O3", format!("{master}: {name} was created, but does not exist"));
+                violation(
+                    Oracle::Durability,
+                    format!("{master}: {name} was created, but does not exist"),
+                );
             }
         }
     }
@@ -346,7 +355,7 @@ impl Client {
         };
         let reply = self.call::<SubmitBatch>(&batch).await;
         if reply.errno != 0 || reply.results.iter().any(|result| result.errno != 0) {
-            violation("O1", format!("creating {name} fails: {reply:?}"));
+            violation(Oracle::Linearizability, format!("creating {name} fails: {reply:?}"));
         }
         name
     }

@@ -9,7 +9,7 @@
 
 use crate::cluster::full::Cluster;
 use crate::disk::SimDisk;
-use crate::failure::stuck;
+use crate::failure::{Oracle, stuck};
 use crate::harness::Scenario;
 use crate::plan::{self, FaultClass};
 use crate::rng::Rng;
@@ -142,7 +142,7 @@ async fn catches_up(cluster: &Cluster, leader: &str, follower: &str) {
     let leads = applied(leader);
     let follows = applied(follower);
     stuck(
-        "O7",
+        Oracle::Availability,
         format!("after 60 s {follower} is still at log entry {follows}, and {leader} at {leads}"),
     );
 }
@@ -155,5 +155,5 @@ async fn until_made(made: &AtomicU64, number: u64, seconds: u64) {
             return;
         }
     }
-    stuck("O7", format!("fewer than {number} files were made within {seconds} s"));
+    stuck(Oracle::Availability, format!("fewer than {number} files were made within {seconds} s"));
 }

@@ -8,7 +8,7 @@
 //! the new rules, and the group goes on without it. Not checked: the old program itself, as the
 //! simulated one lacks only the knowledge of the rules; other faults meanwhile.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::within;
 use crate::oracles::namespace::Namespace;
@@ -89,7 +89,10 @@ async fn upgrade_all(day: &Day, mut machines: Vec<String>, old: u32, rng: &mut R
         let name = machines.remove(rng.below(machines.len() as u64) as usize);
         tokio::time::sleep(Duration::from_millis(rng.range(200, 3_000))).await;
         if rules(day) > old {
-            violation("V1", format!("the rules are raised, although {name} does not know them"));
+            violation(
+                Oracle::RollingUpgrade,
+                format!("the rules are raised, although {name} does not know them"),
+            );
         }
         restart(day, &name, RULES).await;
         day.cluster.converge(&day.world).await;
@@ -129,7 +132,7 @@ async fn goes_back(day: &Day, old: u32, rng: &mut Rng) {
     cluster.has_quorum(world, Duration::from_secs(5)).await;
     if cluster.get(&name).is_some() {
         violation(
-            "V1",
+            Oracle::RollingUpgrade,
             format!("{name} runs with a program that does not know the rules of the group"),
         );
     }

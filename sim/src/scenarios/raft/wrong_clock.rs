@@ -8,7 +8,7 @@
 //! of the median of the masters' clocks (O10). Not checked: clocks that differ while faults strike
 //! (`raft_chaos`, `frame_chaos`).
 
-use crate::failure::{stuck, violation};
+use crate::failure::{Oracle, stuck, violation};
 use crate::harness::Scenario;
 use crate::rng::Rng;
 use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
@@ -105,7 +105,7 @@ impl Watch {
         let early = time_ms < began_ms - APART_MS_MAX && !lenient;
         if early || time_ms > latest_ms + APART_MS_MAX {
             violation(
-                "O10",
+                Oracle::NamespaceInvariants,
                 format!(
                     "a directory has the time {time_ms} ms, the median was {began_ms} to {ended_ms}"
                 ),
@@ -139,7 +139,7 @@ async fn run(seed: u64) {
         let gap = watch.longest_gap();
         stats::add("ms of the longest gaps", gap.as_millis() as u64);
         if gap > GAP_MAX {
-            stuck("O7", format!("for {gap:?} no directory was made"));
+            stuck(Oracle::Availability, format!("for {gap:?} no directory was made"));
         }
     }
 }
@@ -198,7 +198,10 @@ async fn settle(day: &Day, wrong: Option<&String>) {
                 handed_over.get_or_insert(passed());
             }
             if let Some(after) = handed_over.filter(|_| wrong == Some(&name)) {
-                violation("O7", format!("{name} leads again, {after:?} after its clock jumped"));
+                violation(
+                    Oracle::Availability,
+                    format!("{name} leads again, {after:?} after its clock jumped"),
+                );
             }
             terms.insert(term, name);
         }
@@ -206,7 +209,10 @@ async fn settle(day: &Day, wrong: Option<&String>) {
             && handed_over.is_none()
             && passed() > HANDED_OVER
         {
-            stuck("O7", format!("{name} still leads {HANDED_OVER:?} after its clock jumped"));
+            stuck(
+                Oracle::Availability,
+                format!("{name} still leads {HANDED_OVER:?} after its clock jumped"),
+            );
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
@@ -216,7 +222,7 @@ async fn settle(day: &Day, wrong: Option<&String>) {
     }
     if terms.len() > CHANGES_MAX + 1 {
         violation(
-            "O7",
+            Oracle::Availability,
             format!("leaders change again and again, although no master fails: {terms:?}"),
         );
     }
@@ -243,5 +249,5 @@ async fn makes_directories(machine: Machine, watch: Arc<Watch>) {
 
 fn fail(context: &NodeContext, name: &str, errno: Errno) {
     context.say(&format!("{name}: {errno:?}"));
-    violation("O7", format!("{name}: {errno:?}, although no machine failed"));
+    violation(Oracle::Availability, format!("{name}: {errno:?}, although no machine failed"));
 }

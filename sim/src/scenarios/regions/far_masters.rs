@@ -6,7 +6,7 @@
 //! (`region_chaos`).
 
 use crate::cluster::administrator::Administrator;
-use crate::failure::{stuck, violation};
+use crate::failure::{Oracle, stuck, violation};
 use crate::harness::{Scenario, Share};
 use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
 use crate::scenarios::support::files::{FILE_BYTES, READ_ONLY, calm, create, make};
@@ -110,7 +110,7 @@ fn judge(what: &str, mut times: Vec<u64>, percent: usize, bound_ms: u64) {
     let line = format!("measured: {what}, {percent} of 100: {found:?}, at most {bound_ms} ms");
     trace::line("-", &line);
     if found > Duration::from_millis(bound_ms) {
-        stuck("O7", line);
+        stuck(Oracle::Availability, line);
     }
 }
 
@@ -224,7 +224,7 @@ async fn commits(day: &Day, trip: u64) {
 async fn warns(day: &Day, trip: u64) {
     let warning = day.cluster.status(&day.world).await.expect("the leader answers").warning;
     if warning.contains("election_max_ms") != is_too_far(trip) {
-        violation("O7", format!("at {trip} ms the warning is {warning:?}"));
+        violation(Oracle::Availability, format!("at {trip} ms the warning is {warning:?}"));
     }
 }
 
@@ -252,7 +252,10 @@ async fn stays(day: &Day) {
         world.join(&region, &others);
         sleep(Duration::from_secs(4)).await;
         if term() != before {
-            violation("O7", "a master has stood for election although a majority heard the leader");
+            violation(
+                Oracle::Availability,
+                "a master has stood for election although a majority heard the leader",
+            );
         }
         stats::count("regions that returned");
     }

@@ -9,7 +9,7 @@
 //! it is told to (invariant H2); O4, O6, O10.
 
 use crate::cluster::administrator::Administrator;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::chunks;
 use crate::oracles::liveness::{CONVERGED, within};
@@ -118,7 +118,7 @@ async fn watches(machine: Machine) {
         machine.steps.wait_for(step).await;
         let handle = open(&client, "changed", READ_WRITE).await;
         if calm(client.read(handle, 0, 100).await).concat() != [byte; 100] {
-            violation("O2", "a mount reads bytes of the other history");
+            violation(Oracle::DataIntegrity, "a mount reads bytes of the other history");
         }
         client.release(handle).await;
         machine.steps.reach(done);
@@ -191,7 +191,10 @@ impl Run {
         self.day.program(self.client(3), watches);
         let refused = self.day.cluster.survivors.go_alone(self.world(), &self.survivor, &[]).await;
         if !matches!(refused, Err(AloneError::Majority { .. })) {
-            violation("O7", format!("--alone gives {refused:?} while a majority answers"));
+            violation(
+                Oracle::Availability,
+                format!("--alone gives {refused:?} while a majority answers"),
+            );
         }
         // The masters' regions are committed, and the chunks are sealed.
         sleep(Duration::from_secs(3)).await;
@@ -233,7 +236,10 @@ impl Run {
         lost.remove(self.region);
         let refused = survivors.go_alone(world, &self.survivor, &lost[..1]).await;
         if !matches!(refused, Err(AloneError::Unconfirmed { .. })) {
-            violation("O7", format!("--alone gives {refused:?} without the name of a lost region"));
+            violation(
+                Oracle::Availability,
+                format!("--alone gives {refused:?} without the name of a lost region"),
+            );
         }
         let key =
             survivors.go_alone(world, &self.survivor, &lost).await.expect("the others are gone");
@@ -261,7 +267,10 @@ impl Run {
                 sleep(Duration::from_secs(3)).await;
                 let untold = Client::connect_with(machine.config.clone(), old.clone());
                 if let Ok(Ok(_)) = tokio::time::timeout(Duration::from_secs(15), untold).await {
-                    violation("O17", "a mount follows one master of three without being told to");
+                    violation(
+                        Oracle::AccessControl,
+                        "a mount follows one master of three without being told to",
+                    );
                 }
                 let told = old.map(|old| mooseng_admission::Admission { survivor: key, ..old });
                 Client::connect_with(machine.config.clone(), told).await.expect("the key is right");
@@ -280,7 +289,10 @@ impl Run {
         self.day.steps.wait_for(READ_ANEW).await;
         let new_ids = ids(&self.day.cluster.get(&self.survivor).expect("it runs"));
         if let Some((kind, id)) = new_ids.intersection(old_ids).next() {
-            violation("O10", format!("{kind} {id} was given in both histories"));
+            violation(
+                Oracle::NamespaceInvariants,
+                format!("{kind} {id} was given in both histories"),
+            );
         }
         for region in (0..REGIONS.len()).filter(|region| *region != self.region) {
             let listed = self.day.cluster.lose_region(self.world(), REGIONS[region], "").await;
@@ -295,7 +307,10 @@ impl Run {
         let unsure = names(&["deleted", "cut"]);
         let mut whole = names(whole);
         if lost.iter().filter(|name| !unsure.contains(name)).ne(&names(gone)) {
-            violation("O3", format!("{lost:?} are listed as unreadable, not {gone:?}"));
+            violation(
+                Oracle::Durability,
+                format!("{lost:?} are listed as unreadable, not {gone:?}"),
+            );
         }
         whole.extend(unsure.into_iter().filter(|name| !lost.contains(name)));
         self.apart(read(&self.day, self.client(nth), whole, lost)).await;

@@ -7,7 +7,7 @@
 //! the file that another mount has closed, and none that it has removed (invariant G6). O7:
 //! `open_age` and a moved mount get near answers.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::ages::{AGED, Ages};
 use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
@@ -157,7 +157,7 @@ async fn sees_changes(writer: &Mount<'_>, reader: &Mount<'_>, file: InodeId, uid
     reader.chown(file, uid).await;
     reader.run(async |client| client.drop_caches()).await;
     if reader.owner(file).await != uid {
-        violation("O2", "a mount does not see its own change");
+        violation(Oracle::DataIntegrity, "a mount does not see its own change");
     }
     sleep(Duration::from_secs(1)).await;
     writer.chown(file, uid + 1).await;
@@ -166,7 +166,10 @@ async fn sees_changes(writer: &Mount<'_>, reader: &Mount<'_>, file: InodeId, uid
     reader.owner(file).await;
     sleep(Duration::from_millis(850)).await;
     if reader.owner(file).await != uid + 1 {
-        violation("O2", "a mount does not see a change that another one has made a second ago");
+        violation(
+            Oracle::DataIntegrity,
+            "a mount does not see a change that another one has made a second ago",
+        );
     }
 }
 
@@ -180,11 +183,14 @@ async fn shares_quiet_file(writer: &Mount<'_>, reader: &Mount<'_>, file: InodeId
     let asked = reader.client.stats().queries;
     reader.owner(file).await;
     if reader.client.stats().queries != asked {
-        violation("O7", "a far mount asks again about a file that does not change");
+        violation(Oracle::Availability, "a far mount asks again about a file that does not change");
     }
     writer.chown(file, uid + 1).await;
     if reader.owner(file).await != uid + 1 {
-        violation("O20", "a far mount does not see the change of a file that it shares");
+        violation(
+            Oracle::CacheCoherence,
+            "a far mount does not see the change of a file that it shares",
+        );
     }
 }
 
@@ -199,7 +205,7 @@ async fn finds_closed_files(writer: &Mount<'_>, reader: &Mount<'_>, dirs: [Inode
         }
         if let Err(errno) = reader.lookup(dir).await {
             violation(
-                "O2",
+                Oracle::DataIntegrity,
                 format!("the lookup of a file that another mount has closed gives {errno:?}"),
             );
         }
@@ -229,7 +235,7 @@ async fn misses_removed_file(holder: &Mount<'_>, reader: &Mount<'_>, dir: InodeI
         .await;
     world.slow_link(&holder.machine, &leader, 0);
     if opened.is_ok() {
-        violation("O2", "a mount opens a file that another one has removed");
+        violation(Oracle::DataIntegrity, "a mount opens a file that another one has removed");
     }
 }
 
@@ -251,7 +257,10 @@ async fn opens_nearby(reader: &Mount<'_>, file: InodeId) {
     };
     let took = reader.run(opens).await;
     if took >= TRIP {
-        violation("O7", format!("with open_age a lookup and an open take {took:?}"));
+        violation(
+            Oracle::Availability,
+            format!("with open_age a lookup and an open take {took:?}"),
+        );
     }
 }
 

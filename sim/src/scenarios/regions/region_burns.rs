@@ -7,7 +7,7 @@
 //! otherwise `region lost` names exactly the files that give EIO, until the region returns (O3).
 //! Not checked: other faults at the same time (`region_chaos`).
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::{CONVERGED, within};
 use crate::scenarios::support::calm_day::{CalmDay, Day};
@@ -66,7 +66,10 @@ async fn run(seed: u64) {
         let before = stats::get(FAR_READS);
         read(&day, 10 + reader as u32, vec!["c4-0".to_owned()], Vec::new()).await;
         if stats::get(FAR_READS) > before {
-            violation("O7", "a mount reads from another region although its own has a copy");
+            violation(
+                Oracle::Availability,
+                "a mount reads from another region although its own has a copy",
+            );
         }
     }
     falls_silent(&day, rng.index(REGIONS.len())).await;
@@ -124,6 +127,9 @@ async fn falls_silent(day: &Day, region: usize) {
     // Each region has been heard from.
     sleep(world.limits().server_suspect).await;
     if stats::get(FAR_READS) > before {
-        violation("O6", "bytes were copied between regions because one of them was silent");
+        violation(
+            Oracle::Redundancy,
+            "bytes were copied between regions because one of them was silent",
+        );
     }
 }

@@ -7,7 +7,7 @@
 //! no more is lost than `status` has shown, and nothing if the class survives a region (O3); O6.
 //! Not checked: other faults at the same time (`region_chaos`).
 
-use crate::failure::{stuck, violation};
+use crate::failure::{Oracle, stuck, violation};
 use crate::harness::Scenario;
 use crate::oracles::chunks;
 use crate::oracles::liveness::CONVERGED;
@@ -73,7 +73,10 @@ async fn run(seed: u64) {
     let names = synced.lock().keys().cloned().collect();
     read(&day, 10 + far as u32, names, Vec::new()).await;
     if !survives && stats::get(FAR_READS) > before {
-        violation("O7", "a mount reads from another region although its own has a copy");
+        violation(
+            Oracle::Availability,
+            "a mount reads from another region although its own has a copy",
+        );
     }
     let rate = *rng.pick(&[0, 0, 30_000]);
     cluster.limit_region(world, REGIONS[far], rate).await.expect("the limit fits");
@@ -101,7 +104,7 @@ fn vet_loss(day: &Day, (asked, shown): (u64, &pb::RegionStatus), synced: &Synced
     // The clocks of two leaders may differ by this much.
     if bytes as u64 > shown.behind_bytes || oldest_ms > shown.behind_ms + 100 {
         violation(
-            "O3",
+            Oracle::Durability,
             format!("{bytes} bytes of up to {oldest_ms} ms are lost, but status showed {shown:?}"),
         );
     }
@@ -130,7 +133,7 @@ async fn behind(day: &Day, region: usize) -> pb::RegionStatus {
         }
         sleep(Duration::from_millis(100)).await;
     }
-    stuck("O7", "status does not show the region that gets copies")
+    stuck(Oracle::Availability, "status does not show the region that gets copies")
 }
 
 /// O7: `status` shows nothing as behind within `bound`.
@@ -142,7 +145,10 @@ async fn catches_up(day: &Day, region: usize, bound: Duration) {
             return;
         }
         if Duration::from_nanos(trace::now_ns() - began) > bound {
-            stuck("O7", format!("copies are still behind after {bound:?}: {shown:?}"));
+            stuck(
+                Oracle::Availability,
+                format!("copies are still behind after {bound:?}: {shown:?}"),
+            );
         }
         sleep(Duration::from_millis(500)).await;
     }
@@ -156,7 +162,7 @@ async fn crossed(bytes: u64) {
         }
     };
     if tokio::time::timeout(PATIENCE, waits).await.is_err() {
-        stuck("O7", format!("{bytes} bytes have not crossed within {PATIENCE:?}"));
+        stuck(Oracle::Availability, format!("{bytes} bytes have not crossed within {PATIENCE:?}"));
     }
 }
 
@@ -172,7 +178,7 @@ async fn slow(seed: u64) {
     let before = term();
     crossed(LARGE_BYTES * world.rng("cut").range(40, 75) / 100).await;
     if term() != before {
-        violation("O7", "a link that is full of copies has caused an election");
+        violation(Oracle::Availability, "a link that is full of copies has caused an election");
     }
     let (us, others) = world.region(1);
     let leader = [day.leader().await];
@@ -187,7 +193,10 @@ async fn slow(seed: u64) {
     catches_up(&day, 1, PATIENCE).await;
     let once = stats::get(FAR_BYTES);
     if once > LARGE_BYTES * 5 / 4 {
-        violation("O7", format!("{once} bytes have crossed for a chunk of {LARGE_BYTES}"));
+        violation(
+            Oracle::Availability,
+            format!("{once} bytes have crossed for a chunk of {LARGE_BYTES}"),
+        );
     }
     cluster.limit_region(world, "ap", SLOW_RATE).await.expect("the limit fits");
     let began = trace::now_ns();
@@ -195,7 +204,10 @@ async fn slow(seed: u64) {
     catches_up(&day, 2, PATIENCE).await;
     let rate = (stats::get(FAR_BYTES) - once) * 1_000_000_000 / (trace::now_ns() - began);
     if !(SLOW_RATE * 8 / 10..=SLOW_RATE * 21 / 20).contains(&rate) {
-        violation("O7", format!("{rate} bytes per second cross with a limit of {SLOW_RATE}"));
+        violation(
+            Oracle::Availability,
+            format!("{rate} bytes per second cross with a limit of {SLOW_RATE}"),
+        );
     }
     chunks::check(world, cluster).await;
 }

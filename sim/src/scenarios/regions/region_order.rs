@@ -4,7 +4,7 @@
 //!
 //! Checked (O7): which region leads at each step; a writer gets no error; bad orders are refused.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::{CONVERGED, within};
 use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
@@ -100,7 +100,10 @@ fn leading(day: &Day) -> Option<usize> {
 fn leads(day: &Day, region: usize, because: &str) {
     let found = leading(day).map(|region| REGIONS[region]);
     if found != Some(REGIONS[region]) {
-        violation("O7", format!("{found:?} leads; {} should, because {because}", REGIONS[region]));
+        violation(
+            Oracle::Availability,
+            format!("{found:?} leads; {} should, because {because}", REGIONS[region]),
+        );
     }
 }
 

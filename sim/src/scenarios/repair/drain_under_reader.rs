@@ -5,7 +5,7 @@
 //! although it first asks a server that no longer has the chunk (O2, O3). Not checked: other faults
 //! at the same time (`damage_chaos` has them).
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::CONVERGED;
 use crate::plan::{self, FaultClass};
@@ -72,7 +72,10 @@ async fn reads_before_and_after(machine: Machine) -> [Arc<Client>; 2] {
             found => {
                 let found = found.map(|pieces| format!("{} bytes", pieces.concat().len()));
                 let expected = format!("the {half} bytes that were written");
-                violation("O3", format!("file {number} after a drain: {found:?}, not {expected}"));
+                violation(
+                    Oracle::Durability,
+                    format!("file {number} after a drain: {found:?}, not {expected}"),
+                );
             }
         }
     }

@@ -7,7 +7,7 @@
 //! writer's calls return.
 
 use crate::cluster::rows::{chunks_with_data, machine};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::health::{Administrator, Truth};
 use crate::rng::{Ratio, Rng};
@@ -210,11 +210,14 @@ async fn loses_replicas(day: &Day, admin: &Administrator<'_>) {
         .run_on(&name, async move { leader.losses(Call::ListUnreadable(pb::EmptyRow {})).await });
     let listed = listed.await.and_then(Result::ok).unwrap_or_default();
     if !listed.unreadable.iter().any(|path| path == "/old") {
-        violation("O21", format!("a file on silent servers is not listed: {listed:?}"));
+        violation(
+            Oracle::Monitoring,
+            format!("a file on silent servers is not listed: {listed:?}"),
+        );
     }
     elects(day, admin, |status| {
         if status.counted && status.unreadable == 0 {
-            violation("O21", "a new leader counts no unreadable chunk");
+            violation(Oracle::Monitoring, "a new leader counts no unreadable chunk");
         }
     })
     .await;
@@ -228,7 +231,7 @@ async fn orders(day: &Day, call: Call) {
         }
         sleep(Duration::from_millis(100)).await;
     }
-    violation("O7", format!("the leader does not carry out {call:?}"));
+    violation(Oracle::Availability, format!("the leader does not carry out {call:?}"));
 }
 
 /// The drain cannot go on, because no other server has room.
@@ -244,7 +247,7 @@ async fn drains(day: &Day, admin: &Administrator<'_>, server: u64) {
     sleep(Duration::from_secs(1)).await;
     elects(day, admin, |status| {
         if status.servers.iter().any(|one| one.server == server && one.replicas == 0) {
-            violation("O21", "a draining server with replicas is shown as empty");
+            violation(Oracle::Monitoring, "a draining server with replicas is shown as empty");
         }
     })
     .await;
@@ -270,7 +273,7 @@ async fn maintains(day: &Day, admin: &Administrator<'_>, (name, server): (&str, 
     day.world.kill(name);
     admin.hears_nothing(dead * 3).await;
     if !on_it() {
-        violation("O21", "a replica was moved off a server in maintenance");
+        violation(Oracle::Monitoring, "a replica was moved off a server in maintenance");
     }
     let may_cause = &["server_silent", "chunks_under_replicated", "chunks_below_policy"];
     admin.hears_of(&Truth { named: ("server_dead", format!("s{server}")), may_cause }).await;

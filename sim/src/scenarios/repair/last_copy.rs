@@ -6,7 +6,7 @@
 //! damage (`everything`).
 
 use crate::cluster::rows::{chunks_with_data, machine};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::CONVERGED;
 use crate::rng::Ratio;
@@ -67,15 +67,19 @@ async fn run(seed: u64) {
     tokio::time::sleep(world.limits().server_suspect + MARGIN).await;
     match day.cluster.ask(world, Call::ListUnreadable(pb::EmptyRow {})).await {
         Ok(Answer::Lost(files)) if files.unreadable == ["/.snapshots"] => {}
-        other => {
-            violation("O7", format!("a snapshot cannot be read, but the leader lists {other:?}"))
-        }
+        other => violation(
+            Oracle::Availability,
+            format!("a snapshot cannot be read, but the leader lists {other:?}"),
+        ),
     }
     disk.set_faults(|faults| faults.read_eio = Ratio::NEVER);
     day.cluster.repaired(world, homes[0]).await;
     let taken = Duration::from_nanos(trace::now_ns() - killed_ns);
     if taken > world.limits().server_dead + MARGIN {
-        violation("O6", format!("repair leaves a readable last copy alone for {taken:?}"));
+        violation(
+            Oracle::Redundancy,
+            format!("repair leaves a readable last copy alone for {taken:?}"),
+        );
     }
     stats::count("last copies salvaged");
 }

@@ -10,7 +10,7 @@
 use crate::cluster::full::Cluster;
 use crate::cluster::rows::{homes, machine};
 use crate::disk::SimDisk;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::chunks;
 use crate::oracles::liveness::CONVERGED;
@@ -55,7 +55,10 @@ async fn run(seed: u64) {
     let program = day.program(1, writes_and_stays);
     steps.wait_for(WRITTEN).await;
     if mooseng_core::marks::hits().contains_key("chunk sealed by the master") {
-        violation("O6", "the masters sealed a chunk under its writer, although it has no damage");
+        violation(
+            Oracle::Redundancy,
+            "the masters sealed a chunk under its writer, although it has no damage",
+        );
     }
     let (chunk, [victim, other]) = open_chunk(world, cluster);
     damage(world, &victim, &chunk, seed).await;

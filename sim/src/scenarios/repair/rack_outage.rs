@@ -8,7 +8,7 @@
 //! (`damage_chaos`).
 
 use crate::cluster::rows::{chunks_with_data, machine};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::{CONVERGED, within};
 use crate::oracles::{chunks, domains};
@@ -81,14 +81,17 @@ async fn run(seed: u64) {
     }
     steps.reach(OFF);
     steps.wait_for(MORE).await;
-    let below = below_policy(&day).await.unwrap_or_else(|why| violation("O7", why));
+    let below = below_policy(&day).await.unwrap_or_else(|why| violation(Oracle::Availability, why));
     let least = match absence {
         Absence::Long => 2 * FILES,
         Absence::Short => FILES,
         Absence::NotBuilt => 0,
     };
     if below < least as u64 || (least == 0 && below > 0) {
-        violation("O6", format!("status counts {below} chunks as below policy, not {least}"));
+        violation(
+            Oracle::Redundancy,
+            format!("status counts {below} chunks as below policy, not {least}"),
+        );
     }
     stats::add("chunks below policy", below);
     if absence == Absence::NotBuilt {
@@ -118,7 +121,10 @@ async fn spreads(day: &Day) {
     cluster.converge(world).await;
     chunks::check(world, cluster).await;
     if let Ok(below @ 1..) = below_policy(day).await {
-        violation("O6", format!("all chunks lie evenly, but {below} count as below policy"));
+        violation(
+            Oracle::Redundancy,
+            format!("all chunks lie evenly, but {below} count as below policy"),
+        );
     }
 }
 

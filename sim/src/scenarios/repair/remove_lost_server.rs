@@ -11,7 +11,7 @@
 use crate::cluster::full::Cluster;
 use crate::cluster::is_chunkserver;
 use crate::cluster::rows::{chunks_with_data, homes, machine};
-use crate::failure::{stuck, violation};
+use crate::failure::{Oracle, stuck, violation};
 use crate::harness::Scenario;
 use crate::oracles::chunks;
 use crate::oracles::liveness::{CONVERGED, within};
@@ -110,11 +110,14 @@ async fn uses_files(machine: Machine) -> [Arc<Client>; 2] {
 /// O6: the masters refuse to remove a server, and the refusal contains `why`.
 async fn is_refused(world: &World, cluster: &Cluster, server: ServerId, why: &str) {
     match cluster.remove(world, server).await {
-        Ok(()) => violation("O6", format!("{server} is removed; expected a refusal: {why}")),
-        Err(said) if said.contains(why) => stats::count("removals refused"),
-        Err(said) => {
-            violation("O6", format!("{server} is not removed: {said}; expected the reason: {why}"))
+        Ok(()) => {
+            violation(Oracle::Redundancy, format!("{server} is removed; expected a refusal: {why}"))
         }
+        Err(said) if said.contains(why) => stats::count("removals refused"),
+        Err(said) => violation(
+            Oracle::Redundancy,
+            format!("{server} is not removed: {said}; expected the reason: {why}"),
+        ),
     }
 }
 
@@ -138,7 +141,10 @@ async fn is_removed(world: &Arc<World>, cluster: &Cluster, server: ServerId) {
         // The reason is not checked: until the other server's next heartbeat it may still be about
         // that one.
         match cluster.remove(world, server).await {
-            Ok(()) => violation("O6", format!("{server} is removed, and chunks have one copy")),
+            Ok(()) => violation(
+                Oracle::Redundancy,
+                format!("{server} is removed, and chunks have one copy"),
+            ),
             Err(_) => stats::count("removals refused"),
         }
     }
@@ -146,14 +152,17 @@ async fn is_removed(world: &Arc<World>, cluster: &Cluster, server: ServerId) {
     let began = trace::now_ns();
     while let Err(why) = cluster.remove(world, server).await {
         if Duration::from_nanos(trace::now_ns() - began) > CONVERGED {
-            stuck("O7", format!("{server} cannot be removed: {why}"));
+            stuck(Oracle::Availability, format!("{server} cannot be removed: {why}"));
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     let view = cluster.calm_view(world);
     let single = chunks_with_data(&view).into_values().filter(|homes| homes.len() < 2).count();
     if single > 0 {
-        violation("O6", format!("{server} is removed, and {single} chunks have one copy"));
+        violation(
+            Oracle::Redundancy,
+            format!("{server} is removed, and {single} chunks have one copy"),
+        );
     }
     stats::add("replicas left on removed disks", rows_of(&view, server) as u64);
     if world.rng("leader").below(2) == 0 {
@@ -176,7 +185,10 @@ async fn is_forgotten(world: &World, cluster: &Cluster, server: ServerId) {
     let left = rows_of(&view, server);
     let sound = mooseng_namespace::check(&view);
     if left > 0 || sound.is_err() {
-        violation("O10", format!("{left} rows of {server} are left; {sound:?}"));
+        violation(
+            Oracle::NamespaceInvariants,
+            format!("{left} rows of {server} are left; {sound:?}"),
+        );
     }
 }
 
@@ -202,7 +214,10 @@ async fn comes_back(world: &World, cluster: &Cluster, name: &str) {
     world.restart(name).await;
     tokio::time::sleep(REFUSED_PAUSE * 2).await;
     if is_known() || !mooseng_core::marks::hits().contains_key("removed chunkserver refused") {
-        violation("O10", format!("{name} was removed, and the masters accept its old disk"));
+        violation(
+            Oracle::NamespaceInvariants,
+            format!("{name} was removed, and the masters accept its old disk"),
+        );
     }
     world.power_loss(name);
     world.empty_disk(name, world.rng("disk").u64());

@@ -5,7 +5,7 @@
 //! create takes two calls, and few changes wait for notices (O7). Not checked: mounts that fail.
 
 use super::{is_undisturbed, kernel, kernels_day};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::kernel::{Kernel, O_CREAT, O_RDWR, Process};
 use crate::plan;
@@ -81,7 +81,10 @@ async fn work(machine: Machine) {
     let waits = mooseng_core::marks::hits().get("program waited for notices").copied().unwrap_or(0);
     let files = count * FILES;
     if is_undisturbed(&machine) && (calls > files * 5 / 2 || waits > files / 3) {
-        violation("O7", format!("{files} files take {calls} calls to create, and {waits} waits"));
+        violation(
+            Oracle::Availability,
+            format!("{files} files take {calls} calls to create, and {waits} waits"),
+        );
     }
     join_all(programs.iter_mut().map(Program::draw_steps)).await;
     chmod_during_answers(&mut programs).await;
@@ -156,7 +159,10 @@ impl Program<'_> {
     fn vet_cached_mode(&self) {
         let mode = self.kernel.client().rights_cached(self.dir).map(|it| it.mode);
         if mode.is_some_and(|mode| mode < self.known.lock().mode) {
-            violation("O20", "a mount checks permissions by an old mode of the directory");
+            violation(
+                Oracle::CacheCoherence,
+                "a mount checks permissions by an old mode of the directory",
+            );
         }
     }
 
@@ -193,7 +199,10 @@ impl Program<'_> {
         let changes = self.known.lock().changes;
         let shown = calm(self.process.stat("/d").await).change;
         if shown < changes {
-            violation("O20", format!("stat shows version {shown} of the directory, not {changes}"));
+            violation(
+                Oracle::CacheCoherence,
+                format!("stat shows version {shown} of the directory, not {changes}"),
+            );
         }
     }
 
@@ -202,18 +211,18 @@ impl Program<'_> {
         let found = calm(self.process.list("/d").await);
         missing.retain(|path| !found.iter().any(|entry| entry.name == path["/d/".len()..]));
         if let Some(path) = missing.iter().find(|path| self.known.lock().files.contains(path)) {
-            violation("O20", format!("a listing lacks {path}"));
+            violation(Oracle::CacheCoherence, format!("a listing lacks {path}"));
         }
     }
 
     /// Looks at this file, and at the one that was removed last.
     async fn look(&mut self, path: String) {
         if self.process.stat(&path).await.is_err() && self.known.lock().files.contains(&path) {
-            violation("O20", format!("stat does not find {path}"));
+            violation(Oracle::CacheCoherence, format!("stat does not find {path}"));
         }
         let removed = self.known.lock().removed.last().cloned().unwrap_or_default();
         if self.process.open(&removed, O_RDWR).await.err() != Some(Errno::ENOENT) {
-            violation("O20", format!("open still finds {removed}"));
+            violation(Oracle::CacheCoherence, format!("open still finds {removed}"));
         }
     }
 }

@@ -6,7 +6,7 @@
 
 use super::{is_undisturbed, kernel, kernels_day};
 use crate::cluster::full::Cluster;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::kernel::{Kernel, O_CREAT, O_RDWR};
 use crate::scenarios::everything::about_history;
@@ -79,7 +79,7 @@ impl Pair {
         let calls = self.waits() - before;
         if calls > most && is_undisturbed(&self.machine) {
             violation(
-                "O7",
+                Oracle::Availability,
                 format!("{what} waits {calls} times for the masters, more than {most}"),
             );
         }
@@ -93,7 +93,7 @@ impl Pair {
     async fn finds(&self, path: &str) {
         self.user.reclaim().await;
         if let Err(errno) = self.user.process().stat(path).await {
-            violation("O20", format!("stat of {path} fails with {errno}"));
+            violation(Oracle::CacheCoherence, format!("stat of {path} fails with {errno}"));
         }
     }
 
@@ -152,7 +152,7 @@ impl Pair {
             self.has_asked(before, 5, "stat in a snapshot");
             command(Kind::Delete("s".into())).await;
             if self.user.process().stat(&path).await.is_ok() {
-                violation("O20", "a path leads into a deleted snapshot");
+                violation(Oracle::CacheCoherence, "a path leads into a deleted snapshot");
             }
         }
     }

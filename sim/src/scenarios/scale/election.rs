@@ -6,7 +6,7 @@
 
 use super::{MEASURED, PATIENCE, judge, measured, stock};
 use crate::cluster::rows::machine;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::scenarios::support::calm_day::{Day, Machine};
 use crate::scenarios::support::files::{calm, create};
@@ -123,7 +123,10 @@ async fn counts_silent_server(day @ Day { world, cluster, .. }: &Day, replicas: 
     let status = super::status(day).await;
     let found = (status.chunks, status.under_replicated);
     if found != right {
-        violation("O21", format!("status has {found:?} as all and lacking chunks, not {right:?}"));
+        violation(
+            Oracle::Monitoring,
+            format!("status has {found:?} as all and lacking chunks, not {right:?}"),
+        );
     }
 }
 

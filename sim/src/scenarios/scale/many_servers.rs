@@ -6,7 +6,7 @@
 //! (`everything`); a slow port of the mount (`slow_mount_links`).
 
 use super::{MBITS, MEASURED, at_least, measured, narrow};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::CONVERGED;
 use crate::scenarios::support::calm_day::{CalmDay, Machine};
@@ -114,7 +114,10 @@ async fn streams(
             for call in 0..calls {
                 let found = calm(reader.read(handle, call * CALL_BYTES, CALL_BYTES as usize).await);
                 if found.concat() != content(stream, call) {
-                    violation("O3", format!("stream {stream} has other bytes in MiB {call}"));
+                    violation(
+                        Oracle::Durability,
+                        format!("stream {stream} has other bytes in MiB {call}"),
+                    );
                 }
             }
         };
@@ -149,7 +152,7 @@ async fn fast_stream(seed: u64) {
         for call in 0..CALLS {
             let found = calm(reader.read(handle, call * CALL_BYTES, CALL_BYTES as usize).await);
             if found.concat() != content(0, call) {
-                violation("O3", format!("the stream has other bytes in MiB {call}"));
+                violation(Oracle::Durability, format!("the stream has other bytes in MiB {call}"));
             }
         }
         let share = (spread() - before) * 100 / reader.stats().reads;

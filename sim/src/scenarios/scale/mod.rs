@@ -17,7 +17,7 @@ mod upkeep;
 use super::Subject;
 use super::support::calm_day::{CalmDay, Day, Machine};
 use super::upkeep::status;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::kernel::Kernel;
 use crate::world::options::Measured;
 use crate::world::ports::PortOptions;
@@ -79,9 +79,15 @@ fn judge<const N: usize>(figures: [(&str, u64, std::ops::Range<u64>); N]) {
     figures.iter().for_each(|(what, found, _)| trace::line("figure", &format!("{what}: {found}")));
     for (what, found, right) in figures {
         if found < right.start {
-            violation("O24", format!("{what}: {found}, where at least {} is right", right.start));
+            violation(
+                Oracle::Performance,
+                format!("{what}: {found}, where at least {} is right", right.start),
+            );
         } else if found >= right.end {
-            violation("O24", format!("{what}: {found}, where less than {} is right", right.end));
+            violation(
+                Oracle::Performance,
+                format!("{what}: {found}, where less than {} is right", right.end),
+            );
         }
         stats::count(MEASURED);
     }

@@ -5,7 +5,7 @@
 //! reader has cached waits less than 3 s. The readers' bytes are right (O3). Not checked: faults.
 
 use super::{MEASURED, PATIENCE, judge, measured};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::scenarios::support::calm_day::Machine;
 use crate::scenarios::support::files::{READ_ONLY, calm, written};
@@ -97,7 +97,8 @@ async fn read_all(machine: Machine) {
     let reader = async |nth: u64| {
         sleep(READER_EVERY * nth as u32).await;
         let connected = Client::connect_with(config.clone(), machine.context.admission()).await;
-        let client = connected.unwrap_or_else(|why| violation("O7", format!("no session: {why}")));
+        let client = connected
+            .unwrap_or_else(|why| violation(Oracle::Availability, format!("no session: {why}")));
         for number in nth * READS..(nth + 1) * READS {
             read(&client, &(number * 7 % FILES).to_string()).await;
         }
@@ -115,7 +116,7 @@ async fn read(client: &Client, name: &str) {
     let file = calm(client.lookup(InodeId(dir.inode), name.as_bytes()).await);
     let handle = calm(client.open(InodeId(file.inode), READ_ONLY).await);
     if calm(client.read(handle, 0, 1 << 20).await).concat() != written(name) {
-        violation("O3", format!("a reader finds other bytes in {name}"));
+        violation(Oracle::Durability, format!("a reader finds other bytes in {name}"));
     }
     client.release(handle).await;
 }

@@ -7,7 +7,7 @@
 use super::PATIENCE;
 use crate::cluster::rows::machine;
 use crate::disk::Outcome;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::garbage;
 use crate::rng::Ratio;
@@ -62,7 +62,10 @@ async fn digests(seed: u64) {
         sleep(Duration::from_secs(5)).await;
         let found = super::status(&day).await.unreadable;
         if found != right {
-            violation("O21", format!("{when}, status shows {found} unreadable chunks"));
+            violation(
+                Oracle::Monitoring,
+                format!("{when}, status shows {found} unreadable chunks"),
+            );
         }
         stats::count(COUNTED);
     };
@@ -117,7 +120,10 @@ async fn listings(seed: u64) {
             }
             let found = list(&mounts[0], 1 + rng.index(12)).await;
             if found != Vec::from_iter(model.clone()) {
-                violation("O1", format!("{found:?} are listed instead of {model:?}"));
+                violation(
+                    Oracle::Linearizability,
+                    format!("{found:?} are listed instead of {model:?}"),
+                );
             }
             stats::count(LISTED);
         }

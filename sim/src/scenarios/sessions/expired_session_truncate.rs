@@ -9,7 +9,7 @@
 use super::expired_session_writes::{
     CONNECTED, CUT_OFF, EXPIRED, REWRITTEN, SYNCED, WRITTEN_BACK, outlives_its_session,
 };
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::scenarios::support::calm_day::{CalmDay, Machine};
 use crate::scenarios::support::files::{READ_ONLY, READ_WRITE, calm, create, open};
@@ -92,7 +92,10 @@ async fn rewrites(machine: Machine) -> Arc<Client> {
         let len = found.len();
         let byte = found.first();
         let was = format!("the file was rewritten with {BYTES} bytes of {LAST}");
-        violation("O3", format!("{was}, and now has {len} bytes, the first one {byte:?}"));
+        violation(
+            Oracle::Durability,
+            format!("{was}, and now has {len} bytes, the first one {byte:?}"),
+        );
     }
     stats::count("files that are as the other mount left them");
     client.release(handle).await;

@@ -7,7 +7,7 @@
 //! whose chunks belong to a session (`damage_chaos`); other faults.
 
 use crate::cluster::full::Errand;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::CONVERGED;
 use crate::plan::{self, FaultClass};
@@ -128,7 +128,10 @@ async fn check(client: &Arc<Client>, name: &str) {
     let found = calm(client.read(handle, 0, BYTES).await).concat();
     if found != [LAST; BYTES] {
         let byte = found.first();
-        violation("O3", format!("{name} was rewritten with {LAST}, and now begins with {byte:?}"));
+        violation(
+            Oracle::Durability,
+            format!("{name} was rewritten with {LAST}, and now begins with {byte:?}"),
+        );
     }
     stats::count("files that are as the other mount left them");
     client.release(handle).await;

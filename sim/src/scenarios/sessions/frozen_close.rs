@@ -6,7 +6,7 @@
 //! files, and it is whole (O3). Not checked: errors of other descriptors (`error_reporting`); other
 //! faults.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::CONVERGED;
 use crate::plan::{self, FaultClass};
@@ -91,7 +91,7 @@ async fn replace(client: &Arc<Client>, reader: &Arc<Client>) {
     reader.release(handle).await;
     if found != written(NAME) && (renamed.is_ok() || found != written(OTHER)) {
         violation(
-            "O3",
+            Oracle::Durability,
             format!("{OTHER} has {} bytes of neither file; rename: {renamed:?}", found.len()),
         );
     }

@@ -5,7 +5,7 @@
 //! query waits beyond its deadline, however many are asked at the same time (O7). Not checked:
 //! other faults.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::within;
 use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
@@ -122,6 +122,9 @@ async fn queries_end(client: &Arc<Client>, deadline: Duration) {
     join_all((0..QUERIES).map(query)).await;
     let took = Duration::from_nanos(trace::now_ns() - asked);
     if took > deadline + Duration::from_secs(3) {
-        violation("O7", format!("{QUERIES} queries take {took:?}; their deadline is {deadline:?}"));
+        violation(
+            Oracle::Availability,
+            format!("{QUERIES} queries take {took:?}; their deadline is {deadline:?}"),
+        );
     }
 }

@@ -4,7 +4,7 @@
 //! Checked: the open files stay readable (O3), because the mount has pinned them anew. Not checked:
 //! bytes that were not committed before the freeze (`write_after_sleep`).
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::CONVERGED;
 use crate::plan::{self, FaultClass};
@@ -88,5 +88,8 @@ async fn read(client: &Arc<Client>, name: &str, handle: Handle) {
         return stats::count("files read after their session and their name");
     }
     let found = found.map(|bytes| bytes.len());
-    violation("O3", format!("{name} was open all the time, and reading it gives {found:?}"));
+    violation(
+        Oracle::Durability,
+        format!("{name} was open all the time, and reading it gives {found:?}"),
+    );
 }

@@ -5,7 +5,7 @@
 //! (O2); a descriptor that has lost its lock neither gives nor takes bytes (O15). Not checked:
 //! clones under faults (`everything`).
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::kernel::{FileLock, Kernel, LockCall, O_RDONLY, O_RDWR, O_WRONLY};
 use crate::oracles::liveness::CONVERGED;
@@ -52,7 +52,10 @@ async fn run(seed: u64) {
 
 fn expect(what: &str, found: Result<u64, Errno>, right: Result<u64, Errno>) {
     if found != right {
-        violation("O2", format!("a clone {what} gives {found:?}, where {right:?} is right"));
+        violation(
+            Oracle::DataIntegrity,
+            format!("a clone {what} gives {found:?}, where {right:?} is right"),
+        );
     }
     stats::count(CHECKED);
 }
@@ -107,7 +110,10 @@ async fn without_kernel(client: &Arc<Client>) {
         Ok(9),
     );
     if calm(client.read_pages(both, 0, FILE_BYTES, 2).await).pieces.concat() != written("a")[..9] {
-        violation("O2", "another thread reads bytes that were cut off before a clone");
+        violation(
+            Oracle::DataIntegrity,
+            "another thread reads bytes that were cut off before a clone",
+        );
     }
     expect("of a whole file", clone(reading, (both, 0)).await, Ok(LEN));
     // The last one takes several steps, each of which moves the source's end.

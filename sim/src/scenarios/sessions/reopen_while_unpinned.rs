@@ -5,7 +5,7 @@
 //! Checked: open files stay readable although their last name is gone (O3). Not checked: other
 //! faults.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::CONVERGED;
 use crate::rng::Rng;
@@ -101,7 +101,7 @@ async fn read(client: &Arc<Client>, handle: Handle, name: &str) {
         found => {
             let found = found.map(|bytes| bytes.len());
             violation(
-                "O3",
+                Oracle::Durability,
                 format!("{name} was removed while it was open, and reading it gives {found:?}"),
             );
         }

@@ -5,7 +5,7 @@
 //! so their silence does not count. The clients can sync what they wrote before. Not checked: other
 //! faults meanwhile.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::{CONVERGED, within};
 use crate::plan::{self, FaultClass};
@@ -76,7 +76,10 @@ async fn writes_and_syncs(machine: Machine, number: u32, files: Arc<Files>) -> A
     let outcome = client.write(handle, 0, vec![1; 3000].into()).await;
     files.written.fetch_add(1, Ordering::Relaxed);
     if outcome.is_err() || client.fsync(handle, false).await.is_err() {
-        violation("O7", format!("{name} cannot be synced, although all masters are back"));
+        violation(
+            Oracle::Availability,
+            format!("{name} cannot be synced, although all masters are back"),
+        );
     }
     stats::count("files synced afterwards");
     files.synced.fetch_add(1, Ordering::Relaxed);

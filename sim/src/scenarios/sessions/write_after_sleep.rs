@@ -5,7 +5,7 @@
 //! old one, although the client does not know yet that this has expired (O7). Not checked: other
 //! faults (`damage_chaos`).
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::CONVERGED;
 use crate::plan::{self, FaultClass};
@@ -87,7 +87,9 @@ async fn syncs_old_bytes(client: &Arc<Client>, handle: Handle) {
 async fn succeeds(what: &str, call: impl Future<Output = Result<(), Errno>>) {
     match call.await {
         Ok(()) => stats::count("written in the next session"),
-        Err(errno) => violation("O7", format!("{what} after the freeze ends in {errno:?}")),
+        Err(errno) => {
+            violation(Oracle::Availability, format!("{what} after the freeze ends in {errno:?}"))
+        }
     }
 }
 

@@ -6,7 +6,7 @@
 use super::switch_feed;
 use super::watchers::{self, Watchers};
 use crate::cluster::full::{connect, mount};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::truth::{ROOMY, ROOT, Truth};
 use crate::rng::Rng;
@@ -95,7 +95,7 @@ async fn exports_stay_apart(day: &Day, truth: &Truth) {
     if let Answer::Feed(reply) = insist(day, call).await
         && !reply.changes.is_empty()
     {
-        violation("O30", format!("the export of {within} gets {:?}", reply.changes));
+        violation(Oracle::ChangeFeeds, format!("the export of {within} gets {:?}", reply.changes));
     }
 }
 

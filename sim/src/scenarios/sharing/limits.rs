@@ -6,7 +6,7 @@
 use super::limit;
 use crate::cluster::administrator::Administrator;
 use crate::cluster::full::connect_to;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::kernel::{Kernel, O_CREAT, Process};
 use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
@@ -98,7 +98,10 @@ async fn share(seed: u64) {
         let percent = done.load(Relaxed) * 10 / each_second;
         trace::line("world", &format!("{mounts} mounts get {percent} % of the limit"));
         if !(90..=110).contains(&percent) {
-            violation("O31", format!("{mounts} mounts get {percent} % of the limit of {what:?}"));
+            violation(
+                Oracle::RateLimits,
+                format!("{mounts} mounts get {percent} % of the limit of {what:?}"),
+            );
         }
         stats::count(MEASURED);
     }
@@ -157,7 +160,10 @@ async fn hinder(seed: u64) {
             }
             let ms = (trace::now_ns() - began_ns) / 1_000_000;
             if ms > 200 {
-                violation("O31", format!("a change beside a limited mount takes {ms} ms"));
+                violation(
+                    Oracle::RateLimits,
+                    format!("a change beside a limited mount takes {ms} ms"),
+                );
             }
             stats::count(MEASURED);
         }

@@ -2,7 +2,7 @@
 //! next process finds it, and O30 judges what it gets.
 
 use crate::cluster::full::{connect, mount};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::oracles::liveness::{CONVERGED, within};
 use crate::oracles::truth::{Place, ROOT, Truth};
 use crate::rng::Rng;
@@ -110,7 +110,7 @@ impl Watchers {
             let usual = [Errno::ENODATA, Errno::EBUSY, Errno::ENOENT, Errno::ENOTDIR];
             let is_usual = |errno| usual.contains(errno) || *errno == Errno::EIO;
             if let Some(errno) = failure.as_ref().filter(|errno| !is_usual(errno)) {
-                violation("O30", format!("a watch fails with {errno:?}"));
+                violation(Oracle::ChangeFeeds, format!("a watch fails with {errno:?}"));
             }
             sleep(Duration::from_millis(*rng.pick(&[1, 50, 700]))).await;
         }
@@ -170,11 +170,14 @@ impl Watchers {
 
     fn vet(&self, place: &mut Place, change: &Change) {
         if let Err(why) = self.truth.model().feeds.vet(place, change) {
-            violation("O30", format!("a reader is wronged: {why}"));
+            violation(Oracle::ChangeFeeds, format!("a reader is wronged: {why}"));
         }
         let size = self.closed.lock().get(&change.ino()).copied();
         if change.kind() == ChangeKind::Close && size.is_some_and(|it| it != change.size()) {
-            violation("O30", format!("a file was closed with {size:?} bytes, not as {change:?}"));
+            violation(
+                Oracle::ChangeFeeds,
+                format!("a file was closed with {size:?} bytes, not as {change:?}"),
+            );
         }
         stats::count(if change.kind() == ChangeKind::Gap { GAPS } else { JUDGED });
     }
@@ -184,7 +187,10 @@ impl Watchers {
         let model = self.truth.model();
         let missing = model.feeds.missing(&kept.place).filter(|_| model.feeds.switches() == 1);
         if kept.top == ROOT || model.now.tree.node(kept.top).names > 0 || missing.is_some() {
-            violation("O30", format!("the watch of {} ends too soon: {missing:?}", kept.top));
+            violation(
+                Oracle::ChangeFeeds,
+                format!("the watch of {} ends too soon: {missing:?}", kept.top),
+            );
         }
     }
 }

@@ -3,7 +3,7 @@
 //! cluster. The scenario and its programs wait for each other's steps.
 
 use crate::cluster::full::{Cluster, Errand, connect, errand, upgrade};
-use crate::failure::stuck;
+use crate::failure::{Oracle, stuck};
 use crate::kernel::Kernel;
 use crate::oracles::liveness::{CONVERGED, reaches};
 use crate::plan::{self, FaultClass};
@@ -233,7 +233,7 @@ impl Day {
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        stuck("O7", "no master leads within 2 s")
+        stuck(Oracle::Availability, "no master leads within 2 s")
     }
 
     /// The masters that do not lead.

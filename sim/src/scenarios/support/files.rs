@@ -1,7 +1,7 @@
 //! Calls on files that must not fail on a calm day: an error is a violation of O7.
 
 use super::calm_day::Machine;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::stats;
 use futures_util::future::join_all;
 use mooseng_client::{Client, Handle, NewFile};
@@ -43,7 +43,10 @@ pub fn names(files: usize) -> Vec<String> {
 /// O7: the result of a call that must not fail.
 pub fn calm<T>(done: Result<T, Errno>) -> T {
     done.unwrap_or_else(|errno| {
-        violation("O7", format!("a call ends in {errno:?}, although no fault excuses it"))
+        violation(
+            Oracle::Availability,
+            format!("a call ends in {errno:?}, although no fault excuses it"),
+        )
     })
 }
 
@@ -87,7 +90,7 @@ pub async fn read_long(client: &Arc<Client>, name: &str, bytes: usize) {
     let handle = open(client, name, READ_ONLY).await;
     let found = calm(client.read(handle, 0, bytes).await).concat();
     if found != filled(name, bytes) {
-        violation("O3", format!("{name} does not hold what was written"));
+        violation(Oracle::Durability, format!("{name} does not hold what was written"));
     }
     stats::count("files read again");
     client.release(handle).await;

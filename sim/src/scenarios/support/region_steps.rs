@@ -3,7 +3,7 @@
 
 use super::calm_day::{Day, Machine};
 use super::files::{READ_ONLY, make_long, open, read_long};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::world::World;
 use crate::world::frames::Watcher;
 use crate::world::regions::{REGIONS, region_of};
@@ -84,7 +84,10 @@ pub async fn read(day: &Day, number: u32, whole: Vec<String>, lost: Vec<String>)
                 let read =
                     client.read(open(client, name, READ_ONLY).await, 0, bytes).await.map(drop);
                 if read != Err(Errno::EIO) {
-                    violation("O3", format!("{name} is listed as unreadable, and gives {read:?}"));
+                    violation(
+                        Oracle::Durability,
+                        format!("{name} is listed as unreadable, and gives {read:?}"),
+                    );
                 }
                 stats::count("files lost with their region");
             };
@@ -111,7 +114,10 @@ pub async fn burns(
     let lost = lost.expect("the region is silent");
     vet(&lost).await;
     if survives && !lost.is_empty() {
-        violation("O3", format!("{lost:?} are lost with one region, which their class survives"));
+        violation(
+            Oracle::Durability,
+            format!("{lost:?} are lost with one region, which their class survives"),
+        );
     }
     let (again, whole): (Vec<_>, _) =
         synced.lock().keys().cloned().partition(|name| lost.contains(name));

@@ -6,7 +6,7 @@
 //! mounts, and faults (`quotas`).
 
 use super::load::PATIENCE;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::scenarios::support::calm_day::{CalmDay, Machine};
 use crate::scenarios::support::files::{FILE_BYTES, calm, create, make, read, written};
@@ -49,7 +49,7 @@ async fn run(seed: u64) {
     let promised =
         mooseng_namespace::account(&day.cluster.calm_view(&day.world), 0).expect("tables").promised;
     if promised.unwrap_or_default() != pb::Amount::ZERO {
-        violation("O22", format!("{promised:?} stay promised to idle mounts"));
+        violation(Oracle::Quotas, format!("{promised:?} stay promised to idle mounts"));
     }
 }
 
@@ -91,7 +91,7 @@ async fn promises(mut machine: Machine) -> [Arc<Client>; 2] {
         sleep(Duration::from_millis(20)).await;
     }
     if waits > FILES / 4 {
-        violation("O22", format!("{waits} of {FILES} closes wait below a roomy quota"));
+        violation(Oracle::Quotas, format!("{waits} of {FILES} closes wait below a roomy quota"));
     }
     world.names(Role::Chunkserver).iter().for_each(|name| world.pause(name));
     store(&client, "promised").await;

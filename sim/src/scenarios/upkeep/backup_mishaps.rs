@@ -9,7 +9,7 @@ use super::load::with_mount;
 use super::{insist, set, status};
 use crate::cluster::administrator::Administrator;
 use crate::disk::{DISK_BYTES, SimDisk};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::scenarios::support::calm_day::{CalmDay, Day};
 use crate::scenarios::support::files::{make, names};
@@ -41,7 +41,7 @@ const NAME: &str = "backup";
 
 fn require(holds: bool, what: &str) {
     if !holds {
-        violation("O5", format!("it is not true that {what}"));
+        violation(Oracle::RaftSafety, format!("it is not true that {what}"));
     }
     stats::count(CHECKED);
 }
@@ -108,7 +108,7 @@ async fn beside_forsaken(day: &Day) -> Vec<BackupPiece> {
     let mut pieces = vec![begin_all().await];
     while let Some(last) = pieces.last().filter(|last| !last.last_key.is_empty()) {
         sleep(Duration::from_secs(if pieces.len() < 3 { 12 } else { 0 })).await;
-        pieces.push(next(last).await.unwrap_or_else(|why| violation("O5", why)));
+        pieces.push(next(last).await.unwrap_or_else(|why| violation(Oracle::RaftSafety, why)));
     }
     begin_all().await;
     pieces

@@ -7,7 +7,7 @@
 
 use super::load::PATIENCE;
 use super::{about_history, insist, set_history, status};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::scenarios::support::calm_day::{CalmDay, Day, Machine, silence_client};
 use crate::scenarios::support::strikes::masters_know_rules;
@@ -123,7 +123,7 @@ async fn compare(day: &Day, right: &BTreeSet<(Period, u64)>) {
         let extra = &found - right;
         let missing = right - &found;
         violation(
-            "O23",
+            Oracle::History,
             format!(
                 "by their minutes, the snapshots {extra:?} are too many and {missing:?} missing; {shown:?}"
             ),
@@ -142,7 +142,7 @@ async fn take(day: &Day, name: &'static str, silent: u64) {
     let seconds = (trace::now_ns() - began_ns + 500_000_000) / 1_000_000_000;
     if (reply.silent.len() as u64, seconds) != (silent, 5 * silent) {
         violation(
-            "O23",
+            Oracle::History,
             format!("the snapshot {name} takes {seconds} s, and names {:?}", reply.silent),
         );
     }

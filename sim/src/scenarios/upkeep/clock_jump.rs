@@ -7,7 +7,7 @@
 
 use super::load::PATIENCE;
 use super::{about_history, insist, set, set_history, status};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::within;
 use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
@@ -86,7 +86,7 @@ async fn run(seed: u64) {
         || !snapshots.iter().all(is_kept)
     {
         violation(
-            "O23",
+            Oracle::History,
             format!(
                 "of {deleting} kept chunks {} are left, or one of {snapshots:?} is gone",
                 found.deleting
@@ -95,7 +95,7 @@ async fn run(seed: u64) {
     }
     let age_ms = found.upkeep.unwrap_or_default().backup_age_ms.unwrap_or(0);
     if !(44_000..55_000).contains(&age_ms) {
-        violation("O21", format!("a backup of 45 s ago counts as {age_ms} ms old"));
+        violation(Oracle::Monitoring, format!("a backup of 45 s ago counts as {age_ms} ms old"));
     }
     drop(view);
     empties(&day, [removed_ns.saturating_sub(30_000_000_000), changed_ns - 20_000_000_000]).await;
@@ -115,7 +115,7 @@ async fn empties(day: &Day, [first_ns, last_ns]: [u64; 2]) {
                 || (left < 2 && is_young(last_ns.saturating_sub(30_000_000_000)))
                 || (left < 1 && is_young(last_ns))
             {
-                violation("O23", format!("only {left} names are left in the trash"));
+                violation(Oracle::History, format!("only {left} names are left in the trash"));
             }
             if left == 0 { Ok(()) } else { Err(format!("{left} names are in the trash")) }
         },
@@ -136,7 +136,10 @@ async fn changes(day: &Day, number: u32, name: &'static str) {
             .flat_map(|it| [it.mtime_ns, it.ctime_ns])
             .map(|ns| ns.cast_unsigned().abs_diff(mooseng_core::seam::wall_ns()));
         if name != "meanwhile" && off_ns.max() > Some(10_000_000_000) {
-            violation("O23", format!("a new file and its directory have wrong times: {times:?}"));
+            violation(
+                Oracle::History,
+                format!("a new file and its directory have wrong times: {times:?}"),
+            );
         }
         calm(client.unlink(ROOT, name.as_bytes()).await);
         _ = client.shutdown().await;

@@ -7,7 +7,7 @@
 
 use super::load::{self, Files, PATIENCE, bytes};
 use super::set;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::chunks;
 use crate::oracles::liveness::within;
@@ -55,11 +55,11 @@ async fn run(seed: u64) {
     let is_copied = || if has_copy { all_are_copied(&day) } else { Ok(()) };
     within("ms until all was copied", PATIENCE, trace::now_ns(), is_copied).await;
     if is_compact(&day, None).is_ok() {
-        violation("O6", "the chunks are compact although moves are paused");
+        violation(Oracle::Redundancy, "the chunks are compact although moves are paused");
     }
     set(&day, Kind::MoveBytesPerSecond(1 << 20)).await;
     within(COMPACTED, Duration::from_secs(60), trace::now_ns(), || {
-        is_copied().unwrap_or_else(|why| violation("O6", why));
+        is_copied().unwrap_or_else(|why| violation(Oracle::Redundancy, why));
         is_compact(&day, Some(data.into()))
     })
     .await;

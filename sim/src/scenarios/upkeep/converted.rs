@@ -7,7 +7,7 @@
 
 use super::load::{self, Files, PATIENCE, bytes};
 use super::{insist, status};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::chunks;
 use crate::oracles::liveness::within;
@@ -79,7 +79,8 @@ async fn run(seed: u64) {
     steps.wait_for(5).await;
     for _ in 0..8 {
         sleep(Duration::from_secs(1)).await;
-        has_layout(&day, 2, CODED).unwrap_or_else(|why| violation("O7", format!("again {why}")));
+        has_layout(&day, 2, CODED)
+            .unwrap_or_else(|why| violation(Oracle::Availability, format!("again {why}")));
     }
     steps.reach(6);
     holder.ends(PATIENCE, "the holder does not finish").await;
@@ -88,7 +89,7 @@ async fn run(seed: u64) {
     sleep(AGE * 2).await;
     let waiting = status(&day).await.upkeep.unwrap_or_default();
     if waiting.moving_bytes > 0 {
-        violation("O7", format!("bytes still wait: {waiting:?}"));
+        violation(Oracle::Availability, format!("bytes still wait: {waiting:?}"));
     }
     cluster.converge(world).await;
     chunks::check(world, cluster).await;
@@ -135,12 +136,15 @@ async fn holds(machine: Machine) -> Arc<Client> {
             let before = restarts();
             let read = calm(client.read(*handle, 0, content.len()).await).concat();
             if restarts() > before + 8 {
-                violation("O7", format!("one read begins {} times anew", restarts() - before));
+                violation(
+                    Oracle::Availability,
+                    format!("one read begins {} times anew", restarts() - before),
+                );
             }
             let now = calm(client.getattr_now(InodeId(attr.inode)).await);
             if read != **content || now != *attr {
                 violation(
-                    "O3",
+                    Oracle::Durability,
                     format!("{attr:?} is {now:?} after its conversion, or has other bytes"),
                 );
             }

@@ -6,7 +6,7 @@
 
 use super::load::{self, Files, bytes, with_mount};
 use super::{set, status};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::chunks;
 use crate::rng::Rng;
@@ -44,7 +44,10 @@ async fn run(seed: u64) {
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
         if !marks::hits().contains_key("servers freed holes") {
-            violation("O6", "no hole of a chunk that keeps getting garbage is freed after 4 s");
+            violation(
+                Oracle::Redundancy,
+                "no hole of a chunk that keeps getting garbage is freed after 4 s",
+            );
         }
         client.drop_caches();
         load::verify(&client, &files, &[]).await;
@@ -69,6 +72,9 @@ async fn run(seed: u64) {
 async fn expect_warning(day: &Day, is_due: bool) {
     let problems = status(day).await.problems;
     if problems.iter().any(|problem| problem.check == "backup_lacks_bytes") != is_due {
-        violation("O7", format!("the backup lacks bytes: {is_due}; `status` has {problems:?}"));
+        violation(
+            Oracle::Availability,
+            format!("the backup lacks bytes: {is_due}; `status` has {problems:?}"),
+        );
     }
 }

@@ -6,7 +6,7 @@
 //! delay is on. Not checked: automatic snapshots (`servers_full_then_freed`).
 
 use super::load::{self, Files, PATIENCE};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
 use crate::scenarios::support::files::{READ_ONLY, calm, create, open};
@@ -62,7 +62,7 @@ async fn run(seed: u64) {
     write_beside(&day, 0, Err(Errno::ENOSPC)).await;
     if trash(&day).await != whole || whole.len() != FILES + USELESS.len() {
         violation(
-            "O3",
+            Oracle::Durability,
             format!("of {whole:?} the trash has lost names, although that made no room"),
         );
     }
@@ -70,7 +70,10 @@ async fn run(seed: u64) {
     let left = trash(&day).await;
     stats::add(GONE, (whole.len() - left.len()) as u64);
     if !left.starts_with(&whole[..USELESS.len()]) || !left.ends_with(&whole[whole.len() - 4..]) {
-        violation("O3", format!("more has given way than the room needed; the trash has {left:?}"));
+        violation(
+            Oracle::Durability,
+            format!("more has given way than the room needed; the trash has {left:?}"),
+        );
     }
     let view = day.cluster.leader_view(&day.world).expect("a leader");
     let mut events =
@@ -78,7 +81,7 @@ async fn run(seed: u64) {
     if day.world.limits().check_period > Duration::ZERO
         && !events.any(|it| it.text.contains("from the trash"))
     {
-        violation("O3", "no event tells of the names that gave way".to_owned());
+        violation(Oracle::Durability, "no event tells of the names that gave way".to_owned());
     }
     day.world
         .names(Role::Chunkserver)
@@ -137,7 +140,7 @@ async fn write_beside(day: &Day, free: u64, expected: Result<(), Errno>) {
         let synced = client.fsync(handle, false).await;
         if synced != expected {
             violation(
-                "O3",
+                Oracle::Durability,
                 format!("with {free} free bytes on two servers, fsync gives {synced:?}"),
             );
         }

@@ -1,6 +1,6 @@
 //! A program that keeps changing files, and knows what each must hold.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::rng::Rng;
 use crate::scenarios::support::calm_day::{Day, Machine};
 use crate::scenarios::support::files::{READ_ONLY, calm, create, open};
@@ -101,7 +101,7 @@ pub(super) async fn verify(client: &Arc<Client>, files: &Files, lost: &[String])
             let read = read.map(|it| it.len());
             let wanted = wanted.map(Vec::len);
             violation(
-                "O3",
+                Oracle::Durability,
                 format!("{name} gives {read:?}, and should give other bytes or {wanted:?}"),
             );
         }

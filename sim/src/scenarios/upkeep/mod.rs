@@ -23,6 +23,7 @@ use super::Subject;
 use super::everything::about_history;
 use super::support::calm_day::Day;
 use crate::cluster::administrator::Administrator;
+use crate::failure::Oracle;
 use crate::scenarios::support::strikes::masters_know_rules;
 use crate::world::newcomers::Identified;
 use mooseng_core::pb::{self, admin_answer::Answer, admin_call::Call, upkeep_cmd::Kind};
@@ -89,7 +90,7 @@ async fn rests(day: &Day, seconds: u64, most: u64) {
     let count = index().await.saturating_sub(before);
     if count > most {
         crate::failure::violation(
-            "O6",
+            Oracle::Redundancy,
             format!("an idle cluster logs {count} entries in {seconds} s"),
         );
     }

@@ -6,7 +6,7 @@
 
 use super::load::{PATIENCE, with_mount};
 use super::{insist, set, status};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::Applies;
 use crate::rng::Ratio;
@@ -58,7 +58,7 @@ impl Applies for Jobs {
 
 fn within(what: &str, found: u64, right: RangeInclusive<u64>) {
     if !right.contains(&found) {
-        violation("O6", format!("{what}: {found}, where {right:?} are right"));
+        violation(Oracle::Redundancy, format!("{what}: {found}, where {right:?} are right"));
     }
 }
 
@@ -143,7 +143,10 @@ impl Cases {
         let view = self.day.cluster.calm_view(&self.day.world);
         let mut sessions = view.range::<Sessions>(&SessionId(0), None).flatten();
         if left != (0, false) || sessions.any(|(_, it)| it.host == "(mover)" && !it.ended) {
-            violation("O6", format!("{case}: the mover keeps its session, or has {left:?} left"));
+            violation(
+                Oracle::Redundancy,
+                format!("{case}: the mover keeps its session, or has {left:?} left"),
+            );
         }
         stats::count(CHECKED);
     }

@@ -9,7 +9,7 @@
 use super::insist;
 use super::load::{self, PATIENCE};
 use super::quotas::{Writer, allowed};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::truth::{OWNERS_REFUSED, Truth};
 use crate::rng::Rng;
@@ -148,7 +148,7 @@ async fn writers(machine: Machine, gives_away: bool) {
         let new = NewFile { mode: 0o644, flags: READ_WRITE, uid, gid: 2 };
         let (_, handle) = calm(last.create(ROOT, format!("{uid} {len}").as_bytes(), new).await);
         if allowed(last.write(handle, 0, vec![7; len as usize].into()).await).is_some() != fits {
-            violation("O22", format!("user {uid} writes {len} bytes: fits is not {fits}"));
+            violation(Oracle::Quotas, format!("user {uid} writes {len} bytes: fits is not {fits}"));
         }
         calm(last.fsync(handle, false).await);
     }

@@ -9,7 +9,7 @@
 
 use super::insist;
 use super::load::{self, PATIENCE};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::within;
 use crate::rng::Rng;
@@ -90,7 +90,7 @@ async fn run(seed: u64) {
             let taken = [0, 1].map(|nth| used[nth] + promised[nth]);
             let most = most.get_or_insert([0, 1].map(|nth| limit[nth].max(taken[nth])));
             if (0..2).any(|nth| taken[nth] > most[nth]) {
-                violation("O22", format!("{row:?} has grown above the quota"));
+                violation(Oracle::Quotas, format!("{row:?} has grown above the quota"));
             }
         }
     };
@@ -165,7 +165,7 @@ async fn writers(machine: Machine, limit: [u64; 2]) {
         let _ = reader.lookup(all[0].dir, b"whole").await;
         if all[0].store("whole", vec![7; len as usize]).await != fits {
             violation(
-                "O22",
+                Oracle::Quotas,
                 format!("a file of {len} bytes, in a quota of {limit:?}: fits is not {fits}"),
             );
         }
@@ -198,7 +198,10 @@ async fn full_volume_refuses(writer: &Writer, other: &Arc<Client>) {
     calm(other.flush(handle).await);
     other.release(handle).await;
     if fits != [false, true, false, false, true, false, true] {
-        violation("O22", format!("writes and extended attributes on a full volume fit: {fits:?}"));
+        violation(
+            Oracle::Quotas,
+            format!("writes and extended attributes on a full volume fit: {fits:?}"),
+        );
     }
 }
 
@@ -265,7 +268,10 @@ impl Writer {
             let file = InodeId(calm(reader.lookup(self.dir, name.as_bytes()).await).inode);
             let handle = calm(reader.open(file, READ_ONLY).await);
             if calm(reader.read(handle, 0, content.len() + 1).await).concat() != *content {
-                violation("O3", format!("{name} was closed without an error, and lacks its bytes"));
+                violation(
+                    Oracle::Durability,
+                    format!("{name} was closed without an error, and lacks its bytes"),
+                );
             }
             stats::count("files below a quota read");
             reader.release(handle).await;
@@ -285,7 +291,7 @@ async fn sums_follow(client: &Arc<Client>, all: &[Writer]) {
         let found = calm(client.computed_xattr(dir, mooseng_core::posix::SUMS.as_bytes()).await);
         if !found.ends_with(format!(" {bytes} {inodes}").as_bytes()) {
             violation(
-                "O22",
+                Oracle::Quotas,
                 format!("{dir} has the sums {found:?}, but {bytes} bytes in {inodes} inodes"),
             );
         }

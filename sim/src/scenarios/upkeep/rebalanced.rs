@@ -6,7 +6,7 @@
 
 use super::load::{self, Files, PATIENCE, bytes, with_mount};
 use super::set;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::chunks;
 use crate::oracles::liveness::within;
@@ -77,7 +77,7 @@ async fn run(seed: u64) {
     let needed_ms = (FILES * FILE_BYTES) as u64 * 1000 / limit;
     if is_slow && !(needed_ms * 3 / 4..needed_ms + 4_000).contains(&took_ms) {
         violation(
-            "O7",
+            Oracle::Availability,
             format!("the servers are even after {took_ms} ms, the limit needs {needed_ms}"),
         );
     }
@@ -108,7 +108,10 @@ fn moved_once(before: &BTreeMap<ChunkId, pb::Chunk>, after: &BTreeMap<ChunkId, p
         let pairs = old.replicas.iter().zip(&after[id].replicas);
         let moved = pairs.filter(|(old, new)| old.server != new.server).count() as u64;
         if after[id].epoch - old.epoch > moved {
-            violation("O7", format!("a replica has moved twice: {old:?} is now {:?}", after[id]));
+            violation(
+                Oracle::Availability,
+                format!("a replica has moved twice: {old:?} is now {:?}", after[id]),
+            );
         }
         stats::add(MOVED, moved);
     }

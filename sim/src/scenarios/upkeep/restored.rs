@@ -12,7 +12,7 @@ use super::set;
 use crate::cluster::administrator::Administrator;
 use crate::cluster::full::set_state;
 use crate::disk::{DISK_BYTES, SimDisk};
-use crate::failure::{stuck, violation};
+use crate::failure::{Oracle, stuck, violation};
 use crate::harness::Scenario;
 use crate::oracles::chunks;
 use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
@@ -90,7 +90,7 @@ async fn run(seed: u64) {
         sleep(Duration::from_secs(3)).await;
         if let Ok(lost) = finish(&day, false).await {
             violation(
-                "O7",
+                Oracle::Availability,
                 format!("a second restore into one epoch could end, with {lost:?} lost"),
             );
         }
@@ -100,13 +100,16 @@ async fn run(seed: u64) {
     with_mount(&day, async |client| {
         let refused = try_create(&client, "early").await.map(drop);
         if refused != Err(Errno::EROFS) {
-            violation("O2", format!("a create gives {refused:?} before the restore is finished"));
+            violation(
+                Oracle::DataIntegrity,
+                format!("a create gives {refused:?} before the restore is finished"),
+            );
         }
     })
     .await;
     let lost = finish_when_reported(&day, true).await;
     if !is_old && !lost.is_empty() {
-        violation("O3", format!("a backup within the delay has lost {lost:?}"));
+        violation(Oracle::Durability, format!("a backup within the delay has lost {lost:?}"));
     }
     mooseng_core::maybe!(has_trash && !lost.is_empty(), "files with lost bytes go into the trash");
     verify(&day, &newer.files, lost).await;
@@ -128,7 +131,10 @@ async fn work_and_burn(day: &Day) -> (Saved, Saved) {
     let plan = RestorePlan::default();
     let refused = cluster.survivors.vet_restore(world, "c1", older.backup.clone(), plan).await;
     if !matches!(refused, Err(RestoreError::MasterAnswers(_))) {
-        violation("O7", format!("a restore gives {refused:?} while the masters run"));
+        violation(
+            Oracle::Availability,
+            format!("a restore gives {refused:?} while the masters run"),
+        );
     }
     // With two drained servers some chunks leave all the places that the backups know.
     let servers =
@@ -178,7 +184,7 @@ async fn back_up(day: &Day, model: &Model) -> Saved {
             sleep(Duration::from_millis(200)).await;
             continue;
         };
-        written.unwrap_or_else(|error| violation("O5", error.to_string()));
+        written.unwrap_or_else(|error| violation(Oracle::RaftSafety, error.to_string()));
         let backup = Backup::open(disk.open("b", OpenMode::Read).expect("it was written"), None)
             .expect("a backup");
         return Saved { backup: Arc::new(backup), files };
@@ -195,7 +201,8 @@ async fn restore(day: &Day, saved: &Saved, epoch: Option<u64>) {
         .survivors
         .restore(world, "m1", saved.backup.clone(), plan, Default::default())
         .await;
-    let restored = restored.unwrap_or_else(|error| violation("O7", error.to_string()));
+    let restored =
+        restored.unwrap_or_else(|error| violation(Oracle::Availability, error.to_string()));
     *world.newcomers.survivor.lock() = restored.survivor.unwrap_or_default();
     let mut rng = world.rng(&format!("restore {}", trace::now_ns()));
     if rng.chance(1, 2) {
@@ -229,7 +236,7 @@ async fn finish_when_reported(day: &Day, confirmed: bool) -> Vec<String> {
         mooseng_core::maybe!(!confirmed, "reading a restored cluster waits for reports");
         sleep(Duration::from_secs(1)).await;
     }
-    stuck("O7", format!("the restore cannot be finished: {why}"))
+    stuck(Oracle::Availability, format!("the restore cannot be finished: {why}"))
 }
 
 async fn verify(day: &Day, files: &Files, lost: Vec<String>) {

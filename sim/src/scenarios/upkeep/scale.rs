@@ -7,7 +7,7 @@
 
 use crate::cluster::full::{connect, set_state};
 use crate::cluster::rows::machine;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::within;
 use crate::oracles::{chunks, garbage};
@@ -120,7 +120,7 @@ async fn hundred_servers(seed: u64) {
     let rate = before * 1_000_000_000 / (trace::now_ns() - began);
     stats::add(REPAIRED, rate);
     if rate < WANTED {
-        violation("O7", format!("{before} chunks are repaired at {rate} a second"));
+        violation(Oracle::Availability, format!("{before} chunks are repaired at {rate} a second"));
     }
     day.program(2, async |machine: Machine| {
         let client = machine.mount().await;

@@ -6,7 +6,7 @@
 //! (`everything`).
 
 use super::load::with_mount;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::scenarios::support::calm_day::CalmDay;
 use crate::scenarios::support::files::{calm, make};
@@ -57,7 +57,7 @@ async fn marks_fleeting(client: &Arc<Client>) {
         all.iter().map(|it| trash::Entry::parse(&it.name).map(|it| (it.name, it.is_routine)));
     let right = [("replaced", false), ("listed", false), ("brief", true), ("replaced", true)];
     if !found.eq(right.map(|(name, is_fleeting)| Some((name.as_bytes(), is_fleeting)))) {
-        violation("O3", format!("the trash has {all:?}, where {right:?} are right"));
+        violation(Oracle::Durability, format!("the trash has {all:?}, where {right:?} are right"));
     }
     stats::count(LISTED);
 }
@@ -83,14 +83,17 @@ async fn keeps_secret(client: &Arc<Client>) {
         let all = calm(client.list(&calm(client.open_dir(top).await), 2, 10, true).await);
         let names = all.iter().map(|entry| trash::Entry::parse(&entry.name).map(|it| it.name));
         if !names.eq(wanted.iter().map(|name| Some(name.as_bytes()))) {
-            violation("O3", format!("user {uid} finds {all:?} in the trash, and not {wanted:?}"));
+            violation(
+                Oracle::Durability,
+                format!("user {uid} finds {all:?} in the trash, and not {wanted:?}"),
+            );
         }
         (top, all[0].name.clone())
     };
     let (own, secret) = listed(owner, &["secret", "public"]).await;
     let (theirs, public) = listed(other, &["public"]).await;
     if as_user(other, client.unlink(theirs, &public)).await != Err(Errno::EPERM) {
-        violation("O3", "a user purges another user's file".to_owned());
+        violation(Oracle::Durability, "a user purges another user's file".to_owned());
     }
     calm(as_user(owner, client.unlink(own, &secret)).await);
     listed(owner, &["public"]).await;

@@ -11,7 +11,7 @@
 //! single chunkserver. It need not; if it does, each description reports the failure once.
 
 use crate::disk::SimDisk;
-use crate::failure::{stuck, violation};
+use crate::failure::{Oracle, stuck, violation};
 use crate::harness::Scenario;
 use crate::oracles::reporting::Description;
 use crate::plan::{self, FaultClass};
@@ -121,7 +121,7 @@ async fn run(seed: u64, loss: Loss) {
             _ => {}
         }
     }
-    stuck("O7", "the writer does not end");
+    stuck(Oracle::Availability, "the writer does not end");
 }
 
 async fn writes_files(mut machine: Machine, loss: Loss, request: Arc<AtomicU8>) -> Writer {
@@ -245,7 +245,7 @@ impl Writer {
                 return;
             }
         }
-        stuck("O7", "no new session within 60 s of the end of the old one");
+        stuck(Oracle::Availability, "no new session within 60 s of the end of the old one");
     }
 
     /// Writes to the file while there is no chunkserver, so the fsync must fail. Then the servers
@@ -257,7 +257,7 @@ impl Writer {
         calm(self.client.write(open[0].handle, 0, bytes.to_vec().into()).await);
         let outcome = self.client.fsync(open[0].handle, false).await;
         if outcome.is_ok() {
-            violation("O11", "an fsync succeeds while there is no chunkserver");
+            violation(Oracle::ErrorReporting, "an fsync succeeds while there is no chunkserver");
         }
         stats::count("write-backs without servers");
         open[0].oracle.answered("fsync", outcome, self.failed());
@@ -307,7 +307,7 @@ impl Writer {
                 return self.compare(name, bytes).await;
             }
         }
-        stuck("O7", "no fsync succeeds within 600 s of the servers' return");
+        stuck(Oracle::Availability, "no fsync succeeds within 600 s of the servers' return");
     }
 
     /// Writes to the file, and lets the next fdatasync of every disk fail. A second fdatasync would
@@ -320,7 +320,7 @@ impl Writer {
         disks.iter().for_each(|disk| disk.set_faults(|faults| faults.next_sync_eio = 1));
         let outcome = self.client.fsync(open[0].handle, false).await;
         if outcome.is_ok() {
-            violation("O11", "an fsync succeeds although it failed on every disk");
+            violation(Oracle::ErrorReporting, "an fsync succeeds although it failed on every disk");
         }
         stats::count("fsyncs that failed on every disk");
         open[0].oracle.answered("fsync", outcome, self.failed());
@@ -366,7 +366,7 @@ impl Writer {
         let read = calm(other.read(handle, 0, bytes.len()).await).concat();
         if read != bytes {
             violation(
-                "O3",
+                Oracle::Durability,
                 format!("{name} does not hold the bytes that a successful fsync stored"),
             );
         }
@@ -380,6 +380,6 @@ async fn are_not_synced(failed: &[Arc<SimDisk>]) {
     let before: Vec<u64> = syncs().collect();
     tokio::time::sleep(Duration::from_secs(1)).await;
     if syncs().ne(before) {
-        violation("O11", "a disk whose fsync failed is synced again");
+        violation(Oracle::ErrorReporting, "a disk whose fsync failed is synced again");
     }
 }

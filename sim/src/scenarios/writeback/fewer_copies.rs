@@ -5,7 +5,7 @@
 //! takes long (O7). Afterwards everything soon has three copies, also files that are written then
 //! (O7). Files hold what was written (O3). Not checked: other faults.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::CONVERGED;
 use crate::plan::{self, FaultClass};
@@ -67,7 +67,7 @@ async fn run(seed: u64) {
     cluster.converge(world).await;
     tokio::time::sleep(2 * PAUSE).await;
     if cluster.calm_view(world).range::<Degraded>(&Default::default(), None).next().is_some() {
-        violation("O7", "a new chunk has too few copies, although all servers run");
+        violation(Oracle::Availability, "a new chunk has too few copies, although all servers run");
     }
     steps.reach(WHOLE);
     writer.ends(CONVERGED, "the files are not read").await;

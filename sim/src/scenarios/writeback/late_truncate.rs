@@ -4,7 +4,7 @@
 //! Checked: the file is as it was before the truncation or as it is after it, and no mixture of
 //! both. Bytes that were written after the truncation are there (O3). Not checked: other faults.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::liveness::CONVERGED;
 use crate::scenarios::support::calm_day::{CalmDay, Day, Machine};
@@ -57,7 +57,7 @@ async fn cuts_and_reads(machine: Machine) -> Arc<Client> {
         stats::count("cuts carried out all the same");
     } else if found != whole {
         violation(
-            "O3",
+            Oracle::Durability,
             format!("the file has {} bytes: it is neither whole nor truncated", found.len()),
         );
     }

@@ -6,7 +6,7 @@
 //! masters, the extents are merged, and the file's times stay (invariant A12). Not checked: faults;
 //! `cluster_chaos` has them.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::chunks;
 use crate::oracles::liveness::within;
@@ -67,7 +67,10 @@ async fn run(seed: u64) {
     within(MERGED, Duration::from_secs(120), trace::now_ns(), is_tidy).await;
     let after = image(&day).expect("a leader").attr;
     if after != before.attr {
-        violation("O1", format!("rewrites have changed {:?} to {after:?}", before.attr));
+        violation(
+            Oracle::Linearizability,
+            format!("rewrites have changed {:?} to {after:?}", before.attr),
+        );
     }
     let reads = move |machine: Machine| {
         let model = model.clone();
@@ -121,7 +124,10 @@ async fn writes(machine: Machine, model: Model, nth: usize, writers: usize) -> A
     let syncs = client.stats().syncs - syncs;
     stats::add("syncs of chunkservers", syncs);
     if writers == 1 && syncs > WRITES as u64 {
-        violation("O7", format!("{WRITES} synced pages took {syncs} syncs of chunkservers"));
+        violation(
+            Oracle::Availability,
+            format!("{WRITES} synced pages took {syncs} syncs of chunkservers"),
+        );
     }
     client
 }
@@ -130,7 +136,10 @@ async fn writes(machine: Machine, model: Model, nth: usize, writers: usize) -> A
 async fn holds(client: &Arc<Client>, handle: Handle, model: &Model, range: std::ops::Range<usize>) {
     let found = calm(client.read(handle, range.start as u64, range.len()).await).concat();
     if found != model.lock()[range.clone()] {
-        violation("O3", format!("the bytes {range:?} of the image are not the last ones written"));
+        violation(
+            Oracle::Durability,
+            format!("the bytes {range:?} of the image are not the last ones written"),
+        );
     }
     stats::count("pages read back");
 }

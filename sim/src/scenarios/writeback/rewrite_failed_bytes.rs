@@ -11,7 +11,7 @@
 //! (O6). Not checked: bytes that are lost with their session (`error_reporting`,
 //! `expired_session_writes`); a truncation that is given up (`late_truncate`).
 
-use crate::failure::{stuck, violation};
+use crate::failure::{Oracle, stuck, violation};
 use crate::harness::Scenario;
 use crate::oracles::chunks;
 use crate::oracles::reporting::Description;
@@ -252,7 +252,10 @@ impl Writer {
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
-        stuck("O7", format!("all machines run, and {SYNCS} calls of fsync have failed"));
+        stuck(
+            Oracle::Availability,
+            format!("all machines run, and {SYNCS} calls of fsync have failed"),
+        );
     }
 
     /// O3: if the mount has the whole file in memory, it returns the newest bytes.
@@ -268,7 +271,10 @@ impl Writer {
         let other = self.machine.mount().await;
         let attr = calm(other.lookup(ROOT, NAME.as_bytes()).await);
         if attr.mode & SETUID != 0 {
-            violation("O1", format!("{NAME} was written and still has the mode {:o}", attr.mode));
+            violation(
+                Oracle::Linearizability,
+                format!("{NAME} was written and still has the mode {:o}", attr.mode),
+            );
         }
         let handle = open(&other, NAME, READ_ONLY).await;
         let found = calm(other.read(handle, 0, BYTES).await).concat();
@@ -285,7 +291,7 @@ impl Writer {
         let wanted = newest.bytes.len();
         let differs = found.iter().zip(&newest.bytes).position(|(found, newest)| found != newest);
         violation(
-            "O3",
+            Oracle::Durability,
             format!(
                 "{reader} reads {len} bytes of {wanted}; the first one that is not the newest is at \
                  {differs:?}"

@@ -10,7 +10,7 @@
 
 use crate::cluster::full::Cluster;
 use crate::disk::Outcome;
-use crate::failure::{stuck, violation};
+use crate::failure::{Oracle, stuck, violation};
 use crate::harness::Scenario;
 use crate::oracles::persist_chunks::PersistChunks;
 use crate::oracles::reporting::Description;
@@ -73,7 +73,7 @@ async fn run(seed: u64) {
             return;
         }
     }
-    stuck("O7", "the writer does not end within 2000 s");
+    stuck(Oracle::Availability, "the writer does not end within 2000 s");
 }
 
 async fn writes(machine: Machine, cluster: Cluster) -> Writer {
@@ -134,7 +134,10 @@ impl Writer {
         // The number of lanes follows the speed of the links (invariant N4).
         let in_use = self.client.open_chunks();
         if open > in_use {
-            violation("O6", format!("{open} chunks are open, but the writer uses only {in_use}"));
+            violation(
+                Oracle::Redundancy,
+                format!("{open} chunks are open, but the writer uses only {in_use}"),
+            );
         }
         self.client.release(handle).await;
     }
@@ -174,7 +177,7 @@ impl Writer {
             let took = Duration::from_nanos(trace::now_ns() - asked);
             if synced.is_err() || took > SOON {
                 violation(
-                    "O7",
+                    Oracle::Availability,
                     format!("all servers run, and fsync gives {synced:?} after {took:?}"),
                 );
             }
@@ -200,13 +203,16 @@ impl Writer {
         servers.iter().filter(|_| away).for_each(|name| world.kill(name));
         let outcome = self.client.write(synchronous, 0, vec![2; BYTES].into()).await.map(drop);
         if away && outcome.is_ok() {
-            violation("O11", "an O_SYNC write succeeds while there is no chunkserver");
+            violation(
+                Oracle::ErrorReporting,
+                "an O_SYNC write succeeds while there is no chunkserver",
+            );
         }
         synchronous_oracle.answered("an O_SYNC write", outcome, self.failed());
         let lost = self.client.stats().chunks_lost - before;
         if lost > GIVEN_UP_MAX {
             violation(
-                "O7",
+                Oracle::Availability,
                 format!("{lost} chunks were opened and given up while no server answered"),
             );
         }

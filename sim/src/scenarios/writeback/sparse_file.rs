@@ -6,7 +6,7 @@
 //! the bytes are dirty, cached or evicted. This includes reads that the client answers from its
 //! caches alone. Not checked: faults; concurrent calls.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::rng::Rng;
 use crate::scenarios::support::calm_day::{CalmDay, Machine};
@@ -102,7 +102,10 @@ impl File {
         let size = self.bytes.len();
         let expected = &self.bytes[off.min(size)..(off + len).min(size)];
         if cached.into_iter().chain([asked]).any(|pieces| pieces.concat() != expected) {
-            violation("O2", format!("{len} bytes at {off} of {size} are not what was written"));
+            violation(
+                Oracle::DataIntegrity,
+                format!("{len} bytes at {off} of {size} are not what was written"),
+            );
         }
     }
 }

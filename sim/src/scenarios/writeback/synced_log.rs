@@ -6,7 +6,7 @@
 //! file's extents is limited (invariant A9). A single write may replace many small extents (O7).
 //! Not checked: faults.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::kernel::O_APPEND;
 use crate::oracles::liveness::CONVERGED;
@@ -85,7 +85,10 @@ async fn run(seed: u64, at_end: bool) {
     let rows = view.range::<Inodes>(&InodeId(0), None).flatten();
     let extents = rows.map(|(_, row)| row.extents).max().unwrap_or(0);
     if !crosses(seed) && extents > EXTENTS_MAX {
-        violation("O6", format!("{LINES} lines have {extents} extents, more than {EXTENTS_MAX}"));
+        violation(
+            Oracle::Redundancy,
+            format!("{LINES} lines have {extents} extents, more than {EXTENTS_MAX}"),
+        );
     }
     steps.reach(COUNTED);
     writer.ends(CONVERGED, "the file is not overwritten").await;
@@ -163,6 +166,9 @@ async fn holds(client: &Arc<Client>, expected: &[u8]) {
     client.release(handle).await;
     let wrong = found.iter().zip(expected).position(|(a, b)| a != b);
     if found.len() != expected.len() || wrong.is_some() {
-        violation("O3", format!("the file holds {} bytes, wrong from {wrong:?} on", found.len()));
+        violation(
+            Oracle::Durability,
+            format!("the file holds {} bytes, wrong from {wrong:?} on", found.len()),
+        );
     }
 }

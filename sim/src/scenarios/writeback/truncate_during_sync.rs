@@ -3,7 +3,7 @@
 //! Checked: both calls end soon, and without an error (O7, O11). Not checked: the content of the
 //! file.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::rng::Rng;
 use crate::scenarios::support::calm_day::{CalmDay, Machine};
@@ -44,7 +44,10 @@ async fn rounds(machine: Machine) -> Arc<Client> {
     let mut rng = machine.rng("cut");
     for number in 0..ROUNDS {
         if let Err(errno) = round(&client, number, &mut rng).await {
-            violation("O11", format!("a call in round {number} fails on a calm day: {errno:?}"));
+            violation(
+                Oracle::ErrorReporting,
+                format!("a call in round {number} fails on a calm day: {errno:?}"),
+            );
         }
     }
     client
@@ -67,7 +70,10 @@ async fn round(client: &Arc<Client>, number: u64, rng: &mut Rng) -> Result<(), E
     let (synced, truncated) = tokio::join!(client.fsync(handle, false), truncate);
     let took = Duration::from_nanos(trace::now_ns() - asked);
     if took > SOON {
-        violation("O7", format!("fsync and truncate took {took:?}: {synced:?}, {truncated:?}"));
+        violation(
+            Oracle::Availability,
+            format!("fsync and truncate took {took:?}: {synced:?}, {truncated:?}"),
+        );
     }
     stats::count("files truncated during a sync");
     client.release(handle).await;

@@ -3,7 +3,7 @@
 
 use super::{CALM, Stage, Volume};
 use crate::cluster::full::Cluster;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::oracles::grants::Rights;
 use crate::rng::Rng;
 use crate::scenarios::support::calm_day::Machine;
@@ -283,7 +283,10 @@ impl Intruder {
             Ok(_) => {}
             Err(_) => return,
         }
-        violation("O17", "a chunkserver has taken a ticket for reading as one for writing");
+        violation(
+            Oracle::AccessControl,
+            "a chunkserver has taken a ticket for reading as one for writing",
+        );
     }
 
     async fn hijack(&mut self) {
@@ -297,7 +300,10 @@ impl Intruder {
             .await
             .is_some_and(|reply| reply.errno == 0)
         {
-            violation("O17", format!("a key has used session {session} of another export"));
+            violation(
+                Oracle::AccessControl,
+                format!("a key has used session {session} of another export"),
+            );
         }
     }
 
@@ -337,7 +343,10 @@ impl Intruder {
             self.call::<calls::SubmitBatch>(&batch).await.filter(|reply| reply.errno == 0)?;
         if reply.results[0].errno == 0 {
             let needed = needed.unwrap_or_else(|| {
-                violation("O17", format!("{batch:?} has crossed the border of a volume"))
+                violation(
+                    Oracle::AccessControl,
+                    format!("{batch:?} has crossed the border of a volume"),
+                )
             });
             self.stage.grants.check(&self.key, since, needed, &batch);
             stats::count("changes achieved");

@@ -2,7 +2,7 @@
 
 use super::{Sizes, read_whole};
 use crate::cluster::full::{Cluster, connect, mount};
-use crate::failure::{stuck, violation};
+use crate::failure::{Oracle, stuck, violation};
 use crate::oracles::chunks;
 use crate::oracles::ledger::{BLOCK, Ledger, Look};
 use crate::stats;
@@ -39,7 +39,10 @@ pub async fn audit(world: &Arc<World>, cluster: &Cluster, ledger: &Ledger, numbe
                 if let Err(errno) = audit_file(&client, &ledger, &name, blocks_max).await {
                     let world = weak.upgrade().expect("the world outlives its machines");
                     let chunks = chunks::diagnosis(&world, &cluster);
-                    violation("O3", format!("audit: reading {name} fails: {errno:?}; {chunks}"));
+                    violation(
+                        Oracle::Durability,
+                        format!("audit: reading {name} fails: {errno:?}; {chunks}"),
+                    );
                 }
             }
             *finished.lock() = true;
@@ -53,7 +56,7 @@ pub async fn audit(world: &Arc<World>, cluster: &Cluster, ledger: &Ledger, numbe
             return;
         }
     }
-    stuck("O7", "the audit has not read every file after 180 s");
+    stuck(Oracle::Availability, "the audit has not read every file after 180 s");
 }
 
 async fn audit_file(
@@ -76,7 +79,9 @@ async fn audit_file(
             ledger.check_name("audit", name, before, false);
             return Ok(());
         }
-        Err(errno) => violation("O7", format!("audit: lookup of {name} fails: {errno:?}")),
+        Err(errno) => {
+            violation(Oracle::Availability, format!("audit: lookup of {name} fails: {errno:?}"))
+        }
     }
     let attr = found?;
     // Asks for more than the longest file, so that data behind the last written block shows.
@@ -86,11 +91,17 @@ async fn audit_file(
     if (bytes.len() as u64) < attr.size {
         let size = attr.size;
         let read = bytes.len();
-        violation("O2", format!("audit: {name} has a size of {size}, but a read ends at {read}"));
+        violation(
+            Oracle::DataIntegrity,
+            format!("audit: {name} has a size of {size}, but a read ends at {read}"),
+        );
     }
     let look = Look { first: 0, asked, bytes: &bytes, floors: &floors, own: false };
     if ledger.check("audit", name, &look).ends_in_hole() {
-        violation("O2", format!("audit: {name} of {} bytes ends in a hole", bytes.len()));
+        violation(
+            Oracle::DataIntegrity,
+            format!("audit: {name} of {} bytes ends in a hole", bytes.len()),
+        );
     }
     Ok(())
 }

@@ -13,7 +13,7 @@ mod orders;
 mod promises;
 mod racer;
 
-use crate::failure::{stuck, violation};
+use crate::failure::{Oracle, stuck, violation};
 use crate::harness::Scenario;
 use crate::oracles::early::Early;
 use crate::oracles::namespace::Namespace;
@@ -115,7 +115,7 @@ async fn run(seed: u64) {
     orders::run(&track).await;
     for number in 0..RACES {
         if tokio::time::timeout(ENDED, track.race(number, &mut rng)).await.is_err() {
-            stuck("O7", format!("race {number} does not end within {ENDED:?}"));
+            stuck(Oracle::Availability, format!("race {number} does not end within {ENDED:?}"));
         }
     }
     let Track { day, racing, promises, .. } = &track;
@@ -123,7 +123,10 @@ async fn run(seed: u64) {
     for mount in racing {
         calm(mount.run(day, async |client| client.write_back_all().await).await);
         if mount.client.stats().sessions_lost > 0 {
-            violation("O7", format!("{} has lost its session without a fault", mount.host));
+            violation(
+                Oracle::Availability,
+                format!("{} has lost its session without a fault", mount.host),
+            );
         }
     }
     promises.check_removals();

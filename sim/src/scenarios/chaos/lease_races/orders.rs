@@ -2,7 +2,7 @@
 
 use super::racer::{INNER, NAMES};
 use super::{FILE, RACES, Track, look_up_names, make_directory, takes_lease};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::kernel::O_RDWR;
 use crate::scenarios::support::files::calm;
 use futures_util::future::try_join;
@@ -53,7 +53,10 @@ async fn renamed_home_loses_file(track: &Track) {
     let set = SetAttr { mode: Some(0o700), ..SetAttr::default() };
     let changed = owner.run(day, async move |client| client.setattr(file, set).await).await;
     if changed.is_ok_and(|attr| attr.nlink > 0) {
-        violation("O3", "a held file still has the name that another mount has removed");
+        violation(
+            Oracle::Durability,
+            "a held file still has the name that another mount has removed",
+        );
     }
 }
 
@@ -72,7 +75,7 @@ async fn unlink_meets_truncation(client: Arc<Client>) -> Result<(), Errno> {
     resize(BYTES as u64).await?;
     let handle = client.open(file, O_RDWR).await?;
     if client.read(handle, 0, BYTES).await?.concat() != [0; BYTES] {
-        violation("O3", "a file shows bytes that a truncation has cut off");
+        violation(Oracle::Durability, "a file shows bytes that a truncation has cut off");
     }
     client.release(handle).await;
     Ok(())

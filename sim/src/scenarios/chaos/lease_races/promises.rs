@@ -11,7 +11,7 @@
 //! - No open finds a file after the call that removed its last name has returned (invariant G6).
 
 use crate::cluster::full::Cluster;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::oracles::Applies;
 use crate::oracles::early::Early;
 use crate::{stats, trace};
@@ -164,7 +164,10 @@ impl Promises {
         let wrong = found.iter().zip(0..).position(|byte| !is_right(byte));
         if wrong.is_some() || (found.len() as u64) < least {
             let what = format!("{host} reads {} bytes of inode {inode}", found.len());
-            violation("O3", format!("{what}; {least} were closed, first wrong byte: {wrong:?}"));
+            violation(
+                Oracle::Durability,
+                format!("{what}; {least} were closed, first wrong byte: {wrong:?}"),
+            );
         }
         stats::add(READ, least);
     }
@@ -196,7 +199,10 @@ impl Promises {
             let Some((removed_ns, opened_ns)) = removed_ns.zip(file.opened_ns) else { continue };
             if removed_ns < opened_ns {
                 let what = format!("an open at {opened_ns} ns finds inode {inode}");
-                violation("O3", format!("{what}, whose removal returned at {removed_ns} ns"));
+                violation(
+                    Oracle::Durability,
+                    format!("{what}, whose removal returned at {removed_ns} ns"),
+                );
             }
             stats::count(REMOVED);
         }
@@ -216,7 +222,7 @@ impl Applies for Promises {
                 (&proposal.kind, &outcome.kind)
                 && let Err(why) = state.batch(batch, reply)
             {
-                violation("O3", format!("session {} {why}", batch.session));
+                violation(Oracle::Durability, format!("session {} {why}", batch.session));
             }
         }
     }

@@ -3,7 +3,7 @@
 
 use super::Mount;
 use super::promises::{Promises, byte_at};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::kernel::{O_EXCL, O_RDONLY, O_RDWR};
 use crate::rng::Rng;
 use crate::{stats, trace};
@@ -145,7 +145,10 @@ impl Racer {
             Err(Errno::EIO) if self.race.write_backs_fail => stats::count(REPORTED),
             Err(errno) if !OF_NAMES.contains(&errno) => {
                 let host = &self.mount.host;
-                violation("O7", format!("{host}: a call ends in {errno:?} without a cause"));
+                violation(
+                    Oracle::Availability,
+                    format!("{host}: a call ends in {errno:?} without a cause"),
+                );
             }
             _ => {}
         }

@@ -8,7 +8,7 @@
 //! inline pieces behind. Not checked: faults.
 
 use super::{content, kernel_of};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::kernel::{Fd, Kernel, O_APPEND, O_CREAT, O_RDONLY, O_RDWR, O_WRONLY, Process};
 use crate::oracles::appends::{Appended, RecordId};
@@ -54,7 +54,10 @@ async fn run(seed: u64) {
     let extents = rows.map(|(_, row)| row.extents).max().unwrap_or(0);
     stats::add("extents of the log", extents);
     if extents > EXTENTS_MAX {
-        violation("O6", format!("a log has {extents} extents, more than {EXTENTS_MAX}"));
+        violation(
+            Oracle::Redundancy,
+            format!("a log has {extents} extents, more than {EXTENTS_MAX}"),
+        );
     }
     day.cluster.converge(&day.world).await;
     day.cluster.check_tables(&day.world);
@@ -166,11 +169,17 @@ impl File {
         let process = &self.ends[0].0;
         let size = calm(process.fstat(fd).await).size as usize;
         if !(2 * SHORT..=3 * SHORT).contains(&size) {
-            violation("O3", format!("stat shows {size} bytes after three appends of {SHORT}"));
+            violation(
+                Oracle::Durability,
+                format!("stat shows {size} bytes after three appends of {SHORT}"),
+            );
         }
         let found = calm(process.pread(fd, 0, PAGE).await);
         if !found.chunks(SHORT).any(|other| other == record) {
-            violation("O3", format!("a read of {} bytes lacks its mount's append", found.len()));
+            violation(
+                Oracle::Durability,
+                format!("a read of {} bytes lacks its mount's append", found.len()),
+            );
         }
         self.log.read(0, 0, found);
         self.check().await;
@@ -196,7 +205,10 @@ impl File {
         let zeros: Vec<usize> = (0..found.len()).filter(|at| found[*at] == 0).collect();
         if (found.len(), &zeros[..]) != (4 * SHORT, &[3 * SHORT - 1]) {
             let len = found.len();
-            violation("O3", format!("a write between appends leaves {len} bytes, zeros {zeros:?}"));
+            violation(
+                Oracle::Durability,
+                format!("a write between appends leaves {len} bytes, zeros {zeros:?}"),
+            );
         }
     }
 
@@ -206,7 +218,10 @@ impl File {
         calm(process.ftruncate(*fd, 3 * SHORT as u64 - 1).await);
         let found = self.close().await;
         if found.len() != 3 * SHORT - 1 || found.contains(&0) {
-            violation("O3", format!("a truncation by one byte after appends leaves {found:?}"));
+            violation(
+                Oracle::Durability,
+                format!("a truncation by one byte after appends leaves {found:?}"),
+            );
         }
     }
 

@@ -14,7 +14,7 @@ mod parts;
 pub use meeting::SCENARIO as MEETING;
 pub use parts::SCENARIO as PARTS;
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::kernel::{Fd, Kernel, O_APPEND, O_CREAT, O_RDONLY, O_RDWR, O_WRONLY, Process};
 use crate::oracles::appends::{Appended, HEAD_BYTES, RecordId};
@@ -215,7 +215,10 @@ impl Mount {
         if let Some(attr) = self.client.getattr_cached(ino).filter(|attr| attr.size > 0)
             && self.client.read_cached(handle, attr.size - 1, 1).is_some_and(|end| end.is_empty())
         {
-            violation("O3", format!("c{}: the cached file ends before {}", self.number, attr.size));
+            violation(
+                Oracle::Durability,
+                format!("c{}: the cached file ends before {}", self.number, attr.size),
+            );
         }
         self.client.release(handle).await;
     }

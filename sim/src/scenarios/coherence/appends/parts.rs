@@ -6,7 +6,7 @@
 //! checked: faults, and appends of both mounts at once.
 
 use super::{content, kernel_of};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::kernel::{Fd, Kernel, O_APPEND, O_CREAT, O_WRONLY, Process};
 use crate::rng::Rng;
@@ -81,7 +81,10 @@ async fn append(machine: Machine, seed: u64) -> [Arc<Kernel>; 2] {
         let same = found.iter().zip(&expected).take_while(|(one, other)| one == other).count();
         let has = found.len();
         let should = expected.len();
-        violation("O3", format!("the file has {has} of {should} bytes, and differs at {same}"));
+        violation(
+            Oracle::Durability,
+            format!("the file has {has} of {should} bytes, and differs at {same}"),
+        );
     }
     kernels
 }
@@ -95,6 +98,9 @@ async fn fail_first_part(program: &Process, fd: Fd) {
     let size = calm(program.fstat(fd).await).size;
     // An old kernel may first fill the last page.
     if outcome != Err(Errno::EFBIG) || ![before, FILE_BYTES_MAX].contains(&size) {
-        violation("O3", format!("an append at {before} gives {outcome:?} and the size {size}"));
+        violation(
+            Oracle::Durability,
+            format!("an append at {before} gives {outcome:?} and the size {size}"),
+        );
     }
 }

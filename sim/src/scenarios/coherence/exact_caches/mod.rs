@@ -20,7 +20,7 @@ mod changes;
 mod program;
 
 use crate::cluster::full::connect;
-use crate::failure::{stuck, violation};
+use crate::failure::{Oracle, stuck, violation};
 use crate::harness::Scenario;
 use crate::kernel::Kernel;
 use crate::oracles::early::Early;
@@ -444,7 +444,7 @@ impl Mount {
         if (!faults.any() && took > CALM_CALL)
             || (only_sharer_is_away && took > CALL_BESIDE_ABSENT_SHARER)
         {
-            stuck("O7", format!("{host}: {name} takes {took:?}"));
+            stuck(Oracle::Availability, format!("{host}: {name} takes {took:?}"));
         }
         waits.check(host, name, began_ns);
         outcome
@@ -486,7 +486,10 @@ async fn use_files(machine: Machine, shared: Arc<Shared>) -> Arc<Mount> {
         program.look_at_all().await;
         let queries = mount.kernel.queries().saturating_sub(before);
         if queries > 0 {
-            violation("O7", format!("{}: {queries} queries about unchanged files", mount.host));
+            violation(
+                Oracle::Availability,
+                format!("{}: {queries} queries about unchanged files", mount.host),
+            );
         }
         stats::count("trees seen without a query");
     }

@@ -2,7 +2,7 @@
 
 use super::changes::{BLOCKS, Calls, Fill, Kind, Planned, Planner};
 use super::{Cue, Mount, OVER, Round};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::kernel::{
     Fd, O_CREAT, O_DSYNC, O_EXCL, O_NOFOLLOW, O_RDONLY, O_RDWR, O_WRONLY, Process,
 };
@@ -344,7 +344,9 @@ impl Program {
                 stats::count("O20 calls judged");
                 Some(value)
             }
-            Err(why) => violation("O20", format!("{}: {what}: {why}", self.mount.host)),
+            Err(why) => {
+                violation(Oracle::CacheCoherence, format!("{}: {what}: {why}", self.mount.host))
+            }
         }
     }
 

@@ -26,7 +26,7 @@ mod sight;
 
 use crate::cluster::full::connect;
 use crate::cluster::old_mount::OldMount;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::kernel::Kernel;
 use crate::oracles::early::Early;
@@ -470,7 +470,10 @@ async fn read_files(machine: Machine, shared: Shared, all_died: bool) -> Arc<Mou
     for journal in mount.shared.journals.iter() {
         let program = Program::new(&mount, journal, 0, rng.fork(&journal.program));
         let Ok(view) = program.sees_work_of(journal).await else {
-            violation("O7", format!("{} has lost its session without a fault", mount.host));
+            violation(
+                Oracle::Availability,
+                format!("{} has lost its session without a fault", mount.host),
+            );
         };
         if all_died {
             let session = journal.session();

@@ -1,7 +1,7 @@
 //! A program that works in a directory of its own, and sometimes in those of others.
 
 use super::{Mount, OVER};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::kernel::{Fd, O_CREAT, O_EXCL, O_TRUNC, O_WRONLY, Process};
 use crate::oracles::journal::{Change, End, Journal, Number, TARGET, View, parent};
 use crate::rng::Rng;
@@ -131,7 +131,10 @@ impl Program {
         waits.check(host, call, began_ns);
         if self.has_lost_session() {
             if !waits.explains_lost_session(host) {
-                violation("O7", format!("{host} has lost its session, which no fault explains"));
+                violation(
+                    Oracle::Availability,
+                    format!("{host} has lost its session, which no fault explains"),
+                );
             }
             return Err(Lost);
         }
@@ -139,7 +142,7 @@ impl Program {
             Ok(value) => Ok(value),
             Err(Errno::ENOSPC) if waits.lacked_space_since(began_ns) => Err(Lost),
             Err(errno) => violation(
-                "O7",
+                Oracle::Availability,
                 format!("{host}: {call} ends in {errno:?}, which no fault explains"),
             ),
         }
@@ -467,7 +470,7 @@ impl Program {
         {
             if self.hears(&dir).await?.is_ok() {
                 let what = format!("fsync does not tell that names in {dir} were lost");
-                violation("O11", format!("{}: {what}", self.mount.host));
+                violation(Oracle::ErrorReporting, format!("{}: {what}", self.mount.host));
             }
             stats::count("O11 lost names told");
         }
@@ -477,7 +480,7 @@ impl Program {
         for path in paths {
             if let (Err(_), Err(errno)) = (self.hears(&path).await?, self.hears(&path).await?) {
                 let what = format!("a second fsync of {path} ends in {errno:?} after a loss");
-                violation("O11", format!("{}: {what}", self.mount.host));
+                violation(Oracle::ErrorReporting, format!("{}: {what}", self.mount.host));
             }
         }
         Ok(())

@@ -1,7 +1,7 @@
 //! What a program sees of its own work and of that of others.
 
 use super::program::{Lost, Program, SEEN_AFTER};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::kernel::{DirEntry, O_RDONLY};
 use crate::oracles::journal::{Journal, Number, Seen, View};
 use crate::{stats, trace};
@@ -95,7 +95,7 @@ impl Program {
         if !self.lists(dir).await?.iter().any(|entry| entry.name == name) {
             let host = &self.mount.host;
             violation(
-                "O3",
+                Oracle::Durability,
                 format!("{host}: a listing of {dir} lacks {name}, which was just made"),
             );
         }
@@ -174,7 +174,10 @@ impl Program {
             let host = &self.mount.host;
             let path = &look.path;
             let is = if found.is_some() { "still shows" } else { "does not show" };
-            violation("O3", format!("{host} {is} {path}; it may lead to {allowed:?}"));
+            violation(
+                Oracle::Durability,
+                format!("{host} {is} {path}; it may lead to {allowed:?}"),
+            );
         }
         stats::count("names of other programs seen");
         Ok(())
@@ -200,7 +203,7 @@ impl Program {
             let path = &look.path;
             let len = bytes.len();
             let what = "which are older than those that were closed before, or were never written";
-            violation("O3", format!("{host} reads {len} bytes of {path}, {what}"));
+            violation(Oracle::Durability, format!("{host} reads {len} bytes of {path}, {what}"));
         }
         stats::count("files of other programs read");
         Ok(())

@@ -6,7 +6,7 @@
 //! has returned (invariant F7), and each reads what the other one wrote (O3). Not checked: faults
 //! and far mounts, with which the lock may stay.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::kernel::{Fd, FileLock, Kernel, LockCall, O_CREAT, O_RDONLY, O_RDWR, Process};
 use crate::oracles::liveness::CONVERGED;
@@ -108,14 +108,20 @@ async fn uses(process: &mut Process, fd: Fd, turn: u64, rng: &mut Rng) {
     let kind = Some(if writes(turn) { LockKind::Exclusive } else { LockKind::Shared });
     let lock = FileLock { call: LockCall::FlockApart, kind, start: 0, last: u64::MAX };
     if let Err(errno) = process.lock(fd, lock, false).await {
-        violation("O15", format!("turn {turn}: {errno:?}, although the other program has closed"));
+        violation(
+            Oracle::Locks,
+            format!("turn {turn}: {errno:?}, although the other program has closed"),
+        );
     }
     stats::count("locks taken after a close elsewhere");
     let earlier = (turn - turn % TURNS_OF_FILE..turn).filter(|turn| writes(*turn));
     let expected: Vec<u8> = earlier.map(|turn| turn as u8).collect();
     let found = calm(process.pread(fd, 0, 100).await);
     if found != expected {
-        violation("O3", format!("turn {turn} reads {found:?}, expected {expected:?}"));
+        violation(
+            Oracle::Durability,
+            format!("turn {turn} reads {found:?}, expected {expected:?}"),
+        );
     }
     if writes(turn) {
         calm(process.pwrite(fd, found.len() as u64, &[turn as u8]).await);

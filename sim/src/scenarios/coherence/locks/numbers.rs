@@ -2,7 +2,7 @@
 //! and several numbers in each of them.
 
 use super::Mount;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::kernel::{O_CREAT, O_RDWR};
 use crate::oracles::locks::{Hold, Locks};
 use crate::scenarios::support::files::calm;
@@ -84,7 +84,7 @@ impl Numbers {
             let file = path(at.0);
             let nth = at.1;
             let what = format!("{file}: number {nth} is {found}, expected one of {expected:?}");
-            violation("O3", what);
+            violation(Oracle::Durability, what);
         }
         stats::count("numbers read under a lock");
         *number = Number { value: found, written: None };

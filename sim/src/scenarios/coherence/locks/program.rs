@@ -2,7 +2,7 @@
 
 use super::numbers::{DISTANCE, FILES, NUMBERS, path};
 use super::{Mount, OVER, SIGNAL_HEARD};
-use crate::failure::{stuck, violation};
+use crate::failure::{Oracle, stuck, violation};
 use crate::kernel::{Fd, FileLock, LockCall, O_RDONLY, O_RDWR, Process};
 use crate::oracles::locks::{Hold, InUse};
 use crate::rng::Rng;
@@ -135,7 +135,10 @@ impl Program {
         for file in 0..FILES {
             if let Err(Lost) = self.reads_whole(file, whole).await {
                 let path = path(file);
-                violation("O7", format!("{path} cannot be read, although no fault strikes"));
+                violation(
+                    Oracle::Availability,
+                    format!("{path} cannot be read, although no fault strikes"),
+                );
             }
         }
         self.process.exit().await;
@@ -164,7 +167,7 @@ impl Program {
             Err(errno) => {
                 let host = &self.mount.host;
                 let what = format!("{host}: {what} ends in {errno:?}, which no fault explains");
-                violation("O7", what)
+                violation(Oracle::Availability, what)
             }
         }
     }
@@ -215,7 +218,10 @@ impl Program {
         if !exclusive || found.start > lock.last || lock.start > found.last {
             let range = found.start..=found.last;
             let kind = found.kind;
-            violation("O15", format!("{kind:?} of {range:?} is said to be in the way of {lock:?}"));
+            violation(
+                Oracle::Locks,
+                format!("{kind:?} of {range:?} is said to be in the way of {lock:?}"),
+            );
         }
         stats::count("locks found in the way");
         Ok(())
@@ -278,7 +284,7 @@ impl Program {
         let outcome = call.await;
         let took = Duration::from_nanos(trace::now_ns() - since_ns);
         if !self.mount.shared.faults.any() && took > SIGNAL_HEARD {
-            stuck("O15", format!("a call for a lock ends only {took:?} after a signal"));
+            stuck(Oracle::Locks, format!("a call for a lock ends only {took:?} after a signal"));
         }
         (outcome, true)
     }
@@ -336,7 +342,7 @@ impl Program {
             let host = &self.mount.host;
             let hold = section.hold;
             let what = format!("{host}: {hold:?} is gone, and the program did not unlock it");
-            violation("O15", what);
+            violation(Oracle::Locks, what);
         }
         has
     }
@@ -373,16 +379,17 @@ impl Program {
         let read = self.process.pread(section.open.fd, nth * DISTANCE, size_of::<u64>()).await;
         let bytes = self.judge("read", read)?;
         let Ok(bytes) = bytes.as_slice().try_into() else {
-            violation("O3", format!("a read of 8 bytes returns {bytes:?}"));
+            violation(Oracle::Durability, format!("a read of 8 bytes returns {bytes:?}"));
         };
         let found = u64::from_le_bytes(bytes);
         if self.has(section) {
             match section.written.get(&nth) {
                 None => self.mount.shared.numbers.read((section.open.file, nth), found),
                 Some(own) if *own == found => {}
-                Some(own) => {
-                    violation("O3", format!("a program reads {found}, but has written {own}"))
-                }
+                Some(own) => violation(
+                    Oracle::Durability,
+                    format!("a program reads {found}, but has written {own}"),
+                ),
             }
         }
         Ok(found)
@@ -419,7 +426,7 @@ impl Program {
         if is_lost && written.is_ok() {
             let host = &self.mount.host;
             let what = format!("{host}: a program writes to a file after it has lost its lock");
-            violation("O15", what);
+            violation(Oracle::Locks, what);
         }
         self.judge("write", written)
     }
@@ -430,7 +437,7 @@ impl Program {
         stats::count("locks asked for on a mount that was cut off");
         if self.process.lock(section.open.fd, section.lock, false).await.is_ok() {
             violation(
-                "O15",
+                Oracle::Locks,
                 format!("a program gets {:?} in a session that is over", section.hold),
             );
         }
@@ -447,7 +454,7 @@ impl Program {
             if outcome != Err(Errno::EIO) {
                 let what =
                     format!("{call} ends in {outcome:?} after the program has lost its lock");
-                violation("O15", what);
+                violation(Oracle::Locks, what);
             }
         }
         stats::count("programs shut out after they had lost their lock");
@@ -496,7 +503,7 @@ impl Program {
         match self.lock(section.open, lock, false).await? {
             Some(hold) => (section.lock, section.hold) = (lock, hold),
             None if self.has(section) => {
-                violation("O15", format!("{lock:?} is refused to its owner"))
+                violation(Oracle::Locks, format!("{lock:?} is refused to its owner"))
             }
             None => return Ok(()),
         }
@@ -512,7 +519,7 @@ impl Program {
             let lock = FileLock { kind: Some(LockKind::Exclusive), ..section.lock };
             if child.lock(section.open.fd, lock, false).await.is_ok() && self.has(section) {
                 let what = format!("a child gets {lock:?}, although its parent has the lock");
-                violation("O15", what);
+                violation(Oracle::Locks, what);
             }
         }
         child.exit().await;
@@ -551,7 +558,7 @@ impl Program {
             Some(mut second) => self.unlocks(&mut second).await?,
             None if self.has(section) => {
                 let what = format!("{lock:?} is refused to a process that has the file locked");
-                violation("O15", what);
+                violation(Oracle::Locks, what);
             }
             None => {}
         }
@@ -582,7 +589,7 @@ impl Program {
         if self.mount.shared.locks.has_left_part(&section.hold) {
             let host = &self.mount.host;
             let hold = section.hold;
-            violation("O15", format!("{host}: {hold:?} is still there after {after}"));
+            violation(Oracle::Locks, format!("{host}: {hold:?} is still there after {after}"));
         }
     }
 

@@ -6,7 +6,7 @@
 //! capabilities at each change of its content. stat and getxattr show that at once. Not checked: a
 //! group that may not execute the file, which then keeps setgid.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::kernel::{Fd, Kernel, O_CREAT, O_RDONLY, O_RDWR, O_WRONLY, Process};
 use crate::scenarios::support::files::calm;
 use mooseng_core::errno::Errno;
@@ -50,7 +50,10 @@ async fn long_names_are_refused(process: &mut Process) {
     ];
     for (call, outcome) in outcomes {
         if outcome != Err(Errno::ENAMETOOLONG) {
-            violation("O1", format!("{call} with a name that is too long ends in {outcome:?}"));
+            violation(
+                Oracle::Linearizability,
+                format!("{call} with a name that is too long ends in {outcome:?}"),
+            );
         }
     }
     calm(process.mkdir(&longest).await);
@@ -75,7 +78,10 @@ async fn check_dots(process: &mut Process, parent: &str) {
         calm(process.readdir(fd, 2).await).iter().map(|entry| entry.ino.get()).collect();
     calm(process.closedir(fd).await);
     if found != right {
-        violation("O1", format!("`.` and `..` of {dir} are {found:?} instead of {right:?}"));
+        violation(
+            Oracle::Linearizability,
+            format!("`.` and `..` of {dir} are {found:?} instead of {right:?}"),
+        );
     }
 }
 
@@ -105,7 +111,10 @@ async fn privileges_go(kernel: &Arc<Kernel>, process: &mut Process, access: i32)
 async fn check_mode(process: &Process, right: u32, what: &str) {
     let mode = calm(process.stat(FILE).await).mode & 0o7777;
     if mode != right {
-        violation("O1", format!("after {what}, a file has the mode {mode:o}, not {right:o}"));
+        violation(
+            Oracle::Linearizability,
+            format!("after {what}, a file has the mode {mode:o}, not {right:o}"),
+        );
     }
 }
 
@@ -121,6 +130,9 @@ async fn capabilities_go(process: &mut Process, access: i32) {
 async fn check_no_capabilities(process: &Process, what: &str) {
     let found = process.getxattr(FILE, CAPABILITY).await;
     if found != Err(Errno::ENODATA) {
-        violation("O1", format!("a file that was {what} still has capabilities: {found:?}"));
+        violation(
+            Oracle::Linearizability,
+            format!("a file that was {what} still has capabilities: {found:?}"),
+        );
     }
 }

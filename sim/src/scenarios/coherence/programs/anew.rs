@@ -7,7 +7,7 @@
 //! calls while a name is missing (`names`).
 
 use super::SEEN_AFTER;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::kernel::{Kernel, O_CREAT, O_RDONLY, O_TRUNC, O_WRONLY, Process};
 use crate::rng::Rng;
 use crate::scenarios::support::files::calm;
@@ -107,9 +107,12 @@ fn check(call: impl Debug, outcome: Result<bool, Errno>) {
     stats::count("calls on names made anew");
     match outcome {
         Ok(true) => {}
-        Ok(false) => violation("O1", format!("{call:?} did not act on what has the name now")),
+        Ok(false) => violation(
+            Oracle::Linearizability,
+            format!("{call:?} did not act on what has the name now"),
+        ),
         Err(errno) => violation(
-            "O1",
+            Oracle::Linearizability,
             format!("{call:?} ends in {errno:?}, although the name was made anew before"),
         ),
     }

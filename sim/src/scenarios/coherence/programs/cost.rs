@@ -8,7 +8,7 @@
 
 use super::SEEN_AFTER;
 use crate::cluster::full::connect;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::kernel::{Kernel, O_CREAT, O_RDWR, Process};
 use crate::rng::Rng;
 use crate::scenarios::support::calm_day::Machine;
@@ -49,7 +49,10 @@ pub async fn program(kernel: Arc<Kernel>) {
 fn check(kernel: &Kernel, before: u64, calls: &str) {
     let queries = kernel.queries() - before;
     if queries > QUERIES_MAX {
-        violation("O7", format!("{CALLS} {calls} have cost the masters {queries} queries"));
+        violation(
+            Oracle::Availability,
+            format!("{CALLS} {calls} have cost the masters {queries} queries"),
+        );
     }
 }
 
@@ -85,7 +88,10 @@ async fn look_up_absent_names(kernel: &Kernel, process: &Process) {
     for number in 0..CALLS {
         let found = process.stat(&format!("{TOP}/absent{number}")).await.map(drop);
         if found != Err(Errno::ENOENT) {
-            violation("O1", format!("a name that does not exist is found: {found:?}"));
+            violation(
+                Oracle::Linearizability,
+                format!("a name that does not exist is found: {found:?}"),
+            );
         }
     }
     check(kernel, before, "calls with names that do not exist");
@@ -109,7 +115,10 @@ async fn seek_in_listing(kernel: &Kernel, process: &mut Process) {
         calm(process.seekdir(dir, *position).await);
         let found = calm(process.readdir(dir, 1).await);
         if found.first() != Some(entry) {
-            violation("O1", format!("{found:?} comes after the position before {entry:?}"));
+            violation(
+                Oracle::Linearizability,
+                format!("{found:?} comes after the position before {entry:?}"),
+            );
         }
     }
     check(kernel, before, "positions of a listing");

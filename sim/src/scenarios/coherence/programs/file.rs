@@ -11,7 +11,7 @@
 //! gone, that mount can only answer that the file is shorter, and Linux does not always take in the
 //! new size before the program reads on.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::kernel::{Fd, Kernel, O_APPEND, O_CREAT, O_RDONLY, O_RDWR, O_TRUNC, O_WRONLY, Process};
 use crate::rng::Rng;
 use crate::scenarios::support::files::calm;
@@ -221,14 +221,20 @@ impl Log {
         let times = [attr.mtime_ns, attr.ctime_ns];
         // The file has no holes, so a program such as `tar --sparse` must not find any.
         if attr.allocated < attr.size {
-            violation("O1", format!("stat counts {} of {} bytes", attr.allocated, attr.size));
+            violation(
+                Oracle::Linearizability,
+                format!("stat counts {} of {} bytes", attr.allocated, attr.size),
+            );
         }
         if let Some((since, known)) = state.times.replace((ended, times))
             && since == ended
             && known != times
         {
             let what = "although nothing has changed the file";
-            violation("O1", format!("mtime and ctime were {known:?} and are {times:?}, {what}"));
+            violation(
+                Oracle::Linearizability,
+                format!("mtime and ctime were {known:?} and are {times:?}, {what}"),
+            );
         }
     }
 
@@ -241,7 +247,10 @@ impl Log {
                 let found = parts(found);
                 let content = parts(&state.content);
                 let what = "a read without a change at the same time";
-                violation("O3", format!("{what} returns {found:?} of a file with {content:?}"));
+                violation(
+                    Oracle::Durability,
+                    format!("{what} returns {found:?} of a file with {content:?}"),
+                );
             }
             return;
         }
@@ -252,7 +261,7 @@ impl Log {
             let excused = value == 0 && self.cuts && reader == Reader::OnOtherMount;
             if !excused && !written.is_some_and(is_right) {
                 violation(
-                    "O3",
+                    Oracle::Durability,
                     format!("a read returns {value} at {part:?}; that was written at {written:?}"),
                 );
             }

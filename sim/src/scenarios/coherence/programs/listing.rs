@@ -5,7 +5,7 @@
 //! file that its reader renames during the listing comes once, under its old name. `.` and `..` are
 //! the directory and its parent. Not checked: which of the other names a listing shows.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::kernel::{DirEntry, Fd, Kernel, O_CREAT, O_WRONLY, Process};
 use crate::rng::Rng;
 use crate::scenarios::support::files::calm;
@@ -99,7 +99,10 @@ async fn read(
         }
         found.extend(entries);
         if found.len() > ENTRIES_MAX {
-            violation("O1", format!("after {} entries the listing does not end", found.len()));
+            violation(
+                Oracle::Linearizability,
+                format!("after {} entries the listing does not end", found.len()),
+            );
         }
         tokio::time::sleep(Duration::from_millis(rng.below(40))).await;
     }
@@ -119,13 +122,16 @@ fn check(found: &[DirEntry], reader: u64) {
         *counts.entry(name).or_default() += 1;
     }
     if let Some((name, count)) = counts.iter().find(|(_, count)| **count > 1) {
-        violation("O1", format!("{name} is listed {count} times"));
+        violation(Oracle::Linearizability, format!("{name} is listed {count} times"));
     }
     let staying = (0..STAYING).map(|number| format!("stays{number}"));
     let moving = (0..MOVING).map(|number| format!("moves{reader}-{number}"));
     for name in staying.chain(moving).chain([".".to_owned(), "..".to_owned()]) {
         if !counts.contains_key(name.as_str()) {
-            violation("O1", format!("{name} was there throughout, and is not listed"));
+            violation(
+                Oracle::Linearizability,
+                format!("{name} was there throughout, and is not listed"),
+            );
         }
     }
 }
@@ -136,7 +142,7 @@ fn check_dots(found: &[DirEntry], inode: u64) {
     let dots = found.iter().filter(|entry| matches!(entry.name.as_str(), "." | ".."));
     let dots: Vec<(&str, u64)> = dots.map(|entry| (entry.name.as_str(), entry.ino.get())).collect();
     if dots != [(".", inode), ("..", ROOT.get())] {
-        violation("O1", format!("{dots:?} are listed for directory {inode}"));
+        violation(Oracle::Linearizability, format!("{dots:?} are listed for directory {inode}"));
     }
 }
 

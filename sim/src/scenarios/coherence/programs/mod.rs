@@ -31,7 +31,7 @@ mod outage;
 mod pages;
 mod replaced;
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::kernel::Kernel;
 use crate::oracles::early::Early;
@@ -220,7 +220,10 @@ async fn agree(kernels: &[Arc<Kernel>]) {
         let differs = first.iter().find(|(path, shown)| other.get(*path) != Some(*shown));
         if let Some((path, shown)) = differs {
             let other = other.get(path);
-            violation("O1", format!("one mount shows {path} as {shown}, another one as {other:?}"));
+            violation(
+                Oracle::Linearizability,
+                format!("one mount shows {path} as {shown}, another one as {other:?}"),
+            );
         }
         stats::count("mounts that agree");
     }
@@ -259,6 +262,9 @@ fn check_queries(kernel: &Kernel, most_per_call: u64) {
     stats::add("system calls", calls);
     stats::add("queries for system calls", queries);
     if queries > QUERIES_AT_FIRST + calls * most_per_call {
-        violation("O7", format!("{calls} system calls have cost the masters {queries} queries"));
+        violation(
+            Oracle::Availability,
+            format!("{calls} system calls have cost the masters {queries} queries"),
+        );
     }
 }

@@ -4,7 +4,7 @@
 //! Checked (O7): a call succeeds, or gives one of the errors that it gives in such a race on ext4.
 //! Not checked: the results of calls that succeed.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::kernel::{Kernel, O_APPEND, O_CREAT, O_EXCL, O_RDONLY, O_TRUNC, O_WRONLY, Process};
 use crate::rng::Rng;
 use crate::stats;
@@ -102,7 +102,7 @@ pub async fn program(kernel: Arc<Kernel>, calls: Vec<Call>, id: String, mut rng:
 fn check(call: Call, errno: Errno, at: &str, to: &str) {
     let known = CALLS.iter().find(|(known, _)| *known == call);
     if !known.is_some_and(|(_, errors)| errors.contains(&errno)) {
-        violation("O7", format!("{call:?} of {at} ({to}) ends in {errno:?}"));
+        violation(Oracle::Availability, format!("{call:?} of {at} ({to}) ends in {errno:?}"));
     }
 }
 

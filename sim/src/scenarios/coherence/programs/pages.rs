@@ -7,7 +7,7 @@
 //! older end. Not checked: stores through a mapping (the tests on real mounts do).
 
 use super::SEEN_AFTER;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::kernel::{Fd, Kernel, O_APPEND, O_CREAT, O_RDONLY, O_RDWR, O_WRONLY, Process};
 use crate::scenarios::support::files::calm;
 use std::sync::Arc;
@@ -44,7 +44,10 @@ async fn make(process: &mut Process, path: &str) {
 async fn expect(process: &Process, fd: Fd, content: &[u8], after: &str) {
     let found = calm(process.pread(fd, 0, 99).await);
     if found != content {
-        violation("O3", format!("a read returns {:?} after {after}", found.escape_ascii()));
+        violation(
+            Oracle::Durability,
+            format!("a read returns {:?} after {after}", found.escape_ascii()),
+        );
     }
 }
 
@@ -61,7 +64,10 @@ async fn mappings_show_writes(process: &mut Process) {
         }
         let found = calm(process.load(mapped, 0).await);
         if found != byte {
-            violation("O3", format!("a mapping shows {found} where a write has put {byte}"));
+            violation(
+                Oracle::Durability,
+                format!("a mapping shows {found} where a write has put {byte}"),
+            );
         }
     }
 }
@@ -78,7 +84,7 @@ async fn mappings_show_writes_of_another_mount(reader: &mut Process, other: &mut
     // Without shares, the mount's periodic check finds the change after the time to live.
     tokio::time::sleep(SEEN_AFTER * 3 / 2).await;
     if calm(reader.load(mapped, 0).await) != b'n' {
-        violation("O3", "a mapping does not show what another mount has written");
+        violation(Oracle::Durability, "a mapping does not show what another mount has written");
     }
 }
 

@@ -6,7 +6,7 @@
 //! version or a later one. The open file keeps its content, and can be written and synced, although
 //! it may have been replaced since (O3). Not checked: what other programs see of these writes.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::kernel::{Fd, Kernel, O_CREAT, O_RDWR, O_WRONLY, Process};
 use crate::rng::Rng;
 use crate::scenarios::support::files::calm;
@@ -92,7 +92,10 @@ impl Replaced {
         for (fd, version) in late {
             write_on(&process, fd, OWN_BYTES).await;
             if calm(process.pread(fd, 0, content(version).len()).await) != content(version) {
-                violation("O3", format!("a file that was opened late has lost version {version}"));
+                violation(
+                    Oracle::Durability,
+                    format!("a file that was opened late has lost version {version}"),
+                );
             }
             calm(process.close(fd).await);
         }
@@ -107,14 +110,20 @@ impl Replaced {
             let fd = calm(process.open(self.path, O_RDWR).await);
             let version = calm(process.pread(fd, 0, 1).await).first().copied();
             let Some(version) = version.filter(|version| *version >= least) else {
-                violation("O3", format!("open finds version {version:?} after version {least}"))
+                violation(
+                    Oracle::Durability,
+                    format!("open finds version {version:?} after version {least}"),
+                )
             };
             use_name(&process, self.path, &mut rng).await;
             let most_ms = if rng.chance(1, 5) { LONG_MS } else { SHORT_MS };
             tokio::time::sleep(Duration::from_millis(rng.below(most_ms))).await;
             write_on(&process, fd, OWN_BYTES + number).await;
             if calm(process.pread(fd, 0, content(version).len()).await) != content(version) {
-                violation("O3", format!("an open file does not hold version {version} any more"));
+                violation(
+                    Oracle::Durability,
+                    format!("an open file does not hold version {version} any more"),
+                );
             }
             calm(process.close(fd).await);
             if version < self.version() {
@@ -146,6 +155,6 @@ async fn write_on(process: &Process, fd: Fd, off: u64) {
     calm(process.pwrite(fd, off, b"w").await);
     calm(process.fsync(fd).await);
     if calm(process.pread(fd, off, 1).await) != b"w" {
-        violation("O3", format!("the byte at {off} is not the one that was written"));
+        violation(Oracle::Durability, format!("the byte at {off} is not the one that was written"));
     }
 }

@@ -8,7 +8,7 @@ mod names;
 mod pages;
 
 use crate::cluster::full::connect;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::kernel::{Fd, Kernel, O_CREAT, O_RDWR, O_WRONLY, Process};
 use crate::rng::Rng;
@@ -98,7 +98,10 @@ impl Mount {
     /// O20: a look has shown what it must.
     fn sees<T: PartialEq + Debug>(&self, found: T, right: T) {
         if found != right {
-            violation("O20", format!("{}: a look shows {found:?}, not {right:?}", self.story));
+            violation(
+                Oracle::CacheCoherence,
+                format!("{}: a look shows {found:?}, not {right:?}", self.story),
+            );
         }
     }
 

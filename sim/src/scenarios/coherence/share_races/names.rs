@@ -1,7 +1,7 @@
 //! Stories about names and attributes (rules S).
 
 use super::{A, B, MASTER, Mount, Stage, pause};
-use crate::failure::stuck;
+use crate::failure::{Oracle, stuck};
 use crate::kernel::{Fd, Kernel, O_RDONLY, O_WRONLY};
 use crate::rng::Ratio;
 use crate::scenarios::support::calm_day::{Machine, silence};
@@ -159,7 +159,7 @@ async fn removed_on_both(s: &mut Stage) {
         calm(mount.p.unlink(name).await);
         let took_ms = (trace::now_ns() - began_ns) / 1_000_000;
         if took_ms > 400 {
-            stuck("O7", format!("{}: unlink takes {took_ms} ms", mount.story));
+            stuck(Oracle::Availability, format!("{}: unlink takes {took_ms} ms", mount.story));
         }
     };
     s.both(async |a| removes(a, "a").await, async |b| removes(b, "b").await).await;

@@ -3,7 +3,7 @@
 //! that the commands have made can be removed in the end.
 
 use super::{DRAWN, Feature, JUDGED, Stage, commands};
-use crate::failure::{stuck, violation};
+use crate::failure::{Oracle, stuck, violation};
 use crate::oracles::truth::ROOT;
 use crate::rng::Rng;
 use crate::scenarios::everything::about_history;
@@ -213,13 +213,16 @@ async fn step(stage: &Stage, calls: &[Call]) -> Option<()> {
         if let Some((thing, _)) =
             effect.filter(|(thing, exists)| !is_busy && after.contains_key(thing) != *exists)
         {
-            violation("O28", format!("an accepted command has no effect on {thing:?}: {story}"));
+            violation(
+                Oracle::ApiModel,
+                format!("an accepted command has no effect on {thing:?}: {story}"),
+            );
         }
     } else if before == after {
         stats::count(REFUSALS);
     } else if !is_busy {
         violation(
-            "O28",
+            Oracle::ApiModel,
             format!(
                 "a refused command has changed something: {story}\n  before: {before:?}\n  after: {after:?}"
             ),
@@ -271,5 +274,5 @@ pub async fn clear_up(stage: &Stage) {
         }
         sleep(Duration::from_secs(1)).await;
     }
-    stuck("O28", format!("these cannot be removed:\n  {}", answers.join("\n  ")));
+    stuck(Oracle::ApiModel, format!("these cannot be removed:\n  {}", answers.join("\n  ")));
 }

@@ -3,6 +3,7 @@
 
 use super::expected::{Body, Expected, READ, WRITE, need};
 use super::{Feature, Generator, Process, Step, Trouble, digest, same};
+use crate::failure::Oracle;
 use crate::oracles::truth::{ROOT, Truth};
 use crate::rng::Rng;
 use crate::scenarios::everything::{XATTR, noise};
@@ -295,7 +296,7 @@ impl Generator for Library {
                 files.clone().close().await?;
                 // A session that ends in this way excuses nothing.
                 self.vet_log().map_err(|why| {
-                    crate::failure::violation("O28", format!("after `close`: {why:?}"))
+                    crate::failure::violation(Oracle::ApiModel, format!("after `close`: {why:?}"))
                 })
             }
             FileClose => match self.open.take() {

@@ -18,7 +18,7 @@ use super::Stage;
 use super::features::Feature;
 use super::visits::{Step, Trouble};
 use crate::cluster::full::{connect, mount};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::rng::Rng;
 use crate::world::NodeContext;
 use crate::{stats, trace};
@@ -197,7 +197,7 @@ impl Process {
         };
         let story = self.story[self.story.len().saturating_sub(STORY_MAX)..].join("\n  ");
         violation(
-            "O28",
+            Oracle::ApiModel,
             format!("the last of these calls of {} is wrong: {why}\n  {story}", self.host),
         );
     }

@@ -1,6 +1,6 @@
 //! O29: each finished copy in a store equals the model's snapshot, and `prune` keeps what it says.
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::oracles::truth::{ACLS, Tree, Truth};
 use crate::scenarios::everything::XATTR;
 use crate::stats;
@@ -26,7 +26,9 @@ pub struct Judge {
 }
 
 pub fn sound<T>(result: Result<T, Error>) -> T {
-    result.unwrap_or_else(|error| violation("O29", format!("without any fault: {error}")))
+    result.unwrap_or_else(|error| {
+        violation(Oracle::OffsiteBackups, format!("without any fault: {error}"))
+    })
 }
 
 impl Judge {
@@ -38,7 +40,7 @@ impl Judge {
     pub async fn copies(&self) -> (Vec<pb::Copy>, u64) {
         let copies = sound(self.open().await.copies().await);
         if let Some(loss) = copies.losses.first() {
-            violation("O29", format!("the store has lost a manifest: {loss}"));
+            violation(Oracle::OffsiteBackups, format!("the store has lost a manifest: {loss}"));
         }
         (copies.finished, copies.latest.map_or(0, |(_, it)| it.top))
     }
@@ -54,7 +56,7 @@ impl Judge {
                 mooseng_core::mark!("copy pruned under a receiver");
             }
             Err(Fault::Loss(why) | Fault::Wrong(why)) => violation(
-                "O29",
+                Oracle::OffsiteBackups,
                 format!("copy {} of snapshot {}: {why}", copy.number, copy.snapshot),
             ),
         }
@@ -80,13 +82,15 @@ impl Judge {
         let (copies, top) = self.copies().await;
         let archive = self.open().await;
         let mut needed = 0;
-        let harmed = |_: &pb::Copy, path: &Path, why| violation("O29", format!("{path:?}: {why}"));
+        let harmed = |_: &pb::Copy, path: &Path, why| {
+            violation(Oracle::OffsiteBackups, format!("{path:?}: {why}"))
+        };
         sound(verify::verify(&archive, (top, &copies), |bytes| needed += bytes, harmed).await);
         // A pack of a few bytes is mostly its header.
         let stored = archive.stored_bytes().saturating_sub(128 * self.store.0.lock().len() as u64);
         if copies != report.kept || copies.len() > last || stored > 2 * needed {
             violation(
-                "O29",
+                Oracle::OffsiteBackups,
                 format!("{} copies that need {needed} bytes take {stored}", copies.len()),
             );
         }

@@ -6,7 +6,7 @@
 
 use super::judge::{COMPARED, Judge, sound};
 use super::options;
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::kernel::{O_CREAT, O_RDWR};
 use crate::oracles::truth::{ROOT, Truth};
@@ -87,7 +87,7 @@ async fn work(machine: Machine, judge: Judge, runs: u32) {
     machine.steps.wait_for(SERVERS_UP).await;
     if lacking != [std::path::Path::new("0")] || send_now().await.0.copy.lacking_files > 0 {
         violation(
-            "O29",
+            Oracle::OffsiteBackups,
             format!("a copy without chunkservers lacks {lacking:?}, or the next one lacks bytes"),
         );
     }
@@ -109,7 +109,10 @@ async fn work(machine: Machine, judge: Judge, runs: u32) {
         let written = change(&mut mount, &mut rng).await;
         let (report, bytes) = send_now().await;
         if report.has_walked || bytes > 2 * written + (64 << 10) {
-            violation("O29", format!("a change of {written} bytes sends {bytes}: {report:?}"));
+            violation(
+                Oracle::OffsiteBackups,
+                format!("a change of {written} bytes sends {bytes}: {report:?}"),
+            );
         }
         let before = manifests(&judge);
         judge.prune(3).await;
@@ -117,7 +120,10 @@ async fn work(machine: Machine, judge: Judge, runs: u32) {
         let kept = judge.copies().await;
         judge.store.0.lock().extend(before);
         if judge.copies().await != kept {
-            violation("O29", "a manifest counts that was written after its pruning");
+            violation(
+                Oracle::OffsiteBackups,
+                "a manifest counts that was written after its pruning",
+            );
         }
     }
     judge.compare_all().await;

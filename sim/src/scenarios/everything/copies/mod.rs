@@ -11,7 +11,7 @@ use super::features::Feature;
 use super::{Stage, about_history};
 use crate::cluster::client_ip;
 use crate::cluster::full::{connect_to, errand, mount};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::rng::Rng;
 use crate::trace;
 use crate::world::NodeContext;
@@ -135,7 +135,7 @@ impl Copies {
         let (copies, top) = self.judge.copies().await;
         if copies.last().is_none_or(|last| last.number < report.copy.number) {
             violation(
-                "O29",
+                Oracle::OffsiteBackups,
                 format!("the store lacks the copy {:?}, which a sender has reported", report.copy),
             );
         }

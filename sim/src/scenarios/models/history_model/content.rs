@@ -1,7 +1,7 @@
 //! Writes, clones, moves and reads the bytes of files.
 
 use super::{FULL, Run, SERVERS, expect, limits, row_in, rows};
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::oracles::truth::{Content, ROOT};
 use crate::scenarios::everything::noise;
 use crate::stats;
@@ -75,7 +75,7 @@ impl Run {
         let servers = (0..=data.into()).map(|shard: u64| 1 + (request + shard) % SERVERS).collect();
         let open = pb::OpenChunkCmd { session, request, layout, class: 0, servers, volume };
         let Some(outcome::Kind::Chunk(new)) = self.propose(Kind::OpenChunk(open)).kind else {
-            violation("O7", "the masters open no chunk")
+            violation(Oracle::Availability, "the masters open no chunk")
         };
         self.chunks.insert(volume, new.clone());
         new

@@ -13,7 +13,7 @@ mod room;
 mod snapshots;
 mod trash;
 
-use crate::failure::violation;
+use crate::failure::{Oracle, violation};
 use crate::harness::Scenario;
 use crate::oracles::truth::{Moment, ROOT, Truth};
 use crate::rng::Rng;
@@ -97,7 +97,7 @@ fn rows<T: Table<Key: Default>>(masters: &Namespace) -> Vec<KeyRow<T>> {
 /// O23.
 fn expect<T: PartialEq + Debug>(what: impl Debug, found: T, right: T) {
     if found != right {
-        violation("O23", format!("{what:?} gives {found:?}, where {right:?} is right"));
+        violation(Oracle::History, format!("{what:?} gives {found:?}, where {right:?} is right"));
     }
 }
 
@@ -196,7 +196,7 @@ impl Run {
         }
         let open = pb::OpenSessionCmd { client_nonce, export, leases: true, ..Default::default() };
         let Some(outcome::Kind::Session(new)) = self.propose(Kind::OpenSession(open)).kind else {
-            violation("O7", "the masters open no session")
+            violation(Oracle::Availability, "the masters open no session")
         };
         self.number = if grant == FULL { new.first_inode } else { self.number };
         self.batches.push(pb::Batch { session: new.session, ..Default::default() });
@@ -243,7 +243,7 @@ impl Run {
         let ops = vec![pb::Op { op: Some(op.clone()), ..Default::default() }];
         let batch = pb::Batch { ops, ..*last };
         let Some(outcome::Kind::Batch(reply)) = self.propose(Kind::Batch(batch)).kind else {
-            violation("O7", format!("the masters refuse the batch of {op:?}"))
+            violation(Oracle::Availability, format!("the masters refuse the batch of {op:?}"))
         };
         trace::line("-", &format!("{:.200}: errno {}", format!("{op:?}"), reply.results[0].errno));
         self.note_removal(&op, &before);
@@ -259,7 +259,7 @@ impl Run {
         }
         let together = self.twin.apply(Term(1), index, last).expect("tables");
         mooseng_namespace::check(self.twin.db())
-            .unwrap_or_else(|why| violation("O10", why.to_string()));
+            .unwrap_or_else(|why| violation(Oracle::NamespaceInvariants, why.to_string()));
         expect_same(together, std::mem::take(&mut self.outcomes));
         expect_same(rows::<Inodes>(&self.twin), rows::<Inodes>(&self.masters));
         // A command writes its directory last, so past rows have other numbers, and a deleted
@@ -342,7 +342,7 @@ impl Run {
             let (Some(pb::query_result::Result::Readdir(page)), Some(dir)) =
                 (result.result, result.dir)
             else {
-                violation("O23", format!("{query:?} gives no page with its directory"))
+                violation(Oracle::History, format!("{query:?} gives no page with its directory"))
             };
             let is_within =
                 page.entries.iter().all(|it| (cookie + 1..page.next_cookie).contains(&it.cookie));

@@ -2,7 +2,7 @@
 //! (invariant X9).
 
 use super::{Run, SERVERS, copy_of, expect, rows};
-use crate::failure::stuck;
+use crate::failure::{Oracle, stuck};
 use crate::stats;
 use mooseng_core::ids::{LogIndex, Term};
 use mooseng_core::limits::{BLOCK_BYTES, CELL_BYTES};
@@ -160,7 +160,7 @@ impl Run {
                 }
             }
         }
-        stuck("O7", format!("the search for {lacks:?} does not end"))
+        stuck(Oracle::Availability, format!("the search for {lacks:?} does not end"))
     }
 
     /// The bytes at the place that a copy of the masters frees in the chunks of these losses.
