@@ -77,7 +77,7 @@ fn the_disk_in_memory_conforms() {
 fn the_simulated_disk_conforms() {
     use mooseng_core::seam::Disk;
     for seed in 1..=10 {
-        let sim = mooseng_sim::disk::SimDisk::new("conformance", 64 << 20, seed);
+        let sim = mooseng_sim_world::disk::SimDisk::new("conformance", 64 << 20, seed);
         let disk: std::sync::Arc<dyn Disk> = sim.handle(1);
         mooseng_proptests::disk_conformance::conformance(&disk);
     }

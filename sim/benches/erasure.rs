@@ -4,7 +4,7 @@
 mod timing;
 
 use mooseng_core::erasure::{Codec, Layout};
-use mooseng_sim::rng::Rng;
+use mooseng_sim_world::rng::Rng;
 use std::hint::black_box;
 use timing::measure;
 

@@ -5,8 +5,8 @@ mod timing;
 
 use mooseng_core::errno::Errno;
 use mooseng_proptests::{FsOp, FsOut, Kind, ModelFs};
-use mooseng_sim::oracles::linear::{Call, Effect, Fate, History, check};
-use mooseng_sim::rng::Rng;
+use mooseng_sim_world::oracles::linear::{Call, Effect, Fate, History, check};
+use mooseng_sim_world::rng::Rng;
 use std::collections::BTreeMap;
 use std::hint::black_box;
 

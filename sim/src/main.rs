@@ -3,7 +3,8 @@
 mod cli;
 
 use clap::Parser;
-use mooseng_sim::{harness, scenarios};
+use mooseng_sim::scenarios;
+use mooseng_sim_harness as harness;
 use std::panic;
 
 fn main() {

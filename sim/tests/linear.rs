@@ -3,8 +3,8 @@
 
 use mooseng_core::errno::Errno;
 use mooseng_proptests::{FsOp, FsOut, ModelFs};
-use mooseng_sim::oracles::linear::{Call, Effect, Fate, History, check};
-use mooseng_sim::rng::Rng;
+use mooseng_sim_world::oracles::linear::{Call, Effect, Fate, History, check};
+use mooseng_sim_world::rng::Rng;
 use std::collections::BTreeMap;
 
 type Out = Result<FsOut, Errno>;

@@ -6,7 +6,7 @@ mod store;
 mod tables_small;
 mod wal_model;
 
-use mooseng_sim::harness::due::Due;
+use mooseng_sim_harness::due::Due;
 
 /// The programs of a module's small world that this run tries, and whether these are all. A filter
 /// or `--include-ignored` asks for all.

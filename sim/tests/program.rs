@@ -3,11 +3,11 @@
 //! browser, if there is one.
 #![expect(clippy::disallowed_methods, reason = "the test reads the files that the program writes")]
 
-use mooseng_sim::failure::{Failure, Kind, PROCESS};
-use mooseng_sim::harness::Recipe;
-use mooseng_sim::harness::campaign::State;
-use mooseng_sim::harness::{changes, former_names};
 use mooseng_sim::scenarios;
+use mooseng_sim_harness::Recipe;
+use mooseng_sim_harness::campaign::State;
+use mooseng_sim_harness::{changes, former_names};
+use mooseng_sim_world::failure::{Failure, Kind, PROCESS};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -475,7 +475,7 @@ fn a_sweep_finds_the_state_that_was_kept_under_a_former_name() {
     let build = "older".to_owned();
     let old = State { scenario, build, corpus: [(7, Vec::new())].into(), ..State::default() };
     let text = serde_json::to_string(&old).expect("a state prints");
-    mooseng_sim::harness::files::write(&dir.0.join("journal/state.json"), &text).expect("written");
+    mooseng_sim_harness::files::write(&dir.0.join("journal/state.json"), &text).expect("written");
     let (_, text) = program(&["sweep", "journal", "--seeds", "1..2", "--state", &dir.file("")]);
     assert_eq!(state(&dir).done, [1..2, 7..8], "the seed of the old corpus has run too: {text}");
 }

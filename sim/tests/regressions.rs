@@ -1,6 +1,6 @@
 //! Seeds that sweeps have found to fail.
 
-use mooseng_sim::harness::Branch::{self, Bug, Mark};
+use mooseng_sim_harness::Branch::{self, Bug, Mark};
 
 /// What was wrong, the scenario, the seed, and how the run shows that it still reaches the branch
 /// that was wrong.

@@ -7,8 +7,9 @@
 mod regressions;
 
 use libtest_mimic::{Arguments, Failed, Trial};
-use mooseng_sim::harness::due::Due;
-use mooseng_sim::{harness, scenarios};
+use mooseng_sim::scenarios;
+use mooseng_sim_harness as harness;
+use mooseng_sim_harness::due::Due;
 
 /// Number of processes that run the same seed, unless `MOOSENG_PROCESSES` sets another.
 const PROCESSES: u64 = 2;

@@ -3,7 +3,7 @@
 //! data. Cases in which two units of this data survive take long, and run only with
 //! `MOOSENG_SMALL=full`.
 
-use mooseng_sim::models::tables::{small_programs, small_world};
+use mooseng_sim_models::components::tables::{small_programs, small_world};
 
 #[test]
 fn the_small_world_is_complete() {

@@ -3,7 +3,9 @@
 
 use crate::store::alone;
 use mooseng_core::marks;
-use mooseng_sim::models::wal::{crash_everywhere, failing_disk, rot_everywhere, small_world};
+use mooseng_sim_models::components::wal::{
+    crash_everywhere, failing_disk, rot_everywhere, small_world,
+};
 
 /// The seeds from 0: as many as `MOOSENG_SEEDS` says, or else `many`.
 fn seeds(many: u64) -> std::ops::Range<u64> {

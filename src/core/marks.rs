@@ -5,7 +5,7 @@
 //!   `maybe!(condition, "name")` how often a condition held.
 //! - `guard!(ENDED_SESSION_ACCEPTED, session.ended)` has the value of its condition. In a
 //!   simulation with the planted bug ENDED_SESSION_ACCEPTED it is always false; the simulator's
-//!   tables of planted bugs (`sim/src/scenarios/*/mutants.rs`) say what that breaks.
+//!   tables of planted bugs (each `mutants.rs` in `sim/scenarios`) say what that breaks.
 //! - `fault!("queue full")` is sometimes true in simulations with fault points. The code then
 //!   behaves as if a rare but legal event had happened, such as a full queue.
 //! - `shrunk!(PAGE)` is the constant `PAGE`. In some simulations it is 3 for the whole run, and

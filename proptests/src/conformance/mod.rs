@@ -1,5 +1,5 @@
 //! Random programs of system calls. Each runs on the model of the Linux kernel in the simulator
-//! (`sim/src/scenarios/coherence/conformance.rs`), and on the real kernel above real daemons
+//! (`sim/scenarios/mounts/src/coherence/conformance.rs`), and on the real kernel above real daemons
 //! (`daemons/tests/system/conformance.rs`). Every call must have the same result on both.
 //!
 //! A program has three processes, which make their calls one after another. Each call is drawn from

@@ -1,8 +1,8 @@
 //! The subcommand that runs random programs of system calls on the model of the Linux kernel.
 
 use mooseng_proptests::conformance::{PROGRAMS, expected_hash};
-use mooseng_sim::harness::files;
 use mooseng_sim::scenarios::conformance::run_programs;
+use mooseng_sim_harness::files;
 use std::path::PathBuf;
 
 /// Which programs run, and what becomes of their traces.

@@ -1,13 +1,13 @@
 //! Subcommands about many runs.
 
-use mooseng_sim::harness::bank::Asserts;
-use mooseng_sim::harness::steering::Steering;
-use mooseng_sim::harness::{
-    Job, Scenario, bank as harness_bank, campaign, changes as harness_changes,
-    classes as harness_classes, files, former_names, pairs as harness_pairs, rotation,
-    sizes as harness_sizes,
-};
 use mooseng_sim::scenarios;
+use mooseng_sim_harness::bank::Asserts;
+use mooseng_sim_harness::steering::Steering;
+use mooseng_sim_harness::{
+    Job, bank as harness_bank, campaign, changes as harness_changes, classes as harness_classes,
+    files, former_names, pairs as harness_pairs, rotation, sizes as harness_sizes,
+};
+use mooseng_sim_world::scenario::Scenario;
 use std::num::NonZeroUsize;
 use std::ops::Range;
 use std::path::{Path, PathBuf};

@@ -7,9 +7,10 @@ mod many;
 mod one;
 
 use clap::{Parser, Subcommand};
-use mooseng_sim::harness::{Job, Report, Scenario, patched};
-use mooseng_sim::plan::FaultClass;
 use mooseng_sim::scenarios;
+use mooseng_sim_harness::{Job, Report, patched};
+use mooseng_sim_world::plan::FaultClass;
+use mooseng_sim_world::scenario::Scenario;
 use std::ops::Range;
 use std::path::PathBuf;
 

@@ -1,9 +1,11 @@
 //! Subcommands about a single run of a scenario.
 
 use super::{How, print_result, vet};
-use mooseng_sim::harness::{self, Job, Recipe, Report, minimise, timeline as page};
-use mooseng_sim::log_lines;
-use mooseng_sim::{plan, scenarios, trace};
+use mooseng_sim::scenarios;
+use mooseng_sim_harness::{self as harness, Job, Recipe, Report, minimise, timeline as page};
+use mooseng_sim_world::log_lines;
+use mooseng_sim_world::plan;
+use mooseng_sim_world::trace;
 use std::path::Path;
 
 /// Runs the job in this process. If its planted bug is a patch, the program that has the patches

@@ -5,7 +5,7 @@
 //! Does not check: that unsynced bytes survive (they need not), and rot (see `disks`).
 
 use super::*;
-use mooseng_sim::disk::Outcome;
+use mooseng_sim_world::disk::Outcome;
 use mooseng_store::inspect;
 use std::collections::BTreeMap;
 

@@ -4,8 +4,8 @@ use super::*;
 use mooseng_core::ids::{ServerId, Uuid};
 use mooseng_core::pb::Hole;
 use mooseng_core::seam::OpenMode;
-use mooseng_sim::disk::Outcome;
-use mooseng_sim::rng::Ratio;
+use mooseng_sim_world::disk::Outcome;
+use mooseng_sim_world::rng::Ratio;
 use mooseng_store::Assembled;
 
 /// The offset of one byte in each of the two copies of a replica's header.

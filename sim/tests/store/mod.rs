@@ -13,7 +13,7 @@ use mooseng_core::ids::{ChunkId, Generation};
 use mooseng_core::limits::{BLOCK_BYTES, Limits};
 use mooseng_core::seam::Disk;
 use mooseng_core::seam::{Mutex, MutexGuard};
-use mooseng_sim::disk::SimDisk;
+use mooseng_sim_world::disk::SimDisk;
 use mooseng_store::{Append, DiskError, ReplicaId, Store, StoreError, assemble};
 use std::sync::Arc;
 

@@ -3,7 +3,7 @@
 use super::*;
 use mooseng_core::marks;
 use mooseng_core::seam::{Disk, DiskFile, DiskLock, OpenMode, Space};
-use mooseng_sim::disk::Outcome;
+use mooseng_sim_world::disk::Outcome;
 use mooseng_store::inspect;
 use std::io;
 

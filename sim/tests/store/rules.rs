@@ -92,7 +92,7 @@ fn a_seal_fixes_the_length_of_a_replica() {
     assert!(matches!(put(&store, id, 2 * BLOCK, 1), Err(StoreError::WrongOffset { .. })));
     assert_eq!(put(&store, id, 0, BLOCK_BYTES), Ok(2 * BLOCK), "a late duplicate counts as done");
     assert_eq!(disk.written(&path_of(id)).expect("there").len() as u64, DATA_START + 2 * BLOCK);
-    disk.power_loss_as(mooseng_sim::disk::Outcome::DropAll);
+    disk.power_loss_as(mooseng_sim_world::disk::Outcome::DropAll);
     let store = open(&disk, 2).expect("its disk");
     let status = store.status(id).expect("there");
     assert_eq!((status.length, status.durable, status.sealed), (2 * BLOCK, 2 * BLOCK, true));
@@ -112,7 +112,7 @@ fn a_delete_is_durable_and_spares_other_generations() {
     }
     assert_eq!(store.delete(&[old]), Ok(()));
     assert_eq!(store.delete(&[old, copy_id(77)]), Ok(()), "an absent replica counts as deleted");
-    disk.power_loss_as(mooseng_sim::disk::Outcome::DropAll);
+    disk.power_loss_as(mooseng_sim_world::disk::Outcome::DropAll);
     let store = open(&disk, 2).expect("its disk");
     assert!(store.status(old).is_none());
     assert!(store.status(new).is_some(), "another generation of the chunk is another replica");
@@ -181,7 +181,7 @@ fn a_build_appears_whole_or_not_at_all() {
         }
         assert_eq!(build.finish(), Ok(48 * BLOCK));
     }
-    disk.power_loss_as(mooseng_sim::disk::Outcome::DropAll);
+    disk.power_loss_as(mooseng_sim_world::disk::Outcome::DropAll);
     let store = open(&disk, 2).expect("its disk");
     assert!(store.status(id).expect("there").sealed);
     assert_eq!(store.verify(id), Ok(vec![]));

@@ -6,8 +6,8 @@
 
 use super::*;
 use mooseng_core::pb::Hole;
-use mooseng_sim::disk::{Chosen, Outcome};
-use mooseng_sim::harness;
+use mooseng_sim_harness as harness;
+use mooseng_sim_world::disk::{Chosen, Outcome};
 use std::sync::LazyLock;
 
 /// An operation. Most of them concern the first replica, which the store has before the program

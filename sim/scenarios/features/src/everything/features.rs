@@ -1,0 +1,231 @@
+//! The features that a seed draws, and how a run shows that one has taken effect.
+
+use clap::ValueEnum;
+use mooseng_sim_world::oracles::truth;
+use mooseng_sim_world::rng::Rng;
+use mooseng_sim_world::scenario::FEATURE;
+use mooseng_sim_world::stats;
+use std::collections::BTreeSet;
+
+/// A feature of the product. A new one gets a variant here, and steps of the tenants or the
+/// administrator.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub enum Feature {
+    Volumes,
+    Exports,
+    Quotas,
+    /// Most of these quotas are for the user or the group of the tenants.
+    OwnerQuotas,
+    Trash,
+    Snapshots,
+    /// Automatic and scheduled snapshots.
+    Schedules,
+    Clones,
+    Holes,
+    Acls,
+    Locks,
+    Appends,
+    Conversions,
+    Compaction,
+    Rebalancing,
+    Drains,
+    MovedDisks,
+    /// A disk fails, and is replaced while its server runs.
+    ReplacedDisks,
+    /// Classes name kinds of disk.
+    Tiers,
+    Regions,
+    LocalCache,
+    Backups,
+    /// Two gateways of S3, a program that uses their bucket through `mooseng::fs`, and a lifecycle rule.
+    Buckets,
+    /// A manager clones and removes whole volumes.
+    Claims,
+    /// New processes take over the mounts that have a kernel.
+    Takeovers,
+    /// The administrator calls the masters by gRPC, from a machine of its own.
+    Grpc,
+    /// The chunkservers have very different sizes, and are filled at the end.
+    UnevenServers,
+    /// One disk gets more and more bad sectors, or becomes slow.
+    AilingDisks,
+    /// A program draws each method of `mooseng::fs`, for several users.
+    LibraryCalls,
+    /// A gateway draws each operation on objects.
+    ObjectCalls,
+    /// A second administrator draws each command.
+    AdminCalls,
+    /// Work on blocking threads is overtaken between its system calls.
+    Threads,
+    /// Any system call of a chunkserver may lack memory or space.
+    FailingCalls,
+    /// A chunkserver starts without some of its files.
+    LostFiles,
+    /// Tenants fill their caches with the homes of others, and compare them in the end.
+    Browsing,
+    /// In the end each disk must take new data.
+    LastWrites,
+    /// Machines miss some kinds of calls for seconds.
+    Deafness,
+    /// All replicas of a chunk rot, each in another block.
+    ScatteredRot,
+    /// A program's calls miss their deadlines, while its session lives.
+    MissedDeadlines,
+    /// Senders, receivers and `prune` use a store, snapshots are locked, and `diff` asks the masters.
+    Copies,
+    /// Volumes have feeds, and programs watch directories.
+    Feeds,
+    /// Volumes have low limits of calls and bytes.
+    Limits,
+    /// These three commands need a kernel.
+    CloneCommand,
+    UndoCommand,
+    DiffCommand,
+    /// Mounts below the model of Linux.
+    Kernel,
+    /// Mounts whose programs call the client directly.
+    Library,
+}
+
+/// The seeds up to this one catch planted bugs, and would lose them with each new feature.
+pub const HUNTED_SEEDS: u64 = 100;
+/// The features that these seeds lack. The scenario `later_features` always has them.
+pub const LATER: &[Feature] = &[
+    Feature::ReplacedDisks,
+    Feature::Buckets,
+    Feature::Claims,
+    Feature::Takeovers,
+    Feature::OwnerQuotas,
+    Feature::Grpc,
+];
+/// They lack these too. The scenario `odd_hardware` always has them.
+pub const HARDWARE: &[Feature] = &[Feature::UnevenServers, Feature::AilingDisks];
+/// They lack these too. The scenario `drawn_calls` always has them.
+pub const GENERATORS: &[Feature] = &[
+    Feature::LibraryCalls,
+    Feature::ObjectCalls,
+    Feature::AdminCalls,
+    Feature::Threads,
+    Feature::FailingCalls,
+    Feature::LostFiles,
+    Feature::Browsing,
+    Feature::LastWrites,
+    Feature::Deafness,
+    Feature::ScatteredRot,
+    Feature::MissedDeadlines,
+];
+/// Regressions that would lose their rare branches with the generators.
+const REGRESSIONS: [u64; 4] = [548, 3_893, 15_702, 20_023];
+/// Further regressions that would lose theirs with a sender. The hunted seeds lack it too, and the
+/// scenario `copies` always has it.
+const WITHOUT_COPIES: &[u64] = &[130_001, 130_003, 130_010, 130_017, 144_348];
+/// The seeds below this one lack these, because many are regressions. The scenario `feeds` always has
+/// the first, and `low_limits` the second.
+const SHARING: (u64, &[Feature]) = (1_000_000, &[Feature::Feeds, Feature::Limits]);
+
+impl Feature {
+    fn counter(self) -> String {
+        format!("{FEATURE}{}", self.to_possible_value().expect("no variant is skipped").get_name())
+    }
+
+    /// Counts that the feature has taken effect. The caller has checked the effect.
+    pub fn took_effect(self) {
+        stats::count(&self.counter());
+    }
+
+    /// In how many of six runs the feature is on. Those that cost much time are rarer.
+    fn sixths(self) -> u32 {
+        match self {
+            Feature::Regions
+            | Feature::ReplacedDisks
+            | Feature::Buckets
+            | Feature::Limits
+            | Feature::Claims
+            | Feature::ScatteredRot
+            | Feature::UnevenServers
+            | Feature::AilingDisks => 1,
+            Feature::Exports
+            | Feature::Copies
+            | Feature::Feeds
+            | Feature::ObjectCalls
+            | Feature::AdminCalls
+            | Feature::LostFiles
+            | Feature::LastWrites
+            | Feature::Deafness
+            | Feature::MissedDeadlines
+            | Feature::FailingCalls
+            | Feature::Grpc
+            | Feature::Tiers
+            | Feature::MovedDisks
+            | Feature::Backups
+            | Feature::OwnerQuotas
+            | Feature::Takeovers
+            | Feature::Schedules => 2,
+            Feature::LibraryCalls
+            | Feature::Threads
+            | Feature::Volumes
+            | Feature::Rebalancing
+            | Feature::Drains
+            | Feature::Quotas => 3,
+            // These come with the features that they use.
+            Feature::CloneCommand | Feature::UndoCommand | Feature::DiffCommand => 6,
+            _ => 4,
+        }
+    }
+}
+
+/// The features that are on in a run.
+#[derive(Clone, Debug)]
+pub struct Features(pub(super) BTreeSet<Feature>);
+
+impl Features {
+    /// Each feature has random numbers of its own, so a new one does not change which others a seed
+    /// has.
+    pub fn draw(seed: u64) -> Features {
+        let has_generators = seed > HUNTED_SEEDS && !REGRESSIONS.contains(&seed);
+        let is_on = |it: &Feature| {
+            (*it != Feature::Copies || has_generators && !WITHOUT_COPIES.contains(&seed))
+                && (seed >= SHARING.0 || !SHARING.1.contains(it))
+                && (has_generators || !GENERATORS.contains(it))
+                && (seed > HUNTED_SEEDS || !LATER.contains(it) && !HARDWARE.contains(it))
+                && Rng::new(seed).fork(&it.counter()).chance(it.sixths(), 6)
+        };
+        Features(Feature::value_variants().iter().copied().filter(is_on).collect())
+    }
+
+    pub fn has_generator(&self) -> bool {
+        GENERATORS.iter().any(|it| self.has(*it))
+    }
+
+    pub fn has(&self, feature: Feature) -> bool {
+        self.0.contains(&feature)
+    }
+}
+
+/// Gives every feature its counter, and adds the effects that only the masters' log and marks show.
+pub fn count_effects() {
+    let marked = |name| mooseng_core::marks::hits().get(name).copied().unwrap_or(0);
+    for feature in Feature::value_variants() {
+        let more = match feature {
+            Feature::Quotas => stats::get(truth::REFUSED),
+            Feature::Conversions => stats::get(truth::CONVERTED),
+            Feature::Compaction => stats::get(truth::COMPACTED),
+            Feature::Rebalancing => marked("replica moves to an emptier server"),
+            Feature::Browsing => stats::get(super::caches::COMPARED),
+            Feature::Threads => marked("seam: thread overtaken"),
+            Feature::FailingCalls => stats::get(mooseng_sim_world::disk::REFUSED_CALLS),
+            Feature::Buckets => stats::get(crate::objects::STORED),
+            Feature::OwnerQuotas => stats::get(truth::OWNERS_REFUSED),
+            Feature::Grpc => stats::get(mooseng_sim_world::cluster::grpc::ANSWERED),
+            Feature::Feeds => stats::get(crate::sharing::watchers::JUDGED),
+            Feature::Limits => marked("call waits for a limit"),
+            Feature::Claims => stats::get(truth::CLONED),
+            Feature::Drains => stats::get("chunkservers emptied"),
+            Feature::MovedDisks => marked("replicas moved with their disk"),
+            Feature::Tiers => marked("replica moves to its kind of disk"),
+            Feature::Regions => stats::get("policies changed"),
+            _ => 0,
+        };
+        stats::add(&feature.counter(), more);
+    }
+}

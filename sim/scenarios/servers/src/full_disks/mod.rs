@@ -1,0 +1,25 @@
+//! The disks of masters or chunkservers fill up, and get space again.
+
+mod leader_full;
+mod master_full;
+mod mutants;
+mod servers_full;
+mod servers_full_then_freed;
+pub mod uneven_servers;
+
+use mooseng_sim_world::scenario::Subject;
+
+/// The scenarios and planted bugs of this folder.
+pub static SUBJECT: Subject = Subject {
+    scenarios: &[
+        servers_full::SCENARIO,
+        master_full::SCENARIO,
+        master_full::TIGHT,
+        master_full::OVERLAY,
+        leader_full::SCENARIO,
+        servers_full_then_freed::SCENARIO,
+        uneven_servers::SCENARIO,
+    ],
+    planted: mutants::ALL,
+    shares: &[],
+};

@@ -1,0 +1,15 @@
+//! The planted bugs that are hunted first in a scenario of this folder.
+
+use mooseng_sim_world::planted;
+use mooseng_sim_world::scenario::Planted;
+
+pub(super) const ALL: &[Planted] = planted! {
+    FULL_OVERLAY_WAITS_FOR_SPACE in [master_full_overlay 8]:
+        "on a full disk, removals wait for a checkpoint that waits for free space";
+    FULL_LEADER_KEEPS_LEADING in [leader_full 2]:
+        "a leader with a full disk does not hand over to a master that has room";
+    FULL_LEADER_REFUSES_AT_ONCE in [leader_full 6]:
+        "a leader with a full disk refuses new files before it has tried to hand over";
+    IDLENESS_WASTES_ROOM in [uneven_servers 4]:
+        "new chunks go to idle servers although only the busy one has room for all of them";
+};

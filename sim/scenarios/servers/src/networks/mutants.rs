@@ -1,0 +1,17 @@
+//! The planted bugs that are hunted first in a scenario of this folder.
+
+use mooseng_sim_world::planted;
+use mooseng_sim_world::scenario::Planted;
+
+pub(super) const ALL: &[Planted] = planted! {
+    READ_WAITS_FOR_SLOW_SERVER in [slow_server 4]:
+        "a read waits for a slow server although another one has the bytes";
+    DATA_SHARD_FETCHED_TWICE in [slow_mount_links 20]:
+        "a read fetches its data shards once more to compute a lost one";
+    WRITER_WAITS_FOR_SLOW_SERVER in [slow_server 4]:
+        "a writer keeps a chunk whose server holds it up";
+    BUSY_DISKS_HIDE_STOPPED_SERVER in [slow_server 8]:
+        "a writer waits for a stopped server four times as long as for a busy disk";
+    REPEAT_TAKES_SECOND_DISK in [doubled_frames 4, everything 1000]:
+        "a repeated first append or rebuild puts its replica on a second disk of the server";
+};

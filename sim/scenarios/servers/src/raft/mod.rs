@@ -1,0 +1,38 @@
+//! The group of masters: elections, Raft snapshots, membership, clocks and upgrades.
+
+mod deposed_leader;
+mod failover;
+mod founder_dies;
+mod leader_cut_off;
+mod leader_lease;
+mod membership_half_changed;
+mod mutants;
+mod rejoined_master_lost;
+mod removed_master;
+mod small_raft;
+mod snapshot_catch_up;
+mod upgrade;
+mod wrong_clock;
+
+use mooseng_sim_world::scenario::Subject;
+
+/// The scenarios and planted bugs of this folder.
+pub static SUBJECT: Subject = Subject {
+    scenarios: &[
+        failover::SCENARIO,
+        small_raft::SCENARIO,
+        snapshot_catch_up::SCENARIO,
+        deposed_leader::SCENARIO,
+        deposed_leader::ALONE,
+        leader_cut_off::SCENARIO,
+        founder_dies::SCENARIO,
+        membership_half_changed::SCENARIO,
+        rejoined_master_lost::SCENARIO,
+        removed_master::SCENARIO,
+        wrong_clock::SCENARIO,
+        upgrade::SCENARIO,
+        leader_lease::SCENARIO,
+    ],
+    planted: mutants::ALL,
+    shares: &[failover::GAPS],
+};

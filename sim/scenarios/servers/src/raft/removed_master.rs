@@ -1,0 +1,71 @@
+//! An administrator removes one of three masters while another one is down. After that change no
+//! majority would be left, and the change could not even be taken back. When all masters run again,
+//! the same removal succeeds.
+//!
+//! Checked: the leader refuses the first removal, and stays leader (O7). After the second removal
+//! the Raft group consists of the other two masters, and the loss of the removed machine changes
+//! nothing (O5, O7). Not checked: a removal in the middle of other changes
+//! (`membership_half_changed`).
+
+use mooseng_core::ids::NodeId;
+use mooseng_sim_support::calm_day::{CalmDay, Day};
+use mooseng_sim_world::failure::{Oracle, stuck, violation};
+use mooseng_sim_world::oracles::liveness::LEADER;
+use mooseng_sim_world::plan::{self, FaultClass};
+use mooseng_sim_world::scenario::Scenario;
+use mooseng_sim_world::stats;
+use std::time::Duration;
+
+pub const SCENARIO: Scenario = Scenario {
+    name: "removed_master",
+    about: "a master is removed while another one is down, which is refused, and again when all run",
+    seeds: 2,
+    limit: Duration::from_secs(300),
+    must_count: &["removals refused", "masters removed"],
+    run: |seed| Box::pin(run(seed)),
+};
+
+async fn run(seed: u64) {
+    let day = CalmDay::new(seed).masters(3).begin().await;
+    let Day { world, cluster, .. } = &day;
+    if !plan::strikes(FaultClass::Kill) {
+        return;
+    }
+    day.leader().await;
+    let mut followers = day.followers();
+    world.rng("removed").shuffle(&mut followers);
+    let [down, removed] = &followers[..] else {
+        violation(Oracle::RaftSafety, "a group of three has no leader")
+    };
+    let number = cluster.get(removed).expect("it runs").node();
+    world.kill(down);
+    // The leader notices that a master is silent after three election timeouts.
+    tokio::time::sleep(world.limits().election_max * 4).await;
+    match cluster.remove_master(world, number).await {
+        Err(why) if why.contains("do not answer") => stats::count("removals refused"),
+        other => violation(
+            Oracle::Availability,
+            format!("{down} is down, and the removal of {removed}: {other:?}"),
+        ),
+    }
+    cluster.has_quorum(world, LEADER).await;
+    world.restart(down).await;
+    is_removed(&day, number).await;
+    world.kill(removed);
+    cluster.has_quorum(world, LEADER).await;
+}
+
+/// Retries the removal until it succeeds. The leader refuses it until the restarted master has
+/// answered.
+async fn is_removed(day: &Day, node: NodeId) {
+    let mut last = Ok(());
+    for _ in 0..100 {
+        last = day.cluster.remove_master(&day.world, node).await;
+        let leader = day.cluster.leader(&day.world);
+        if last.is_ok() && leader.is_some_and(|leader| leader.members().len() == 2) {
+            return stats::count("masters removed");
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    stuck(Oracle::Availability, format!("{node} is not removed after 10 s: {last:?}"));
+}
