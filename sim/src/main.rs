@@ -3,12 +3,10 @@
 mod cli;
 
 use clap::Parser;
-use mooseng_sim::scenarios;
-use mooseng_sim_harness as harness;
 use std::panic;
 
 fn main() {
-    harness::child_main(&scenarios::ALL);
+    mooseng_sim::init();
     exit_when_stdout_is_closed();
     match cli::Args::parse().run() {
         Ok(code) => std::process::exit(code),

@@ -21,6 +21,7 @@ use std::sync::LazyLock;
 
 static SUBJECTS: &[&Subject] = &[
     &everything::SUBJECT,
+    &everything::COINCIDENCES,
     &chaos::SUBJECT,
     &mooseng_sim_models::SUBJECT,
     &raft::SUBJECT,

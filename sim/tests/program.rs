@@ -44,6 +44,16 @@ fn program(args: &[&str]) -> (i32, String) {
     (output.status.code().expect("an exit code"), text)
 }
 
+/// The first seed whose run with these arguments prints all these texts.
+fn seed_that_prints(args: &[&str], texts: &[&str]) -> String {
+    let fits = |seed: &String| {
+        let (_, output) = program(&[&["run", "--seed", seed], args].concat());
+        texts.iter().all(|text| output.contains(text))
+    };
+    let mut seeds = (1..100).map(|seed| seed.to_string());
+    seeds.find(fits).unwrap_or_else(|| panic!("no seed of {args:?} prints {texts:?}"))
+}
+
 fn state(dir: &Dir) -> State {
     let text = std::fs::read_to_string(dir.0.join("toy_journal/state.json")).expect("a state");
     serde_json::from_str(&text).expect("a state")
@@ -65,6 +75,7 @@ fn exit_codes_tell_what_went_wrong() {
     ]);
     assert_eq!(code, 12, "{text}");
     assert!(!text.contains("starts, incarnation 1") && text.contains("Correctness"), "{text}");
+    assert!(text.contains(concat!("seed 1 at commit ", env!("MOOSENG_COMMIT"))), "{text}");
     let (_, command) = text.rsplit_once("reproduce: mooseng-sim ").expect("a command");
     let command = command.lines().next().expect("a line");
     assert_eq!(program(&Vec::from_iter(command.split_whitespace())).0, 12, "{command}");
@@ -169,8 +180,9 @@ fn a_minimised_plan_keeps_the_faults_that_the_failure_needs() {
     let dir = Dir::new("needs");
     let whole = dir.file("whole.json");
     let small = dir.file("small.json");
-    // A seed with a short run, because minimising repeats it many times.
-    let which = ["raft_chaos", "--seed", "15", "--bug", "OPERATION_APPLIED_TWICE"];
+    let planted = ["raft_chaos", "--bug", "OPERATION_APPLIED_TWICE"];
+    let seed = seed_that_prints(&planted, &["Correctness: O1 Linearizability", "fault: kill"]);
+    let which = [&planted[..], &["--seed", &seed]].concat();
     let run = [&["run"], &which[..], &["--quiet", "--save", &whole]].concat();
     let (code, text) = program(&run);
     assert_eq!(code, 12, "{text}");
@@ -181,7 +193,7 @@ fn a_minimised_plan_keeps_the_faults_that_the_failure_needs() {
     let whole = load(&whole);
     let small = load(&small);
     let oracle = |recipe: &Recipe| recipe.failure.clone().map(|failure| failure.oracle);
-    assert_eq!((oracle(&whole), oracle(&small)), (Some("O1".to_owned()), Some("O1".to_owned())));
+    assert_eq!(oracle(&small), oracle(&whole));
     let size = |recipe: &Recipe| recipe.job.plan.as_ref().expect("a plan").size();
     let (strikes, frames, operations) = size(&small);
     let before = size(&whole);
@@ -244,7 +256,8 @@ fn changes_are_drawn_from_a_seed_and_found_again_by_their_labels() {
 /// A class of faults that is left out does not strike; the others still do.
 #[test]
 fn a_class_of_faults_is_left_out() {
-    let run = |more: &[&str]| program(&[&["run", "toy_journal", "--seed", "1"], more].concat()).1;
+    let seed = seed_that_prints(&["toy_journal"], &["loses power", "fault: one-way cut"]);
+    let run = |more: &[&str]| program(&[&["run", "toy_journal", "--seed", &seed], more].concat()).1;
     let all = run(&[]);
     let fewer = run(&["--without", "power-loss,blackout"]);
     assert!(all.contains("loses power") && !all.contains("\"off\""), "{all}");
@@ -425,7 +438,6 @@ fn a_former_label_plants_its_bug() {
     assert!(former.1.contains("the site of RECORD_ACKED_BEFORE_FSYNC"), "{}", former.1);
 }
 
-/// Unit tests are compiled without the scenarios, so this test stands here.
 #[test]
 fn every_planted_bug_stands_once_and_names_scenarios() {
     assert!(changes::SCENARIOS.iter().all(|name| scenarios::find(name).is_some()));

@@ -6,12 +6,17 @@
 use mooseng_sim_models::components::tables::{small_programs, small_world};
 
 #[test]
+fn a_sample_of_the_small_world_passes() {
+    let report = small_world(&crate::sample(small_programs()), false).unwrap();
+    assert!(report.changes > 0 && report.crashes > 0 && report.went_forward > 0, "{report:?}");
+}
+
+#[test]
+#[ignore = "long tier"]
 fn the_small_world_is_complete() {
     let full = std::env::var("MOOSENG_SMALL").is_ok_and(|set| set == "full");
-    let (programs, is_whole) = crate::due("tables", small_programs());
-    let report = small_world(&programs, full).unwrap();
+    let report = small_world(&small_programs(), full).unwrap();
     println!("{report:?}");
-    let least = if is_whole { (200, 2_000) } else { (0, 0) };
-    assert!(report.changes > least.0 && report.crashes > least.1, "{report:?}");
+    assert!(report.changes > 200 && report.crashes > 2_000, "{report:?}");
     assert!(report.went_forward > 0, "{report:?}");
 }

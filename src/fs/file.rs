@@ -228,14 +228,12 @@ impl File {
     pub async fn close(mut self) -> io::Result<()> {
         let flushed = self.flush().await.map_err(Errno::from);
         self.is_writable = false;
-        let release =
-            |open: Arc<OwnedFile>| async move { open.client().release(open.handle).await };
-        if guard!(CANCELLED_CLOSE_HIDES_LOSS, flushed.is_err()) {
-            // This step keeps the error, in case the caller gives up during the release.
-            self.begin_writing(Done::Flushed, |open| release(open).map(move |()| flushed));
-        } else {
-            self.begin(|open| release(open).map(move |()| flushed.map(|()| Done::Flushed)));
-        }
+
+        // The step keeps the error, in case the caller gives up during the release.
+        self.begin_writing(Done::Flushed, |open| async move {
+            open.client().release(open.handle).await;
+            flushed
+        });
         self.settle().await
     }
 }

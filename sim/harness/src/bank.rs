@@ -10,6 +10,9 @@ use std::fmt::Write;
 use std::ops::Range;
 use std::path::PathBuf;
 
+/// Seeds after which a hunt gives up by default, unless its bug is known to need more.
+pub const HUNT_SEEDS: u64 = 100;
+
 /// Distance between the first seeds of two hunts for the same bug.
 const STRIDE: u64 = 1_000;
 

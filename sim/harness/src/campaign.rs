@@ -266,7 +266,7 @@ pub fn sweep(
 fn report(job: &Job, failure: &Failure, dir: &Path) {
     let Job { scenario, seed, .. } = job;
     let path = failed_path(dir, job);
-    println!("seed {seed}: {:?}: {}: {}", failure.kind, failure.oracle, failure.message);
+    println!("{}: {failure}", super::commit::name_seed(*seed));
     println!("  mooseng-sim replay {}", path.display());
     println!("  mooseng-sim minimise {scenario} --seed {seed}");
 }

@@ -7,7 +7,7 @@ pub mod campaign;
 pub mod changes;
 mod child;
 pub mod classes;
-pub mod due;
+pub mod commit;
 pub mod files;
 pub mod former_names;
 mod hunts;
@@ -23,7 +23,7 @@ pub mod rotation;
 mod run;
 pub mod sizes;
 pub mod steering;
-mod sweep;
+pub mod suite;
 mod table;
 pub mod timeline;
 
@@ -32,7 +32,6 @@ pub use job::Job;
 pub use pool::{map, run as run_child};
 pub use recipe::Recipe;
 pub use run::{Report, run_here};
-pub use sweep::{Branch, determinism, hunt, regression, seeds_from_env, sweep};
 
 use mooseng_sim_world::scenario::{Mutant, Scenario, Share};
 

@@ -69,7 +69,8 @@ impl fmt::Display for Pairs {
         for report in &self.failed {
             writeln!(
                 f,
-                "not counted, because it fails: {}",
+                "not counted, because it fails at commit {}: {}",
+                super::commit::get(),
                 super::reproduce(&report.scenario, report.seed)
             )?;
         }

@@ -204,6 +204,7 @@ fn build(place: &str, texts: &BTreeMap<PathBuf, String>) -> Result<PathBuf, Stri
         profile,
     ]);
     cargo.current_dir(&copy).env("CARGO_TARGET_DIR", &target);
+    cargo.env("MOOSENG_SOURCE_COMMIT", super::commit::get());
     let done = cargo.status().map_err(|error| format!("cargo does not start: {error}"))?;
     if !done.success() {
         return Err(format!("the changed sources in {place} do not build: {done}"));

@@ -132,9 +132,9 @@ pub fn sweep(
         |job, outcome| {
             rotation.lock().take(&job, &outcome);
             let Job { scenario, seed, .. } = &job;
-            if let Some(Failure { kind, oracle, message }) = &outcome.report.failure {
+            if let Some(failure) = &outcome.report.failure {
                 let command = repeating(scenario, *seed);
-                println!("{scenario} seed {seed}: {kind:?}: {oracle}: {message}\n  {command}");
+                println!("{scenario} {}: {failure}\n  {command}", super::commit::name_seed(*seed));
                 let path = dir.map(|dir| super::campaign::failed_path(dir, &job));
                 if let Some(Err(why)) = path.map(|to| Recipe::of(&job, &outcome.report).save(&to)) {
                     println!("  the run is not kept: {why}");

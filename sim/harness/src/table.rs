@@ -5,11 +5,12 @@ use super::child::Outcome;
 use mooseng_sim_world::plan::FaultClass;
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The table of a sweep: for each counter and class of faults, the sum over all seeds and the
 /// number of seeds in which it was not zero.
-pub fn of(scenario: &Scenario, outcomes: &[Outcome]) -> String {
+pub fn of(scenario: &Scenario, outcomes: &[Arc<Outcome>]) -> String {
     let mut counts: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
     for name in scenario.must_count {
         counts.insert(name, (0, 0));

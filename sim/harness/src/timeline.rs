@@ -26,7 +26,7 @@ pub fn page(job: &Job, report: &Report, entries: &[Entry]) -> String {
         title += &format!(", planted bug {bug}");
     }
     let result = match &report.failure {
-        Some(failure) => format!("{:?}: {}: {}", failure.kind, failure.oracle, failure.message),
+        Some(failure) => failure.to_string(),
         None => "no failure".to_owned(),
     };
     let last = entries.iter().map(|entry| entry.time_ns).max().unwrap_or(0);

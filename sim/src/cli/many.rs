@@ -2,6 +2,7 @@
 
 use mooseng_sim::scenarios;
 use mooseng_sim_harness::bank::Asserts;
+use mooseng_sim_harness::commit;
 use mooseng_sim_harness::steering::Steering;
 use mooseng_sim_harness::{
     Job, bank as harness_bank, campaign, changes as harness_changes, classes as harness_classes,
@@ -78,7 +79,7 @@ fn sweep_one(
         println!("{line}");
     }
     if let Some((seed, failure)) = state.failures.iter().next() {
-        println!("first failure: seed {seed}: {}: {}", failure.oracle, failure.message);
+        println!("first failure: {}: {failure}", commit::name_seed(*seed));
         println!("reproduce: {}", Job::new(scenario.name, *seed).command());
         return Ok(failure.kind.exit_code());
     }
@@ -127,7 +128,7 @@ pub struct BankArgs {
     #[arg(long, conflicts_with = "no_asserts")]
     oracles_alone: bool,
     /// Seeds after which a hunt gives up, unless its bug is known to need more.
-    #[arg(long, default_value_t = 100)]
+    #[arg(long, default_value_t = harness_bank::HUNT_SEEDS)]
     seeds: u64,
     /// Keep finished hunts in this file, and continue from there.
     #[arg(long)]

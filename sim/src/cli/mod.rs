@@ -8,7 +8,7 @@ mod one;
 
 use clap::{Parser, Subcommand};
 use mooseng_sim::scenarios;
-use mooseng_sim_harness::{Job, Report, patched};
+use mooseng_sim_harness::{Job, Report, commit, patched};
 use mooseng_sim_world::plan::FaultClass;
 use mooseng_sim_world::scenario::Scenario;
 use std::ops::Range;
@@ -220,6 +220,6 @@ fn print_result(report: &Report) {
         println!("the site of {bug} was reached {} times", report.bug_reached);
     }
     if let Some(failure) = &report.failure {
-        println!("{:?}: {}: {}", failure.kind, failure.oracle, failure.message);
+        println!("{}: {failure}", commit::name_seed(report.seed));
     }
 }

@@ -102,7 +102,7 @@ pub fn minimise(job: &Job, runs: u64, output: &Path) -> Result<i32, String> {
                 .to_owned(),
         );
     };
-    println!("\n{:?}: {}: {}", failure.kind, failure.oracle, failure.message);
+    println!("\n{}: {failure}", harness::commit::name_seed(job.seed));
     println!("to repeat this run: mooseng-sim replay {}", output.display());
     Ok(failure.kind.exit_code())
 }

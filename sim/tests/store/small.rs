@@ -173,16 +173,31 @@ fn crash_everywhere(program: &[Step]) -> (u64, u64) {
     unreachable!("a program makes a limited number of I/Os")
 }
 
-#[test]
-fn the_small_world_is_complete() {
-    let _turn = alone();
+fn programs() -> Vec<Vec<Step>> {
     let ones = ALL.iter().map(|a| vec![*a]);
     let twos = ALL.iter().flat_map(|a| ALL.iter().map(move |b| vec![*a, *b]));
-    let (programs, is_whole) = crate::due("store", ones.chain(twos).collect());
-    let tried = harness::map(&programs, |program| crash_everywhere(program));
-    let points: u64 = tried.iter().map(|(points, _)| points).sum();
-    let fates: u64 = tried.iter().map(|(_, fates)| fates).sum();
+    ones.chain(twos).collect()
+}
+
+/// Returns the numbers of crash points and of fates that it has tried.
+fn try_all(programs: &[Vec<Step>]) -> (u64, u64) {
+    let _turn = alone();
+    let tried = harness::map(programs, |program| crash_everywhere(program));
+    let points = tried.iter().map(|(points, _)| points).sum();
+    let fates = tried.iter().map(|(_, fates)| fates).sum();
     println!("{} programs, {points} crash points, {fates} fates", programs.len());
-    let least = if is_whole { (200, 5_000) } else { (0, 0) };
-    assert!(points > least.0 && fates > least.1, "the small world has shrunk");
+    (points, fates)
+}
+
+#[test]
+fn a_sample_of_the_small_world_passes() {
+    let (points, fates) = try_all(&crate::sample(programs()));
+    assert!(points > 0 && fates > 0);
+}
+
+#[test]
+#[ignore = "long tier"]
+fn the_small_world_is_complete() {
+    let (points, fates) = try_all(&programs());
+    assert!(points > 200 && fates > 5_000, "the small world has shrunk");
 }

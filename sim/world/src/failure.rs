@@ -116,6 +116,12 @@ pub struct Failure {
     pub message: String,
 }
 
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}: {}: {}", self.kind, self.oracle, self.message)
+    }
+}
+
 impl Failure {
     /// Whether an oracle reported it. False for a panic, an assertion of the library, a process
     /// that died, and a run that took too long.

@@ -10,14 +10,10 @@
 use super::{FaultClass, State, lock};
 use crate::rng::{Ratio, Rng};
 use crate::{stats, trace};
-use mooseng_core::moved::former_path;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The beginning of the names of sizes.
 const SIZE: &str = "size: ";
-/// The sizes that shrink only where a scenario includes them. The seeds of planted bugs and of
-/// regressions were chosen without them.
-const LATER_SIZES: &str = include_str!("later_sizes.txt");
 /// The values of N.
 const ONE_IN: [u32; 7] = [2, 3, 5, 10, 20, 50, 100];
 /// These points are active only in scenarios that choose them, because the oracles of the others
@@ -39,7 +35,6 @@ pub(super) struct Points {
     on: bool,
     /// Whether each size is small, in a scenario that shrinks sizes.
     sizes: Option<BTreeMap<&'static str, bool>>,
-    has_later_sizes: bool,
     seed: u64,
     /// Points that the scenario itself made active, with their rates.
     chosen: BTreeMap<&'static str, Ratio>,
@@ -84,11 +79,6 @@ pub fn shrink_sizes() {
     lock().state().points.sizes = Some(BTreeMap::new());
 }
 
-/// Lets [`shrink_sizes`] draw from all sizes.
-pub fn include_later_sizes() {
-    lock().state().points.has_later_sizes = true;
-}
-
 /// Makes exactly these sizes small, whatever the scenario draws. Call before the run begins.
 pub fn fix_sizes(small: BTreeSet<String>) {
     lock().state().fixed_sizes = Some(small);
@@ -122,12 +112,6 @@ impl State {
             return self.points.chosen.contains_key(name);
         };
         *sizes.entry(name).or_insert_with(|| {
-            if !self.points.has_later_sizes && LATER_SIZES.lines().any(|it| it == path) {
-                return false;
-            }
-            // A seed shrinks the same sizes after their module has moved.
-            let former = former_path(path).map(|path| format!("{SIZE}{path}"));
-            let name = former.as_deref().unwrap_or(name);
             let is_drawn = Rng::new(self.points.seed).fork(name).chance(1, 3);
             let is_small =
                 self.given.as_ref().map_or(is_drawn, |given| given.points.contains_key(name));

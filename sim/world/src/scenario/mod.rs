@@ -22,7 +22,7 @@ pub struct Scenario {
     pub name: &'static str,
     /// What it does, one line.
     pub about: &'static str,
-    /// Number of seeds in the test suite, unless `MOOSENG_SEEDS` sets another. 0 for a scenario
+    /// Number of seeds in the long test tier; the default tier runs a tenth. 0 for a scenario
     /// that takes too long: `mooseng-sim` runs it only by its name.
     pub seeds: u64,
     /// Simulated time after which a run counts as stuck.
@@ -40,9 +40,8 @@ pub struct Planted {
     pub bug: &'static str,
     /// What the wrong version does.
     pub about: &'static str,
-    /// The scenarios that must catch it. The number with each is how many seeds a hunt may need for
-    /// that. With 0 or more than 20 the hunt takes too long for the test suite, and only
-    /// `mooseng-sim bank` runs it.
+    /// The scenarios that must catch it. The number with each is how many seeds a hunt usually
+    /// needs at most. With 0 or more than 20 only `mooseng-sim bank` runs the hunt.
     pub hunted_in: &'static [(&'static str, u64)],
 }
 
@@ -64,7 +63,7 @@ pub struct Mutant {
     pub about: &'static str,
     /// The scenario.
     pub scenario: &'static str,
-    /// How many seeds the test suite may need to catch it.
+    /// How many seeds a hunt usually needs at most.
     pub seeds: u64,
 }
 

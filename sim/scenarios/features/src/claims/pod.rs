@@ -3,7 +3,7 @@
 
 use super::Claim;
 use super::driver::{DEADLINE, Driver};
-use crate::everything::{HUNTED_SEEDS, Mount, Step, Trouble, Visitor, XATTR};
+use crate::everything::{Mount, Step, Trouble, Visitor, XATTR};
 use mooseng_admission::Admission;
 use mooseng_client::{Client, ClientConfig};
 use mooseng_core::errno::Errno;
@@ -54,7 +54,7 @@ pub(super) async fn run(
             stats::count("files of pods compared");
         }
         match rng {
-            Some(rng) => change(&mut mount, rng, world.options.seed > HUNTED_SEEDS).await,
+            Some(rng) => change(&mut mount, rng).await,
             None => {
                 pry(driver, claim, &credential, &paths).await;
                 Ok(())
@@ -91,7 +91,7 @@ pub(super) async fn run(
     done.ok()
 }
 
-async fn change(mount: &mut Mount, rng: &mut Rng, is_later: bool) -> Step {
+async fn change(mount: &mut Mount, rng: &mut Rng) -> Step {
     let tolerated =
         |done| if matches!(done, Err(Errno::EEXIST | Errno::ENOENT)) { Ok(()) } else { done };
     for dir in ["/d", "/d/e"] {
@@ -108,22 +108,18 @@ async fn change(mount: &mut Mount, rng: &mut Rng, is_later: bool) -> Step {
         let len = *rng.pick(&[10, 5_000, 9_000, 70_000]);
         mount.write(file, *rng.pick(&[0, 0, 3_000, 20_000]), &noise(rng, len)).await?;
         mount.close(file).await?;
-        if is_later {
-            // The two names lie far apart in the walk of a clone.
-            tolerated(mount.link(path, &format!("/z{}", rng.below(6))).await)?;
-        }
+        // The two names lie far apart in the walk of a clone.
+        tolerated(mount.link(path, &format!("/z{}", rng.below(6))).await)?;
         tolerated(match rng.below(5) {
             0 => mount.link(path, other).await,
             1 => mount.remove(other, false).await,
             _ => mount.set_xattr(path, XATTR, &rng.u64().to_le_bytes()).await,
         })?;
     }
-    if is_later {
-        // This secret follows the files in their chunk.
-        mount.client.sync_all().await.map_err(|lost| lost.errno)?;
-        mount.write(secret, 3 * BLOCK, &vec![SECRET; 3 * BLOCK as usize].into()).await?;
-        mount.fsync(secret).await?;
-    }
+    // This secret follows the files in their chunk.
+    mount.client.sync_all().await.map_err(|lost| lost.errno)?;
+    mount.write(secret, 3 * BLOCK, &vec![SECRET; 3 * BLOCK as usize].into()).await?;
+    mount.fsync(secret).await?;
     mount.close(secret).await?;
     Ok(mount.client.sync_all().await.map_err(|lost| lost.errno)?)
 }
@@ -182,8 +178,7 @@ async fn pry(
         });
         // A read may also begin in a lent block, and go on to the chunk's end.
         let end = chunk.committed_len / BLOCK;
-        let is_later = driver.claims.world.options.seed > HUNTED_SEEDS;
-        let long = (4..8).filter(|len| is_later && *len <= end).map(|len| (end - len, len));
+        let long = (4..8).filter(|len| *len <= end).map(|len| (end - len, len));
         for (block, blocks) in (0..4).map(|block| (block, 1)).chain(long) {
             let read = pb::ReadRequest {
                 replica,

@@ -1,4 +1,4 @@
-//! Meetings of features that `everything` draws once in thousands of seeds. Each seed arranges one
+//! Meetings of features that `everything` draws once in thousands of seeds. Each case arranges one
 //! of them, so that no change of timing can make it a harmless run.
 //!
 //! Checked: what the function of each case says. Not checked: other faults meanwhile
@@ -46,10 +46,10 @@ use tokio::time::sleep;
 pub const SCENARIO: Scenario = Scenario {
     name: "coincidences",
     about: "rare meetings of features are arranged, one in each seed",
-    seeds: 9,
+    seeds: 1,
     limit: Duration::from_secs(600),
     must_count: &[ARRANGED],
-    run: |seed| Box::pin(run(seed)),
+    run: |seed| (CASES[(seed % CASES.len() as u64) as usize].run)(seed),
 };
 
 pub const RENAMES: Scenario = Scenario {
@@ -70,20 +70,66 @@ pub const GIVEN_UP: Scenario = Scenario {
 
 const ARRANGED: &str = "coincidences arranged";
 
-async fn run(seed: u64) {
-    let plan = CalmDay::new(seed).clocks_off_ms(50);
-    match seed % 9 {
-        1 => old_snapshot(plan.prepare()).await,
-        2 => snapshot_after_a_start(plan.begin().await).await,
-        3 => lost_region(plan.chunkservers(6).spread(true).begin().await).await,
-        4 => moved_half_replica(plan).await,
-        5 => restless_file(plan.shares(false).begin().await).await,
-        6 => vanishing_snapshot(plan.latency_us(2_000, 3_000).begin().await).await,
-        7 => quota_at_close(plan.begin().await).await,
-        8 => clock_behind(plan.begin().await).await,
-        _ => late_chmod(plan.shares(true).begin().await).await,
-    }
-    stats::count(ARRANGED);
+/// The cases through which the seeds of `coincidences` rotate. Each is also a scenario of its own.
+pub static CASES: [Scenario; 9] = [
+    Scenario {
+        name: "late_chmod",
+        about: "a file grows before the kernel has applied the answer to a chmod",
+        run: |seed| Box::pin(late_chmod(seed)),
+        ..SCENARIO
+    },
+    Scenario {
+        name: "old_snapshot",
+        about: "`undo` and a new export meet a snapshot from before them",
+        run: |seed| Box::pin(old_snapshot(seed)),
+        ..SCENARIO
+    },
+    Scenario {
+        name: "snapshot_after_a_start",
+        about: "a single master takes a snapshot right after its start",
+        run: |seed| Box::pin(snapshot_after_a_start(seed)),
+        ..SCENARIO
+    },
+    Scenario {
+        name: "lost_region",
+        about: "the disks of a region return after a restore has declared them lost",
+        run: |seed| Box::pin(lost_region(seed)),
+        ..SCENARIO
+    },
+    Scenario {
+        name: "moved_half_replica",
+        about: "a disk moves to another chunkserver with an unfinished replica",
+        run: |seed| Box::pin(moved_half_replica(seed)),
+        ..SCENARIO
+    },
+    Scenario {
+        name: "restless_file",
+        about: "a mount reads a file of many extents while another keeps changing it",
+        run: |seed| Box::pin(restless_file(seed)),
+        ..SCENARIO
+    },
+    Scenario {
+        name: "vanishing_snapshot",
+        about: "a snapshot is deleted during `diff`",
+        run: |seed| Box::pin(vanishing_snapshot(seed)),
+        ..SCENARIO
+    },
+    Scenario {
+        name: "quota_at_close",
+        about: "a new quota refuses the bytes of `clone` at close",
+        run: |seed| Box::pin(quota_at_close(seed)),
+        ..SCENARIO
+    },
+    Scenario {
+        name: "clock_behind",
+        about: "an extended attribute changes while the clocks are behind",
+        run: |seed| Box::pin(clock_behind(seed)),
+        ..SCENARIO
+    },
+];
+
+fn calm_day(seed: u64) -> CalmDay {
+    CalmDay::new(seed).clocks_off_ms(50)
 }
 
 /// O1: only one of the renames succeeds, also if it comes between the other one's two lookups.
@@ -183,7 +229,8 @@ async fn take(day: &Day, name: &'static str) -> Vec<String> {
 
 /// O23: `undo` leaves out the half file that a snapshot has of an earlier one. The directory then
 /// becomes a volume, whose export lists only the later snapshots.
-async fn old_snapshot(day: Day) {
+async fn old_snapshot(seed: u64) {
+    let day = calm_day(seed).prepare();
     let administrator = Administrator::of(&day.world, &day.cluster, Identified::FromTheStart);
     day.form().await;
     masters_know_rules(&day).await;
@@ -223,10 +270,12 @@ async fn old_snapshot(day: Day) {
     take(&day, "new").await;
     day.steps.reach(4);
     program.ends(CONVERGED, "the export is not listed").await;
+    stats::count(ARRANGED);
 }
 
 /// O23: an only master that has just started waits for the mounts before it takes a snapshot.
-async fn snapshot_after_a_start(day: Day) {
+async fn snapshot_after_a_start(seed: u64) {
+    let day = calm_day(seed).begin().await;
     masters_know_rules(&day).await;
     // After a checkpoint the master applies no entry at its start.
     plan::choose_point("raft: checkpoint early", Ratio::ALWAYS);
@@ -249,11 +298,13 @@ async fn snapshot_after_a_start(day: Day) {
             "a snapshot after the master's start does not name the silent mount",
         );
     }
+    stats::count(ARRANGED);
 }
 
 /// O7: all chunkservers of a region are called lost in a restore, and their machines bring the
 /// disks back as new servers.
-async fn lost_region(day: Day) {
+async fn lost_region(seed: u64) {
+    let day = calm_day(seed).chunkservers(6).spread(true).begin().await;
     let Day { world, cluster, .. } = &day;
     masters_know_rules(&day).await;
     let servers = || {
@@ -290,13 +341,14 @@ async fn lost_region(day: Day) {
     let has_joined =
         || (servers()?.len() == 8).then_some(()).ok_or("s3 and s6 cannot join".to_owned());
     within("ms until a lost server's disk was back", CONVERGED, trace::now_ns(), has_joined).await;
+    stats::count(ARRANGED);
 }
 
 /// O6: a disk moves to another chunkserver with a rebuilt replica of which the leader has not
 /// heard. Its first report has the file deleted, before a repair can go on elsewhere under the same
 /// name.
-async fn moved_half_replica(plan: CalmDay) {
-    let plan = plan.server_disks(2);
+async fn moved_half_replica(seed: u64) {
+    let plan = calm_day(seed).server_disks(2);
     let day = plan.frames(|net| net.ports = Some(PortOptions::GIGABIT)).begin().await;
     let Day { world, cluster, steps } = &day;
     day.program(1, |machine| makes_and_reads_long(machine, 1, 60_000));
@@ -343,16 +395,18 @@ async fn moved_half_replica(plan: CalmDay) {
     day.restart(&homes).await;
     cluster.converge(world).await;
     chunks::check(world, cluster).await;
+    stats::count(ARRANGED);
 }
 
 /// O7: a read that needs many pages of extents ends, although another mount changes the file
 /// between any two of them.
-async fn restless_file(day: Day) {
+async fn restless_file(seed: u64) {
     const PIECES: usize = 100;
+    let day = calm_day(seed).shares(false).begin().await;
     plan::choose_point("size: mooseng_client::loader::EXTENTS_ASKED", Ratio::ALWAYS);
     let program = day.program(1, |machine: Machine| async move {
         let writer = machine.mount().await;
-let reader = machine.mount().await;
+        let reader = machine.mount().await;
         let (_, written) = create(&writer, "f").await;
         let write = async |nth: usize| {
             calm(writer.write(written, nth as u64 * 2 + 1, vec![nth as u8].into()).await);
@@ -369,10 +423,12 @@ let reader = machine.mount().await;
         }
     });
     program.ends(CONVERGED, "a writer starves a reader").await;
+    stats::count(ARRANGED);
 }
 
 /// O23: a snapshot is deleted under `diff` and before a listing. Neither takes it for empty.
-async fn vanishing_snapshot(day: Day) {
+async fn vanishing_snapshot(seed: u64) {
+    let day = calm_day(seed).latency_us(2_000, 3_000).begin().await;
     masters_know_rules(&day).await;
     let program = day.program(1, |machine: Machine| async move {
         let mount = with_kernel(&machine).await;
@@ -412,11 +468,13 @@ async fn vanishing_snapshot(day: Day) {
         .await
         .expect("a leader");
     program.ends(CONVERGED, "diff does not end").await;
+    stats::count(ARRANGED);
 }
 
 /// O23: `clone` fails if a quota, of which its mount has not heard yet, refuses the bytes at
 /// close(2).
-async fn quota_at_close(day: Day) {
+async fn quota_at_close(seed: u64) {
+    let day = calm_day(seed).begin().await;
     masters_know_rules(&day).await;
     let quota = async |bytes| {
         let request = pb::QuotaRequest { bytes: Some(bytes), ..Default::default() };
@@ -446,11 +504,13 @@ async fn quota_at_close(day: Day) {
     quota(5_000).await;
     day.steps.reach(2);
     program.ends(CONVERGED, "clone does not end").await;
+    stats::count(ARRANGED);
 }
 
 /// O23: `diff` finds an extended attribute by ctime, so that rises also while the clocks are too
 /// little behind to count as set back.
-async fn clock_behind(day: Day) {
+async fn clock_behind(seed: u64) {
+    let day = calm_day(seed).begin().await;
     masters_know_rules(&day).await;
     let program = day.program(1, |machine: Machine| async move {
         let mount = Mount::new(machine.mount().await, "");
@@ -467,13 +527,15 @@ async fn clock_behind(day: Day) {
         }
     });
     program.ends(CONVERGED, "the attribute is not set").await;
+    stats::count(ARRANGED);
 }
 
 /// O3: a file is opened, and another mount makes it longer, before the kernel has applied the
 /// answer to a chmod. A mapping then reaches the new bytes. The kernel applies one answer in twelve
 /// late.
-async fn late_chmod(day: Day) {
+async fn late_chmod(seed: u64) {
     const MODE: u32 = 0o600;
+    let day = calm_day(seed).shares(true).begin().await;
     masters_know_rules(&day).await;
     let program = day.program(1, |machine: Machine| async move {
         let kernel = Kernel::new(machine.mount().await, Duration::ZERO, machine.rng("kernel"));
@@ -511,4 +573,5 @@ async fn late_chmod(day: Day) {
         }
     });
     program.ends(CONVERGED * 4, "the files do not grow").await;
+    stats::count(ARRANGED);
 }

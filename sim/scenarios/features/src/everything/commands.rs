@@ -260,16 +260,13 @@ impl Tenant {
             }
             self.mount.client.sync_all().await.map_err(|lost| lost.errno)?;
         }
-        if self.stage.features.has_generator() {
-            // Some files then differ from the snapshot in nothing but a value.
-            for (path, _) in
-                self.files(home).into_iter().filter(|it| it.1.1.xattrs.contains_key(XATTR))
-            {
-                let value = self.rng.u64().to_le_bytes();
-                self.mount.set_xattr(&format!("{home}{path}"), XATTR, &value).await?;
-            }
-            self.mount.client.sync_all().await.map_err(|lost| lost.errno)?;
+        // Some files then differ from the snapshot in nothing but a value.
+        for (path, _) in self.files(home).into_iter().filter(|it| it.1.1.xattrs.contains_key(XATTR))
+        {
+            let value = self.rng.u64().to_le_bytes();
+            self.mount.set_xattr(&format!("{home}{path}"), XATTR, &value).await?;
         }
+        self.mount.client.sync_all().await.map_err(|lost| lost.errno)?;
         let before = self.files(home);
         let truth = self.stage.truth.clone();
         let now = truth.model().now.clone();

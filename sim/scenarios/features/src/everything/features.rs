@@ -87,9 +87,7 @@ pub enum Feature {
     Library,
 }
 
-/// The seeds up to this one catch planted bugs, and would lose them with each new feature.
-pub const HUNTED_SEEDS: u64 = 100;
-/// The features that these seeds lack. The scenario `later_features` always has them.
+/// The features that the scenario `later_features` always has.
 pub const LATER: &[Feature] = &[
     Feature::ReplacedDisks,
     Feature::Buckets,
@@ -98,9 +96,9 @@ pub const LATER: &[Feature] = &[
     Feature::OwnerQuotas,
     Feature::Grpc,
 ];
-/// They lack these too. The scenario `odd_hardware` always has them.
+/// The features that the scenario `odd_hardware` always has.
 pub const HARDWARE: &[Feature] = &[Feature::UnevenServers, Feature::AilingDisks];
-/// They lack these too. The scenario `drawn_calls` always has them.
+/// The features that the scenario `drawn_calls` always has.
 pub const GENERATORS: &[Feature] = &[
     Feature::LibraryCalls,
     Feature::ObjectCalls,
@@ -114,14 +112,6 @@ pub const GENERATORS: &[Feature] = &[
     Feature::ScatteredRot,
     Feature::MissedDeadlines,
 ];
-/// Regressions that would lose their rare branches with the generators.
-const REGRESSIONS: [u64; 4] = [548, 3_893, 15_702, 20_023];
-/// Further regressions that would lose theirs with a sender. The hunted seeds lack it too, and the
-/// scenario `copies` always has it.
-const WITHOUT_COPIES: &[u64] = &[130_001, 130_003, 130_010, 130_017, 144_348];
-/// The seeds below this one lack these, because many are regressions. The scenario `feeds` always has
-/// the first, and `low_limits` the second.
-const SHARING: (u64, &[Feature]) = (1_000_000, &[Feature::Feeds, Feature::Limits]);
 
 impl Feature {
     fn counter(self) -> String {
@@ -179,22 +169,10 @@ impl Feature {
 pub struct Features(pub(super) BTreeSet<Feature>);
 
 impl Features {
-    /// Each feature has random numbers of its own, so a new one does not change which others a seed
-    /// has.
+    /// Draws each feature independently of the others.
     pub fn draw(seed: u64) -> Features {
-        let has_generators = seed > HUNTED_SEEDS && !REGRESSIONS.contains(&seed);
-        let is_on = |it: &Feature| {
-            (*it != Feature::Copies || has_generators && !WITHOUT_COPIES.contains(&seed))
-                && (seed >= SHARING.0 || !SHARING.1.contains(it))
-                && (has_generators || !GENERATORS.contains(it))
-                && (seed > HUNTED_SEEDS || !LATER.contains(it) && !HARDWARE.contains(it))
-                && Rng::new(seed).fork(&it.counter()).chance(it.sixths(), 6)
-        };
+        let is_on = |it: &Feature| Rng::new(seed).fork(&it.counter()).chance(it.sixths(), 6);
         Features(Feature::value_variants().iter().copied().filter(is_on).collect())
-    }
-
-    pub fn has_generator(&self) -> bool {
-        GENERATORS.iter().any(|it| self.has(*it))
     }
 
     pub fn has(&self, feature: Feature) -> bool {

@@ -37,7 +37,6 @@ use crate::claims::Claims;
 use crate::objects::Users;
 use crate::sharing::watchers;
 use audit::Job;
-pub(super) use features::HUNTED_SEEDS;
 use features::{Feature, Features};
 use mooseng::fs::{Caller, Filesystem};
 use mooseng_client::Client;
@@ -96,7 +95,7 @@ const CHANGED_MODES: Scenario = Scenario {
 
 const LATER_FEATURES: Scenario = Scenario {
     name: "later_features",
-    about: "the same with the features that the first hundred seeds of `everything` lack",
+    about: "the same with replaced disks, S3 gateways, claims, takeovers, owner quotas and gRPC",
     seeds: 3,
     must_count: &[stats::FSYNCS, grpc::ANSWERED],
     run: |seed| Box::pin(run(seed, features::LATER, false)),
@@ -177,6 +176,10 @@ pub static SUBJECT: Subject = Subject {
     planted: mutants::ALL,
     shares: &[],
 };
+
+/// The cases of `coincidences`, by name.
+pub static COINCIDENCES: Subject =
+    Subject { scenarios: &coincidences::CASES, planted: &[], shares: &[] };
 
 /// The paths of the volumes, outer ones first.
 const VOLUMES: [&str; 4] = ["", "/a", "/a/in", "/b"];
@@ -372,10 +375,8 @@ async fn work(options: Options, features: Features, changes_modes: bool) -> Trut
     stage.let_last_server_go().await;
     cluster.empties(world).await;
     cluster.converge(world).await;
-    if stage.features.has_generator() {
-        // The audit's reads would tell the masters of missing replicas.
-        chunks::check_replicas(world, cluster).await;
-    }
+    // The audit's reads would tell the masters of missing replicas.
+    chunks::check_replicas(world, cluster).await;
     if let Some(copies) = copies {
         copies.finish().await;
     }
@@ -461,13 +462,10 @@ async fn begin(day: &Day, features: Features, changes_modes: bool) -> (Arc<Stage
     if rng.chance(1, 2) {
         plan::shrink_sizes();
     }
-    if features.has_generator() {
-        plan::include_later_sizes();
-        if rng.chance(1, 2) {
-            plan::choose_point("copier: run is gone", Ratio::one_in(8));
-            plan::choose_point("copier: run is unreadable", Ratio::one_in(50));
-            plan::choose_point("master: clone of a volume interrupted", Ratio::one_in(3));
-        }
+    if rng.chance(1, 2) {
+        plan::choose_point("copier: run is gone", Ratio::one_in(8));
+        plan::choose_point("copier: run is unreadable", Ratio::one_in(50));
+        plan::choose_point("master: clone of a volume interrupted", Ratio::one_in(3));
     }
     if features.has(Feature::Threads) {
         plan::choose_point("seam: work runs as a thread", Ratio::one_in(2));

@@ -86,7 +86,7 @@ pub(super) const ALL: &[Planted] = planted! {
         "a mount drops the bytes of a file that is removed just after its close";
     MOVER_STARVES_LATER_CHUNKS in [everything 100]:
         "the mover always notes the same chunks, although their bytes cannot move";
-    XATTR_KEEPS_CTIME in [coincidences 60]:
+    XATTR_KEEPS_CTIME in [clock_behind 20]:
         "a new extended attribute leaves ctime as it is while the clocks are behind, so `diff` misses it";
     UNDO_KEEPS_NEWER_NAMES in [everything 100]:
         "`undo --to --delete` leaves the names that the snapshot lacks";
@@ -94,23 +94,23 @@ pub(super) const ALL: &[Planted] = planted! {
         "of several files that had one name, `undo` brings the first one back";
     CLONE_SPLITS_HARD_LINKS in [everything 20]:
         "`clone` makes a file of its own for each name of a file";
-    COPY_IGNORES_CLOSE in [coincidences 20]:
+    COPY_IGNORES_CLOSE in [quota_at_close 20]:
         "`clone` and `undo` report success although a quota has refused a file's bytes at its close";
-    DELETED_SNAPSHOT_LISTS_EMPTY in [coincidences 20]:
+    DELETED_SNAPSHOT_LISTS_EMPTY in [vanishing_snapshot 20]:
         "a directory of a snapshot lists as empty once the snapshot is deleted";
-    DIFF_OUTLIVES_SNAPSHOT in [coincidences 20]:
+    DIFF_OUTLIVES_SNAPSHOT in [vanishing_snapshot 20]:
         "`diff` reports names as added when their snapshot is deleted meanwhile";
-    UNDO_RESTORES_HALF_FILE in [coincidences 20]:
+    UNDO_RESTORES_HALF_FILE in [old_snapshot 20]:
         "`undo --to` brings back the unfinished copy of an earlier undo, under the name of its own";
-    EXPORT_LISTS_OLDER_SNAPSHOT in [coincidences 20]:
+    EXPORT_LISTS_OLDER_SNAPSHOT in [old_snapshot 20]:
         "an export lists a snapshot from before its volume, which it cannot read";
-    WRITER_STARVES_READER in [coincidences 20]:
+    WRITER_STARVES_READER in [restless_file 20]:
         "a read of many extents starts again at each change of the file, and ends with EIO";
-    LOST_SERVER_KEEPS_ADDRESS in [coincidences 20]:
+    LOST_SERVER_KEEPS_ADDRESS in [lost_region 20]:
         "after a restore the servers of a whole region cannot bring their disks back, although they are named as lost";
-    DROPPED_FLUSH_COUNTS in [coincidences 20]:
+    DROPPED_FLUSH_COUNTS in [snapshot_after_a_start 20]:
         "a snapshot just after the start of an only master waits for no mount, and names none";
-    MOVED_HALF_REPLICA_STAYS in [coincidences 20]:
+    MOVED_HALF_REPLICA_STAYS in [moved_half_replica 20]:
         "an unfinished replica stays on a disk that has moved";
     SHARDS_CONFUSED in [everything 40]:
         "a client takes one shard of a chunk for another";

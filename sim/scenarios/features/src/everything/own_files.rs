@@ -49,7 +49,7 @@ impl Tenant {
             87 if self.rng.chance(1, 4) => self.shred().await,
             88..92 if self.mount.has_kernel() => self.command().await,
             92 | 93 if has(Feature::Trash) => self.write_briefly().await,
-            98 | 99 if features.has_generator() => self.set_note().await,
+            98 | 99 => self.set_note().await,
             94..98 if has(Feature::Browsing) => self.browse().await,
             _ => self.write().await,
         }
@@ -272,7 +272,7 @@ impl Tenant {
     }
 
     async fn set_xattr(&mut self, name: &str, value: Bytes) -> Step {
-        if self.stage.features.has_generator() && self.rng.chance(1, 3) {
+        if self.rng.chance(1, 3) {
             // The steps with `clone`, `undo` and `diff` compare the attributes of directories.
             let dir = format!("{}{}", self.home.path, self.rng.pick(&["", "/d"]));
             self.calls(0, format!("set {name} of {dir}"));

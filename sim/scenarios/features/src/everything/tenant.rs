@@ -187,8 +187,7 @@ impl Tenant {
         let Some(kernel) = &self.mount.kernel else { return };
         let (config, export) = &self.settings;
         self.stage.logs.lock().remove(&self.context.name);
-        let is_hunted = self.stage.world.options.seed <= super::features::HUNTED_SEEDS;
-        let fails = !is_hunted && self.rng.fork("successor").chance(1, 3);
+        let fails = self.rng.fork("successor").chance(1, 3);
         let world = &self.stage.world;
         let is_late = world.options.tiny
             && !world.frames.is_quiet()

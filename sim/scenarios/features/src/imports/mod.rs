@@ -147,7 +147,6 @@ struct Story {
 async fn run(seed: u64) {
     let day = CalmDay::new(seed).shares(true).clocks_off_ms(0).prepare();
     plan::shrink_sizes();
-    plan::include_later_sizes();
     day.form().await;
     masters_know_rules(&day).await;
     let story = Story {

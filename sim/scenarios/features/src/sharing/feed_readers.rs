@@ -56,7 +56,6 @@ async fn run(seed: u64) {
     let mut rng = world.rng("feed");
     if rng.chance(1, 2) {
         plan::shrink_sizes();
-        plan::include_later_sizes();
     }
     day.form().await;
     masters_know_rules(&day).await;

@@ -170,7 +170,7 @@ pub(super) const ALL: &[Planted] = planted! {
         "a name expires in the kernel before a late thread has applied the answer that renews it";
     EARLY_ANSWER_BEFORE_HOLD_SETTLED in [share_races 8]:
         "a mount answers early before the others know that it holds the directory";
-    CHMOD_SHOWS_OLD_SIZE in [coincidences 20]:
+    CHMOD_SHOWS_OLD_SIZE in [late_chmod 20]:
         "the answer to a chmod gives the kernel the size from before another mount's change";
     NEW_LEADER_FORGETS_SHARES in [exact_caches 300]:
         "a new leader does not wait for mounts that rely on shares of the old one";

@@ -11,6 +11,7 @@
 use mooseng_client::Client;
 use mooseng_core::ids::ROOT;
 use mooseng_core::limits::RULES;
+use mooseng_core::posix::{RULES_0_2, RULES_0_3, RULES_0_4, RULES_0_5};
 use mooseng_sim_support::calm_day::{CalmDay, Day, Machine};
 use mooseng_sim_support::files::{calm, create, make, read};
 use mooseng_sim_world::failure::{Oracle, violation};
@@ -28,7 +29,7 @@ use std::time::Duration;
 pub const SCENARIO: Scenario = Scenario {
     name: "upgrade",
     about: "masters are upgraded one at a time under load, and one goes back",
-    seeds: 3,
+    seeds: OLD.len() as u64,
     limit: Duration::from_secs(600),
     must_count: &[
         "masters upgraded",
@@ -41,8 +42,8 @@ pub const SCENARIO: Scenario = Scenario {
     run: |seed| Box::pin(run(seed)),
 };
 
-/// The rules of the versions 0.1.0, 0.3.0 and 0.2.0.
-const OLD: [u32; 3] = [0, mooseng_core::posix::RULES_0_3, mooseng_core::posix::RULES_0_2];
+/// The rules of the releases. The last release is at seed 1, which every test tier runs.
+const OLD: [u32; 5] = [0, RULES_0_5, RULES_0_4, RULES_0_3, RULES_0_2];
 /// Mounts that work during the upgrade.
 const MOUNTS: u32 = 2;
 /// The rules must be raised within this time after the last upgrade.
@@ -97,6 +98,14 @@ async fn upgrade_all(day: &Day, mut machines: Vec<String>, old: u32, rng: &mut R
         restart(day, &name, RULES).await;
         day.cluster.converge(&day.world).await;
         stats::count("masters upgraded");
+
+        // Until the last master is upgraded, each can go back (invariant V4).
+        if machines.len() == 1 {
+            for rules in [old, RULES] {
+                restart(day, &name, rules).await;
+                day.cluster.converge(&day.world).await;
+            }
+        }
     }
 }
 
