@@ -14,7 +14,7 @@ use mooseng_wire::calls;
 use prost::Message;
 
 impl Client {
-    async fn command(&self, call: Call) -> Result<pb::AdminAnswer, Errno> {
+    pub(super) async fn command(&self, call: Call) -> Result<pb::AdminAnswer, Errno> {
         // Older masters would take the inode for the root.
         refuse_if(!self.session.masters_have(Feature::Access), Errno::EOPNOTSUPP)?;
         self.session.early_applied().await?;

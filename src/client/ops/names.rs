@@ -56,7 +56,12 @@ impl Client {
         self.ask_name(parent, name, age).await
     }
 
-    async fn ask_name(&self, parent: InodeId, name: &[u8], age: Duration) -> Result<Attr, Errno> {
+    pub(super) async fn ask_name(
+        &self,
+        parent: InodeId,
+        name: &[u8],
+        age: Duration,
+    ) -> Result<Attr, Errno> {
         let query = Query::Lookup(pb::LookupQuery {
             parent: parent.get(),
             name: Bytes::copy_from_slice(name),
