@@ -15,7 +15,7 @@ use mooseng_core::erasure::Layout;
 use mooseng_core::ids::{ChunkId, ServerId};
 use mooseng_core::limits::{BLOCK_BYTES, Limits};
 use mooseng_core::seam::{self, Mono, Mutex};
-use mooseng_core::{fault, guard, mark, maybe, pb};
+use mooseng_core::{fault, guard, mark, pb};
 use mooseng_wire::{
     CROWDED_FOR, CallError, Direction, FIRST_PIECE_BYTES, PIECE_TIME, Pool, ROOMY_PIECE_BYTES,
     RefusalCode, SLOW_PIECE_BYTES, calls,
@@ -377,12 +377,8 @@ impl Replicas {
     fn patience(&self, info: &Info, site: &Site, len: u64) -> Option<Duration> {
         let near = || info.sites.iter().filter(|other| other.region == site.region);
         let piece = |site: &Site| self.pool.piece(&site.address, Direction::In) as u64;
-        let is_quick = |site: &&Site| len <= piece(site);
-        // Servers of parity shards are seldom read, so their links seem quick even behind a slow
-        // link of this machine.
-        let sources = info.layout.data();
-        let can_hedge = near().count() > sources && near().filter(is_quick).count() >= sources;
-        maybe!(!can_hedge && near().any(|it| is_quick(&it)), "too few quick links to hedge");
+        let quick = near().filter(|site| len <= piece(site)).count();
+        let can_hedge = can_hedge(info.layout.data(), near().count(), quick);
         let times = self.times.lock();
         let usual = near().filter_map(|other| times.get(&other.server)).min();
         let is_link_idle = near().all(|site| piece(site) >= len * 4);
@@ -613,6 +609,13 @@ pub fn slice(at: u64, data: &Bytes, from: u64, to: u64) -> Option<Bytes> {
     (a < b).then(|| data.slice((a - at) as usize..(b - at) as usize))
 }
 
+/// Whether a second read can help. It needs `sources` of the `near` servers, of which `quick` seem
+/// to have a quick link. Servers of parity shards are seldom read, so their links seem quick even
+/// behind a slow link of this machine.
+fn can_hedge(sources: usize, near: usize, quick: usize) -> bool {
+    near > sources && quick >= sources
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -649,5 +652,17 @@ mod tests {
         assert_eq!(worse(Bad::Corrupt, Bad::Unreadable), Bad::Unreadable);
         assert_eq!(worse(Bad::Unreadable, Bad::Silent), Bad::Silent);
         assert_eq!(worse(Bad::Silent, Bad::Hole), Bad::Hole);
+    }
+
+    #[test]
+    fn a_slow_link_of_the_mount_gets_no_parity_shards() {
+        assert!(!can_hedge(4, 6, 2), "only the parity servers of 4+2 seem quick");
+        assert!(can_hedge(4, 6, 4));
+    }
+
+    #[test]
+    fn a_hedge_needs_a_spare_server() {
+        assert!(!can_hedge(1, 1, 1));
+        assert!(can_hedge(1, 2, 1));
     }
 }

@@ -7,9 +7,9 @@ use super::domains::Domains;
 use super::repair::{Bad, Repair, ServerView, Shards, distinct, plan_on};
 use super::tiers::Wish;
 use mooseng_core::erasure::Layout;
+use mooseng_core::guard;
 use mooseng_core::ids::{Generation, ServerId};
 use mooseng_core::pb::{self, Policy, region_of};
-use mooseng_core::{guard, mark};
 use std::collections::BTreeMap;
 
 /// The policy of a class, applied to the servers of the cluster.
@@ -216,11 +216,9 @@ impl Regions<'_> {
         let moved = self.domains.crowded(chunk, can_take)?;
         let mut own =
             self.servers.get(&ServerId(moved.server)).into_iter().flat_map(|it| &*it.kinds);
-        if kind != self.wish.kind && own.any(|it| it.kind == self.wish.kind) {
-            if !shares_server(chunk, moved) {
-                return None;
-            }
-            mark!("one of two shards on a server leaves its kind of disk");
+        let leaves_kind = kind != self.wish.kind && own.any(|it| it.kind == self.wish.kind);
+        if leaves_kind && !guard!(SCARCE_KIND_KEEPS_SHARDS_TOGETHER, shares_server(chunk, moved)) {
+            return None;
         }
         let others = self.shards(chunk, bad).others(moved.shard);
         let from = ServerId(moved.server);

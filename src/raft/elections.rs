@@ -70,7 +70,8 @@ pub async fn run(core: Arc<Core>) {
             waits = patience(limits);
             between(limits.heartbeat / 2, limits.heartbeat)
         };
-        if tokio::time::timeout(pause, contact.chosen.notified()).await.is_ok() {
+        let is_chosen = tokio::time::timeout(pause, contact.chosen.notified()).await.is_ok();
+        if guard!(CHOSEN_MASTER_STANDS_ONCE, is_chosen) {
             stand_again(&core, &members).await;
         }
     }
@@ -86,7 +87,6 @@ async fn stand_again(core: &Core, members: &Members) {
     while seam::now() < until && !core.is_leader() {
         let is_free = || contact.silence() > limits.promise();
         if is_free() && pre_vote(core, members).await && is_free() && !core.is_leader() {
-            mark!("raft: the chosen master stands again");
             contact.hear();
             let _ = core.raft.trigger().elect().await;
             return;

@@ -62,7 +62,7 @@ use mooseng_core::ids::{LogIndex, NodeId, Term, Uuid};
 use mooseng_core::limits::Limits;
 use mooseng_core::seam::Mutex;
 use mooseng_core::seam::{self, Disk};
-use mooseng_core::{guard, mark, maybe, pb};
+use mooseng_core::{guard, mark, pb};
 use mooseng_namespace::Namespace;
 use mooseng_tables::{Db, TableError, View};
 use mooseng_wal::{Wal, WalError};
@@ -229,8 +229,8 @@ impl RaftNode {
             wal.last().map_or(LogIndex(0), |id| id.index),
         );
         let mut log = Log::new(wal, &config.limits, checkpointed);
-        log.steps_down = has_led_others(&config, &log, &shared).await?;
-        maybe!(log.steps_down, "raft: a restarted leader ends its term");
+        log.steps_down =
+            guard!(RESTARTED_LEADER_KEEPS_TERM, has_led_others(&config, &log, &shared).await?);
         let peers = Peers::new(&config, at_start.0, pool, log.clone(), shared.clone());
         let raft = openraft::Raft::new(
             config.node.0,

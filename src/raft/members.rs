@@ -55,7 +55,8 @@ impl super::RaftNode {
     /// leader knows what its followers have acknowledged in this term, and a follower that its
     /// leader has all committed entries.
     pub fn acknowledged_by(&self, node: NodeId) -> LogIndex {
-        if self.leader().is_some_and(|(leader, _)| leader == node) {
+        let is_leader = self.leader().is_some_and(|(leader, _)| leader == node);
+        if guard!(OLD_COPY_OF_LEADER_ACCEPTED, is_leader) {
             return self.applied();
         }
         let metrics = self.core.raft.metrics();

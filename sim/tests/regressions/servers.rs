@@ -3,46 +3,42 @@
 use super::Regression;
 
 pub const ALL: &[Regression] = regressions! {
-    a_leader_whose_last_entry_has_rotted_does_not_go_on_in_its_term in single_fault:
-        Mark("raft: a restarted leader ends its term");
-    an_old_copy_of_the_leader_does_not_vote in cloned_machines:
-        Mark("old copy of the leader starts");
-    the_original_of_an_old_copy_may_lead_again in cloned_machines:
-        Mark("original leads again");
+    a_leader_whose_last_entry_has_rotted_does_not_go_on_in_its_term in rotten_last_entry:
+        Bug("RESTARTED_LEADER_KEEPS_TERM");
+    an_old_copy_of_the_leader_does_not_vote in cloned_leader:
+        Bug("OLD_COPY_OF_LEADER_ACCEPTED");
+    the_original_of_an_old_copy_may_lead_again in cloned_leader:
+        Arranged;
     a_full_reply_may_leave_queries_out in lease_races:
         Mark("full reply leaves queries out");
     the_disk_to_drain_is_chosen_when_a_new_leader_knows_it in drained_disk:
         Mark("drain waits for a new leader");
     a_restored_file_is_read_when_the_servers_have_reported in restored:
         Mark("reading a restored cluster waits for reports");
-    the_chosen_one_of_five_masters_leads_after_a_handover in mover_chaos:
-        Mark("raft: the chosen master stands again");
-    two_handovers_among_five_masters_keep_no_client_waiting in mover_chaos:
-        Mark("raft: the chosen master stands again");
+    the_chosen_one_of_five_masters_leads_after_a_handover in handovers:
+        Bug("CHOSEN_MASTER_STANDS_ONCE");
     restored_files_with_lost_bytes_leave_the_trash in restored:
-        Mark("files with lost bytes go into the trash");
+        Mark("check of chunks waits for the trash");
     a_last_copy_whose_read_has_failed_is_a_source_of_repair in last_copy:
         Bug("LAST_COPY_NOT_SALVAGED");
     a_lost_file_of_a_snapshot_is_listed_before_its_purge in last_copy:
         Bug("LOSS_IN_SNAPSHOT_NOT_LISTED");
     a_master_joins_that_got_a_number_before_its_key in old_keys:
         Bug("JOIN_KEEPS_TAKEN_INCARNATION");
-    a_slow_link_of_the_mount_gets_no_parity_shards in slow_mount_links:
-        Mark("too few quick links to hedge");
-    a_writer_does_not_wait_for_the_dial_of_a_stopped_server in slow_server:
-        Mark("writer left a slow server");
+    a_writer_does_not_wait_for_the_dial_of_a_stopped_server in stopped_new_server:
+        Bug("BUSY_DISKS_HIDE_STOPPED_SERVER");
     a_mount_without_shares_asks_for_the_file_that_fills_the_quota in quotas:
         Mark("other mount lacks a new name");
     an_inode_that_was_created_early_reaches_the_other_mount_later in acls:
         Mark("inode is asked for before its create");
-    a_read_waits_for_the_report_of_a_moved_disk in moved_disks:
-        Mark("read waits for a chunk that its servers deny");
+    a_read_waits_for_the_report_of_a_moved_disk in unreported_disks:
+        Bug("READ_OUTRUNS_DISK_REPORT");
     bytes_that_are_committed_late_are_converted_too in mover_thrift:
         Bug("LATE_BYTES_STAY_UNCONVERTED");
     a_refused_snapshot_is_requested_again in data_sets:
         Mark("refused command repeated");
     a_new_leader_may_cost_further_calls in data_sets:
-        Mark("raft: a wrong clock hands over");
+        Mark("handover excuses further calls");
     a_repeated_rebuild_takes_no_second_disk in doubled_frames:
         Bug("REPEAT_TAKES_SECOND_DISK");
     a_conversion_outlasts_a_donor in mover_thrift:
@@ -64,9 +60,9 @@ pub const ALL: &[Regression] = regressions! {
     an_outage_outlasts_the_offsets_of_the_masters_clocks in invitations:
         Bug("INVITATION_OUTLASTS_OUTAGE");
     a_wrong_clock_costs_a_busy_directory_some_waits in busy_directory:
-        Mark("raft: a wrong clock hands over");
+        Mark("handover excuses further calls");
     two_shards_on_a_server_part_although_their_kind_of_disk_is_scarce in moved_fast_disks:
-        Mark("one of two shards on a server leaves its kind of disk");
-    no_shard_of_a_busy_server_is_computed_from_a_stopped_one in slow_server:
-        Mark("slow server asked, because too few others are quick");
+        Bug("SCARCE_KIND_KEEPS_SHARDS_TOGETHER");
+    no_shard_of_a_busy_server_is_computed_from_a_stopped_one in two_slow_servers:
+        Bug("SHARD_COMPUTED_FROM_SLOW_SERVER");
 };

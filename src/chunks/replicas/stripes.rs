@@ -7,7 +7,7 @@ use futures_util::future::{join_all, try_join3};
 use mooseng_core::erasure::{Codec, Layout, Piece};
 use mooseng_core::ids::ServerId;
 use mooseng_core::seam::Mutex;
-use mooseng_core::{guard, mark, maybe};
+use mooseng_core::{guard, mark};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -177,8 +177,7 @@ impl Replicas {
         let good = info.sites.iter().filter(|site| !self.is_doubtful(info, site));
         let others = good.map(|site| site.replica.shard as usize).filter(|other| *other != shard);
         let is_needed = BTreeSet::from_iter(others).len() < info.layout.data();
-        maybe!(is_needed, "slow server asked, because too few others are quick");
-        is_needed
+        guard!(SHARD_COMPUTED_FROM_SLOW_SERVER, is_needed)
     }
 
     /// Reads from one replica, except what the same read has asked of it before.

@@ -137,11 +137,10 @@ impl Client {
                     // These bytes are gone from the chunk, but the file may refer to other ones by
                     // now (invariants A5 and A6). So the read starts again with new extents.
                     mark!("extents were out of date");
-                    if stale.replace(chunk) == Some(chunk) {
+                    if guard!(READ_OUTRUNS_DISK_REPORT, stale.replace(chunk) == Some(chunk)) {
                         // The leader names a chunk that its servers deny. Their disks may have
                         // moved to servers that have yet to report them (invariant A11). Each
                         // second attempt ends here.
-                        mark!("read waits for a chunk that its servers deny");
                         backoff.wait().await;
                     }
                     // The mover changes the extents of many chunks at once, so all of the range are

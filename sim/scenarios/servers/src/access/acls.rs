@@ -114,7 +114,7 @@ async fn changes(machine: Machine) -> impl Sized {
         reach(client, &mounts[turn ^ 1], node.id).await;
         match rng.below(8) {
             0 => {
-                node.special = *rng.fork(&nth.to_string()).pick(&[0, 0o1000, 0o4000, 0o5000]);
+                node.special = *rng.pick(&[0, 0o1000, 0o4000, 0o5000]);
                 let set = SetAttr { mode: Some(new.mode() | node.special), ..SetAttr::default() };
                 calm(client.setattr(node.id, set).await);
                 node.access = node.access.chmod(new.mode());
@@ -130,6 +130,10 @@ async fn changes(machine: Machine) -> impl Sized {
             }
             4.. if node.is_dir => {
                 let made = create(client, *node, &nth.to_string(), &mut rng).await;
+                if rng.chance(1, 8) {
+                    // The other mount's query races with the create.
+                    reach(&mounts[turn ^ 1], client, made.id).await;
+                }
                 compare(client, made).await;
                 nodes.push(made);
             }

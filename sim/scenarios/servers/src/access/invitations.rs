@@ -33,6 +33,9 @@ const VALID: Duration = Duration::from_secs(30);
 const OUTAGE: Duration = Duration::from_secs(300);
 /// The clock of the next leader can differ by two hours, which moves an invitation's end by as much.
 const BEYOND_CLOCK_OFFSETS: Duration = Duration::from_secs(3 * 3600);
+/// The scenario itself shifts the next leader's clock by this much, which exceeds both [`VALID`]
+/// and [`OUTAGE`].
+const CLOCK_SHIFT_MS: i64 = 600_000;
 const EXPORT: &str = "invited";
 
 async fn run(seed: u64) {
@@ -47,7 +50,6 @@ async fn run(seed: u64) {
     outlast_an_export(day, administrator).await;
     misuse_a_reader(day, administrator).await;
 
-    let masters = day.world.names(world::Role::Master);
     let token = invite(administrator, NodeRole::Chunkserver).await;
     admits(
         day,
@@ -57,17 +59,22 @@ async fn run(seed: u64) {
     )
     .await;
     admits(day, token.clone(), 3, "of chunkservers").await;
-    masters.iter().for_each(|name| day.world.step_clock(name, -3_600_000));
+    step_clocks(day, -3_600_000);
     sleep(VALID + A_WHILE * 4).await;
     admits(day, token, 0, "that has expired while the clocks were set back").await;
 
     let token = invite(administrator, NodeRole::Chunkserver).await;
+    let masters = day.world.names(world::Role::Master);
     day.kill(&masters);
+    step_clocks(day, -CLOCK_SHIFT_MS);
     sleep(OUTAGE).await;
-    let longer_ms = BEYOND_CLOCK_OFFSETS.as_millis() as i64;
-    masters.iter().for_each(|name| day.world.step_clock(name, longer_ms));
+    step_clocks(day, BEYOND_CLOCK_OFFSETS.as_millis() as i64);
     day.restart(&masters).await;
     admits(day, token, 0, "that has expired while the masters were off").await;
+}
+
+fn step_clocks(day: &Day, by_ms: i64) {
+    day.world.names(world::Role::Master).iter().for_each(|name| day.world.step_clock(name, by_ms));
 }
 
 async fn invite(administrator: &Administrator, role: NodeRole) -> JoinToken {
@@ -102,6 +109,7 @@ async fn race_to_be_master(day: &Day, administrator: &Administrator) {
     let strike = async {
         sleep(Duration::from_millis(day.world.rng("strike").below(30))).await;
         day.kill(&leader);
+        step_clocks(day, CLOCK_SHIFT_MS);
         day.restart(&leader).await;
     };
     tokio::join!(biased; admits(day, token, 1, "of a master"), strike);

@@ -42,6 +42,12 @@ async fn run(seed: u64) {
     day.program(1, move |machine| makes_and_reads_long(machine, 8, bytes));
     steps.wait_for(MADE).await;
     sleep(Duration::from_secs(2)).await;
+    if !seed.is_multiple_of(3) {
+        // The administrator looks for the disk right after an election.
+        let leader = [day.leader().await];
+        day.kill(&leader);
+        day.restart(&leader).await;
+    }
     let (server, index, disk) = fullest(&day).await;
     let view = cluster.leader_view(world).expect("a leader");
     let name = machine(world, &view, ServerId(server.server));

@@ -30,6 +30,7 @@ pub static SUBJECT: Subject = Subject {
         slow_server_start::SCENARIO,
         moved_disks::SCENARIO,
         moved_disks::FAST_DISKS,
+        moved_disks::UNREPORTED,
         drained_disk::SCENARIO,
         too_many_disks_lost::SCENARIO,
         master_disk_damage::SCENARIO,

@@ -44,10 +44,47 @@ pub const FAST_DISKS: Scenario = Scenario {
     ..SCENARIO
 };
 
+pub const UNREPORTED: Scenario = Scenario {
+    name: "unreported_disks",
+    about: "a mount reads single copies on moved disks before the new servers have reported them",
+    run: |seed| Box::pin(read_before_reports(seed)),
+    ..FAST_DISKS
+};
+
+async fn read_before_reports(seed: u64) {
+    let day = CalmDay::new(seed).chunkservers(2).server_disks(2).copies(1).begin().await;
+    let Day { world, cluster, steps } = &day;
+    // The files fill several chunks, so that the moved disks hold some.
+    day.program(1, |machine| makes_and_reads_long(machine, 8, 140_000));
+    steps.wait_for(MADE).await;
+
+    swap_second_disks(&day).await;
+    delay_reports(world, 100);
+    steps.reach(REPAIRED);
+    steps.wait_for(READ).await;
+
+    delay_reports(world, 0);
+    spreads(&day).await;
+    chunks::check(world, cluster).await;
+}
+
+/// Restarts s1 and s2, each with the second disk of the other.
+async fn swap_second_disks(day: &Day) {
+    let world = &day.world;
+    let machines = ["s1", "s2"].map(str::to_owned);
+    day.kill(&machines);
+    let before = machines.each_ref().map(|name| ids(world, name));
+
+    let displaced = world.replace_disk("s1", 1, world.disks("s2")[1].clone());
+    world.replace_disk("s2", 1, displaced);
+    machines.iter().zip(&before).for_each(|(name, before)| prepare(world, name, before));
+    day.restart(&machines).await;
+}
+
 async fn gather_fast_disks(seed: u64) {
     let options = CalmDay::new(seed).chunkservers(2).server_disks(2).options();
     let day = CalmDay::of(Options { tiered: true, ..options }).begin().await;
-    let Day { world, steps, .. } = &day;
+    let steps = &day.steps;
     masters_know_rules(&day).await;
     let class = pb::CreateClassRequest {
         name: "default".into(),
@@ -58,14 +95,8 @@ async fn gather_fast_disks(seed: u64) {
     super::stage::order(&day, pb::admin_call::Call::CreateClass(class)).await;
     day.program(1, |machine| makes_and_reads_long(machine, 4, 5_000));
     steps.wait_for(MADE).await;
-    let machines = ["s1", "s2"].map(str::to_owned);
-    day.kill(&machines);
-    let before = machines.each_ref().map(|name| ids(world, name));
     // The second disk of s1 is slow, and that of s2 is fast.
-    let slow = world.replace_disk("s1", 1, world.disks("s2")[1].clone());
-    world.replace_disk("s2", 1, slow);
-    machines.iter().zip(&before).for_each(|(name, before)| prepare(world, name, before));
-    day.restart(&machines).await;
+    swap_second_disks(&day).await;
     spreads(&day).await;
     steps.reach(REPAIRED);
     steps.wait_for(READ).await;
@@ -90,9 +121,7 @@ async fn run(seed: u64) {
     machines.iter().for_each(|name| world.kill(name));
     let [from, to] = &machines;
     let before = machines.each_ref().map(|name| ids(world, name));
-    // In these runs the only copies are read before their new servers have reported them.
-    let is_early = seed % 24 == 12;
-    if kind == 2 || (world.rng("away").chance(1, 3) && !is_early) {
+    if kind == 2 || world.rng("away").chance(1, 3) {
         tokio::time::sleep(world.limits().server_dead + Duration::from_secs(2)).await;
     }
     for index in if kind == 2 { 0..2 } else { 1..2 } {
@@ -105,12 +134,6 @@ async fn run(seed: u64) {
     prepare(world, from, &before[0]);
     prepare(world, to, &before[1]);
     day.restart(&machines).await;
-    if is_early {
-        delay_reports(world, &machines, 100);
-        steps.reach(REPAIRED);
-        steps.wait_for(READ).await;
-        delay_reports(world, &machines, 0);
-    }
     spreads(&day).await;
     steps.reach(REPAIRED);
     steps.wait_for(READ).await;
@@ -120,8 +143,9 @@ async fn run(seed: u64) {
     }
 }
 
-/// Makes the frames between these chunkservers and the masters so many milliseconds late.
-fn delay_reports(world: &World, servers: &[String], late_ms: u64) {
+/// Makes the frames between the chunkservers and the masters so many milliseconds late.
+fn delay_reports(world: &World, late_ms: u64) {
+    let servers = world.names(Role::Chunkserver);
     for master in world.names(Role::Master) {
         servers.iter().for_each(|server| world.slow_link(server, &master, late_ms));
     }

@@ -28,4 +28,8 @@ pub(super) const ALL: &[Planted] = planted! {
     DEATH_ENDS_SILENCE in [disk_duties 5]: "the events call a server's silence over when it is declared dead";
     REPLICA_ON_ANY_KIND in [tiers 2]: "a server puts a new replica on a disk of any kind";
     AGED_BYTES_KEEP_KIND in [tiers 2]: "bytes that are not converted stay on their first kind";
+    READ_OUTRUNS_DISK_REPORT in [unreported_disks 4]:
+        "a read uses up its attempts before the new server of a moved disk has reported it";
+    SCARCE_KIND_KEEPS_SHARDS_TOGETHER in [moved_fast_disks 4]:
+        "two shards stay on one server if no other server has their kind of disk";
 };

@@ -9,6 +9,7 @@
 //! reaches no daemon of the cluster.
 
 use super::address_changes::{self, FOLLOWED};
+use crate::raft::handovers::hand_over;
 use mooseng_sim_support::calm_day::{CalmDay, Day};
 use mooseng_sim_support::files::{MADE, READ, REPAIRED, make, makes_and_reads};
 use mooseng_sim_world::failure::{Oracle, violation};
@@ -28,6 +29,33 @@ pub const SCENARIO: Scenario = Scenario {
     must_count: &["cloned chunkservers refused", "cloned masters refused", "files read again"],
     run: |seed| Box::pin(run(seed)),
 };
+
+pub const LEADER: Scenario = Scenario {
+    name: "cloned_leader",
+    about: "an old copy of the leader starts right after the leader has died",
+    seeds: 2,
+    must_count: &["cloned masters refused"],
+    run: |seed| Box::pin(clone_leader(seed)),
+    ..SCENARIO
+};
+
+async fn clone_leader(seed: u64) {
+    let plan = CalmDay::new(seed).masters(3).clocks_off_ms(0).latency_us(100, 500);
+    let day = address_changes::begin(plan, |_| {}).await;
+    let original = day.followers().remove(0);
+    day.world.kill(&original);
+    let clone = day.cluster.add_clone(&day.world, &original, 9);
+
+    old_copy_waits(&day, &original, &clone, Leader::Original).await;
+    stats::count("cloned masters refused");
+}
+
+/// Which master leads whenever an old copy is about to start.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Leader {
+    Any,
+    Original,
+}
 
 async fn run(seed: u64) {
     let day = address_changes::begin(CalmDay::new(seed).masters(3).drawn_limits(), |_| {}).await;
@@ -58,7 +86,7 @@ async fn run(seed: u64) {
         world.restart(&original).await;
         refused(world, &original, "runs already").await;
     } else if way == 4 {
-        old_copy_waits(&day, &original, &clone).await;
+        old_copy_waits(&day, &original, &clone, Leader::Any).await;
     } else {
         world.restart(&original).await;
         sleep(Duration::from_millis(rng.range(1_000, 3_000))).await;
@@ -94,15 +122,23 @@ async fn run(seed: u64) {
 
 /// A follower goes on after it was cloned. While it is down again the clone starts, and the group
 /// keeps the old address.
-async fn old_copy_waits(day: &Day, original: &str, clone: &str) {
+async fn old_copy_waits(day: &Day, original: &str, clone: &str, leader: Leader) {
     let world = &day.world;
+    let arrange_leader = async || {
+        if leader == Leader::Original {
+            hand_over(day, original).await;
+        }
+    };
+
     world.restart(original).await;
+    arrange_leader().await;
     let writer =
         day.program(2, |machine| async move { make(&machine.mount().await, "later").await });
     writer.ends(FOLLOWED, "no file was made").await;
     sleep(Duration::from_secs(2)).await;
     if day.cluster.leader_name(world).is_some_and(|leader| leader == original) {
         old_copy_does_not_vote(day, original, clone).await;
+        arrange_leader().await;
         world.restart(clone).await;
     } else {
         world.kill(original);
@@ -117,7 +153,6 @@ async fn old_copy_waits(day: &Day, original: &str, clone: &str) {
 /// The original has become the leader. Its followers refuse the clone until one of them leads.
 /// Afterwards the original runs again.
 async fn old_copy_does_not_vote(day: &Day, original: &str, clone: &str) {
-    mooseng_core::mark!("old copy of the leader starts");
     let world = &day.world;
     world.kill(original);
     world.restart(clone).await;
@@ -129,10 +164,6 @@ async fn old_copy_does_not_vote(day: &Day, original: &str, clone: &str) {
     sleep(Duration::from_secs(3)).await;
     world.restart(original).await;
     sleep(Duration::from_secs(3)).await;
-    mooseng_core::maybe!(
-        day.cluster.leader_name(world).as_deref() == Some(original),
-        "original leads again"
-    );
 }
 
 /// O7: the process of this machine ends, and its reason has these words.

@@ -14,4 +14,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "a writer waits for a stopped server four times as long as for a busy disk";
     REPEAT_TAKES_SECOND_DISK in [doubled_frames 4, everything 1000]:
         "a repeated first append or rebuild puts its replica on a second disk of the server";
+    OLD_COPY_OF_LEADER_ACCEPTED in [cloned_leader 4]:
+        "followers accept an old copy of the leader that they have just lost";
+    SHARD_COMPUTED_FROM_SLOW_SERVER in [two_slow_servers 4]:
+        "a read computes a slow server's shard even if that needs another slow server";
 };

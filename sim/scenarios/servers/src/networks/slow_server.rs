@@ -2,11 +2,14 @@
 //! reads an older one. In some runs with a stopped server all disks are busy.
 //!
 //! Checked: no call takes longer than half a second and three calls of a busy disk (invariant N3),
-//! and all bytes are right (O3). Not checked: two such servers.
+//! and all bytes are right (O3). Not checked: two servers that are stopped at once.
 
 use mooseng_client::Client;
+use mooseng_core::limits::CELL_BYTES;
 use mooseng_sim_support::calm_day::{CalmDay, Machine};
-use mooseng_sim_support::files::{calm, create};
+use mooseng_sim_support::files::{READ_ONLY, calm, create, noise, open};
+use mooseng_sim_world::cluster::full::Cluster;
+use mooseng_sim_world::cluster::rows;
 use mooseng_sim_world::failure::{Oracle, violation};
 use mooseng_sim_world::rng::Ratio;
 use mooseng_sim_world::scenario::Scenario;
@@ -25,6 +28,22 @@ pub const SCENARIO: Scenario = Scenario {
     run: |seed| Box::pin(run(seed)),
 };
 
+pub const NEW_SERVER: Scenario = Scenario {
+    name: "stopped_new_server",
+    about: "a chunkserver stops before the writer of a stream has connected to it",
+    seeds: 1,
+    run: |seed| Box::pin(stop_new_server(seed)),
+    ..SCENARIO
+};
+
+pub const TWO_SERVERS: Scenario = Scenario {
+    name: "two_slow_servers",
+    about: "one server of a 2+1 stripe stops while the reader still takes another one for slow",
+    seeds: 1,
+    run: |seed| Box::pin(stop_servers_in_turn(seed)),
+    ..SCENARIO
+};
+
 const CALLS: &str = "calls beside a slow server";
 const CALL_MAX: Duration = Duration::from_millis(500);
 /// Longest call of a busy disk.
@@ -37,9 +56,12 @@ const WRITTEN: u8 = 1;
 const SLOW: u8 = 2;
 const DONE: u8 = 3;
 
+fn fast_network(seed: u64) -> CalmDay {
+    CalmDay::new(seed).latency_us(100, 500).frames(|net| net.ports = Some(PortOptions::GIGABIT))
+}
+
 async fn run(seed: u64) {
-    let plan = CalmDay::new(seed).chunkservers(4).latency_us(100, 500);
-    let plan = plan.frames(|net| net.ports = Some(PortOptions::GIGABIT));
+    let plan = fast_network(seed).chunkservers(4);
     let day = plan.layout(1 + (seed as u32 / 2) % 2, 1).begin().await;
     let is_busy = seed.is_multiple_of(2) && seed % 8 >= 4;
     let call_max = CALL_MAX + Duration::from_millis(3 * BUSY_DISK_MS * u64::from(is_busy));
@@ -60,6 +82,60 @@ async fn run(seed: u64) {
     day.world.heal().await;
     program.ends(CALL_MAX, "the program does not end").await;
     day.cluster.converge(&day.world).await;
+}
+
+async fn stop_new_server(seed: u64) {
+    let day = fast_network(seed).chunkservers(2).begin().await;
+    day.program(1, |machine| streams(machine, CALL_MAX));
+    day.steps.wait_for(WRITTEN).await;
+
+    day.cluster.add_server(&day.world, 3);
+    day.cluster.converge(&day.world).await;
+    day.world.pause("s3");
+    day.steps.reach(SLOW);
+    day.steps.wait_for(DONE).await;
+}
+
+async fn stop_servers_in_turn(seed: u64) {
+    let day = fast_network(seed).layout(2, 1).begin().await;
+    let cluster = day.cluster.clone();
+    let reader = day.program(1, move |machine| read_cells(machine, cluster.clone()));
+    reader.ends(Duration::from_secs(60), "the reader does not end").await;
+}
+
+/// Writes one stripe, and reads from its two cells while their servers stop in turn.
+async fn read_cells(machine: Machine, cluster: Cluster) {
+    const BLOCK: usize = 4096;
+
+    let world = machine.world();
+    let stripe = noise(&mut machine.rng("stripe"), 2 * CELL_BYTES as u64);
+    let writer = machine.mount().await;
+    let (_, handle) = create(&writer, "stripe").await;
+    calm(writer.write(handle, 0, stripe.clone()).await);
+    calm(writer.fsync(handle, false).await);
+
+    let view = cluster.calm_view(&world);
+    let (_, servers) = rows::chunks_with_data(&view).pop_first().expect("the stripe has a chunk");
+    let [first, second] = [0, 1].map(|shard| rows::machine(&world, &view, servers[shard]));
+    drop(view);
+
+    // The offsets are scattered, so that the mount neither reads ahead nor hits its cache.
+    let reader = machine.mount().await;
+    let handle = open(&reader, "stripe", READ_ONLY).await;
+    let read = async |offset: usize| {
+        let found = calm(reader.read(handle, offset as u64, BLOCK).await).concat();
+        if found != stripe[offset..offset + BLOCK] {
+            violation(Oracle::Durability, format!("the block at {offset} has wrong bytes"));
+        }
+    };
+    world.pause(&first);
+    quick("read of the first cell", CALL_MAX, read(8 * BLOCK)).await;
+    world.resume(&first);
+    world.pause(&second);
+    quick("read of the second cell", CALL_MAX, read(CELL_BYTES + 12 * BLOCK)).await;
+
+    // Both servers now count as slow, but the first one would answer.
+    quick("read beside two slow servers", CALL_MAX, read(2 * BLOCK)).await;
 }
 
 async fn streams(machine: Machine, call_max: Duration) -> Arc<Client> {

@@ -3,12 +3,14 @@
 mod deposed_leader;
 mod failover;
 mod founder_dies;
+pub(crate) mod handovers;
 mod leader_cut_off;
 mod leader_lease;
 mod membership_half_changed;
 mod mutants;
 mod rejoined_master_lost;
 mod removed_master;
+mod rotten_last_entry;
 mod small_raft;
 mod snapshot_catch_up;
 mod upgrade;
@@ -32,6 +34,8 @@ pub static SUBJECT: Subject = Subject {
         wrong_clock::SCENARIO,
         upgrade::SCENARIO,
         leader_lease::SCENARIO,
+        handovers::SCENARIO,
+        rotten_last_entry::SCENARIO,
     ],
     planted: mutants::ALL,
     shares: &[failover::GAPS],

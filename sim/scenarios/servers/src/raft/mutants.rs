@@ -20,4 +20,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "a master stands for election without asking the others first";
     CHUNK_COUNTED_TWICE in [upgrade 3]:
         "a chunk that changes before the leader has had it counted counts twice";
+    RESTARTED_LEADER_KEEPS_TERM in [rotten_last_entry 4]:
+        "a restarted leader resumes its term, although it may have lost its last entry";
+    CHOSEN_MASTER_STANDS_ONCE in [handovers 4]:
+        "the target of a handover does not stand again when the followers' promises end";
 };

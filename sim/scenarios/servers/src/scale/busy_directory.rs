@@ -4,7 +4,7 @@
 //! Checked: each call sees the names, times and mode that earlier calls have left (O20). Without faults a
 //! create takes two calls, and few changes wait for notices (O7). Not checked: mounts that fail.
 
-use super::{is_undisturbed, kernel, kernels_day};
+use super::{kernel, kernels_day, maybe_force_handover, report_excess};
 use futures_util::future::{join, join_all};
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
@@ -12,6 +12,7 @@ use mooseng_core::seam::Mutex;
 use mooseng_sim_support::calm_day::Machine;
 use mooseng_sim_support::files::calm;
 use mooseng_sim_support::strikes::strike_leaders;
+use mooseng_sim_world::cluster::full::Cluster;
 use mooseng_sim_world::failure::{Oracle, violation};
 use mooseng_sim_world::kernel::{Kernel, O_CREAT, O_RDWR, Process};
 use mooseng_sim_world::plan;
@@ -36,7 +37,8 @@ const STEPS: u64 = 150;
 
 async fn run(seed: u64) {
     let day = kernels_day(seed).await;
-    let work = day.program(1, work);
+    let cluster = day.cluster.clone();
+    let work = day.program(1, move |machine| work(machine, cluster.clone()));
     strike_leaders(&day, seed % 2 * 2, &mut day.world.rng("strikes"), |_| {}).await;
     work.ends(Duration::from_secs(800), "the programs do not end").await;
 }
@@ -53,7 +55,7 @@ struct Known {
     mode: u32,
 }
 
-async fn work(machine: Machine) {
+async fn work(machine: Machine, cluster: Cluster) {
     let count = machine.rng("mounts").range(3, 7);
     let mut kernels = Vec::new();
     for _ in 0..count {
@@ -73,6 +75,7 @@ async fn work(machine: Machine) {
         known,
     }));
     let calls = || kernels.iter().map(|it| it.stats().queries + it.stats().batches).sum::<u64>();
+    maybe_force_handover(&machine, &cluster).await;
     let before = calls();
     join_all(programs.iter_mut().map(Program::create_all)).await;
     let calls = calls() - before;
@@ -80,9 +83,9 @@ async fn work(machine: Machine) {
     join_all(programs.iter().map(|it| it.remove_all((it.rank + 1) % count))).await;
     let waits = mooseng_core::marks::hits().get("program waited for notices").copied().unwrap_or(0);
     let files = count * FILES;
-    if is_undisturbed(&machine) && (calls > files * 5 / 2 || waits > files / 3) {
-        violation(
-            Oracle::Availability,
+    if calls > files * 5 / 2 || waits > files / 3 {
+        report_excess(
+            &machine,
             format!("{files} files take {calls} calls to create, and {waits} waits"),
         );
     }

@@ -4,7 +4,7 @@
 //! Checked: no name that exists counts as absent, and a snapshot's name leads to the latest one (O20).
 //! Without faults each of these uses takes few calls (O7). Not checked: machines that fail.
 
-use super::{is_undisturbed, kernel, kernels_day};
+use super::{kernel, kernels_day, maybe_force_handover, report_excess};
 use mooseng_core::pb::{self, snapshot_cmd::Kind};
 use mooseng_sim_support::admin_calls::about_history;
 use mooseng_sim_support::calm_day::Machine;
@@ -12,9 +12,10 @@ use mooseng_sim_support::files::{calm, make, read};
 use mooseng_sim_world::cluster::full::Cluster;
 use mooseng_sim_world::failure::{Oracle, violation};
 use mooseng_sim_world::kernel::{Kernel, O_CREAT, O_RDWR};
+use mooseng_sim_world::rng::Ratio;
 use mooseng_sim_world::scenario::Scenario;
-use mooseng_sim_world::stats;
 use mooseng_sim_world::world::Role;
+use mooseng_sim_world::{plan, stats};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -56,7 +57,7 @@ async fn work(mut machine: Machine, cluster: Cluster) {
     let pair = Pair { maker: kernel(&machine).await, user: kernel(&machine).await, machine };
     sleep(Duration::from_secs(1)).await;
     pair.add_names().await;
-    pair.read_cold().await;
+    pair.read_cold(&cluster).await;
     pair.walk_snapshots(&cluster).await;
     stats::count(stats::OPERATIONS);
 }
@@ -65,6 +66,14 @@ async fn create(kernel: &Arc<Kernel>, path: &str) {
     let mut process = kernel.process();
     let file = calm(process.open(path, O_CREAT | O_RDWR).await);
     calm(process.close(file).await);
+}
+
+/// Makes the leader refuse all proposals for a moment.
+async fn fill_queue_briefly() {
+    const POINT: &str = "raft: queue full";
+    plan::choose_point(POINT, Ratio::ALWAYS);
+    sleep(Duration::from_millis(200)).await;
+    plan::choose_point(POINT, Ratio::NEVER);
 }
 
 struct Pair {
@@ -77,9 +86,9 @@ impl Pair {
     /// O7: the user has to wait for the masters at most so often since `before`.
     fn has_asked(&self, before: u64, most: u64, what: &str) {
         let calls = self.waits() - before;
-        if calls > most && is_undisturbed(&self.machine) {
-            violation(
-                Oracle::Availability,
+        if calls > most {
+            report_excess(
+                &self.machine,
                 format!("{what} waits {calls} times for the masters, more than {most}"),
             );
         }
@@ -116,7 +125,7 @@ impl Pair {
         self.finds("/d/late").await;
     }
 
-    async fn read_cold(&self) {
+    async fn read_cold(&self, cluster: &Cluster) {
         let maker = self.maker.client();
         make(&maker, "first").await;
         make(&maker, "second").await;
@@ -125,6 +134,7 @@ impl Pair {
         read(&self.user.client(), "first").await;
         // After a pause the mount reads no page of the directory ahead.
         sleep(Duration::from_secs(3)).await;
+        maybe_force_handover(&self.machine, cluster).await;
         let before = self.waits();
         read(&self.user.client(), "second").await;
         self.has_asked(before, 1, "reading a cold file");
@@ -142,7 +152,13 @@ impl Pair {
         for round in 0..3 {
             create(&self.maker, &format!("/{round}")).await;
             calm(self.maker.sync_all().await);
-            command(Kind::Take(pb::SnapshotRow { name: "s".into(), ..Default::default() })).await;
+            let take =
+                command(Kind::Take(pb::SnapshotRow { name: "s".into(), ..Default::default() }));
+            if round == 2 {
+                tokio::join!(biased; fill_queue_briefly(), take);
+            } else {
+                take.await;
+            }
             let path = format!("/.snapshots/s/{round}");
             self.finds(&path).await;
             let before = self.waits();

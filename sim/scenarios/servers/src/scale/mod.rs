@@ -16,8 +16,10 @@ mod upkeep;
 
 use crate::upkeep::status;
 use mooseng_sim_support::calm_day::{CalmDay, Day, Machine};
+use mooseng_sim_world::cluster::full::Cluster;
 use mooseng_sim_world::failure::{Oracle, violation};
 use mooseng_sim_world::kernel::Kernel;
+use mooseng_sim_world::oracles::liveness::{CONVERGED, within};
 use mooseng_sim_world::scenario::Subject;
 use mooseng_sim_world::world::options::Measured;
 use mooseng_sim_world::world::ports::PortOptions;
@@ -100,17 +102,42 @@ fn at_least(what: &str, found: u64, least: u64) {
 
 /// A cluster with shares and production limits, whose fault points fire in odd seeds.
 async fn kernels_day(seed: u64) -> Day {
-    let options = CalmDay::new(seed).masters(3).shares(true).production_limits().options();
-    let day = CalmDay::of(Options { points: seed % 2 == 1, ..options }).begin().await;
+    let points = seed % 2 == 1;
+    let plan = CalmDay::new(seed).masters(3).shares(true).production_limits();
+    // The other runs count calls, which an accidental handover would spoil.
+    let plan = if points { plan } else { plan.clocks_off_ms(50) };
+    let day = CalmDay::of(Options { points, ..plan.options() }).begin().await;
     mooseng_sim_support::strikes::masters_know_rules(&day).await;
     day
 }
 
-/// Whether the run has had no fault point and no new leader. After a change of the leader, the mounts
-/// lose their shares, and the first changes wait for all mounts (invariant S5).
-fn is_undisturbed(machine: &Machine) -> bool {
-    let has_handover = mooseng_core::marks::hits().contains_key("raft: a wrong clock hands over");
-    !machine.world().options.points && !has_handover
+/// In every fourth seed, makes the leader's clock wrong and waits until the leader has handed over.
+async fn maybe_force_handover(machine: &Machine, cluster: &Cluster) {
+    let world = machine.world();
+    if !world.options.seed.is_multiple_of(4) {
+        return;
+    }
+
+    world.step_clock(&cluster.leader_name(&world).expect("a leader"), 60_000);
+    let handed_over = || has_handed_over().then_some(()).ok_or("the leader stays".to_owned());
+    within("ms until a handover", CONVERGED, trace::now_ns(), handed_over).await;
+}
+
+fn has_handed_over() -> bool {
+    mooseng_core::marks::hits().contains_key("raft: a wrong clock hands over")
+}
+
+/// O7: fails a run that has made too many calls, unless it has had fault points or a new leader.
+/// After a change of the leader, the mounts lose their shares, and the first changes wait for all
+/// mounts (invariant S5).
+fn report_excess(machine: &Machine, excess: String) {
+    if machine.world().options.points {
+        return;
+    }
+    if !has_handed_over() {
+        violation(Oracle::Availability, excess);
+    }
+    mooseng_core::mark!("handover excuses further calls");
 }
 
 /// One more mount with a kernel.

@@ -10,7 +10,7 @@ pub(super) const ALL: &[Planted] = planted! {
         "the mounts that change a busy directory do not hear of its chmod";
     BUSY_SHARE_OF_OLD_MODE in [busy_directory 4]:
         "the leader shares the permissions of a busy directory that have changed while it answered";
-    BUSY_LISTING_STAYS_CACHED in [exact_caches 200]:
+    BUSY_LISTING_STAYS_CACHED in [busy_listing 4, exact_caches 200]:
         "the kernel keeps the listing of an open directory of which the mount shares only the permissions";
     SWEEP_COVERS_LATER_NAMES in [busy_directory 4]:
         "a mount that has once dropped a busy directory's names hears of no later removal";

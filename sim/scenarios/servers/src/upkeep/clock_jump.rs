@@ -69,7 +69,7 @@ async fn run(seed: u64) {
     sleep(Duration::from_secs(12)).await;
     changes(&day, 3, "meanwhile").await;
     back_up(&day).await;
-    strike_leaders(&day, rng.below(2) * (seed >> 1 & 1), &mut rng, |_| {}).await;
+    strike_leaders(&day, seed >> 1 & 1, &mut rng, |_| {}).await;
     step(-by_ms);
     stats::count(JUMPS);
     sleep(Duration::from_secs(12)).await;

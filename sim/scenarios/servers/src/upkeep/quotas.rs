@@ -50,6 +50,7 @@ async fn run(seed: u64) {
         .chunkservers(3)
         .production_limits()
         .trash_s(seed / 2 % 2 * 4)
+        .shares(seed % 5 < 3)
         .clocks_off_ms(50)
         .patience(PATIENCE)
         .begin()

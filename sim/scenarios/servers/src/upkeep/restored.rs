@@ -21,6 +21,7 @@ use mooseng_sim_support::files::{calm, make, read, try_create};
 use mooseng_sim_support::strikes::{masters_know_rules, strike_leaders};
 use mooseng_sim_world::cluster::administrator::Administrator;
 use mooseng_sim_world::cluster::full::set_state;
+use mooseng_sim_world::cluster::rows::chunks_with_data;
 use mooseng_sim_world::disk::{DISK_BYTES, SimDisk};
 use mooseng_sim_world::failure::{Oracle, stuck, violation};
 use mooseng_sim_world::oracles::chunks;
@@ -55,7 +56,8 @@ async fn run(seed: u64) {
     let is_identified = (seed + seed / 4) % 2 == 1;
     let (data, parity) = [(1, 1), (2, 1), (1, 2)][(seed % 3) as usize];
     let plan = CalmDay::new(seed).masters(3).chunkservers(5).layout(data, parity);
-    let has_trash = seed % 5 == 2;
+    // The trash matters most after an old backup, because it then keeps files with lost bytes.
+    let has_trash = if is_old { seed % 5 != 2 } else { seed % 5 == 2 };
     let day =
         plan.trash_s(if has_trash { 5 } else { 0 }).clocks_off_ms(50).patience(PATIENCE).prepare();
     if is_identified {
@@ -111,9 +113,9 @@ async fn run(seed: u64) {
     if !is_old && !lost.is_empty() {
         violation(Oracle::Durability, format!("a backup within the delay has lost {lost:?}"));
     }
-    mooseng_core::maybe!(has_trash && !lost.is_empty(), "files with lost bytes go into the trash");
+    let has_losses = !lost.is_empty();
     verify(&day, &newer.files, lost).await;
-    go_on(&day, newer.files).await;
+    go_on(&day, newer.files, has_losses).await;
 }
 
 /// Makes two backups under load, and switches all masters off.
@@ -246,7 +248,7 @@ async fn verify(day: &Day, files: &Files, lost: Vec<String>) {
 
 /// The other masters join again, and a mount writes. O6 knows only the holes and lengths of this
 /// history, so the restored files are removed.
-async fn go_on(day: &Day, files: Files) {
+async fn go_on(day: &Day, files: Files, has_losses: bool) {
     let Day { world, cluster, .. } = day;
     for name in &world.names(Role::Master)[1..] {
         world.empty_disk(name, world.options.seed);
@@ -264,7 +266,12 @@ async fn go_on(day: &Day, files: Files) {
     .await;
     with_mount(day, async |client| read(&client, "new").await).await;
     // Removed files linger for a few seconds, and then the trash keeps them.
-    sleep(Duration::from_secs(10 + 2 * world.options.trash_s)).await;
+    sleep(Duration::from_secs(10)).await;
+    let count_chunks = || cluster.leader_view(world).map(|view| chunks_with_data(&view).len());
+    let before = count_chunks();
+    sleep(Duration::from_secs(2 * world.options.trash_s)).await;
+    let is_freed_late = count_chunks() != before;
+    mooseng_core::maybe!(has_losses && is_freed_late, "check of chunks waits for the trash");
     cluster.converge(world).await;
     chunks::check(world, cluster).await;
     stats::count("backups restored");

@@ -117,7 +117,7 @@ impl Racer {
             Link | Sync | Mistake => rng.chance(1, 6),
             _ => rng.chance(if leads { 2 } else { 1 }, 4),
         });
-        if !race.write_backs_fail && rng.fork("resize").chance(1, 3) {
+        if !race.write_backs_fail && rng.chance(1, 3) {
             habits.push(Resize);
         }
         if !leads {
