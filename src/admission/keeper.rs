@@ -320,8 +320,9 @@ impl Keeper {
     /// key is stored, and all requests name the same.
     async fn successor(&mut self) -> Result<Credential, NotAdmitted> {
         let mut own = (*self.trust().credential()).clone();
-        if let Some(stored) = own.successor.take().filter(|it| self.has_all_copies(it)) {
-            mark!("new key asked for again");
+        if let Some(stored) = own.successor.take()
+            && guard!(RETRY_NAMES_ANOTHER_KEY, self.has_all_copies(&stored))
+        {
             return Ok(*stored);
         }
         let disks = self.process.disks.iter().map(Uuid::bytes).collect();

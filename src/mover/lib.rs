@@ -260,12 +260,11 @@ impl Mover<'_> {
                 seam::now() + if is_long { self.link.limits().compact_after * 2 } else { pause };
         }
         self.watched = watched;
-        if first > ChunkId(0) || self.first.is_some() {
+        if guard!(IMMOVABLE_BYTES_ARE_BACKLOG, first > ChunkId(0) || self.first.is_some()) {
             // Bytes that pay only together with chunks beyond the limit never move. As a backlog
             // they would keep aged chunks on their old kind of disk.
             let noted = |group: &Group| work.get(group).into_iter().flatten().map(|it| it.1).sum();
             let pays = |group: &Group| group.layout_for(noted(group)).is_some();
-            mooseng_core::maybe!(!sums.keys().all(pays), "noted chunks are too few for a stripe");
             sums.retain(|group, _| pays(group));
         }
         self.backlog.bytes = sums.values().sum();

@@ -19,7 +19,7 @@ use mooseng_core::ids::{NodeId, Term, Uuid};
 use mooseng_core::limits::Limits;
 use mooseng_core::pb::raft_append_reply::Result as Appended;
 use mooseng_core::seam::{self, Mutex};
-use mooseng_core::{fault, mark, maybe, pb};
+use mooseng_core::{fault, guard, mark, pb};
 use mooseng_tables::View;
 use mooseng_wire::{CallError, Direction, FIRST_PIECE_BYTES, Pool, calls};
 use openraft::entry::EntryPayload;
@@ -380,8 +380,10 @@ impl Link {
             // The majority may need this follower, so a lost piece is soon sent again. Its disk may
             // be slow, though.
             let limits = &self.peers.limits;
-            let deadline = (limits.election_max * (1 << retries)).min(limits.append_deadline * 10);
-            maybe!(retries > 0, "raft: snapshot piece sent again");
+            let doubled = limits.election_max * (1 << retries);
+            let longest = limits.append_deadline * 10;
+            let deadline =
+                if guard!(LOST_PIECE_REPEATED_LATE, doubled < longest) { doubled } else { longest };
             let address =
                 self.peers.pool.trust().routes().for_raft(self.target.0, &self.master.address);
             let address = address.map_err(CallError::NotSent)?;
@@ -407,7 +409,8 @@ impl Link {
             let confirmed = repeating.insert(confirmed.subscribe());
             backoff.wait().await;
             // At the follower this piece would wait in the memory that the missing one needs.
-            let _ = confirmed.wait_for(|bytes| *bytes >= request.offset).await;
+            let has_gap = |bytes| guard!(PIECES_REPEATED_TOGETHER, bytes < request.offset);
+            let _ = confirmed.wait_for(|bytes| !has_gap(*bytes)).await;
         }
     }
 
@@ -450,7 +453,9 @@ impl Link {
             let most = SNAPSHOT_PIECES_MAX.min(self.peers.limits.requests_in_flight_max - 1);
             let most = if fault!("raft: snapshot pieces go one by one") { 1 } else { most };
             let fits = (sent.is_empty()
-                || (received > 0 && sent.len() < most && confirmed.is_closed()))
+                || (received > 0
+                    && guard!(PIECES_SENT_ONE_BY_ONE, sent.len() < most)
+                    && confirmed.is_closed()))
                 && (request.offset - received) as usize + bytes <= link;
             if let Some(from) = after.take_if(|_| fits) {
                 let (piece, last) = cut(view.clone(), from, bytes).await?;

@@ -26,7 +26,7 @@ use mooseng_core::errno::Errno;
 use mooseng_core::ids::{InodeId, NthSession, ServerId};
 use mooseng_core::limits::Limits;
 use mooseng_core::seam::{self, Mono, Mutex};
-use mooseng_core::{mark, maybe, pb};
+use mooseng_core::{guard, mark, maybe, pb};
 use mooseng_wire::{Direction, FIRST_PIECE_BYTES, calls};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -481,9 +481,8 @@ impl Writers {
         lane: usize,
         current: Current,
     ) -> Result<Arc<OpenChunk>, OpenError> {
-        if self.session.is_denied() {
+        if guard!(REFUSED_MOUNT_AWAITS_SESSION, self.session.is_denied()) {
             // Bytes for the next session would wait for it until their deadline.
-            mark!("write-back of a refused mount given up");
             return Err(OpenError::Closed);
         } else if self.session.is_over(current.nth) {
             return Err(OpenError::Expired(current.nth));

@@ -6,7 +6,7 @@ use crate::masters::{MasterError, Masters};
 use mooseng_core::backoff::Backoff;
 use mooseng_core::ids::NthSession;
 use mooseng_core::seam::{self, Mono};
-use mooseng_core::{mark, pb};
+use mooseng_core::{guard, mark, pb};
 use mooseng_wire::calls;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -156,12 +156,11 @@ pub(super) async fn open_session(
             if inherited.is_some_and(|it| it.nonce != client_nonce) {
                 // The handover has the locks and pins of a session that is over. With another one
                 // that is over too, the client loses them in the usual way, and the mount lives on.
-                mark!("mount taken back after its session has ended");
                 let request = pb::CloseSessionRequest { session: reply.session };
                 masters.call::<calls::CloseSession>(&request, until).await?;
             }
             return Ok((reply, client_nonce, asked));
-        } else if inherited.is_some_and(|it| !it.takes_back) {
+        } else if inherited.is_some_and(|it| !guard!(TAKING_BACK_NEEDS_SESSION, it.takes_back)) {
             let why = "the running mount has another export, or has just lost its session";
             return Err(MasterError::Refused(why.to_owned()));
         }

@@ -11,6 +11,7 @@ use crate::mounts::sessions;
 use bytes::Bytes;
 use ipnet::IpNet;
 use mooseng_core::errno::Errno;
+use mooseng_core::guard;
 use mooseng_core::ids::{ChunkId, InodeId, ROOT, SessionId};
 use mooseng_core::pb::{self, AccessReply, access_cmd::Kind, op::Op};
 use mooseng_core::posix::Feature;
@@ -81,9 +82,12 @@ pub(super) async fn create_volume(
 /// Refuses a directory in a volume that the leader fills or removes.
 fn vet_surroundings(shared: &Shared, view: &View, dir: &pb::Attr) -> Result<(), Failure> {
     let row = view.get::<Volumes>(&InodeId(dir.volume)).map_err(shared.stops())?;
-    row.iter().try_for_each(super::volumes::vet_ready).inspect_err(|_| {
-        mooseng_core::mark!("volume refused in one that is not ready");
-    })
+    match row {
+        Some(row) if guard!(VOLUME_MADE_IN_UNFINISHED_CLONE, true) => {
+            super::volumes::vet_ready(&row)
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Allows ACLs in a volume and those inside it.

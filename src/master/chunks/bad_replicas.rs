@@ -81,8 +81,9 @@ pub(crate) fn found(shared: &Shared, replica: &pb::ReplicaId, is_readable: bool)
     // Repair leaves deleted chunks alone. With a delay of freeing they would fill the list for days,
     // and keep the bad replicas of files out of it.
     let chunk = shared.raft.view().get::<Chunks>(&ChunkId(replica.chunk));
-    if chunk.is_ok_and(|it| it.is_some_and(|it| it.state() == pb::ChunkState::Deleting)) {
-        mark!("bad replica of a deleted chunk");
+    if let Ok(Some(chunk)) = chunk
+        && guard!(DELETED_CHUNKS_BLOCK_REPAIR, chunk.state() == pb::ChunkState::Deleting)
+    {
         return;
     }
     let mut leader = shared.leader_state();

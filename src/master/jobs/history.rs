@@ -5,6 +5,7 @@ use super::room;
 use super::snapshots::{PURGE_TIME, commit, name_at, thinned};
 use crate::Shared;
 use crate::leadership::is_restoring;
+use mooseng_core::guard;
 use mooseng_core::pb::{self, History, Period, SnapshotRow, snapshot_cmd::Kind};
 use mooseng_core::posix::Feature;
 use mooseng_core::seam::{self, Mono};
@@ -92,8 +93,7 @@ fn for_trash(shared: &Shared) -> Result<Option<Kind>, Refusal> {
     }
     // The log's time stands still while the clock is a little behind it. A mark with that time would
     // also count for a name that is removed later.
-    if shared.raft.clock_ns() <= counters.time_ns {
-        mooseng_core::mark!("trash waits for a clock that is behind");
+    if guard!(TRASH_MARKED_WHILE_TIME_STANDS, shared.raft.clock_ns() <= counters.time_ns) {
         return Ok(None);
     }
     let since_mark = shared.raft.steady_ns().saturating_sub(marked_ns(&expiry));

@@ -136,7 +136,7 @@ pub(crate) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
             shared.leader_state().due.remove(id, false);
             continue;
         };
-        if chunk.state() == pb::ChunkState::Deleting {
+        if guard!(DELETED_CHUNKS_BLOCK_REPAIR, chunk.state() == pb::ChunkState::Deleting) {
             shared.leader_state().bad.forget_chunk(id);
         }
         let bad = known_bad(shared, &chunk);

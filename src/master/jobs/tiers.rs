@@ -11,7 +11,7 @@ use crate::chunks::{bad_replicas, replicas};
 use crate::{Shared, chunkservers};
 use mooseng_core::ids::{ChunkId, ReplicaKey, ServerId};
 use mooseng_core::seam::{self, Mono};
-use mooseng_core::{mark, maybe, pb, shrunk};
+use mooseng_core::{guard, maybe, pb, shrunk};
 use mooseng_namespace::tables::{Chunks, Classes};
 use mooseng_placement::{Repair, ServerView, tiers};
 use mooseng_tables::Read;
@@ -186,8 +186,7 @@ async fn search_once(shared: Arc<Shared>) {
     let leader = &mut *shared.leader_state();
     if leader.term == term {
         let took = seam::now().since(began).saturating_sub(unanswered);
-        let pause = if found.has_more {
-            mark!("more replicas wait for their kind than the queue holds");
+        let pause = if guard!(FULL_QUEUE_SLOWS_TIERING, found.has_more) {
             took * PAUSE_FACTOR_FULL
         } else {
             PAUSE_MIN.max(took * PAUSE_FACTOR)

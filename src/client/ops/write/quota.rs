@@ -9,7 +9,7 @@ use crate::handles::OpenFile;
 use futures_util::future::join_all;
 use mooseng_core::errno::{Errno, refuse_if};
 use mooseng_core::ids::InodeId;
-use mooseng_core::{guard, mark, seam};
+use mooseng_core::{guard, seam};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -89,7 +89,6 @@ impl Client {
 
     async fn ask_quota(&self, open: &OpenFile, span: Span) -> Result<(), Errno> {
         if has_promise(&mut open.inode.lock()) {
-            mark!("write waits for promised bytes");
             // The file's descriptors report an error.
             let _ = self.writeback.commit_all(&open.inode).await;
             if self.fits_quota(open, span) {

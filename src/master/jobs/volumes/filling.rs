@@ -173,10 +173,6 @@ impl Walk<'_, '_> {
         let row = row.map_err(shared.stops())?.filter(|row| row.inode == entry.inode);
         let Some(row) = row else { return Ok(false) };
         if guard!(VOLUME_RETURNS_WITH_OLDER_TRASH, row.index < removed.index) {
-            maybe!(
-                dir.old_mtime_ns.is_some(),
-                "older name in the trash is dated after its volume's removal"
-            );
             return Ok(false);
         }
         dir.old_mtime_ns.get_or_insert(row.dir_mtime_ns);

@@ -12,7 +12,7 @@ pub(super) const ALL: &[Planted] = planted! {
         "a directory of replicas counts as made before its mkdir has returned";
     DIGESTS_SKIP_EMPTY_RANGES in [drawn_calls 100]:
         "the comparison of digests skips the ranges in which a server holds nothing";
-    NEW_KEY_ON_NO_DISK in [later_features 100]:
+    NEW_KEY_ON_NO_DISK in [unrecorded_disk_removal 8]:
         "a chunkserver without a working disk takes a new key, and is locked out after a restart";
     DROPPED_FILE_HIDES_LOSS in [given_up_files 2]:
         "no call reports that the bytes of a file which the program has dropped are lost";
@@ -84,7 +84,7 @@ pub(super) const ALL: &[Planted] = planted! {
         "a name of a file that has other names does not go into the trash";
     TRASH_LACKS_CLOSED_BYTES in [everything 20]:
         "a mount drops the bytes of a file that is removed just after its close";
-    MOVER_STARVES_LATER_CHUNKS in [everything 100]:
+    MOVER_STARVES_LATER_CHUNKS in [immovable_chunks 4]:
         "the mover always notes the same chunks, although their bytes cannot move";
     XATTR_KEEPS_CTIME in [clock_behind 20]:
         "a new extended attribute leaves ctime as it is while the clocks are behind, so `diff` misses it";
@@ -132,4 +132,24 @@ pub(super) const ALL: &[Planted] = planted! {
         "a punch that fails after its first step reports success";
     SALVAGE_KEEPS_COMBINATION in [drawn_calls 100]:
         "a rebuild changes its sources, and decodes them like the old ones";
+    RETRY_NAMES_ANOTHER_KEY in [repeated_key_request 4]:
+        "a chunkserver draws another key for each request, so a delayed request locks it out";
+    LOST_PIECE_REPEATED_LATE in [far_snapshot 4]:
+        "the leader waits for the longest deadline before it repeats a piece of a Raft snapshot";
+    PIECES_REPEATED_TOGETHER in [far_snapshot 4]:
+        "repeated pieces of a Raft snapshot fill the follower's memory, and keep the missing one out";
+    PIECES_SENT_ONE_BY_ONE in [far_snapshot 4]:
+        "each piece of a Raft snapshot takes a round trip";
+    TRASH_MARKED_WHILE_TIME_STANDS in [trash_clock_behind 4]:
+        "the trash gets a mark while the log's time stands still, so a later removal expires early";
+    IMMOVABLE_BYTES_ARE_BACKLOG in [immovable_chunks 4]:
+        "bytes that the mover cannot move keep aged chunks on their old kind of disk";
+    DELETED_CHUNKS_BLOCK_REPAIR in [rotten_deleted_chunks 4]:
+        "deleted chunks fill the leader's list of bad replicas";
+    TAKING_BACK_NEEDS_SESSION in [slow_failed_takeover 4]:
+        "after a failed takeover the old process cannot take back a mount whose session has ended";
+    REFUSED_MOUNT_AWAITS_SESSION in [refused_writer 4]:
+        "the writes of a mount that the masters refuse wait for a session until their deadline";
+    FULL_QUEUE_SLOWS_TIERING in [full_tiering_queue 4]:
+        "the leader rests after a search that has found more misplaced replicas than its queue holds";
 };
