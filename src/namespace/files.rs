@@ -13,7 +13,7 @@ use mooseng_core::pb::{
 };
 use mooseng_core::posix::rewrites::{LOGGED_FACTOR, REWRITTEN_MAX, fingerprint};
 use mooseng_core::posix::{CAPABILITY, Feature, clip, effects};
-use mooseng_core::{guard, mark, maybe};
+use mooseng_core::{guard, mark};
 use mooseng_tables::Read;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -330,9 +330,7 @@ impl State<'_> {
             self.counters.conversions += u64::from(op.converts);
         }
         if effects::setattr(&mut inode.attr, op, self.at) {
-            let _before = inode.row.xattrs;
             self.drop_capabilities(&mut inode)?;
-            maybe!(op.size.is_some() && inode.row.xattrs < _before, "cut ends capabilities");
         }
         let attr = Some(self.save(inode)?);
         Ok(OpResult { attr, ..OpResult::default() })

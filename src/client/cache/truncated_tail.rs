@@ -271,6 +271,28 @@ mod tests {
     }
 
     #[test]
+    fn a_notice_ends_the_old_bytes() {
+        let mut state = log();
+        let read = PageRead::begin(0, 4096, 8);
+        state.file().resizing = 1;
+        cut(&mut state, 20);
+        assert!(state.plan_old(read).is_some());
+
+        state.noticed(seam::now());
+        assert!(state.plan_old(read).is_none(), "another mount may have cut these bytes off");
+    }
+
+    #[test]
+    fn a_cut_after_a_notice_keeps_no_old_bytes() {
+        let mut state = log();
+        state.noticed(seam::now());
+
+        state.file().resizing = 1;
+        state.keep_cut(20);
+        assert!(state.file().cut.is_none(), "another mount may have cut these bytes off");
+    }
+
+    #[test]
     fn bytes_written_after_a_cut_are_not_mixed_with_old_ones() {
         let mut state = log();
         state.file().resizing = 1;

@@ -5,7 +5,7 @@
 use super::inode::InodeState;
 use bytes::Bytes;
 use mooseng_core::posix::CAPABILITY;
-use mooseng_core::{guard, mark, seam};
+use mooseng_core::{guard, seam};
 
 /// Most names that are cached for one inode.
 const NAMES_MAX: usize = 8;
@@ -52,8 +52,7 @@ impl InodeState {
     /// Must be called when a lease begins at this change counter, because the lease keeps the cached
     /// extended attributes valid.
     pub(super) fn drop_older_xattrs(&mut self, change: u64) {
-        if self.xattrs_are_older(change) {
-            mark!("new lease drops extended attributes");
+        if guard!(NEW_LEASE_KEEPS_OLD_XATTRS, self.xattrs_are_older(change)) {
             self.xattrs = None;
         }
     }

@@ -344,7 +344,6 @@ impl Fetcher {
         {
             return Ok(info);
         }
-        mark!("sites of a chunk asked for again");
         let query = Query::Chunks(pb::ChunksQuery { chunks: vec![chunk.get()] });
         let left = self.now().until(until);
         let answer = tokio::time::timeout(left, self.queries.ask(query)).await;

@@ -18,8 +18,8 @@
 mod handed;
 
 use crate::Handle;
+use mooseng_core::guard;
 use mooseng_core::pb::Attr;
-use mooseng_core::{guard, maybe};
 use std::ops::Range;
 
 /// Bytes of the smallest pages that a kernel has.
@@ -370,7 +370,6 @@ impl FileState {
         // A refresh that has raised the size still waits for truncations to the former one.
         let is_raised = self.is_refreshing && self.is_shared() && self.has_former_size();
         let is_behind = self.is_behind(now);
-        maybe!(is_raised && !is_behind && self.notices == 0, "truncation meets a raise");
         // A program's truncation can count as having come before another mount's change that has
         // not returned.
         let is_overtaken = self.notices > 0 || (is_current && (is_behind || is_raised));

@@ -268,8 +268,10 @@ impl Files {
                     Ok(_) if is_known(Duration::ZERO) || !shares.are_offered() => return true,
                     Ok(_) if !shares.have_lapsed() => {}
                     // The shares of a successor begin with the answer to its first Watch.
-                    Ok(_) if !shares.are_granted() && self.is(ino, |file| file.is_taken_over) => {
-                        mark!("successor waits for its shares");
+                    Ok(_)
+                        if guard!(SUCCESSOR_DROPS_PAGES_BEFORE_WATCH, !shares.are_granted())
+                            && self.is(ino, |file| file.is_taken_over) =>
+                    {
                         while shares.have_lapsed() {
                             sleep(TRIED_EVERY).await;
                         }
@@ -336,11 +338,9 @@ impl Files {
             // the record there. It ignores a probe during such an append.
             if self.is(ino, |file| file.bounds().0 < size) {
                 let found = timeout(LOCKED_WITHIN, self.ask_size(ino)).await.ok().flatten();
-                maybe!(found < Some(size), "append keeps the kernel's old size");
                 self.with(ino, |file| file.raised(found.unwrap_or(0).min(size)));
             }
         } else if guard!(DROP_HIDES_NEW_SIZE, size > 0) {
-            maybe!(self.is(ino, |it| it.has_waiting(Wait::Write)), "raise meets a write");
             if self.is(ino, |file| std::mem::take(&mut file.shown.is_resizing)) {
                 self.await_answers(ino).await;
             }
@@ -545,9 +545,8 @@ impl Revoke for Files {
                 });
                 let is_sure = files.confirm(ino, Duration::ZERO, SIZE_WITHIN).await;
                 // A successor may get a notice again that its predecessor has carried out.
-                let is_done = is_sure
+                let is_done = guard!(REPEATED_NOTICE_DROPS_PAGES, is_sure)
                     && files.is(ino, |it| it.is_taken_over && !it.is_outdated(&files.present(ino)));
-                maybe!(is_done, "successor gets a notice again");
                 files.refresh(ino, !is_done).await;
             }
         });

@@ -8,7 +8,7 @@ use crate::{Handle, Pages};
 use bytes::Bytes;
 use mooseng_core::errno::Errno;
 use mooseng_core::seam::now;
-use mooseng_core::{guard, mark, maybe};
+use mooseng_core::{guard, mark};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -151,8 +151,9 @@ impl Frontend {
             }
             let is_longer = end < wanted && may_lower && file.is_longer_than(end);
             let shows_cut = end > before.max(read.off) && may_lower && file.uncovers_own_cut(size);
-            maybe!(shows_cut, "kernel's size uncovers an own cut");
-            if shows_cut || guard!(IGNORED_END_SHOWS_ZEROS, is_longer) {
+            if guard!(OWN_CUT_SHOWN_AFTER_OTHERS, shows_cut)
+                || guard!(IGNORED_END_SHOWS_ZEROS, is_longer)
+            {
                 return Err(Refusal::KernelIsLonger);
             }
             if has_old_bytes || end < wanted {

@@ -9,7 +9,7 @@ use crate::types::{Handle, Pages};
 use bytes::Bytes;
 use mooseng_core::backoff::Backoff;
 use mooseng_core::errno::Errno;
-use mooseng_core::{guard, maybe};
+use mooseng_core::guard;
 use std::time::Duration;
 
 /// If the old bytes for a page read cannot be read any more, the read checks this often whether the
@@ -61,7 +61,6 @@ impl Client {
         thread: u32,
     ) -> Option<Pages> {
         let open = self.handles.get(handle).ok()?;
-        maybe!(open.inode.lock().file().uncommitted.is_unfinished(), "read splits a record");
         let read = PageRead::begin(off, len, thread);
         if let Some(parts) = plan_old(&open, read) {
             let pieces = self.cached(parts)?;

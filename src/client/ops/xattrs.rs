@@ -12,7 +12,7 @@ use mooseng_core::pb::query::Query;
 use mooseng_core::pb::query_result::Result as Found;
 use mooseng_core::posix::acl::is_acl;
 use mooseng_core::posix::{CAPABILITY, CHANGES_SINCE, feed, trash};
-use mooseng_core::{maybe, pb};
+use mooseng_core::{guard, pb};
 
 impl Client {
     /// The value of an extended attribute; `ENODATA` if there is none.
@@ -121,7 +121,9 @@ impl Client {
         if is_acl(name) {
             return self.set_acl(ino, name, value, false).await;
         }
-        self.follow_writes(ino, name).await;
+        if name == CAPABILITY {
+            self.follow_writes(ino).await;
+        }
         let op = Op::Setxattr(pb::SetxattrOp {
             inode: ino.get(),
             name: Bytes::copy_from_slice(name),
@@ -136,18 +138,17 @@ impl Client {
         if is_acl(name) {
             return self.set_acl(ino, name, &[], false).await;
         }
-        self.follow_writes(ino, name).await;
+        if guard!(REMOVECAP_BEFORE_COMMIT, name == CAPABILITY) {
+            self.follow_writes(ino).await;
+        }
         let name = Bytes::copy_from_slice(name);
         self.change_xattr(ino, Op::Removexattr(pb::RemovexattrOp { inode: ino.get(), name })).await
     }
 
-    /// Commits earlier writes if the attribute is the file's capabilities. The commit removes the
-    /// capabilities, so a later change of them must not overtake it.
-    async fn follow_writes(&self, ino: InodeId, name: &[u8]) {
-        if name == CAPABILITY
-            && let Some(inode) = self.cache.table.get(ino)
-        {
-            maybe!(inode.lock().loses_capabilities(), "change of capabilities waits for a write");
+    /// Commits earlier writes before a change of the file's capabilities. The commit removes the
+    /// capabilities, so the change must not overtake it.
+    async fn follow_writes(&self, ino: InodeId) {
+        if let Some(inode) = self.cache.table.get(ino) {
             // The descriptors that are open for writing report the error.
             let _ = self.writeback.commit_all(&inode).await;
         }

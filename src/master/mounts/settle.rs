@@ -210,7 +210,7 @@ pub(crate) async fn finish(
             if is_old { (ONCE, 0) } else { shares.granted_at(session, index) };
         reply.unsettled = shares.unsettled(session, &mut shares.awaited(session), now).is_some();
     })?;
-    if reply.unsettled && !settles {
+    if reply.unsettled && !guard!(BATCH_REPLY_WAITS_FOR_NOTICES, settles) {
         mark!("reply to a batch waited for notices");
         reply.unsettled = !wait(shared, session, Mono(u64::MAX)).await?;
     }
@@ -246,7 +246,7 @@ pub(crate) async fn closed(shared: &Shared, session: SessionId, lock: pb::Lock) 
     let holder = mooseng_namespace::holder(&shared.raft.view(), InodeId(lock.inode));
     let is_held = holder.map_err(shared.stops())?.is_some_and(|it| it != session);
     Ok(Outgoing::new::<calls::Settled>(&pb::SettledReply {
-        settled: is_held || others()?.is_empty(),
+        settled: guard!(HOLDERS_CLOSED_FLOCK_REFUSES_OTHERS, is_held) || others()?.is_empty(),
     }))
 }
 

@@ -18,7 +18,7 @@ use mooseng_core::limits::NOTICE_WAIT_MAX;
 use mooseng_core::pb::{self, Attr, FileKind, Notice};
 use mooseng_core::posix::notices::{self, RecentChanges};
 use mooseng_core::seam::{self, Mono};
-use mooseng_core::{guard, mark, maybe, shrunk};
+use mooseng_core::{guard, mark, shrunk};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use tokio::sync::oneshot;
 
@@ -461,7 +461,6 @@ impl Shares {
     /// `None` if all other mounts know the changes of `writer` that have caused `awaited`.
     /// Otherwise the time at which that may become true without an acknowledgement.
     pub fn unsettled(&self, writer: SessionId, awaited: &mut Awaited, now: Mono) -> Option<Mono> {
-        maybe!(self.unknown.contains_key(&writer), "change comes before its mount's Watch");
         let unknown =
             self.unknown.iter().filter(|(other, until)| **other != writer && now < **until);
         unknown.map(|(_, until)| *until).chain(self.still_open(awaited, now)).min()

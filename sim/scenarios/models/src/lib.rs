@@ -3,6 +3,7 @@
 
 extern crate madsim_tokio as tokio;
 
+mod capabilities;
 mod client_model;
 pub mod components;
 mod disk_model;
@@ -33,6 +34,7 @@ pub static SUBJECT: Subject = Subject {
         client_model::SCENARIO,
         client_model::CHAOS,
         mounts_in_turns::SCENARIO,
+        capabilities::SCENARIO,
         erasure_model::SCENARIO,
         placement_model::SCENARIO,
     ],

@@ -106,7 +106,8 @@ async fn take_turns(machine: Machine) -> impl Sized {
     (app, other)
 }
 
-async fn carry_out(app: &mut App, model: &mut ModelFs, op: &FsOp) {
+/// Runs an operation on the mount and on the model, which must give the same answer (O1).
+pub async fn carry_out(app: &mut App, model: &mut ModelFs, op: &FsOp) {
     if kernel_answers(model, op) {
         return;
     }

@@ -60,6 +60,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "a session ends because another mount has removed a file that was being changed";
     SETCAP_BEFORE_COMMIT in [mounts_in_turns 200]:
         "the late commit of earlier writes removes new file capabilities";
+    REMOVECAP_BEFORE_COMMIT in [capabilities 4]:
+        "removexattr finds file capabilities that an earlier write has removed";
     EXCHANGE_IGNORES_HOLDER in [mounts_in_turns 200]:
         "an exchange renames a file that another mount holds";
 };

@@ -23,6 +23,11 @@ impl Mapper {
 }
 
 impl Process {
+    /// Whether the page with this offset is cached, as mincore(2) reports it.
+    pub fn is_cached(&self, fd: Fd, off: u64) -> Result<bool, Errno> {
+        Ok(self.file(fd)?.inode.has_page(off / PAGE))
+    }
+
     /// Reads one byte through a mapping of the file.
     pub async fn load(&self, fd: Fd, off: u64) -> Result<u8, Errno> {
         let file = self.file(fd)?;

@@ -107,6 +107,11 @@ impl Kernel {
     /// The kernel of a new mount. It may cache what the mount does not share for `ttl` at most.
     pub fn new(client: Arc<Client>, ttl: Duration, rng: Rng) -> Arc<Kernel> {
         let is_old = rng.fork("version").chance(1, 3);
+        Kernel::with_version(client, ttl, rng, is_old)
+    }
+
+    /// Like [`Kernel::new`], but the caller decides whether the kernel [is old](Kernel::is_old).
+    pub fn with_version(client: Arc<Client>, ttl: Duration, rng: Rng, is_old: bool) -> Arc<Kernel> {
         let cache = Arc::new(Cache::new(client.root(), !is_old));
         if is_old {
             crate::stats::count("old kernels");

@@ -12,7 +12,6 @@ use super::inode::InodeState;
 use super::shares::Generation;
 use hold::Hold;
 use mooseng_core::ids::InodeId;
-use mooseng_core::maybe;
 use mooseng_core::pb::{Attr, FileKind};
 use mooseng_core::seam::{self, Mono};
 use std::sync::Arc;
@@ -246,7 +245,6 @@ impl InodeState {
         self.validity.noticed = Some(now);
         self.has_lost_extents = false;
         self.dir.iter_mut().for_each(|dir| dir.outdate());
-        maybe!(self.file.iter().any(|file| file.cut.is_some()), "notice ends an own cut");
         self.file.iter_mut().for_each(|file| file.cut = None);
     }
 

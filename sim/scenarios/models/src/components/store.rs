@@ -141,8 +141,7 @@ struct ModelledStore {
     next_chunk: u64,
 }
 
-/// Runs one program. The names of the forks below decide what each seed does, so they must not
-/// change.
+/// Runs one program.
 pub fn run_program(seed: u64, steps: usize) -> Result<Report, String> {
     let disk = SimDisk::new("store", 64 << 20, seed);
     let store = open(&disk, 1)?;
@@ -155,13 +154,13 @@ pub fn run_program(seed: u64, steps: usize) -> Result<Report, String> {
         holes: BTreeSet::new(),
         half_punched: BTreeSet::new(),
         rng: Rng::new(seed).fork("program"),
-        unreadable_starts: Rng::new(seed).fork("starts"),
-        full_starts: Rng::new(seed).fork("brims"),
-        barred_starts: Rng::new(seed).fork("bars"),
-        full_punches: Rng::new(seed).fork("pinches"),
-        interruptions: Rng::new(seed).fork("cuts"),
+        unreadable_starts: Rng::new(seed).fork("unreadable starts"),
+        full_starts: Rng::new(seed).fork("full starts"),
+        barred_starts: Rng::new(seed).fork("barred starts"),
+        full_punches: Rng::new(seed).fork("full punches"),
+        interruptions: Rng::new(seed).fork("interruptions"),
         interrupted: None,
-        deletes_in_build: Rng::new(seed).fork("overtakes"),
+        deletes_in_build: Rng::new(seed).fork("deletes in build"),
         bindings: Rng::new(seed).fork("bindings"),
         report: Report::default(),
         next_chunk: 1,

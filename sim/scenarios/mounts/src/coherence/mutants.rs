@@ -56,9 +56,11 @@ pub(super) const ALL: &[Planted] = planted! {
         "a session gets the lease of a file that another one has locked";
     CLOSED_FLOCK_REFUSES_OTHERS in [flock_after_close 6]:
         "a flock still refuses other mounts after close(2) has returned";
+    HOLDERS_CLOSED_FLOCK_REFUSES_OTHERS in [flock_after_close 40]:
+        "a closed flock refuses other mounts if the file's holder has ended it without the masters";
     LATE_RELEASE_REFUSES_OTHERS in [flock_after_close 6]:
         "a flock refuses other mounts if its mount has heard only of the FLUSH of the last close";
-    RAISE_SHOWS_APPEND_AT_OLD_END in [shared_log 300]:
+    RAISE_SHOWS_APPEND_AT_OLD_END in [paged_appends 20, shared_log 300]:
         "the mount raises the kernel's size while an append through the pages may be on its way";
     FAILED_WRITE_CUTS_FILE in [descriptors 12]:
         "the kernel's truncation after a failed direct write cuts off another mount's bytes";
@@ -212,6 +214,10 @@ pub(super) const ALL: &[Planted] = planted! {
         "the kernel keeps its cached listing of a directory that has changed";
     CUT_BYTES_REAPPEAR in [share_races 8]:
         "a write behind the end of a file uncovers bytes that were cut off";
+    OWN_CUT_SHOWN_AFTER_OTHERS in [cut_twice 8]:
+        "a read gets bytes that its mount has cut off, after another mount has cut the file too";
+    NEW_LEASE_KEEPS_OLD_XATTRS in [xattrs_before_lease 8]:
+        "a new lease makes extended attributes valid that another mount has changed";
     MAPPING_STALE_WITHOUT_NOTICE in [programs 60]:
         "a mapping never shows another mount's writes on a mount without shares";
     SUCCESSOR_LACKS_DIRTY_BYTES in [takeovers 40]:
@@ -220,8 +226,12 @@ pub(super) const ALL: &[Planted] = planted! {
         "the new process of a mount does not know which locks its programs have";
     SUCCESSOR_FORGETS_PAGES in [takeovers 40]:
         "the new process of a mount does not know that the kernel has pages of a file";
-    SUCCESSOR_TRUNCATES_WITHOUT_SHARE in [takeovers 100]:
+    SUCCESSOR_TRUNCATES_WITHOUT_SHARE in [cut_after_takeover 4, takeovers 100]:
         "after a takeover, a failed direct write undoes the truncation of another mount";
+    SUCCESSOR_DROPS_PAGES_BEFORE_WATCH in [pages_after_takeover 8]:
+        "the new process of a mount drops the pages of open files instead of waiting for its shares";
+    REPEATED_NOTICE_DROPS_PAGES in [pages_after_takeover 8]:
+        "the new process of a mount drops pages for a notice that the old one has carried out";
     PROMISES_OUTLIVE_THEIR_MOUNT in [takeovers 40]:
         "the kernel keeps names for which only the old process of a mount would get notices";
     PURGE_OF_CUTS_ENDS_LINGERING in [cut_then_removed 10]:

@@ -7,6 +7,8 @@ mod frozen_close;
 mod given_up_operations;
 mod mutants;
 mod open_across_sessions;
+mod outage_during_job;
+mod pin_after_election;
 mod refused_clones;
 mod reopen_while_unpinned;
 mod session_answer_lost;
@@ -23,6 +25,8 @@ pub static SUBJECT: Subject = Subject {
         expired_session_writes::SCENARIO,
         frozen_close::SCENARIO,
         sessions_without_majority::SCENARIO,
+        outage_during_job::SCENARIO,
+        pin_after_election::SCENARIO,
         expired_session_truncate::SCENARIO,
         given_up_operations::SCENARIO,
         reopen_while_unpinned::SCENARIO,

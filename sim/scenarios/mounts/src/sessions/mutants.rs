@@ -4,7 +4,9 @@ use mooseng_sim_world::planted;
 use mooseng_sim_world::scenario::Planted;
 
 pub(super) const ALL: &[Planted] = planted! {
-    LONG_ROUND_HIDES_OUTAGE in [sessions_without_majority 200]:
+    BATCH_REPLY_WAITS_FOR_NOTICES in [pin_after_election 8]:
+        "the reply to a batch waits for other mounts, and holds up the pin of an open file";
+    LONG_ROUND_HIDES_OUTAGE in [outage_during_job 8]:
         "sessions expire after an outage of the majority through which a job has waited for a commit";
     COMMIT_SENT_IN_NEXT_SESSION in [expired_session_writes 4]:
         "a commit that waited is sent in the client's next session";

@@ -13,7 +13,7 @@
 use mooseng_client::{Client, Handle};
 use mooseng_core::ids::{InodeId, ROOT};
 use mooseng_core::limits::Limits;
-use mooseng_sim_support::calm_day::{CalmDay, Machine};
+use mooseng_sim_support::calm_day::{CalmDay, Day, Machine};
 use mooseng_sim_support::files::{READ_ONLY, READ_WRITE, calm, create, open};
 use mooseng_sim_world::disk::SimDisk;
 use mooseng_sim_world::failure::{Oracle, stuck, violation};
@@ -97,23 +97,18 @@ async fn run(seed: u64, loss: Loss) {
     let request = Arc::new(AtomicU8::new(NOTHING));
     let requests = request.clone();
     day.program(1, move |machine| writes_files(machine, loss, requests.clone()));
-    let ttl = world.limits().session_ttl;
+    let mut is_first_freeze = true;
     for _ in 0..3_000_000 {
         tokio::time::sleep(Duration::from_millis(1)).await;
         match request.load(Ordering::Relaxed) {
             FREEZE => {
                 world.pause("c1");
-                // A new leader starts the time to live anew, and one with a wrong clock hands over.
-                let term = || day.cluster.leader(world).map(|leader| leader.term());
-                let mut before = None;
-                while before.is_none() || before != term() {
-                    mooseng_core::maybe!(
-                        before.is_some(),
-                        "leader changes while a mount is frozen"
-                    );
-                    before = term();
-                    tokio::time::sleep(ttl + Duration::from_secs(2)).await;
-                }
+                let replaces_leader = std::mem::take(&mut is_first_freeze) && masters > 1;
+                tokio::join!(outlast_session(&day), async {
+                    if replaces_leader {
+                        replace_leader(&day).await;
+                    }
+                });
                 request.store(NOTHING, Ordering::Relaxed);
                 world.resume("c1");
             }
@@ -122,6 +117,29 @@ async fn run(seed: u64, loss: Loss) {
         }
     }
     stuck(Oracle::Availability, "the writer does not end");
+}
+
+/// Waits until the session of a frozen mount has expired. Each new leader starts its time to live
+/// anew.
+async fn outlast_session(day: &Day) {
+    let term = || day.cluster.leader(&day.world).map(|leader| leader.term());
+    let mut before = None;
+    while before.is_none() || before != term() {
+        mooseng_core::maybe!(before.is_some(), "leader changes while a mount is frozen");
+        before = term();
+        tokio::time::sleep(day.world.limits().session_ttl + Duration::from_secs(2)).await;
+    }
+}
+
+/// Kills the leader before it can expire the session of a mount that has just been frozen.
+async fn replace_leader(day: &Day) {
+    let half_ttl = day.world.limits().session_ttl / 2;
+    tokio::time::sleep(half_ttl).await;
+    let leader = [day.leader().await];
+    day.kill(&leader);
+
+    tokio::time::sleep(half_ttl).await;
+    day.restart(&leader).await;
 }
 
 async fn writes_files(mut machine: Machine, loss: Loss, request: Arc<AtomicU8>) -> Writer {

@@ -100,6 +100,22 @@ impl Writer {
         self.client.stats().failed_writebacks
     }
 
+    /// Writes several files at once, so that a mount with fast links uses more than two lanes.
+    async fn writes_in_parallel(&self) {
+        let mut handles = Vec::new();
+        for nth in 0..4 {
+            handles.push(create(&self.client, &format!("parallel {nth}")).await.1);
+        }
+
+        for handle in &handles {
+            calm(self.client.write(*handle, 0, vec![1; BYTES].into()).await);
+        }
+        for handle in handles {
+            calm(self.client.fsync(handle, false).await);
+            self.client.release(handle).await;
+        }
+    }
+
     /// O6: restarts a server between write and fsync, again and again. Afterwards only the
     /// chunks of the writer's lanes are open.
     async fn writes_while_servers_restart(&mut self) {
@@ -127,12 +143,14 @@ impl Writer {
             calm(self.client.fsync(handle, false).await);
         }
         stats::add("chunks given up", self.client.stats().chunks_lost);
+        self.writes_in_parallel().await;
         // By then the masters have sealed the failed chunks.
         tokio::time::sleep(Duration::from_secs(3)).await;
         let open =
             self.cluster.calm_view(&world).range::<OpenChunks>(&Default::default(), None).count();
         // The number of lanes follows the speed of the links (invariant N4).
         let in_use = self.client.open_chunks();
+        mooseng_core::maybe!(open > 2, "third lane keeps its chunk open");
         if open > in_use {
             violation(
                 Oracle::Redundancy,

@@ -326,7 +326,6 @@ impl Journal {
         // As on ext4, a read takes the size and the bytes in two steps. Only a write after that
         // close can come between.
         let is_whole = contents.find(file, closed, bytes).is_some();
-        mooseng_core::maybe!(!is_whole, "read ends at an old size");
         is_whole || contents.may_be_cut(file, closed, bytes)
     }
 }
@@ -409,6 +408,17 @@ mod tests {
     /// How many calls have survived if a mount shows the paths in `left`.
     fn survived(journal: &Journal, left: &[(&str, Seen)]) -> Option<usize> {
         journal.state().survivors(&view(left), false).map(|(_, last, _)| last)
+    }
+
+    #[test]
+    fn a_read_beside_a_longer_overwrite_may_end_at_the_old_size() {
+        let journal = journal();
+        let (file, old) = journal.writes("t/a3", |bytes| *bytes = vec![1; 2]);
+        let (_, new) = journal.writes("t/a3", |bytes| *bytes = vec![2; 4]);
+
+        assert!(journal.may_have(file, old, &[2; 2]));
+        assert!(!journal.may_have(file, old, &[2; 3]), "the file never had this size");
+        assert!(!journal.may_have(file, new, &[2; 2]), "the overwrite ended before the open");
     }
 
     #[test]

@@ -9,9 +9,11 @@
 //! its kernel may still count these.
 
 mod meeting;
+mod paged;
 mod parts;
 
 pub use meeting::SCENARIO as MEETING;
+pub use paged::SCENARIO as PAGED;
 pub use parts::SCENARIO as PARTS;
 
 use futures_util::future::join_all;

@@ -24,10 +24,11 @@ use mooseng_client::ClientConfig;
 use mooseng_core::limits::Limits;
 use mooseng_core::seam::Mutex;
 use mooseng_sim_support::calm_day::{CalmDay, Day, Machine, Steps, Twist, silence};
+use mooseng_sim_support::files::calm;
 use mooseng_sim_support::strikes::{disturb, masters_know_rules, strike_leaders};
 use mooseng_sim_world::cluster::full::connect;
 use mooseng_sim_world::failure::{Oracle, stuck, violation};
-use mooseng_sim_world::kernel::Kernel;
+use mooseng_sim_world::kernel::{Fd, Kernel, O_CREAT, O_RDWR, Process};
 use mooseng_sim_world::oracles::early::Early;
 use mooseng_sim_world::oracles::exact::{Path, Sights, Stops, Tree};
 use mooseng_sim_world::oracles::waits::{Away, Waits};
@@ -456,6 +457,29 @@ impl Mount {
     }
 }
 
+/// A file outside the tree whose pages the kernel has from a write, so that the mount has never
+/// read them.
+struct OwnFile {
+    process: Process,
+    fd: Fd,
+}
+
+impl OwnFile {
+    const BYTES: usize = 128 << 10;
+
+    async fn write(mount: &Mount) -> OwnFile {
+        let mut process = mount.kernel.process();
+        let fd = calm(process.open(&format!("/own-{}", mount.host), O_RDWR | O_CREAT).await);
+        calm(process.pwrite(fd, 0, &vec![1; Self::BYTES]).await);
+        calm(process.fsync(fd).await);
+        OwnFile { process, fd }
+    }
+
+    async fn read(&self) {
+        calm(self.process.pread(self.fd, 0, Self::BYTES).await);
+    }
+}
+
 /// Runs one to three programs on a mount. Then the mount looks at the whole tree, which no longer
 /// changes.
 async fn use_files(machine: Machine, shared: Arc<Shared>) -> Arc<Mount> {
@@ -467,6 +491,9 @@ async fn use_files(machine: Machine, shared: Arc<Shared>) -> Arc<Mount> {
     join_all(programs.map(|number| Program::new(&mount, rng.fork(&format!("{number}"))).run()))
         .await;
     let mut program = Program::new(&mount, rng.fork("last looks"));
+    // Small limits let a mount cache only a few inodes.
+    let counts_queries = !machine.world().options.tiny;
+    let own_file = OwnFile::write(&mount).await;
     // The mount may ask for extents when it moves the pieces that it has logged.
     sleep(Duration::from_secs(2)).await;
     // The first looks make the mounts give back their leases. The second ones fill the caches.
@@ -478,12 +505,23 @@ async fn use_files(machine: Machine, shared: Arc<Shared>) -> Arc<Mount> {
             mount.kernel.reclaim().await;
         }
         program.look_at_all().await;
+
+        let before = mount.kernel.queries();
+        own_file.read().await;
+        let has_asked = mount.kernel.queries() > before;
+        mooseng_core::maybe!(
+            counts_queries && fills && has_asked,
+            "read of own bytes needs a query"
+        );
     }
-    // Small limits let a mount cache only a few inodes.
-    if !machine.world().options.tiny {
+
+    if counts_queries {
         let before = mount.kernel.queries();
         sleep(Duration::from_millis(rng.range(1_200, 4_000))).await;
         program.look_at_all().await;
+        // The kernel may drop pages at any time.
+        mount.kernel.reclaim().await;
+        own_file.read().await;
         let queries = mount.kernel.queries().saturating_sub(before);
         if queries > 0 {
             violation(

@@ -94,6 +94,18 @@ pub const SPREAD: Scenario = Scenario {
     ..SCENARIO
 };
 
+pub const WITHOUT_SPACE: Scenario = Scenario {
+    name: "leases_without_space",
+    about: "programs on mounts with leases get ENOSPC, and then all mounts die",
+    seeds: 2,
+    must_count: &["fault: masters without space"],
+    run: |seed| {
+        let faults = Faults { space: 4, all_mounts: true, ..Faults::default() };
+        Box::pin(run_with(seed, |day| day, faults))
+    },
+    ..SCENARIO
+};
+
 /// Steps of the scenario: all programs have made their directories; the programs may end.
 const MADE: u8 = 1;
 const OVER: u8 = 2;
@@ -109,7 +121,7 @@ const SERVED: Duration = Duration::from_secs(90);
 const MOMENT_WITHIN: Duration = Duration::from_secs(1);
 
 /// The faults of a run.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 struct Faults {
     /// How often the leader is killed or cut off.
     leaders: u64,
@@ -129,14 +141,7 @@ impl Faults {
     fn draw(rng: &mut Rng) -> Faults {
         let all_mounts = rng.chance(1, 3);
         if rng.chance(1, 3) {
-            return Faults {
-                leaders: 0,
-                servers: 0,
-                mounts: 0,
-                space: 0,
-                frames: false,
-                all_mounts,
-            };
+            return Faults { all_mounts, ..Faults::default() };
         }
         let mut some = |most: u64| if rng.chance(1, 2) { rng.range(1, most + 1) } else { 0 };
         let leaders = some(2);
@@ -179,8 +184,11 @@ struct Mount {
 }
 
 pub(super) async fn run(seed: u64, twist: Twist) {
+    run_with(seed, twist, Faults::draw(&mut Rng::new(seed).fork("lease faults"))).await;
+}
+
+async fn run_with(seed: u64, twist: Twist, faults: Faults) {
     let mut rng = Rng::new(seed).fork("leases");
-    let faults = Faults::draw(&mut rng);
     let mounts = rng.range(1, 5) as u32;
     let masters = if faults.leaders > 0 { 3 } else { 1 };
     // Keep the clock skew small. If the masters' clocks were more than 5 s behind, the masters

@@ -445,7 +445,10 @@ impl Program {
             }
             // The journal takes what it finds for durable, but after ENOSPC the mount may still
             // hold it unwritten.
-            mooseng_core::maybe!(keeps_session, "program starts anew within its session");
+            mooseng_core::maybe!(
+                keeps_session && self.mount.kernel.stats().dirty_bytes > 0,
+                "program starts anew beside unwritten bytes"
+            );
             while keeps_session && self.mount.kernel.write_back_all().await.is_err() {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }

@@ -4,9 +4,13 @@
 //!
 //! Checked: the look at the end of a story shows the change that has returned before (O20).
 
+pub mod directories;
 mod names;
 mod pages;
+pub mod sizes;
+pub mod successors;
 
+use futures_util::future::LocalBoxFuture;
 use mooseng_client::{Client, ClientConfig};
 use mooseng_core::limits::Limits;
 use mooseng_sim_support::calm_day::{CalmDay, Machine};
@@ -30,7 +34,7 @@ pub const SCENARIO: Scenario = Scenario {
     seeds: 6,
     limit: Duration::from_secs(600),
     must_count: &["O20 stories played"],
-    run: |seed| Box::pin(run(seed, false)),
+    run: |seed| Box::pin(run(two_mounts(seed), |stage| Box::pin(short_stories(stage)))),
 };
 
 /// One of these stories, whose race is so rare that it is played for much longer.
@@ -38,7 +42,9 @@ pub const EMPTIED_LOG: Scenario = Scenario {
     name: "emptied_log",
     about: "one mount keeps emptying a log that another one appends to and reads",
     seeds: 2,
-    run: |seed| Box::pin(run(seed, true)),
+    run: |seed| {
+        Box::pin(run(two_mounts(seed), |stage| Box::pin(pages::emptied_beside_appends(stage))))
+    },
     ..SCENARIO
 };
 
@@ -47,13 +53,26 @@ const A: &str = "c1";
 const B: &str = "c2";
 const MASTER: &str = "m1";
 
-async fn run(seed: u64, empties_log: bool) {
-    let day = CalmDay::new(seed).clients(2).shares(true).production_limits().begin().await;
+/// What both machines run. Each does its own part of it.
+type Script = for<'a> fn(&'a mut Stage) -> LocalBoxFuture<'a, ()>;
+
+fn two_mounts(seed: u64) -> CalmDay {
+    CalmDay::new(seed).clients(2).shares(true).production_limits()
+}
+
+/// [`two_mounts`] for a story that must fit several calls into a short time.
+fn two_near_mounts(seed: u64) -> CalmDay {
+    two_mounts(seed).latency_us(100, 1_000)
+}
+
+async fn run(day: CalmDay, script: Script) {
+    let day = day.begin().await;
     masters_know_rules(&day).await;
+
     let turns = Arc::new(Barrier::new(2));
     let programs = [1, 2].map(|number| {
         let turns = turns.clone();
-        day.program(number, move |machine| plays(machine, turns.clone(), empties_log))
+        day.program(number, move |machine| plays(machine, turns.clone(), script))
     });
     for program in programs {
         program.ends(Duration::from_secs(400), "the stories do not end").await;
@@ -61,27 +80,28 @@ async fn run(seed: u64, empties_log: bool) {
     day.cluster.check_tables(&day.world);
 }
 
-/// Both machines run the same stories, and each does its own part.
-async fn plays(machine: Machine, turns: Arc<Barrier>, empties_log: bool) -> Arc<Client> {
+async fn plays(machine: Machine, turns: Arc<Barrier>, script: Script) -> Arc<Client> {
     let limits = Limits { inodes_held_max: 1_000, ..(*machine.config.limits).clone() };
     let config = ClientConfig { limits: Arc::new(limits), ..machine.config.clone() };
     let client = connect(&machine.context, &config).await;
     let rng = machine.rng(&format!("share races {}", machine.context.name));
-    let kernel = Kernel::new(client.clone(), config.limits.attr_ttl, rng.fork("kernel"));
+    let kernel = Kernel::new(client, config.limits.attr_ttl, rng.fork("kernel"));
+
     let p = kernel.process();
     let q = kernel.process();
     let world = machine.world();
-    let mount = Mount { p, q, kernel: kernel.clone(), world, rng, story: "" };
-    let mut stage = Stage { is_a: machine.context.name == A, turns, mount };
-    if empties_log {
-        kernel.drops_late.store(true, std::sync::atomic::Ordering::Relaxed);
-        Box::pin(pages::emptied_beside_appends(&mut stage)).await;
-    } else {
-        Box::pin(pages::play(&mut stage)).await;
-        Box::pin(names::play(&mut stage, &machine)).await;
-        Box::pin(pages::written_before_watch(&mut stage)).await;
-    }
-    client
+    let is_a = machine.context.name == A;
+    let mount = Mount { p, q, kernel, machine: Arc::new(machine), world, rng, story: "" };
+    let mut stage = Stage { is_a, turns, mount };
+    script(&mut stage).await;
+    stage.mount.kernel.client()
+}
+
+async fn short_stories(stage: &mut Stage) {
+    let machine = stage.mount.machine.clone();
+    Box::pin(pages::play(stage)).await;
+    Box::pin(names::play(stage, &machine)).await;
+    Box::pin(pages::written_before_watch(stage)).await;
 }
 
 /// One mount with two programs.
@@ -89,6 +109,7 @@ struct Mount {
     p: Process,
     q: Process,
     kernel: Arc<Kernel>,
+    machine: Arc<Machine>,
     world: Arc<World>,
     rng: Rng,
     story: &'static str,

@@ -6,6 +6,7 @@ use mooseng_sim_support::files::calm;
 use mooseng_sim_world::kernel::{Fd, O_APPEND, O_WRONLY};
 use mooseng_sim_world::world::Role;
 use std::cell::Cell;
+use std::sync::atomic::Ordering;
 
 const PAGE: u64 = 4096;
 /// How often a story is played whose race needs a late thread.
@@ -59,6 +60,7 @@ async fn resized_beside_writes(s: &mut Stage) {
 
 /// A empties a log that B appends to and reads. Each append adds to the old size in B's kernel.
 pub(super) async fn emptied_beside_appends(s: &mut Stage) {
+    s.mount.kernel.drops_late.store(true, Ordering::Relaxed);
     let (p, q) = s.begin_with_file("emptied beside appends", 3_000).await;
     let empties = async |a: &mut Mount| {
         for _ in 0..10 * TIMES {
