@@ -2,7 +2,6 @@
 
 use super::{Caller, Metadata};
 use bytes::Bytes;
-use futures_util::FutureExt;
 use futures_util::future::OptionFuture;
 use mooseng_client::connection::{OwnedFile, PIECE_BYTES};
 use mooseng_client::{Manner, SetAttr};

@@ -9,7 +9,7 @@
 //! [`MEMBERS`] is the same with other faults. Masters join, lose their disk or their log, or get an
 //! error from the disk. Single frames are often lost, doubled and late.
 
-use super::frame_chaos::often;
+use mooseng_sim_support::strikes::frequent_frame_faults;
 use mooseng_sim_world::cluster::full::{Cluster, connect, mount};
 
 use mooseng_client::{Client, Handle, NewFile, NewNode, SetAttr, SetTime};
@@ -152,7 +152,7 @@ async fn members(seed: u64) {
     let mut drawn = Options::draw(seed);
     drawn.faults.kinds.clear();
     let mut rng = Rng::new(seed).fork("namespace members");
-    let net = often(&mut rng, &drawn.net);
+    let net = frequent_frame_faults(&mut rng, &drawn.net);
     // Each kind is off in a third of the runs.
     let mut kinds = KINDS.to_vec();
     kinds.retain(|_| rng.chance(2, 3));

@@ -8,15 +8,10 @@
 //! faults.
 
 use mooseng_client::Client;
-use mooseng_core::ids::ChunkId;
-use mooseng_core::pb::{Chunk, ChunkState};
-use mooseng_namespace::tables::Chunks;
+use mooseng_core::pb::{Chunk};
 use mooseng_sim_support::calm_day::{CalmDay, Day, Machine};
 use mooseng_sim_support::files::{make, names, read};
-use mooseng_sim_support::replicas::{BLOCK, DATA, open_chunk, replica_path, rot};
-use mooseng_sim_world::cluster::full::Cluster;
-use mooseng_sim_world::cluster::rows::{homes, machine};
-use mooseng_sim_world::disk::SimDisk;
+use mooseng_sim_support::replicas::{BLOCK, open_chunk, replica_path, rot};
 use mooseng_sim_world::failure::{Oracle, violation};
 use mooseng_sim_world::oracles::chunks;
 use mooseng_sim_world::oracles::liveness::CONVERGED;
@@ -25,7 +20,6 @@ use mooseng_sim_world::rng::Ratio;
 use mooseng_sim_world::scenario::Scenario;
 use mooseng_sim_world::stats;
 use mooseng_sim_world::world::World;
-use mooseng_tables::Read;
 use std::sync::Arc;
 
 pub const SCENARIO: Scenario = Scenario {
