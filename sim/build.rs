@@ -1,51 +1,35 @@
-//! Lists the public methods of `mooseng::fs` and of the objects as enums. The generators of
-//! `scenarios/everything/calls` match over these, so a new method does not compile until it is drawn.
-#![expect(clippy::disallowed_methods, reason = "a build script reads the real sources")]
+//! Sets `MOOSENG_COMMIT` to the commit of the sources, which reports print beside a failing seed.
 
-use std::collections::BTreeSet;
-use std::path::PathBuf;
-use std::{env, fs, io};
+use std::env;
+use std::path::Path;
+use std::process::Command;
 
-fn main() -> io::Result<()> {
-    println!("cargo::rerun-if-changed=build.rs");
-    if env::var_os("CARGO_FEATURE_SIM").is_some() {
-        list("fs", &["Filesystem", "File", "ReadDir"])?;
-        list("objects", &["Store", "Bucket", "Object", "Upload", "Writer", "Sweeper"])?;
+fn main() {
+    // A copy of the sources has no repository, so its builder may name the commit.
+    println!("cargo::rerun-if-env-changed=MOOSENG_SOURCE_COMMIT");
+    if env::var_os("CARGO_FEATURE_SIM").is_none() {
+        return;
     }
-    Ok(())
+
+    let commit = env::var("MOOSENG_SOURCE_COMMIT").ok().or_else(checked_out);
+    let unknown = concat!("unknown (version ", env!("CARGO_PKG_VERSION"), ")");
+    println!("cargo::rustc-env=MOOSENG_COMMIT={}", commit.as_deref().unwrap_or(unknown));
 }
 
-/// Writes the enum `Method` for these types of a folder. It relies on rustfmt's indentation.
-fn list(folder: &str, types: &[&str]) -> io::Result<()> {
-    let dir = format!("../src/{folder}");
-    println!("cargo::rerun-if-changed={dir}");
-    let mut variants = BTreeSet::new();
-    for entry in fs::read_dir(dir)? {
-        let text = fs::read_to_string(entry?.path())?;
-        for block in text.split("\nimpl ").skip(1).filter_map(|it| it.split("\n}").next()) {
-            let head = block.split(" {").next().unwrap_or_default();
-            let owner = head.rsplit(' ').next().unwrap_or_default();
-            if types.contains(&owner) {
-                let methods = block.lines().filter_map(method);
-                variants.extend(methods.map(|name| format!("{owner}{}", camel_case(name))));
-            }
-        }
+/// The commit of the workspace's own repository; `None` in a source archive.
+fn checked_out() -> Option<String> {
+    if !Path::new("../.git").exists() {
+        return None;
     }
-    let variants = Vec::from_iter(variants).join(", ");
-    let code = format!(
-        "#[derive(Clone, Copy, Debug, PartialEq, clap::ValueEnum)] pub enum Method {{ {variants} }}"
-    );
-    let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets it"));
-    fs::write(out.join(format!("{folder}.rs")), code)
+
+    let reflog = git(&["rev-parse", "--git-path", "logs/HEAD"])?;
+    for path in [&reflog, ".", "../src", "../proptests/src", "../Cargo.lock"] {
+        println!("cargo::rerun-if-changed={path}");
+    }
+    git(&["describe", "--always", "--dirty", "--exclude=*"])
 }
 
-/// The name of the public method, or of the method of tokio's traits, that begins in this line.
-fn method(line: &str) -> Option<&str> {
-    let starts = ["    pub async fn ", "    pub fn ", "    fn poll_"];
-    let rest = starts.iter().find_map(|start| line.strip_prefix(start))?;
-    rest.split(['(', '<']).next().filter(|name| *name != "step")
-}
-
-fn camel_case(name: &str) -> String {
-    name.split('_').map(|word| word[..1].to_uppercase() + &word[1..]).collect()
+fn git(args: &[&str]) -> Option<String> {
+    let output = Command::new("git").args(args).output().ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }

@@ -3,11 +3,10 @@
 mod cli;
 
 use clap::Parser;
-use mooseng_sim::{harness, scenarios};
 use std::panic;
 
 fn main() {
-    harness::child_main(&scenarios::ALL);
+    mooseng_sim::init();
     exit_when_stdout_is_closed();
     match cli::Args::parse().run() {
         Ok(code) => std::process::exit(code),

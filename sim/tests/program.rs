@@ -3,11 +3,11 @@
 //! browser, if there is one.
 #![expect(clippy::disallowed_methods, reason = "the test reads the files that the program writes")]
 
-use mooseng_sim::failure::{Failure, Kind, PROCESS};
-use mooseng_sim::harness::Recipe;
-use mooseng_sim::harness::campaign::State;
-use mooseng_sim::harness::{changes, former_names};
 use mooseng_sim::scenarios;
+use mooseng_sim_harness::Recipe;
+use mooseng_sim_harness::campaign::State;
+use mooseng_sim_harness::{changes, former_names};
+use mooseng_sim_world::failure::{Failure, Kind, PROCESS};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -44,6 +44,16 @@ fn program(args: &[&str]) -> (i32, String) {
     (output.status.code().expect("an exit code"), text)
 }
 
+/// The first seed whose run with these arguments prints all these texts.
+fn seed_that_prints(args: &[&str], texts: &[&str]) -> String {
+    let fits = |seed: &String| {
+        let (_, output) = program(&[&["run", "--seed", seed], args].concat());
+        texts.iter().all(|text| output.contains(text))
+    };
+    let mut seeds = (1..100).map(|seed| seed.to_string());
+    seeds.find(fits).unwrap_or_else(|| panic!("no seed of {args:?} prints {texts:?}"))
+}
+
 fn state(dir: &Dir) -> State {
     let text = std::fs::read_to_string(dir.0.join("toy_journal/state.json")).expect("a state");
     serde_json::from_str(&text).expect("a state")
@@ -65,6 +75,7 @@ fn exit_codes_tell_what_went_wrong() {
     ]);
     assert_eq!(code, 12, "{text}");
     assert!(!text.contains("starts, incarnation 1") && text.contains("Correctness"), "{text}");
+    assert!(text.contains(concat!("seed 1 at commit ", env!("MOOSENG_COMMIT"))), "{text}");
     let (_, command) = text.rsplit_once("reproduce: mooseng-sim ").expect("a command");
     let command = command.lines().next().expect("a line");
     assert_eq!(program(&Vec::from_iter(command.split_whitespace())).0, 12, "{command}");
@@ -169,8 +180,9 @@ fn a_minimised_plan_keeps_the_faults_that_the_failure_needs() {
     let dir = Dir::new("needs");
     let whole = dir.file("whole.json");
     let small = dir.file("small.json");
-    // A seed with a short run, because minimising repeats it many times.
-    let which = ["raft_chaos", "--seed", "15", "--bug", "OPERATION_APPLIED_TWICE"];
+    let planted = ["raft_chaos", "--bug", "OPERATION_APPLIED_TWICE"];
+    let seed = seed_that_prints(&planted, &["Correctness: O1 Linearizability", "fault: kill"]);
+    let which = [&planted[..], &["--seed", &seed]].concat();
     let run = [&["run"], &which[..], &["--quiet", "--save", &whole]].concat();
     let (code, text) = program(&run);
     assert_eq!(code, 12, "{text}");
@@ -181,7 +193,7 @@ fn a_minimised_plan_keeps_the_faults_that_the_failure_needs() {
     let whole = load(&whole);
     let small = load(&small);
     let oracle = |recipe: &Recipe| recipe.failure.clone().map(|failure| failure.oracle);
-    assert_eq!((oracle(&whole), oracle(&small)), (Some("O1".to_owned()), Some("O1".to_owned())));
+    assert_eq!(oracle(&small), oracle(&whole));
     let size = |recipe: &Recipe| recipe.job.plan.as_ref().expect("a plan").size();
     let (strikes, frames, operations) = size(&small);
     let before = size(&whole);
@@ -244,7 +256,8 @@ fn changes_are_drawn_from_a_seed_and_found_again_by_their_labels() {
 /// A class of faults that is left out does not strike; the others still do.
 #[test]
 fn a_class_of_faults_is_left_out() {
-    let run = |more: &[&str]| program(&[&["run", "toy_journal", "--seed", "1"], more].concat()).1;
+    let seed = seed_that_prints(&["toy_journal"], &["loses power", "fault: one-way cut"]);
+    let run = |more: &[&str]| program(&[&["run", "toy_journal", "--seed", &seed], more].concat()).1;
     let all = run(&[]);
     let fewer = run(&["--without", "power-loss,blackout"]);
     assert!(all.contains("loses power") && !all.contains("\"off\""), "{all}");
@@ -425,7 +438,6 @@ fn a_former_label_plants_its_bug() {
     assert!(former.1.contains("the site of RECORD_ACKED_BEFORE_FSYNC"), "{}", former.1);
 }
 
-/// Unit tests are compiled without the scenarios, so this test stands here.
 #[test]
 fn every_planted_bug_stands_once_and_names_scenarios() {
     assert!(changes::SCENARIOS.iter().all(|name| scenarios::find(name).is_some()));
@@ -475,7 +487,7 @@ fn a_sweep_finds_the_state_that_was_kept_under_a_former_name() {
     let build = "older".to_owned();
     let old = State { scenario, build, corpus: [(7, Vec::new())].into(), ..State::default() };
     let text = serde_json::to_string(&old).expect("a state prints");
-    mooseng_sim::harness::files::write(&dir.0.join("journal/state.json"), &text).expect("written");
+    mooseng_sim_harness::files::write(&dir.0.join("journal/state.json"), &text).expect("written");
     let (_, text) = program(&["sweep", "journal", "--seeds", "1..2", "--state", &dir.file("")]);
     assert_eq!(state(&dir).done, [1..2, 7..8], "the seed of the old corpus has run too: {text}");
 }

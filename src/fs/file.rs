@@ -2,7 +2,6 @@
 
 use super::{Caller, Metadata};
 use bytes::Bytes;
-use futures_util::FutureExt;
 use futures_util::future::OptionFuture;
 use mooseng_client::connection::{OwnedFile, PIECE_BYTES};
 use mooseng_client::{Manner, SetAttr};
@@ -228,14 +227,12 @@ impl File {
     pub async fn close(mut self) -> io::Result<()> {
         let flushed = self.flush().await.map_err(Errno::from);
         self.is_writable = false;
-        let release =
-            |open: Arc<OwnedFile>| async move { open.client().release(open.handle).await };
-        if guard!(CANCELLED_CLOSE_HIDES_LOSS, flushed.is_err()) {
-            // This step keeps the error, in case the caller gives up during the release.
-            self.begin_writing(Done::Flushed, |open| release(open).map(move |()| flushed));
-        } else {
-            self.begin(|open| release(open).map(move |()| flushed.map(|()| Done::Flushed)));
-        }
+
+        // The step keeps the error, in case the caller gives up during the release.
+        self.begin_writing(Done::Flushed, |open| async move {
+            open.client().release(open.handle).await;
+            flushed
+        });
         self.settle().await
     }
 }

@@ -1,0 +1,432 @@
+//! O23: files, snapshots, the trash and quotas hold what follows from the committed log. Sources:
+//! the commands that the masters apply with their outcomes, and the bytes that clients send to
+//! chunkservers.
+//!
+//! The model shares no code with the product. It knows nothing of extents, references and versions
+//! of rows: a file is its bytes, and a snapshot is a copy of all files. So whatever repair, the
+//! mover or a purge does, the model stays as it is. Faults cannot make it uncertain, because the
+//! log says which operations took effect.
+//!
+//! The model itself checks sizes, the accounts of volumes (O22), and that nothing leaves the trash
+//! or the snapshots early. Programs compare what they write and read with it.
+//!
+//! Not checked: whether an operation should have failed, except for quotas (O1); modes, owners and
+//! times; default ACLs.
+
+mod accounts;
+mod content;
+mod feed;
+mod files;
+mod history;
+pub mod objects;
+mod owners;
+mod tree;
+mod volumes;
+
+pub use content::Content;
+pub use feed::{Place, ROOMY};
+pub use files::ACLS;
+pub use history::{Removed, Snapshot, may_lack_room};
+pub use owners::OWNERS_REFUSED;
+pub use tree::{Node, ROOT, Tree};
+pub use volumes::{CLONED, REMOVED, RETURNED};
+
+use super::Applies;
+use crate::failure::{Oracle, violation};
+use crate::world::frames::Watcher;
+use crate::{stats, trace};
+use mooseng_core::errno::Errno;
+use mooseng_core::pb::{self, outcome, proposal::Kind};
+use mooseng_core::seam::{Mutex, MutexGuard};
+use mooseng_raft::{Applied, Taken};
+use mooseng_tables::View;
+use mooseng_wire::hook::FrameInfo;
+use mooseng_wire::{Call, calls};
+use prost::Message;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Bytes of a cell of a stripe (docs/internals/disk-format.md).
+const CELL: u64 = 64 << 10;
+/// A report lists so many of the last operations on a file.
+const REPORTED_MAX: usize = 40;
+
+/// The counters of references that the mover has pointed at another layout or class, and at the
+/// same.
+pub const CONVERTED: &str = "moves that converted";
+pub const COMPACTED: &str = "moves that compacted";
+/// The counter of operations that the masters have refused with EDQUOT.
+pub const REFUSED: &str = "operations that a quota refused";
+/// The counter of rows that the leader has purged from removed and truncated files.
+pub const PURGED: &str = "rows purged";
+
+/// All that the masters' tables hold at one index of the log.
+#[derive(Clone, Debug, Default)]
+pub struct Moment {
+    pub tree: Tree,
+    pub history: history::History,
+    accounts: accounts::Accounts,
+    owners: owners::Owners,
+    /// The volumes that the leader fills or removes.
+    pub unready: BTreeMap<u64, pb::VolumeRow>,
+    /// The volumes that were removed into the trash.
+    pub removed: BTreeMap<u64, volumes::Removed>,
+    /// Sessions, and the inodes that they keep open.
+    pins: BTreeSet<(u64, u64)>,
+    sessions: BTreeMap<u64, Session>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Session {
+    host: String,
+    /// The number of its last operation.
+    done: u64,
+    has_ended: bool,
+}
+
+#[derive(Default)]
+struct Chunk {
+    /// The bytes that its writer has sent.
+    sent: Content,
+    form: (Option<pb::Layout>, u32),
+}
+
+/// The model.
+#[derive(Default)]
+pub struct Model {
+    /// The state after the last entry.
+    pub now: Moment,
+    /// The states at recent indexes, while a scenario wants them.
+    pub kept: Option<BTreeMap<u64, Moment>>,
+    /// Programs have begun, so a new quota may come after their early answers.
+    pub is_in_use: bool,
+    /// What the bucket has held.
+    pub objects: objects::Objects,
+    /// What readers of feeds must get.
+    pub feeds: feed::Feeds,
+    /// The hosts of the sessions that the leader has ended because they were silent.
+    pub expired: Vec<String>,
+    /// Whether the administrator may remove empty volumes.
+    pub removes_empty_volumes: bool,
+    index: u64,
+    chunks: BTreeMap<u64, Chunk>,
+    /// The chunk of each inode's last commit.
+    last_chunks: BTreeMap<u64, u64>,
+    /// Each inode's contents, with the simulated time from which it had them.
+    versions: BTreeMap<u64, Vec<(u64, Content)>>,
+    /// What programs and masters have done to each inode, in words.
+    operations: BTreeMap<u64, Vec<String>>,
+    /// When each inode has last got or lost a name.
+    renamed_ns: BTreeMap<u64, u64>,
+    /// Inodes of which the masters have refused a commit, with the error.
+    refused: BTreeSet<(u64, Errno)>,
+}
+
+/// The oracle. Clones share their model.
+#[derive(Clone)]
+pub struct Truth(Arc<Mutex<Model>>);
+
+impl Truth {
+    /// An oracle for a new cluster whose trash keeps names for this time. It must watch the frames
+    /// and the masters.
+    pub fn new(trash_time: Duration) -> Truth {
+        let mut model = Model::default();
+        model.now.history.trash_time = trash_time;
+        model.now.tree.nodes.insert(ROOT, Arc::new(Node { is_dir: true, ..Node::default() }));
+        Truth(Arc::new(Mutex::new(model)))
+    }
+
+    /// Locks the model. The caller must not await before it unlocks it.
+    pub fn model(&self) -> MutexGuard<'_, Model> {
+        self.0.lock()
+    }
+}
+
+impl Watcher for Truth {
+    fn sent(&self, _node: &str, frame: &FrameInfo<'_>) {
+        if frame.method != calls::Append::METHOD || !frame.is_request {
+            return;
+        }
+        let request = pb::AppendRequest::decode(frame.body).unwrap_or_default();
+        let replica = request.replica.unwrap_or_default();
+        let data = u64::from(replica.data_shards);
+        let shard = u64::from(replica.shard);
+        if data > 1 && shard >= data {
+            return;
+        }
+        let mut model = self.model();
+        let mut at = request.offset;
+        let sent = model.sent(replica.chunk);
+        for mut rest in frame.payload.iter().cloned() {
+            while !rest.is_empty() {
+                let cell = rest.split_to(rest.len().min((CELL - at % CELL) as usize));
+                let in_chunk =
+                    if data > 1 { (at / CELL * data + shard) * CELL + at % CELL } else { at };
+                at += cell.len() as u64;
+                sent.put(in_chunk, cell);
+            }
+        }
+    }
+}
+
+impl Applies for Truth {
+    fn applied(&self, _node: &str, applied: &Applied<'_>) {
+        let mut model = self.model();
+        let Taken::Command(command, outcomes) = applied.what else { return };
+        if applied.index.0 > model.index {
+            model.apply(applied.index.0, (command, outcomes), applied.tables);
+        }
+    }
+}
+
+impl Model {
+    /// Follows a command of the log, and compares the accounts with the tables after it.
+    pub fn apply(
+        &mut self,
+        index: u64,
+        (command, outcomes): (&pb::Command, &[pb::Outcome]),
+        tables: &View,
+    ) {
+        self.index = index;
+        let history = &mut self.now.history;
+        if command.is_set_back {
+            history.set_back(command.time_ns);
+        }
+        history.time_ns = history.time_ns.max(command.time_ns);
+        let steady_ns = command.time_ns.saturating_add_signed(-command.skew_ns);
+        history.steady_ns = history.steady_ns.max(steady_ns);
+        history.is_frugal = command.frugal;
+        for (proposal, outcome) in
+            command.proposals.iter().zip(outcomes).filter(|(_, it)| it.errno == 0)
+        {
+            proposal.kind.iter().for_each(|kind| self.follow(kind, outcome));
+        }
+        if let Err(why) =
+            self.now.compare_accounts(tables).and_then(|()| self.now.compare_owners(tables))
+        {
+            violation(
+                Oracle::Quotas,
+                format!(
+                    "at index {index}: {why}, after {:.2000}",
+                    format!("{:?}", command.proposals)
+                ),
+            );
+        }
+        self.kept.iter_mut().for_each(|kept| _ = kept.insert(index, self.now.clone()));
+    }
+
+    /// The bytes that its writer has sent to a chunk.
+    pub fn sent(&mut self, chunk: u64) -> &mut Content {
+        &mut self.chunks.entry(chunk).or_default().sent
+    }
+
+    /// Begins to keep the state at each index.
+    pub fn keep(&mut self) {
+        self.kept = Some(BTreeMap::from([(self.index, self.now.clone())]));
+    }
+
+    /// The cluster begins another history from this state.
+    pub fn go_back(&mut self, to: Moment) {
+        self.versions.clear();
+        self.now = to;
+        self.index = 0;
+    }
+
+    /// How many sessions of mounts on this host have ended.
+    pub fn ended_sessions(&self, host: &str) -> usize {
+        self.now
+            .sessions
+            .values()
+            .filter(|session| session.host == host && session.has_ended)
+            .count()
+    }
+
+    /// Whether a commit of this inode has ever failed with this error.
+    pub fn was_refused(&self, ino: u64, errno: Errno) -> bool {
+        self.refused.contains(&(ino, errno))
+    }
+
+    /// Whether the inode has got or lost a name since this time.
+    pub fn is_renamed(&self, ino: u64, since_ns: u64) -> bool {
+        self.renamed_ns.get(&ino).is_some_and(|at_ns| *at_ns >= since_ns)
+    }
+
+    /// Adds a line to the operations on an inode, which a report lists.
+    pub fn note(&mut self, ino: u64, what: &str) {
+        let line = format!("{:>9.4} {what}", trace::now_ns() as f64 / 1e9);
+        self.operations.entry(ino).or_default().push(line);
+    }
+
+    /// Fails the run, and lists the last operations on the inode.
+    pub fn wrong(&self, ino: u64, what: &str) -> ! {
+        violation(Oracle::History, format!("{what}. {}", self.last_operations(ino)))
+    }
+
+    /// The last operations on the inode, for a report.
+    pub fn last_operations(&self, ino: u64) -> String {
+        let all = self.operations.get(&ino).map_or(&[][..], Vec::as_slice);
+        let last = all[all.len().saturating_sub(REPORTED_MAX)..].join("\n  ");
+        format!("The last operations on inode {ino}:\n  {last}")
+    }
+
+    /// Checks a read of a whole file that other mounts may change. Each byte must be that of a
+    /// content which the file has had since `since_ns`, and the length that of one.
+    pub fn vet_read(&self, ino: u64, since_ns: u64, found: &[u8]) -> Result<(), String> {
+        let now = &self.now.tree.node(ino).content;
+        let Some(why) = now.difference(found) else { return Ok(()) };
+        let all = self.versions.get(&ino).map_or(&[][..], Vec::as_slice);
+        let first = all.partition_point(|(from_ns, _)| *from_ns < since_ns).saturating_sub(1);
+        let all: Vec<Vec<u8>> = all[first..].iter().map(|(_, content)| content.bytes()).collect();
+        let is_known =
+            |at: &usize| all.iter().any(|bytes| *bytes.get(*at).unwrap_or(&0) == found[*at]);
+        let count = all.len();
+        if let Some(at) = (0..found.len()).find(|at| !is_known(at)) {
+            return Err(format!(
+                "{why}. None of the file's last {count} contents has {:02x} at offset {at}",
+                found[at]
+            ));
+        }
+        let lengths = || all.iter().map(Vec::len);
+        let is_between =
+            lengths().any(|len| len <= found.len()) && lengths().any(|len| len >= found.len());
+        if is_between {
+            Ok(())
+        } else {
+            Err(format!("{why}. None of the file's last {count} contents has that length"))
+        }
+    }
+
+    fn record(&mut self, ino: u64, session: u64, what: &str) {
+        let host = &self.now.sessions[&session].host;
+        self.note(ino, &format!("index {}, {host}: {what}", self.index));
+        let content = self.now.tree.node(ino).content.clone();
+        self.versions.entry(ino).or_default().push((trace::now_ns(), content));
+    }
+
+    /// Follows a proposal that has succeeded.
+    fn follow(&mut self, proposal: &Kind, outcome: &pb::Outcome) {
+        let number = if let Some(outcome::Kind::Id(number)) = outcome.kind { number } else { 0 };
+        match (proposal, &outcome.kind) {
+            (Kind::InitCluster(init), _) => _ = self.now.history.settings.insert(0, init.history()),
+            (Kind::OpenSession(new), Some(outcome::Kind::Session(reply))) => {
+                // The next mount of a machine asks for a dead one's session under another name.
+                let new = Session { host: new.host.clone(), ..Session::default() };
+                self.now.sessions.entry(reply.session).or_insert(new);
+            }
+            (Kind::EndSession(end), _) => {
+                // The leader repeats the command until a closed session's rows are gone.
+                let session = self.now.sessions.get(&end.session);
+                let session = session.filter(|it| end.expired && !it.has_ended);
+                self.expired.extend(session.map(|it| it.host.clone()));
+                self.end_session(end.session);
+                let pins = self.now.pins.iter().filter(|(by, _)| *by == end.session);
+                let dropped: Vec<_> = pins.take(number as usize).copied().collect();
+                self.now.pins.retain(|pin| !dropped.contains(pin));
+            }
+            (Kind::Batch(batch), Some(outcome::Kind::Batch(reply))) => self.batch(batch, reply),
+            (Kind::OpenChunk(_), Some(outcome::Kind::Chunk(new))) => {
+                self.chunks.entry(new.id).or_default().form = (new.layout, new.class);
+            }
+            (Kind::Move(command), _) if number > 0 => {
+                let form = |chunk: Option<&u64>| Some(self.chunks.get(chunk?)?.form);
+                let new = form(self.last_chunks.get(&command.donor));
+                let is_same = command.runs.iter().all(|run| form(Some(&run.chunk)) == new);
+                stats::count(if is_same { COMPACTED } else { CONVERTED });
+            }
+            (Kind::Feed(command), _) => self.feeds.obey(command),
+            (Kind::Stage(command), _) => self.set_stage(command),
+            (Kind::PurgeInode(_), _) => stats::add(PURGED, number),
+            (Kind::Snapshot(command), _) => {
+                self.vet_deletion(command, number);
+                self.now.history.obey(&self.now.tree, command, number);
+                // A removal that has overtaken a schedule ignores it.
+                if self.is_removing(command.volume) {
+                    self.now.history.schedules.remove(&command.volume);
+                }
+            }
+            (Kind::Usage(command), _) => match &command.kind {
+                Some(pb::usage_cmd::Kind::Limit(limit)) => {
+                    self.now.owners.set_limit(limit, self.is_in_use);
+                    self.now.accounts.set_limit(limit, self.is_in_use)
+                }
+                Some(pb::usage_cmd::Kind::GiveUp(names)) => self.now.history.give_up(&names.times),
+                _ => {}
+            },
+            _ => {}
+        }
+    }
+
+    fn end_session(&mut self, session: u64) {
+        self.now.sessions.entry(session).or_default().has_ended = true;
+        self.now.accounts.end_session(session);
+    }
+
+    fn batch(&mut self, batch: &pb::Batch, reply: &pb::BatchReply) {
+        let session = batch.session;
+        for (seq, (op, result)) in (batch.first_seq..).zip(batch.ops.iter().zip(&reply.results)) {
+            let done = &mut self.now.sessions.entry(session).or_default().done;
+            if std::mem::replace(done, seq.max(*done)) >= seq {
+                continue;
+            }
+            if result.errno == Errno::EDQUOT.get() {
+                stats::count(REFUSED);
+                self.now.vet_refusal(op);
+            }
+            match &op.op {
+                Some(kind) if result.errno == 0 => self.succeeds(session, (op, kind), result),
+                Some(pb::op::Op::Commit(commit)) => {
+                    self.note(
+                        commit.inode,
+                        &format!("a commit fails with {:?}", Errno::new(result.errno)),
+                    );
+                    self.refused.insert((commit.inode, Errno::new(result.errno)));
+                }
+                _ => {}
+            }
+        }
+        if reply.errno == Errno::ESTALE.get() {
+            self.end_session(session);
+        }
+    }
+
+    fn succeeds(
+        &mut self,
+        session: u64,
+        (op, kind): (&pb::Op, &pb::op::Op),
+        result: &pb::OpResult,
+    ) {
+        self.vet_removal(session, kind);
+        let before = self.now.accounts.has_quotas().then(|| self.now.used());
+        let owned = self.now.owned();
+        let is_void = matches!(kind, pb::op::Op::Clone(_)) && result.covered == 0;
+        let tree = (self.feeds.are_used() && !is_void).then(|| self.now.tree.clone());
+        let done = self.operate(session, kind, result);
+        tree.inspect(|before| self.feed(session, (op, kind), before));
+        let Some((ino, what)) = done else { return };
+        if let (pb::op::Op::Create(_) | pb::op::Op::Setattr(_), Some(attr)) = (kind, result.attr) {
+            self.now.tree.change(ino).owner = attr.owner();
+        }
+        self.now.vet_owners_growth(&owned, op);
+        self.record(ino, session, &what);
+        self.objects.follow(&self.now.tree);
+        before.iter().for_each(|before| self.now.vet_growth(before, op));
+        let node = self.now.tree.node(ino);
+        let cut = self.now.accounts.cut.get(&ino).unwrap_or(&0);
+        let size = node.content.size() + node.target.len() as u64;
+        let stored = node.content.stored();
+        let is_right = |attr: &pb::Attr| {
+            (attr.size, attr.nlink) == (size, node.names)
+                && (stored..=stored + cut).contains(&attr.allocated)
+        };
+        if let Some(attr) =
+            result.attr.filter(|attr| attr.inode == ino && !node.is_dir && !is_right(attr))
+        {
+            let host = &self.now.sessions[&session].host;
+            let at = trace::now_ns() as f64 / 1e9;
+            let found = (attr.nlink, attr.size, attr.allocated);
+            let right = (node.names, size, stored);
+            self.wrong(ino, &format!("{host} {what} at {at:.4} s, and gets {found:?} as names, size and stored bytes, where {right:?} are right"));
+        }
+    }
+}
