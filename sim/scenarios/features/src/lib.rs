@@ -1,5 +1,7 @@
 //! The scenario `everything`, and scenarios about the features that it combines.
 #![cfg(feature = "sim")]
+// The futures of tenants nest too deeply for the default limit.
+#![recursion_limit = "256"]
 
 extern crate madsim_tokio as tokio;
 extern crate madsim_tonic as tonic;

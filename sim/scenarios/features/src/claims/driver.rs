@@ -84,7 +84,7 @@ impl Claims {
     }
 }
 
-fn clone_of(path: &str, snapshot: Option<&String>) -> pb::NewVolume {
+pub(super) fn clone_of(path: &str, snapshot: Option<&String>) -> pb::NewVolume {
     let name = snapshot.cloned().unwrap_or_default().into();
     pb::NewVolume {
         source: Some(pb::Descent { path: path.to_owned().into(), name, ..Default::default() }),
@@ -100,7 +100,7 @@ pub(super) fn removed_at(path: &str) -> pb::NewVolume {
 }
 
 impl Driver {
-    fn new(claims: Arc<Claims>, context: NodeContext, config: ClientConfig) -> Driver {
+    pub(super) fn new(claims: Arc<Claims>, context: NodeContext, config: ClientConfig) -> Driver {
         Driver {
             pool: claims.pool(claims.manager.get().expect("the manager is set up")),
             claims,
@@ -110,7 +110,7 @@ impl Driver {
     }
 
     /// Makes a call once. Without an answer it may have taken effect.
-    async fn ask(&self, call: Call) -> Option<pb::AdminAnswer> {
+    pub(super) async fn ask(&self, call: Call) -> Option<pb::AdminAnswer> {
         let began_ns = trace::now_ns();
         let what = format!("{:.300}", format!("{call:?}"));
         let answer = self

@@ -14,6 +14,7 @@ mod mutants;
 mod node;
 mod pod;
 mod set_back;
+mod slow_clones;
 
 use mooseng_core::errno::Errno;
 use mooseng_core::pb::{
@@ -64,7 +65,13 @@ const SCENARIO: Scenario = Scenario {
 
 /// The scenarios and planted bugs of this folder.
 pub static SUBJECT: Subject = Subject {
-    scenarios: &[SCENARIO, kubelet::SCENARIO, set_back::SCENARIO],
+    scenarios: &[
+        SCENARIO,
+        kubelet::SCENARIO,
+        set_back::SCENARIO,
+        slow_clones::VOLUME_IN_CLONE,
+        slow_clones::ABANDONED_CLONE,
+    ],
     planted: mutants::ALL,
     shares: &[],
 };
@@ -223,7 +230,6 @@ impl Claims {
     /// refuses, is removed.
     pub async fn come_to_rest(&self) {
         if let Some(left_ns) = self.unsure_until_ns.load(Relaxed).checked_sub(trace::now_ns()) {
-            mooseng_core::mark!("audit waits for a call without an answer");
             tokio::time::sleep(Duration::from_nanos(left_ns)).await;
         }
         self.until_done(|claim| {

@@ -212,7 +212,7 @@ impl Stage {
 
     /// O23: a snapshot has what programs have written before the command, unless the command names
     /// their mount.
-    async fn take_snapshot(&self, volume: &str, number: u64) {
+    pub async fn take_snapshot(&self, volume: &str, number: u64) {
         let logs = self.logs.lock().clone();
         let name = format!("s{number}");
         let new =

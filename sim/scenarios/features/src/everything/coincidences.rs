@@ -68,7 +68,7 @@ pub const GIVEN_UP: Scenario = Scenario {
     ..SCENARIO
 };
 
-const ARRANGED: &str = "coincidences arranged";
+pub const ARRANGED: &str = "coincidences arranged";
 
 /// The cases through which the seeds of `coincidences` rotate. Each is also a scenario of its own.
 pub static CASES: [Scenario; 9] = [
@@ -211,7 +211,7 @@ async fn given_up_files(seed: u64) {
     stats::count(ARRANGED);
 }
 
-async fn with_kernel(machine: &Machine) -> Mount {
+pub async fn with_kernel(machine: &Machine) -> Mount {
     Mount::new(machine.mount().await, "").with_kernel(Duration::ZERO, machine.rng("kernel"))
 }
 

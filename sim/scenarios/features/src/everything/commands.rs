@@ -9,7 +9,7 @@ use super::tenant::{Own, Tenant};
 use super::visits::{STALE_NS, Step, Trouble, XATTR};
 use mooseng_core::errno::Errno;
 use mooseng_core::pb::Period;
-use mooseng_sim_world::oracles::truth::{ACLS, Node, ROOT, Tree};
+use mooseng_sim_world::oracles::truth::{ACLS, Node, ROOT, Snapshot, Tree};
 use mooseng_sim_world::trace;
 use mooseng_trees::snapshots::{self, Change, Wanted};
 use mooseng_trees::{Report, What, clone, trash};
@@ -250,15 +250,19 @@ impl Tenant {
         Ok(is_whole)
     }
 
-    /// Compares the home with a snapshot, and goes back to that. Returns whether the home is known
-    /// afterwards.
+    /// Changes the mode of everything in the home.
+    pub async fn change_modes(&self, home: &str) -> Step {
+        for path in self.files(home).into_keys() {
+            let path = self.mount.within(&format!("{home}{path}"));
+            self.mount.process().chmod(&path, 0o777).await?;
+        }
+        Ok(self.mount.client.sync_all().await.map_err(|lost| lost.errno)?)
+    }
+
+    /// Changes some attributes, and draws a snapshot for [`Tenant::undo_to`].
     async fn undo_to_snapshot(&mut self, home: &str) -> Step<bool> {
-        if self.stage.changes_modes {
-            for path in self.files(home).into_keys() {
-                let path = self.mount.within(&format!("{home}{path}"));
-                self.mount.process().chmod(&path, 0o777).await?;
-            }
-            self.mount.client.sync_all().await.map_err(|lost| lost.errno)?;
+        if self.rng.chance(1, 6) {
+            self.change_modes(home).await?;
         }
         // Some files then differ from the snapshot in nothing but a value.
         for (path, _) in self.files(home).into_iter().filter(|it| it.1.1.xattrs.contains_key(XATTR))
@@ -268,22 +272,29 @@ impl Tenant {
         }
         self.mount.client.sync_all().await.map_err(|lost| lost.errno)?;
         let before = self.files(home);
-        let truth = self.stage.truth.clone();
-        let now = truth.model().now.clone();
+        let now = self.stage.truth.model().now.clone();
         let shown = now.history.snapshots.iter().filter(|(_, it)| {
             it.period == Period::Unspecified
                 && now.tree.outwards(before[""].1.volume).any(|volume| volume == it.volume)
                 && files(&it.tree, home).contains_key("/d")
         });
         let Some((id, snapshot)) = self.pick(&Vec::from_iter(shown)) else { return Ok(true) };
+        self.undo_to(home, *id, snapshot).await
+    }
+
+    /// Compares the home with a snapshot, and goes back to that. Returns whether the home is known
+    /// afterwards.
+    pub async fn undo_to(&mut self, home: &str, id: u64, snapshot: &Snapshot) -> Step<bool> {
+        let before = self.files(home);
+        let truth = self.stage.truth.clone();
         let mut version = files(&snapshot.tree, home);
         let name = snapshot.name.clone();
         let is_new = trace::now_ns() < snapshot.taken_ns + STALE_NS;
-        let is_gone = || !truth.model().now.history.snapshots.contains_key(id);
+        let is_gone = || !truth.model().now.history.snapshots.contains_key(&id);
         let compared = self.diff(home, &name, (&version, &before)).await;
         // A request for a snapshot that is sent twice takes it again if it was deleted in between.
         if is_gone() && truth.model().now.history.snapshots.values().any(|it| it.name == name) {
-            mooseng_core::mark!("snapshot's name is given anew under diff");
+            mooseng_core::maybe!(compared.is_err(), "snapshot's name is given anew under diff");
             return Ok(true);
         }
         match compared? {

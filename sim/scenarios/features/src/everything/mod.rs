@@ -20,6 +20,7 @@ mod calls;
 mod coincidences;
 mod commands;
 mod copies;
+mod corner_cases;
 mod features;
 mod hardware;
 mod last_trials;
@@ -30,6 +31,7 @@ mod own_files;
 mod replaced_disk;
 mod restore;
 mod sharing;
+mod single_steps;
 mod tenant;
 mod visits;
 
@@ -38,11 +40,10 @@ use crate::objects::Users;
 use crate::sharing::watchers;
 use audit::Job;
 use features::{Feature, Features};
-use mooseng::fs::{Caller, Filesystem};
 use mooseng_client::Client;
 use mooseng_core::seam::{self, Mutex};
 use mooseng_sim_servers::regions::region_chaos;
-use mooseng_sim_support::calm_day::{CalmDay, Day, Machine};
+use mooseng_sim_support::calm_day::{CalmDay, Day};
 use mooseng_sim_support::strikes::masters_know_rules;
 use mooseng_sim_world::cluster::administrator::Administrator;
 use mooseng_sim_world::cluster::full::Cluster;
@@ -81,16 +82,7 @@ pub const SCENARIO: Scenario = Scenario {
         "names that have expired in the trash",
         "O6 chunks checked",
     ],
-    run: |seed| Box::pin(run(seed, &[], false)),
-};
-
-const CHANGED_MODES: Scenario = Scenario {
-    name: "changed_modes",
-    about: "the same with snapshots, and tenants change modes before each diff",
-    seeds: 1,
-    must_count: &[stats::FSYNCS],
-    run: |seed| Box::pin(run(seed, &[Feature::Snapshots], true)),
-    ..SCENARIO
+    run: |seed| Box::pin(run(seed, &[])),
 };
 
 const LATER_FEATURES: Scenario = Scenario {
@@ -98,7 +90,7 @@ const LATER_FEATURES: Scenario = Scenario {
     about: "the same with replaced disks, S3 gateways, claims, takeovers, owner quotas and gRPC",
     seeds: 3,
     must_count: &[stats::FSYNCS, grpc::ANSWERED],
-    run: |seed| Box::pin(run(seed, features::LATER, false)),
+    run: |seed| Box::pin(run(seed, features::LATER)),
     ..SCENARIO
 };
 
@@ -107,7 +99,7 @@ const ODD_HARDWARE: Scenario = Scenario {
     about: "the same on chunkservers of very different sizes, one of whose disks ails",
     seeds: 3,
     must_count: &[stats::FSYNCS],
-    run: |seed| Box::pin(run(seed, features::HARDWARE, false)),
+    run: |seed| Box::pin(run(seed, features::HARDWARE)),
     ..SCENARIO
 };
 
@@ -116,7 +108,7 @@ const DRAWN_CALLS: Scenario = Scenario {
     about: "the same with all generators of calls, threads that interleave, and failing system calls",
     seeds: 4,
     must_count: &[stats::FSYNCS, calls::JUDGED, calls::REFUSALS],
-    run: |seed| Box::pin(run(seed, features::GENERATORS, false)),
+    run: |seed| Box::pin(run(seed, features::GENERATORS)),
     ..SCENARIO
 };
 
@@ -125,7 +117,7 @@ const COPIES: Scenario = Scenario {
     about: "the same with senders, receivers and `prune` on a store that fails",
     seeds: 4,
     must_count: &[stats::FSYNCS, copies::COMPARED],
-    run: |seed| Box::pin(run(seed, &[Feature::Copies], false)),
+    run: |seed| Box::pin(run(seed, &[Feature::Copies])),
     ..SCENARIO
 };
 
@@ -134,7 +126,7 @@ const FEEDS: Scenario = Scenario {
     about: "the same with feeds and their readers, and a restore",
     seeds: 4,
     must_count: &[stats::FSYNCS, watchers::JUDGED],
-    run: |seed| Box::pin(run(seed, &[Feature::Feeds, Feature::Backups], false)),
+    run: |seed| Box::pin(run(seed, &[Feature::Feeds, Feature::Backups])),
     ..SCENARIO
 };
 
@@ -147,31 +139,36 @@ const LOW_LIMITS: Scenario = Scenario {
     ..SCENARIO
 };
 
-const LINKED_FILES: Scenario = Scenario {
-    name: "linked_files",
-    about: "the audit of `everything` alone, for a file with names in two directories",
-    seeds: 1,
-    must_count: &["files audited"],
-    run: |seed| Box::pin(linked_files(seed)),
-    ..SCENARIO
-};
-
 /// The scenarios and planted bugs of this folder.
 pub static SUBJECT: Subject = Subject {
     scenarios: &[
         SCENARIO,
-        CHANGED_MODES,
         LATER_FEATURES,
         ODD_HARDWARE,
         DRAWN_CALLS,
         COPIES,
         FEEDS,
         LOW_LIMITS,
-        LINKED_FILES,
         copies::many::SCENARIO,
         coincidences::SCENARIO,
         coincidences::RENAMES,
         coincidences::GIVEN_UP,
+        single_steps::LINKED_FILES,
+        single_steps::CHANGED_MODES,
+        single_steps::RETAKEN_SNAPSHOT,
+        single_steps::SESSION_ENDED_BY_NONCE,
+        single_steps::DRAINED_REGION,
+        single_steps::UNRECORDED_DISK_REMOVAL,
+        single_steps::TWO_COPIES_ON_VICTIMS,
+        corner_cases::chunkservers::REPEATED_KEY_REQUEST,
+        corner_cases::chunkservers::DISK_FAILS_AT_START,
+        corner_cases::far_snapshot::SCENARIO,
+        corner_cases::mounts::SLOW_FAILED_TAKEOVER,
+        corner_cases::mounts::REFUSED_WRITER,
+        corner_cases::upkeep::IMMOVABLE_CHUNKS,
+        corner_cases::upkeep::FULL_TIERING_QUEUE,
+        corner_cases::upkeep::ROTTEN_DELETED_CHUNKS,
+        corner_cases::upkeep::TRASH_CLOCK_BEHIND,
     ],
     planted: mutants::ALL,
     shares: &[],
@@ -209,7 +206,6 @@ pub struct Stage {
     claims: Arc<Claims>,
     /// Whether the clocks are set ahead again and again.
     hurries: bool,
-    changes_modes: bool,
     /// By their machines, the homes that tenants live in, and their files that have dirty bytes.
     homes: Mutex<BTreeMap<String, String>>,
     logs: Mutex<BTreeMap<String, Log>>,
@@ -277,10 +273,10 @@ pub fn settings(seed: u64) -> Vec<String> {
     all
 }
 
-async fn run(seed: u64, certain: &[Feature], changes_modes: bool) {
+async fn run(seed: u64, certain: &[Feature]) {
     let mut features = Features::draw(seed);
     features.0.extend(certain);
-    work(options(seed, &features), features, changes_modes).await;
+    work(options(seed, &features), features).await;
 }
 
 async fn low_limits(seed: u64) {
@@ -294,7 +290,7 @@ async fn low_limits(seed: u64) {
     features.0.retain(|it| !faults.contains(it));
     let mut options = options(seed, &features).calm();
     options.damage.kinds.clear();
-    let mut expired = work(options, features, false).await.model().expired.clone();
+    let mut expired = work(options, features).await.model().expired.clone();
     // A leader that hands over leaves its own session behind.
     expired.retain(|host| host != "administration");
     if !expired.is_empty() {
@@ -302,27 +298,10 @@ async fn low_limits(seed: u64) {
     }
 }
 
-async fn linked_files(seed: u64) {
-    let features = Features(BTreeSet::new());
-    let day = CalmDay::of(options(seed, &features).calm()).prepare();
-    let (stage, _log) = begin(&day, features, false).await;
-    let program = day.program(1, |machine: Machine| async move {
-        let files = Filesystem::over(machine.mount().await, Caller::new(0, 0));
-        for dir in ["/one", "/other"] {
-            files.create_dir(dir).await.expect("the name is free");
-        }
-        files.write("/one/file", [1; 300]).await.expect("no fault strikes");
-        files.hard_link("/one/file", "/other/file").await.expect("the name is free");
-        files.close().await.expect("no fault strikes");
-    });
-    program.ends(CONVERGED, "the file is not made").await;
-    stage.audit(Job::Compare).await;
-}
-
-async fn work(options: Options, features: Features, changes_modes: bool) -> Truth {
+async fn work(options: Options, features: Features) -> Truth {
     let day = CalmDay::of(options).prepare();
     trace::line("world", &format!("{features:?}"));
-    let (stage, log) = begin(&day, features, changes_modes).await;
+    let (stage, log) = begin(&day, features).await;
     let world = &stage.world;
     let cluster = &stage.cluster;
     let copies = if stage.features.has(Feature::Copies) {
@@ -342,7 +321,7 @@ async fn work(options: Options, features: Features, changes_modes: bool) -> Trut
     let replacing = stage
         .features
         .has(Feature::ReplacedDisks)
-        .then(|| seam::spawn(stage.clone().replace_disk()));
+        .then(|| seam::spawn(stage.clone().replace_disk(world.rng("unrecorded").chance(1, 6))));
     if stage.hurries {
         seam::spawn(stage.clone().hurry_clocks());
     }
@@ -439,7 +418,7 @@ fn add_programs(stage: &Arc<Stage>) -> Arc<Users> {
 }
 
 /// Starts the oracles and the cluster, and sets the features up.
-async fn begin(day: &Day, features: Features, changes_modes: bool) -> (Arc<Stage>, log::Log) {
+async fn begin(day: &Day, features: Features) -> (Arc<Stage>, log::Log) {
     let world = day.world.clone();
     let cluster = day.cluster.clone();
     let truth = Truth::new(world.limits().trash_time);
@@ -497,7 +476,6 @@ async fn begin(day: &Day, features: Features, changes_modes: bool) -> (Arc<Stage
         features,
         truth,
         hurries,
-        changes_modes,
         homes,
         logs,
         lockers,

@@ -11,7 +11,6 @@ use mooseng_core::ids::InodeId;
 use mooseng_sim_support::files::noise;
 use mooseng_sim_world::kernel::{O_CREAT, O_RDWR};
 use mooseng_sim_world::oracles::truth::{ACLS, Content, ROOT};
-use mooseng_sim_world::rng::Rng;
 use mooseng_sim_world::stats;
 use std::ops::Range;
 

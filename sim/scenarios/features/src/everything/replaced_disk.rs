@@ -19,8 +19,8 @@ use tokio::time::{sleep, timeout};
 
 impl Stage {
     /// Strikes the second disk of the chunkserver that may lose data. Returns when the server has a
-    /// new one.
-    pub async fn replace_disk(self: Arc<Stage>) {
+    /// new one. If `both_fail`, the first disk is read-only during the removal.
+    pub async fn replace_disk(self: Arc<Stage>, both_fail: bool) {
         let world = &self.world;
         let mut rng = self.world.rng("replaced disk");
         let name = &victims(world)[0];
@@ -44,7 +44,7 @@ impl Stage {
                 ..Default::default()
             })
         };
-        let is_unrecorded = rng.fork("unrecorded").chance(1, 6) && !world.frames.is_quiet();
+        let is_unrecorded = both_fail && !world.frames.is_quiet();
         let mend_first_disk = async || {
             world.kill(name);
             world.disks(name)[0].set_faults(|faults| faults.read_only = false);

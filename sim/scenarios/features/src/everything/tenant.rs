@@ -88,7 +88,7 @@ pub fn add(stage: &Arc<Stage>, number: u32) {
 }
 
 impl Tenant {
-    async fn start(
+    pub async fn start(
         stage: Arc<Stage>,
         context: NodeContext,
         config: ClientConfig,
