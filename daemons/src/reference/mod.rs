@@ -8,7 +8,7 @@ mod metrics;
 use std::path::{Path, PathBuf};
 
 /// The command that rewrites the pages.
-const REWRITE: &str = "MOOSENG_WRITE_DOCS=1 cargo test -p mooseng-daemons --lib reference::";
+const REWRITE: &str = "MOOSENG_WRITE_DOCS=1 cargo test --lib reference::";
 /// Longest line of prose, characters.
 const WIDTH: usize = 120;
 

@@ -1,5 +1,5 @@
 //! Tests on real daemons: each cluster consists of processes on loopback ports. All files are one
-//! program, which is linked only once; `cargo test -p mooseng-daemons --test system -- order::`
+//! program, which is linked only once; `cargo test --test system -- order::`
 //! runs the tests of one file.
 #![cfg(not(feature = "sim"))]
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]

@@ -1,4 +1,4 @@
-# Generated from the code by: MOOSENG_WRITE_DOCS=1 cargo test -p mooseng-daemons --lib reference::
+# Generated from the code by: MOOSENG_WRITE_DOCS=1 cargo test --lib reference::
 groups:
   - name: mooseng
     rules:
