@@ -51,5 +51,6 @@ fi
 /usr/share/fish/vendor_completions.d/*
 /usr/share/zsh/site-functions/*
 /usr/share/mooseng
+%license /usr/share/licenses/mooseng
 %doc /usr/share/doc/mooseng
 %doc /usr/share/man/man?/*
