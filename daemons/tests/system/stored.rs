@@ -7,12 +7,16 @@
 //! Version 0.3.0 (commit 5362a23d, rules 14) has such a group too, and a volume with a quota, a
 //! snapshot, a trash, an ACL and a clone. Version 0.4.0 (commit c4317619, rules 15) has such a
 //! group with table files, a user's quota, a cloned volume with its export, and an object of S3
-//! with its key. These keys belong to no other cluster.
+//! with its key. `data/0.5.0-group.sh` has written the group of version 0.5.0 (commit 99b469c6,
+//! rules 16). These keys belong to no other cluster.
 
 use crate::common::cluster::{Mount, count, mounted};
 use crate::common::{
     Daemon, TempDir, free_ports, json, need_fuse, ok, program, text, turn, until, xattr,
 };
+use mooseng_core::codec::{self, kind};
+use mooseng_core::pb;
+use mooseng_core::posix::RULES_0_5;
 use std::fs;
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -105,7 +109,7 @@ fn data_of_version_0_4_0_opens_whole() {
         // This mount may read only the cloned volume, whose bytes lie in the source's chunk.
         let copy = mount(&temp, "copy", "copy.credential");
         assert_eq!(fs::read(copy.path("file")).unwrap(), [b'o'; 20_000]);
-        key_reads_object(&temp);
+        ask_gateway(&temp, KEY_READS_OBJECT);
         assert_eq!(count(&admin(&temp, "check")["violations"], |_| true), 0);
     });
 }
@@ -140,6 +144,112 @@ fn a_group_of_version_0_4_0_is_upgraded_master_by_master() {
     });
 }
 
+#[test]
+fn data_of_version_0_5_0_opens_whole() {
+    with_stored_group("0.5.0.tar.xz", |temp| {
+        // A restore is refused while the masters run.
+        admin(&temp, "restore encrypted.backup --key key --data restored");
+
+        let _daemons = start_group(&temp);
+        let all = mount(&temp, "all", "127.0.0.1:9420");
+        has_all_files(&all.dir);
+        has_history_of_0_5_0(&temp, &all);
+        has_volumes_of_0_5_0(&temp, &all);
+        feed_goes_on(&temp, &all);
+        copy_goes_on(&temp, &all);
+        ask_gateway(&temp, &format!("{KEY_READS_OBJECT}\n{BUCKET_HAS_SETTINGS}"));
+
+        admin(&temp, "--credential reader.credential status");
+        assert_refused(&temp, "--credential reader.credential volume create /new", "only reads");
+        assert_eq!(count(&admin(&temp, "check")["violations"], |_| true), 0);
+    });
+}
+
+/// Invariant V4, for the numbers by which version 0.5.0 decides whether it opens a file.
+#[test]
+fn files_keep_the_formats_of_version_0_5_0_until_the_rules_rise() {
+    with_stored_group("0.5.0.tar.xz", |temp| {
+        // The first eight bytes of each file have its kind and version.
+        let format_of = |name: &str| fs::read(temp.path().join(name)).unwrap()[..8].to_vec();
+        let rewritten = ["m1/superblock", "m2/superblock", "c1/superblock", "c1/term"];
+        let before = rewritten.map(format_of);
+
+        // The stopped master keeps the rules from rising.
+        let [first, second, _, chunkservers @ ..] = DAEMONS;
+        let start = |(name, port)| start_daemon(&temp, name, port);
+        let _masters = [first, second].map(start);
+        let _chunkservers = chunkservers.map(start);
+        until_chunkservers_serve(&temp);
+
+        // The features of version 0.5.0 do not wait for newer rules.
+        let all = mount(&temp, "all", "127.0.0.1:9420");
+        has_volumes_of_0_5_0(&temp, &all);
+        feed_goes_on(&temp, &all);
+        copy_goes_on(&temp, &all);
+        admin(&temp, "backup new.backup");
+
+        assert_eq!(rewritten.map(format_of), before);
+        assert_eq!(format_of("new.backup"), format_of("encrypted.backup"));
+        for copy in fs::read_dir(temp.path().join("store/copies")).unwrap() {
+            assert!(fs::read(copy.unwrap().path()).unwrap().starts_with(b"MooseNG\x01"));
+        }
+        for name in ["m1/superblock", "m2/superblock"] {
+            let member: pb::MasterSuperblock = first_record(&temp, name, kind::MASTER_SUPERBLOCK);
+            assert_eq!(member.rules, RULES_0_5, "{name}");
+        }
+        let piece: pb::BackupPiece = first_record(&temp, "new.backup", kind::BACKUP_PIECE);
+        assert_eq!(piece.head.unwrap().rules, RULES_0_5);
+    });
+}
+
+fn first_record<M: prost::Message + Default>(temp: &TempDir, name: &str, kind: u16) -> M {
+    let bytes = fs::read(temp.path().join(name)).unwrap();
+    M::decode(codec::decode_record(kind, &bytes).unwrap().0).unwrap()
+}
+
+/// The lock and the trash never expire here, because time without a leader does not count.
+fn has_history_of_0_5_0(temp: &TempDir, all: &Mount) {
+    assert_refused(temp, "snapshot delete /home before", "is locked");
+    assert_eq!(fs::read(all.path("home/.snapshots/before/file")).unwrap(), [b'o'; 20_000]);
+
+    let trash = admin(temp, "trash all/home");
+    assert_eq!(trash[0]["name"], "removed");
+    assert_eq!(trash[0]["uid"], 1000);
+}
+
+fn has_volumes_of_0_5_0(temp: &TempDir, all: &Mount) {
+    let quota = admin(temp, "quota /home");
+    assert_eq!(quota["per_second"]["calls_max"], 5000);
+    assert_eq!(quota["per_second"]["read_bytes_max"], 100_u64 << 20);
+    assert_eq!(quota["per_second"]["written_bytes_max"], 50_u64 << 20);
+    assert_eq!(count(&admin(temp, "volume list"), |volume| volume["claim"] == "team/db"), 1);
+
+    assert_eq!(admin(temp, "volume restore /old")["quota_bytes"], 1_u64 << 20);
+    assert_eq!(fs::read(all.path("old/file")).unwrap(), [b'v'; 20_000]);
+}
+
+/// The feed has its stored changes, and new ones follow without a gap.
+fn feed_goes_on(temp: &TempDir, all: &Mount) {
+    fs::create_dir(all.path("home/watched")).unwrap();
+    let watch = start(temp, "watch", "mooseng", "--json watch all/home --from oldest");
+    let log = until("the new change is reported", 30, || {
+        Some(watch.log()).filter(|log| log.contains(r#""path":"watched""#))
+    });
+    assert!(log.contains(r#""kind":"remove""#), "{log}");
+    assert!(!log.contains(r#""kind":"gap""#), "{log}");
+}
+
+/// The next off-site copy builds on the stored one.
+fn copy_goes_on(temp: &TempDir, all: &Mount) {
+    fs::write(all.path("home/more"), "more").unwrap();
+    fs::File::open(all.path("home/more")).unwrap().sync_all().unwrap();
+    assert_eq!(admin(temp, "send sender.credential store --key key")["changed_bytes"], 4);
+
+    admin(temp, "receive store --key key back");
+    assert_eq!(fs::read(temp.path().join("back/file")).unwrap(), [b'n'; 20_000]);
+    assert_eq!(fs::read(temp.path().join("back/more")).unwrap(), b"more");
+}
+
 fn has_files_of_0_4_0(all: &Mount) {
     has_all_files(&all.dir);
     for (name, byte) in [
@@ -171,18 +281,38 @@ fn user_has_quota(all: &Mount) {
 }
 
 /// A gateway accepts the stored key, and gives the object with the ETag and metadata of its PUT.
-fn key_reads_object(temp: &TempDir) {
-    if !crate::programs::is_installed("boto3", "/usr/bin/python3 -c 'import boto3'") {
-        return;
-    }
-    let _gateway = start(temp, "s3", "mooseng", "s3 serve data.credential");
-    until("the gateway listens", 30, || std::net::TcpStream::connect("127.0.0.1:9426").ok());
-    let script = "import boto3, hashlib
+const KEY_READS_OBJECT: &str = "import boto3, hashlib
 got = boto3.client('s3', endpoint_url='http://127.0.0.1:9426').get_object(Bucket='pail', Key='a/object')
 body = b's' * 20000
 assert got['Body'].read() == body
 assert got['ETag'].strip('\"') == hashlib.md5(body).hexdigest(), got
 assert got['Metadata'] == {'colour': 'blue'}, got";
+
+/// A gateway has the stored lifecycle rule, and obeys the policy, ACL, CORS rule and limited key.
+const BUCKET_HAS_SETTINGS: &str = "import boto3, botocore.exceptions, urllib.request
+url = 'http://127.0.0.1:9426'
+rules = boto3.client('s3', endpoint_url=url).get_bucket_lifecycle_configuration(Bucket='pail')
+assert rules['Rules'][0]['Expiration'] == {'Days': 7}, rules
+origin = 'https://example.org'
+for key, body in [('public/object', b'by policy'), ('shared', b'by ACL')]:
+    request = urllib.request.Request(f'{url}/pail/{key}', headers={'Origin': origin})
+    got = urllib.request.urlopen(request)
+    assert (got.read(), got.headers['Access-Control-Allow-Origin']) == (body, origin), key
+limited = boto3.Session('limited', 'secret-of-the-limited-key').client('s3', endpoint_url=url)
+limited.head_object(Bucket='pail', Key='a/object')
+for call, more in [(limited.put_object, {'Key': 'a/new'}), (limited.list_objects_v2, {})]:
+    try:
+        raise AssertionError(call(Bucket='pail', **more))
+    except botocore.exceptions.ClientError as error:
+        assert error.response['Error']['Code'] == 'AccessDenied', error";
+
+/// Starts a gateway, and runs a Python script with the stored key.
+fn ask_gateway(temp: &TempDir, script: &str) {
+    if !crate::programs::is_installed("boto3", "/usr/bin/python3 -c 'import boto3'") {
+        return;
+    }
+    let _gateway = start(temp, "s3", "mooseng", "s3 serve data.credential");
+    until("the gateway listens", 30, || std::net::TcpStream::connect("127.0.0.1:9426").ok());
     let mut bash = Command::new("bash");
     bash.args(["-ec", ". ./key.env; /usr/bin/python3 -c \"$0\"", script]);
     let output = bash.current_dir(temp.path()).output().unwrap();
@@ -230,6 +360,12 @@ fn admin(temp: &TempDir, words: &str) -> serde_json::Value {
     let output = command(temp, "mooseng", words).arg("--json").output().unwrap();
     assert!(output.status.success(), "{words}: {}", text(&output.stderr));
     serde_json::from_slice(&output.stdout).unwrap()
+}
+
+fn assert_refused(temp: &TempDir, words: &str, reason: &str) {
+    let output = command(temp, "mooseng", words).output().unwrap();
+    let message = text(&output.stderr);
+    assert!(!output.status.success() && message.contains(reason), "{words}: {message}");
 }
 
 /// The directories of a stored group, with their ports.
