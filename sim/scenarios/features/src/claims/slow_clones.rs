@@ -1,12 +1,12 @@
-//! The leader takes long to clone a volume.
+//! The clone of a volume takes long, or begins late.
 //!
 //! Checked: what each function says. Not checked: the content of the clone (`claims`).
 
-use super::driver::{Driver, clone_of};
+use super::driver::{DEADLINE, Driver, clone_of};
 use super::{Claims, TOP, about_volume, access};
 use crate::everything::Mount;
 use mooseng_core::pb::{self, VolumeStage, access_request, admin_call::Call, volume_request::Kind};
-use mooseng_sim_support::calm_day::{CalmDay, Day, Machine, silence_client};
+use mooseng_sim_support::calm_day::{CalmDay, Day, Machine};
 use mooseng_sim_support::files::calm;
 use mooseng_sim_support::strikes::masters_know_rules;
 use mooseng_sim_world::cluster::administrator::Administrator;
@@ -89,13 +89,16 @@ async fn volume_in_clone(seed: u64) {
 async fn abandoned_clone(seed: u64) {
     let (day, claims) = begin(seed).await;
 
-    // The clone needs a snapshot, for which the leader waits for the silent mount.
-    silence_client(&day.world);
     let shared = claims.clone();
     let program = day.program(2, move |machine: Machine| {
         let driver = Driver::new(shared.clone(), machine.context, machine.config);
-        async move { assert_eq!(driver.ask(clone_source()).await, None) }
+        async move {
+            assert_eq!(driver.ask(clone_source()).await, None);
+            // Its connection must stay open until the request has arrived.
+            driver
+        }
     });
+    day.world.slow_link("c2", "m1", DEADLINE.as_millis() as u64 * 2);
     program.ends(CONVERGED, "the driver does not give up").await;
     assert_eq!(claims.all().len(), 1, "the clone has not begun");
 

@@ -191,6 +191,8 @@ async fn unrecorded_disk_removal(seed: u64) {
     let mut options = CalmDay::new(seed).server_disks(2).options();
     options.damage.victims = 1;
     options.chaos_ms = 4_000;
+    // Probes let the server notice that both disks have failed.
+    options.monitored = true;
     // Exports give the cluster an identity.
     let (_, stage) = begin(options, &[Feature::ReplacedDisks, Feature::Exports]).await;
 

@@ -305,10 +305,7 @@ async fn run(seed: u64, trouble: Trouble) {
     if rng.chance(1, 2) && trouble == Trouble::All {
         plan::shrink_sizes();
     } else {
-        plan::choose_point(
-            "size: mooseng_client::ops::objects::COMMIT_WINDOW",
-            Ratio::ALWAYS,
-        );
+        plan::choose_point("size: mooseng_client::ops::objects::COMMIT_WINDOW", Ratio::ALWAYS);
     }
     if trouble == Trouble::Jumps {
         plan::choose_point("size: mooseng_objects::reading::READ_BYTES", Ratio::ALWAYS);

@@ -57,15 +57,19 @@ async fn repeated_key_request(seed: u64) {
         force: true,
         ..Default::default()
     };
-    insist(&day, Call::ChangeDisk(removal)).await;
 
     let mut new_keys = BTreeSet::new();
-    for _ in 0..LOSS_SECONDS {
-        sleep(Duration::from_secs(1)).await;
-        let view = day.cluster.calm_view(&day.world);
-        let parties = view.range::<Parties>(&Vec::new(), None).flatten();
-        new_keys.extend(parties.map(|(_, party)| party.successor).filter(|key| !key.is_empty()));
-    }
+    let collect_keys = async {
+        for _ in 0..LOSS_SECONDS {
+            sleep(Duration::from_secs(1)).await;
+            let view = day.cluster.calm_view(&day.world);
+            let parties = view.range::<Parties>(&Vec::new(), None).flatten();
+            new_keys
+                .extend(parties.map(|(_, party)| party.successor).filter(|key| !key.is_empty()));
+        }
+    };
+    tokio::join!(biased; insist(&day, Call::ChangeDisk(removal)), collect_keys);
+
     if new_keys.len() != 1 {
         violation(Oracle::Availability, format!("s1 asks for {} new keys", new_keys.len()));
     }

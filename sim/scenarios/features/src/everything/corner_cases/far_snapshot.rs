@@ -61,7 +61,6 @@ impl SentPieces {
 async fn run(seed: u64) {
     let day = CalmDay::new(seed).masters(3).clocks_off_ms(50).begin().await;
     let Day { world, cluster, .. } = &day;
-    let leader = day.leader().await;
     let follower = &day.followers()[0];
 
     world.kill(follower);
@@ -75,7 +74,8 @@ async fn run(seed: u64) {
 
     let pieces = SentPieces::default();
     world.frames.watch(pieces.clone());
-    world.slow_link(&leader, follower, ROUND_TRIP_MS / 2);
+    let one_way = Duration::from_millis(ROUND_TRIP_MS / 2);
+    world.latency(one_way, one_way + Duration::from_millis(1));
     world.restart(follower).await;
 
     // The second piece shows that the follower has answered the first one.
