@@ -59,8 +59,6 @@ pub const ALL: &[Regression] = regressions! {
         Bug("MASTER_INVITATION_SERVES_TWICE");
     an_outage_outlasts_the_offsets_of_the_masters_clocks in invitations:
         Bug("INVITATION_OUTLASTS_OUTAGE");
-    a_wrong_clock_costs_a_busy_directory_some_waits in busy_directory:
-        Mark("handover excuses further calls");
     two_shards_on_a_server_part_although_their_kind_of_disk_is_scarce in moved_fast_disks:
         Bug("SCARCE_KIND_KEEPS_SHARDS_TOGETHER");
     no_shard_of_a_busy_server_is_computed_from_a_stopped_one in two_slow_servers:

@@ -333,3 +333,25 @@ fn opened(shared: &Shared, chunk: &pb::Chunk, policy: &Policy) -> Result<(), Tab
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mooseng_placement::RESERVE_BYTES;
+
+    #[test]
+    fn the_reserves_of_small_servers_do_not_hide_that_every_chunk_needs_the_large_one() {
+        let server = |reserves: u64| ServerView {
+            state: pb::ServerState::Active,
+            alive: true,
+            free_bytes: reserves * RESERVE_BYTES,
+            room_bytes: reserves * RESERVE_BYTES,
+            ..Default::default()
+        };
+        // The first server has less than half of the free bytes, but most of the writable ones.
+        let views = BTreeMap::from_iter((1..).map(ServerId).zip([5, 2, 2, 2].map(server)));
+
+        let needed = needed_by_all(&views, pb::Layout { data: 1, parity: 1 }, &BTreeSet::new());
+        assert_eq!(needed, [(ServerId(1), writable(5 * RESERVE_BYTES))]);
+    }
+}

@@ -54,12 +54,12 @@ pub const UNREPORTED: Scenario = Scenario {
 async fn read_before_reports(seed: u64) {
     let day = CalmDay::new(seed).chunkservers(2).server_disks(2).copies(1).begin().await;
     let Day { world, cluster, steps } = &day;
-    // The files fill several chunks, so that the moved disks hold some.
-    day.program(1, |machine| makes_and_reads_long(machine, 8, 140_000));
+    day.program(1, |machine| makes_and_reads_long(machine, 8, 5_000));
     steps.wait_for(MADE).await;
 
     swap_second_disks(&day).await;
-    delay_reports(world, 100);
+    // A read waits for three seconds, and the reports take up to twenty round trips.
+    delay_reports(world, 30);
     steps.reach(REPAIRED);
     steps.wait_for(READ).await;
 

@@ -34,9 +34,10 @@ const FITS_PERCENT: u64 = 85;
 
 async fn run(seed: u64) {
     let day = CalmDay::new(seed);
-    let (data, sizes): (_, &[u64]) = match seed % 3 {
+    let (data, sizes): (_, &[u64]) = match seed % 4 {
         0 => (1, &[3, 1, 1, 1]),
-        1 => (1, &[1, 4, 1, 1, 1]),
+        // Careless placement wastes the most room in this case.
+        1 | 3 => (1, &[1, 4, 1, 1, 1]),
         _ => (2, &[2, 1, 1, 1, 1]),
     };
     let day = day.chunkservers(sizes.len() as u32).layout(data, 1).options();

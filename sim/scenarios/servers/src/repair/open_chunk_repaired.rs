@@ -8,7 +8,7 @@
 //! faults.
 
 use mooseng_client::Client;
-use mooseng_core::pb::{Chunk};
+use mooseng_core::pb::Chunk;
 use mooseng_sim_support::calm_day::{CalmDay, Day, Machine};
 use mooseng_sim_support::files::{make, names, read};
 use mooseng_sim_support::replicas::{BLOCK, open_chunk, replica_path, rot};

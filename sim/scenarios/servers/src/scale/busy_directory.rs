@@ -4,7 +4,7 @@
 //! Checked: each call sees the names, times and mode that earlier calls have left (O20). Without faults a
 //! create takes two calls, and few changes wait for notices (O7). Not checked: mounts that fail.
 
-use super::{kernel, kernels_day, maybe_force_handover, report_excess};
+use super::{kernel, kernels_day, report_excess};
 use futures_util::future::{join, join_all};
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
@@ -12,7 +12,6 @@ use mooseng_core::seam::Mutex;
 use mooseng_sim_support::calm_day::Machine;
 use mooseng_sim_support::files::calm;
 use mooseng_sim_support::strikes::strike_leaders;
-use mooseng_sim_world::cluster::full::Cluster;
 use mooseng_sim_world::failure::{Oracle, violation};
 use mooseng_sim_world::kernel::{Kernel, O_CREAT, O_RDWR, Process};
 use mooseng_sim_world::plan;
@@ -37,8 +36,7 @@ const STEPS: u64 = 150;
 
 async fn run(seed: u64) {
     let day = kernels_day(seed).await;
-    let cluster = day.cluster.clone();
-    let work = day.program(1, move |machine| work(machine, cluster.clone()));
+    let work = day.program(1, work);
     strike_leaders(&day, seed % 2 * 2, &mut day.world.rng("strikes"), |_| {}).await;
     work.ends(Duration::from_secs(800), "the programs do not end").await;
 }
@@ -55,7 +53,7 @@ struct Known {
     mode: u32,
 }
 
-async fn work(machine: Machine, cluster: Cluster) {
+async fn work(machine: Machine) {
     let count = machine.rng("mounts").range(3, 7);
     let mut kernels = Vec::new();
     for _ in 0..count {
@@ -75,7 +73,6 @@ async fn work(machine: Machine, cluster: Cluster) {
         known,
     }));
     let calls = || kernels.iter().map(|it| it.stats().queries + it.stats().batches).sum::<u64>();
-    maybe_force_handover(&machine, &cluster).await;
     let before = calls();
     join_all(programs.iter_mut().map(Program::create_all)).await;
     let calls = calls() - before;

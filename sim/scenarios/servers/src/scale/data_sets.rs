@@ -4,7 +4,7 @@
 //! Checked: no name that exists counts as absent, and a snapshot's name leads to the latest one (O20).
 //! Without faults each of these uses takes few calls (O7). Not checked: machines that fail.
 
-use super::{kernel, kernels_day, maybe_force_handover, report_excess};
+use super::{has_handed_over, kernel, kernels_day, report_excess};
 use mooseng_core::pb::{self, snapshot_cmd::Kind};
 use mooseng_sim_support::admin_calls::about_history;
 use mooseng_sim_support::calm_day::Machine;
@@ -12,10 +12,11 @@ use mooseng_sim_support::files::{calm, make, read};
 use mooseng_sim_world::cluster::full::Cluster;
 use mooseng_sim_world::failure::{Oracle, violation};
 use mooseng_sim_world::kernel::{Kernel, O_CREAT, O_RDWR};
+use mooseng_sim_world::oracles::liveness::{CONVERGED, within};
 use mooseng_sim_world::rng::Ratio;
 use mooseng_sim_world::scenario::Scenario;
 use mooseng_sim_world::world::Role;
-use mooseng_sim_world::{plan, stats};
+use mooseng_sim_world::{plan, stats, trace};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -35,6 +36,8 @@ const CACHED: usize = 64;
 /// The masters' disks have room for the early answers of two mounts, but not of the readers too.
 const FREE_BYTES: u64 = 256 << 20;
 const READERS: usize = 16;
+/// The fault point at which the leader refuses a proposal.
+const QUEUE_FULL: &str = "raft: queue full";
 
 async fn run(seed: u64) {
     let day = kernels_day(seed).await;
@@ -68,12 +71,16 @@ async fn create(kernel: &Arc<Kernel>, path: &str) {
     calm(process.close(file).await);
 }
 
-/// Makes the leader refuse all proposals for a moment.
-async fn fill_queue_briefly() {
-    const POINT: &str = "raft: queue full";
-    plan::choose_point(POINT, Ratio::ALWAYS);
-    sleep(Duration::from_millis(200)).await;
-    plan::choose_point(POINT, Ratio::NEVER);
+/// In every fourth seed, makes the leader's clock wrong and waits until the leader has handed over.
+async fn maybe_force_handover(machine: &Machine, cluster: &Cluster) {
+    let world = machine.world();
+    if !world.options.seed.is_multiple_of(4) {
+        return;
+    }
+
+    world.step_clock(&cluster.leader_name(&world).expect("a leader"), 60_000);
+    let handed_over = || has_handed_over().then_some(()).ok_or("the leader stays".to_owned());
+    within("ms until a handover", CONVERGED, trace::now_ns(), handed_over).await;
 }
 
 struct Pair {
@@ -146,19 +153,17 @@ impl Pair {
         let command = async |kind: Kind| {
             while cluster.ask(&world, about_history("/", kind.clone())).await.is_err() {
                 mooseng_core::mark!("refused command repeated");
+                plan::choose_point(QUEUE_FULL, Ratio::NEVER);
                 sleep(Duration::from_millis(100)).await;
             }
         };
         for round in 0..3 {
             create(&self.maker, &format!("/{round}")).await;
             calm(self.maker.sync_all().await);
-            let take =
-                command(Kind::Take(pb::SnapshotRow { name: "s".into(), ..Default::default() }));
             if round == 2 {
-                tokio::join!(biased; fill_queue_briefly(), take);
-            } else {
-                take.await;
+                plan::choose_point(QUEUE_FULL, Ratio::ALWAYS);
             }
+            command(Kind::Take(pb::SnapshotRow { name: "s".into(), ..Default::default() })).await;
             let path = format!("/.snapshots/s/{round}");
             self.finds(&path).await;
             let before = self.waits();

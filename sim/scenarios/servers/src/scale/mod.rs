@@ -16,10 +16,8 @@ mod upkeep;
 
 use crate::upkeep::status;
 use mooseng_sim_support::calm_day::{CalmDay, Day, Machine};
-use mooseng_sim_world::cluster::full::Cluster;
 use mooseng_sim_world::failure::{Oracle, violation};
 use mooseng_sim_world::kernel::Kernel;
-use mooseng_sim_world::oracles::liveness::{CONVERGED, within};
 use mooseng_sim_world::scenario::Subject;
 use mooseng_sim_world::world::options::Measured;
 use mooseng_sim_world::world::ports::PortOptions;
@@ -109,18 +107,6 @@ async fn kernels_day(seed: u64) -> Day {
     let day = CalmDay::of(Options { points, ..plan.options() }).begin().await;
     mooseng_sim_support::strikes::masters_know_rules(&day).await;
     day
-}
-
-/// In every fourth seed, makes the leader's clock wrong and waits until the leader has handed over.
-async fn maybe_force_handover(machine: &Machine, cluster: &Cluster) {
-    let world = machine.world();
-    if !world.options.seed.is_multiple_of(4) {
-        return;
-    }
-
-    world.step_clock(&cluster.leader_name(&world).expect("a leader"), 60_000);
-    let handed_over = || has_handed_over().then_some(()).ok_or("the leader stays".to_owned());
-    within("ms until a handover", CONVERGED, trace::now_ns(), handed_over).await;
 }
 
 fn has_handed_over() -> bool {

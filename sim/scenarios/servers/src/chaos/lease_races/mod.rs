@@ -130,6 +130,7 @@ async fn run(seed: u64) {
         }
     }
     promises.check_removals();
+    track.bystander.run(day, overfill_reply).await;
     day.cluster.converge(&day.world).await;
     namespace.check();
     day.cluster.check_tables(&day.world);
@@ -183,6 +184,18 @@ async fn takes_lease(client: Arc<Client>, dir: InodeId) {
         calm(client.mknod(dir, name, FILE).await);
     }
     calm(client.fsync_dir(dir).await);
+}
+
+/// Looks up more names at once than one reply has room for. O1 must accept the partial reply.
+async fn overfill_reply(client: Arc<Client>) {
+    let names = Vec::from_iter((0..64).map(|number| format!("many-{number}")));
+    for name in &names {
+        calm(client.mknod(ROOT, name.as_bytes(), FILE).await);
+    }
+
+    for found in join_all(names.iter().map(|name| client.lookup_now(ROOT, name.as_bytes()))).await {
+        calm(found);
+    }
 }
 
 async fn look_up_names(client: Arc<Client>, dir: InodeId) {
