@@ -15,7 +15,7 @@ pub const ALL: &[Regression] = regressions! {
         Bug("APPEND_SPLIT_AT_PAGE");
     a_raised_size_shows_no_record_at_the_old_end in paged_appends:
         Bug("RAISE_SHOWS_APPEND_AT_OLD_END");
-    a_holder_that_ends_a_closed_flock_itself_refuses_no_other_mount in flock_after_close:
+    a_holder_that_ends_a_closed_flock_itself_refuses_no_other_mount in lease_during_close:
         Bug("HOLDERS_CLOSED_FLOCK_REFUSES_OTHERS");
     a_flock_is_free_after_close_although_its_release_is_read_late in flock_after_close:
         Bug("LATE_RELEASE_REFUSES_OTHERS");
@@ -27,7 +27,7 @@ pub const ALL: &[Regression] = regressions! {
         Bug("OWN_CUT_SHOWN_AFTER_OTHERS");
     the_model_s_page_fault_outdates_the_attributes in mapped_hole:
         Mark("page fault outdates the times");
-    a_writer_has_read_its_own_bytes_before_queries_count in exact_caches:
+    a_writer_has_read_its_own_bytes_before_queries_count in large_caches:
         Mark("read of own bytes needs a query");
     a_failed_write_after_a_takeover_undoes_no_truncation in cut_after_takeover:
         Bug("SUCCESSOR_TRUNCATES_WITHOUT_SHARE");

@@ -97,6 +97,8 @@ pub struct Kernel {
     watch: OnceLock<Watch>,
     /// How long after a FLUSH the mount gets the RELEASE, milliseconds.
     pub release_late_ms: AtomicU64,
+    /// How long a WRITE takes to reach the mount, milliseconds.
+    pub write_late_ms: AtomicU64,
     /// The mount's thread that has dropped pages sometimes runs late too.
     pub drops_late: AtomicBool,
     /// If not 0, the next thread that renews a name runs so late, milliseconds.
@@ -127,6 +129,7 @@ impl Kernel {
             calls: AtomicU64::new(0),
             watch: OnceLock::new(),
             release_late_ms: AtomicU64::new(0),
+            write_late_ms: AtomicU64::new(0),
             drops_late: AtomicBool::new(false),
             next_late_ms: AtomicU64::new(0),
         });

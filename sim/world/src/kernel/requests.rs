@@ -347,6 +347,11 @@ impl Kernel {
         data: &[u8],
     ) -> Result<usize, Errno> {
         self.dawdle().await;
+        let late_ms = self.write_late_ms.load(std::sync::atomic::Ordering::Relaxed);
+        if late_ms > 0 {
+            tokio::time::sleep(Duration::from_millis(late_ms)).await;
+        }
+
         let (sent, call) = self.begin(thread, Request::Write, ino).await;
         let request = WriteRequest { flags, route, clears_setid: !self.is_root(thread) };
         let writing = sent.frontend.begin_write(call, handle, request);

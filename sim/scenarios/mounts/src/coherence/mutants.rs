@@ -56,11 +56,11 @@ pub(super) const ALL: &[Planted] = planted! {
         "a session gets the lease of a file that another one has locked";
     CLOSED_FLOCK_REFUSES_OTHERS in [flock_after_close 6]:
         "a flock still refuses other mounts after close(2) has returned";
-    HOLDERS_CLOSED_FLOCK_REFUSES_OTHERS in [flock_after_close 40]:
+    HOLDERS_CLOSED_FLOCK_REFUSES_OTHERS in [lease_during_close 8]:
         "a closed flock refuses other mounts if the file's holder has ended it without the masters";
     LATE_RELEASE_REFUSES_OTHERS in [flock_after_close 6]:
         "a flock refuses other mounts if its mount has heard only of the FLUSH of the last close";
-    RAISE_SHOWS_APPEND_AT_OLD_END in [paged_appends 20, shared_log 300]:
+    RAISE_SHOWS_APPEND_AT_OLD_END in [paged_appends 4, shared_log 300]:
         "the mount raises the kernel's size while an append through the pages may be on its way";
     FAILED_WRITE_CUTS_FILE in [descriptors 12]:
         "the kernel's truncation after a failed direct write cuts off another mount's bytes";

@@ -72,6 +72,15 @@ pub const SCENARIO: Scenario = Scenario {
     run: |seed| Box::pin(run(seed, |day| day)),
 };
 
+pub const LARGE: Scenario = Scenario {
+    name: "large_caches",
+    about: "exact caches with production limits, under which unchanged files cost no query",
+    seeds: 1,
+    must_count: &["trees seen without a query"],
+    run: |seed| Box::pin(run(seed, CalmDay::production_limits)),
+    ..SCENARIO
+};
+
 /// Steps of the scenario: a mount is connected; the programs may end.
 const MOUNTED: u8 = 1;
 const OVER: u8 = 2;
@@ -238,7 +247,7 @@ pub(super) async fn run(seed: u64, twist: Twist) {
     // Keep the clock skew small: a leader with a wrong clock would transfer leadership, which
     // stalls all programs.
     let day =
-        twist(CalmDay::new(seed)).shares(true).masters(masters).drawn_limits().clocks_off_ms(1_000);
+        twist(CalmDay::new(seed).drawn_limits()).shares(true).masters(masters).clocks_off_ms(1_000);
     let mut day = day.clients(mounts).latency_us(200, *rng.pick(&[500, 3_000, 10_000]));
     if faults.frames {
         day = day.frames(|options| disturb(options, &CALLS, &mut rng));

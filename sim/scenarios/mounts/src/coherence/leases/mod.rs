@@ -100,7 +100,8 @@ pub const WITHOUT_SPACE: Scenario = Scenario {
     seeds: 2,
     must_count: &["fault: masters without space"],
     run: |seed| {
-        let faults = Faults { space: 4, all_mounts: true, ..Faults::default() };
+        let faults =
+            Faults { space: 1, refused_syncs: true, all_mounts: true, ..Faults::default() };
         Box::pin(run_with(seed, |day| day, faults))
     },
     ..SCENARIO
@@ -131,6 +132,8 @@ struct Faults {
     mounts: u64,
     /// How often the masters' disks are full.
     space: u64,
+    /// Whether each program begins with an fsync that meets the full disks.
+    refused_syncs: bool,
     /// Whether frames are lost and late.
     frames: bool,
     /// Whether all mounts are killed at the end.
@@ -148,7 +151,15 @@ impl Faults {
         let servers = some(2);
         let mounts = some(3);
         let space = if rng.chance(1, 3) { rng.range(1, 4) } else { 0 };
-        Faults { leaders, servers, mounts, space, frames: rng.chance(1, 3), all_mounts }
+        Faults {
+            leaders,
+            servers,
+            mounts,
+            space,
+            refused_syncs: false,
+            frames: rng.chance(1, 3),
+            all_mounts,
+        }
     }
 }
 
@@ -158,6 +169,7 @@ type Closed = (Arc<Journal>, String);
 /// What all machines share.
 #[derive(Clone)]
 struct Shared {
+    faults: Faults,
     journals: Arc<Vec<Arc<Journal>>>,
     early: Early,
     ends: Arc<Ends>,
@@ -209,7 +221,13 @@ async fn run_with(seed: u64, twist: Twist, faults: Faults) {
     masters_know_rules(&day).await;
     let programs = (1..=mounts).map(|number| {
         let shared = shared.clone();
-        day.program(number, move |machine| use_files(machine, shared.clone()))
+        day.program(number, move |mut machine| {
+            if faults.refused_syncs {
+                // The mount must not retry the write-back before its program has resumed.
+                Arc::make_mut(&mut machine.config.limits).dirty_age_max = Duration::from_secs(4);
+            }
+            use_files(machine, shared.clone())
+        })
     });
     let programs: Vec<_> = programs.collect();
     day.steps.wait_for(MADE).await;
@@ -369,6 +387,7 @@ impl Shared {
             .zip('a'..)
             .map(|(host, program)| Arc::new(Journal::new(&program.to_string(), host)));
         Shared {
+            faults,
             journals: Arc::new(journals.collect()),
             early: Early::watch(&day.cluster),
             ends: Arc::default(),
@@ -436,6 +455,9 @@ async fn work(mount: &Mount, mut program: Program, is_first: bool) {
             mount.steps.reach(MADE);
         }
         mount.steps.wait_for(MADE).await;
+        if mount.shared.faults.refused_syncs && program.syncs_without_space().await.is_err() {
+            program.survives().await;
+        }
     } else {
         program.finds_rest(false).await;
     }

@@ -68,6 +68,33 @@ impl Program {
         self.journal.begins_in(self.mount.session());
     }
 
+    /// Waits until the masters' disks are full, and then writes and syncs a file until that fails.
+    /// No early operation is under way then, so the mount keeps its session.
+    pub async fn syncs_without_space(&mut self) -> Result<(), Lost> {
+        let path = self.new_path();
+        let fd = self.creates(&path).await?;
+        // The mount opens its chunk now, so that the masters refuse only the commit.
+        let version = self.writes(fd, &path).await?;
+        self.syncs(fd, Some(version)).await?;
+
+        let waits = self.mount.shared.waits.clone();
+        while !waits.lacks_space() && !self.mount.steps.is_reached(OVER) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        while waits.lacks_space() {
+            let version = self.writes(fd, &path).await?;
+            if self.syncs(fd, Some(version)).await.is_err() {
+                // The last close would discard the unwritten bytes.
+                let child = self.process.fork();
+                self.survives().await;
+                child.exit().await;
+                return Ok(());
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        self.closes(fd, None).await
+    }
+
     /// Works until the scenario is over.
     pub async fn run(mut self) {
         while !self.mount.steps.is_reached(OVER) {
@@ -423,7 +450,7 @@ impl Program {
     }
 
     /// The mount has lost its session, and goes on with another one.
-    async fn survives(&mut self) {
+    pub async fn survives(&mut self) {
         loop {
             let end = self.finds_rest(true).await;
             if self.hears_of_loss(&end).await.is_ok() {

@@ -5,6 +5,7 @@
 //! Checked: the look at the end of a story shows the change that has returned before (O20).
 
 pub mod directories;
+pub mod locks;
 mod names;
 mod pages;
 pub mod sizes;

@@ -61,6 +61,8 @@ async fn cut_twice(stage: &mut Stage) {
     for turn in 0..8 {
         let path = turn.to_string();
         stage.b(async |b| b.put(&path, 3_000).await).await;
+        // A may have cached that the name is absent.
+        pause(1_500).await;
         let fd = calm(stage.mount.p.open(&path, O_RDWR).await);
         stage.turns.wait().await;
 

@@ -8,6 +8,8 @@ use mooseng_sim_world::cluster::full::upgrade;
 use mooseng_sim_world::kernel::{Fault, O_DIRECT, O_WRONLY};
 use mooseng_sim_world::rng::Ratio;
 use mooseng_sim_world::scenario::Scenario;
+use mooseng_wire::{Call, calls};
+use std::time::Duration;
 
 pub const CUT_AFTER_TAKEOVER: Scenario = Scenario {
     name: "cut_after_takeover",
@@ -19,19 +21,19 @@ pub const CUT_AFTER_TAKEOVER: Scenario = Scenario {
 
 pub const PAGES_AFTER_TAKEOVER: Scenario = Scenario {
     name: "pages_after_takeover",
-    about: "an open file keeps its pages through takeovers, although Watch calls are late",
+    about: "an open file keeps its pages through takeovers, although Watch calls are late or lost",
     seeds: 2,
     run: |seed| Box::pin(run(late_watches(seed), |stage| Box::pin(pages_after_takeover(stage)))),
     ..SCENARIO
 };
 
-/// The answer to a successor's first Watch may come after its first check of open files has begun,
-/// but always before that check gives up.
+/// A successor checks its open files at once. The answer to its first Watch comes after that check's
+/// query, but before the check gives up.
 fn late_watches(seed: u64) -> CalmDay {
     two_near_mounts(seed).frames(|net| {
         net.only = vec!["Watch".to_owned()];
         net.delay = Ratio::one_in(1);
-        net.delay_ms_max = 180;
+        net.delay_ms_max = 10;
     })
 }
 
@@ -59,27 +61,33 @@ async fn cut_after_takeover(stage: &mut Stage) {
     }
 }
 
-/// B is taken over just after a notice. If the successor's Watch overtakes the acknowledgement, the
-/// leader sends that notice again.
+/// Neither a late first Watch nor a repeated notice means that the file has changed.
 async fn pages_after_takeover(stage: &mut Stage) {
     let (fd, _) = stage.begin_with_file("pages after a takeover", 100).await;
     // Only the first takeover is slow, because it must revoke the kernel's cached names.
     stage.b(take_over).await;
     pause(1_000).await;
 
-    for value in 2..14 {
-        let keeps_page = async |b: &mut Mount| {
-            while calm(b.p.load(fd, 0).await) != value {
-                pause(5).await;
-            }
-            // The refresh may yet drop the page that has shown the new value.
-            pause(20).await;
+    stage
+        .b(async |b| {
             calm(b.p.load(fd, 0).await);
-
             take_over(b).await;
-            pause(1_000).await;
+            pause(1_200).await;
             b.sees(calm(b.p.is_cached(fd, 0)), true);
-        };
-        stage.both(async |a| a.syncs(fd, 0, &[value]).await, keeps_page).await;
-    }
+        })
+        .await;
+
+    let gets_notice_twice = async |b: &mut Mount| {
+        // The acknowledgement of the notice is lost, so the leader sends it to the successor too.
+        b.world.frames.deafen(MASTER, calls::Watch::METHOD, Duration::from_millis(200));
+        pause(200).await;
+        while calm(b.p.load(fd, 0).await) != 2 {
+            pause(100).await;
+        }
+        take_over(b).await;
+
+        pause(1_000).await;
+        b.sees(calm(b.p.is_cached(fd, 0)), true);
+    };
+    stage.both(async |a| a.syncs(fd, 0, &[2]).await, gets_notice_twice).await;
 }
