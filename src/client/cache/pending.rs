@@ -333,7 +333,7 @@ mod tests {
         changes.blind
     }
 
-    /// Seed 3923 of the scenario `region_names`: a new mount got the root's lease while its create
+    /// Regression: a new mount got the root's lease while its create
     /// was under way, and answered a chmod early with attributes that lacked the create.
     #[test]
     fn an_operation_under_way_marks_a_directory_that_is_not_cached_yet() {
@@ -345,7 +345,7 @@ mod tests {
         assert_eq!(unknown(), 0);
     }
 
-    /// Seed 9104 of `region_names`: a rename was queued behind the mkdir of its source, which the
+    /// Regression: a rename was queued behind the mkdir of its source, which the
     /// cache showed as absent. The mount got the lease of the new directory, and answered early
     /// with attributes that lacked the rename.
     #[test]

@@ -105,7 +105,7 @@ fn an_open_directory_can_be_changed_after_its_removal() {
     });
 }
 
-/// The path may lead to another file by now. Seed 800052 of the scenario `programs`: the client had
+/// The path may lead to another file by now. Regression: the client had
 /// forgotten the file, and so did not see that it had no name left.
 #[test]
 fn the_kernel_repeats_a_call_on_a_removed_file_that_the_client_has_forgotten() {

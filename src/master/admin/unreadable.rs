@@ -250,7 +250,7 @@ async fn names(
 mod tests {
     use super::*;
 
-    /// Seed 1243 of the scenario `alone`: only one of two servers had punched a hole, and the file
+    /// Regression: only one of two servers had punched a hole, and the file
     /// could be read.
     #[test]
     fn a_range_is_lost_only_where_too_many_replicas_have_holes() {

@@ -442,8 +442,7 @@ impl Cluster {
     }
 
     /// A machine may have its first disk back although the leader has not missed the second one
-    /// yet. That chunkserver then registers as draining, and must be put back into use
-    /// (`members_chaos`, seed 1213).
+    /// yet. That chunkserver then registers as draining, and must be put back into use.
     async fn end_drain_of_returned(&self, world: &World) {
         let replaced = *self.replaced.lock();
         let Some((server, leader)) = replaced.zip(self.leader(world)) else { return };
@@ -767,8 +766,7 @@ pub async fn upgrade(
     outcome.map(|()| seam::spawn(remember(context.clone(), Arc::downgrade(&client)))).is_ok()
 }
 
-/// Goes on after a long cut, or other mounts would wait for the dead one's leases (`region_names`,
-/// seeds 3838 and 5540).
+/// Goes on after a long cut, or other mounts would wait for the dead one's leases.
 async fn end_predecessors(context: NodeContext, client: Arc<Client>) {
     let Some(world) = context.world.upgrade() else { return };
     for (mount, nonce) in world.mounts.dead(&context.name, context.incarnation) {

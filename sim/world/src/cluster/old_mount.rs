@@ -32,8 +32,7 @@ struct Masters {
 
 impl Masters {
     /// Asks one master after the other until one answers. Like the real mount it begins with the
-    /// last leader, because each frame that is lost on the way to a follower costs [`ANSWER`]
-    /// (`leases`, seed 2754).
+    /// last leader, because each frame that is lost on the way to a follower costs [`ANSWER`].
     async fn call<C: Call>(&self, request: &C::Request) -> C::Reply {
         loop {
             let first = self.leader.load(Ordering::Relaxed);

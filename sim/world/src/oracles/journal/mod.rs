@@ -462,7 +462,7 @@ mod tests {
         assert_eq!(survived(&journal, std::slice::from_ref(&dir)), None, "the file is missing");
     }
 
-    /// Seed 2757 of the scenario `leases`: a mount was stopped between two writes, and its session
+    /// Regression: a mount was stopped between two writes, and its session
     /// ended meanwhile.
     #[test]
     fn only_a_write_of_the_next_session_survives_an_earlier_one() {
