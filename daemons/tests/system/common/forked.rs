@@ -20,7 +20,10 @@ pub fn is_apart(test: &str) -> bool {
     }
     let _turn = turn();
     let mut command = Command::new(std::env::current_exe().unwrap());
-    command.args(["--exact", test, "--nocapture"]).env(APART, "1").stdin(Stdio::null());
+    command
+        .args(["--include-ignored", "--exact", test, "--nocapture"])
+        .env(APART, "1")
+        .stdin(Stdio::null());
     let output = command.output().unwrap();
     let out = text(&output.stdout);
     let err = text(&output.stderr);

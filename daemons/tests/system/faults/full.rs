@@ -156,6 +156,7 @@ fn fill_with_large_files(dir: &Path, writer: usize) -> (Vec<PathBuf>, Duration) 
 /// Small disks with production limits and three writers at once, for copies and for erasure-coded
 /// files.
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn small_chunkservers_run_full_again_and_again() {
     let _turn = turn();
     need_fuse();

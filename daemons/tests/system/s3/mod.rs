@@ -76,16 +76,19 @@ fn two_gateways_and_a_mount_show_the_same_files() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn gateways_serve_applications() {
     check("applications", " --lifecycle-day 3s");
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn gateways_outlast_passing_faults() {
     check("faults", "");
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
 fn rights_are_those_of_a_plain_model() {
     check("rights", "");
 }
