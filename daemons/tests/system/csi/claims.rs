@@ -144,11 +144,10 @@ fn a_static_volume_is_any_directory_that_the_credential_reaches() {
 fn a_deleted_claim_comes_back_from_the_trash_without_a_copy() {
     let _turn = turn();
     let Some(driver) = Driver::start("undelete") else { return };
+    let has_acl_tools = crate::programs::is_installed("setfacl", "setfacl --version");
     let state = |dir: &std::path::Path| {
-        shell(
-            dir,
-            "find . -printf '%p %M %U %G %n %T@ %l\\n' | sort; getfacl -n d; cat d/f | cksum",
-        )
+        let acl = if has_acl_tools { shell(dir, "getfacl -n d") } else { String::new() };
+        acl + &shell(dir, "find . -printf '%p %M %U %G %n %T@ %l\\n' | sort; cat d/f | cksum")
     };
     let restore = |words: &str| driver.cluster.tool(&format!("volume restore /k8s/{words}"));
     let delete = |id: &str| {
@@ -165,7 +164,10 @@ fn a_deleted_claim_comes_back_from_the_trash_without_a_copy() {
         &pod.target.dir,
         &format!("{files}; head -c 3M /dev/urandom > d/f; ln d/f h; chown 5:6 h"),
     );
-    shell(&pod.target.dir, "setfacl -m u:7:r d || true; sync . d/f");
+    if has_acl_tools {
+        shell(&pod.target.dir, "setfacl -m u:7:r d");
+    }
+    shell(&pod.target.dir, "sync . d/f");
     let before = state(&pod.target.dir);
     driver.end(&pod).unwrap();
     let chunks = || driver.cluster.admin("file info /k8s/a/d/f")["chunks"].clone();
