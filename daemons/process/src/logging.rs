@@ -98,14 +98,28 @@ impl Levels {
         let in_0_5_0 = former_path(SINCE_0_5_0, target);
         let in_0_4_0 = former_path(SINCE_0_4_0, &in_0_5_0);
 
-        // A prefix that two releases share, such as `mooseng`, does not choose between them.
-        let is_named = |path: &&str| {
-            let mut prefixes = self.0.iter().map(|(prefix, _)| prefix);
-            prefixes.any(|prefix| path.starts_with(prefix) && !in_0_5_0.starts_with(prefix))
+        // A prefix that several releases share, such as `mooseng`, counts for the path of 0.5.0.
+        let distance = |path: &str| {
+            let prefixes = self.0.iter().map(|(prefix, _)| prefix);
+            prefixes
+                .filter(|prefix| path == in_0_5_0 || !in_0_5_0.starts_with(prefix))
+                .filter_map(|prefix| modules_below(prefix, path))
+                .min()
+                .unwrap_or(usize::MAX)
         };
-        let path = [target, &in_0_4_0].into_iter().find(is_named).unwrap_or(&in_0_5_0);
-        self.0.would_enable(path, level)
+
+        // The most specific directive decides, in whichever release's spelling it is written. The
+        // path of 0.5.0 loses a tie, because its directive may be such a shared prefix.
+        let paths = [target, &in_0_4_0, &in_0_5_0];
+        let closest = paths.into_iter().min_by_key(|path| (distance(path), *path == in_0_5_0));
+        self.0.would_enable(closest.unwrap_or(target), level)
     }
+}
+
+/// The number of names in `path` that `prefix` does not spell out; `None` if it is no prefix.
+fn modules_below(prefix: &str, path: &str) -> Option<usize> {
+    let rest = path.strip_prefix(prefix)?;
+    Some(rest.split("::").filter(|name| !name.is_empty()).count())
 }
 
 impl Layer<Registry> for Levels {
@@ -239,5 +253,15 @@ mod tests {
         assert!(!debugs("mooseng_daemons::s3=debug", "mooseng_mount"));
         assert!(!debugs("mooseng_daemons=debug", "mooseng_admission"));
         assert!(!debugs("mooseng=debug,mooseng_daemons::s3=warn", "mooseng_s3"));
+    }
+
+    #[test]
+    fn the_most_specific_target_decides_among_the_spellings_of_several_releases() {
+        let answers = "mooseng_s3::answers";
+        assert!(debugs("mooseng_s3=warn,mooseng_daemons::s3::answers=debug", answers));
+        assert!(debugs("mooseng_daemons::s3=warn,mooseng_s3::answers=debug", answers));
+        assert!(debugs("mooseng=warn,mooseng_daemons=debug", answers));
+        assert!(debugs("mooseng::raft=warn,mooseng_raft::log=debug", "mooseng_raft::log"));
+        assert!(debugs("mooseng=warn,mooseng::client=debug", "mooseng_chunks::replicas"));
     }
 }
