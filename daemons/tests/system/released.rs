@@ -2,7 +2,7 @@
 //! cluster. They run in namespaces of their own, which have the addresses and directories that
 //! those pages name.
 
-use crate::common::{alone, need_fuse, program, text};
+use crate::common::{alone, need_fuse, need_root, program, text};
 use std::os::fd::AsRawFd;
 use std::process::Command;
 
@@ -37,8 +37,9 @@ fn the_commands_of_version_0_1_0_run_unchanged() {
 /// Moves this thread into a new network whose loopback interface has the addresses 10.0.0.1 to
 /// 10.0.0.10.
 pub fn own_network() {
+    need_root();
     // SAFETY: the call takes no pointer, and the thread keeps its descriptors.
-    assert_eq!(unsafe { libc::unshare(libc::CLONE_NEWNET) }, 0, "this test needs root");
+    assert_eq!(unsafe { libc::unshare(libc::CLONE_NEWNET) }, 0, "cannot make a network namespace");
     let socket = std::net::UdpSocket::bind("0.0.0.0:0").unwrap();
     // netdevice(7): a request has the interface's name in 16 bytes, then the value.
     let set = |call, name: &str, value: &[u8]| {

@@ -23,10 +23,6 @@ fn as_user(dir: &Path, script: &str) -> Command {
     command
 }
 
-fn is_root() -> bool {
-    rustix::process::geteuid().is_root()
-}
-
 /// A cluster whose root any user can write.
 fn shared(name: &str, masters: usize) -> Cluster {
     let cluster = Cluster::start(name, Options::new(masters, 2));
@@ -61,9 +57,6 @@ fn paths(changes: &[Value]) -> Value {
 
 #[test]
 fn a_watch_prints_the_changes_of_another_mount_and_goes_on_after_restarts() {
-    if !is_root() {
-        return;
-    }
     let _turn = turn();
     let mut cluster = shared("watch", 3);
     let [here, there] = ["here", "there"].map(|name| cluster.mount(name));
@@ -108,7 +101,7 @@ fn a_watch_prints_the_changes_of_another_mount_and_goes_on_after_restarts() {
 
 #[test]
 fn the_pages_of_a_mapping_count_for_the_user_who_has_opened_the_file() {
-    if !is_root() || !is_installed("python3", "test -x /usr/bin/python3") {
+    if !is_installed("python3", "test -x /usr/bin/python3") {
         return;
     }
     let _turn = turn();
@@ -126,9 +119,6 @@ m = mmap.mmap(f.fileno(), 9); m[0] = 1; m.flush()'";
 
 #[test]
 fn the_trash_says_who_has_removed_a_name_without_a_feed() {
-    if !is_root() {
-        return;
-    }
     let _turn = turn();
     let cluster = shared("remover", 1);
     cluster.admin("history / removals");

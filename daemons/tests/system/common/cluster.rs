@@ -1,7 +1,7 @@
 //! A cluster of separate daemons.
 
 use super::image::Image;
-use super::{Daemon, TempDir, free_ports, json, need_fuse, ok, pause, program, until};
+use super::{Daemon, TempDir, free_ports, json, need_fuse, need_root, ok, pause, program, until};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -57,6 +57,8 @@ pub struct Cluster {
 impl Cluster {
     /// Starts all daemons and waits until the cluster is complete.
     pub fn start(name: &str, options: Options) -> Cluster {
+        need_root();
+
         let temp = TempDir::new(name);
         // Each master has two ports, each chunkserver one, and each daemon one more for its
         // counters.

@@ -1,6 +1,6 @@
 //! File systems of a given size, for tests with full disks.
 
-use super::text;
+use super::{need_root, text};
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -14,10 +14,7 @@ pub struct Image {
 impl Image {
     /// Mounts an ext4 image of this size on `dir`, or a tmpfs where there are no loop devices.
     pub fn mount(dir: &Path, bytes: u64) -> Image {
-        assert!(
-            rustix::process::geteuid().is_root(),
-            "tests with full disks mount file systems, which needs root"
-        );
+        need_root();
         std::fs::create_dir_all(dir).unwrap();
         let place = dir.to_string_lossy().into_owned();
         let size = format!("size={bytes}");

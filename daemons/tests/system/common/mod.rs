@@ -93,6 +93,15 @@ pub fn need_fuse() {
     }
 }
 
+/// Fails with the remedy unless the test runs as root. A new cluster's files belong to root, and
+/// tests act as several users and mount file systems.
+pub fn need_root() {
+    assert!(
+        rustix::process::geteuid().is_root(),
+        "this test needs root: cargo test --config \"target.'cfg(unix)'.runner='sudo -E'\""
+    );
+}
+
 /// Sets the flag when it is dropped. So the threads of a test also stop when an assertion fails,
 /// and the test ends.
 pub struct Stop<'a>(pub &'a AtomicBool);
