@@ -9,7 +9,7 @@ use std::sync::OnceLock;
 
 /// Modules that tie the product to the simulator. A change there would change the judge, and not
 /// the product. The simulator does not run the Python package.
-const LEFT_OUT: [&str; 4] = ["src/core/marks", "src/core/moved", "src/core/seam", "src/python"];
+const LEFT_OUT: [&str; 3] = ["src/core/marks", "src/core/seam", "src/python"];
 
 /// All possible changes in the crates of `src`, in the order of their files. Fails if a file cannot
 /// be read or parsed.
