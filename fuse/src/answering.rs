@@ -186,7 +186,7 @@ impl MooseFilesystem {
         }
         if let Some(turn) = self.shared.frontend.turn(call) {
             work = Box::pin(async move {
-                turn.await;
+                let _turn = turn.await;
                 work.await
             });
         }

@@ -65,6 +65,13 @@ impl MooseFilesystem {
                     })
                 });
             }
+            Ok(Set::S3(setting)) => {
+                let value = Bytes::copy_from_slice(value);
+                return self.spawn_for(call, (reply, done), move |shared| async move {
+                    let outcome = shared.client.set_s3_setting(call.ino, setting, value).await;
+                    shared.frontend.settle(call, outcome)
+                });
+            }
             Ok(Set::Stored) => {}
             Err(error) => return done(reply, Err(error)),
         }

@@ -10,7 +10,7 @@
 pub use coherence::conformance;
 pub use everything::{SCENARIO as EVERYTHING, settings as settings_of_everything};
 
-use mooseng_sim_features::{claims, everything, imports, objects, sharing};
+use mooseng_sim_features::{buckets, claims, everything, imports, objects, sharing};
 use mooseng_sim_harness::former_names;
 use mooseng_sim_mounts::{coherence, sessions, writeback};
 use mooseng_sim_servers::{
@@ -36,6 +36,7 @@ static SUBJECTS: &[&Subject] = &[
     &regions::SUBJECT,
     &upkeep::SUBJECT,
     &scale::SUBJECT,
+    &buckets::SUBJECT,
     &objects::SUBJECT,
     &claims::SUBJECT,
     &imports::SUBJECT,

@@ -36,12 +36,12 @@ pub use attempts::{Attempt, Way};
 pub use masters::caller::Caller;
 pub use masters::caller::as_user;
 pub use masters::meter::{Actor, Program};
-pub use masters::throttle::Use;
+pub use masters::throttle::{Turn, Use, uncharged};
 pub use ops::commands::volumes::{QUOTA, SNAPSHOTS_AFTER, VERDICT, VolumeQuestion};
 pub use ops::listing::{ListedEntry, OpenDir};
 pub use ops::locks::{LockFound, LockRequest};
 pub use ops::moving::{Destination, Donor};
-pub use ops::objects::commit_window;
+pub use ops::objects::{EnsuredDir, commit_window};
 pub use ops::syncing::NotDurable;
 pub use types::*;
 

@@ -36,6 +36,7 @@ pub fn xattrs(path: &Path, found: &Stat) -> io::Result<Xattrs> {
         all => all?,
     };
     all.retain(|name, _| is_kept(name));
+    mooseng_trees::drop_s3_settings(&mut all, found);
     with_acls(all, path, found)
 }
 

@@ -196,6 +196,7 @@ impl State<'_> {
             self.end_stage(inode.id())?;
             self.close_account(inode.attr.volume)?;
             self.end_feed(inode.attr.volume)?;
+            self.release_public_urls(inode.id())?;
             self.end_history(inode.attr.volume)?;
             self.delete_row::<Volumes>(self.scope(&inode), &inode.id())?;
         }

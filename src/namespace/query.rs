@@ -17,6 +17,7 @@ use mooseng_core::pb::{
     NamesResult, QueryResult, ReaddirResult, ServerAddr, ServerState, extent::Source, query,
     query_result,
 };
+use mooseng_core::posix::objects::settings;
 use mooseng_core::posix::{Feature, SUMS, acl, rights::User};
 use mooseng_core::{fault, guard};
 use mooseng_tables::{Read, TableError};
@@ -328,8 +329,13 @@ fn getxattr(asker: Asker, read: &impl Read, q: &pb::GetxattrQuery) -> Outcome<by
         return Ok(format!("{size} {bytes} {inodes}").into());
     }
     refuse_if(inode.row.xattrs == 0, Errno::ENODATA)?;
+    if let Some(setting) = pb::S3Setting::of_explicit_xattr(&q.name) {
+        let stored = super::objects::stored(read, &inode, setting)?;
+        return Ok(setting.value_in(stored, q.inode).ok_or(Errno::ENODATA)?);
+    }
+
     let row = read.get::<Xattrs>(&(inode.id(), q.name.to_vec()))?;
-    Ok(row.ok_or(Errno::ENODATA)?.value)
+    Ok(settings::for_mounts(&q.name, row.ok_or(Errno::ENODATA)?.value))
 }
 
 fn listxattr(read: &impl Read, inode: &Inode) -> Outcome<NamesResult> {
@@ -340,7 +346,9 @@ fn listxattr(read: &impl Read, inode: &Inode) -> Outcome<NamesResult> {
     let from = (id, Vec::new());
     let to = (InodeId(id.0 + 1), Vec::new());
     let rows = read.range::<Xattrs>(&from, Some(&to));
-    let names = rows.map(|row| row.map(|(key, _)| key.1.into())).collect::<Result<_, _>>()?;
+    let mut names: Vec<bytes::Bytes> =
+        rows.map(|row| row.map(|(key, _)| key.1.into())).collect::<Result<_, _>>()?;
+    names.retain(|name| !settings::is_hidden(name, inode.is_dir()));
     Ok(NamesResult { names })
 }
 

@@ -4,9 +4,9 @@ use super::sessions::note_used;
 use super::state::{Inode, Outcome, State, vet_name};
 use super::usage::Charge;
 use mooseng_core::errno::{Errno, refuse_if};
-use mooseng_core::ids::{ROOT, SessionId};
+use mooseng_core::ids::{InodeId, ROOT, SessionId};
 use mooseng_core::pb::{Amount, Attr, DentryRow, FileKind, OpResult, RenameOp, SessionRow};
-use mooseng_core::posix::effects;
+use mooseng_core::posix::{Feature, effects};
 use mooseng_core::{guard, mark};
 
 const NOREPLACE: u32 = 1;
@@ -170,6 +170,18 @@ impl State<'_> {
         Err(Errno::ELOOP.into())
     }
 
+    /// Records that the inode has got a name in this directory. Only the row of a directory knows
+    /// its parent, and the time at which all keys below it became new (invariant W6).
+    fn moved(&self, inode: &mut Inode, parent: InodeId) {
+        self.at.touch(&mut inode.attr);
+        if inode.is_dir() {
+            inode.row.parent = parent.get();
+            if guard!(MOVED_DIR_KEEPS_AGES, self.has(Feature::GuardedSettings)) {
+                inode.row.moved_ns = self.now;
+            }
+        }
+    }
+
     /// Swaps the inodes of the two names.
     fn exchange(
         &mut self,
@@ -182,10 +194,8 @@ impl State<'_> {
         self.unname(&mut target.inode, (dirs.new_dir(), &target.name, target.entry.cookie))?;
         self.put_entry(dirs.new_dir(), &target.name, &mut source.inode, target.entry.cookie)?;
         self.put_entry(&dirs.old, &source.name, &mut target.inode, source.entry.cookie)?;
-        source.inode.moved(new_dir);
-        target.inode.moved(old_dir);
-        self.at.touch(&mut source.inode.attr);
-        self.at.touch(&mut target.inode.attr);
+        self.moved(&mut source.inode, new_dir);
+        self.moved(&mut target.inode, old_dir);
         let other = self.save(target.inode)?;
         Ok((self.save(source.inode)?, Some(other)))
     }
@@ -201,8 +211,7 @@ impl State<'_> {
         self.remove_entry(&mut dirs.old, &source.name, &source.entry)?;
         let new_dir = dirs.new_dir().id();
         self.put_entry(dirs.new_dir(), &target.name, &mut source.inode, target.entry.cookie)?;
-        source.inode.moved(new_dir);
-        self.at.touch(&mut source.inode.attr);
+        self.moved(&mut source.inode, new_dir);
         let victim = self.lose_name(
             pin,
             target.inode,
@@ -215,8 +224,7 @@ impl State<'_> {
     fn move_to(&mut self, dirs: &mut Dirs, mut source: Side, new_name: &[u8]) -> Outcome<Attr> {
         self.remove_entry(&mut dirs.old, &source.name, &source.entry)?;
         let new_dir = dirs.new_dir().id();
-        source.inode.moved(new_dir);
-        self.at.touch(&mut source.inode.attr);
+        self.moved(&mut source.inode, new_dir);
         self.add_entry(dirs.new_dir(), new_name, &mut source.inode)?;
         self.save(source.inode)
     }

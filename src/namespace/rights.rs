@@ -125,6 +125,11 @@ impl State<'_> {
                 user.may_use(&attr(op.inode)?, WRITE)
             }
             (Op::SetAcl(op), _) => user.may_set_acl(&attr(op.inode)?.attr),
+            (Op::Configure(op), _) => match op.setting() {
+                pb::S3Setting::Tags => user.may(&attr(op.inode)?, WRITE),
+                // Applying the operation checks the owner, under every export.
+                _ => Ok(()),
+            },
             (Op::Setxattr(op), _) => user.may(&attr(op.inode)?, WRITE),
             (Op::Removexattr(op), _) => user.may(&attr(op.inode)?, WRITE),
             // The permissions of the directories were checked above.

@@ -17,6 +17,8 @@ use mooseng_tables::Read;
 
 /// Feeds and the trash keep so much of the name of a machine, bytes.
 const HOST_BYTES_MAX: usize = 64;
+/// The trash keeps so much of the name of an access key or lifecycle rule, bytes.
+const AGENT_BYTES_MAX: usize = 160;
 
 impl State<'_> {
     /// Opens a session, or finds the one that an earlier request with the same nonce opened. ESTALE
@@ -307,6 +309,11 @@ impl State<'_> {
         self.at = Moment::new(self.now, op.at_ns, self.rules);
         self.early = op.early;
         self.user = op.user.filter(|_| self.has(Feature::Feeds));
+        if self.has(Feature::GuardedSettings) {
+            self.agent = pb::clip(&op.agent, AGENT_BYTES_MAX);
+        }
+        let mapped = session.grant.and_then(|grant| grant.user(op.by_root));
+        self.caller = mapped.map(|user| user.uid).or(op.user).filter(|uid| *uid != 0);
         self.squashed = session.grant.is_some_and(|grant| grant.squash);
         let kind = op.op.as_ref().ok_or(Errno::EINVAL)?;
         if let Some(grant) = &session.grant {
@@ -316,6 +323,7 @@ impl State<'_> {
             op::Op::Create(op) => self.create(session, op),
             op::Op::Link(op) => self.link(op),
             op::Op::Object(op) => self.object(op),
+            op::Op::Configure(op) => self.configure(op),
             op::Op::Unlink(op) => self.unlink(id, op),
             op::Op::Rmdir(op) => self.rmdir(op),
             op::Op::Rename(op) => self.rename(session, op),
@@ -323,7 +331,7 @@ impl State<'_> {
             op::Op::Commit(op) => self.commit(id, op),
             op::Op::Rewrite(op) => self.rewrite(id, op),
             op::Op::Clone(op) => self.clone_range(op),
-            op::Op::Setxattr(op) => self.setxattr(op),
+            op::Op::Setxattr(op) => self.vet_publisher(op).and_then(|()| self.setxattr(op)),
             op::Op::Removexattr(op) => self.removexattr(op),
             op::Op::SetAcl(op) => self.set_acl(op),
             op::Op::Pin(op) => self.pin_op(id, op.inode),

@@ -103,14 +103,6 @@ impl Inode {
     fn unless_gone(self) -> Outcome<Inode> {
         if self.is_gone() { Err(Errno::ESTALE.into()) } else { Ok(self) }
     }
-
-    /// Records the directory that has the inode's name now. Only the rows of directories know their
-    /// parent.
-    pub fn moved(&mut self, parent: InodeId) {
-        if self.is_dir() {
-            self.row.parent = parent.get();
-        }
-    }
 }
 
 /// The inode, unless it is gone (ESTALE).
@@ -187,6 +179,10 @@ pub(super) struct State<'a> {
     /// The machine of that session, and the user that the operation names.
     pub host: String,
     pub user: Option<u32>,
+    /// The access key or lifecycle rule that the operation names.
+    pub agent: String,
+    /// The user whose permissions count for it; `None` for root, and if the operation names none.
+    pub caller: Option<u32>,
     /// When that operation happens.
     pub at: Moment,
     /// Whether the client has told a program already that the operation succeeded.
@@ -256,6 +252,8 @@ impl<'a> State<'a> {
             session: SessionId(0),
             host: String::new(),
             user: None,
+            agent: String::new(),
+            caller: None,
             at: Moment::new(now, 0, rules),
             early: false,
             squashed: false,

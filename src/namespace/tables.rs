@@ -194,4 +194,6 @@ tables! {
     Unplaced = 72: u64 => pb::CensusRow;
     /// (minute since 1970, chunkserver) -> its space and traffic, for a day.
     ServerSamples = 73: (u64, ServerId) => pb::SampleRow;
+    /// (root of an export, bucket) -> the log index of its claim on the bucket's public URLs.
+    PublicUrls = 74: (InodeId, Vec<u8>) => pb::IdRow;
 }

@@ -9,7 +9,7 @@ use mooseng_core::pb::{Amount, OpResult, RemovexattrOp, SetxattrOp, XattrRow};
 use mooseng_core::posix::Feature;
 use mooseng_tables::Read;
 
-const CREATE: u32 = 1;
+pub(super) const CREATE: u32 = 1;
 const REPLACE: u32 = 2;
 
 /// Accepts the names that Linux accepts: 1 to 255 bytes without NUL. ERANGE otherwise.

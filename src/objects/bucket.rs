@@ -9,8 +9,9 @@ use mooseng_core::ids::InodeId;
 use mooseng_core::limits::NAME_BYTES_MAX;
 use mooseng_core::pb::{self, About, Attr, ObjectResult};
 use mooseng_core::posix::PAST_DIRS;
-use mooseng_core::posix::objects::{ABOUT, KEY_BYTES_MAX, PAGE_KEYS_MAX, UPLOADS, after};
+use mooseng_core::posix::objects::{KEY_BYTES_MAX, PAGE_KEYS_MAX, UPLOADS, after, covers};
 use prost::Message;
+use std::sync::Arc;
 
 /// A directory whose files are objects. Each call follows its path anew.
 #[derive(Clone)]
@@ -23,6 +24,8 @@ pub struct Bucket {
     pub(super) scope: Scope,
     /// What the directories for its keys are made for.
     pub(super) origin: pb::Origin,
+    /// A step of long work holds this while it waits for a limit of load.
+    pub(super) steps: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// Which keys a listing wants.
@@ -45,6 +48,17 @@ pub struct Page {
     pub entries: Vec<pb::KeyEntry>,
     /// Whether more may follow.
     pub is_truncated: bool,
+    /// Some of the directories that were left out because they may not be read.
+    pub skipped: Vec<String>,
+}
+
+/// What a listing for the gateway's own use needs besides.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Extras {
+    /// Each entry has its description.
+    pub with_about: bool,
+    /// A directory that may not be read does not fail the listing.
+    pub skips_closed: bool,
 }
 
 /// Refuses a key that no file or directory can have.
@@ -98,8 +112,14 @@ pub(super) fn about(stored: Bytes, etag: &str) -> About {
 }
 
 impl Bucket {
-    pub(super) fn new(store: &Store, (top, path): (InodeId, String), scope: Scope) -> Bucket {
-        Bucket { store: store.clone(), top, path, scope, origin: pb::Origin::Prefix }
+    pub(super) fn new(store: &Store, top: InodeId, path: String, scope: Scope) -> Bucket {
+        let origin = pb::Origin::Prefix;
+        Bucket { store: store.clone(), top, path, scope, origin, steps: Arc::default() }
+    }
+
+    /// The name of its directory; empty for a snapshot.
+    pub(super) fn name(&self) -> &str {
+        self.path.split('/').next().unwrap_or_default()
     }
 
     /// The directory of an upload, which has this key, as a bucket of its own.
@@ -131,6 +151,8 @@ impl Bucket {
             inode: self.top.get(),
             path: [&self.path, key].concat(),
             is_anonymous: self.scope.is_anonymous(),
+            with_settings: !(self.path.is_empty() || key.is_empty())
+                && self.origin == pb::Origin::Prefix,
             ..Default::default()
         }
     }
@@ -144,7 +166,7 @@ impl Bucket {
     ) -> Result<(Box<ObjectResult>, Option<OwnedFile>)> {
         let Bucket { store, path, .. } = self;
         let (mut found, handle) = match as_gateway(store.client().find_object(query, opens)).await {
-            Err(Errno::ESTALE) => return Err(Error::NoSuchBucket),
+            Err(Errno::ESTALE) => return Err(self.missing()),
             found => found?,
         };
         let open = found
@@ -152,66 +174,83 @@ impl Bucket {
             .zip(handle)
             .map(|(attr, handle)| store.connection.opened(attr.inode, handle));
         found.dirs.drain(..path.matches('/').count().min(found.dirs.len()));
-        if found.dirs.is_empty() { Err(Error::NoSuchBucket) } else { Ok((found, open)) }
+        if found.dirs.is_empty() { Err(self.missing()) } else { Ok((found, open)) }
+    }
+
+    /// An anonymous caller must not learn whether a bucket exists.
+    fn missing(&self) -> Error {
+        if self.scope.is_anonymous() { Errno::EACCES.into() } else { Error::NoSuchBucket }
     }
 
     pub(super) async fn find(&self, key: &str) -> Result<Box<ObjectResult>> {
         Ok(self.follow(self.query(key), false).await?.0)
     }
 
-    /// The attributes and the description of its directory.
+    /// The attributes and the description of its directory. An anonymous caller gets these only
+    /// for a public bucket.
     pub async fn head(&self) -> Result<(Attr, About)> {
+        if self.scope.is_anonymous() {
+            refuse_if(!self.openness().await?.admits_strangers(), Errno::EACCES)?;
+        }
         let found = self.find("").await?;
         Ok((found.attr.ok_or(Error::NoSuchBucket)?, about(found.about, &found.etag)))
-    }
-
-    /// Replaces the tags of an object, or with an empty key those of the bucket. No ETag changes.
-    pub async fn set_tags(&self, key: &str, tags: Vec<pb::Pair>) -> Result<()> {
-        if key.is_empty() { self.vet_owner() } else { self.vet_change(key) }?;
-        let (attr, about) = match key {
-            "" => self.head().await?,
-            key => self.get(key).await.map(|object| (object.attr, object.about))?,
-        };
-        self.describe(&attr, About { tags, ..about }).await
-    }
-
-    pub(super) async fn describe(&self, attr: &Attr, about: About) -> Result<()> {
-        let inode = InodeId(attr.inode);
-        let value = about.encode_to_vec();
-        Ok(as_gateway(self.store.client().setxattr(inode, ABOUT.as_bytes(), &value, 0)).await?)
     }
 
     /// One page of keys. It shows every change whose call has returned, of gateways and of mounts.
     pub async fn list(&self, listing: Listing<'_>) -> Result<Page> {
         match self.scope.own_dir(listing.prefix) {
-            None => self.list_with(listing, self.origin == pb::Origin::Upload).await,
+            None if self.scope.is_anonymous() => self.list_public(listing).await,
+            None if self.origin == pb::Origin::Upload => {
+                self.list_with(listing, Extras { with_about: true, ..Extras::default() }).await
+            }
+            None => self.list_with(listing, Extras::default()).await,
             Some(dir) if listing.delimiter == "/" => {
                 let inner =
                     Listing { prefix: dir, limit: listing.limit.min(1), ..Listing::default() };
-                let is_shown =
-                    !self.list_with(inner, false).await?.entries.is_empty() && listing.after < dir;
+                let is_shown = !self.list_with(inner, Extras::default()).await?.entries.is_empty()
+                    && listing.after < dir;
                 let entry =
                     is_shown.then(|| pb::KeyEntry { key: dir.to_owned(), ..Default::default() });
-                Ok(Page { entries: Vec::from_iter(entry), is_truncated: false })
+                Ok(Page { entries: Vec::from_iter(entry), ..Page::default() })
             }
-            Some(dir) => self.list_with(Listing { prefix: dir, ..listing }, false).await,
+            Some(dir) => {
+                self.list_with(Listing { prefix: dir, ..listing }, Extras::default()).await
+            }
         }
     }
 
-    /// The same, and with `with_about` each entry has its description.
-    pub(super) async fn list_with(&self, listing: Listing<'_>, with_about: bool) -> Result<Page> {
+    /// The bucket must allow the listing before and after it, or the page could have keys that were
+    /// stored after the bucket was closed.
+    async fn list_public(&self, listing: Listing<'_>) -> Result<Page> {
+        let allowing = async || {
+            let openness = self.openness().await?;
+            refuse_if(!covers(&openness.public.lists, listing.prefix), Errno::EACCES)?;
+            Ok::<_, Error>(openness.attr.inode)
+        };
+        let inode = allowing().await?;
+        let page = self.list_in(inode, listing, Extras::default()).await?;
+        if allowing().await? == inode { Ok(page) } else { Err(Error::Changed) }
+    }
+
+    /// One page of keys for a caller with an access key.
+    pub(super) async fn list_with(&self, listing: Listing<'_>, extras: Extras) -> Result<Page> {
+        self.scope.vet_signed(listing.prefix)?;
+        self.list_in(self.head().await?.0.inode, listing, extras).await
+    }
+
+    async fn list_in(&self, inode: u64, listing: Listing<'_>, extras: Extras) -> Result<Page> {
         let Listing { prefix, delimiter, limit, .. } = listing;
-        self.scope.vet_list(prefix)?;
         if [prefix, delimiter, listing.after].iter().any(|text| text.len() > KEY_BYTES_MAX) {
             return Err(Error::KeyTooLong);
         }
         let mut query = pb::KeysQuery {
-            inode: self.head().await?.0.inode,
+            inode,
             prefix: prefix.to_owned(),
             delimiter: delimiter.to_owned(),
             from: after(listing.after, prefix, delimiter).into(),
             limit: limit.min(PAGE_KEYS_MAX) as u32,
-            with_about,
+            with_about: extras.with_about,
+            skips_closed: extras.skips_closed,
             is_anonymous: self.scope.is_anonymous(),
         };
         let mut page = Page::default();
@@ -224,6 +263,9 @@ impl Bucket {
             query.limit = query.limit.saturating_sub(found.entries.len() as u32);
             query.from = found.next;
             page.entries.extend(found.entries);
+            if page.skipped.is_empty() {
+                page.skipped = found.skipped;
+            }
         }
         Ok(page)
     }

@@ -17,6 +17,22 @@ pub enum Error {
     NoSuchUpload,
     #[error("the bucket has objects, or files that only a mount shows, such as symbolic links")]
     BucketNotEmpty,
+    #[error("the bucket exists, and CreateBucket does not change its ACL: use PutBucketAcl")]
+    BucketExists,
+    #[error(
+        "another volume of this gateway owns the public URLs of a bucket with this name: choose another name, or see `mooseng s3 release`"
+    )]
+    UrlsTaken,
+    #[error(
+        "the bucket is still public: first remove its policy, and make it and its objects private"
+    )]
+    StillPublic,
+    #[error(
+        "this cannot become public, because a directory on its path, or that directory's default ACL, shuts other users out: choose another key, or open the directory on a mount"
+    )]
+    ClosedToOthers,
+    #[error("only the user who owns the bucket's directory or the object's file may change this")]
+    NotOwner,
     #[error("the object does not meet the condition")]
     PreconditionFailed,
     #[error("a key has at most 1024 bytes, and 255 between two slashes")]
@@ -45,6 +61,8 @@ pub enum Error {
     Changed,
     #[error("the cluster has not stored the change within 25 s: repeat the request")]
     Late,
+    #[error("the chunkservers with the object's bytes do not answer: see `mooseng status`")]
+    Unreachable,
     #[error(
         "the volume has reached a limit of its load, which `mooseng quota` shows: send requests more slowly"
     )]

@@ -1,15 +1,41 @@
 //! Removes what is too old: objects and uploads by the rules of their bucket, and abandoned uploads.
 //! Any number of gateways may do that at once (invariant W6).
 
-use super::bucket::about;
+use super::bucket::{Extras, about};
 use super::uploads::{AT_ONCE, key_of};
 use super::{Bucket, Error, Listing, Result, Rights, Setting, Store};
-use bytes::Bytes;
 use futures_util::future::join_all;
 use mooseng_core::errno::Errno;
-use mooseng_core::pb::{self, BucketSetting, ExpiryRule, ObjectResult};
+use mooseng_core::pb::{self, About, Attr, BucketSetting, ExpiryRule, KeySettings, ObjectResult};
+use mooseng_core::posix::objects::lifecycle::born_ns;
 use mooseng_core::shrunk;
 use std::time::Duration;
+
+/// When an object will be due, unless it or the rules change.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Expiration {
+    /// Nanoseconds since 1970.
+    pub time_ns: i64,
+    /// The id of the rule that makes it due first.
+    pub rule: String,
+}
+
+impl Expiration {
+    pub(super) fn of(
+        settings: Option<&KeySettings>,
+        key: &str,
+        attr: &Attr,
+        about: &About,
+    ) -> Option<Expiration> {
+        let KeySettings { rules, moved_ns, .. } = settings?;
+        let by_rule = |rule: &ExpiryRule| Expiration {
+            time_ns: born_ns(attr, *moved_ns)
+                .saturating_add_unsigned(rule.objects_s.saturating_mul(1_000_000_000)),
+            rule: rule.id.clone(),
+        };
+        rules.iter().filter(|rule| rule.covers(key, attr.size, &about.tags)).map(by_rule).min()
+    }
+}
 
 /// What a round has done so far. An error at one key does not keep the others.
 #[derive(Default)]
@@ -25,16 +51,12 @@ impl Round {
     }
 }
 
-fn has_tags(rule: &ExpiryRule, stored: &Bytes, etag: &str) -> bool {
-    let tags = about(stored.clone(), etag).tags;
-    rule.tags.iter().all(|tag| tags.contains(tag))
-}
-
 impl Bucket {
     /// Applies the bucket's lifecycle rules once, and returns the number of objects and uploads that
     /// have gone. Does nothing unless this export's user has stored the rules, so that no user
     /// deletes with the permissions of another.
     pub async fn expire(&self) -> Result<usize> {
+        drop(self.pace().await);
         let setting = match self.setting(Setting::Lifecycle).await {
             Err(Error::Failed(Errno::EACCES)) => None,
             found => found?,
@@ -42,10 +64,14 @@ impl Bucket {
         let is_own = |it: &BucketSetting| it.uid == self.store.uid() && self.vet_owner().is_ok();
         let Some(setting) = setting.filter(is_own) else { return Ok(0) };
         let mut round = Round::default();
-        for rule in &setting.rules {
-            let objects = self.expire_objects(&setting, rule, &mut round).await;
-            let uploads = self.expire_uploads(&setting, rule, &mut round).await;
-            round.note(objects.and(uploads).map(|()| false));
+        for rule in &setting.expiry_rules() {
+            let work = async {
+                let objects = self.expire_objects(&setting, rule, &mut round).await;
+                objects.and(self.expire_uploads(&setting, rule, &mut round).await)
+            };
+            let agent = self.store.client().agent(&format!("lifecycle rule {}", rule.id));
+            let outcome = agent.runs(Box::pin(work)).await;
+            round.note(outcome.map(|()| false));
         }
         round.error.map_or(Ok(round.removed), Err)
     }
@@ -62,7 +88,7 @@ impl Bucket {
     /// What has the key, if that has not changed for so long.
     async fn find_old(&self, key: &str, age_s: u64) -> Result<Option<Box<ObjectResult>>> {
         let found = self.find_with_age(key, age_s).await?;
-        let changed_ns = found.attr.map(|attr| attr.mtime_ns.max(attr.ctime_ns));
+        let changed_ns = found.attr.map(|attr| born_ns(&attr, 0));
         Ok(changed_ns.is_some_and(|ns| ns < found.horizon_ns).then_some(found))
     }
 
@@ -80,9 +106,17 @@ impl Bucket {
         loop {
             let listing =
                 Listing { prefix: &rule.prefix, after: &after, limit: usize::MAX, delimiter: "" };
-            let mut page = self.list_with(listing, !rule.tags.is_empty()).await?;
+            let extras = Extras { with_about: !rule.tags.is_empty(), skips_closed: true };
+            drop(self.pace().await);
+            let mut page = self.list_with(listing, extras).await?;
+            if !page.skipped.is_empty() {
+                let dirs = &page.skipped;
+                tracing::warn!(bucket = self.name(), ?dirs, "expiry skips unreadable directories");
+            }
+
             let is_due = |it: &&pb::KeyEntry| {
-                !it.is_bare && it.mtime_ns < horizon_ns && has_tags(rule, &it.about, &it.etag)
+                it.mtime_ns < horizon_ns
+                    && rule.covers(&it.key, it.size, &about(it.about.clone(), &it.etag).tags)
             };
             for some in
                 Vec::from_iter(page.entries.iter().filter(is_due)).chunks(shrunk!(AT_ONCE, 1))
@@ -101,12 +135,21 @@ impl Bucket {
     }
 
     async fn expire_object(&self, key: &str, rule: &ExpiryRule) -> Result<bool> {
-        let found = self.find_old(key, rule.objects_s).await?;
-        let is_due = |it: &ObjectResult| !it.etag.is_empty() && has_tags(rule, &it.about, &it.etag);
-        let Some(found) = found.filter(|it| is_due(it)) else { return Ok(false) };
-        // An ETag would not do: a new object may have the content of the old one.
-        let unchanged = found.attr.map(|it| pb::Unchanged { inode: it.inode, change: it.change });
-        self.remove(key, &found.dirs, pb::ObjectOp { unchanged, ..Default::default() }).await
+        let _step = self.pace().await;
+        let Some(found) = self.find_old(key, rule.objects_s).await? else { return Ok(false) };
+        let Attr { inode, change, size, .. } = found.attr.unwrap_or_default();
+        let tags = about(found.about, &found.etag).tags;
+        if found.etag.is_empty() || !rule.covers(key, size, &tags) {
+            return Ok(false);
+        }
+
+        let op = pb::ObjectOp {
+            // An ETag would not do: a new object may have the content of the old one.
+            unchanged: Some(pb::Unchanged { inode, change }),
+            expiring: Some(pb::ExpiringKey { bucket: found.dirs[0], key: key.to_owned() }),
+            ..Default::default()
+        };
+        self.remove(key, &found.dirs, op).await
     }
 
     async fn expire_uploads(
@@ -119,6 +162,7 @@ impl Bucket {
             return Ok(());
         }
         for upload in self.uploads(&rule.prefix).await? {
+            let _step = self.pace().await;
             let is_old = self.find_old(&key_of(&upload.id), rule.uploads_s).await?.is_some();
             if is_old && self.still_has(setting).await? {
                 round.note(self.remove_upload(&upload.id).await.map(|()| true));
@@ -144,6 +188,7 @@ impl Sweeper {
         let mut removed = 0;
         for (name, _) in store.buckets(&Rights::Export).await? {
             let bucket = store.bucket(&name, &Rights::Export).await?;
+            drop(bucket.pace().await);
             // The gateways of other exports clean up where this one may not.
             for (id, attr) in bucket.upload_dirs().await.unwrap_or_default() {
                 let seeming_ns = i128::from(store.client().time_ns()) - i128::from(attr.ctime_ns);

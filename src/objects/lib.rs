@@ -1,4 +1,4 @@
-//! What the operations of S3 mean for files, without HTTP (invariants W1 to W6). A bucket is a
+//! What the operations of S3 mean for files, without HTTP (invariants W1 to W8). A bucket is a
 //! directory in the root of an export, and an object is a file below it.
 //!
 //! **Invariant:** a gateway keeps no state that matters. It takes no leases and no shares, so it
@@ -12,11 +12,14 @@ extern crate madsim_tokio as tokio;
 
 mooseng_core::assert_same_world!();
 
+mod acls;
+mod admission;
 mod bucket;
 pub mod checksums;
 mod error;
 mod expiry;
 pub mod policy;
+mod public_urls;
 mod reading;
 mod removing;
 mod rights;
@@ -25,19 +28,22 @@ mod tidying;
 mod uploads;
 mod writing;
 
+pub use acls::Acl;
+pub use admission::{Admission, Demand};
 pub use bucket::{Bucket, Listing, Page};
 pub use error::{Error, Result};
-pub use expiry::Sweeper;
-pub use mooseng_client::Use;
+pub use expiry::{Expiration, Sweeper};
+pub use mooseng_client::{Actor, Use, uncharged};
 pub use reading::Object;
 pub use rights::Rights;
-pub use settings::{Acl, Setting};
+pub use settings::{Exposure, Setting};
 pub use uploads::{Completion, PARTS_MAX, Part, Upload};
 pub use writing::{Stored, Writer};
 
 use mooseng_client::connection::Connection;
 use mooseng_client::{Client, as_user};
 use mooseng_core::errno::{Errno, refuse_if};
+use mooseng_core::guard;
 use mooseng_core::ids::InodeId;
 use mooseng_core::limits::{Limits, SECRET_RELIED_ON};
 use mooseng_core::pb::{self, FileKind};
@@ -51,8 +57,6 @@ use std::sync::Arc;
 const BEFORE_SNAPSHOT: &str = "--";
 /// How often a change starts again, if others keep removing the directories that it needs.
 const ATTEMPTS_MAX: u32 = 16;
-/// A request that would wait longer for a limit of load is refused.
-const LIMITED_WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(1);
 /// The umask of new files and directories.
 const UMASK: u32 = 0o022;
 
@@ -95,6 +99,9 @@ pub struct Store {
     /// By their ids, access keys and when the masters were asked for them.
     signers: Arc<Mutex<BTreeMap<String, (Signer, Mono)>>>,
     untidy: tidying::Queue,
+    /// Anonymous requests hold this while they wait for a limit of load.
+    visitors: Arc<tokio::sync::Mutex<()>>,
+    publishers: public_urls::Publishers,
     /// Least size of a part that is not the last, bytes.
     pub part_bytes_min: u64,
 }
@@ -135,6 +142,8 @@ impl Store {
             connection: Connection::new(client),
             signers: Arc::default(),
             untidy: tidying::start(),
+            visitors: Arc::default(),
+            publishers: public_urls::Publishers::default(),
             part_bytes_min: 5 << 20,
         };
         store.client().serve_objects(url).then_some(store)
@@ -168,21 +177,10 @@ impl Store {
         Ok(Some(signer))
     }
 
-    /// Waits a moment until the limits of the export's volume let a request begin. `bytes` says whether
-    /// it reads or writes an object.
-    pub async fn admit(&self, bytes: Option<Use>) -> Result<()> {
-        let turns = async {
-            for what in bytes.into_iter().chain([Use::Calls]) {
-                self.client().turn(what).await;
-            }
-        };
-        tokio::time::timeout(LIMITED_WAIT_MAX, turns).await.map_err(|_| Error::Limited)
-    }
-
     /// Fails unless the leader answers a query about the export.
     pub async fn vet_served(&self) -> Result<()> {
         let query = pb::ObjectQuery { inode: self.client().root().get(), ..Default::default() };
-        Ok(as_gateway(self.client().find_object(query, false)).await.map(drop)?)
+        Ok(as_gateway(uncharged(self.client().find_object(query, false))).await.map(drop)?)
     }
 
     /// The user whose permissions count for all requests.
@@ -226,37 +224,65 @@ impl Store {
 
     /// Makes a bucket unless it exists.
     pub async fn create_bucket(&self, name: &str, rights: &Rights) -> Result<Bucket> {
+        let bucket = self.bucket_to_create(name, rights).await?;
+        self.make_missing(name, &bucket).await?;
+        Ok(bucket)
+    }
+
+    /// Makes a bucket with the ACL public-read. Some clients ask for that before each upload of a
+    /// public object, so a bucket that exists keeps its ACL.
+    pub async fn create_public_bucket(&self, name: &str, rights: &Rights) -> Result<Bucket> {
+        let bucket = self.bucket_to_create(name, rights).await?;
+        bucket.scope.vet_owner()?;
+        if bucket.head().await.err() == Some(Error::NoSuchBucket) {
+            self.vet_urls_free(name).await?;
+        }
+
+        match self.make_missing(name, &bucket).await? {
+            Some(new) => bucket.publish_new(new).await?,
+            None if bucket.is_public().await? => {}
+            None if guard!(CREATE_PUBLISHES_OLD_BUCKET, true) => return Err(Error::BucketExists),
+            None => bucket.set_public(true).await?,
+        }
+        Ok(bucket)
+    }
+
+    async fn bucket_to_create(&self, name: &str, rights: &Rights) -> Result<Bucket> {
         if !is_bucket_name(name) {
             return Err(Error::BadKey(
                 "a bucket has 3 to 63 small letters, digits, dots and dashes",
             ));
         }
+        self.bucket(name, rights).await
+    }
+
+    /// Returns the attributes of the bucket's directory if this call has made it.
+    async fn make_missing(&self, name: &str, bucket: &Bucket) -> Result<Option<pb::Attr>> {
         // Some clients make sure of a bucket before each upload, also where they may make none.
-        let bucket = self.bucket(name, rights).await?;
-        let client = self.client();
         match bucket.head().await {
-            Err(Error::NoSuchBucket) => {
-                bucket.scope.vet_write("")?;
-                let mode = mooseng_client::with_umask(0o777, UMASK);
-                let origin = pb::Origin::Unspecified;
-                as_gateway(client.ensure_dir(client.root(), name, mode, origin, None)).await?;
-            }
-            found => _ = found?,
+            Err(Error::NoSuchBucket) => bucket.scope.vet_write("")?,
+            found => return found.map(|_| None),
         }
-        Ok(bucket)
+
+        let client = self.client();
+        let mode = mooseng_client::with_umask(0o777, UMASK);
+        let origin = pb::Origin::Unspecified;
+        let dir = as_gateway(client.ensure_dir(client.root(), name, mode, origin, None)).await?;
+        Ok(dir.is_new.then_some(dir.attr))
+    }
+
+    /// The directory of this name, never a snapshot.
+    fn named(&self, name: &str, scope: Scope) -> Bucket {
+        Bucket::new(self, self.client().root(), format!("{name}/"), scope)
     }
 
     /// The bucket of this name, whose methods obey the rights. `BUCKET--SNAPSHOT` is a snapshot
-    /// unless a directory has that name. The bucket need not exist, except for an anonymous caller.
+    /// unless a directory has that name. The bucket need not exist.
     pub async fn bucket(&self, name: &str, rights: &Rights) -> Result<Bucket> {
-        let named =
-            |name, scope| Bucket::new(self, (self.client().root(), format!("{name}/")), scope);
+        let named = |name, scope| self.named(name, scope);
         if matches!(rights, Rights::Anonymous) {
             refuse_if(!is_bucket_name(name), Errno::EACCES)?;
-            return match named(name, Scope::Public(Arc::default())).openness().await {
-                Err(Error::NoSuchBucket) => Err(Errno::EACCES.into()),
-                found => Ok(named(name, Scope::Public(found?.public.into()))),
-            };
+            return Ok(named(name, Scope::Public));
         }
         if !is_bucket_name(name) {
             return Err(Error::NoSuchBucket);
@@ -271,7 +297,7 @@ impl Store {
                     .await
                 {
                     Err(Error::NoSuchBucket | Error::Failed(Errno::ENOENT | Errno::ESTALE)) => {}
-                    found => return Ok(Bucket::new(self, (found?, String::new()), scope)),
+                    found => return Ok(Bucket::new(self, found?, String::new(), scope)),
                 }
             }
         }

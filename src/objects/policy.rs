@@ -2,11 +2,14 @@
 //! or list, and refuses all others, because ignoring one could leave open what it was to close.
 
 use mooseng_core::pb::{Pattern, PublicPolicy, clip};
+use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
+use std::collections::BTreeSet;
 
 /// Longest policy, bytes.
 pub const BYTES_MAX: usize = 20 << 10;
 const ARN: &str = "arn:aws:s3:::";
+const VERSIONS: [&str; 2] = ["2012-10-17", "2008-10-17"];
 
 /// Why a policy is not stored.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -32,14 +35,70 @@ fn unsupported(what: &str, value: impl ToString) -> Refusal {
     Refusal::Unsupported(format!("{what} {}", clip(&value.to_string(), 200)))
 }
 
+/// Any JSON in which no object has a name twice. A [`Value`] would keep only the last one, and so
+/// could lose a `Deny` or a condition.
+struct UniqueNames;
+
+impl<'de> Deserialize<'de> for UniqueNames {
+    fn deserialize<D: Deserializer<'de>>(json: D) -> Result<UniqueNames, D::Error> {
+        json.deserialize_any(UniqueNames)
+    }
+}
+
+impl<'de> Visitor<'de> for UniqueNames {
+    type Value = UniqueNames;
+
+    fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("an object, a list or a string")
+    }
+
+    fn visit_str<E: de::Error>(self, _: &str) -> Result<UniqueNames, E> {
+        Ok(self)
+    }
+
+    // Conditions have booleans and numbers, and their refusal should name the condition.
+    fn visit_bool<E: de::Error>(self, _: bool) -> Result<UniqueNames, E> {
+        Ok(self)
+    }
+
+    fn visit_u64<E: de::Error>(self, _: u64) -> Result<UniqueNames, E> {
+        Ok(self)
+    }
+
+    fn visit_unit<E: de::Error>(self) -> Result<UniqueNames, E> {
+        Ok(self)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<UniqueNames, A::Error> {
+        while items.next_element::<UniqueNames>()?.is_some() {}
+        Ok(self)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<UniqueNames, A::Error> {
+        let mut names = BTreeSet::new();
+        while let Some((name, UniqueNames)) = fields.next_entry::<String, _>()? {
+            if let Some(name) = names.replace(name) {
+                let name = clip(&name, 200);
+                return Err(de::Error::custom(format_args!("the element {name} appears twice")));
+            }
+        }
+        Ok(self)
+    }
+}
+
 /// What this policy of the bucket with this name allows.
 pub fn parse(bucket: &str, document: &str) -> Parsed<PublicPolicy> {
     if document.len() > BYTES_MAX {
         return Err(malformed("a policy has at most 20 KiB"));
     }
-    let json = serde_json::from_str(document)
-        .map_err(|why| Refusal::Malformed(format!("the policy is no JSON: {why}")))?;
+    let json = serde_json::from_str::<UniqueNames>(document)
+        .and_then(|_| serde_json::from_str(document))
+        .map_err(|why| Refusal::Malformed(format!("the policy cannot be read as JSON: {why}")))?;
     let top = fields(&json, &["Version", "Id", "Statement"])?;
+    if top.get("Version").is_some_and(|version| !VERSIONS.iter().any(|it| version == it)) {
+        return Err(malformed("the Version of a policy is 2012-10-17 or 2008-10-17"));
+    }
+
     let mut policy = PublicPolicy::default();
     for statement in one_or_many(required(top, "Statement")?) {
         add(&mut policy, bucket, statement)?;

@@ -2,12 +2,13 @@
 
 use super::bucket::{about, vet_key};
 use super::checksums::Hasher;
-use super::{Bucket, Error, Result, as_gateway};
+use super::{Actor, Bucket, Error, Expiration, Result, as_gateway};
 use bytes::Bytes;
 use mooseng_client::connection::OwnedFile;
 use mooseng_core::errno::{Errno, refuse_if};
 use mooseng_core::pb::{self, About, Attr};
-use mooseng_core::posix::objects::ABOUT;
+use mooseng_core::posix::objects::settings::public_in;
+use mooseng_core::posix::objects::{ABOUT, covers};
 use mooseng_core::seam::BoxFuture;
 use mooseng_core::{guard, shrunk};
 use prost::Message;
@@ -31,6 +32,8 @@ pub struct Object {
     pub etag: String,
     /// Its headers, tags and checksum.
     pub about: About,
+    /// When a lifecycle rule will delete it.
+    pub expiration: Option<Expiration>,
     /// `None` for a directory.
     pub(super) open: Option<OwnedFile>,
     /// See [`Bucket::place`].
@@ -39,44 +42,84 @@ pub struct Object {
     change: u64,
     /// How often the file had been overwritten; `None` if the masters do not count that.
     overwritten: Option<u64>,
+    /// A download outlives the call that has opened the object.
+    reader: Actor,
 }
 
 impl Bucket {
     /// Opens an object.
     pub async fn get(&self, key: &str) -> Result<Object> {
-        match self.scope.vet_read(key) {
-            Ok(()) => Ok(self.open(key).await?.0),
-            // The caller must not learn whether the key exists.
-            Err(refusal) if self.scope.is_anonymous() => match self.open(key).await {
-                Ok((object, bucket)) if object.about.public == bucket => Ok(object),
-                Ok(_) | Err(Error::NoSuchKey) => Err(refusal),
-                Err(other) => Err(other),
-            },
+        match self.scope.vet_signed(key) {
+            Ok(()) => self.open(key).await,
+            Err(_) if self.scope.is_anonymous() => self.open_public(key).await,
             Err(_) if self.scope.own_dir(key).is_some() => Err(Error::NoSuchKey),
             Err(refusal) => Err(refusal),
         }
     }
 
-    /// An object, and the inode of its bucket.
-    async fn open(&self, key: &str) -> Result<(Object, u64)> {
+    async fn open(&self, key: &str) -> Result<Object> {
         // Clients ask whether such keys exist, and take a 400 for a failure.
         if vet_key(key).is_err() {
             return self.head().await.and(Err(Error::NoSuchKey));
         }
-        let is_counted = self.store.client().has_bucket_settings();
         let (found, open) = self.follow(self.query(key), true).await?;
+        self.object(key, *found, open)
+    }
+
+    /// One query finds the object and the settings, so no change between two queries can show an
+    /// object that was never public. The caller learns of a missing key only if it could read it.
+    async fn open_public(&self, key: &str) -> Result<Object> {
+        if vet_key(key).is_err() {
+            refuse_if(!covers(&self.openness().await?.public.reads, key), Errno::EACCES)?;
+            return Err(Error::NoSuchKey);
+        }
+
+        let (found, open) = self.follow(self.query(key), true).await?;
+        let bucket = found.dirs[0];
+        let is_covered = match &found.settings {
+            Some(settings) => settings.is_public,
+            // Masters before version 0.6.0 do not tell.
+            None => {
+                let openness = self.openness().await?;
+                openness.attr.inode == bucket && covers(&openness.public.reads, key)
+            }
+        };
+        let has_acl = !found.etag.is_empty() && public_in(&found.about) == bucket;
+        refuse_if(!is_covered && !has_acl, Errno::EACCES)?;
+        self.object(key, *found, open)
+    }
+
+    /// Whether the key has an object with the ACL public-read.
+    pub(super) async fn has_public_acl(&self, key: &str) -> Result<bool> {
+        if vet_key(key).is_err() {
+            return Ok(false);
+        }
+        let found = self.find(key).await?;
+        Ok(public_in(&found.about) == found.dirs[0])
+    }
+
+    fn object(
+        &self,
+        key: &str,
+        found: pb::ObjectResult,
+        open: Option<OwnedFile>,
+    ) -> Result<Object> {
         let attr = found.attr.filter(|_| !found.etag.is_empty()).ok_or(Error::NoSuchKey)?;
         refuse_if(!found.is_readable, Errno::EACCES)?;
-        let object = Object {
+
+        let about = about(found.about, &found.etag);
+        let is_counted = self.store.client().has_bucket_settings();
+        Ok(Object {
             attr,
-            about: about(found.about, &found.etag),
+            expiration: Expiration::of(found.settings.as_ref(), key, &attr, &about),
+            about,
             etag: found.etag,
             open,
             place: self.place(key),
             change: attr.change,
             overwritten: is_counted.then_some(found.overwritten),
-        };
-        Ok((object, found.dirs[0]))
+            reader: Actor::current(),
+        })
     }
 }
 
@@ -84,7 +127,8 @@ impl Object {
     /// Reads the first bytes of a range within the object, and takes them out of the range. Fails
     /// with [`Error::Changed`] rather than return bytes that a mount has written since.
     pub fn read<'a>(&'a mut self, range: &'a mut Range<u64>) -> BoxFuture<'a, Result<Vec<Bytes>>> {
-        as_gateway(async move {
+        let reader = self.reader;
+        let read = as_gateway(async move {
             let open = self.open.as_ref().ok_or(Errno::EISDIR)?;
             let len = (range.end - range.start).min(shrunk!(READ_BYTES, 4096) as u64);
             let pieces = open.client().read(open.handle, range.start, len as usize).await?;
@@ -99,7 +143,8 @@ impl Object {
             )?;
             range.start += len;
             Ok(pieces)
-        })
+        });
+        Box::pin(reader.runs(read))
     }
 
     /// Asks the leader whether the file still has the object's bytes, perhaps with further ones

@@ -1,9 +1,8 @@
 //! Which keys of a bucket a caller may use, besides what the modes of files allow (invariant W4).
 
 use super::{Error, Result};
-use mooseng_core::errno::{Errno, refuse_if};
-use mooseng_core::pb::{KeyLimit, Pattern, PublicPolicy};
-use std::sync::Arc;
+use mooseng_core::errno::Errno;
+use mooseng_core::pb::KeyLimit;
 
 /// What a caller may do in an export.
 #[derive(Clone, Debug, PartialEq)]
@@ -20,8 +19,12 @@ pub enum Rights {
 #[derive(Clone)]
 pub(super) enum Scope {
     All,
-    Prefix { prefix: String, read_only: bool },
-    Public(Arc<PublicPolicy>),
+    Prefix {
+        prefix: String,
+        read_only: bool,
+    },
+    /// The settings decide, as they are when the object or the listing is found.
+    Public,
 }
 
 impl Rights {
@@ -38,16 +41,9 @@ impl Rights {
     }
 }
 
-/// Whether one of the patterns stands for the text.
-pub(super) fn covers(patterns: &[Pattern], text: &str) -> bool {
-    patterns
-        .iter()
-        .any(|it| if it.is_prefix { text.starts_with(&it.text) } else { text == it.text })
-}
-
 impl Scope {
     pub fn is_anonymous(&self) -> bool {
-        matches!(self, Scope::Public(_))
+        matches!(self, Scope::Public)
     }
 
     /// Refuses a key or a prefix, unless the caller's access key covers it.
@@ -56,7 +52,7 @@ impl Scope {
             Scope::All => Ok(()),
             Scope::Prefix { prefix, .. } if key.starts_with(prefix) => Ok(()),
             Scope::Prefix { .. } => Err(Error::Forbidden),
-            Scope::Public(_) => Err(Errno::EACCES.into()),
+            Scope::Public => Err(Errno::EACCES.into()),
         }
     }
 
@@ -65,21 +61,6 @@ impl Scope {
     pub fn own_dir(&self, name: &str) -> Option<&str> {
         let Scope::Prefix { prefix, .. } = self else { return None };
         (prefix.strip_suffix('/') == Some(name)).then_some(prefix)
-    }
-
-    /// Refuses to read an object. An anonymous caller may also read one with a public ACL.
-    pub fn vet_read(&self, key: &str) -> Result<()> {
-        match self {
-            Scope::Public(public) => Ok(refuse_if(!covers(&public.reads, key), Errno::EACCES)?),
-            _ => self.vet_signed(key),
-        }
-    }
-
-    pub fn vet_list(&self, prefix: &str) -> Result<()> {
-        match self {
-            Scope::Public(public) => Ok(refuse_if(!covers(&public.lists, prefix), Errno::EACCES)?),
-            _ => self.vet_signed(prefix),
-        }
     }
 
     pub fn vet_write(&self, key: &str) -> Result<()> {

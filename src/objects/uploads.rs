@@ -8,7 +8,8 @@ use super::reading::{PARTS_PER_XATTR, parts_xattr};
 use super::tidying::Remains;
 use super::writing::operation;
 use super::{
-    ATTEMPTS_MAX, Bucket, Error, Listing, Object, Result, Stored, Writer, as_gateway, in_time,
+    ATTEMPTS_MAX, Bucket, Error, Expiration, Listing, Object, Result, Stored, Writer, as_gateway,
+    in_time,
 };
 use futures_util::future::{join_all, try_join_all};
 use mooseng_core::errno::Errno;
@@ -96,8 +97,8 @@ impl Bucket {
                         Some(InodeId(inode)),
                     )
                 };
-                let all = make(top.inode, UPLOADS, top.mode & 0o1777 | 0o555).await?.inode;
-                let own = make(all, &id, 0o700).await?;
+                let all = make(top.inode, UPLOADS, top.mode & 0o1777 | 0o555).await?.attr.inode;
+                let own = make(all, &id, 0o700).await?.attr;
                 // The object can share only bytes of its own class.
                 if own.class != class {
                     client.choose_class(InodeId(own.inode), class).await?;
@@ -244,6 +245,7 @@ impl Bucket {
         let about = about(found.about, &found.etag);
         Ok(found.attr.filter(|_| about.upload == id && !id.is_empty()).map(|attr| Stored {
             etag: found.etag,
+            expiration: Expiration::of(found.settings.as_ref(), key, &attr, &about),
             attr,
             about,
         }))
@@ -451,6 +453,7 @@ impl Upload {
     }
 
     async fn add(&self, writer: &Writer, part: &Part, to: u64) -> Result<()> {
+        let _step = self.parts.pace().await;
         match self.parts.get(&name_of(part.number)).await {
             Ok(mut source) if source.etag == part.etag => {
                 writer.copy_from(&mut source, 0..part.size, to).await

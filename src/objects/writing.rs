@@ -3,15 +3,15 @@
 
 use super::bucket::vet_new_key;
 use super::tidying::Remains;
-use super::{ATTEMPTS_MAX, Bucket, Error, Object, Result, UMASK, as_gateway, in_time};
+use super::{ATTEMPTS_MAX, Bucket, Error, Expiration, Object, Result, UMASK, as_gateway, in_time};
 use bytes::Bytes;
 use mooseng_client::connection::OwnedFile;
-use mooseng_client::{Manner, NewFile, with_umask};
+use mooseng_client::{Manner, NewFile, Use, uncharged, with_umask};
 use mooseng_core::backoff::Backoff;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
 use mooseng_core::mark;
-use mooseng_core::pb::{self, About, Condition, FileKind, ObjectAction, ObjectResult};
+use mooseng_core::pb::{self, About, Condition, FileKind, KeySettings, ObjectAction, ObjectResult};
 use mooseng_core::posix::objects::{EMPTY_ETAG, derived_etag};
 use mooseng_core::seam::BoxFuture;
 use prost::Message;
@@ -30,12 +30,14 @@ pub struct Stored {
     pub attr: pb::Attr,
     /// Its headers, tags and checksum.
     pub about: About,
+    /// When a lifecycle rule will delete it.
+    pub expiration: Option<Expiration>,
 }
 
 impl Stored {
-    fn new(attr: pb::Attr, about: About) -> Stored {
+    fn new(key: &str, attr: pb::Attr, about: About, settings: Option<&KeySettings>) -> Stored {
         let etag = if about.etag.is_empty() { derived_etag(&attr, 0) } else { about.etag.clone() };
-        Stored { etag, attr, about }
+        Stored { etag, attr, expiration: Expiration::of(settings, key, &attr, &about), about }
     }
 }
 
@@ -49,6 +51,7 @@ pub struct Writer {
     /// `None` if the key is that of a directory.
     file: Option<OwnedFile>,
     len: u64,
+    settings: Option<KeySettings>,
 }
 
 impl Bucket {
@@ -57,7 +60,7 @@ impl Bucket {
         self.vet_change(key)?;
         vet_new_key(key)?;
         for _ in 0..ATTEMPTS_MAX {
-            let ObjectResult { dirs, etag, .. } = *self.place_of(key).await?;
+            let ObjectResult { dirs, etag, settings, .. } = *self.place_of(key).await?;
             condition.vet(&etag)?;
             // Directories that are made later pass the volume, the class, the group and the default
             // ACL of this one on.
@@ -84,6 +87,7 @@ impl Bucket {
                 dirs,
                 file,
                 len: 0,
+                settings,
             });
         }
         Err(Error::Changed)
@@ -98,6 +102,8 @@ impl Bucket {
         about: About,
         condition: Condition,
     ) -> Result<Stored> {
+        // The wait for a limit must not use up the time for storing.
+        self.store.client().pay(Use::Write, bytes.len() as u64).await;
         in_time(self.put_small(key, bytes, about, condition)).await
     }
 
@@ -122,7 +128,10 @@ impl Bucket {
             ))
             .await
             {
-                Ok(result) => return Ok(Stored::new(result.attr.ok_or(Errno::EIO)?, about)),
+                Ok(result) => {
+                    let attr = result.attr.ok_or(Errno::EIO)?;
+                    return Ok(Stored::new(key, attr, about, found.settings.as_ref()));
+                }
                 Err(errno @ (Errno::EIO | Errno::ENOSPC | Errno::EEXIST | Errno::ENODATA)) => {
                     return Err(errno.into());
                 }
@@ -133,7 +142,7 @@ impl Bucket {
             }
         }
         let mut writer = self.begin(key, condition).await?;
-        writer.write(bytes).await?;
+        uncharged(writer.write(bytes)).await?;
         writer.finish(about).await
     }
 
@@ -190,20 +199,27 @@ impl Bucket {
         condition.vet(&object.etag)?;
         self.keep_private(&object.attr, &about).await?;
         if !client.describes_objects() {
-            self.describe(&object.attr, about.clone()).await?;
-            return Ok(Stored::new(object.attr, about));
+            let inode = InodeId(object.attr.inode);
+            let content = Some(about.encode_to_vec().into());
+            as_gateway(client.replace_setting(inode, pb::S3Setting::Tags, content, false)).await?;
+            return Ok(Stored::new(key, object.attr, about, None));
         }
-        let dir =
-            *self.find(key).await?.dirs.get(key.matches('/').count()).ok_or(Error::Changed)?;
+
+        let found = self.find(key).await?;
+        let dir = *found.dirs.get(key.matches('/').count()).ok_or(Error::Changed)?;
         let name = key.rsplit('/').next().unwrap_or(key);
         let op = pb::ObjectOp {
             inode: object.attr.inode,
             ..self.described(operation(ObjectAction::Describe, dir, name), &about, &condition)
         };
-        match as_gateway(client.change_object(op)).await {
-            Err(Errno::ENOENT | Errno::ESTALE) => Err(Error::Changed),
-            result => Ok(Stored::new(result?.attr.ok_or(Errno::EIO)?, about)),
+        let attr = match as_gateway(client.change_object(op)).await {
+            Err(Errno::ENOENT | Errno::ESTALE) => return Err(Error::Changed),
+            result => result?.attr.ok_or(Errno::EIO)?,
+        };
+        if about.opens_file {
+            self.set_mode(&attr, attr.mode | libc::S_IROTH).await?;
         }
+        Ok(Stored::new(key, attr, about, found.settings.as_ref()))
     }
 }
 
@@ -271,7 +287,7 @@ impl Writer {
             if named.is_err_and(|error| error != Error::Failed(Errno::EIO)) {
                 self.bucket.prune(&self.key, &self.dirs, false).await;
             }
-            Ok(Stored::new(named?, about))
+            Ok(Stored::new(&self.key, named?, about, self.settings.as_ref()))
         }))
     }
 
@@ -300,7 +316,7 @@ impl Writer {
             let dir = client
                 .ensure_dir(InodeId(self.dirs[at]), names[at], mode, self.bucket.origin, None)
                 .await?;
-            self.dirs.push(dir.inode);
+            self.dirs.push(dir.attr.inode);
         }
         let (action, at) = match self.file {
             Some(_) => (ObjectAction::Put, names.len() - 1),

@@ -1,6 +1,7 @@
 //! Gives a copy the attributes of its source, and no user more access than the source gave.
 
 use mooseng_core::posix::acl::{self, Acl};
+use mooseng_core::posix::objects::{ABOUT, settings};
 use mooseng_core::seam::paths::{Stat, system};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -31,6 +32,20 @@ pub fn xattrs(path: &Path) -> io::Result<Xattrs> {
         }
     }
     Ok(all)
+}
+
+/// Leaves out what a mount would refuse or ignore, because it stores a setting of S3 (invariant W7).
+/// Returns whether that has included a policy, CORS rules, lifecycle rules or a public ACL.
+pub fn drop_s3_settings(xattrs: &mut Xattrs, found: &Stat) -> bool {
+    let had_settings = xattrs.iter().any(|(name, value)| {
+        settings::is_hidden(name, false)
+            || (name == ABOUT.as_bytes() && settings::public_in(value) != 0)
+    });
+    xattrs.retain(|name, _| !settings::is_hidden(name, found.is_dir()));
+    if let Some(about) = xattrs.get_mut(ABOUT.as_bytes()) {
+        *about = settings::for_mounts(ABOUT.as_bytes(), std::mem::take(about).into()).into();
+    }
+    had_settings
 }
 
 fn acl_in(xattrs: &Xattrs, name: &[u8]) -> io::Result<Option<Acl>> {
@@ -88,6 +103,7 @@ pub(super) fn copy((source, found): Found, target: &Path) -> io::Result<()> {
 /// Gives `target` this owner, mode and times, and these extended attributes. As with `cp -a`, a user who
 /// may not give files away owns the copies. Returns whether the caller was allowed to give all.
 pub fn give_attributes((found, mut wanted): (&Stat, Xattrs), target: &Path) -> io::Result<bool> {
+    drop_s3_settings(&mut wanted, found);
     let mut mode = found.mode & 0o7777;
     // A new owner clears setuid and capabilities, so it comes first.
     let (has_owner, has_group) = chown(target, found)?;

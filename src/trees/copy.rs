@@ -5,6 +5,7 @@
 //! A copy must manage any depth, and its order decides which of several hard links is kept.
 
 use super::attributes::{self, Found, is_more_open, open_to_owner};
+use super::buckets::{self, Fresh, Settings, Source, Successor};
 use super::compare::{Version, is_equal, is_unchanged, version};
 use super::paths::{self, directory_of};
 use super::place::Place;
@@ -57,6 +58,17 @@ pub(super) struct Job {
     pub is_dry: bool,
     /// For sources in the trash: the entries that count, by the entry of their directory.
     pub chosen: Option<BTreeMap<OsString, Entries>>,
+    pub settings: Settings,
+}
+
+impl Job {
+    fn source(&self) -> Source {
+        match self.existing {
+            Existing::Refused => Source::Present,
+            _ if self.chosen.is_some() => Source::Trash,
+            _ => Source::Snapshot,
+        }
+    }
 }
 
 /// A directory that still lacks its attributes.
@@ -69,6 +81,8 @@ struct Dir {
     old: Option<Stat>,
     /// Whether the source is open to more users than that.
     is_closed: bool,
+    /// How many names the job had made before its entries.
+    names_before: u64,
 }
 
 /// The work that is left, the next step last.
@@ -213,7 +227,10 @@ impl<'a> Copier<'a> {
             return self.enter(pair, (&source, &found), old);
         }
         match old {
-            None => self.make((&source, &found), &pair.1)?,
+            None => {
+                self.make((&source, &found), &pair.1)?;
+                self.give_settings((&source, &found), &pair.1, &pair.1, Successor::New)?;
+            }
             Some(old) if self.keeps((&source, &found), (&pair.1.reach()?, &old)) => {}
             Some(old) => self.replace((&source, &found), (&pair.1, &old))?,
         }
@@ -277,7 +294,11 @@ impl<'a> Copier<'a> {
                 system().mkdir(&to)?;
             }
             // Even a new directory may be closed to its owner, by the umask or a default ACL.
-            open_to_owner((&to, &system().stat(&to)?), 0o700)?;
+            let made = system().stat(&to)?;
+            open_to_owner((&to, &made), 0o700)?;
+            if self.job.source() == Source::Trash {
+                self.job.settings.enter(found, &made);
+            }
         }
         self.report.names += u64::from(old.is_none());
         let pairs =
@@ -291,6 +312,7 @@ impl<'a> Copier<'a> {
             entries,
             old,
             is_closed,
+            names_before: self.report.names,
         })));
         self.add(pairs, is_new);
         Ok(())
@@ -300,6 +322,16 @@ impl<'a> Copier<'a> {
     /// come last.
     fn finish(&mut self, dir: &Dir) -> io::Result<()> {
         let copy = || attributes::copy((&dir.source.reach()?, &dir.found), &dir.target.reach()?);
+        // Undo from the trash builds under another name, so there an old directory is its own.
+        if dir.old.is_none() || self.job.source() == Source::Trash {
+            let source = dir.source.reach()?;
+            self.give_settings((&source, &dir.found), &dir.target, &dir.target, Successor::New)?;
+        } else if self.report.names > dir.names_before
+            && buckets::is_public((&dir.target.reach()?, &dir.target.stat()?))?
+        {
+            self.report.note(&dir.target.path(), What::PublicBucket);
+        }
+
         let Some(old) = &dir.old else { return if self.job.is_dry { Ok(()) } else { copy() } };
         let has_newer = self.newer_names(dir)?;
         let reopens = self.job.reopens || (self.job.existing == Existing::Deleted && !has_newer);
@@ -382,20 +414,41 @@ impl<'a> Copier<'a> {
         Ok(())
     }
 
+    /// Gives the copy at `made`, which will have the name `target`, its settings of S3.
+    fn give_settings(
+        &mut self,
+        source: Found,
+        made: &Place,
+        target: &Place,
+        successor: Successor,
+    ) -> io::Result<()> {
+        let at = if self.job.is_dry { None } else { Some(made.reach()?) };
+        let copy = Fresh { source, target: at.as_deref(), path: &target.path() };
+        self.job.settings.give(self.job.source(), &copy, successor, &mut self.report)
+    }
+
     /// Puts a copy of the source in the target's place. If the caller may write the file but not
     /// its directory, only the content changes.
     fn replace(&mut self, source: Found, (target, old): (&Place, &Stat)) -> io::Result<()> {
-        let found = source.1;
+        let successor = Successor::of(source, (&target.reach()?, old))?;
+        let mut found = source.1.clone();
+        if successor == Successor::StaysPrivate {
+            found.mode &= !libc::S_IRWXO;
+        }
+        let source = (source.0, &found);
+
         let before = (self.report.names, self.report.bytes);
         let opens =
             !found.is_symlink() && is_more_open(source, (&target.reach()?, old)).unwrap_or(false);
         let new = target.with_file_name(format!("{UNFINISHED}-{}", found.ino as u32));
         let replaced = if self.job.is_dry {
             self.make(source, target)
+                .and_then(|()| self.give_settings(source, target, target, successor))
         } else {
             files::remove(&new, self.device)?;
             let renamed = self
                 .make(source, &new)
+                .and_then(|()| self.give_settings(source, &new, target, successor))
                 .and_then(|()| system().rename(&new.reach()?, &target.reach()?, true));
             // A rename between two names of one inode leaves both.
             renamed.and(files::remove(&new, self.device))

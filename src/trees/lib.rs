@@ -11,6 +11,7 @@
 mooseng_core::assert_same_world!();
 
 mod attributes;
+mod buckets;
 mod changed;
 pub mod clone;
 mod compare;
@@ -25,7 +26,7 @@ mod tests;
 pub mod trash;
 pub mod walk;
 
-pub use attributes::{Xattrs, give_attributes, xattrs};
+pub use attributes::{Xattrs, drop_s3_settings, give_attributes, xattrs};
 pub use paths::{is_on_mount, present, sync};
 pub use place::{hold, reach};
 
@@ -74,6 +75,8 @@ pub enum What {
         /// Who has removed it, and on which machine, if the trash knows that.
         user: Option<u32>,
         host: Option<String>,
+        /// The access key or lifecycle rule for which a gateway has removed it.
+        agent: Option<String>,
     },
     /// The name comes back from a snapshot.
     Missing,
@@ -92,6 +95,15 @@ pub enum What {
     StaysClosed,
     /// The directory or file is open to more users than before.
     Opened,
+    /// The bucket or object has these settings of S3 again: `acl` (public-read), `policy` or
+    /// `lifecycle`.
+    SettingsBack { settings: Vec<&'static str> },
+    /// The bucket or object lacks these settings of its source, which may also be `tags` or `cors`.
+    SettingsLeftOut { settings: Vec<&'static str> },
+    /// The object was made private since the snapshot, and stays so.
+    StaysPrivate,
+    /// Names have come back into this bucket, whose ACL or policy lets anonymous clients read.
+    PublicBucket,
     /// Left out: a program has removed the name in its own work.
     Routine,
     /// Left out: the side file at `version` may belong to another database than the one that comes

@@ -5,7 +5,7 @@ use super::compare::is_equal;
 use super::copy::{self, Existing, Job};
 use super::paths::{self, dirs_on_mount, look, past_of, present, short};
 use super::place::Place;
-use super::{Report, What, files, journals};
+use super::{Report, What, buckets, files, journals};
 use mooseng_core::guard;
 use mooseng_core::posix::{SNAPSHOT_BEFORE, SNAPSHOTS_DIR, trash};
 use mooseng_core::seam::paths::{Entered, Stat, Target, system};
@@ -136,8 +136,15 @@ pub fn undo(typed: &Path, snapshot: &str, asked: Asked) -> io::Result<Report> {
         }
     }
     let existing = if asked.deletes { Existing::Deleted } else { Existing::Replaced };
-    let job = Job { existing, reopens: asked.reopens, is_dry: asked.is_dry, chosen: None };
+    let job = Job { existing, reopens: asked.reopens, is_dry: asked.is_dry, ..Job::default() };
     let (mut report, has_stopped) = copy::run(pairs, &job);
+    if report.names > 0 {
+        buckets::note_public(
+            dirs_on_mount(&path)?.into_iter().filter(|it| *it != path),
+            &mut report,
+        );
+    }
+
     let deletes = asked.deletes && report.errors().next().is_none();
     for (side, device) in newer {
         if deletes && (asked.is_dry || files::remove(&to.locate(&side), device).is_ok()) {

@@ -8,10 +8,11 @@ use super::compare::is_equal;
 use super::copy::{self, Existing, Job, UNFINISHED};
 use super::paths::{self, directory_of, is_past, look, present, short, stat};
 use super::place::Place;
-use super::{Report, What, files, journals};
+use super::{Report, What, buckets, files, journals};
 use mooseng_core::posix::trash;
 use mooseng_core::seam::paths::{Stat, system};
 use plan::{Plan, Removed};
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
@@ -71,7 +72,9 @@ pub fn list(typed: &Path) -> io::Result<Vec<Listed>> {
 
 /// Who has removed the entry with this time from a directory of the trash.
 fn remover(dir: &Path, time_ns: u64) -> Option<trash::Remover> {
-    trash::Remover::parse(&paths::xattr_of(dir, &format!("{}{time_ns}", trash::REMOVER)).ok()?)
+    let ask = |detail| paths::xattr_of(dir, &format!("{}{time_ns}{detail}", trash::REMOVER));
+    // Masters before version 0.6.0 know no agents.
+    trash::Remover::parse(&ask(trash::WITH_AGENT).or_else(|_| ask("")).ok()?)
 }
 
 /// The path that an entry of the trash had; `None` for a path outside of the trash.
@@ -185,14 +188,18 @@ pub fn undo(typed: &Path, asked: Asked) -> io::Result<(PathBuf, Report)> {
     {
         let remover = remover(directory_of(&removed.entry), removed.time_ns);
         let user = remover.as_ref().and_then(|it| it.user);
+        let agent = remover.as_ref().and_then(|it| it.agent.clone());
         let host = remover.map(|it| it.host);
-        report.note(name, What::Back { removed_ns: removed.time_ns, user, host });
+        report.note(name, What::Back { removed_ns: removed.time_ns, user, host, agent });
     }
     let mut has_stopped = restore(&mut plan, &top, asked.is_dry, &mut report);
     if !has_stopped && let Err(error) = paths::sync(dir) {
         report.failed(path, &error);
         has_stopped = true;
     }
+    let above = plan.missing.iter().flat_map(|(_, name)| name.ancestors().skip(1));
+    buckets::note_public(BTreeSet::from_iter(above), &mut report);
+
     if report.errors().any(|(at, _)| at == path) {
         report.notes.retain(|note| note.path != *path || !matches!(note.what, What::Back { .. }));
     } else if !plan.replaced.is_empty() {
@@ -226,10 +233,16 @@ fn restore(plan: &mut Plan, top: &Place, is_dry: bool, report: &mut Report) -> b
         reopens: true,
         is_dry,
         chosen: Some(std::mem::take(&mut plan.chosen)),
+        ..Job::default()
     };
     let places = pairs.iter().map(|(entry, new)| (Place::in_trash(entry), top.locate(new)));
     let (mut copied, has_stopped) = copy::run(places.collect(), &job);
-    copied.notes.retain(|note| matches!(note.what, What::Failed { .. }));
+    copied.notes.retain(|note| {
+        matches!(
+            note.what,
+            What::Failed { .. } | What::SettingsBack { .. } | What::SettingsLeftOut { .. }
+        )
+    });
     for note in &mut copied.notes {
         let part = note.path.ancestors().find_map(|new| names.get_key_value(new));
         note.path =

@@ -39,17 +39,20 @@ pub fn refusal(error: Error) -> S3Error {
         Error::NoSuchKey => (404, "NoSuchKey"),
         Error::NoSuchUpload => (404, "NoSuchUpload"),
         Error::BucketNotEmpty => (409, "BucketNotEmpty"),
+        Error::BucketExists => (409, "BucketAlreadyOwnedByYou"),
+        Error::UrlsTaken => (409, "BucketAlreadyExists"),
+        Error::StillPublic => (409, "OperationAborted"),
         Error::PreconditionFailed => (412, "PreconditionFailed"),
         Error::KeyTooLong => (400, "KeyTooLongError"),
         Error::BadKey(_) => (400, "InvalidArgument"),
         Error::Conflict => (409, "KeyConflict"),
-        Error::Forbidden => (403, "AccessDenied"),
+        Error::Forbidden | Error::ClosedToOthers | Error::NotOwner => (403, "AccessDenied"),
         Error::BadDigest => (400, "BadDigest"),
         Error::InvalidPart => (400, "InvalidPart"),
         Error::InvalidPartOrder => (400, "InvalidPartOrder"),
         Error::PartTooSmall => (400, "EntityTooSmall"),
         Error::Changed | Error::Limited => (503, "SlowDown"),
-        Error::Late => (503, "ServiceUnavailable"),
+        Error::Late | Error::Unreachable => (503, "ServiceUnavailable"),
         Error::Failed(errno) => return failure(errno),
     };
     custom(status, code, error)
@@ -160,7 +163,8 @@ pub fn polish(response: &mut HttpResponse, operation: &str, path: &str) {
     // The bytes of an object are a stream, so this is XML.
     if let Some(xml) = response.body().bytes().filter(|xml| !xml.is_empty()) {
         let mut xml = String::from_utf8(xml.into()).unwrap_or_default();
-        if status >= 500 && status != 501 {
+        // A tenant at its limit must not fill the log that all tenants share.
+        if status >= 500 && status != 501 && !xml.contains("<Code>SlowDown<") {
             tracing::warn!(id, operation, path, answer = xml, "a request has failed");
         }
         if status >= 400 {

@@ -5,7 +5,7 @@ use super::answers::{Answer, REGION, custom, owner, time};
 use super::gate::Caller;
 use super::headers;
 use super::service::{Reply, reply};
-use mooseng_objects::{Acl, Rights};
+use mooseng_objects::Acl;
 use s3s::S3Request;
 use s3s::dto::*;
 
@@ -37,15 +37,12 @@ pub async fn create_bucket(
     caller: Caller,
     request: S3Request<CreateBucketInput>,
 ) -> Reply<CreateBucketOutput> {
-    let is_public = acls::canned(&request.headers)? == Some(Acl::PublicRead);
-    if is_public && caller.rights != Rights::Export {
-        return Err(mooseng_objects::Error::Forbidden).answer();
+    let Caller { store, rights, .. } = &caller;
+    match acls::canned(&request.headers)? {
+        Some(Acl::PublicRead) => store.create_public_bucket(&request.input.bucket, rights).await,
+        _ => store.create_bucket(&request.input.bucket, rights).await,
     }
-    let bucket =
-        caller.store.create_bucket(&request.input.bucket, &caller.rights).await.answer()?;
-    if is_public {
-        bucket.set_public(true).await.answer()?;
-    }
+    .answer()?;
     reply(CreateBucketOutput { location: Some(format!("/{}", request.input.bucket)) })
 }
 

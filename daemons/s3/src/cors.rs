@@ -10,7 +10,7 @@ use hyper::HeaderMap;
 use hyper::http::request::Parts;
 use mooseng_core::errno::Errno;
 use mooseng_core::pb::BucketSetting;
-use mooseng_objects::{Error, Rights, Setting, Store};
+use mooseng_objects::{Error, Rights, Setting, Store, uncharged};
 use s3s::dto::*;
 use s3s::{HttpResponse, S3Request, S3Result, s3_error};
 
@@ -55,7 +55,8 @@ impl Page {
         for store in stores {
             let found =
                 async { store.bucket(bucket, &Rights::Export).await?.setting(Setting::Cors).await };
-            let setting = match in_time(found).await? {
+            // Another export's bucket may be meant.
+            let setting = match in_time(uncharged(found)).await? {
                 Err(Error::NoSuchBucket | Error::Failed(Errno::EACCES)) => None,
                 found => found.answer()?,
             };

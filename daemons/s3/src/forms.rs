@@ -28,6 +28,8 @@ use std::sync::atomic::{AtomicIsize, Ordering::Relaxed};
 const FIELDS_BYTES_MAX: usize = 32 << 10;
 /// Most bytes that the parser may buffer before it has found the file. It reads somewhat ahead.
 const BUFFERED_BYTES_MAX: isize = 1 << 20;
+/// Stands for the name of the file in any field.
+const FILENAME: &str = "${filename}";
 /// The fields that a policy need not name.
 const FREE: &str = "awsaccesskeyid policy signature x-amz-signature";
 /// How further such fields begin. A checksum can only refuse a file.
@@ -35,7 +37,11 @@ const FREE_STARTS: [&str; 2] = ["x-ignore-", headers::CHECKSUM];
 
 /// The fields before the file, by their names in small letters.
 #[derive(Default)]
-struct Fields(BTreeMap<String, String>);
+struct Fields {
+    values: BTreeMap<String, String>,
+    /// Those that had [`FILENAME`], as they were sent. A policy may name a field in that form.
+    templates: BTreeMap<String, String>,
+}
 
 pub fn is_form(head: &Parts) -> bool {
     let mut kinds = head.headers.get_all("content-type").iter();
@@ -45,6 +51,10 @@ pub fn is_form(head: &Parts) -> bool {
 
 fn malformed(why: impl std::fmt::Display) -> S3Error {
     s3_error!(MalformedPOSTRequest, "the form cannot be read: {why}")
+}
+
+fn too_long() -> S3Error {
+    s3_error!(MaxPostPreDataLengthExceededError, "the fields before the file have at most 32 KiB")
 }
 
 fn denied(why: String) -> S3Error {
@@ -75,12 +85,9 @@ async fn read(kind: &str, body: Body) -> S3Result<(Fields, multer::Field<'static
             String::from_utf8(field.bytes().await.map_err(malformed)?.into()).map_err(malformed)?;
         bytes += name.len() + value.len();
         if bytes > FIELDS_BYTES_MAX {
-            return Err(s3_error!(
-                MaxPostPreDataLengthExceededError,
-                "the fields before the file have at most 32 KiB"
-            ));
+            return Err(too_long());
         }
-        if fields.0.insert(name.clone(), value).is_some() {
+        if fields.values.insert(name.clone(), value).is_some() {
             return Err(s3_error!(InvalidArgument, "the form has the field {name:?} twice"));
         }
     }
@@ -89,13 +96,35 @@ async fn read(kind: &str, body: Body) -> S3Result<(Fields, multer::Field<'static
 
 impl Fields {
     fn get(&self, name: &str) -> Option<&str> {
-        self.0.get(name).map(String::as_str)
+        self.values.get(name).map(String::as_str)
     }
 
     fn required(&self, name: &str) -> S3Result<&str> {
         self.get(name).ok_or_else(|| {
             s3_error!(InvalidArgument, "the form needs the field `{name}` before its file")
         })
+    }
+
+    /// Puts the file's name into the fields, as text also where a field is XML or a URL.
+    fn substitute(&mut self, filename: &str) -> S3Result {
+        let mut bytes = 0;
+        for (name, value) in self.values.iter_mut().filter(|it| it.1.contains(FILENAME)) {
+            let text = match &name[..] {
+                "tagging" => quick_xml::escape::escape(filename),
+                "redirect" | "success_action_redirect" | "x-amz-tagging" => {
+                    urlencoding::encode(filename)
+                }
+                _ => filename.into(),
+            };
+            bytes += value.matches(FILENAME).count() * text.len();
+            if bytes > FIELDS_BYTES_MAX {
+                return Err(too_long());
+            }
+
+            let substituted = value.replace(FILENAME, &text);
+            self.templates.insert(name.clone(), std::mem::replace(value, substituted));
+        }
+        Ok(())
     }
 
     /// The caller whose key has signed the policy, by version 4 or 2.
@@ -144,7 +173,9 @@ impl Fields {
         for condition in &policy.conditions {
             let found = |field| self.get(field).unwrap_or_default();
             let (field, holds) = match condition {
-                PostPolicyCondition::Eq { field, value } => (field, found(field) == value),
+                PostPolicyCondition::Eq { field, value } => {
+                    (field, found(field) == value || self.templates.get(field) == Some(value))
+                }
                 // A browser takes the last of several types.
                 PostPolicyCondition::StartsWith { field, prefix } if field == "content-type" => {
                     (field, found(field).split(',').all(|it| it.trim_start().starts_with(prefix)))
@@ -164,7 +195,7 @@ impl Fields {
         }
         let is_free =
             |name: &str| is_in(FREE, name) || FREE_STARTS.iter().any(|it| name.starts_with(it));
-        match self.0.keys().find(|name| !is_free(name) && !named.contains(name)) {
+        match self.values.keys().find(|name| !is_free(name) && !named.contains(name)) {
             Some(name) => {
                 Err(denied(format!("the policy has no condition for the field {name:?}")))
             }
@@ -175,7 +206,7 @@ impl Fields {
     /// The headers of a PUT that means the same.
     fn headers(&self) -> HeaderMap {
         let mut all = HeaderMap::new();
-        for (name, value) in &self.0 {
+        for (name, value) in &self.values {
             set(&mut all, if name == "acl" { "x-amz-acl" } else { name }, value);
         }
         all
@@ -242,26 +273,29 @@ pub async fn post(
     let form = tokio::time::timeout(SILENCE_MAX, read(kind, exchange.body())).await;
     let (mut fields, file) = form.map_err(|_| s3_error!(RequestTimeout))??;
     let name = file.file_name().unwrap_or_default().rsplit(['/', '\\']).next().unwrap_or_default();
-    let key = fields.required("key")?.replace("${filename}", name);
-    fields.0.insert("key".to_owned(), key.clone());
-    fields.0.insert("bucket".to_owned(), bucket.to_owned());
+    fields.substitute(name)?;
+    let key = fields.required("key")?.to_owned();
+    fields.values.insert("bucket".to_owned(), bucket.to_owned());
     let caller = fields.signer(gate).await?;
     exchange.admit(&caller.store);
     let allowed = fields.vet(&policy(&fields)?)?;
     let headers = fields.headers();
     vet_features("PutObject", &Method::PUT, &Uri::default(), &headers)?;
     let receiver = Receiver::of_form(blob(file).into(), &headers, allowed)?;
+    let caller = gate.admit(caller, Some(mooseng_objects::Use::Write)).await?;
     let stored = async {
-        caller.store.admit(Some(mooseng_objects::Use::Write)).await.answer()?;
         let bucket = caller.bucket(bucket).await?;
         let about = with_canned(&bucket, &key, fields.about(&headers)?, &headers).await?;
         let mut writer = bucket.begin(&key, Condition::default()).await.answer()?;
         let (etag, checksum) = receiver.write(&mut writer).await?;
         writer.finish(About { etag, checksum, ..about }).await.answer()
     };
-    let etag = stored.await.map_err(|error| caller.explain(error))?.etag;
+    let mooseng_objects::Stored { etag, expiration, .. } = caller.runs(stored).await?;
     let encoded = urlencoding::encode(&key).replace("%2F", "/");
     let path = format!("{}/{encoded}", head.uri.path().trim_end_matches('/'));
     let location = exchange.url(&head.headers, &path);
-    fields.answer(&PostResponse { location: &location, bucket, key: &key, etag: &etag })
+    let done = PostResponse { location: &location, bucket, key: &key, etag: &etag };
+    let mut response = fields.answer(&done)?;
+    super::lifecycle::announce(response.headers_mut(), expiration.as_ref());
+    Ok(response)
 }

@@ -24,14 +24,14 @@ const HEALTH: &str = "/_health";
 /// A gateway is healthy if a leader answers within this time.
 const HEALTHY_WITHIN: Duration = Duration::from_secs(2);
 /// The operations that may take long after their request has arrived.
-const SLOW: &str = "CopyObject UploadPartCopy CompleteMultipartUpload";
+const SLOW: &str = "CopyObject UploadPartCopy CompleteMultipartUpload DeleteObjects";
 /// Their client gets a byte at least so often. SDKs give up after 30 to 60 s.
 const QUIET_MAX: Duration = Duration::from_secs(10);
 const XML_HEAD: &str = r#"<?xml version="1.0" encoding="UTF-8"?>"#;
 
 /// Answers the requests of all connections.
 pub struct Front {
-    gate: Gate,
+    pub gate: Gate,
     service: S3Service,
     mender: Mender,
     pub counts: Arc<Counts>,
@@ -40,7 +40,7 @@ pub struct Front {
 impl Front {
     pub fn new(gate: Gate) -> Front {
         let (service, mender) = gate.services();
-        Front { service, mender, gate, counts: Arc::default() }
+        Front { service, mender, counts: gate.counts.clone(), gate }
     }
 
     /// The bucket of a request, and whether the path names nothing below it.
@@ -122,7 +122,7 @@ impl Front {
     }
 }
 
-/// Waits for an answer. A slow copy or completion gets the status 200 early and then blanks, as in
+/// Waits for an answer. A slow copy, completion or deletion gets the status 200 early and then blanks, as in
 /// S3, so its result or its error is only in the body.
 async fn patiently(
     mut work: BoxFuture<'static, HttpResponse>,

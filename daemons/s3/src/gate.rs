@@ -4,12 +4,13 @@ use super::answers::{Answer, custom};
 use super::bodies::{Exchange, XML_BYTES_MAX};
 use super::headers::{self, in_query, is_in, query};
 use super::mending::{Mender, Original};
+use super::metrics::Counts;
+use super::server::CONNECTIONS_MAX;
 use super::service::Service;
 use super::vetting::vet_features;
 use hyper::StatusCode;
-use mooseng_core::errno::Errno;
 use mooseng_core::posix::objects::KEY_ID_BYTES_MAX;
-use mooseng_objects::{Bucket, Error, Rights, Signer, Store, Use};
+use mooseng_objects::{Admission, Bucket, Demand, Rights, Signer, Store, Use};
 use s3s::access::{S3Access, S3AccessContext};
 use s3s::auth::{S3Auth, SecretKey};
 use s3s::config::{S3Config, StaticConfigProvider};
@@ -18,6 +19,7 @@ use s3s::path::S3Path;
 use s3s::service::{S3Service, S3ServiceBuilder};
 use s3s::{S3Error, S3Request, S3Result, s3_error};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// What a bucket can allow without a signature.
@@ -28,6 +30,10 @@ const BY_OLD_URLS: &str = "GetObject HeadObject PutObject UploadPart DeleteObjec
 /// A request waits so long for the masters to admit it. SDKs give up after 60 s, and their request
 /// must not take effect later.
 const ADMITTED_WITHIN: Duration = Duration::from_secs(30);
+/// A request that would wait longer for a limit of load is refused.
+const LIMITED_WAIT_MAX: Duration = Duration::from_secs(1);
+/// The same while connections are scarce, because a waiting request keeps one from other tenants.
+const CROWDED_WAIT_MAX: Duration = Duration::from_millis(50);
 
 /// The exports of a gateway, and its settings.
 #[derive(Clone)]
@@ -37,12 +43,34 @@ pub struct Gate {
     domains: Arc<[String]>,
     /// What new lifecycle rules mean by a day.
     day: Duration,
+    pub counts: Arc<Counts>,
 }
 
 impl Gate {
     pub fn new(stores: &[Store], mut domains: Vec<String>, day: Duration) -> Gate {
         domains.sort_by_key(|name| std::cmp::Reverse(name.len()));
-        Gate { stores: stores.into(), domains: domains.into(), day }
+        Gate { stores: stores.into(), domains: domains.into(), day, counts: Arc::default() }
+    }
+
+    /// Whether half of all connections are in use.
+    pub fn is_crowded(&self) -> bool {
+        self.counts.connections.load(Relaxed) > CONNECTIONS_MAX as u64 / 2
+    }
+
+    /// Waits until the limits of the caller's volume let its request begin. `bytes` says whether
+    /// the request reads or writes an object.
+    pub async fn admit(&self, caller: Caller, bytes: Option<Use>) -> S3Result<Caller> {
+        let demand = Demand {
+            bytes,
+            is_anonymous: caller.rights == Rights::Anonymous,
+            patience: if self.is_crowded() { CROWDED_WAIT_MAX } else { LIMITED_WAIT_MAX },
+        };
+        let admission = caller.store.admit(demand).await.answer()?;
+        Ok(Caller { _admission: Some(Arc::new(admission)), ..caller })
+    }
+
+    fn caller(&self, store: Store, rights: Rights, agent: String) -> Caller {
+        Caller { store, rights, day: self.day, agent, _admission: None }
     }
 
     /// The service of s3s behind this gate, and the one for mended requests.
@@ -92,34 +120,15 @@ impl Gate {
     /// The secret of an access key, and the caller of the requests that it has signed.
     pub async fn signer(&self, id: &str) -> S3Result<(String, Caller)> {
         let (store, Signer { secret, rights }) = self.find(id).await?;
-        Ok((secret, Caller { store: store.clone(), rights, day: self.day, public: None }))
+        Ok((secret, self.caller(store.clone(), rights, format!("access key {id}"))))
     }
 
-    /// The caller of a request without a signature. It gets the first export whose bucket of this
-    /// name admits strangers, or else the first in which the object has a public ACL.
+    /// The caller of a request without a signature, in the export that owns the bucket's public URLs.
     async fn stranger(&self, path: &S3Path) -> S3Result<Caller> {
         let name = path.get_bucket_name().ok_or_else(needs_signature)?;
-        let caller = |store: &Store, bucket| Caller {
-            store: store.clone(),
-            rights: Rights::Anonymous,
-            day: self.day,
-            public: Some(bucket),
-        };
-        let mut closed = Vec::new();
-        for store in self.stores.iter() {
-            match in_time(store.bucket(name, &Rights::Anonymous)).await? {
-                Ok(bucket) if bucket.admits_strangers() => return Ok(caller(store, bucket)),
-                Err(Error::Failed(Errno::EACCES)) => {}
-                found => closed.push((store, found.answer()?)),
-            }
-        }
-        let key = path.get_object_key().ok_or_else(needs_signature)?;
-        for (nth, (store, bucket)) in closed.iter().enumerate() {
-            if nth + 1 == closed.len() || in_time(bucket.get(key)).await?.is_ok() {
-                return Ok(caller(store, bucket.clone()));
-            }
-        }
-        Err(needs_signature())
+        let publisher = self.stores[0].publisher(name, path.get_object_key());
+        let store = in_time(publisher).await?.answer()?.ok_or_else(needs_signature)?;
+        Ok(self.caller(store, Rights::Anonymous, "anonymous".to_owned()))
     }
 }
 
@@ -179,7 +188,7 @@ impl S3Access for Gate {
             "PutObject" | "UploadPart" => Some(Use::Write),
             _ => None,
         };
-        caller.store.admit(bytes).await.answer()?;
+        let caller = self.admit(caller, bytes).await?;
         if !context.method().is_safe() && !is_in("PutObject UploadPart", operation) {
             exchange.buffer(headers, operation != "CompleteMultipartUpload").await?;
         }
@@ -196,8 +205,9 @@ pub struct Caller {
     pub rights: Rights,
     /// What new lifecycle rules mean by a day.
     pub day: Duration,
-    /// The bucket of a request without a signature.
-    public: Option<Bucket>,
+    /// Its name in `mooseng top` and in the trash.
+    agent: String,
+    _admission: Option<Arc<Admission>>,
 }
 
 impl Caller {
@@ -225,14 +235,17 @@ impl Caller {
 
     /// The bucket of this name, which need not exist.
     pub async fn bucket(&self, name: &str) -> S3Result<Bucket> {
-        match &self.public {
-            Some(public) => Ok(public.clone()),
-            None => self.store.bucket(name, &self.rights).await.answer(),
-        }
+        self.store.bucket(name, &self.rights).await.answer()
+    }
+
+    /// Runs the work for its request.
+    pub async fn runs<T>(&self, work: impl Future<Output = S3Result<T>>) -> S3Result<T> {
+        let actor = self.store.client().agent(&self.agent);
+        actor.runs(Box::pin(work)).await.map_err(|error| self.explain(error))
     }
 
     /// Corrects an error whose meaning depends on the caller or on the state of the cluster.
-    pub fn explain(&self, error: S3Error) -> S3Error {
+    fn explain(&self, error: S3Error) -> S3Error {
         match error.status_code() {
             Some(StatusCode::FORBIDDEN) if self.rights == Rights::Anonymous => needs_signature(),
             Some(StatusCode::INSUFFICIENT_STORAGE) if self.store.client().lacks_chunkservers() => {

@@ -7,6 +7,7 @@
 
 mod acls;
 mod answers;
+pub mod audit;
 mod bodies;
 mod buckets;
 mod chunked;
@@ -21,6 +22,7 @@ mod mending;
 pub mod metrics;
 mod reads;
 mod regions;
+mod schema;
 mod server;
 mod service;
 mod settings;
@@ -131,6 +133,15 @@ fn domain(typed: &str) -> Result<String, Fail> {
     }
 }
 
+/// Connects to the export of a credential file. `url` is what `mooseng mounts` shows.
+async fn connect(file: &Path, limits: &Limits, url: &str) -> Result<Store, Fail> {
+    if mooseng_process::credentials::load(file)?.1.role() != mooseng_core::pb::NodeRole::Client {
+        let why = "this is no credential of an export; `mooseng export create` writes one";
+        return Err(Fail::at(file, why));
+    }
+    Store::connect(file, limits, url).await.map_err(Fail::new)
+}
+
 impl Gateway {
     /// Checks the arguments, listens and connects.
     pub fn open<'a>(
@@ -169,15 +180,9 @@ impl Gateway {
         let metrics = mooseng_process::metrics::listen(metrics.as_deref(), "--metrics").await?;
         let mut stores = Vec::new();
         for file in &args.exports {
-            let role = mooseng_process::credentials::load(file)?.1.role();
-            if role != mooseng_core::pb::NodeRole::Client {
-                return Err(Fail::at(
-                    file,
-                    "this is no credential of an export; `mooseng export create` writes one",
-                ));
-            }
-            stores.push(Store::connect(file, limits, &url).await.map_err(Fail::new)?);
+            stores.push(connect(file, limits, &url).await?);
         }
+        let stores = Store::join(stores);
         let front = Arc::new(front::Front::new(gate::Gate::new(&stores, domains, day)));
         let server = server::Server { listener, tls, front };
         Ok(Gateway { url, server, stores, upload_expiry, day, metrics })

@@ -4,14 +4,16 @@ use super::answers::{from_xml, to_xml};
 use super::gate::Caller;
 use super::service::{Reply, reply};
 use super::{headers, settings};
+use futures_util::future::select_all;
+use hyper::HeaderMap;
 use mooseng_core::pb::{BucketSetting, ExpiryRule};
 use mooseng_core::posix::objects::KEY_BYTES_MAX;
-use mooseng_objects::{Rights, Setting, Store, Sweeper};
+use mooseng_objects::{Expiration, Rights, Setting, Store, Sweeper};
 use s3s::dto::*;
 use s3s::{S3Error, S3Request, S3Result, s3_error};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 const RULES_MAX: usize = 1000;
 /// So many rounds run in a day.
@@ -20,7 +22,7 @@ const ROUNDS: u32 = 24;
 fn lacking(what: &str) -> S3Error {
     s3_error!(
         NotImplemented,
-        "the gateway does not support {what} in a lifecycle rule: objects expire by prefix, tags and Days"
+        "the gateway does not support {what} in a lifecycle rule: objects expire by prefix, tags, size and Days"
     )
 }
 
@@ -38,16 +40,11 @@ fn age_s(days: Option<i32>, day: Duration) -> S3Result<u64> {
     }
 }
 
-/// The prefix and the tags of a rule.
-fn filter(rule: &LifecycleRule) -> S3Result<(String, Vec<Tag>)> {
+/// The objects that a rule selects.
+fn filter(rule: &LifecycleRule) -> S3Result<ExpiryRule> {
     let filter = rule.filter.clone().unwrap_or_default();
     let and = filter.and.unwrap_or_default();
-    let sizes = [filter.object_size_greater_than, and.object_size_greater_than];
-    // Terraform sends 0 for a bound that it lacks.
-    let sizes = sizes.into_iter().chain([filter.object_size_less_than, and.object_size_less_than]);
-    if sizes.flatten().any(|size| size != 0) {
-        return Err(lacking("ObjectSizeGreaterThan and ObjectSizeLessThan"));
-    }
+
     let prefixes = [rule.prefix.clone(), filter.prefix, and.prefix];
     let mut prefixes = prefixes.into_iter().flatten().filter(|it| !it.is_empty());
     let prefix = prefixes.next().unwrap_or_default();
@@ -57,7 +54,30 @@ fn filter(rule: &LifecycleRule) -> S3Result<(String, Vec<Tag>)> {
             "a lifecycle rule has one prefix, of at most 1024 bytes"
         ));
     }
-    Ok((prefix, filter.tag.into_iter().chain(and.tags.unwrap_or_default()).collect()))
+
+    let size_above = size_bound(filter.object_size_greater_than, and.object_size_greater_than)?;
+    let size_below = size_bound(filter.object_size_less_than, and.object_size_less_than)?;
+    // Terraform sends 0 for both bounds if it lacks them.
+    let size_below = size_below.filter(|below| (size_above, *below) != (Some(0), 0));
+    if size_below.is_some_and(|below| below <= size_above.unwrap_or(0)) {
+        return Err(s3_error!(
+            InvalidArgument,
+            "ObjectSizeLessThan must be above 0, and above ObjectSizeGreaterThan"
+        ));
+    }
+
+    let tags = filter.tag.into_iter().chain(and.tags.unwrap_or_default()).collect();
+    let tags = headers::tags(tags, headers::TAGS_MAX)?;
+    Ok(ExpiryRule { prefix, tags, size_above, size_below, ..Default::default() })
+}
+
+/// The bound that a filter has directly or within its `And`.
+fn size_bound(direct: Option<i64>, within_and: Option<i64>) -> S3Result<Option<u64>> {
+    if direct.zip(within_and).is_some_and(|(one, other)| one != other) {
+        return Err(s3_error!(MalformedXML, "a lifecycle rule has each bound of size once"));
+    }
+    let bound = direct.or(within_and).map(u64::try_from).transpose();
+    bound.map_err(|_| s3_error!(InvalidArgument, "a bound of size must not be negative"))
 }
 
 /// What a rule means; `None` if it is disabled. Its actions for earlier versions find nothing to do.
@@ -68,19 +88,19 @@ fn meaning(rule: &LifecycleRule, day: Duration) -> S3Result<Option<ExpiryRule>> 
     } else if expiration.date.is_some() {
         return Err(lacking("Date"));
     }
-    let (prefix, tags) = filter(rule)?;
     let upload_days =
         rule.abort_incomplete_multipart_upload.as_ref().and_then(|it| it.days_after_initiation);
     let meaning = ExpiryRule {
-        prefix,
-        tags: headers::tags(tags, headers::TAGS_MAX)?,
+        id: rule.id.clone().unwrap_or_default(),
         objects_s: age_s(expiration.days, day)?,
         uploads_s: age_s(upload_days, day)?,
+        ..filter(rule)?
     };
-    if meaning.uploads_s > 0 && !meaning.tags.is_empty() {
+    let has_size = meaning.size_above > Some(0) || meaning.size_below.is_some();
+    if meaning.uploads_s > 0 && (has_size || !meaning.tags.is_empty()) {
         return Err(s3_error!(
             InvalidRequest,
-            "a rule with AbortIncompleteMultipartUpload has no tags"
+            "a rule with AbortIncompleteMultipartUpload has neither tags nor sizes"
         ));
     }
     match rule.status.as_str() {
@@ -100,7 +120,7 @@ pub async fn put_bucket_lifecycle_configuration(
     let mut ids = BTreeSet::new();
     let mut rules = Vec::new();
     for rule in &mut lifecycle.rules {
-        rules.extend(meaning(rule, caller.day)?);
+        rule.id.take_if(|id| id.is_empty());
         let id = rule
             .id
             .get_or_insert_with(|| format!("{:016x}", mooseng_core::seam::rng::random_u64()));
@@ -110,8 +130,10 @@ pub async fn put_bucket_lifecycle_configuration(
                 "each lifecycle rule has an ID of its own, of at most 255 bytes"
             ));
         }
+        rules.extend(meaning(rule, caller.day)?);
     }
-    let setting = BucketSetting { document: to_xml(&lifecycle)?, rules, ..Default::default() };
+    let setting =
+        BucketSetting { document: to_xml(&lifecycle)?, ..BucketSetting::with_rules(rules) };
     settings::store(&caller, &request.input.bucket, Setting::Lifecycle, Some(setting)).await
 }
 
@@ -137,23 +159,41 @@ pub async fn delete_bucket_lifecycle(
 }
 
 /// Applies the rules of all buckets, and removes the uploads that have got no part for `upload_expiry`.
+/// Each export has rounds of its own, because its limit of load may make them slow.
 pub async fn run_rounds(stores: &[Store], upload_expiry: Duration, day: Duration) -> Infallible {
-    let mut sweepers = Vec::from_iter(stores.iter().map(|store| (store, Sweeper::default())));
+    let pause = (day / ROUNDS).min(upload_expiry / 2);
+    let rounds = stores.iter().map(|store| Box::pin(run_rounds_of(store, upload_expiry, pause)));
+    select_all(rounds).await.0
+}
+
+async fn run_rounds_of(store: &Store, upload_expiry: Duration, pause: Duration) -> Infallible {
+    let mut sweeper = Sweeper::default();
     loop {
-        for (store, sweeper) in &mut sweepers {
-            match sweeper.sweep(store, upload_expiry).await {
-                Ok(0) => {}
-                Ok(count) => tracing::info!(count, "abandoned uploads have expired"),
-                Err(error) => {
-                    tracing::warn!(%error, "cannot search an export for what has expired; that stays until the next search")
-                }
-            }
-            for (name, _) in store.buckets(&Rights::Export).await.unwrap_or_default() {
-                expire(store, &name).await;
+        let actor = store.client().agent("expiry of uploads");
+        match actor.runs(Box::pin(sweeper.sweep(store, upload_expiry))).await {
+            Ok(0) => {}
+            Ok(count) => tracing::info!(count, "abandoned uploads have expired"),
+            Err(error) => {
+                tracing::warn!(%error, "cannot search an export for what has expired; that stays until the next search")
             }
         }
-        tokio::time::sleep((day / ROUNDS).min(upload_expiry / 2)).await;
+
+        for (name, _) in store.buckets(&Rights::Export).await.unwrap_or_default() {
+            // This records the owner of a public bucket that has no claim and no visitors yet.
+            let _ = store.publisher(&name, None).await;
+            expire(store, &name).await;
+        }
+        tokio::time::sleep(pause).await;
     }
+}
+
+/// Adds the header `x-amz-expiration` if a rule covers the object.
+pub fn announce(headers: &mut HeaderMap, expiration: Option<&Expiration>) {
+    let Some(Expiration { time_ns, rule }) = expiration else { return };
+    let date = UNIX_EPOCH + Duration::from_nanos((*time_ns).try_into().unwrap_or(0));
+    let date = httpdate::fmt_http_date(date);
+    let rule = urlencoding::encode(rule);
+    headers::set(headers, "x-amz-expiration", format!(r#"expiry-date="{date}", rule-id="{rule}""#));
 }
 
 async fn expire(store: &Store, bucket: &str) {

@@ -5,6 +5,7 @@
 use super::bodies::Exchange;
 use super::gate::needs_signature;
 use super::headers::{self, in_query, is_in, query};
+use super::schema;
 use hyper::http::Extensions;
 use hyper::{HeaderMap, Method, Uri};
 use quick_xml::events::{BytesText, Event};
@@ -69,6 +70,8 @@ pub fn plain_xml(xml: &[u8]) -> quick_xml::Result<Vec<u8>> {
         let text = |text: &str| Event::Text(BytesText::new(text).into_owned());
         writer.write_event(match reader.read_event()? {
             Event::Eof => return Ok(writer.into_inner()),
+            // s3s would take the text before a comment for the whole text.
+            Event::Comment(_) | Event::PI(_) => continue,
             Event::CData(data) => text(&data.decode()?),
             Event::GeneralRef(name) => match name.resolve_char_ref()? {
                 Some(character) => text(&character.to_string()),
@@ -142,6 +145,11 @@ impl Mender {
             exchange.buffer(headers, in_query(uri, "uploadId").is_none()).await?;
             let xml = plain_xml(&exchange.take_buffered())
                 .map_err(|why| s3_error!(MalformedXML, "{why}"))?;
+            for (name, root) in [("lifecycle", schema::LIFECYCLE), ("cors", schema::CORS)] {
+                if in_query(uri, name).is_some() {
+                    schema::validate(&xml, root).map_err(|why| s3_error!(MalformedXML, "{why}"))?;
+                }
+            }
             headers::set(mended.headers_mut(), "content-length", xml.len().to_string());
             body = xml.into();
         }

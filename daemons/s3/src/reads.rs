@@ -3,14 +3,18 @@
 use super::answers::{Answer, blob, etag, standard, time};
 use super::gate::Caller;
 use super::headers::{self, KEPT, set, text, with_checksum};
-use super::listings;
 use super::service::{Reply, reply};
+use super::{lifecycle, listings};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use hyper::{HeaderMap, Uri};
 use mooseng_core::pb;
 use mooseng_objects::Error;
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result, s3_error};
+use std::time::Duration;
+
+/// SDKs give up after 60 s, and should see the reason before. A limit of load may take 30 s of this.
+const FIRST_BYTES_WITHIN: Duration = Duration::from_secs(40);
 
 /// The bytes that a GET asks for, or that a HEAD describes.
 struct Selection {
@@ -47,6 +51,7 @@ impl Selection {
         if !object.about.tags.is_empty() {
             set(&mut headers, "x-amz-tagging-count", object.about.tags.len().to_string());
         }
+        lifecycle::announce(&mut headers, object.expiration.as_ref());
         if headers::is_unmodified(asked, "", &object)? {
             let mut same = s3_error!(NotModified);
             same.set_headers(headers);
@@ -132,8 +137,11 @@ pub async fn get_object(
             .narrow(&request.headers, *range, *part_number)
             .await?;
     // An error in the first bytes gets a status. A later one can only cut the connection.
-    let first =
-        if range.is_empty() { Vec::new() } else { object.read(&mut range).await.answer()? };
+    let mut first = Vec::new();
+    if !range.is_empty() {
+        let read = tokio::time::timeout(FIRST_BYTES_WITHIN, object.read(&mut range)).await;
+        first = read.unwrap_or(Err(Error::Unreachable)).answer()?;
+    }
     let rest = stream::try_unfold((object, range), |(mut object, mut range)| async move {
         if range.is_empty() {
             return Ok(None);

@@ -2,6 +2,7 @@
 
 use super::bodies::{DRAINED_FOR, Exchange};
 use super::front::Front;
+use hyper::StatusCode;
 use hyper::body::Incoming;
 use hyper::header::{CONNECTION, EXPECT, HeaderValue};
 use hyper::server::conn::http1;
@@ -176,6 +177,10 @@ impl Connection {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         } else {
             exchange.drain();
+        }
+        if response.status() == StatusCode::SERVICE_UNAVAILABLE && self.front.gate.is_crowded() {
+            // The refused clients of one tenant must not keep the connections that others need.
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
         Ok(response)
     }

@@ -1,6 +1,8 @@
 //! The operations that the gateway has. s3s answers all others with `NotImplemented`.
 
 use super::gate::Caller;
+use super::lifecycle;
+use mooseng_objects::Stored;
 use s3s::{S3Request, S3Response, S3Result, dto};
 
 /// The answer to an operation.
@@ -11,6 +13,13 @@ pub fn reply<T>(output: T) -> Reply<T> {
     Ok(S3Response::new(output))
 }
 
+/// The answer to a request that has stored an object.
+pub fn reply_stored<T>(output: T, stored: &Stored) -> S3Response<T> {
+    let mut response = S3Response::new(output);
+    lifecycle::announce(&mut response.headers, stored.expiration.as_ref());
+    response
+}
+
 pub struct Service;
 
 macro_rules! operations {
@@ -19,7 +28,7 @@ macro_rules! operations {
         impl s3s::S3 for Service {
             $(async fn $name(&self, mut request: S3Request<dto::$input>) -> Reply<dto::$output> {
                 let caller = Caller::of(&mut request)?;
-                super::$file::$name(caller.clone(), request).await.map_err(|error| caller.explain(error))
+                caller.runs(super::$file::$name(caller.clone(), request)).await
             })*
         }
     };

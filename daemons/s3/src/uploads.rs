@@ -5,7 +5,7 @@ use super::answers::{Answer, etag, owner, standard, time};
 use super::bodies::{Exchange, PUT_BYTES_MAX, Receiver};
 use super::gate::Caller;
 use super::headers::{self, with_checksum};
-use super::service::{Reply, reply};
+use super::service::{Reply, reply, reply_stored};
 use super::{listings, writes};
 use mooseng_core::pb;
 use mooseng_objects::{Completion, PARTS_MAX};
@@ -191,16 +191,17 @@ pub async fn complete_multipart_upload(
         .await
         .answer()?;
     let checksum = stored.about.checksum.as_ref();
-    reply(CompleteMultipartUploadOutput {
+    let output = CompleteMultipartUploadOutput {
         location: Some(
             Exchange::of(&request.extensions)?.url(&request.headers, request.uri.path()),
         ),
         bucket: Some(input.bucket),
         key: Some(input.key),
-        e_tag: etag(stored.etag),
+        e_tag: etag(stored.etag.clone()),
         checksum_type: checksum.map(headers::type_of),
         ..with_checksum!(CompleteMultipartUploadOutput, checksum, stored.about.parts)
-    })
+    };
+    Ok(reply_stored(output, &stored))
 }
 
 pub async fn abort_multipart_upload(

@@ -5,14 +5,14 @@ use super::answers::{Answer, etag, time};
 use super::bodies::Receiver;
 use super::gate::Caller;
 use super::headers::{self, text, with_checksum};
-use super::service::{Reply, reply};
+use super::service::{Reply, reply, reply_stored};
 use super::vetting::vet_version;
 use futures_util::future::join_all;
 use hyper::HeaderMap;
 use mooseng_core::pb::{About, Condition};
 use mooseng_objects::checksums::Hasher;
 use s3s::dto::*;
-use s3s::{S3Request, S3Response, S3Result, s3_error};
+use s3s::{S3Request, S3Result, s3_error};
 
 /// Most keys of one deletion, and how many of them go at once.
 const DELETED_MAX: usize = 1000;
@@ -37,8 +37,10 @@ pub async fn put_object(
         let (etag, checksum) = receiver.write(&mut writer).await?;
         writer.finish(About { etag, checksum, ..about }).await.answer()?
     };
-    let output = PutObjectOutput { e_tag: etag(stored.etag), ..Default::default() };
-    Ok(S3Response::with_headers(output, headers::of_checksum(stored.about.checksum.as_ref(), 0)))
+    let output = PutObjectOutput { e_tag: etag(stored.etag.clone()), ..Default::default() };
+    let mut response = reply_stored(output, &stored);
+    response.headers.extend(headers::of_checksum(stored.about.checksum.as_ref(), 0));
+    Ok(response)
 }
 
 /// Opens the source of a copy, if it meets the request's conditions.
@@ -98,7 +100,7 @@ pub async fn copy_object(
         .await
         .answer()?;
     let checksum = stored.about.checksum.as_ref();
-    let e_tag = etag(stored.etag);
+    let e_tag = etag(stored.etag.clone());
     let last_modified = time(stored.attr.mtime_ns);
     let checksum_type = checksum.map(headers::type_of);
     let result = CopyObjectResult {
@@ -107,7 +109,8 @@ pub async fn copy_object(
         checksum_type,
         ..with_checksum!(CopyObjectResult, checksum, 0)
     };
-    reply(CopyObjectOutput { copy_object_result: Some(result), ..Default::default() })
+    let output = CopyObjectOutput { copy_object_result: Some(result), ..Default::default() };
+    Ok(reply_stored(output, &stored))
 }
 
 pub async fn delete_object(
@@ -130,6 +133,7 @@ async fn delete_one(bucket: &mooseng_objects::Bucket, named: &ObjectIdentifier) 
         return Err(s3_error!(NotImplemented, "the only condition of a deletion is the ETag"));
     }
     let if_match = named.e_tag.as_ref().map(|etag| mooseng_core::pb::clip(etag.value(), 128));
+    let _step = bucket.pace().await;
     bucket.delete(&named.key, Condition { if_match, if_none_match: None }).await.answer()
 }
 

@@ -182,6 +182,8 @@ struct Removed {
     #[serde(flatten)]
     user: User,
     host: Option<String>,
+    /// The access key or lifecycle rule for which a gateway has removed it.
+    agent: Option<String>,
 }
 
 pub(super) fn trash(common: &Common, dir: &Path) -> Result<(), Fail> {
@@ -193,11 +195,14 @@ pub(super) fn trash(common: &Common, dir: &Path) -> Result<(), Fail> {
             directory: found.is_dir,
             removed_ns: found.time_ns,
             user: User::new(found.remover.as_ref().and_then(|it| it.user)),
+            agent: found.remover.as_ref().and_then(|it| it.agent.clone()),
             host: found.remover.map(|it| it.host),
         };
         let host = super::status::known(removed.host.as_ref());
         let name = shown(&found.name) + if found.is_dir { "/" } else { "" };
-        rows.push(vec![date(found.time_ns.cast_signed()), removed.user.to_string(), host, name]);
+        let agent = removed.agent.as_ref().map(|agent| format!(" ({})", out::plain(agent)));
+        let user = format!("{}{}", removed.user, agent.unwrap_or_default());
+        rows.push(vec![date(found.time_ns.cast_signed()), user, host, name]);
         all.push(removed);
     }
     match all.len() {

@@ -101,6 +101,9 @@ async fn restore(common: &Common, file: &Path, args: &RestoreArgs) -> Result<(),
         let row = |key: Key| vec![key.key, key.role.to_owned(), key.name, key.from];
         out::table(&["KEY", "ROLE", "NAME", "FROM"], keys.into_iter().map(row));
     }
+    say!(
+        "S3 keys, public access and lifecycle rules are as in the backup; before you start a gateway, check `mooseng s3 key list` and `mooseng s3 buckets`"
+    );
     say!("1. start its master: mooseng-master --data {dir}");
     say!(
         "2. start all chunkservers and mounts anew; if the master has a new address, give it with --masters"

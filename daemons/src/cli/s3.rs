@@ -5,7 +5,9 @@ use clap::{Args, Subcommand};
 use mooseng_admin::access_keys::{KeyWish, Limit};
 use mooseng_process::fail::Fail;
 use mooseng_process::out;
+use mooseng_s3::audit::{self, BucketAudit};
 use std::io::{BufRead, Read};
+use std::path::PathBuf;
 
 #[derive(Subcommand)]
 pub(super) enum S3Command {
@@ -14,6 +16,23 @@ pub(super) enum S3Command {
     /// Make, show and revoke the keys with which clients sign their requests
     #[command(subcommand)]
     Key(KeyCommand),
+    /// Show which buckets and objects are public; this lists every object
+    Buckets {
+        /// The credential file of each export to search
+        #[arg(required = true, value_name = "FILE")]
+        exports: Vec<PathBuf>,
+        /// Show only the buckets in which something is public
+        #[arg(long)]
+        public: bool,
+    },
+    /// Give up the public URLs of a bucket's name, so that another volume can publish under it
+    Release {
+        /// The credential file of an export of the volume that owns the URLs
+        #[arg(value_name = "FILE")]
+        export: PathBuf,
+        /// Name of the bucket, which need not exist any more
+        bucket: String,
+    },
 }
 
 #[derive(Subcommand)]
@@ -102,7 +121,57 @@ pub(super) fn run(common: &Common, command: S3Command) -> Result<(), Fail> {
     match command {
         S3Command::Serve(args) => mooseng_s3::run(common.config.as_deref(), &args),
         S3Command::Key(command) => super::wait(key(common, command)),
+        S3Command::Buckets { exports, public } => buckets(common, &exports, public),
+        S3Command::Release { export, bucket } => {
+            audit::release(common.config.as_deref(), &export, &bucket)?;
+            let text = format!("another volume can now publish a bucket named {bucket}");
+            common.print(&serde_json::json!({ "bucket": bucket }), &text);
+            Ok(())
+        }
     }
+}
+
+/// What anonymous clients may read in a bucket, in words.
+fn exposure(bucket: &BucketAudit) -> String {
+    let objects = match bucket.public_objects {
+        None => Some("unknown: some directories cannot be listed".to_owned()),
+        Some(0) => None,
+        Some(1) => Some("1 object".to_owned()),
+        Some(count) => Some(format!("{count} objects")),
+    };
+    let settings =
+        [bucket.public_acl.then_some("by ACL"), bucket.public_policy.then_some("by policy")];
+    let parts = Vec::from_iter(settings.into_iter().flatten().chain(objects.as_deref()));
+    if parts.is_empty() { "no".to_owned() } else { parts.join(", ") }
+}
+
+fn buckets(common: &Common, exports: &[PathBuf], only_public: bool) -> Result<(), Fail> {
+    let mut all = Vec::new();
+    for export in exports {
+        all.extend(audit::buckets(common.config.as_deref(), export)?);
+    }
+    all.retain(|bucket| !only_public || bucket.may_be_public());
+
+    let yes_or_no = |it: bool| if it { "yes" } else { "no" }.to_owned();
+    let row = |it: &BucketAudit| {
+        let credential = out::plain(&it.credential);
+        vec![
+            credential,
+            it.bucket.clone(),
+            yes_or_no(it.lifecycle),
+            yes_or_no(it.owns_url),
+            exposure(it),
+        ]
+    };
+    if common.json {
+        out::json(&all);
+    } else {
+        out::table(
+            &["CREDENTIAL", "BUCKET", "LIFECYCLE", "OWNS URL", "PUBLIC"],
+            all.iter().map(row),
+        );
+    }
+    Ok(())
 }
 
 async fn key(common: &Common, command: KeyCommand) -> Result<(), Fail> {

@@ -29,10 +29,23 @@ fn wanted(word: &str) -> Wanted<'_> {
     Wanted { word, time_ns: moment_ns(word) }
 }
 
+/// Settings of S3 in the words of their users.
+fn listed(settings: &[&str]) -> String {
+    let words = settings.iter().map(|name| match *name {
+        "acl" => "ACL public-read",
+        "policy" => "public policy",
+        "cors" => "CORS rules",
+        "lifecycle" => "lifecycle rules",
+        other => other,
+    });
+    Vec::from_iter(words).join(", ")
+}
+
 fn text(what: &What) -> String {
     match what {
-        What::Back { removed_ns, user, host } => {
-            let by = |host| format!(", removed by {} on {host}", User::new(*user));
+        What::Back { removed_ns, user, host, agent } => {
+            let remover = agent.clone().unwrap_or_else(|| User::new(*user).to_string());
+            let by = |host| format!(", removed by {remover} on {host}");
             let by = out::plain(&host.as_ref().map(by).unwrap_or_default());
             format!("in the trash since {}{by}", date(removed_ns.cast_signed()))
         }
@@ -49,6 +62,17 @@ fn text(what: &What) -> String {
             "closed to some users since the snapshot, and stays so; --all opens it".into()
         }
         What::Opened => "open to more users than before".into(),
+        What::SettingsBack { settings } => {
+            format!("has its S3 settings again: {}", listed(settings))
+        }
+        What::SettingsLeftOut { settings } => format!(
+            "lacks these S3 settings, which its owner can store through a gateway: {}",
+            listed(settings)
+        ),
+        What::StaysPrivate => "made private in S3 since the snapshot, and stays so".into(),
+        What::PublicBucket => {
+            "a public S3 bucket, so anonymous clients may read the names that are back".into()
+        }
         What::Routine => "left out, because a program has removed it during its work".into(),
         What::Doubtful { version } => format!(
             "left out, because it may belong to another database; if it does not, undo {}",

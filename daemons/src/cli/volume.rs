@@ -136,7 +136,8 @@ async fn restore(common: &Common, dir: &Path, to: Option<&Path>) -> Result<(), F
         ));
     }
     let new = target.clone_volume(&source, source.as_removed()).await?;
-    common.print(&new, &describe(&new));
+    let buckets = "any S3 buckets in it have their last settings again, including public access and lifecycle rules";
+    common.print(&new, &format!("{}\n{buckets}", describe(&new)));
     match new.removed_inodes {
         Some(all) if all > new.used_inodes => Err(Fail::new(format!(
             "only {} of {all} inodes are back, because the trash did not have the others",

@@ -98,6 +98,8 @@ pub(super) fn queries() -> pb::QueryRequest {
             inode: 1,
             path: "a/b".into(),
             is_anonymous: true,
+            with_settings: true,
+            public_url: "a".into(),
         }),
         Query::Keys(Box::new(pb::KeysQuery {
             inode: 1,

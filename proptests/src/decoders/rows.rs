@@ -96,6 +96,7 @@ tables!(
     Places,
     Unplaced,
     ServerSamples,
+    PublicUrls,
 );
 
 /// The input has a byte that chooses the table, a byte with the length of the key, the key, and the

@@ -3,6 +3,13 @@
 use super::Regression;
 
 pub const ALL: &[Regression] = regressions! {
+    create_bucket_publishes_no_bucket_that_exists in publishing: Bug("CREATE_PUBLISHES_OLD_BUCKET");
+    private_holds_beside_new_tags in publishing: Bug("SETTINGS_OVERWRITE_EACH_OTHER");
+    a_public_url_keeps_its_owner in publishing: Bug("PUBLIC_URL_CHANGES_OWNER");
+    undo_revives_no_policy in restored_buckets: Bug("COPY_CARRIES_SETTINGS");
+    a_moved_directory_gets_its_whole_time in current_rules: Bug("MOVED_DIR_KEEPS_AGES");
+    a_tenant_recovers_from_its_debt in tenant_overload: Bug("DEBT_GROWS_WITHOUT_BOUND");
+    visitors_cost_a_neighbour_nothing in tenant_overload: Bug("NEIGHBOUR_PAYS_FOR_LOOKUP");
     a_late_request_for_a_new_key_locks_no_chunkserver_out in repeated_key_request:
         Bug("RETRY_NAMES_ANOTHER_KEY");
     chunks_that_cannot_move_starve_no_others in immovable_chunks:

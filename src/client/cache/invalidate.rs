@@ -37,6 +37,7 @@ impl Cache {
             Setattr(op) => self.forget(InodeId(op.inode)),
             Commit(op) => self.forget(InodeId(op.inode)),
             Clone(op) => self.forget(InodeId(op.inode)),
+            Configure(op) => self.forget(InodeId(op.inode)),
             SetAcl(op) => self.forget(InodeId(op.inode)),
             Setxattr(_) | Removexattr(_) | Pin(_) | Unpin(_) | AllocInodes(_) | Reserve(_)
             | Discard(_) | SealOwn(_) | Rewrite(_) | Refused(_) | Lock(_) | Unlock(_)

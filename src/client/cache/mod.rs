@@ -390,7 +390,7 @@ impl Cache {
             Rmdir(op) => self.own_change(parent, &[(&op.name, None)], basis),
             Rename(op) => self.renamed(op, result, target, basis),
             // These change attributes of a directory and none of its names.
-            Setattr(_) | Setxattr(_) | Removexattr(_) | SetAcl(_) => {
+            Setattr(_) | Setxattr(_) | Removexattr(_) | SetAcl(_) | Configure(_) => {
                 self.keep_names(result.attr.as_ref(), None, basis);
             }
             Commit(_) | Clone(_) | Pin(_) | Unpin(_) | AllocInodes(_) | Reserve(_) | Discard(_)
@@ -492,7 +492,7 @@ impl Cache {
                     file.extents.set(op.off, result.covered, extents::Source::Hole);
                 }
             }
-            Setattr(_) | Link(_) | Setxattr(_) | Removexattr(_) | SetAcl(_) => {}
+            Setattr(_) | Link(_) | Setxattr(_) | Removexattr(_) | SetAcl(_) | Configure(_) => {}
             Create(_) | Object(_) | Clone(_) | Unlink(_) | Rmdir(_) | Rename(_) | Pin(_)
             | Unpin(_) | AllocInodes(_) | Reserve(_) | Discard(_) | SealOwn(_) | Rewrite(_)
             | Refused(_) | Lock(_) | Unlock(_) | SetLocks(_) | Hold(_) | Release(_)

@@ -14,13 +14,16 @@ const PROGRAMS_KEPT: usize = 1024;
 /// Most volumes in a report.
 const VOLUMES_REPORTED_MAX: usize = 64;
 
-/// Whose work a call or a write-back is. It decides about no permission.
+/// Whose work a call or a write-back is. The masters take its user for the caller only where
+/// the kernel checks no owner: at the settings of S3.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Actor {
     /// `None` for the work of the mount itself.
     pub(crate) user: Option<u32>,
     /// The hash of its [`Program`]; 0 if that is not known.
     program: u64,
+    /// Whether the program stands for an access key or a lifecycle rule in a gateway.
+    is_agent: bool,
 }
 
 /// Stands for this process, whose calls come from a library or a gateway.
@@ -32,8 +35,8 @@ tokio::task_local! {
 
 impl Actor {
     /// The actor of the present task.
-    pub(crate) fn current() -> Actor {
-        let own = || Actor { user: super::caller::user(), program: THIS_PROGRAM };
+    pub fn current() -> Actor {
+        let own = || Actor { user: super::caller::user(), program: THIS_PROGRAM, is_agent: false };
         ACTOR.try_with(|actor| *actor).unwrap_or_else(|_| own()).or(Actor::default())
     }
 
@@ -44,7 +47,7 @@ impl Actor {
 
     /// The user that it counts as. Within this process the export decides that.
     pub(crate) fn user_under(self, grant: pb::Grant) -> Option<u32> {
-        let is_own = self.program == THIS_PROGRAM;
+        let is_own = self.program == THIS_PROGRAM || self.is_agent;
         self.user.map(|user| if is_own { grant.owner(user, 0).uid } else { user })
     }
 
@@ -70,6 +73,13 @@ impl Program {
     /// The program whose files `cgroup` and `comm` in `/proc` have these texts.
     pub fn new(cgroups: &str, name: &str) -> Program {
         Program { job: pb::clip(job_in(cgroups), 512), name: name.trim_end().to_owned() }
+    }
+
+    /// Stands for it in an [`Actor`].
+    fn number(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        self.hash(&mut hasher);
+        hasher.finish()
     }
 }
 
@@ -125,7 +135,7 @@ impl Meter {
     /// Counts a request of the kernel, and returns its actor. `find` is called about once a second for
     /// each thread.
     pub fn request(&self, thread: u32, user: u32, find: impl FnOnce() -> Program) -> Actor {
-        let mut actor = Actor { user: Some(user).filter(|it| *it != NO_USER), program: 0 };
+        let mut actor = Actor { user: Some(user).filter(|it| *it != NO_USER), ..Actor::default() };
         if self.jobs_max == 0 {
             return actor;
         }
@@ -135,15 +145,35 @@ impl Meter {
         } else if state.threads.len().max(state.programs.len()) < COUNTED_MAX {
             drop(state);
             let program = find();
-            let mut hasher = DefaultHasher::new();
-            program.hash(&mut hasher);
-            actor.program = hasher.finish();
+            actor.program = program.number();
             state = self.state.lock();
             state.threads.insert(thread, actor.program);
             state.programs.insert(actor.program, program);
         }
         self.of(&mut state, actor).0 += 1;
         actor
+    }
+
+    /// Counts a request that a gateway serves, and returns its actor, whose job has this name.
+    pub fn agent(&self, name: &str) -> Actor {
+        let program = Program { job: pb::clip(name, 512), name: "s3".to_owned() };
+        let actor = Actor { user: Some(0), program: program.number(), is_agent: true };
+
+        let state = &mut *self.state.lock();
+        if state.programs.len() < COUNTED_MAX {
+            state.programs.insert(actor.program, program);
+        }
+        if self.jobs_max > 0 {
+            self.of(state, actor).0 += 1;
+        }
+        actor
+    }
+
+    /// The name from which [`Meter::agent`] has made this actor; empty for any other actor.
+    pub fn name_of_agent(&self, actor: Actor) -> String {
+        let program =
+            actor.is_agent.then(|| self.state.lock().programs.get(&actor.program).cloned());
+        program.flatten().unwrap_or_default().job
     }
 
     /// Counts loads, each for an actor and a volume.

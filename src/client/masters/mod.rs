@@ -147,7 +147,7 @@ pub struct Masters {
     pub is_gateway: AtomicBool,
     /// Who causes the mount's load, and how much of it the limits allow.
     pub meter: meter::Meter,
-    pub throttle: throttle::Throttle,
+    pub throttle: Arc<throttle::Throttle>,
     targets: Mutex<Targets>,
     closed: Mutex<bool>,
     retries: AtomicU64,

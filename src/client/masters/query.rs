@@ -3,7 +3,7 @@
 //! for the nearest master have a queue of their own, so that they do not wait for a far leader.
 
 use super::meter::Actor;
-use super::throttle::Use;
+use super::throttle::{Use, is_uncharged};
 use super::views::Views;
 use super::{MasterError, Masters};
 use mooseng_core::errno::Errno;
@@ -209,7 +209,7 @@ impl Queries {
         let viewer = past.and_then(|past| self.views.viewer(past));
         let demanded = viewer.as_ref().and_then(demanded_group);
         // A gateway checks the key of each request, also of one that it then refuses for a limit.
-        let is_free = matches!(query, Kind::AccessKey(_) | Kind::SigningKey(_));
+        let is_free = matches!(query, Kind::AccessKey(_) | Kind::SigningKey(_)) || is_uncharged();
         let by_time = past.is_some_and(|past| past.door == mooseng_core::posix::BY_TIME_DIR);
         let query = pb::Query {
             with_content: guard!(COLD_OPEN_ASKS_TWICE, matches!(query, Kind::Lookup(_)))
@@ -233,7 +233,9 @@ impl Queries {
         }
         self.masters.throttle.charge(Use::Calls, u64::from(!is_free));
         let mut answer = answer.await.unwrap_or(Err(Errno::EIO))?;
-        self.count(&answer.result);
+        if !is_free {
+            self.count(&answer.result);
+        }
         if let Some(past) = past {
             demanded.inspect(|demanded| close_top(&mut answer.result, *demanded));
             self.views.renumber(past, &mut answer.result)?;

@@ -1,17 +1,28 @@
 //! Keeps a mount within its part of the limits of load (invariant Q7).
 //!
-//! A call waits until the mount has earned all that earlier calls have taken. So only programs wait,
-//! and only before their calls begin. What the mount does for other mounts counts, but never waits.
+//! Each limit is a token bucket with a queue. Only programs wait, and only before their calls begin.
+//! What the mount does for other mounts counts, but never waits.
 
 use mooseng_core::pb::Rates;
 use mooseng_core::seam::{self, Mono, Mutex};
 use mooseng_core::{guard, mark};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::Notify;
 
 /// A mount that has paused may take what it has earned in this time at once.
 const BURST: Duration = Duration::from_millis(250);
+/// A mount owes no more than it earns in this time, so service resumes soon after work that could
+/// not wait. The rest is forgiven.
+const DEBT_MAX: Duration = Duration::from_secs(2);
+/// It may owe so many calls anyway, because one request makes several however small the part is.
+const CALLS_OWED_MIN: i128 = 8;
+/// A long read or write pays for its bytes in slices of this time, and queues again for each. So it
+/// delays a short one only briefly.
+const SLICE: Duration = Duration::from_millis(50);
+/// Most bytes that a [`Turn`] reserves.
+const RESERVED_BYTES_MAX: i128 = 64 << 10;
 /// No call waits longer. The mount is forgiven what that call still lacks.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// The use is measured over this time at least.
@@ -20,7 +31,22 @@ const MEASURED_OVER: Duration = Duration::from_millis(200);
 /// call holds.
 const HINDERED_AFTER: Duration = Duration::from_millis(5);
 /// One call or byte, in the unit of a part's thousandths for each second times nanoseconds.
-const ONE: u128 = 1_000_000_000_000;
+const ONE: i128 = 1_000_000_000_000;
+
+tokio::task_local! {
+    static UNCHARGED: ();
+}
+
+/// Runs calls that count for no limit and no user. A gateway makes these while it does not know yet
+/// which export a request belongs to, and for bytes that it has paid for already.
+pub fn uncharged<F: Future>(calls: F) -> impl Future<Output = F::Output> {
+    UNCHARGED.scope((), calls)
+}
+
+/// Whether the present task is within [`uncharged`].
+pub(crate) fn is_uncharged() -> bool {
+    guard!(NEIGHBOUR_PAYS_FOR_LOOKUP, UNCHARGED.try_with(|()| ()).is_ok())
+}
 
 /// What a limit is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,15 +59,24 @@ pub enum Use {
     Write,
 }
 
+impl Use {
+    const ALL: [Use; 3] = [Use::Calls, Use::Read, Use::Write];
+
+    /// What a [`Turn`] reserves at most.
+    fn reserved(self) -> i128 {
+        if self == Use::Calls { ONE } else { RESERVED_BYTES_MAX * ONE }
+    }
+}
+
 #[derive(Default)]
 struct Bucket {
     /// Thousandths for each second; 0 for no limit.
     part: u64,
-    /// Both in the unit of [`ONE`].
-    taken: u128,
-    earned: u128,
-    /// `taken` when the present measurement began, and the result of the last one, like `part`.
-    measured_from: u128,
+    /// In the unit of [`ONE`]; below 0 while the mount is in debt.
+    balance: i128,
+    /// What programs have taken in the present measurement, in the same unit.
+    taken: i128,
+    /// The result of the last measurement, like `part`.
     used: u64,
     /// Whether a call has waited during the present measurement, and during the last one.
     has_waited: [bool; 2],
@@ -51,6 +86,28 @@ struct Bucket {
 impl Bucket {
     fn is_hungry(&self) -> bool {
         self.waiting > 0 || self.has_waited.contains(&true)
+    }
+
+    fn earned_in(&self, time: Duration) -> i128 {
+        i128::from(self.part).saturating_mul(time.as_nanos().cast_signed())
+    }
+
+    /// The most that one call takes at the head of the queue.
+    fn slice(&self, what: Use) -> i128 {
+        if what == Use::Calls { ONE } else { self.earned_in(SLICE) }
+    }
+
+    /// Changes the balance, within its bounds.
+    fn add(&mut self, what: Use, amount: i128) {
+        let least_owed = if what == Use::Calls { CALLS_OWED_MIN * ONE } else { 0 };
+        let floor = -self.earned_in(DEBT_MAX).max(least_owed);
+        self.balance = self.balance.saturating_add(amount).min(self.earned_in(BURST));
+        if guard!(DEBT_GROWS_WITHOUT_BOUND, self.balance < floor) {
+            self.balance = floor;
+        }
+        if self.part == 0 {
+            self.balance = 0;
+        }
     }
 }
 
@@ -68,20 +125,38 @@ struct State {
 impl State {
     fn earn(&mut self) {
         let now = seam::now();
-        let ns = now.since(std::mem::replace(&mut self.earned_until, now)).as_nanos();
-        for Bucket { part, taken, earned, .. } in &mut self.buckets {
-            let most = *taken + u128::from(*part) * BURST.as_nanos();
-            *earned = if *part == 0 { *taken } else { most.min(*earned + u128::from(*part) * ns) };
+        let time = now.since(std::mem::replace(&mut self.earned_until, now));
+        for (what, bucket) in Use::ALL.into_iter().zip(&mut self.buckets) {
+            bucket.add(what, bucket.earned_in(time));
         }
     }
 
-    /// For how long a call must wait until the mount has earned so much; `None` if it need not.
-    fn time_until(&mut self, what: Use, mark: u128) -> Option<Duration> {
+    /// Whether no call of this kind waits at present, whatever it takes.
+    fn is_free(&self, what: Use) -> bool {
+        self.lifts > 0 || self.buckets[what as usize].part == 0
+    }
+
+    /// Whether a call may take so much without joining the queue.
+    fn affords(&mut self, what: Use, amount: i128) -> bool {
         self.earn();
-        let Bucket { part, earned, .. } = self.buckets[what as usize];
-        let lacking =
-            mark.checked_sub(earned).filter(|it| *it > 0 && self.lifts == 0 && part > 0)?;
-        Some(Duration::from_nanos(lacking.div_ceil(part.into()).try_into().unwrap_or(u64::MAX)))
+        let bucket = &self.buckets[what as usize];
+        let lacking = (amount - bucket.slice(what)).max(0);
+        self.is_free(what) || (bucket.waiting == 0 && bucket.balance >= lacking)
+    }
+
+    /// Takes a slice of `most`, and returns its size. The error is the time until the debt is paid.
+    fn take_slice(&mut self, what: Use, most: i128) -> Result<i128, Duration> {
+        self.earn();
+        let is_free = self.is_free(what);
+        let bucket = &mut self.buckets[what as usize];
+        if bucket.balance < 0 && !is_free {
+            let ns = bucket.balance.unsigned_abs().div_ceil(bucket.part.into());
+            return Err(Duration::from_nanos(ns.try_into().unwrap_or(u64::MAX)));
+        }
+
+        let amount = if is_free { most } else { most.min(bucket.slice(what)) };
+        bucket.add(what, -amount);
+        Ok(amount)
     }
 }
 
@@ -91,6 +166,9 @@ pub struct Throttle {
     /// Without a limit no call takes the lock.
     is_limited: AtomicBool,
     state: Mutex<State>,
+    /// For each bucket, the call at the head of the queue holds this. A call that gives up its wait
+    /// has taken nothing, so it delays no other.
+    queues: [tokio::sync::Mutex<()>; 3],
     /// Notified when waits may end sooner.
     eased: Notify,
     /// Notified when a call begins to wait.
@@ -106,15 +184,35 @@ impl Drop for Lift<'_> {
     }
 }
 
-/// A call that waits. It holds a place of so much, so that the later ones come one by one.
-struct Waiter<'a>(&'a Throttle, Use, u128);
+/// The right of a request to begin. Its calls count only when they are sent, because the caches may
+/// answer them. Until it ends it reserves some tokens, or all waiting requests would begin at once.
+#[derive(Default)]
+#[must_use = "keep it until the request has ended"]
+pub struct Turn {
+    _reservation: Option<Reservation>,
+}
+
+struct Reservation {
+    throttle: Arc<Throttle>,
+    what: Use,
+    amount: i128,
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.throttle.state.lock().buckets[self.what as usize].add(self.what, self.amount);
+        self.throttle.eased.notify_waiters();
+    }
+}
+
+/// Counts a call as waiting.
+struct Waiter<'a>(&'a Throttle, Use);
 
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
         let bucket = &mut self.0.state.lock().buckets[self.1 as usize];
         bucket.waiting -= 1;
         bucket.has_waited[0] = true;
-        bucket.taken -= self.2;
     }
 }
 
@@ -138,51 +236,76 @@ impl Throttle {
 
     /// Counts so many calls or bytes without a wait.
     pub fn charge(&self, what: Use, amount: u64) {
-        if self.is_limited() {
+        if self.is_limited() && !is_uncharged() {
+            let amount = i128::from(amount) * ONE;
             let mut state = self.state.lock();
             state.earn();
-            state.buckets[what as usize].taken += u128::from(amount) * ONE;
+            let bucket = &mut state.buckets[what as usize];
+            bucket.taken += amount;
+            bucket.add(what, -amount);
         }
     }
 
-    /// Whether a call could begin at once.
-    pub fn is_open(&self, what: Use) -> bool {
-        !self.is_limited() || {
+    /// Whether a call that takes so many bytes or calls could begin at once.
+    pub fn affords(&self, what: Use, amount: u64) -> bool {
+        !self.is_limited() || self.state.lock().affords(what, i128::from(amount) * ONE)
+    }
+
+    /// Waits until a request may begin.
+    pub async fn turn(self: &Arc<Throttle>, what: Use) -> Turn {
+        if !self.is_limited() {
+            return Turn::default();
+        }
+
+        let at_once = {
             let mut state = self.state.lock();
-            let taken = state.buckets[what as usize].taken;
-            state.time_until(what, taken).is_none()
-        }
+            state.affords(what, 0).then(|| state.take_slice(what, what.reserved()).ok()).flatten()
+        };
+        let amount = match at_once {
+            Some(amount) => Some(amount),
+            None => Box::pin(self.wait(what, self.take_slice(what, what.reserved()))).await,
+        };
+        let reservation = |amount| Reservation { throttle: self.clone(), what, amount };
+        Turn { _reservation: amount.map(reservation) }
     }
 
-    /// Counts so many bytes, and waits until the call may begin. Calls count when they are sent,
-    /// because the caches may answer them, so their `bytes` are 0.
-    pub async fn turn(&self, what: Use, bytes: u64) {
-        if self.is_open(what) {
+    /// Waits until the mount has earned so many bytes, and counts them.
+    pub async fn pay(&self, what: Use, bytes: u64) {
+        if self.affords(what, bytes) || is_uncharged() {
             return self.charge(what, bytes);
         }
-        Box::pin(self.wait(what, bytes)).await;
+
+        let slices = async {
+            let mut left = i128::from(bytes) * ONE;
+            while left > 0 {
+                let paid = self.take_slice(what, left).await;
+                self.state.lock().buckets[what as usize].taken += paid;
+                left -= paid;
+            }
+        };
+        Box::pin(self.wait(what, slices)).await;
     }
 
-    async fn wait(&self, what: Use, bytes: u64) {
-        let place = if what == Use::Calls { ONE } else { 0 };
-        let mark = {
-            let bucket = &mut self.state.lock().buckets[what as usize];
-            let mark = bucket.taken;
-            bucket.taken += place + u128::from(bytes) * ONE;
-            bucket.waiting += 1;
-            mark
-        };
+    /// Runs steps in the queue; `None` if they take longer than [`WAIT_MAX`].
+    async fn wait<T>(&self, what: Use, steps: impl Future<Output = T>) -> Option<T> {
         mark!("call waits for a limit");
-        let _waiter = Waiter(self, what, place);
+        self.state.lock().buckets[what as usize].waiting += 1;
+        let _waiter = Waiter(self, what);
         self.stirred.notify_waiters();
-        let until = seam::now() + WAIT_MAX;
-        while seam::now() < until {
+        tokio::time::timeout(WAIT_MAX, steps).await.ok()
+    }
+
+    /// [`State::take_slice`] after all calls that have come earlier.
+    async fn take_slice(&self, what: Use, most: i128) -> i128 {
+        let _head = self.queues[what as usize].lock().await;
+        loop {
             let eased = self.eased.notified();
-            let Some(time) = self.state.lock().time_until(what, mark) else { return };
-            let _ = tokio::time::timeout(time.min(seam::now().until(until)), eased).await;
+            let taken = self.state.lock().take_slice(what, most);
+            match taken {
+                Ok(amount) => return amount,
+                Err(time) => _ = tokio::time::timeout(time.min(WAIT_MAX), eased).await,
+            }
         }
-        let bucket = &mut self.state.lock().buckets[what as usize];
-        bucket.earned = bucket.earned.max(mark);
     }
 
     /// Ends all waits until the result is dropped. What the calls take meanwhile still counts.
@@ -214,8 +337,7 @@ impl Throttle {
         if time >= MEASURED_OVER {
             state.measured_since = seam::now();
             for bucket in &mut state.buckets {
-                let from = std::mem::replace(&mut bucket.measured_from, bucket.taken);
-                let used = bucket.taken.saturating_sub(from) / time.as_nanos();
+                let used = std::mem::take(&mut bucket.taken) / time.as_nanos().cast_signed();
                 // A program that pauses for a moment keeps some of its part.
                 let kept = if bucket.used < 1000 { 0 } else { bucket.used / 2 };
                 bucket.used = u64::try_from(used).unwrap_or(u64::MAX).max(kept);

@@ -4,14 +4,29 @@ use crate::Client;
 use crate::cache::inode::Inode;
 use crate::handles::OpenFile;
 use crate::masters::meter::Actor;
-use crate::masters::throttle::Use;
+use crate::masters::throttle::{Turn, Use};
 use mooseng_core::pb::Load;
 
 impl Client {
     /// Waits until the limits of the export's volume let a program begin a call of this kind. Reads and
     /// writes do that themselves.
-    pub async fn turn(&self, what: Use) {
-        self.masters.throttle.turn(what, 0).await;
+    pub async fn turn(&self, what: Use) -> Turn {
+        self.masters.throttle.turn(what).await
+    }
+
+    /// Waits until those limits allow so many bytes, and counts them.
+    pub async fn pay(&self, what: Use, bytes: u64) {
+        self.masters.throttle.pay(what, bytes).await;
+    }
+
+    /// Whether a limit of load binds this client.
+    pub fn is_limited(&self) -> bool {
+        self.masters.throttle.is_limited()
+    }
+
+    /// The actor for a request that a gateway serves for this access key or lifecycle rule.
+    pub fn agent(&self, name: &str) -> Actor {
+        self.masters.meter.agent(name)
     }
 
     /// Counts bytes that a program has read from an open file, or written to it.

@@ -8,11 +8,10 @@ use crate::ops::attributes::data;
 use crate::session::Operation;
 use crate::{Actor, Client, Handle, NewNode, Use};
 use bytes::Bytes;
-use mooseng_core::errno::Errno;
+use mooseng_core::errno::{Errno, refuse_if};
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{self, Attr, op::Op, query::Query, query_result::Result as Found};
 use mooseng_core::posix::Feature;
-use mooseng_core::posix::objects::SETTINGS;
 use mooseng_core::{fault, mark, seam, shrunk};
 use prost::Message;
 use std::sync::Arc;
@@ -25,6 +24,14 @@ const COMMIT_WINDOW: Duration = Duration::from_secs(5);
 /// The masters refuse a change of an object that takes longer to reach them (invariant W5).
 pub fn commit_window() -> Duration {
     shrunk!(COMMIT_WINDOW, Duration::from_secs(1))
+}
+
+/// The result of [`Client::ensure_dir`].
+pub struct EnsuredDir {
+    /// Those of the directory.
+    pub attr: Attr,
+    /// Whether this call has made it.
+    pub is_new: bool,
 }
 
 /// The stored bytes of a small object. Their chunks stay open until this is dropped.
@@ -71,18 +78,33 @@ impl Client {
         self.writers.lacks_servers.load(Ordering::Relaxed)
     }
 
-    /// Stores or removes the extended attribute with a bucket's setting. The masters check that the
-    /// caller owns the bucket.
-    pub async fn store_setting(
+    /// Whether the masters have [`Feature::GuardedSettings`].
+    pub fn guards_settings(&self) -> bool {
+        self.session.masters_have(Feature::GuardedSettings)
+    }
+
+    /// Changes a setting of a bucket or object. If the future is dropped, the change happens within
+    /// [`commit_window`] or never.
+    pub async fn configure(&self, op: pb::ConfigureOp) -> Result<(), Errno> {
+        let op =
+            || Op::Configure(pb::ConfigureOp { deadline_ns: self.deadline_ns(), ..op.clone() });
+        self.run_with_deadline(op).await.map(drop)
+    }
+
+    /// Replaces or removes the whole extended attribute that stores a setting, for masters that lack
+    /// [`Feature::GuardedSettings`]. With `is_initial` it fails with EEXIST if the attribute exists.
+    pub async fn replace_setting(
         &self,
-        bucket: InodeId,
-        name: &str,
-        value: Option<Bytes>,
+        inode: InodeId,
+        setting: pb::S3Setting,
+        content: Option<Bytes>,
+        is_initial: bool,
     ) -> Result<(), Errno> {
-        let inode = bucket.get();
-        let name = [SETTINGS, name].concat().into();
-        let op = match value {
-            Some(value) => Op::Setxattr(pb::SetxattrOp { inode, name, value, flags: 0 }),
+        let inode = inode.get();
+        let name = setting.stored_xattr().into();
+        let flags = if is_initial { libc::XATTR_CREATE.cast_unsigned() } else { 0 };
+        let op = match content {
+            Some(value) => Op::Setxattr(pb::SetxattrOp { inode, name, value, flags }),
             None => Op::Removexattr(pb::RemovexattrOp { inode, name }),
         };
         self.session.run(op).await.map(drop)
@@ -115,8 +137,8 @@ impl Client {
         }
     }
 
-    /// Makes a directory unless there is one, and returns its attributes. ENOTDIR if another kind
-    /// of inode has the name. With `upload_for` the caller needs the permission to write only that
+    /// Makes a directory unless there is one. ENOTDIR if another kind of inode has the name.
+    /// With `upload_for` the caller needs the permission to write only that
     /// directory, where the masters allow it.
     pub async fn ensure_dir(
         &self,
@@ -125,7 +147,7 @@ impl Client {
         mode: u32,
         origin: pb::Origin,
         upload_for: Option<InodeId>,
-    ) -> Result<Attr, Errno> {
+    ) -> Result<EnsuredDir, Errno> {
         let new =
             self.owned(NewNode { kind: pb::FileKind::Directory, mode, uid: 0, gid: 0, rdev: 0 });
         let op = pb::CreateOp {
@@ -135,7 +157,8 @@ impl Client {
         };
         let result = self.session.execute(Op::Create(op)).await?;
         let attr = result.attr.ok_or(Errno::new(result.errno))?;
-        if attr.kind() == new.kind { Ok(attr) } else { Err(Errno::ENOTDIR) }
+        refuse_if(attr.kind() != new.kind, Errno::ENOTDIR)?;
+        Ok(EnsuredDir { attr, is_new: result.errno == 0 })
     }
 
     /// Gives a new inode a class.
@@ -145,8 +168,8 @@ impl Client {
     }
 
     /// Makes a file with these bytes, and the object of it, in two durable steps instead of four.
-    /// The directory must just have been found. Except after EIO no object has changed if this
-    /// fails, and the error may hide that of an earlier step.
+    /// The directory must just have been found, and the bytes paid for by [`Client::pay`]. Except
+    /// after EIO no object has changed if this fails, and the error may hide that of an earlier step.
     pub async fn put_object(
         &self,
         op: pb::ObjectOp,
@@ -159,7 +182,6 @@ impl Client {
             |dir: &Arc<Inode>| dir.lock().attr.is_some_and(|attr| self.classes.knows(attr.class));
         let dir =
             self.cache.table.get(InodeId(op.parent)).filter(knows_class).ok_or(Errno::EAGAIN)?;
-        self.masters.throttle.turn(Use::Write, bytes.len() as u64).await;
         self.count_bytes_of(Actor::current(), &dir, Use::Write, bytes.len());
         let (mut commit, _placements) = self.store_small(dir.clone(), bytes).await?;
         if fault!("client: commit of a small object refused") {
@@ -195,9 +217,12 @@ impl Client {
         .await
     }
 
+    fn deadline_ns(&self) -> i64 {
+        self.time_ns().saturating_add(commit_window().as_nanos() as i64)
+    }
+
     fn with_deadline(&self, op: pb::ObjectOp) -> Op {
-        let deadline_ns = self.time_ns().saturating_add(commit_window().as_nanos() as i64);
-        Op::Object(pb::ObjectOp { deadline_ns, ..op })
+        Op::Object(pb::ObjectOp { deadline_ns: self.deadline_ns(), ..op })
     }
 
     /// Changes an object. The bytes of a new one are committed first (invariant B5). If the future
@@ -206,9 +231,14 @@ impl Client {
         if let Some(inode) = self.cache.table.get(InodeId(op.inode)) {
             self.writeback.commit_to_name(&inode).await?;
         }
+        self.run_with_deadline(|| self.with_deadline(op.clone())).await
+    }
+
+    /// Runs an operation, and makes it anew whenever the masters get it after its deadline.
+    async fn run_with_deadline(&self, op: impl Fn() -> Op) -> Result<pb::OpResult, Errno> {
         let until = seam::now() + self.limits.operation_deadline;
         loop {
-            match self.session.run(self.with_deadline(op.clone())).await {
+            match self.session.run(op()).await {
                 Err(Errno::ETIMEDOUT) if seam::now() < until => {
                     mark!("late change of an object repeated");
                 }

@@ -40,8 +40,10 @@ impl Client {
         open.check_lock(|| self.session.writing())?;
         if self.masters.throttle.is_limited() {
             let rest = open.inode.lock().size().saturating_sub(off);
-            self.masters.throttle.turn(Use::Read, rest.min(len as u64)).await;
+            self.masters.throttle.pay(Use::Read, rest.min(len as u64)).await;
         }
+        let asks_masters = open.bypasses_pages() && !is_fresh(&open.inode);
+        let _turn = if asks_masters { Some(self.turn(Use::Calls).await) } else { None };
         let _no_appends = self.land_before(&open.inode, off.saturating_add(len as u64)).await?;
         if open.bypasses_pages() {
             self.refresh(&open.inode).await?;
@@ -58,7 +60,7 @@ impl Client {
         let open = self.handles.get(handle).ok().filter(|open| open.readable())?;
         open.check_lock(|| self.session.writing()).ok()?;
         let is_stale = open.bypasses_pages() && !is_fresh(&open.inode);
-        if is_stale || !self.masters.throttle.is_open(Use::Read) {
+        if is_stale || !self.masters.throttle.affords(Use::Read, len as u64) {
             return None;
         }
         let parts = {

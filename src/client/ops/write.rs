@@ -86,8 +86,13 @@ impl Client {
         How { manner, unfinished, is_write_back }: How,
     ) -> Result<usize, Errno> {
         let open = self.handles.get(handle)?;
+        let mut _turn = None;
         if self.obeys_limit(&open, is_write_back) {
-            self.masters.throttle.turn(Use::Write, data.len() as u64).await;
+            self.masters.throttle.pay(Use::Write, data.len() as u64).await;
+            let asks_masters = manner.synchronous || (manner.appends && !knows_size(&open.inode));
+            if guard!(SYNCED_WRITE_SKIPS_LIMIT, asks_masters) {
+                _turn = Some(self.turn(Use::Calls).await);
+            }
         } else {
             self.masters.throttle.charge(Use::Write, data.len() as u64);
         }
@@ -154,7 +159,7 @@ impl Client {
             Err(errno) => return Some(Err(errno)),
         };
         let must_wait = manner.synchronous
-            || (!self.masters.throttle.is_open(Use::Write)
+            || (!self.masters.throttle.affords(Use::Write, data.len() as u64)
                 && self.obeys_limit(&open, is_write_back))
             || self.waits_for_session(&open.inode)
             || !self.gets_room(data.len())

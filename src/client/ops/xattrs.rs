@@ -11,6 +11,7 @@ use mooseng_core::pb::op::Op;
 use mooseng_core::pb::query::Query;
 use mooseng_core::pb::query_result::Result as Found;
 use mooseng_core::posix::acl::is_acl;
+use mooseng_core::posix::objects::settings;
 use mooseng_core::posix::{CAPABILITY, CHANGES_SINCE, feed, trash};
 use mooseng_core::{guard, pb};
 
@@ -28,7 +29,8 @@ impl Client {
 
     /// An extended attribute that the masters compute: [`SUMS`](mooseng_core::posix::SUMS), or
     /// [`SNAPSHOT_BEFORE`](mooseng_core::posix::SNAPSHOT_BEFORE), [`CHANGES_SINCE`],
-    /// [`trash::REMOVER`] or [`feed::XATTR`] with their numbers. `ENODATA` if the inode or the masters have none.
+    /// [`trash::REMOVER`] or [`feed::XATTR`] with their numbers, or a setting of S3.
+    /// `ENODATA` if the inode or the masters have none.
     pub async fn computed_xattr(&self, ino: InodeId, name: &[u8]) -> Result<Bytes, Errno> {
         if let Some(numbers) = name.strip_prefix(CHANGES_SINCE.as_bytes()) {
             return self.changes_since(ino, numbers).await;
@@ -36,8 +38,14 @@ impl Client {
         if let Some(start) = name.strip_prefix(feed::XATTR.as_bytes()) {
             return self.feed_xattr(ino, start).await;
         }
-        let is_of_past =
-            self.queries.views.lists_snapshots(ino) || name.starts_with(trash::REMOVER.as_bytes());
+        let is_setting = name.starts_with(settings::EXPLICIT.as_bytes());
+        // `undo` asks every directory, and few have any attribute.
+        let has_none = || self.cache.table.get(ino).is_some_and(|it| it.lock().has_no_xattrs());
+        refuse_if(is_setting && has_none(), Errno::ENODATA)?;
+
+        let is_of_past = is_setting
+            || self.queries.views.lists_snapshots(ino)
+            || name.starts_with(trash::REMOVER.as_bytes());
         refuse_if(ino.is_past() && !is_of_past, Errno::ENODATA)?;
         let query = pb::GetxattrQuery { inode: ino.get(), name: Bytes::copy_from_slice(name) };
         self.loader.ask_nearest(Query::Getxattr(query)).await.and_then(data)
@@ -124,10 +132,11 @@ impl Client {
         if name == CAPABILITY {
             self.follow_writes(ino).await;
         }
+        self.vet_unhidden(ino, name).await?;
         let op = Op::Setxattr(pb::SetxattrOp {
             inode: ino.get(),
             name: Bytes::copy_from_slice(name),
-            value: Bytes::copy_from_slice(value),
+            value: settings::for_mounts(name, Bytes::copy_from_slice(value)),
             flags,
         });
         self.change_xattr(ino, op).await
@@ -141,8 +150,37 @@ impl Client {
         if guard!(REMOVECAP_BEFORE_COMMIT, name == CAPABILITY) {
             self.follow_writes(ino).await;
         }
+        self.vet_unhidden(ino, name).await?;
         let name = Bytes::copy_from_slice(name);
         self.change_xattr(ino, Op::Removexattr(pb::RemovexattrOp { inode: ino.get(), name })).await
+    }
+
+    /// Refuses an attribute that stores a setting of S3 with EPERM. An archive from version 0.5.0
+    /// may have one (invariant W7).
+    async fn vet_unhidden(&self, ino: InodeId, name: &[u8]) -> Result<(), Errno> {
+        if !settings::is_hidden(name, true) {
+            return Ok(());
+        }
+        let is_dir = self.getattr(ino).await?.kind() == pb::FileKind::Directory;
+        refuse_if(settings::is_hidden(name, is_dir), Errno::EPERM)
+    }
+
+    /// Stores a setting of a bucket or object, if the caller owns the inode.
+    pub async fn set_s3_setting(
+        &self,
+        ino: InodeId,
+        setting: pb::S3Setting,
+        value: Bytes,
+    ) -> Result<(), Errno> {
+        refuse_if(ino.is_past(), Errno::EROFS)?;
+        refuse_if(!self.guards_settings(), Errno::EOPNOTSUPP)?;
+        let op = pb::ConfigureOp {
+            inode: ino.get(),
+            setting: setting.into(),
+            value: Some(value),
+            ..Default::default()
+        };
+        self.run_on_xattrs(ino, Op::Configure(op)).await
     }
 
     /// Commits earlier writes before a change of the file's capabilities. The commit removes the

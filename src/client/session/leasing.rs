@@ -24,7 +24,7 @@ impl Session {
             Setattr(_) | Commit(_) | Rewrite(_) | Clone(_) | Setxattr(_) | Removexattr(_)
             | SetAcl(_) | Pin(_) | Unpin(_) | AllocInodes(_) | Reserve(_) | Discard(_)
             | SealOwn(_) | Refused(_) | Lock(_) | Unlock(_) | SetLocks(_) | Hold(_)
-            | Release(_) | MakeVolume(_) | Object(_) | Close(_) => return [None; 2],
+            | Release(_) | MakeVolume(_) | Object(_) | Configure(_) | Close(_) => return [None; 2],
         };
         if !self.leases.may_grow() {
             return [None; 2];

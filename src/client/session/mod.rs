@@ -574,7 +574,13 @@ impl Session {
         let op = |entry: &Queued| {
             let op = Some(entry.op.clone());
             let Queued { at_ns, early, needed, by_root, .. } = *entry;
-            pb::Op { op, at_ns, early, needed, by_root, user: entry.actor.user_under(grant) }
+            let agent = match entry.op {
+                op::Op::Object(_) | op::Op::Rmdir(_) => {
+                    self.masters.meter.name_of_agent(entry.actor)
+                }
+                _ => String::new(),
+            };
+            pb::Op { op, at_ns, early, needed, by_root, user: entry.actor.user_under(grant), agent }
         };
         let ops = entries.iter().map(op).collect();
         let first_seq = state.next_seq;

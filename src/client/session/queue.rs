@@ -421,6 +421,7 @@ pub fn op_len(op: &op::Op) -> usize {
         op::Op::SetAcl(set) => set.encoded_len(),
         op::Op::Create(create) => create.encoded_len(),
         op::Op::Object(object) => object.encoded_len(),
+        op::Op::Configure(configure) => configure.encoded_len(),
         op::Op::Release(release) => release.encoded_len(),
         op::Op::SetLocks(set) => set.encoded_len(),
         _ => 600,

@@ -5,7 +5,7 @@ use super::{CAPABILITY, Feature};
 use crate::ids::InodeId;
 use crate::pb::op::Op;
 use crate::pb::{
-    CreateOp, FileKind, ObjectAction, ObjectOp, RenameOp, RmdirOp, SetattrOp, UnlinkOp,
+    CreateOp, FileKind, ObjectAction, ObjectOp, RenameOp, RmdirOp, S3Setting, SetattrOp, UnlinkOp,
 };
 
 /// What an operation does to an inode, ordered from the weakest effect to the strongest.
@@ -117,6 +117,13 @@ pub fn describe(op: &Op) -> Description<'_> {
             let describes = op.action() == ObjectAction::Describe;
             let needs = if describes { Feature::ObjectDeadlines } else { Feature::Objects };
             (of_object(op), grows_if(op.puts()), free, Some(needs), UnlessRestoring)
+        }
+        Op::Configure(op) => {
+            // A gateway of a read-only export claims the URLs that it serves.
+            let is_claim = op.setting() == S3Setting::PublicUrl && op.value.is_some();
+            let touch = if is_claim { Touch::Uses } else { Touch::Attributes };
+            let space = grows_if(op.value.is_some());
+            (one(op.inode, touch), space, free, Some(Feature::GuardedSettings), UnlessRestoring)
         }
         Op::Link(op) => {
             (named(op.parent, inode(op.inode, Touch::Name)), Grows, free, ALWAYS, UnlessRestoring)

@@ -49,7 +49,7 @@ pub fn caused(op: &Op, result: &OpResult, index: LogIndex) -> impl Iterator<Item
             [dir, changed(result.new_parent), moved, lost(victim, op.new_parent, &op.new_name)]
         }
         Setattr(_) | Commit(_) | Clone(_) | Setxattr(_) | Removexattr(_) | SetAcl(_)
-        | MakeVolume(_) => [changed(attr), None, None, None],
+        | Configure(_) | MakeVolume(_) => [changed(attr), None, None, None],
         Hold(_) => [changed(attr).map(|notice| Notice { held: true, ..notice }), None, None, None],
         Pin(_) | Unpin(_) | AllocInodes(_) | Reserve(_) | Discard(_) | SealOwn(_) | Rewrite(_)
         | Refused(_) | Lock(_) | Unlock(_) | SetLocks(_) | Release(_) | Close(_) => {

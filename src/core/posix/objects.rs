@@ -1,12 +1,14 @@
 //! What makes a file an object of S3, for masters and gateways alike (invariants W1 to W3).
 
+pub mod lifecycle;
+pub mod settings;
+
 use crate::errno::{Errno, refuse_if};
-use crate::pb::{Attr, Condition};
+use crate::pb::{Attr, Condition, Pattern};
 
 /// The extended attribute with an [`About`](crate::pb::About).
 pub const ABOUT: &str = "user.s3";
-/// How the extended attributes with a [`BucketSetting`](crate::pb::BucketSetting) begin. The kernel
-/// of a mount lets only root write them, and the masters let the bucket's owner.
+/// How the extended attributes with a [`BucketSetting`](crate::pb::BucketSetting) begin.
 pub const SETTINGS: &str = "trusted.s3.";
 /// The directory of a bucket that has its unfinished uploads. No listing shows this name.
 pub const UPLOADS: &str = ".mooseng-uploads";
@@ -59,4 +61,11 @@ pub fn after(key: &str, prefix: &str, delimiter: &str) -> Vec<u8> {
         Some(common) => [common.as_bytes(), &[255]].concat(),
         None => [key.as_bytes(), &[1]].concat(),
     }
+}
+
+/// Whether one of the patterns stands for the text.
+pub fn covers(patterns: &[Pattern], text: &str) -> bool {
+    patterns
+        .iter()
+        .any(|it| if it.is_prefix { text.starts_with(&it.text) } else { text == it.text })
 }

@@ -120,6 +120,9 @@ pub enum Feature {
     Rates,
     /// A volume knows its claim of Kubernetes, and a removed volume can come back from the trash.
     Claims,
+    /// One operation changes a setting of S3, public URLs have an owner, and the masters decide
+    /// whether an object expires.
+    GuardedSettings,
 }
 
 impl Feature {
@@ -136,6 +139,7 @@ impl Feature {
             | DefaultMoveLimit | Disks | Clocks | Objects | WholeVolumes | OwnerQuotas => RULES_0_4,
             ObjectDeadlines | Invitations | Sending | BucketSettings | ManySubdirs | Feeds
             | Rates | Claims => RULES_0_5,
+            GuardedSettings => RULES_0_6,
         }
     }
 

@@ -14,26 +14,35 @@ pub const MISTAKE_NS: u64 = 600_000_000_000;
 /// With the time of a removal in nanoseconds since 1970: the extended attribute of a directory in the
 /// trash that names the [`Remover`] of that entry.
 pub const REMOVER: &str = "mooseng.remover.";
+/// Follows the time in [`REMOVER`] to ask for the agent too, which version 0.5.0 would take for a
+/// part of the host.
+pub const WITH_AGENT: &str = ".agent";
 
-/// Who has removed a name. Its text is `UID HOST`, with `?` for a user that is not known.
+/// Who has removed a name. Its text is `UID HOST`, with `?` for a user that is not known, and the
+/// agent on a second line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Remover {
     /// As the mount has stated it.
     pub user: Option<u32>,
     /// The machine of the mount or gateway.
     pub host: String,
+    /// The access key or lifecycle rule for which a gateway has acted.
+    pub agent: Option<String>,
 }
 
 impl Remover {
     /// The value of [`REMOVER`].
     pub fn text(&self) -> String {
-        format!("{} {}", self.user.map_or("?".to_owned(), |user| user.to_string()), self.host)
+        let user = self.user.map_or("?".to_owned(), |user| user.to_string());
+        let agent = self.agent.as_ref().map(|agent| format!("\n{agent}")).unwrap_or_default();
+        format!("{user} {}{agent}", self.host)
     }
 
     /// The remover with this text; `None` if there is none.
     pub fn parse(text: &[u8]) -> Option<Remover> {
-        let (user, host) = str::from_utf8(text).ok()?.split_once(' ')?;
-        Some(Remover { user: user.parse().ok(), host: host.to_owned() })
+        let (user, rest) = str::from_utf8(text).ok()?.split_once(' ')?;
+        let mut lines = rest.splitn(2, '\n').map(str::to_owned);
+        Some(Remover { user: user.parse().ok(), host: lines.next()?, agent: lines.next() })
     }
 }
 

@@ -3,6 +3,7 @@
 //! set on any file. This file also chooses the errno of each request with such a name.
 
 use crate::errno::Errno;
+use crate::pb::S3Setting;
 
 /// Read it for JSON with the cluster, the masters and the mount point.
 pub const MOUNT: &str = "mooseng.mount";
@@ -39,6 +40,7 @@ enum Name {
     Classes,
     Extents(u64),
     Computed,
+    S3(S3Setting),
     /// Any other name that begins with `mooseng.`.
     Unknown,
     /// A POSIX ACL.
@@ -60,8 +62,10 @@ fn parse(name: &[u8]) -> Option<Name> {
     let offset = name
         .strip_prefix(EXTENTS.as_bytes())
         .and_then(|rest| str::from_utf8(rest).ok()?.parse().ok());
+    let setting = S3Setting::of_explicit_xattr(name);
     match name {
         _ if offset.is_some() => offset.map(Name::Extents),
+        _ if setting.is_some() => setting.map(Name::S3),
         _ if name == CLASS.as_bytes() => Some(Name::Class),
         _ if name == CONVERT.as_bytes() => Some(Name::Convert),
         _ if name == CLASSES.as_bytes() => Some(Name::Classes),
@@ -99,6 +103,8 @@ pub enum Set {
     Class,
     /// See [`CONVERT`].
     Convert,
+    /// Stores a setting of a bucket or object.
+    S3(S3Setting),
 }
 
 /// Where the value of an attribute comes from.
@@ -139,6 +145,7 @@ pub fn to_set(name: &[u8]) -> Result<Set, Errno> {
         Some(Name::Class) => Ok(Set::Class),
         Some(Name::Convert) => Ok(Set::Convert),
         Some(Name::Acl) => Ok(Set::Acl),
+        Some(Name::S3(setting)) => Ok(Set::S3(setting)),
         Some(Name::Refused | Name::Foreign) => Err(Errno::EOPNOTSUPP),
         Some(Name::Bare) => Err(Errno::EINVAL),
         Some(_) => Err(Errno::EPERM),
@@ -153,7 +160,7 @@ pub fn to_get(name: &[u8]) -> Result<Get, Errno> {
         Some(Name::Sync) => Ok(Get::Sync),
         Some(Name::Classes) => Ok(Get::Classes),
         Some(Name::Extents(from)) => Ok(Get::Extents(from)),
-        Some(Name::Computed) => Ok(Get::Computed),
+        Some(Name::Computed | Name::S3(_)) => Ok(Get::Computed),
         other => stored(other).map(Get::Stored),
     }
 }

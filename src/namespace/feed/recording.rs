@@ -95,6 +95,8 @@ impl State<'_> {
             Op::Setattr(_) | Op::Setxattr(_) | Op::Removexattr(_) | Op::SetAcl(_) => {
                 self.add_to_names(Attrib, attr.inode, attr.volume)
             }
+            Op::Configure(_) if result.attr.is_none() => Ok(()),
+            Op::Configure(_) => self.add_to_names(Attrib, attr.inode, attr.volume),
             Op::Close(op) => self.add_to_names(Close, op.inode, self.inode(op.inode)?.attr.volume),
             // These change nothing that programs see.
             Op::Rewrite(_) | Op::MakeVolume(_) | Op::Discard(_) | Op::Refused(_) => Ok(()),

@@ -98,11 +98,14 @@ pub(super) fn names(
         }
         Query::Getxattr(asked) => {
             let time_ns = asked.name.strip_prefix(trash::REMOVER.as_bytes());
-            let time_ns = time_ns.and_then(|time| str::from_utf8(time).ok()?.parse().ok());
+            let text = time_ns.and_then(|text| str::from_utf8(text).ok()).unwrap_or_default();
+            let with_agent = text.strip_suffix(trash::WITH_AGENT);
+            let time_ns = with_agent.unwrap_or(text).parse().ok();
             let row = then.get::<Trash>(&(id, time_ns.ok_or(Errno::ENODATA)?))?;
             let row = row.filter(|row| !row.host.is_empty()).ok_or(Errno::ENODATA)?;
             shown(grant, then, (id, &row), judge)?.ok_or(Errno::ENODATA)?;
-            Found::Data(trash::Remover { user: row.user, host: row.host }.text().into())
+            let agent = Some(row.agent).filter(|agent| with_agent.is_some() && !agent.is_empty());
+            Found::Data(trash::Remover { user: row.user, host: row.host, agent }.text().into())
         }
         _ => return Err(Errno::EINVAL.into()),
     };

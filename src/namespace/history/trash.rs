@@ -109,6 +109,7 @@ impl State<'_> {
             writer,
             user: self.user,
             host: self.host.clone(),
+            agent: self.agent.clone(),
             dir_mtime_ns: dir.attr.mtime_ns,
             mtime_ns: has_others.then_some(inode.attr.mtime_ns),
             closed: self.closed_path(dir)?,

@@ -44,6 +44,7 @@ impl State<'_> {
             let found = old.as_ref().map(|(_, old)| (old.attr.inode, old.attr.change));
             let has_changed = guard!(EXPIRY_TAKES_NEW_OBJECT, found != Some((inode, change)));
             refuse_if(has_changed, Errno::ECANCELED)?;
+            old.iter().try_for_each(|(_, object)| self.vet_expiry(op, object))?;
         }
         let is_needless = |old: &Inode| op.ends_bucket || (op.prunes_plain && old.is_like(&dir));
         match (op.action(), old) {
@@ -77,7 +78,9 @@ impl State<'_> {
     fn describe(&mut self, inode: Inode, op: &ObjectOp) -> Outcome<Inode> {
         let inode = inode.attr.inode;
         let value = op.about.clone();
-        self.setxattr(&pb::SetxattrOp { inode, name: ABOUT.into(), value, flags: 0 })?;
+        let set = pb::SetxattrOp { inode, name: ABOUT.into(), value, flags: 0 };
+        self.vet_publisher(&set)?;
+        self.setxattr(&set)?;
         self.counters.has_objects = true;
         self.inode(inode)
     }

@@ -18,6 +18,8 @@ use std::iter::Peekable;
 const NAMES_MAX: usize = 8 * PAGE_KEYS_MAX;
 /// A page ends when its descriptions are longer, bytes.
 const ABOUT_BYTES_MAX: usize = 1 << 20;
+/// A page names so many of the directories that it skips.
+const SKIPPED_MAX: usize = 8;
 
 /// A name as the end of a key, so with a slash for a directory; its inode; and its kind.
 type Name = (Vec<u8>, InodeId, FileKind);
@@ -169,7 +171,15 @@ impl<R: Read> Walk<'_, R> {
     fn enter(&mut self, dir: &Inode, base: String) -> Outcome<()> {
         let is_only_passed =
             self.query.prefix.strip_prefix(&base).is_some_and(|rest| rest.contains('/'));
-        self.seeker.may(dir, if is_only_passed { SEARCH } else { READ | SEARCH })?;
+        match self.seeker.may(dir, if is_only_passed { SEARCH } else { READ | SEARCH }) {
+            Err(_) if self.query.skips_closed => {
+                if self.page.skipped.len() < SKIPPED_MAX {
+                    self.page.skipped.push(base);
+                }
+                return Ok(());
+            }
+            allowed => allowed?,
+        }
         self.levels.push(Level::open(self.seeker.read, dir.id(), base, &self.from)?);
         Ok(())
     }

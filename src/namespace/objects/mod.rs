@@ -1,25 +1,32 @@
-//! Files and directories as the objects of S3 (invariants W1 to W6).
+//! Files and directories as the objects of S3 (invariants W1 to W8).
 
 mod access_keys;
 mod ages;
 mod changes;
+mod expiry;
 mod listing;
+mod public_urls;
 mod rights;
+mod settings;
 
 pub use access_keys::{secret_of, signing_key};
 pub(crate) use ages::note_skew;
 pub(crate) use rights::with_owner;
+pub(crate) use settings::stored;
 
 use super::query::Asker;
 use super::state::{Inode, Outcome, State};
-use super::tables::{Counters, Dentries, Xattrs};
+use super::tables::{Counters, Dentries, PublicUrls, Xattrs};
 use bytes::Bytes;
 use mooseng_core::errno::{Errno, refuse_if};
 use mooseng_core::guard;
 use mooseng_core::ids::InodeId;
-use mooseng_core::pb::{self, FileKind, Origin};
+use mooseng_core::pb::{self, FileKind, Origin, S3Setting};
 use mooseng_core::posix::Feature;
-use mooseng_core::posix::objects::{ABOUT, EMPTY_ETAG, KEY_BYTES_MAX, SETTINGS, derived_etag};
+use mooseng_core::posix::objects::settings::{in_effect, public_in};
+use mooseng_core::posix::objects::{
+    ABOUT, EMPTY_ETAG, KEY_BYTES_MAX, SETTINGS, covers, derived_etag,
+};
 use mooseng_core::posix::rights::{Guarded, READ, SEARCH, User};
 use mooseng_tables::Read;
 
@@ -111,7 +118,7 @@ impl<R: Read> Seeker<'_, R> {
     /// Follows a path as far as it exists.
     pub fn find(&self, query: &pb::ObjectQuery) -> Outcome<pb::ObjectResult> {
         refuse_if(
-            [&query.path, &query.setting]
+            [&query.path, &query.setting, &query.public_url]
                 .iter()
                 .any(|text| text.len() > 2 * KEY_BYTES_MAX || text.contains('\0')),
             Errno::EINVAL,
@@ -121,11 +128,22 @@ impl<R: Read> Seeker<'_, R> {
         let last = names.next_back().unwrap_or_default();
         let mut found =
             pb::ObjectResult { dirs: vec![query.inode], dir: Some(at.attr), ..Default::default() };
+        if !query.public_url.is_empty() {
+            let claim = self.read.get::<PublicUrls>(&(at.id(), query.public_url[..].into()))?;
+            found.claimed_at = claim.map_or(0, |claim| claim.id);
+        }
+
+        let mut moved_ns = 0;
         for name in names {
             match self.child(&at, name)? {
                 Some(dir) if dir.is_dir() => at = dir,
                 other => return Ok(pb::ObjectResult { is_blocked: other.is_some(), ..found }),
             }
+            if query.with_settings && found.settings.is_none() {
+                found.settings = Some(self.settings_for(&at, &query.path[name.len() + 1..])?);
+            }
+            moved_ns = at.row.moved_ns.max(moved_ns);
+            found.settings.iter_mut().for_each(|settings| settings.moved_ns = moved_ns);
             found.dirs.push(at.attr.inode);
             found.dir = Some(at.attr);
         }
@@ -145,8 +163,24 @@ impl<R: Read> Seeker<'_, R> {
         }
         if query.age_s > 0 {
             let counters = self.read.get::<Counters>(&0)?.unwrap_or_default();
-            found.horizon_ns = ages::horizon_ns(&counters, query.age_s);
+            // Older gateways know no other way to learn that a rename has made the key new.
+            let horizon_ns = ages::horizon_ns(&counters, query.age_s);
+            found.horizon_ns = if moved_ns < horizon_ns { horizon_ns } else { i64::MIN };
         }
         Ok(found)
+    }
+
+    fn settings_for(&self, bucket: &Inode, key: &str) -> Outcome<pb::KeySettings> {
+        let id = bucket.attr.inode;
+        let setting = |setting| -> Outcome<pb::BucketSetting> {
+            Ok(in_effect(stored(self.read, bucket, setting)?, id).unwrap_or_default())
+        };
+
+        let mut rules = setting(S3Setting::Lifecycle)?.expiry_rules();
+        rules.retain(|rule| rule.objects_s > 0 && key.starts_with(&rule.prefix));
+        let is_public = self.is_anonymous
+            && (public_in(&self.about(bucket)?) == id
+                || covers(&setting(S3Setting::Policy)?.policy.unwrap_or_default().reads, key));
+        Ok(pb::KeySettings { is_public, rules, moved_ns: 0 })
     }
 }

@@ -6,7 +6,7 @@
 use super::{Presence, Step};
 use crate::Entry;
 use mooseng_core::seam::paths::{Entered, OpenFile, Purpose, Stat, system};
-use mooseng_trees::{give_attributes, reach};
+use mooseng_trees::{drop_s3_settings, give_attributes, reach};
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::io::{self, ErrorKind};
@@ -32,6 +32,8 @@ pub struct Counts {
     pub failed: u64,
     /// Names whose owner or extended attributes the caller or the target does not allow.
     pub reduced: u64,
+    /// Buckets and objects that had a public ACL, a policy, CORS rules or lifecycle rules.
+    pub without_s3_settings: u64,
 }
 
 /// The inode that is being written under a temporary name.
@@ -238,7 +240,11 @@ impl<T: FnMut(&Path, &str)> Target<T> {
 
     /// An inode whose attributes are refused stays closed to other users.
     fn give(&mut self, entry: &Entry, place: &Path) -> io::Result<()> {
-        match give_attributes((&stat_of(entry), entry.xattrs.clone()), place) {
+        let found = stat_of(entry);
+        let mut xattrs = entry.xattrs.clone();
+        self.counts.without_s3_settings += u64::from(drop_s3_settings(&mut xattrs, &found));
+
+        match give_attributes((&found, xattrs), place) {
             Ok(is_whole) => {
                 self.counts.reduced += u64::from(!is_whole);
                 Ok(())

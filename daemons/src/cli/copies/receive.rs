@@ -213,10 +213,10 @@ fn write(
 }
 
 fn tell(common: &Common, copy: &pb::Copy, counts: Counts) -> Result<(), Fail> {
-    let Counts { names, bytes, present, taken, failed, reduced } = counts;
+    let Counts { names, bytes, present, taken, failed, reduced, without_s3_settings } = counts;
     let value = json!({
         "copy": Copy::from(copy), "names": names, "bytes": bytes, "present": present, "taken": taken,
-        "failed": failed, "reduced": reduced,
+        "failed": failed, "reduced": reduced, "without_s3_settings": without_s3_settings,
     });
     let there = if present > 0 { format!("; {present} were there already") } else { String::new() };
     let text = format!(
@@ -229,6 +229,11 @@ fn tell(common: &Common, copy: &pb::Copy, counts: Counts) -> Result<(), Fail> {
     if reduced > 0 {
         eprintln!(
             "mooseng: {reduced} names lack their owner or an extended attribute; these need root, and a filesystem that has them"
+        );
+    }
+    if without_s3_settings > 0 {
+        eprintln!(
+            "mooseng: {without_s3_settings} S3 buckets or objects are restored without their settings (public ACL, policy, CORS and lifecycle rules); store those again through a gateway"
         );
     }
     match (failed, taken) {

@@ -6,6 +6,7 @@
 extern crate madsim_tokio as tokio;
 extern crate madsim_tonic as tonic;
 
+pub mod buckets;
 pub mod claims;
 pub mod everything;
 pub mod imports;

@@ -57,6 +57,7 @@ pub(super) struct Sent<'a> {
     pub client: Arc<Client>,
     pub frontend: Arc<Frontend>,
     under_way: Mutex<Option<Arc<()>>>,
+    _turn: Option<mooseng_client::Turn>,
 }
 
 impl Sent<'_> {
@@ -130,14 +131,15 @@ impl Kernel {
             client,
             frontend,
             under_way: Mutex::new(Some(self.connection.under_way.clone())),
+            _turn: None,
         }
     }
 
     pub(super) async fn begin(&self, thread: u32, kind: Request, ino: InodeId) -> (Sent<'_>, Call) {
-        let sent = self.send().await;
+        let mut sent = self.send().await;
         let call = sent.frontend.begin(Caller { thread, user: 0 }, kind, ino);
         if let Some(turn) = sent.frontend.turn(call) {
-            turn.await;
+            sent._turn = Some(turn.await);
         }
         (sent, call)
     }

@@ -164,7 +164,10 @@ impl Kernel {
                 let synced = sent.waited(sent.client.sync_all()).await;
                 return synced.map(|()| Bytes::new()).map_err(|lost| lost.errno);
             }
-            _ if name.starts_with(mooseng_core::posix::CHANGES_SINCE.as_bytes()) => {
+            _ if name.starts_with(mooseng_core::posix::CHANGES_SINCE.as_bytes())
+                || name
+                    .starts_with(mooseng_core::posix::objects::settings::EXPLICIT.as_bytes()) =>
+            {
                 return sent.settled(call, sent.client.computed_xattr(ino, name)).await;
             }
             _ => {}
@@ -188,6 +191,10 @@ impl Kernel {
             return sent.settled(call, sent.client.removexattr(ino, name)).await;
         };
         let (sent, call) = self.begin(thread, Request::Setxattr, ino).await;
+        if let Ok(xattrs::Set::S3(setting)) = xattrs::to_set(name) {
+            let value = Bytes::copy_from_slice(value);
+            return sent.settled(call, sent.client.set_s3_setting(ino, setting, value)).await;
+        }
         sent.settled(call, sent.client.setxattr(ino, name, value, 0)).await
     }
 

@@ -206,6 +206,9 @@ pub struct TrashRow {
     /// of its command in the log; 0 unless its volume was being removed (invariant Y7)
     #[prost(uint64, tag = "14")]
     pub index: u64,
+    /// as in Op
+    #[prost(string, tag = "15")]
+    pub agent: ::prost::alloc::string::String,
 }
 /// A volume at the beginning of its removal (invariant Y7).
 #[allow(clippy::all)]
@@ -738,6 +741,18 @@ pub struct ObjectOp {
     /// ECANCELED unless the name has this inode (invariant W6)
     #[prost(message, optional, tag = "13")]
     pub unchanged: ::core::option::Option<Unchanged>,
+    /// ECANCELED unless the key leads to the name, and a current rule makes its object due
+    #[prost(message, optional, tag = "14")]
+    pub expiring: ::core::option::Option<ExpiringKey>,
+}
+/// The key of an object in the bucket with this inode.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExpiringKey {
+    #[prost(uint64, tag = "1")]
+    pub bucket: u64,
+    #[prost(string, tag = "2")]
+    pub key: ::prost::alloc::string::String,
 }
 /// An inode with its change counter.
 #[allow(clippy::all)]
@@ -757,6 +772,59 @@ pub struct Condition {
     #[prost(string, optional, tag = "2")]
     pub if_none_match: ::core::option::Option<::prost::alloc::string::String>,
 }
+/// Changes one setting of a bucket or object, and keeps the others (invariant W7). EPERM: the caller does not own the inode.
+/// ESTALE: the inode has no name left.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfigureOp {
+    #[prost(uint64, tag = "1")]
+    pub inode: u64,
+    #[prost(enumeration = "S3Setting", tag = "2")]
+    pub setting: i32,
+    /// absent: the setting is removed
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub value: ::core::option::Option<::prost::bytes::Bytes>,
+    /// PUBLIC_URL: a name in the inode, which is the root of an export
+    #[prost(string, tag = "4")]
+    pub bucket: ::prost::alloc::string::String,
+    /// EEXIST if the inode has the setting's extended attribute already
+    #[prost(bool, tag = "5")]
+    pub is_initial: bool,
+    /// as in ObjectOp
+    #[prost(int64, tag = "6")]
+    pub deadline_ns: i64,
+}
+/// public and is_private are those of About. opens_file: others get the permission to read the file.
+#[allow(clippy::all)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CannedAcl {
+    #[prost(uint64, tag = "1")]
+    pub public: u64,
+    #[prost(bool, tag = "2")]
+    pub is_private: bool,
+    #[prost(bool, tag = "3")]
+    pub opens_file: bool,
+}
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TagSet {
+    #[prost(message, repeated, tag = "1")]
+    pub tags: ::prost::alloc::vec::Vec<Pair>,
+}
+/// What the settings of a bucket say about one key, in the state in which the query has found the key.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct KeySettings {
+    /// only for an anonymous query: the bucket's ACL or policy lets anonymous callers read it
+    #[prost(bool, tag = "1")]
+    pub is_public: bool,
+    /// those for objects whose prefix the key has
+    #[prost(message, repeated, tag = "2")]
+    pub rules: ::prost::alloc::vec::Vec<ExpiryRule>,
+    /// the latest rename of the bucket or of a directory of the key
+    #[prost(int64, tag = "3")]
+    pub moved_ns: i64,
+}
 /// Follows a path from an inode, through directories only. An empty last name stands for the inode before it.
 /// is_anonymous: the permissions of all users count too.
 #[allow(clippy::all)]
@@ -774,6 +842,12 @@ pub struct ObjectQuery {
     /// above 0: the answer has `horizon_ns` for this age
     #[prost(uint64, tag = "5")]
     pub age_s: u64,
+    /// the first name is a bucket, and the answer has its `settings` for the rest
+    #[prost(bool, tag = "6")]
+    pub with_settings: bool,
+    /// the answer has `claimed_at` for the bucket of this name in the inode
+    #[prost(string, tag = "7")]
+    pub public_url: ::prost::alloc::string::String,
 }
 /// The keys below a directory that have the prefix, in the order of their bytes from `from` on (invariant W3).
 #[allow(clippy::all)]
@@ -793,6 +867,9 @@ pub struct KeysQuery {
     pub with_about: bool,
     #[prost(bool, tag = "7")]
     pub is_anonymous: bool,
+    /// a directory that may not be read is left out, and named in `skipped`
+    #[prost(bool, tag = "8")]
+    pub skips_closed: bool,
 }
 /// Without an ETag it is a common prefix. is_bare: an empty directory that no PUT has made an object.
 #[allow(clippy::all)]
@@ -821,6 +898,8 @@ pub struct KeysResult {
     pub entries: ::prost::alloc::vec::Vec<KeyEntry>,
     #[prost(bytes = "bytes", tag = "2")]
     pub next: ::prost::bytes::Bytes,
+    #[prost(string, repeated, tag = "3")]
+    pub skipped: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The extended attribute `user.s3` of an object, a part, an upload or a bucket.
 #[allow(clippy::all)]
@@ -851,6 +930,9 @@ pub struct About {
     /// the gateway takes all permissions of others from the object's file
     #[prost(bool, tag = "9")]
     pub is_private: bool,
+    /// a copy onto itself gives others the permission to read the file
+    #[prost(bool, tag = "10")]
+    pub opens_file: bool,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -929,6 +1011,9 @@ pub struct BucketSetting {
     pub policy: ::core::option::Option<PublicPolicy>,
     #[prost(message, repeated, tag = "5")]
     pub rules: ::prost::alloc::vec::Vec<ExpiryRule>,
+    /// those with a bound of size, which version 0.5.0 would apply to all sizes
+    #[prost(message, repeated, tag = "6")]
+    pub sized_rules: ::prost::alloc::vec::Vec<ExpiryRule>,
 }
 /// The keys that anonymous callers may read, and the prefixes with which they may list.
 #[allow(clippy::all)]
@@ -960,6 +1045,13 @@ pub struct ExpiryRule {
     pub objects_s: u64,
     #[prost(uint64, tag = "4")]
     pub uploads_s: u64,
+    /// empty if version 0.5.0 has stored the rule
+    #[prost(string, tag = "5")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(uint64, optional, tag = "6")]
+    pub size_above: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "7")]
+    pub size_below: ::core::option::Option<u64>,
 }
 /// Until this steady time the wall clock had this skew, and then it jumped forward.
 #[allow(clippy::all)]
@@ -1012,6 +1104,55 @@ impl ObjectAction {
             "OBJECT_ACTION_DELETE_FOLDER" => Some(Self::DeleteFolder),
             "OBJECT_ACTION_PRUNE" => Some(Self::Prune),
             "OBJECT_ACTION_DESCRIBE" => Some(Self::Describe),
+            _ => None,
+        }
+    }
+}
+/// Each comment names the message in the value.
+#[allow(clippy::all)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum S3Setting {
+    Unspecified = 0,
+    /// CannedAcl
+    Acl = 1,
+    /// TagSet
+    Tags = 2,
+    /// BucketSetting
+    Policy = 3,
+    /// BucketSetting
+    Cors = 4,
+    /// BucketSetting
+    Lifecycle = 5,
+    /// empty: the export's volume claims the public URLs of the bucket (invariant W8)
+    PublicUrl = 6,
+}
+impl S3Setting {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "S3_SETTING_UNSPECIFIED",
+            Self::Acl => "S3_SETTING_ACL",
+            Self::Tags => "S3_SETTING_TAGS",
+            Self::Policy => "S3_SETTING_POLICY",
+            Self::Cors => "S3_SETTING_CORS",
+            Self::Lifecycle => "S3_SETTING_LIFECYCLE",
+            Self::PublicUrl => "S3_SETTING_PUBLIC_URL",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "S3_SETTING_UNSPECIFIED" => Some(Self::Unspecified),
+            "S3_SETTING_ACL" => Some(Self::Acl),
+            "S3_SETTING_TAGS" => Some(Self::Tags),
+            "S3_SETTING_POLICY" => Some(Self::Policy),
+            "S3_SETTING_CORS" => Some(Self::Cors),
+            "S3_SETTING_LIFECYCLE" => Some(Self::Lifecycle),
+            "S3_SETTING_PUBLIC_URL" => Some(Self::PublicUrl),
             _ => None,
         }
     }
@@ -2360,12 +2501,15 @@ pub struct Op {
     /// the program has uid 0, and the mount's export squashes root
     #[prost(bool, tag = "22")]
     pub by_root: bool,
-    /// whose program has caused it, as the mount states; for feeds and the trash
+    /// whose program has caused it, as the mount states; for feeds, the trash and settings of S3
     #[prost(uint32, optional, tag = "24")]
     pub user: ::core::option::Option<u32>,
+    /// of a removal by a gateway: the access key or lifecycle rule behind it, for the trash
+    #[prost(string, tag = "25")]
+    pub agent: ::prost::alloc::string::String,
     #[prost(
         oneof = "op::Op",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 19, 23, 26, 27, 28, 40, 41, 50, 51, 52"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 19, 23, 26, 27, 28, 40, 41, 50, 51, 52, 53"
     )]
     pub op: ::core::option::Option<op::Op>,
 }
@@ -2429,6 +2573,8 @@ pub mod op {
         Object(super::ObjectOp),
         #[prost(message, tag = "52")]
         Close(super::CloseOp),
+        #[prost(message, tag = "53")]
+        Configure(super::ConfigureOp),
     }
 }
 /// The leader replaces an operation that it does not propose by this one, which keeps the sequence number. The errno is
@@ -3653,7 +3799,7 @@ pub mod query_result {
     }
 }
 #[allow(clippy::all)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ObjectResult {
     /// the query's inode, and the directories before the last name as far as they exist
     #[prost(uint64, repeated, tag = "1")]
@@ -3682,6 +3828,12 @@ pub struct ObjectResult {
     /// a timestamp before this one has the query's age, whatever jumps the clock has made
     #[prost(int64, tag = "10")]
     pub horizon_ns: i64,
+    /// absent from masters before 0.6.0
+    #[prost(message, optional, tag = "11")]
+    pub settings: ::core::option::Option<KeySettings>,
+    /// the log index of the claim on the public URLs; 0 for none
+    #[prost(uint64, tag = "12")]
+    pub claimed_at: u64,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4339,6 +4491,9 @@ pub struct InodeRow {
     /// of one of its names, since the cluster has had a feed; `Places` has the others
     #[prost(message, optional, tag = "31")]
     pub place: ::core::option::Option<Place>,
+    /// of a directory: when it was last renamed, since rules 17
+    #[prost(int64, tag = "32")]
+    pub moved_ns: i64,
 }
 /// A name, by its key in `Cookies`.
 #[allow(clippy::all)]

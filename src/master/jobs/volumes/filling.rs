@@ -16,13 +16,14 @@ use bytes::Bytes;
 use mooseng_core::errno::{Errno, refuse_if};
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{
-    self, Attr, FileKind, VolumeRow, VolumeStage, op::Op, query::Query,
+    self, Attr, FileKind, S3Setting, VolumeRow, VolumeStage, op::Op, query::Query,
     query_result::Result as Found,
 };
-use mooseng_core::posix::{acl, trash};
+use mooseng_core::posix::{Feature, acl, trash};
 use mooseng_core::{fault, guard, maybe, shrunk};
 use mooseng_namespace::tables::Trash;
 use mooseng_tables::Read;
+use prost::Message;
 use std::collections::BTreeMap;
 
 /// The mode of an inode until it is complete. Such a directory passes nothing on, and keeps users
@@ -55,6 +56,8 @@ struct Walk<'a, 'b> {
     classes: (u32, u32),
     /// The targets of the files that have further names, and how many of these are left.
     linked: BTreeMap<u64, (u64, u32)>,
+    /// The targets of the directories on the way to the present entry, by their sources.
+    open_dirs: BTreeMap<u64, u64>,
     /// The operations that wait: those for names and bytes, and those for attributes, which the
     /// former would change.
     making: Vec<Op>,
@@ -76,6 +79,7 @@ pub(super) async fn fill(session: &mut OwnSession<'_>, row: VolumeRow) -> Result
         removed,
         classes,
         linked,
+        open_dirs: BTreeMap::new(),
         making,
         finishing,
     };
@@ -191,6 +195,7 @@ impl Walk<'_, '_> {
     async fn run(&mut self, source: u64) -> Result<(), Stop> {
         let mut open = vec![self.begin(source).await?];
         while let Some(level) = open.last_mut() {
+            self.open_dirs.insert(level.source.inode, level.target);
             if self.session.ids.is_empty() {
                 self.flush().await?;
                 let more = self
@@ -205,7 +210,12 @@ impl Walk<'_, '_> {
                     let below = self.visit(level, entry).await?;
                     open.extend(below);
                 }
-                None => self.finish(open.pop().expect("the loop has a level")).await?,
+                None => {
+                    let level = open.pop().expect("the loop has a level");
+                    let source = level.source.inode;
+                    self.finish(level).await?;
+                    self.open_dirs.remove(&source);
+                }
             }
             self.steps += 1;
             if self.making.len().max(self.finishing.len()) >= shrunk!(PAGE) {
@@ -333,6 +343,9 @@ impl Walk<'_, '_> {
                 false => Op::Setxattr(pb::SetxattrOp { inode, name, value, flags: 0 }),
             });
         }
+        if has_xattrs && self.removed.is_some() {
+            self.restore_s3_settings(&source, inode).await?;
+        }
         self.finishing.push(Op::Setattr(pb::SetattrOp {
             inode,
             mode: Some(source.mode),
@@ -341,6 +354,37 @@ impl Walk<'_, '_> {
             class: Some(if source.class == self.classes.0 { self.classes.1 } else { source.class }),
             ..Default::default()
         }));
+        Ok(())
+    }
+
+    /// A removed volume comes back as it was, so its buckets and objects get their settings, unlike
+    /// those of a clone (invariant W7).
+    async fn restore_s3_settings(&mut self, source: &Attr, inode: u64) -> Result<(), Stop> {
+        let has_rules = self.session.shared.raft.has(Feature::GuardedSettings);
+        if !guard!(VOLUME_RETURNS_WITHOUT_SETTINGS, has_rules) {
+            return Ok(());
+        }
+
+        let is_dir = source.kind() == FileKind::Directory;
+        for setting in S3Setting::STORED.into_iter().filter(|it| is_dir || *it == S3Setting::Acl) {
+            let name = setting.explicit_xattr().into();
+            let query = Query::Getxattr(pb::GetxattrQuery { inode: source.inode, name });
+            let mut value = match self.data(query).await {
+                Err(Stop::Failed(Errno::ENODATA)) => continue,
+                found => found?,
+            };
+            if setting == S3Setting::Acl {
+                let mut acl = pb::CannedAcl::decode(value).map_err(|_| Errno::EIO)?;
+                acl.public = self.open_dirs.get(&acl.public).copied().unwrap_or(acl.public);
+                value = acl.encode_to_vec().into();
+            }
+            self.finishing.push(Op::Configure(pb::ConfigureOp {
+                inode,
+                setting: setting.into(),
+                value: Some(value),
+                ..Default::default()
+            }));
+        }
         Ok(())
     }
 

@@ -37,9 +37,19 @@ impl Gateway<'_> {
         if !is_due || rng.chance(1, 3) {
             return self.bucket.expire().await.map(drop);
         }
+        let most_us = 1_000 << rng.below(6);
+        // Older masters do not look at the rules when they delete.
+        if rng.chance(1, 4) && self.process.client.guards_settings() {
+            let remove_rule = async {
+                sleep(Duration::from_micros(rng.below(most_us))).await;
+                self.bucket.configure(Setting::Lifecycle, None).await
+            };
+            let (expired, removed) = join(self.bucket.expire(), remove_rule).await;
+            return expired.and(removed);
+        }
+
         let mut writer = self.bucket.begin(key, Condition::default()).await?;
         writer.write(noise(rng, 40)).await?;
-        let most_us = 1_000 << rng.below(6);
         let replace = async {
             sleep(Duration::from_micros(rng.below(most_us))).await;
             writer.finish(About::default()).await

@@ -194,6 +194,7 @@ pub fn needed(fs: &ModelFs, op: &Op) -> Vec<u64> {
         Op::MakeVolume(op) => [Some(op.inode), None, None, None],
         Op::Pin(_) | Op::Unpin(_) | Op::Lock(_) | Op::Unlock(_) | Op::Release(_) => [None; 4],
         Op::Rewrite(_) | Op::Discard(_) | Op::Object(_) | Op::Close(_) => [None; 4],
+        Op::Configure(_) => [None; 4],
         Op::Reserve(_) | Op::AllocInodes(_) | Op::SealOwn(_) | Op::Refused(_) => [None; 4],
     };
     all.into_iter().flatten().collect()

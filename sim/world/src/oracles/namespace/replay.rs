@@ -294,7 +294,9 @@ impl Replay {
                 unreachable!("scenarios with clones or ACLs have models of their own")
             }
             Op::Discard(_) => unreachable!("scenarios with a trash have a model of their own"),
-            Op::Object(_) => unreachable!("scenarios with objects are judged by O25"),
+            Op::Object(_) | Op::Configure(_) => {
+                unreachable!("scenarios with objects are judged by O25")
+            }
             Op::Close(_) => unreachable!("scenarios with feeds are judged by O30"),
             Op::MakeVolume(_) => unreachable!("scenarios with volumes are judged by O17"),
             Op::Reserve(_) => unreachable!("scenarios with quotas are judged by O22"),

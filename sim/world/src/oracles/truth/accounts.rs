@@ -179,6 +179,10 @@ impl Moment {
             Some(Op::Commit(op)) => (op.inode, [bytes(&op.extents), 0]),
             Some(Op::Clone(op)) if op.source != 0 => (op.inode, [op.len, 0]),
             Some(Op::Setxattr(op)) => (op.inode, [(op.name.len() + op.value.len()) as u64, 0]),
+            Some(Op::Configure(op)) => {
+                let (name, value) = super::objects::configured(self.tree.node(op.inode), op);
+                (op.inode, [(name.len() + value.map_or(0, |value| value.len())) as u64, 0])
+            }
             Some(Op::Object(op)) => {
                 (op.parent, [(super::objects::ABOUT.len() + op.about.len()) as u64, 0])
             }

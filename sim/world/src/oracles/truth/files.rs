@@ -29,6 +29,7 @@ impl Model {
             Op::Link(op) => (op.inode, self.add_name(op.parent, &op.name, op.inode)),
             Op::Unlink(op) => self.remove_name(op.parent, &op.name, op.pin.then_some(session)),
             Op::Object(op) => self.object(session, op),
+            Op::Configure(op) => (op.inode, self.configure(op)?),
             Op::Rmdir(op) => self.remove_name(op.parent, &op.name, None),
             Op::Rename(op) => self.rename(session, op)?,
             Op::Setattr(op) if op.size.is_none() && (op.class.is_none() || op.mode.is_some()) => {

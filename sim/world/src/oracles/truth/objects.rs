@@ -1,7 +1,7 @@
 //! O25: the bucket is a sorted map, which the committed operations of gateways and mounts change
 //! one by one. Each call of a gateway must fit a state that the map has had while the call ran, and
 //! one ETag never names two contents. A lifecycle rule deletes only what it has found, below its
-//! prefix, and no object that a gateway has stored within its age.
+//! prefix and while the bucket has the rule, and no object that a gateway has stored within its age.
 //!
 //! Not checked: headers, tags and checksums; permissions; HTTP.
 
@@ -9,7 +9,8 @@ use super::files::text;
 use super::{Model, Node, ROOT, Tree};
 use crate::failure::{Oracle, violation};
 use bytes::Bytes;
-use mooseng_core::pb::{ObjectAction, ObjectOp, Origin};
+use mooseng_core::pb::{ConfigureOp, ObjectAction, ObjectOp, Origin, S3Setting};
+use mooseng_core::posix::objects::settings;
 use mooseng_objects::{Listing, Page};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -56,7 +57,35 @@ pub struct Objects {
     stored_ns: BTreeMap<u64, u64>,
 }
 
+/// The extended attribute that the operation changes, and its value afterwards.
+pub(super) fn configured(node: &Node, op: &ConfigureOp) -> (String, Option<Bytes>) {
+    let name = op.setting().stored_xattr();
+    let old = node.xattrs.get(&name).cloned().unwrap_or_default();
+    (name, op.setting().stored_after(old, op.value.clone(), op.inode).unwrap_or_default())
+}
+
+impl Node {
+    /// Its extended attributes without the settings of S3, which a clone lacks.
+    pub(super) fn plain_xattrs(&self) -> BTreeMap<String, Bytes> {
+        let shown =
+            self.xattrs.iter().filter(|it| !settings::is_hidden(it.0.as_bytes(), self.is_dir));
+        shown
+            .map(|(name, value)| {
+                (name.clone(), settings::for_mounts(name.as_bytes(), value.clone()))
+            })
+            .collect()
+    }
+}
+
 impl Model {
+    /// Carries out a change of a setting; `None` if it changes no inode.
+    pub(super) fn configure(&mut self, op: &ConfigureOp) -> Option<String> {
+        (op.setting() != S3Setting::PublicUrl).then(|| {
+            let (name, value) = configured(self.now.tree.node(op.inode), op);
+            self.set_xattr(op.inode, name, value)
+        })
+    }
+
     fn age(&self, ino: u64) -> Option<Duration> {
         let stored_ns = self.objects.stored_ns.get(&ino)?;
         Some(Duration::from_nanos(self.now.history.steady_ns - stored_ns))
@@ -67,12 +96,15 @@ impl Model {
         self.age(ino) >= Some(expiry_age())
     }
 
-    fn vet_expiry(&self, found: u64, ino: u64) {
+    fn vet_expiry(&self, op: &ObjectOp, found: u64, ino: u64) {
         let tree = &self.now.tree;
         let paths = tree.find(ROOT, BUCKET).map(|bucket| tree.paths(bucket)).unwrap_or_default();
         let is_ruled = paths.into_iter().any(|it| it.1 == ino && it.0[1..].starts_with(EXPIRING));
+        let has_rule = op.expiring.as_ref().is_none_or(|key| {
+            tree.node(key.bucket).xattrs.contains_key(&S3Setting::Lifecycle.stored_xattr())
+        });
         let age = self.age(ino);
-        if found != ino || !is_ruled || age.is_some_and(|age| age < KEPT_MIN) {
+        if found != ino || !is_ruled || !has_rule || age.is_some_and(|age| age < KEPT_MIN) {
             let story = self.last_operations(ino);
             violation(
                 Oracle::Objects,
@@ -89,7 +121,7 @@ impl Model {
         let old = self.now.tree.find(op.parent, &text(&op.name));
         let about = Some(op.about.clone());
         if let Some((found, ino)) = op.unchanged.zip(old) {
-            self.vet_expiry(found.inode, ino);
+            self.vet_expiry(op, found.inode, ino);
         }
         if matches!(op.action(), ObjectAction::Put | ObjectAction::Describe) {
             self.objects.stored_ns.insert(op.inode, self.now.history.steady_ns);

@@ -88,7 +88,7 @@ impl Model {
         }
         for ((path, ino), (_, old)) in found.iter().zip(&right) {
             let [found, right] = [self.now.tree.node(*ino), past.node(*old)]
-                .map(|it| (it.is_dir, it.names, &it.xattrs, it.content.bytes()));
+                .map(|it| (it.is_dir, it.names, it.plain_xattrs(), it.content.bytes()));
             if found != right {
                 self.wrong(
                     *ino,
@@ -125,7 +125,7 @@ impl Model {
             return stats::count(RETURNED);
         }
         for (path, ino) in now.tree.paths(volume) {
-            let state = |it: &super::tree::Node| (it.is_dir, it.xattrs.clone(), it.content.bytes());
+            let state = |it: &super::tree::Node| (it.is_dir, it.plain_xattrs(), it.content.bytes());
             let old = past.find(source, &path).map(|old| state(past.node(old)));
             if old != Some(state(now.tree.node(ino))) {
                 self.wrong(ino, &format!("{path} has come back from the trash as it never was"));

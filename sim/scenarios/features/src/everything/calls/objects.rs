@@ -12,8 +12,8 @@ use mooseng_core::pb::{self, About, Condition, ExpiryRule, KeyLimit, Pair};
 use mooseng_core::seam;
 use mooseng_objects::checksums::Hasher;
 use mooseng_objects::{
-    Acl, Bucket, Completion, Error, Listing, Object, Part, Result, Rights, STORED_WITHIN, Setting,
-    Store, Sweeper,
+    Acl, Bucket, Completion, Demand, Error, Listing, Object, Part, Result, Rights, STORED_WITHIN,
+    Setting, Store, Sweeper,
 };
 use mooseng_sim_support::files::noise;
 use mooseng_sim_world::oracles::truth::REFUSED;
@@ -125,7 +125,7 @@ impl Generator for Gateway {
 
     fn weight(method: Method) -> usize {
         match method {
-            StoreAdmit => 0,
+            StoreAdmit | StoreJoin => 0,
             BucketDelete | BucketCreateUpload | BucketComplete | UploadCopy => 3,
             _ => 1,
         }
@@ -173,12 +173,17 @@ impl Gateway {
             client.convert(InodeId(dir), rng.below(2) as u32).await?;
         }
         // A gateway answers SlowDown, and the request has no effect.
-        if store.admit(Some(mooseng_objects::Use::Write)).await.is_err() {
-            return Ok(());
-        }
+        let demand = Demand {
+            bytes: Some(mooseng_objects::Use::Write),
+            is_anonymous: rng.chance(1, 2),
+            patience: Duration::from_secs(1),
+        };
+        let Ok(_admission) = store.admit(demand).await else { return Ok(()) };
         match method {
             // Each process or step calls these. `connect` needs a real file.
             StoreAdmit | StoreClient | StoreConnect | StoreLimits | StoreOver | StoreUid => {}
+            StoreJoin => {}
+            BucketPace => drop(bucket.pace().await),
             StoreVetServed => store.vet_served().await?,
             StoreSigner | StoreKnownSigner => {
                 same(store.signer(key).await?.or(store.known_signer(key)).is_some(), false)?
@@ -187,7 +192,16 @@ impl Gateway {
                 store.buckets(&Rights::Export).await?.iter().filter(|it| it.0 == *name).count(),
                 1,
             )?,
-            StoreBucket | BucketAdmitsStrangers => self.vet_rights(key).await?,
+            StoreBucket => self.vet_rights(key).await?,
+            StorePublisher | StoreHasClaimed | StoreReleaseUrls | BucketExposure => {
+                self.vet_exposure(method == StoreReleaseUrls).await?
+            }
+            StoreCreatePublicBucket => {
+                match (store.create_public_bucket(name, &Rights::Export).await, self.is_public) {
+                    (found, true) => _ = found?,
+                    (found, false) => refused(found, Error::BucketExists)?,
+                }
+            }
             BucketSetting | BucketConfigure => self.set_policy(rng.chance(2, 3)).await?,
             BucketExpire => {
                 let rule =
@@ -323,11 +337,31 @@ impl Gateway {
         Ok(())
     }
 
+    /// A public bucket has an owner of its URLs, which gives them up only while nothing is public.
+    async fn vet_exposure(&self, releases: bool) -> Step {
+        let Gateway { ref store, ref bucket, ref name, is_public, has_policy, .. } = *self;
+        let found = bucket.exposure(usize::MAX).await?;
+        same((found.by_acl, found.by_policy, found.objects), (is_public, has_policy, 0))?;
+
+        let has_claims = store.client().guards_settings();
+        if is_public || has_policy {
+            same(store.publisher(name, None).await?.is_some(), true)?;
+            refused(store.release_urls(name).await, Error::StillPublic)?;
+        } else if releases && has_claims {
+            store.release_urls(name).await?;
+            same(store.has_claimed(name).await?, false)?;
+        }
+        Ok(())
+    }
+
     /// Compares what a stranger and a key for `b/` may do with the model.
     async fn vet_rights(&self, key: &str) -> Step {
         let Gateway { store, name, is_public, has_policy, .. } = self;
         let stranger = store.bucket(name, &Rights::Anonymous).await?;
-        same(stranger.admits_strangers(), *is_public || *has_policy)?;
+        match *is_public || *has_policy {
+            true => _ = stranger.head().await?,
+            false => refused(stranger.head().await, Errno::EACCES.into())?,
+        }
         let limit = KeyLimit { bucket: name.clone(), prefix: "b/".to_owned(), read_only: true };
         let limited = store.bucket(name, &Rights::Limited(limit)).await?;
         let is_below = key.starts_with("b/");
