@@ -32,6 +32,6 @@ pub(super) const ALL: &[Planted] = planted! {
         "a deletion of many keys runs at once, whatever the limit";
     DEBT_GROWS_WITHOUT_BOUND in [tenant_overload 1]:
         "calls that could not wait lock their tenant out for long";
-    SYNCED_WRITE_SKIPS_LIMIT in [tenant_overload 1]:
+    SYNCED_WRITE_SKIPS_LIMIT in [tenant_overload 16]:
         "synchronous writes do not wait for the limit of calls";
 };
