@@ -18,20 +18,13 @@ from harness import (
     admin,
     client,
     code,
+    in_parts,
+    post,
     raw,
     run,
     send,
     until,
 )
-
-
-def in_parts(bucket: Bucket, key: str, **more: Any) -> Any:
-    upload = {"UploadId": bucket.create_multipart_upload(key, **more)["UploadId"]}
-    part = {
-        "PartNumber": 1,
-        "ETag": bucket.upload_part(key, PartNumber=1, Body=b"x", **upload)["ETag"],
-    }
-    return bucket.complete_multipart_upload(key, MultipartUpload={"Parts": [part]}, **upload)
 
 
 def check_each_writer_uploads_in_parts(one: Bucket, two: Bucket, home: Path) -> None:
@@ -175,14 +168,6 @@ def check_cors_rules_count(one: Bucket, two: Bucket, home: Path) -> None:
     os.chown(home, 1000, 1000)
     user.delete_bucket_cors()
     assert ask(page).status == 403
-
-
-def post(bucket: Bucket, fields: dict[str, str], data: bytes, end: bytes = b"\r\n--B--") -> Any:
-    head = '--B\r\nContent-Disposition: form-data; name="{}"{}\r\n\r\n'
-    body = "".join(head.format(name, "") + f"{value}\r\n" for name, value in fields.items())
-    body += head.format("file", '; filename="cat.png"')
-    kind = {"Content-Type": "multipart/form-data; boundary=B"}
-    return send("POST", f"/{bucket.name}", body.encode() + data + end, kind)
 
 
 def check_forms_obey_their_policies(one: Bucket, two: Bucket, home: Path) -> None:

@@ -1,25 +1,11 @@
 """What clients see while chunkservers do not answer, and at a limit of load."""
 
 import os
-import signal
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
-from harness import KEY, MIB, Bucket, admin, client, code, run, send, until
+from harness import KEY, MIB, Bucket, admin, client, code, run, send, stopped, until
 
 CHUNKSERVERS = [int(pid) for pid in os.environ["CHUNKSERVERS"].split()]
-
-
-@contextmanager
-def stopped(pids: list[int]) -> Iterator[None]:
-    try:
-        for pid in pids:
-            os.kill(pid, signal.SIGSTOP)
-        yield
-    finally:
-        for pid in pids:
-            os.kill(pid, signal.SIGCONT)
 
 
 def check_a_slow_copy_keeps_its_connection(one: Bucket, two: Bucket, home: Path) -> None:
@@ -39,6 +25,17 @@ def check_a_missing_chunkserver_is_a_passing_fault(one: Bucket, two: Bucket, hom
     patient = Bucket(one.name, client(KEY, read_timeout=120))
     with stopped(CHUNKSERVERS[:1]):
         assert code(patient.put_object, "a", Body=os.urandom(MIB)) == "ServiceUnavailable"
+
+
+def check_a_download_fails_before_sdks_give_up(one: Bucket, two: Bucket, home: Path) -> None:
+    (home / "a").write_bytes(os.urandom(MIB))
+    # Only the second gateway may have the bytes in its cache.
+    content = two.read("a")
+    impatient = Bucket(one.name, client(KEY, read_timeout=45))
+    with stopped(CHUNKSERVERS):
+        assert code(impatient.read, "a") == "ServiceUnavailable"
+    until("the gateway reads again", lambda: code(one.read, "a") is None)
+    assert one.read("a") == content
 
 
 def check_a_limit_of_load_answers_slow_down(one: Bucket, two: Bucket, home: Path) -> None:
