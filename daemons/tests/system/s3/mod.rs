@@ -34,37 +34,76 @@ fn gateway(cluster: &Cluster, port: u16, words: &str) -> Daemon {
     daemon
 }
 
+/// The volumes and exports that the gateways serve.
+struct Layout {
+    /// The path and the owner of each volume.
+    volumes: &'static [(&'static str, &'static str)],
+    /// The name and the flags of each export.
+    exports: &'static [(&'static str, &'static str)],
+    /// The root of the export `all`, on the mount.
+    top: &'static str,
+}
+
+const ONE_VOLUME: Layout = Layout {
+    volumes: &[],
+    exports: &[
+        ("all", "--volume / --root"),
+        ("user", "--volume / --all-as 1000:1000"),
+        ("reader", "--volume / --ro"),
+    ],
+    top: "",
+};
+
+/// `user` owns the volume /blue, and `member` is in its group.
+const TWO_TENANTS: Layout = Layout {
+    volumes: &[("/blue", "1000:1000"), ("/red", "1002:1002")],
+    exports: &[
+        ("red", "--volume /red --all-as 1002:1002"),
+        ("all", "--volume /blue --root"),
+        ("user", "--volume /blue --all-as 1000:1000"),
+        ("member", "--volume /blue --all-as 1001:1000"),
+    ],
+    top: "blue",
+};
+
 /// Runs the checks of a script against two gateways and a mount.
-fn check(script: &str, flags: &str) {
+fn check(script: &str, layout: &Layout, flags: &str) {
     if !has_sdk() {
         return;
     }
     let _turn = turn();
     let cluster = Cluster::start(&format!("s3-{script}"), Options::new(1, 2));
-    let port = free_ports(3);
+    let port = free_ports(4);
     let mount = cluster.mount("m");
     let dir = cluster.temp.path();
-    let exports = [("all", "--root"), ("user", "--all-as 1000:1000"), ("reader", "--ro")]
-        .map(|(name, flags)| cluster.export(name, &format!("--volume / {flags}")))
-        .join(" ");
+    for (path, owner) in layout.volumes {
+        cluster.admin(&format!("volume create {path} --owner {owner}"));
+    }
+    let mut credentials =
+        Vec::from_iter(layout.exports.iter().map(|(name, flags)| cluster.export(name, flags)));
+    // No answer may depend on the order of a gateway's credentials.
+    let exports = credentials.join(" ");
+    credentials.reverse();
+    let reversed = credentials.join(" ");
     let line = "req -x509 -newkey rsa:2048 -nodes -subj /CN=s3 -addext subjectAltName=IP:127.0.0.1 -keyout key.pem -out cert.pem";
     succeeds(Command::new("openssl").args(line.split(' ')).current_dir(dir));
     let gateways = [
         gateway(&cluster, port, &format!("{exports}{flags} --metrics 127.0.0.1:{}", port + 2)),
-        gateway(&cluster, port + 1, &format!("{exports}{flags} --cert cert.pem --key key.pem")),
+        gateway(&cluster, port + 1, &format!("{reversed}{flags} --cert cert.pem --key key.pem")),
     ];
     let mut python = Command::new(PYTHON);
     python
         .arg("-B")
         .arg(format!("{SCRIPTS}/{script}.py"))
         .arg(program("mooseng"))
-        .arg(&mount.dir)
+        .arg(mount.path(layout.top))
         .arg(port.to_string());
     let chunkservers = cluster.chunkservers.iter().flatten().map(|it| it.pid().to_string());
     python.env("CHUNKSERVERS", Vec::from_iter(chunkservers).join(" "));
     succeeds(python.env("MOOSENG_CLUSTER__MASTERS", cluster.masters_flag()).current_dir(dir));
     until("each gateway shows for each export", 30, || {
-        (count(&cluster.admin("mounts"), |it| it["gateway"] == true) == 6).then_some(())
+        let shown = count(&cluster.admin("mounts"), |it| it["gateway"] == true);
+        (shown == gateways.len() * layout.exports.len()).then_some(())
     });
     gateways.into_iter().for_each(Daemon::stop);
     assert_eq!(count(&cluster.admin("mounts"), |it| it["gateway"] == true), 0);
@@ -72,31 +111,65 @@ fn check(script: &str, flags: &str) {
 
 #[test]
 fn two_gateways_and_a_mount_show_the_same_files() {
-    check("checks", "");
+    check("checks", &ONE_VOLUME, "");
 }
 
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn gateways_serve_applications() {
-    check("applications", " --lifecycle-day 3s");
+    check("applications", &ONE_VOLUME, " --lifecycle-day 3s");
 }
 
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn gateways_outlast_passing_faults() {
-    check("faults", "");
+    check("faults", &ONE_VOLUME, "");
 }
 
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn rights_are_those_of_a_plain_model() {
-    check("rights", "");
+    check("rights", &ONE_VOLUME, "");
+}
+
+#[test]
+fn only_owners_publish_and_no_update_is_lost() {
+    check("settings", &TWO_TENANTS, "");
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn copies_and_restores_never_publish_silently() {
+    check("restores", &TWO_TENANTS, "");
+}
+
+#[test]
+fn a_public_url_keeps_its_tenant() {
+    check("urls", &TWO_TENANTS, "");
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn lifecycle_rules_delete_only_what_they_cover() {
+    check("expiry", &TWO_TENANTS, " --lifecycle-day 3s");
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn rate_limits_cause_no_outage() {
+    check("limits", &TWO_TENANTS, "");
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn concurrent_requests_and_restores_expose_and_delete_nothing() {
+    check("exposure", &TWO_TENANTS, " --lifecycle-day 2s");
 }
 
 #[test]
 fn a_browser_uploads_only_from_an_allowed_origin() {
     if is_installed("chromium", "command -v chromium") {
-        check("browser", "");
+        check("browser", &ONE_VOLUME, "");
     }
 }
 
