@@ -349,7 +349,7 @@ fn listxattr(read: &impl Read, inode: &Inode) -> Outcome<NamesResult> {
     let mut names: Vec<bytes::Bytes> =
         rows.map(|row| row.map(|(key, _)| key.1.into())).collect::<Result<_, _>>()?;
     names.retain(|name| !settings::is_hidden(name, inode.is_dir()));
-    Ok(NamesResult { names })
+    Ok(NamesResult { has_hidden: names.len() < inode.row.xattrs as usize, names })
 }
 
 fn chunks(read: &impl Read, q: &pb::ChunksQuery) -> Outcome<ChunksResult> {

@@ -1,8 +1,24 @@
 //! Lets requests begin within the limits of their volume's load (invariant Q7).
 
 use super::{Bucket, Error, Result, Store};
-use mooseng_client::{Turn, Use};
+use mooseng_client::{Client, Turn, Use};
 use std::time::Duration;
+
+/// A new transfer looks so many times, with this pause, whether earlier ones have made room.
+const LOOKS_MAX: u32 = 20;
+const LOOK_PAUSE: Duration = Duration::from_millis(50);
+
+/// Refuses a download or upload that begins with so many bytes, if earlier ones use the limit up.
+/// Only now is its size known. Once it has begun, it is slowed down instead.
+pub(super) async fn begin_transfer(client: &Client, what: Use, bytes: usize) -> Result<()> {
+    for _ in 0..LOOKS_MAX {
+        if client.has_room_for(what, bytes as u64) {
+            return Ok(());
+        }
+        tokio::time::sleep(LOOK_PAUSE).await;
+    }
+    Err(Error::Limited)
+}
 
 /// What a request asks of the limits.
 #[derive(Clone, Copy)]

@@ -225,3 +225,21 @@ fn prefixes(condition: &Value) -> Parsed<Vec<Pattern>> {
         _ => Err(unsupported("the Condition", condition)),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_element_that_appears_twice_is_refused() {
+        let statement =
+            r#""Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "*""#;
+        assert!(parse("pail", &format!(r#"{{"Statement": [{{{statement}}}]}}"#)).is_ok());
+
+        let twice =
+            parse("pail", &format!(r#"{{"Statement": [{{"Effect": "Deny", {statement}}}]}}"#));
+        assert!(
+            matches!(twice, Err(Refusal::Malformed(why)) if why.contains("Effect appears twice"))
+        );
+    }
+}

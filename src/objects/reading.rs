@@ -1,8 +1,9 @@
 //! Reads objects. All bytes that a reader gets belong to one ETag (invariant W2).
 
+use super::admission::begin_transfer;
 use super::bucket::{about, vet_key};
 use super::checksums::Hasher;
-use super::{Actor, Bucket, Error, Expiration, Result, as_gateway};
+use super::{Actor, Bucket, Error, Expiration, Result, Use, as_gateway};
 use bytes::Bytes;
 use mooseng_client::connection::OwnedFile;
 use mooseng_core::errno::{Errno, refuse_if};
@@ -44,6 +45,8 @@ pub struct Object {
     overwritten: Option<u64>,
     /// A download outlives the call that has opened the object.
     reader: Actor,
+    /// Whether it has been read from.
+    has_begun: bool,
 }
 
 impl Bucket {
@@ -119,6 +122,7 @@ impl Bucket {
             change: attr.change,
             overwritten: is_counted.then_some(found.overwritten),
             reader: Actor::current(),
+            has_begun: false,
         })
     }
 }
@@ -131,6 +135,9 @@ impl Object {
         let read = as_gateway(async move {
             let open = self.open.as_ref().ok_or(Errno::EISDIR)?;
             let len = (range.end - range.start).min(shrunk!(READ_BYTES, 4096) as u64);
+            if !std::mem::replace(&mut self.has_begun, true) {
+                begin_transfer(open.client(), Use::Read, len as usize).await?;
+            }
             let pieces = open.client().read(open.handle, range.start, len as usize).await?;
             // The client reads by the extents of the attributes that it knows.
             let known = open.client().known_attr(open.inode).map(|attr| attr.change);

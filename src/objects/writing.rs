@@ -1,6 +1,7 @@
 //! Writes objects. The bytes go into a file without a name, which ends with the gateway's session.
 //! One operation of the masters then gives it its key (invariant W1).
 
+use super::admission::begin_transfer;
 use super::bucket::vet_new_key;
 use super::tidying::Remains;
 use super::{ATTEMPTS_MAX, Bucket, Error, Expiration, Object, Result, UMASK, as_gateway, in_time};
@@ -102,6 +103,7 @@ impl Bucket {
         about: About,
         condition: Condition,
     ) -> Result<Stored> {
+        begin_transfer(self.store.client(), Use::Write, bytes.len()).await?;
         // The wait for a limit must not use up the time for storing.
         self.store.client().pay(Use::Write, bytes.len() as u64).await;
         in_time(self.put_small(key, bytes, about, condition)).await
@@ -142,7 +144,7 @@ impl Bucket {
             }
         }
         let mut writer = self.begin(key, condition).await?;
-        uncharged(writer.write(bytes)).await?;
+        uncharged(writer.append(bytes)).await?;
         writer.finish(about).await
     }
 
@@ -232,6 +234,15 @@ impl Writer {
 
     /// Appends bytes. Waits while the gateway has too many that are not stored yet.
     pub fn write(&mut self, bytes: Bytes) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            if self.len == 0 {
+                begin_transfer(self.bucket.store.client(), Use::Write, bytes.len()).await?;
+            }
+            self.append(bytes).await
+        })
+    }
+
+    fn append(&mut self, bytes: Bytes) -> BoxFuture<'_, Result<()>> {
         as_gateway(async move {
             if bytes.is_empty() {
                 return Ok(());

@@ -143,6 +143,9 @@ pub struct Masters {
     pub answers_late: AtomicBool,
     /// Whether a feed may record the changes of this mount.
     pub has_feed: AtomicBool,
+    /// Whether the leader has told of rules with `Feature::GuardedSettings`. A session knows only the
+    /// rules of its start, and a gateway must not need a restart for a security fix.
+    pub guards_settings: AtomicBool,
     /// Whether the client serves S3.
     pub is_gateway: AtomicBool,
     /// Who causes the mount's load, and how much of it the limits allow.
@@ -162,6 +165,7 @@ impl Masters {
             meter: meter::Meter::new(limits.jobs_reported_max),
             throttle: Default::default(),
             has_feed: AtomicBool::new(false),
+            guards_settings: AtomicBool::new(false),
             is_gateway: AtomicBool::new(false),
             limits,
             clock: Clock::default(),

@@ -25,6 +25,8 @@ const SLICE: Duration = Duration::from_millis(50);
 const RESERVED_BYTES_MAX: i128 = 64 << 10;
 /// No call waits longer. The mount is forgiven what that call still lacks.
 const WAIT_MAX: Duration = Duration::from_secs(30);
+/// Transfers that wait together should all be paid within this time.
+const BACKLOG_MAX: Duration = Duration::from_secs(10);
 /// The use is measured over this time at least.
 const MEASURED_OVER: Duration = Duration::from_millis(200);
 /// Work for other mounts that takes longer may be waiting for a lock of the kernel, which a waiting
@@ -81,6 +83,8 @@ struct Bucket {
     /// Whether a call has waited during the present measurement, and during the last one.
     has_waited: [bool; 2],
     waiting: usize,
+    /// The bytes of the reads or writes that wait, in the unit of [`ONE`].
+    backlog: i128,
 }
 
 impl Bucket {
@@ -206,12 +210,18 @@ impl Drop for Reservation {
 }
 
 /// Counts a call as waiting.
-struct Waiter<'a>(&'a Throttle, Use);
+struct Waiter<'a> {
+    throttle: &'a Throttle,
+    what: Use,
+    /// What it adds to the backlog.
+    amount: i128,
+}
 
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
-        let bucket = &mut self.0.state.lock().buckets[self.1 as usize];
+        let bucket = &mut self.throttle.state.lock().buckets[self.what as usize];
         bucket.waiting -= 1;
+        bucket.backlog -= self.amount;
         bucket.has_waited[0] = true;
     }
 }
@@ -263,7 +273,7 @@ impl Throttle {
         };
         let amount = match at_once {
             Some(amount) => Some(amount),
-            None => Box::pin(self.wait(what, self.take_slice(what, what.reserved()))).await,
+            None => Box::pin(self.wait(what, 0, self.take_slice(what, what.reserved()))).await,
         };
         let reservation = |amount| Reservation { throttle: self.clone(), what, amount };
         Turn { _reservation: amount.map(reservation) }
@@ -275,22 +285,38 @@ impl Throttle {
             return self.charge(what, bytes);
         }
 
+        let amount = i128::from(bytes) * ONE;
         let slices = async {
-            let mut left = i128::from(bytes) * ONE;
+            let mut left = amount;
             while left > 0 {
                 let paid = self.take_slice(what, left).await;
                 self.state.lock().buckets[what as usize].taken += paid;
                 left -= paid;
             }
         };
-        Box::pin(self.wait(what, slices)).await;
+        Box::pin(self.wait(what, amount, slices)).await;
+    }
+
+    /// Whether a transfer that begins with so many bytes would be paid in good time. If too many
+    /// share the limit, none ends before its client gives up.
+    pub fn has_room_for(&self, what: Use, bytes: u64) -> bool {
+        !self.is_limited() || {
+            let bucket = &self.state.lock().buckets[what as usize];
+            let backlog = bucket.backlog + i128::from(bytes) * ONE;
+            let is_crowded = bucket.backlog > 0 && backlog > bucket.earned_in(BACKLOG_MAX);
+            !guard!(TRANSFERS_PILE_UP, is_crowded)
+        }
     }
 
     /// Runs steps in the queue; `None` if they take longer than [`WAIT_MAX`].
-    async fn wait<T>(&self, what: Use, steps: impl Future<Output = T>) -> Option<T> {
+    async fn wait<T>(&self, what: Use, amount: i128, steps: impl Future<Output = T>) -> Option<T> {
         mark!("call waits for a limit");
-        self.state.lock().buckets[what as usize].waiting += 1;
-        let _waiter = Waiter(self, what);
+        {
+            let bucket = &mut self.state.lock().buckets[what as usize];
+            bucket.waiting += 1;
+            bucket.backlog += amount;
+        }
+        let _waiter = Waiter { throttle: self, what, amount };
         self.stirred.notify_waiters();
         tokio::time::timeout(WAIT_MAX, steps).await.ok()
     }

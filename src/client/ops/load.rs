@@ -19,6 +19,11 @@ impl Client {
         self.masters.throttle.pay(what, bytes).await;
     }
 
+    /// Whether a new transfer that begins with so many bytes could be paid in good time.
+    pub fn has_room_for(&self, what: Use, bytes: u64) -> bool {
+        self.masters.throttle.has_room_for(what, bytes)
+    }
+
     /// Whether a limit of load binds this client.
     pub fn is_limited(&self) -> bool {
         self.masters.throttle.is_limited()

@@ -81,6 +81,10 @@ impl Client {
     /// Whether the masters have [`Feature::GuardedSettings`].
     pub fn guards_settings(&self) -> bool {
         self.session.masters_have(Feature::GuardedSettings)
+            || mooseng_core::guard!(
+                GATEWAY_KEEPS_OLD_RULES,
+                self.masters.guards_settings.load(Ordering::Relaxed)
+            )
     }
 
     /// Changes a setting of a bucket or object. If the future is dropped, the change happens within

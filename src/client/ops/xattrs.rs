@@ -99,14 +99,16 @@ impl Client {
         }
         let change = self.known_attr(ino).map(|attr| attr.change);
         let query = Query::Listxattr(pb::ListxattrQuery { inode: ino.get() });
-        let mut names = match self.loader.ask_nearest(query).await?.result.result {
-            Some(Found::Names(found)) => found.names,
-            None => Vec::new(),
-            _ => return Err(Errno::EIO),
-        };
+        let pb::NamesResult { mut names, has_hidden } =
+            match self.loader.ask_nearest(query).await?.result.result {
+                Some(Found::Names(found)) => found,
+                None => pb::NamesResult::default(),
+                _ => return Err(Errno::EIO),
+            };
         if let Some(inode) = self.cache.table.get(ino) {
             let mut state = inode.lock();
             if names.is_empty()
+                && !guard!(HIDDEN_SETTINGS_SEEM_ABSENT, has_hidden)
                 && change.is_some_and(|at| state.attr.is_some_and(|a| a.change == at))
             {
                 state.no_xattrs();

@@ -325,6 +325,8 @@ impl Watcher {
                 }
                 *self.masters.restoring.lock() = reply.restoring;
                 masters.has_feed.store(reply.has_feed, std::sync::atomic::Ordering::Relaxed);
+                let is_guarded = mooseng_core::posix::Feature::GuardedSettings.is_in(reply.rules);
+                masters.guards_settings.store(is_guarded, std::sync::atomic::Ordering::Relaxed);
                 masters.throttle.set_part(reply.part);
                 if reply.roster_version > 0 {
                     pool.trust().hint(vec![master.to_owned()]);

@@ -364,6 +364,7 @@ pub(crate) async fn watch(
         by_owner,
         trash,
         has_feed,
+        rules: shared.raft.rules(),
         part,
         restoring,
         flush,

@@ -1,8 +1,8 @@
 //! What the masters allow to the user of an export at a bucket, whatever its gateway sends.
 
 use super::*;
-use mooseng_core::posix::RULES_0_5;
-use mooseng_core::posix::objects::{SETTINGS, UPLOADS};
+use mooseng_core::posix::objects::{ABOUT, SETTINGS, UPLOADS};
+use mooseng_core::posix::{RULES_0_5, RULES_0_6};
 use prost::Message;
 
 const ANN: u32 = 1001;
@@ -19,6 +19,29 @@ impl Rig {
     fn become_user(&mut self, uid: u32) {
         let all_as = Some(pb::Owner { uid, gid: uid });
         self.enter(uid.into(), pb::Grant { all_as, ..Default::default() });
+    }
+
+    fn configure(
+        &mut self,
+        inode: u64,
+        setting: pb::S3Setting,
+        value: &impl Message,
+    ) -> Option<Errno> {
+        let value = Some(value.encode_to_vec().into());
+        let op = pb::ConfigureOp { inode, setting: setting.into(), value, ..Default::default() };
+        self.op(Op::Configure(op)).err()
+    }
+
+    /// Claims or releases the public URLs of a name in the root.
+    fn set_claim(&mut self, bucket: &str, claims: bool) -> Option<Errno> {
+        let op = pb::ConfigureOp {
+            inode: ROOT,
+            setting: pb::S3Setting::PublicUrl.into(),
+            value: claims.then(Default::default),
+            bucket: bucket.to_owned(),
+            ..Default::default()
+        };
+        self.op(Op::Configure(op)).err()
     }
 }
 
@@ -66,4 +89,44 @@ fn a_user_begins_uploads_only_for_a_directory_of_the_bucket_that_it_may_write() 
     assert_eq!(begin(outside, ANN), Some(Errno::ESTALE));
     assert_eq!(begin(own, EVE), Some(Errno::EPERM));
     assert_eq!(begin(own, ANN), None);
+}
+
+#[test]
+fn a_writer_changes_tags_but_publishes_neither_way() {
+    let mut rig = Rig::production().upgraded(RULES_0_6);
+    let bucket = rig.dir_of_user(ROOT, "bucket", ANN);
+    let set = pb::SetattrOp { inode: bucket, mode: Some(0o777), ..Default::default() };
+    rig.op(Op::Setattr(set)).unwrap();
+
+    // Gateways and mounts of version 0.5.0 write the whole description.
+    let publish = |rig: &mut Rig| {
+        let value = pb::About { public: bucket, ..Default::default() }.encode_to_vec().into();
+        let whole = pb::SetxattrOp { inode: bucket, name: ABOUT.into(), value, flags: 0 };
+        let acl = pb::CannedAcl { public: bucket, ..Default::default() };
+        [rig.op(Op::Setxattr(whole)).err(), rig.configure(bucket, pb::S3Setting::Acl, &acl)]
+    };
+    rig.become_user(EVE);
+    assert_eq!(publish(&mut rig), [Some(Errno::EPERM); 2]);
+    assert_eq!(rig.configure(bucket, pb::S3Setting::Tags, &pb::TagSet::default()), None);
+    rig.become_user(ANN);
+    assert_eq!(publish(&mut rig), [None; 2]);
+
+    for (uid, refusal) in [(0, Some(Errno::EPERM)), (ANN, None)] {
+        let rules = pb::BucketSetting { uid, ..Default::default() };
+        assert_eq!(rig.configure(bucket, pb::S3Setting::Lifecycle, &rules), refusal);
+    }
+}
+
+#[test]
+fn a_claim_needs_a_bucket_and_the_new_rules_and_outlives_the_bucket() {
+    let mut rig = Rig::production().upgraded(RULES_0_5);
+    rig.mkdir(ROOT, "site");
+    assert_eq!(rig.set_claim("site", true), Some(Errno::EOPNOTSUPP));
+
+    let mut rig = rig.upgraded(RULES_0_6);
+    assert_eq!(rig.set_claim("other", true), Some(Errno::ENOENT));
+    assert_eq!(rig.set_claim("site", true), None);
+    rig.op(Op::Rmdir(pb::RmdirOp { parent: ROOT, name: "site".into(), writer: 0 })).unwrap();
+    assert_eq!(rig.rows::<crate::tables::PublicUrls>(), 1);
+    assert_eq!([(); 2].map(|()| rig.set_claim("site", false)), [None, Some(Errno::ENOENT)]);
 }

@@ -311,7 +311,8 @@ fn xattrs() {
     assert_eq!(get(&rig, "user.b").errno, Errno::ENODATA.get());
     rig.op(set("user.b", b"", 0)).unwrap();
     let list = rig.query(Query::Listxattr(pb::ListxattrQuery { inode: f }));
-    let names = pb::NamesResult { names: vec!["user.a".into(), "user.b".into()] };
+    let names =
+        pb::NamesResult { names: vec!["user.a".into(), "user.b".into()], has_hidden: false };
     assert_eq!(list.result, Some(Answer::Names(names)));
     let remove = Op::Removexattr(pb::RemovexattrOp { inode: f, name: "user.a".into() });
     rig.op(remove.clone()).unwrap();

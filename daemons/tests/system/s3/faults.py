@@ -1,6 +1,7 @@
 """What clients see while chunkservers do not answer, and at a limit of load."""
 
 import os
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from harness import KEY, MIB, Bucket, admin, client, code, run, send, stopped, until
@@ -44,7 +45,12 @@ def check_a_limit_of_load_answers_slow_down(one: Bucket, two: Bucket, home: Path
 
     admin("quota", "/", "--write", "1k")
     try:
-        until("the gateway refuses a write", lambda: put() == "SlowDown")
+        # An upload that has begun is only slowed down, so it takes a second one to be refused.
+        with ThreadPoolExecutor(2) as pool:
+            until(
+                "the gateway refuses a write",
+                lambda: "SlowDown" in list(pool.map(lambda _: put(), range(2))),
+            )
         assert one.keys() in ([], ["a"])
     finally:
         admin("quota", "/", "--write", "none")

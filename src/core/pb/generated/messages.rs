@@ -3222,6 +3222,9 @@ pub struct WatchReply {
     /// the mount's part of the limits, in thousandths for each second; absent without limits
     #[prost(message, optional, tag = "16")]
     pub part: ::core::option::Option<Rates>,
+    /// number of the apply rules in use; 0 from masters before 0.6.0
+    #[prost(uint32, tag = "17")]
+    pub rules: u32,
 }
 /// A session's shares belong to a generation, whose notices are numbered from 1. The first number stands for the end of
 /// all earlier generations.
@@ -3877,11 +3880,14 @@ pub struct ExtentsResult {
     #[prost(bool, tag = "4")]
     pub end: bool,
 }
+/// has_hidden: the inode has further extended attributes, which store settings of S3 (invariant W7).
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NamesResult {
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub names: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(bool, tag = "2")]
+    pub has_hidden: bool,
 }
 #[allow(clippy::all)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

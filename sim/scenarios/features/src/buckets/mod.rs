@@ -8,9 +8,11 @@ mod mutants;
 mod overload;
 mod publishing;
 mod restores;
+mod upgrade;
 
 use bytes::Bytes;
 use mooseng_core::errno::Errno;
+use mooseng_core::limits::RULES;
 use mooseng_core::pb::{self, About, Condition, access_request::Kind, admin_call::Call};
 use mooseng_objects::{Acl, Bucket, Error, Rights, Setting, Store};
 use mooseng_sim_servers::upkeep::insist;
@@ -29,11 +31,18 @@ use std::time::Duration;
 
 /// The scenarios and planted bugs of this folder.
 pub static SUBJECT: Subject = Subject {
-    scenarios: &[publishing::SCENARIO, restores::SCENARIO, lifecycle::SCENARIO, overload::SCENARIO],
+    scenarios: &[
+        publishing::SCENARIO,
+        restores::SCENARIO,
+        lifecycle::SCENARIO,
+        overload::SCENARIO,
+        upgrade::SCENARIO,
+    ],
     planted: mutants::ALL,
     shares: &[],
 };
 
+const MASTER: &str = "m1";
 /// The counter of expectations that were met.
 const COMPARED: &str = "answers of buckets compared";
 /// No program of these scenarios takes longer.
@@ -56,10 +65,18 @@ fn create_export(name: &str, path: &'static str, all_as: Option<pb::Owner>) -> C
 
 /// A cluster with a trash, both volumes, their exports, and the export `all` of the root.
 async fn begin(seed: u64) -> Day {
+    begin_with_rules(seed, RULES).await
+}
+
+/// The same with a master that knows the rules up to this number.
+async fn begin_with_rules(seed: u64, rules: u32) -> Day {
     let day = CalmDay::new(seed).production_limits().trash_s(3_600).prepare();
+    day.cluster.install(MASTER, rules);
     Administrator::of(&day.world, &day.cluster, Identified::FromTheStart);
     day.form().await;
-    masters_know_rules(&day).await;
+    if rules == RULES {
+        masters_know_rules(&day).await;
+    }
 
     let owner = |uid, gid| Some(pb::Owner { uid, gid });
     for (path, owner) in [(BLUE, owner(1000, 1000)), (RED, owner(1002, 1002))] {

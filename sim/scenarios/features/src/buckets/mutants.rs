@@ -12,10 +12,14 @@ pub(super) const ALL: &[Planted] = planted! {
         "a user who may only write publishes the owner's bucket or object";
     PUBLIC_URL_CHANGES_OWNER in [publishing 1]:
         "the order of the exports decides whose bucket answers a public URL";
+    GATEWAY_KEEPS_OLD_RULES in [upgraded_buckets 2]:
+        "a gateway that has started before the last master's upgrade never uses the new rules";
     COPY_CARRIES_SETTINGS in [restored_buckets 1]:
         "undo gives a live bucket the policy and lifecycle rules of its snapshot";
     COPY_CARRIES_PUBLIC_ACL in [restored_buckets 1]:
         "a copy of an object is public like its source";
+    HIDDEN_SETTINGS_SEEM_ABSENT in [restored_buckets 8]:
+        "after a listing of its attributes, a mount takes a public bucket for a plain directory";
     UNDO_REVIVES_SETTINGS in [restored_buckets 1]:
         "a bucket or object from a snapshot is as public as it was then";
     UNDO_REOPENS_PRIVATE_OBJECT in [restored_buckets 1]:
@@ -32,6 +36,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "a deletion of many keys runs at once, whatever the limit";
     DEBT_GROWS_WITHOUT_BOUND in [tenant_overload 1]:
         "calls that could not wait lock their tenant out for long";
+    TRANSFERS_PILE_UP in [tenant_overload 1]:
+        "so many uploads share a limit of bytes that none ends in time";
     SYNCED_WRITE_SKIPS_LIMIT in [tenant_overload 16]:
         "synchronous writes do not wait for the limit of calls";
 };

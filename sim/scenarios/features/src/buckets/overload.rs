@@ -3,8 +3,9 @@
 
 use super::{BLUE, COMPARED, PATIENCE, RED, begin, fill, gateway, mount, publish, served};
 use crate::sharing::limit;
+use bytes::Bytes;
 use futures_util::future::join_all;
-use mooseng_core::pb::Condition;
+use mooseng_core::pb::{About, Condition};
 use mooseng_core::seam;
 use mooseng_objects::{Demand, Error, Rights, Store, Use};
 use mooseng_sim_servers::upkeep::insist;
@@ -31,6 +32,8 @@ pub(super) const SCENARIO: Scenario = Scenario {
 
 /// The limit of blue's calls in a second. Red has a tenth of it.
 const CALLS: u64 = 20;
+/// The limit of blue's written bytes in a second.
+const WRITTEN_BYTES: u64 = 20_000;
 const KEYS: u64 = 200;
 const FLOOD_S: u64 = 10;
 
@@ -53,9 +56,10 @@ async fn run(seed: u64) {
         delete_many(&blue, paced).await;
         run_into_debt(&blue, unpaced).await;
         write_synchronously(&machine).await;
+        upload_at_once(&blue).await;
     });
     day.steps.wait_for(1).await;
-    insist(&day, limit(BLUE, [CALLS, 0, 0])).await;
+    insist(&day, limit(BLUE, [CALLS, 0, WRITTEN_BYTES])).await;
     insist(&day, limit(RED, [CALLS / 10, 0, 0])).await;
     day.steps.reach(2);
     program.ends(PATIENCE, "the tenants do not end").await;
@@ -169,4 +173,21 @@ async fn write_synchronously(machine: &Machine) {
     }
     let percent = writes * 100 / (CALLS * FLOOD_S);
     expect_within("percent of the limit for synchronous writes", percent, 30..=110);
+}
+
+/// Each object takes five seconds of the limit. The first ones are stored, and the others refused.
+async fn upload_at_once(blue: &Store) {
+    let bucket = served(blue.bucket("bulk", &Rights::Export).await);
+    let bytes = Bytes::from(vec![7; 5 * WRITTEN_BYTES as usize]);
+    let put = || bucket.put("large", bytes.clone(), About::default(), Condition::default());
+    let began = seam::now();
+    let mut stored = 0;
+    for outcome in join_all((0..20).map(|_| put())).await {
+        if outcome.as_ref().err() != Some(&Error::Limited) {
+            stored += served(outcome).attr.size;
+        }
+    }
+
+    let percent = stored * 100_000 / WRITTEN_BYTES / seam::now().since(began).as_millis() as u64;
+    expect_within("percent of the limit for uploads", percent, 80..=110);
 }

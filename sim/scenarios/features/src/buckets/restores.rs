@@ -9,6 +9,7 @@ use mooseng_core::posix::trash as trash_dir;
 use mooseng_objects::{Acl, Bucket, Rights, Setting, Store};
 use mooseng_sim_servers::upkeep::insist;
 use mooseng_sim_support::calm_day::{Day, Machine};
+use mooseng_sim_support::files::calm;
 use mooseng_sim_world::kernel::Process;
 use mooseng_sim_world::scenario::Scenario;
 use mooseng_trees::{Report, What, clone, snapshots, trash};
@@ -130,6 +131,8 @@ fn noted(report: &Report, is_of_kind: impl Fn(&What) -> bool) -> Vec<String> {
 }
 
 async fn undo_to_snapshot(blue: &Store, root: &Process) {
+    // As `ls -l` does. The mount must not conclude that the directory has no settings.
+    calm(root.listxattr(&format!("{BLUE}/site")).await);
     let asked = snapshots::Asked { deletes: false, reopens: false, is_dry: false };
     let undo = move || snapshots::undo(BLUE.as_ref(), SNAPSHOT, asked);
     let report = root.run(true, undo).await.0.expect("the snapshot exists");
