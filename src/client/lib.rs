@@ -36,7 +36,7 @@ pub use attempts::{Attempt, Way};
 pub use masters::caller::Caller;
 pub use masters::caller::as_user;
 pub use masters::meter::{Actor, Program};
-pub use masters::throttle::{Turn, Use, uncharged};
+pub use masters::throttle::{Turn, Use, as_visitor, uncharged};
 pub use ops::commands::volumes::{QUOTA, SNAPSHOTS_AFTER, VERDICT, VolumeQuestion};
 pub use ops::listing::{ListedEntry, OpenDir};
 pub use ops::locks::{LockFound, LockRequest};

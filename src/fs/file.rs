@@ -217,7 +217,7 @@ impl File {
     pub async fn sync_all(&mut self) -> io::Result<()> {
         self.settle().await?;
         self.begin_writing(Done::Flushed, |open| async move {
-            let _turn = open.client().turn(mooseng_client::Use::Calls).await;
+            let _turn = open.client().turn().await;
             open.client().fsync(open.handle, false).await
         });
         self.settle().await

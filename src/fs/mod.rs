@@ -115,7 +115,7 @@ impl Filesystem {
         &self,
         attempt: impl Fn() -> F,
     ) -> io::Result<T> {
-        let _turn = self.client().turn(mooseng_client::Use::Calls).await;
+        let _turn = self.client().turn().await;
         for _ in 0..ATTEMPTS_MAX {
             match self.caller.runs(Box::pin(attempt())).await {
                 Err(Errno::ESTALE) => {}

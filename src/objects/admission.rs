@@ -1,7 +1,7 @@
 //! Lets requests begin within the limits of their volume's load (invariant Q7).
 
 use super::{Bucket, Error, Result, Store};
-use mooseng_client::{Client, Turn, Use};
+use mooseng_client::{Client, Turn, Use, as_visitor};
 use std::time::Duration;
 
 /// A new transfer looks so many times, with this pause, whether earlier ones have made room.
@@ -20,23 +20,25 @@ pub(super) async fn begin_transfer(client: &Client, what: Use, bytes: usize) -> 
     Err(Error::Limited)
 }
 
-/// What a request asks of the limits.
-#[derive(Clone, Copy)]
+/// A request that would wait longer for its turn is refused.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// So many requests of one export may wait while the gateway's connections are scarce.
+pub(super) const WAITING_MAX: usize = 32;
+
+/// What decides how a request waits.
+#[derive(Clone, Copy, Default)]
 pub struct Demand {
-    /// Whether it reads or writes an object.
-    pub bytes: Option<Use>,
     /// Whether it lacks a signature.
     pub is_anonymous: bool,
-    /// It is refused if it would wait longer.
-    pub patience: Duration,
+    /// Whether other tenants may need the connection that it keeps while it waits.
+    pub is_crowded: bool,
 }
 
 /// The right of a request to run. It must live until the request is answered.
 #[derive(Default)]
 #[must_use]
 pub struct Admission {
-    _bytes: Option<Turn>,
-    _calls: Turn,
+    _turn: Turn,
 }
 
 impl Store {
@@ -47,17 +49,13 @@ impl Store {
             return Ok(Admission::default());
         }
 
-        let turns = async {
-            // All anonymous requests share one place in the queue, so that visitors cannot lock the
-            // owner out.
-            let _place = if demand.is_anonymous { Some(self.visitors.lock().await) } else { None };
-            let bytes = match demand.bytes {
-                Some(what) => Some(client.turn(what).await),
-                None => None,
-            };
-            Admission { _bytes: bytes, _calls: client.turn(Use::Calls).await }
-        };
-        tokio::time::timeout(demand.patience, turns).await.map_err(|_| Error::Limited)
+        let seat = self.seats[usize::from(demand.is_anonymous)].try_acquire();
+        if seat.is_err() && demand.is_crowded {
+            return Err(Error::Limited);
+        }
+        let turn = tokio::time::timeout(WAIT_MAX, client.turn());
+        let turn = if demand.is_anonymous { as_visitor(turn).await } else { turn.await };
+        Ok(Admission { _turn: turn.map_err(|_| Error::Limited)? })
     }
 }
 
@@ -71,6 +69,6 @@ impl Bucket {
         }
 
         let _place = self.steps.lock().await;
-        Admission { _bytes: None, _calls: client.turn(Use::Calls).await }
+        Admission { _turn: client.turn().await }
     }
 }

@@ -33,7 +33,7 @@ pub use admission::{Admission, Demand};
 pub use bucket::{Bucket, Listing, Page};
 pub use error::{Error, Result};
 pub use expiry::{Expiration, Sweeper};
-pub use mooseng_client::{Actor, Use, uncharged};
+pub use mooseng_client::{Actor, uncharged};
 pub use reading::Object;
 pub use rights::Rights;
 pub use settings::{Exposure, Setting};
@@ -52,6 +52,7 @@ use mooseng_core::seam::{self, BoxFuture, Mono, Mutex};
 use rights::Scope;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use tokio::sync::Semaphore;
 
 /// Stands between the names of a bucket and of its snapshot.
 const BEFORE_SNAPSHOT: &str = "--";
@@ -99,8 +100,8 @@ pub struct Store {
     /// By their ids, access keys and when the masters were asked for them.
     signers: Arc<Mutex<BTreeMap<String, (Signer, Mono)>>>,
     untidy: tidying::Queue,
-    /// Anonymous requests hold this while they wait for a limit of load.
-    visitors: Arc<tokio::sync::Mutex<()>>,
+    /// The places of signed and of anonymous requests that wait for a limit of load.
+    seats: Arc<[Semaphore; 2]>,
     publishers: public_urls::Publishers,
     /// Least size of a part that is not the last, bytes.
     pub part_bytes_min: u64,
@@ -142,7 +143,7 @@ impl Store {
             connection: Connection::new(client),
             signers: Arc::default(),
             untidy: tidying::start(),
-            visitors: Arc::default(),
+            seats: Arc::new([(); 2].map(|()| Semaphore::new(admission::WAITING_MAX))),
             publishers: public_urls::Publishers::default(),
             part_bytes_min: 5 << 20,
         };

@@ -80,6 +80,12 @@ impl Store {
         Ok(self.claimed_at(name).await? > 0)
     }
 
+    /// Whether this export's volume has a claim, and no other volume of the gateway an older one.
+    pub async fn owns_urls(&self, name: &str) -> Result<bool> {
+        let owner = uncharged(Box::pin(self.oldest_claim(name))).await?;
+        Ok(owner.is_some_and(|at| self.shares_root(&self.exports()[at])))
+    }
+
     /// Gives up the claim on a name, so that another volume can publish a bucket under it. Returns
     /// whether there was a claim.
     pub async fn release_urls(&self, name: &str) -> Result<bool> {
@@ -174,11 +180,30 @@ impl Store {
                 let is_needless =
                     matches!(evidence, Evidence::AnyObject) && self.shares_root(store);
                 if !is_needless && store.has_published(name, evidence).await? {
-                    return Ok(Some(at));
+                    return match evidence {
+                        Evidence::Object(_) => self.first_with_objects(name, at).await.map(Some),
+                        Evidence::Settings | Evidence::AnyObject => Ok(Some(at)),
+                    };
                 }
             }
         }
         Ok(None)
+    }
+
+    /// The export at `found` has the public object that a visitor asks for. An earlier export with
+    /// other public objects still wins, or the first visitor would choose the owner.
+    async fn first_with_objects(&self, name: &str, found: usize) -> Result<usize> {
+        let exports = self.exports();
+        // Without claims each key is decided by itself.
+        let earlier = if self.records_claims() { &exports[..found] } else { &[] };
+        for (at, store) in earlier.iter().enumerate() {
+            if !store.shares_root(&exports[found])
+                && store.has_published(name, Evidence::AnyObject).await?
+            {
+                return Ok(at);
+            }
+        }
+        Ok(found)
     }
 
     async fn has_published(&self, name: &str, evidence: Evidence<'_>) -> Result<bool> {

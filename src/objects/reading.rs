@@ -3,9 +3,10 @@
 use super::admission::begin_transfer;
 use super::bucket::{about, vet_key};
 use super::checksums::Hasher;
-use super::{Actor, Bucket, Error, Expiration, Result, Use, as_gateway};
+use super::{Actor, Bucket, Error, Expiration, Result, as_gateway};
 use bytes::Bytes;
 use mooseng_client::connection::OwnedFile;
+use mooseng_client::{Use, as_visitor};
 use mooseng_core::errno::{Errno, refuse_if};
 use mooseng_core::pb::{self, About, Attr};
 use mooseng_core::posix::objects::settings::public_in;
@@ -45,6 +46,7 @@ pub struct Object {
     overwritten: Option<u64>,
     /// A download outlives the call that has opened the object.
     reader: Actor,
+    is_anonymous: bool,
     /// Whether it has been read from.
     has_begun: bool,
 }
@@ -122,6 +124,7 @@ impl Bucket {
             change: attr.change,
             overwritten: is_counted.then_some(found.overwritten),
             reader: Actor::current(),
+            is_anonymous: self.scope.is_anonymous(),
             has_begun: false,
         })
     }
@@ -131,7 +134,7 @@ impl Object {
     /// Reads the first bytes of a range within the object, and takes them out of the range. Fails
     /// with [`Error::Changed`] rather than return bytes that a mount has written since.
     pub fn read<'a>(&'a mut self, range: &'a mut Range<u64>) -> BoxFuture<'a, Result<Vec<Bytes>>> {
-        let reader = self.reader;
+        let Object { reader, is_anonymous, .. } = *self;
         let read = as_gateway(async move {
             let open = self.open.as_ref().ok_or(Errno::EISDIR)?;
             let len = (range.end - range.start).min(shrunk!(READ_BYTES, 4096) as u64);
@@ -151,7 +154,8 @@ impl Object {
             range.start += len;
             Ok(pieces)
         });
-        Box::pin(reader.runs(read))
+        let read = reader.runs(read);
+        if is_anonymous { Box::pin(as_visitor(read)) } else { Box::pin(read) }
     }
 
     /// Asks the leader whether the file still has the object's bytes, perhaps with further ones

@@ -64,17 +64,35 @@ pub(super) fn is_public(dir: Found) -> io::Result<bool> {
         || (bucket != 0 && low_bits(bucket) == low_bits(dir.1.ino)))
 }
 
+/// Whether this is an S3 bucket that anonymous clients may read. False if that cannot be found out,
+/// as on other filesystems and in directories that the caller may not read.
+pub fn is_public_bucket(dir: &Path) -> bool {
+    let ask = || {
+        let at = short(dir)?;
+        is_public((&at, &system().stat(&at)?))
+    };
+    ask().unwrap_or(false)
+}
+
+/// Whether this is an object that was made private in a public bucket. Only its mode keeps anonymous
+/// clients out, so a file that replaces it must not be readable for others either.
+pub fn is_private_object(file: &Path) -> bool {
+    let is_private = |found: Stat| {
+        found.mode & libc::S_IROTH == 0 && acl((file, &found)).is_ok_and(|acl| acl.is_private)
+    };
+    system().stat(file).is_ok_and(is_private)
+}
+
+/// Marks a file without permissions for others as such an object, if the caller owns it.
+pub fn mark_private(file: &Path) -> io::Result<()> {
+    let acl = CannedAcl { is_private: true, ..Default::default() };
+    store(file, S3Setting::Acl, &acl.encode_to_vec()).map(drop)
+}
+
 /// Notes the public buckets among these directories, into which names have come back.
 pub(super) fn note_public<'a>(dirs: impl IntoIterator<Item = &'a Path>, report: &mut Report) {
-    for dir in dirs {
-        let is_public = || {
-            let at = short(dir)?;
-            is_public((&at, &system().stat(&at)?))
-        };
-        // The caller may not read all directories above its own.
-        if is_public().unwrap_or(false) {
-            report.note(dir, What::PublicBucket);
-        }
+    for dir in dirs.into_iter().filter(|dir| is_public_bucket(dir)) {
+        report.note(dir, What::PublicBucket);
     }
 }
 
@@ -140,20 +158,31 @@ impl Settings {
         successor: Successor,
         report: &mut Report,
     ) -> io::Result<()> {
+        let old = acl(copy.source)?;
+        if successor == Successor::New && old.public == 0 && !copy.source.1.is_dir() {
+            return Ok(());
+        }
+
         let store =
             |setting, value: &[u8]| copy.target.map_or(Ok(true), |at| store(at, setting, value));
         let store_acl = |acl: CannedAcl| store(S3Setting::Acl, &acl.encode_to_vec());
         let is_latest = !guard!(UNDO_REVIVES_SETTINGS, from != Source::Trash);
+        // The masters would allow the owner of the copy, but that may be another user than the
+        // bucket's owner, who could then not close it again. Root gives a directory away later.
+        let restorer =
+            copy.target.map_or(Ok(system().user()), |at| system().stat(at).map(|it| it.uid))?;
+        let is_owner = [0, copy.source.1.uid].contains(&restorer);
+        let is_latest = is_latest && is_owner;
         let mut back = Vec::new();
         let mut left_out = Vec::new();
 
-        let old = acl(copy.source)?;
         match successor {
             Successor::StaysPrivate => {
                 store_acl(CannedAcl { is_private: true, ..Default::default() })?;
                 report.note(copy.path, What::StaysPrivate);
             }
-            Successor::StaysPublic(public) if store_acl(CannedAcl { public, ..old })? => {}
+            Successor::StaysPublic(public)
+                if is_owner && store_acl(CannedAcl { public, ..old })? => {}
             _ if old.public == 0 => {}
             _ => {
                 let bucket = is_latest.then(|| self.bucket_now(old.public, copy.path)).flatten();

@@ -27,6 +27,7 @@ pub mod trash;
 pub mod walk;
 
 pub use attributes::{Xattrs, drop_s3_settings, give_attributes, xattrs};
+pub use buckets::{is_private_object, is_public_bucket, mark_private};
 pub use paths::{is_on_mount, present, sync};
 pub use place::{hold, reach};
 

@@ -5,7 +5,7 @@ use mooseng_objects::{Error, Exposure, Rights, Setting, Store};
 use mooseng_process::config::Config;
 use mooseng_process::fail::Fail;
 use serde::Serialize;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// What a bucket shows to anonymous clients, and whether its objects can expire.
 #[derive(Serialize)]
@@ -23,7 +23,7 @@ pub struct BucketAudit {
     pub public_objects: Option<u64>,
     /// Whether it has lifecycle rules.
     pub lifecycle: bool,
-    /// Whether its volume has claimed the public URLs of its name.
+    /// Whether its volume owns the public URLs of its name, among the exports that were named.
     pub owns_url: bool,
 }
 
@@ -34,26 +34,39 @@ impl BucketAudit {
     }
 }
 
-/// Runs a command with the export of a credential file.
-fn with_export<T>(
+/// Runs a command with the exports of these credential files, as one gateway would have them.
+fn with_exports<T>(
     config_file: Option<&Path>,
-    credential: &Path,
-    command: impl AsyncFnOnce(&Store) -> Result<T, Error>,
+    credentials: &[PathBuf],
+    command: impl AsyncFnOnce(&[Store]) -> Result<T, Fail>,
 ) -> Result<T, Fail> {
     let limits = Config::load(config_file)?.limits.limits()?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     runtime.map_err(Fail::runtime)?.block_on(async {
-        let store = super::connect(credential, &limits, "mooseng s3").await?;
-        let outcome = command(&store).await;
-        // Every change is durable by now, and the masters end a session that stays.
-        let _ = store.client().shutdown().await;
-        outcome.map_err(|error| match error {
-            Error::Failed(Errno::EOPNOTSUPP) => {
-                Fail::new("some masters are too old for this: upgrade all of them")
+        let mut stores = Vec::new();
+        let outcome = async {
+            for credential in credentials {
+                stores.push(super::connect(credential, &limits, "mooseng s3").await?);
             }
-            error => Fail::at(credential, error),
-        })
+            command(&Store::join(stores.clone())).await
+        };
+        let outcome = outcome.await;
+
+        for store in &stores {
+            // Every change is durable by now, and the masters end a session that stays.
+            let _ = store.client().shutdown().await;
+        }
+        outcome
     })
+}
+
+fn failure(credential: &Path, error: Error) -> Fail {
+    match error {
+        Error::Failed(Errno::EOPNOTSUPP) => {
+            Fail::new("some masters are too old for this: upgrade all of them")
+        }
+        error => Fail::at(credential, error),
+    }
 }
 
 async fn audit(store: &Store, credential: &Path, name: &str) -> Result<BucketAudit, Error> {
@@ -66,18 +79,24 @@ async fn audit(store: &Store, credential: &Path, name: &str) -> Result<BucketAud
         public_policy: by_policy,
         public_objects: (is_complete || objects > 0).then_some(objects),
         lifecycle: bucket.setting(Setting::Lifecycle).await?.is_some(),
-        owns_url: store.has_claimed(name).await?,
+        owns_url: store.owns_urls(name).await?,
     })
 }
 
-/// All buckets of an export. This lists every object.
-pub fn buckets(config_file: Option<&Path>, credential: &Path) -> Result<Vec<BucketAudit>, Fail> {
-    with_export(config_file, credential, async |store| {
+/// All buckets of these exports. This lists every object.
+pub fn buckets(
+    config_file: Option<&Path>,
+    credentials: &[PathBuf],
+) -> Result<Vec<BucketAudit>, Fail> {
+    with_exports(config_file, credentials, async |stores| {
         let mut all = Vec::new();
-        for (name, _) in store.buckets(&Rights::Export).await? {
-            match audit(store, credential, &name).await {
-                Err(Error::NoSuchBucket) => {}
-                found => all.push(found?),
+        for (store, credential) in stores.iter().zip(credentials) {
+            let failed = |error| failure(credential, error);
+            for (name, _) in store.buckets(&Rights::Export).await.map_err(failed)? {
+                match audit(store, credential, &name).await {
+                    Err(Error::NoSuchBucket) => {}
+                    found => all.push(found.map_err(failed)?),
+                }
             }
         }
         Ok(all)
@@ -89,7 +108,10 @@ pub fn release(config_file: Option<&Path>, credential: &Path, bucket: &str) -> R
     if !mooseng_objects::is_bucket_name(bucket) {
         return Err(Fail::usage(format!("{bucket:?}: name a bucket, such as photos")));
     }
-    match with_export(config_file, credential, async |store| store.release_urls(bucket).await)? {
+    let release = async |stores: &[Store]| {
+        stores[0].release_urls(bucket).await.map_err(|error| failure(credential, error))
+    };
+    match with_exports(config_file, &[credential.to_owned()], release)? {
         true => Ok(()),
         false => Err(Fail::at(
             credential,

@@ -282,7 +282,7 @@ pub async fn post(
     let headers = fields.headers();
     vet_features("PutObject", &Method::PUT, &Uri::default(), &headers)?;
     let receiver = Receiver::of_form(blob(file).into(), &headers, allowed)?;
-    let caller = gate.admit(caller, Some(mooseng_objects::Use::Write)).await?;
+    let caller = gate.admit(caller).await?;
     let stored = async {
         let bucket = caller.bucket(bucket).await?;
         let about = with_canned(&bucket, &key, fields.about(&headers)?, &headers).await?;

@@ -10,7 +10,7 @@ use super::service::Service;
 use super::vetting::vet_features;
 use hyper::StatusCode;
 use mooseng_core::posix::objects::KEY_ID_BYTES_MAX;
-use mooseng_objects::{Admission, Bucket, Demand, Rights, Signer, Store, Use};
+use mooseng_objects::{Admission, Bucket, Demand, Rights, Signer, Store};
 use s3s::access::{S3Access, S3AccessContext};
 use s3s::auth::{S3Auth, SecretKey};
 use s3s::config::{S3Config, StaticConfigProvider};
@@ -30,10 +30,6 @@ const BY_OLD_URLS: &str = "GetObject HeadObject PutObject UploadPart DeleteObjec
 /// A request waits so long for the masters to admit it. SDKs give up after 60 s, and their request
 /// must not take effect later.
 const ADMITTED_WITHIN: Duration = Duration::from_secs(30);
-/// A request that would wait longer for a limit of load is refused.
-const LIMITED_WAIT_MAX: Duration = Duration::from_secs(1);
-/// The same while connections are scarce, because a waiting request keeps one from other tenants.
-const CROWDED_WAIT_MAX: Duration = Duration::from_millis(50);
 
 /// The exports of a gateway, and its settings.
 #[derive(Clone)]
@@ -57,14 +53,10 @@ impl Gate {
         self.counts.connections.load(Relaxed) > CONNECTIONS_MAX as u64 / 2
     }
 
-    /// Waits until the limits of the caller's volume let its request begin. `bytes` says whether
-    /// the request reads or writes an object.
-    pub async fn admit(&self, caller: Caller, bytes: Option<Use>) -> S3Result<Caller> {
-        let demand = Demand {
-            bytes,
-            is_anonymous: caller.rights == Rights::Anonymous,
-            patience: if self.is_crowded() { CROWDED_WAIT_MAX } else { LIMITED_WAIT_MAX },
-        };
+    /// Waits until the limits of the caller's volume let its request begin.
+    pub async fn admit(&self, caller: Caller) -> S3Result<Caller> {
+        let is_anonymous = caller.rights == Rights::Anonymous;
+        let demand = Demand { is_anonymous, is_crowded: self.is_crowded() };
         let admission = caller.store.admit(demand).await.answer()?;
         Ok(Caller { _admission: Some(Arc::new(admission)), ..caller })
     }
@@ -183,12 +175,7 @@ impl S3Access for Gate {
             None => return Err(needs_signature()),
         };
         vet_features(operation, context.method(), uri, headers)?;
-        let bytes = match operation {
-            "GetObject" => Some(Use::Read),
-            "PutObject" | "UploadPart" => Some(Use::Write),
-            _ => None,
-        };
-        let caller = self.admit(caller, bytes).await?;
+        let caller = self.admit(caller).await?;
         if !context.method().is_safe() && !is_in("PutObject UploadPart", operation) {
             exchange.buffer(headers, operation != "CompleteMultipartUpload").await?;
         }

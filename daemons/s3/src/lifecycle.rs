@@ -8,7 +8,7 @@ use futures_util::future::select_all;
 use hyper::HeaderMap;
 use mooseng_core::pb::{BucketSetting, ExpiryRule};
 use mooseng_core::posix::objects::KEY_BYTES_MAX;
-use mooseng_objects::{Expiration, Rights, Setting, Store, Sweeper};
+use mooseng_objects::{Error, Expiration, Rights, Setting, Store, Sweeper, uncharged};
 use s3s::dto::*;
 use s3s::{S3Error, S3Request, S3Result, s3_error};
 use std::collections::BTreeSet;
@@ -179,11 +179,25 @@ async fn run_rounds_of(store: &Store, upload_expiry: Duration, pause: Duration) 
         }
 
         for (name, _) in store.buckets(&Rights::Export).await.unwrap_or_default() {
-            // This records the owner of a public bucket that has no claim and no visitors yet.
-            let _ = store.publisher(&name, None).await;
+            watch_urls(store, &name).await;
             expire(store, &name).await;
         }
         tokio::time::sleep(pause).await;
+    }
+}
+
+/// Records the owner of a public bucket that has no claim and no visitors yet. Warns if two volumes
+/// have published one name through other gateways, because this one can serve only the first.
+async fn watch_urls(store: &Store, bucket: &str) {
+    let is_shadowed = async {
+        store.publisher(bucket, None).await?;
+        Ok::<_, Error>(store.has_claimed(bucket).await? && !store.owns_urls(bucket).await?)
+    };
+    if uncharged(is_shadowed).await == Ok(true) {
+        tracing::warn!(
+            bucket,
+            "two volumes of this gateway have published a bucket of this name, and its public URLs show the one that did so first; see `mooseng s3 buckets`"
+        );
     }
 }
 
@@ -198,7 +212,7 @@ pub fn announce(headers: &mut HeaderMap, expiration: Option<&Expiration>) {
 
 async fn expire(store: &Store, bucket: &str) {
     match async { store.bucket(bucket, &Rights::Export).await?.expire().await }.await {
-        Ok(0) | Err(mooseng_objects::Error::NoSuchBucket) => {}
+        Ok(0) | Err(Error::NoSuchBucket) => {}
         Ok(count) => {
             tracing::info!(bucket, count, "objects or uploads have expired by lifecycle rules")
         }

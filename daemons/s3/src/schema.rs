@@ -3,6 +3,7 @@
 
 use Content::{Any, Elements, Integer, Text};
 use quick_xml::events::Event;
+use quick_xml::events::attributes::Attribute;
 
 /// What an element may contain.
 #[derive(Clone, Copy)]
@@ -115,6 +116,13 @@ pub fn validate(xml: &[u8], root: Content) -> Result<(), String> {
         let text = match reader.read_event().map_err(|why| why.to_string())? {
             Event::Start(start) => {
                 let name = mooseng_core::pb::clip(&String::from_utf8_lossy(start.name().0), 64);
+                let is_namespace = |it: Result<Attribute<'_>, _>| {
+                    it.is_ok_and(|it| it.key.as_namespace_binding().is_some())
+                };
+                if !open.is_empty() && !start.attributes().all(is_namespace) {
+                    return Err(format!("<{name}> takes no attributes"));
+                }
+
                 let element = match open.last_mut() {
                     Some(parent) => parent.child(name)?,
                     None => Open::new(name, root.take().ok_or("the XML has two roots")?),
@@ -157,6 +165,7 @@ mod tests {
             ("<Filter><And>&lt;</And></Filter>", "<And> takes only elements, but has text"),
             ("<Filter><prefix/></Filter>", "<Filter> has no element <prefix>"),
             ("<Prefix><Prefix>a</Prefix></Prefix>", "<Prefix> has no element <Prefix>"),
+            ("<Filter Prefix='tmp/'/>", "<Filter> takes no attributes"),
             ("<Filter/><Filter/>", "<Rule> has <Filter> twice"),
             ("<Expiration><Days>1y</Days></Expiration>", "<Days> takes an integer"),
         ] {

@@ -28,6 +28,8 @@ pub const CONNECTIONS_MAX: usize = 1024;
 /// A connection ends when its client has neither sent nor taken a byte for so long, or needs longer
 /// for a request's head.
 pub const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// A new connection waits so long for another one to end.
+const ROOM_WITHIN: Duration = Duration::from_secs(3);
 /// The buffer of a connection, bytes.
 const BUFFER_BYTES: usize = 256 << 10;
 /// At its end the gateway waits so long for the requests under way.
@@ -96,17 +98,31 @@ impl Server {
     pub async fn serve(mut self, stop: impl Future<Output = ()>) {
         let stopping = watch::Sender::new(());
         let mut stop = std::pin::pin!(stop);
+        let mut is_full = false;
         let mut hangups = self.tls.as_ref().and_then(|_| signal(SignalKind::hangup()).ok());
         loop {
             tokio::select! {
                 () = &mut stop => break,
                 Some(()) = async { hangups.as_mut()?.recv().await } => self.tls.iter_mut().for_each(Tls::reload),
-                stream = mooseng_process::http::accept(&self.listener) => self.admit(stream, stopping.subscribe()),
+                stream = self.accept(&mut is_full) => self.admit(stream, stopping.subscribe()),
             }
         }
         drop(self.listener);
         stopping.send_replace(());
         let _ = timeout(PATIENCE, stopping.closed()).await;
+    }
+
+    /// Leaves a new connection in the kernel's queue while all are in use, because the refused
+    /// clients of an overloaded tenant free theirs soon. `is_full` remembers that this did not help.
+    async fn accept(&self, is_full: &mut bool) -> TcpStream {
+        let has_room = || self.front.counts.connections.load(Relaxed) < CONNECTIONS_MAX as u64;
+        let room = async {
+            while !has_room() {
+                tokio::time::sleep(Duration::from_millis(2)).await;
+            }
+        };
+        *is_full = !has_room() && (*is_full || timeout(ROOM_WITHIN, room).await.is_err());
+        mooseng_process::http::accept(&self.listener).await
     }
 
     fn admit(&self, stream: TcpStream, stops: watch::Receiver<()>) {

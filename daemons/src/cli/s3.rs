@@ -146,10 +146,7 @@ fn exposure(bucket: &BucketAudit) -> String {
 }
 
 fn buckets(common: &Common, exports: &[PathBuf], only_public: bool) -> Result<(), Fail> {
-    let mut all = Vec::new();
-    for export in exports {
-        all.extend(audit::buckets(common.config.as_deref(), export)?);
-    }
+    let mut all = audit::buckets(common.config.as_deref(), exports)?;
     all.retain(|bucket| !only_public || bucket.may_be_public());
 
     let yes_or_no = |it: bool| if it { "yes" } else { "no" }.to_owned();

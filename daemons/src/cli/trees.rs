@@ -63,7 +63,7 @@ fn text(what: &What) -> String {
         }
         What::Opened => "open to more users than before".into(),
         What::SettingsBack { settings } => {
-            format!("has its S3 settings again: {}", listed(settings))
+            format!("gets its S3 settings back: {}", listed(settings))
         }
         What::SettingsLeftOut { settings } => format!(
             "lacks these S3 settings, which its owner can store through a gateway: {}",

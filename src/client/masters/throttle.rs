@@ -21,8 +21,6 @@ const CALLS_OWED_MIN: i128 = 8;
 /// A long read or write pays for its bytes in slices of this time, and queues again for each. So it
 /// delays a short one only briefly.
 const SLICE: Duration = Duration::from_millis(50);
-/// Most bytes that a [`Turn`] reserves.
-const RESERVED_BYTES_MAX: i128 = 64 << 10;
 /// No call waits longer. The mount is forgiven what that call still lacks.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// Transfers that wait together should all be paid within this time.
@@ -37,12 +35,23 @@ const ONE: i128 = 1_000_000_000_000;
 
 tokio::task_local! {
     static UNCHARGED: ();
+    static VISITOR: ();
 }
 
 /// Runs calls that count for no limit and no user. A gateway makes these while it does not know yet
 /// which export a request belongs to, and for bytes that it has paid for already.
 pub fn uncharged<F: Future>(calls: F) -> impl Future<Output = F::Output> {
     UNCHARGED.scope((), calls)
+}
+
+/// Runs calls for an anonymous client. All of these share one place in each queue, so that visitors
+/// cannot lock a bucket's owner out.
+pub fn as_visitor<F: Future>(calls: F) -> impl Future<Output = F::Output> {
+    VISITOR.scope((), calls)
+}
+
+fn is_visitor() -> bool {
+    guard!(VISITORS_CROWD_OWNER_OUT, VISITOR.try_with(|()| ()).is_ok())
 }
 
 /// Whether the present task is within [`uncharged`].
@@ -63,11 +72,6 @@ pub enum Use {
 
 impl Use {
     const ALL: [Use; 3] = [Use::Calls, Use::Read, Use::Write];
-
-    /// What a [`Turn`] reserves at most.
-    fn reserved(self) -> i128 {
-        if self == Use::Calls { ONE } else { RESERVED_BYTES_MAX * ONE }
-    }
 }
 
 #[derive(Default)]
@@ -85,6 +89,8 @@ struct Bucket {
     waiting: usize,
     /// The bytes of the reads or writes that wait, in the unit of [`ONE`].
     backlog: i128,
+    /// The part of that which visitors have.
+    visitors_backlog: i128,
 }
 
 impl Bucket {
@@ -173,6 +179,8 @@ pub struct Throttle {
     /// For each bucket, the call at the head of the queue holds this. A call that gives up its wait
     /// has taken nothing, so it delays no other.
     queues: [tokio::sync::Mutex<()>; 3],
+    /// The visitor that is in the queue holds this.
+    visitors: [tokio::sync::Mutex<()>; 3],
     /// Notified when waits may end sooner.
     eased: Notify,
     /// Notified when a call begins to wait.
@@ -189,23 +197,19 @@ impl Drop for Lift<'_> {
 }
 
 /// The right of a request to begin. Its calls count only when they are sent, because the caches may
-/// answer them. Until it ends it reserves some tokens, or all waiting requests would begin at once.
+/// answer them. Until it ends it reserves one call, or all waiting requests would begin at once.
 #[derive(Default)]
 #[must_use = "keep it until the request has ended"]
 pub struct Turn {
     _reservation: Option<Reservation>,
 }
 
-struct Reservation {
-    throttle: Arc<Throttle>,
-    what: Use,
-    amount: i128,
-}
+struct Reservation(Arc<Throttle>);
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.throttle.state.lock().buckets[self.what as usize].add(self.what, self.amount);
-        self.throttle.eased.notify_waiters();
+        self.0.state.lock().buckets[Use::Calls as usize].add(Use::Calls, ONE);
+        self.0.eased.notify_waiters();
     }
 }
 
@@ -215,6 +219,8 @@ struct Waiter<'a> {
     what: Use,
     /// What it adds to the backlog.
     amount: i128,
+    /// The same amount for a visitor, and otherwise 0.
+    visitors_amount: i128,
 }
 
 impl Drop for Waiter<'_> {
@@ -222,6 +228,7 @@ impl Drop for Waiter<'_> {
         let bucket = &mut self.throttle.state.lock().buckets[self.what as usize];
         bucket.waiting -= 1;
         bucket.backlog -= self.amount;
+        bucket.visitors_backlog -= self.visitors_amount;
         bucket.has_waited[0] = true;
     }
 }
@@ -262,21 +269,19 @@ impl Throttle {
     }
 
     /// Waits until a request may begin.
-    pub async fn turn(self: &Arc<Throttle>, what: Use) -> Turn {
+    pub async fn turn(self: &Arc<Throttle>) -> Turn {
         if !self.is_limited() {
             return Turn::default();
         }
 
+        let what = Use::Calls;
         let at_once = {
             let mut state = self.state.lock();
-            state.affords(what, 0).then(|| state.take_slice(what, what.reserved()).ok()).flatten()
+            state.affords(what, 0) && state.take_slice(what, ONE).is_ok()
         };
-        let amount = match at_once {
-            Some(amount) => Some(amount),
-            None => Box::pin(self.wait(what, 0, self.take_slice(what, what.reserved()))).await,
-        };
-        let reservation = |amount| Reservation { throttle: self.clone(), what, amount };
-        Turn { _reservation: amount.map(reservation) }
+        let is_taken =
+            at_once || Box::pin(self.wait(what, 0, self.take_slice(what, ONE))).await.is_some();
+        Turn { _reservation: is_taken.then(|| Reservation(self.clone())) }
     }
 
     /// Waits until the mount has earned so many bytes, and counts them.
@@ -302,8 +307,9 @@ impl Throttle {
     pub fn has_room_for(&self, what: Use, bytes: u64) -> bool {
         !self.is_limited() || {
             let bucket = &self.state.lock().buckets[what as usize];
-            let backlog = bucket.backlog + i128::from(bytes) * ONE;
-            let is_crowded = bucket.backlog > 0 && backlog > bucket.earned_in(BACKLOG_MAX);
+            let ahead = bucket.backlog - if is_visitor() { 0 } else { bucket.visitors_backlog };
+            let is_crowded =
+                ahead > 0 && ahead + i128::from(bytes) * ONE > bucket.earned_in(BACKLOG_MAX);
             !guard!(TRANSFERS_PILE_UP, is_crowded)
         }
     }
@@ -311,18 +317,22 @@ impl Throttle {
     /// Runs steps in the queue; `None` if they take longer than [`WAIT_MAX`].
     async fn wait<T>(&self, what: Use, amount: i128, steps: impl Future<Output = T>) -> Option<T> {
         mark!("call waits for a limit");
+        let visitors_amount = if is_visitor() { amount } else { 0 };
         {
             let bucket = &mut self.state.lock().buckets[what as usize];
             bucket.waiting += 1;
             bucket.backlog += amount;
+            bucket.visitors_backlog += visitors_amount;
         }
-        let _waiter = Waiter { throttle: self, what, amount };
+        let _waiter = Waiter { throttle: self, what, amount, visitors_amount };
         self.stirred.notify_waiters();
         tokio::time::timeout(WAIT_MAX, steps).await.ok()
     }
 
     /// [`State::take_slice`] after all calls that have come earlier.
     async fn take_slice(&self, what: Use, most: i128) -> i128 {
+        let visitors = &self.visitors[what as usize];
+        let _place = if is_visitor() { Some(visitors.lock().await) } else { None };
         let _head = self.queues[what as usize].lock().await;
         loop {
             let eased = self.eased.notified();

@@ -8,13 +8,13 @@ use crate::masters::throttle::{Turn, Use};
 use mooseng_core::pb::Load;
 
 impl Client {
-    /// Waits until the limits of the export's volume let a program begin a call of this kind. Reads and
-    /// writes do that themselves.
-    pub async fn turn(&self, what: Use) -> Turn {
-        self.masters.throttle.turn(what).await
+    /// Waits until the limit of calls of the export's volume lets a program begin a request. Reads
+    /// and writes do that themselves.
+    pub async fn turn(&self) -> Turn {
+        self.masters.throttle.turn().await
     }
 
-    /// Waits until those limits allow so many bytes, and counts them.
+    /// Waits until that volume's limits allow so many bytes, and counts them.
     pub async fn pay(&self, what: Use, bytes: u64) {
         self.masters.throttle.pay(what, bytes).await;
     }

@@ -43,7 +43,7 @@ impl Client {
             self.masters.throttle.pay(Use::Read, rest.min(len as u64)).await;
         }
         let asks_masters = open.bypasses_pages() && !is_fresh(&open.inode);
-        let _turn = if asks_masters { Some(self.turn(Use::Calls).await) } else { None };
+        let _turn = if asks_masters { Some(self.turn().await) } else { None };
         let _no_appends = self.land_before(&open.inode, off.saturating_add(len as u64)).await?;
         if open.bypasses_pages() {
             self.refresh(&open.inode).await?;

@@ -91,7 +91,7 @@ impl Client {
             self.masters.throttle.pay(Use::Write, data.len() as u64).await;
             let asks_masters = manner.synchronous || (manner.appends && !knows_size(&open.inode));
             if guard!(SYNCED_WRITE_SKIPS_LIMIT, asks_masters) {
-                _turn = Some(self.turn(Use::Calls).await);
+                _turn = Some(self.turn().await);
             }
         } else {
             self.masters.throttle.charge(Use::Write, data.len() as u64);

@@ -6,7 +6,9 @@
 use super::{Presence, Step};
 use crate::Entry;
 use mooseng_core::seam::paths::{Entered, OpenFile, Purpose, Stat, system};
-use mooseng_trees::{drop_s3_settings, give_attributes, reach};
+use mooseng_trees::{
+    drop_s3_settings, give_attributes, is_private_object, is_public_bucket, mark_private, reach,
+};
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::io::{self, ErrorKind};
@@ -34,6 +36,8 @@ pub struct Counts {
     pub reduced: u64,
     /// Buckets and objects that had a public ACL, a policy, CORS rules or lifecycle rules.
     pub without_s3_settings: u64,
+    /// Directories of the target that are public buckets.
+    pub public_buckets: u64,
 }
 
 /// The inode that is being written under a temporary name.
@@ -216,6 +220,7 @@ impl<T: FnMut(&Path, &str)> Target<T> {
                 true
             }
         };
+        self.counts.public_buckets += u64::from(is_public_bucket(&place));
         self.dir = system().hold(&self.dir.join("."), name)?;
         self.is_own.push(is_own);
         Ok(())
@@ -321,7 +326,14 @@ impl<T: FnMut(&Path, &str)> Target<T> {
             self.fail(&entry.path, &format!("it lacks bytes: {loss}{rest}"));
             return Ok(());
         }
+        let stays_private = self.overwrites && is_private_object(&name);
+        if stays_private {
+            entry.inode.mode &= !libc::S_IRWXO;
+        }
         self.give(entry, place)?;
+        if stays_private {
+            mark_private(place)?;
+        }
         system().rename(place, &name, self.overwrites)?;
         self.broken.remove(&entry.id);
         self.counts.names += 1;

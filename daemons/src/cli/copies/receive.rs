@@ -191,7 +191,10 @@ async fn restore(
         }
     }
     drop(queue);
-    let counts = writer.await.expect("the writer does not panic").map_err(unwritable)?;
+    let mut counts = writer.await.expect("the writer does not panic").map_err(unwritable)?;
+    let real = target.canonicalize().unwrap_or_default();
+    let above = real.ancestors().skip(1).filter(|dir| mooseng_trees::is_public_bucket(dir));
+    counts.public_buckets += above.count() as u64;
     tell(common, copy, counts)
 }
 
@@ -213,7 +216,16 @@ fn write(
 }
 
 fn tell(common: &Common, copy: &pb::Copy, counts: Counts) -> Result<(), Fail> {
-    let Counts { names, bytes, present, taken, failed, reduced, without_s3_settings } = counts;
+    let Counts {
+        names,
+        bytes,
+        present,
+        taken,
+        failed,
+        reduced,
+        without_s3_settings,
+        public_buckets,
+    } = counts;
     let value = json!({
         "copy": Copy::from(copy), "names": names, "bytes": bytes, "present": present, "taken": taken,
         "failed": failed, "reduced": reduced, "without_s3_settings": without_s3_settings,
@@ -234,6 +246,11 @@ fn tell(common: &Common, copy: &pb::Copy, counts: Counts) -> Result<(), Fail> {
     if without_s3_settings > 0 {
         eprintln!(
             "mooseng: {without_s3_settings} S3 buckets or objects are restored without their settings (public ACL, policy, CORS and lifecycle rules); store those again through a gateway"
+        );
+    }
+    if public_buckets > 0 {
+        eprintln!(
+            "mooseng: the target is, has or lies in a public S3 bucket, so anonymous clients may read restored files"
         );
     }
     match (failed, taken) {

@@ -16,6 +16,6 @@ impl Frontend {
             return None;
         }
         let client = self.client.clone();
-        Some(async move { client.turn(Use::Calls).await })
+        Some(async move { client.turn().await })
     }
 }

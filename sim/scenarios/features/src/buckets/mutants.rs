@@ -32,6 +32,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "a round deletes an object after the owner has removed the rule";
     NEIGHBOUR_PAYS_FOR_LOOKUP in [tenant_overload 1]:
         "the search for a public bucket counts for the limit of each export that it asks";
+    VISITORS_CROWD_OWNER_OUT in [tenant_overload 2]:
+        "the owner of a bucket queues behind all of its anonymous visitors";
     BULK_WORK_SKIPS_LIMIT in [tenant_overload 1]:
         "a deletion of many keys runs at once, whatever the limit";
     DEBT_GROWS_WITHOUT_BOUND in [tenant_overload 1]:

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use mooseng_core::pb::{About, Condition};
 use mooseng_core::seam;
-use mooseng_objects::{Demand, Error, Rights, Store, Use};
+use mooseng_objects::{Demand, Error, Rights, Store};
 use mooseng_sim_servers::upkeep::insist;
 use mooseng_sim_support::calm_day::Machine;
 use mooseng_sim_support::files::{READ_WRITE, calm};
@@ -56,6 +56,8 @@ async fn run(seed: u64) {
         delete_many(&blue, paced).await;
         run_into_debt(&blue, unpaced).await;
         write_synchronously(&machine).await;
+        // The mount keeps its part of the limits for a moment.
+        sleep(Duration::from_secs(15)).await;
         upload_at_once(&blue).await;
     });
     day.steps.wait_for(1).await;
@@ -76,7 +78,7 @@ fn expect_within(what: &str, found: u64, right: RangeInclusive<u64>) {
 /// A HEAD as the gateway serves it, which takes one call. Returns false for SlowDown.
 async fn head(store: &Store, rights: &Rights, name: &str, key: &str) -> bool {
     let is_anonymous = *rights == Rights::Anonymous;
-    let demand = Demand { bytes: Some(Use::Read), is_anonymous, patience: Duration::from_secs(1) };
+    let demand = Demand { is_anonymous, is_crowded: false };
     let _admission = match store.admit(demand).await {
         Err(Error::Limited) => return false,
         admitted => served(admitted),

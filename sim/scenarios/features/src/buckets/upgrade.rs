@@ -2,11 +2,11 @@
 
 use super::{
     COMPARED, MASTER, PATIENCE, begin_with_rules, expect, expect_public, fill, gateway, publish,
-    served, try_put,
+    served, try_put, visit,
 };
 use mooseng_core::limits::RULES;
 use mooseng_core::posix::RULES_0_5;
-use mooseng_objects::{Acl, Error};
+use mooseng_objects::{Acl, Error, Store};
 use mooseng_sim_support::calm_day::Machine;
 use mooseng_sim_support::strikes::masters_know_rules;
 use mooseng_sim_world::scenario::Scenario;
@@ -33,6 +33,11 @@ async fn run(seed: u64) {
         served(site.set_acl("secret", Acl::Private).await);
         let own = fill(&blue, "own", &["plan"]).await;
         served(try_put(&own, "logo", Some(Acl::PublicRead)).await);
+        // Version 0.5.0 let two volumes publish single objects under one name.
+        for (store, key) in [(&red, "logo"), (&blue, "logo"), (&blue, "other")] {
+            let [alone] = Store::join(vec![store.clone()]).try_into().ok().expect("one export");
+            served(try_put(&fill(&alone, "both", &[]).await, key, Some(Acl::PublicRead)).await);
+        }
         expect_public(&blue, "before the upgrade", &PUBLIC, &PRIVATE).await;
         machine.steps.reach(1);
 
@@ -42,6 +47,8 @@ async fn run(seed: u64) {
             expect("a second tenant publishes", &taken, &Err(Error::UrlsTaken));
             expect("the first tenant has a claim", &blue.has_claimed(name).await, &Ok(true));
         }
+        visit(&red, "both/other").await;
+        expect("the owner of a shared name", &visit(&red, "both/logo").await, &Some(1002));
         expect_public(&blue, "after the upgrade", &PUBLIC, &PRIVATE).await;
     });
 

@@ -173,11 +173,7 @@ impl Gateway {
             client.convert(InodeId(dir), rng.below(2) as u32).await?;
         }
         // A gateway answers SlowDown, and the request has no effect.
-        let demand = Demand {
-            bytes: Some(mooseng_objects::Use::Write),
-            is_anonymous: rng.chance(1, 2),
-            patience: Duration::from_secs(1),
-        };
+        let demand = Demand { is_anonymous: rng.chance(1, 2), is_crowded: rng.chance(1, 2) };
         let Ok(_admission) = store.admit(demand).await else { return Ok(()) };
         match method {
             // Each process or step calls these. `connect` needs a real file.
@@ -193,9 +189,8 @@ impl Gateway {
                 1,
             )?,
             StoreBucket => self.vet_rights(key).await?,
-            StorePublisher | StoreHasClaimed | StoreReleaseUrls | BucketExposure => {
-                self.vet_exposure(method == StoreReleaseUrls).await?
-            }
+            StorePublisher | StoreOwnsUrls | StoreHasClaimed | StoreReleaseUrls
+            | BucketExposure => self.vet_exposure(method == StoreReleaseUrls).await?,
             StoreCreatePublicBucket => {
                 match (store.create_public_bucket(name, &Rights::Export).await, self.is_public) {
                     (found, true) => _ = found?,
@@ -349,7 +344,7 @@ impl Gateway {
             refused(store.release_urls(name).await, Error::StillPublic)?;
         } else if releases && has_claims {
             store.release_urls(name).await?;
-            same(store.has_claimed(name).await?, false)?;
+            same(store.has_claimed(name).await? || store.owns_urls(name).await?, false)?;
         }
         Ok(())
     }
