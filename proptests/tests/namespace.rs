@@ -65,9 +65,9 @@ proptest::proptest! {
     }
 
     #[test]
-    fn the_text_of_a_remover_gives_back_its_user_and_host(user: Option<u32>, host: String) {
+    fn the_text_of_a_remover_gives_back_its_fields(user: Option<u32>, host: String, agent: Option<String>) {
         use mooseng_core::posix::trash::Remover;
-        let remover = Remover { user, host };
+        let remover = Remover { user, host, agent };
         assert_eq!(Remover::parse(remover.text().as_bytes()), Some(remover));
     }
 

@@ -19,7 +19,7 @@ pub(super) const ALL: &[Planted] = planted! {
     COPY_CARRIES_PUBLIC_ACL in [restored_buckets 1]:
         "a copy of an object is public like its source";
     HIDDEN_SETTINGS_SEEM_ABSENT in [restored_buckets 8]:
-        "after a listing of its attributes, a mount takes a public bucket for a plain directory";
+        "after a listing of its attributes, a mount takes a bucket for a plain directory";
     UNDO_REVIVES_SETTINGS in [restored_buckets 1]:
         "a bucket or object from a snapshot is as public as it was then";
     UNDO_REOPENS_PRIVATE_OBJECT in [restored_buckets 1]:

@@ -117,7 +117,9 @@ async fn flood(blue: &Store, red: &Store) {
     sleep(Duration::from_secs(FLOOD_S)).await;
     let percent = answered.load(Relaxed) * 100 / (CALLS * FLOOD_S);
     expect_within("percent of the limit for visitors", percent, 85..=105);
-    expect_served("the owner beside visitors", blue, "site", "logo").await;
+    for _ in 0..10 {
+        expect_served("the owner beside visitors", blue, "site", "logo").await;
+    }
     expect_served("the neighbour", red, "own", "file").await;
 
     visitors.abort();

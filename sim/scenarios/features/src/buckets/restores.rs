@@ -131,8 +131,11 @@ fn noted(report: &Report, is_of_kind: impl Fn(&What) -> bool) -> Vec<String> {
 }
 
 async fn undo_to_snapshot(blue: &Store, root: &Process) {
-    // As `ls -l` does. The mount must not conclude that the directory has no settings.
-    calm(root.listxattr(&format!("{BLUE}/site")).await);
+    let site = format!("{BLUE}/site");
+    expect("the attributes of a bucket", &calm(root.listxattr(&site).await).len(), &0);
+    let acl = root.getxattr(&site, &pb::S3Setting::Acl.explicit_xattr()).await;
+    expect("its ACL after that listing", &acl.err(), &None);
+
     let asked = snapshots::Asked { deletes: false, reopens: false, is_dry: false };
     let undo = move || snapshots::undo(BLUE.as_ref(), SNAPSHOT, asked);
     let report = root.run(true, undo).await.0.expect("the snapshot exists");
