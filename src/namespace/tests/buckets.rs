@@ -123,7 +123,7 @@ fn a_claim_needs_a_bucket_and_the_new_rules_and_outlives_the_bucket() {
     rig.mkdir(ROOT, "site");
     assert_eq!(rig.set_claim("site", true), Some(Errno::EOPNOTSUPP));
 
-    let mut rig = rig.upgraded(RULES_0_6);
+    rig.rules = RULES_0_6;
     assert_eq!(rig.set_claim("other", true), Some(Errno::ENOENT));
     assert_eq!(rig.set_claim("site", true), None);
     rig.op(Op::Rmdir(pb::RmdirOp { parent: ROOT, name: "site".into(), writer: 0 })).unwrap();
