@@ -81,6 +81,9 @@ def check_copies_carry_no_settings(one: Bucket, two: Bucket, home: Path) -> None
         assert public(live) == [] and live.settings() == settings, (name, live.settings())
 
     # An earlier copy of the same directory must not bring its settings back either.
+    one.put_object_acl("plain", ACL="private")
+    assert "public S3 bucket" in succeed("sh", "-c", '"$@" 2>&1', "-", *copiers["receive"], home)
+    assert one.public("plain") == []
     one.put_bucket_acl(ACL="private")
     one.put_object_acl("open", ACL="private")
     one.delete_bucket_policy()
@@ -95,6 +98,14 @@ def check_a_copied_file_is_private(one: Bucket, two: Bucket, home: Path) -> None
     succeed("rsync", "-aX", home / "open", home / "rsync")
     succeed(MOOSENG, "clone", home / "open", home / "clone")
     assert one.public("open", "cp", "rsync", "clone") == ["open"]
+
+
+def check_undo_by_another_user_publishes_nothing(one: Bucket, two: Bucket, home: Path) -> None:
+    one.fill("open", ACL="public-read")
+    home.chmod(0o777)
+    one.delete_object("open")
+    assert "lacks these S3 settings" in undo(home / "open", uid=OWNER + 1)
+    assert two.read("open") == b"open" and one.public("open") == []
 
 
 def check_undo_revives_no_removed_setting(one: Bucket, two: Bucket, home: Path) -> None:
