@@ -400,8 +400,8 @@ impl State<'_> {
         Ok(())
     }
 
-    /// Removes the inode's locks, and frees extents and then xattrs, at most `max` of these
-    /// together. Returns how many.
+    /// Removes the inode's locks, and frees extents, xattrs and a bucket's private keys, at most
+    /// `max` of these together. Returns how many.
     fn free_all(&mut self, inode: &mut Inode, max: u32) -> Outcome<u32> {
         self.free_locks(inode.id())?;
         let mut left = max;
@@ -421,13 +421,14 @@ impl State<'_> {
             self.drop_xattr(inode, &name)?;
             left -= 1;
         }
+        left -= self.free_private_keys(inode, left)?;
         Ok(max - left)
     }
 
-    /// Deletes the row of an inode that has no extents and xattrs left. `listed` tells whether it
+    /// Deletes the row of an inode that has no other rows left. `listed` tells whether it
     /// is in `Orphans`. Returns whether the inode is gone.
     fn remove_if_empty(&mut self, inode: &Inode, listed: bool) -> Outcome<bool> {
-        if inode.row.extents > 0 || inode.row.xattrs > 0 {
+        if inode.row.extents > 0 || inode.row.xattrs > 0 || self.has_private_keys(inode)? {
             return Ok(false);
         }
         let id = inode.id();

@@ -84,10 +84,10 @@ pub(super) fn operation(op: &Op, rules: u32) -> Result<Cow<'_, Op>, Errno> {
             let is_known = op.action() != pb::ObjectAction::Describe;
             let action = if is_known { op.action } else { pb::ObjectAction::Unspecified.into() };
             let op = pb::ObjectOp { prunes_plain: false, unchanged: None, ..op.clone() };
-            Cow::Owned(Op::Object(pb::ObjectOp { action, deadline_ns: 0, expiring: None, ..op }))
+            Cow::Owned(Op::Object(pb::ObjectOp { action, deadline_ns: 0, key: None, ..op }))
         }
-        Op::Object(op) if op.expiring.is_some() && lacks(Feature::GuardedSettings) => {
-            Cow::Owned(Op::Object(pb::ObjectOp { expiring: None, ..op.clone() }))
+        Op::Object(op) if op.key.is_some() && lacks(Feature::GuardedSettings) => {
+            Cow::Owned(Op::Object(pb::ObjectOp { key: None, ..op.clone() }))
         }
         Op::Create(op) if op.upload_for != 0 && lacks(Feature::BucketSettings) => {
             Cow::Owned(Op::Create(pb::CreateOp { upload_for: 0, ..op.clone() }))

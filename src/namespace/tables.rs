@@ -196,4 +196,10 @@ tables! {
     ServerSamples = 73: (u64, ServerId) => pb::SampleRow;
     /// (root of an export, bucket) -> the log index of its claim on the bucket's public URLs.
     PublicUrls = 74: (InodeId, Vec<u8>) => pb::IdRow;
+    /// Root of an export -> the volumes with which it shares the names of public buckets.
+    UrlNeighbours = 75: InodeId => pb::UrlNeighboursRow;
+    /// (bucket, key): an S3 client has made the key private.
+    PrivateKeys = 76: (InodeId, Vec<u8>) => pb::EmptyRow;
+    /// Bucket -> the number of its rows in `PrivateKeys`, unless that is 0.
+    PrivateKeyCounts = 77: InodeId => pb::PrivateKeysRow;
 }

@@ -1,12 +1,13 @@
 //! The canned ACLs of buckets and objects. A request for public-read either takes effect or is
 //! refused, and never changes the mode of a directory.
 
+use super::bucket::Extras;
 use super::rights::Scope;
 use super::settings::{Openness, Update};
-use super::{ATTEMPTS_MAX, Bucket, Error, Object, Result};
+use super::{ATTEMPTS_MAX, Bucket, Error, Listing, Object, Result, as_gateway};
 use libc::{S_IROTH, S_IXOTH};
 use mooseng_core::errno::Errno;
-use mooseng_core::pb::{About, Attr, CannedAcl, ObjectResult, S3Setting};
+use mooseng_core::pb::{About, Attr, CannedAcl, ConfigureOp, ObjectResult, S3Setting};
 use mooseng_core::posix::objects::covers;
 use prost::Message;
 
@@ -28,7 +29,7 @@ enum Target {
 
 fn update(attr: Attr, about: About, acl: CannedAcl) -> Update {
     let value = Some(acl.encode_to_vec());
-    Update { attr, about, setting: S3Setting::Acl, value, is_initial: false }
+    Update { attr, about, setting: S3Setting::Acl, value, is_initial: false, key: None }
 }
 
 fn vet_open(mode: u32, wanted: u32) -> Result<()> {
@@ -120,7 +121,7 @@ impl Bucket {
         let object = self.get(key).await?;
         let Openness { attr, by_acl, .. } = self.openness().await?;
         let is_named = by_acl || object.about.public == attr.inode;
-        let is_public = is_named && object.attr.mode & S_IROTH != 0;
+        let is_public = is_named && !object.is_private && object.attr.mode & S_IROTH != 0;
         Ok((if is_public { Acl::PublicRead } else { Acl::Private }, object))
     }
 
@@ -128,17 +129,60 @@ impl Bucket {
     pub async fn set_acl(&self, key: &str, acl: Acl) -> Result<()> {
         self.vet_owner()?;
         for _ in 0..ATTEMPTS_MAX {
-            let Object { attr, about, .. } = self.get(key).await?;
+            let Object { attr, about, key: object_key, .. } = self.get(key).await?;
             self.vet_owner_of(&attr)?;
 
             let mut canned = self.canned(key, acl, Target::Existing).await?;
             canned.is_private |= acl == Acl::Private && about.is_private;
-            match self.update(update(attr, about, canned)).await {
+            match self.update(Update { key: object_key, ..update(attr, about, canned) }).await {
                 Err(error) if error.is_stale() => {}
                 done => return done,
             }
         }
         Err(Error::Changed)
+    }
+
+    /// Records the keys of the private objects that older gateways have stored, or that have been
+    /// renamed or restored (invariant W9). Returns false if it has not searched the bucket, because
+    /// the bucket is not public or some masters are too old.
+    pub async fn record_private_keys(&self) -> Result<bool> {
+        if !self.store.client().guards_settings() || !self.openness().await?.admits_strangers() {
+            return Ok(false);
+        }
+
+        let extras = Extras { with_about: true, skips_closed: true };
+        let mut after = String::new();
+        loop {
+            let listing = Listing { after: &after, limit: usize::MAX, ..Listing::default() };
+            let mut page = self.list_with(listing, extras).await?;
+            for entry in &page.entries {
+                if About::decode(entry.about.clone()).is_ok_and(|about| about.is_private) {
+                    self.record_private_key(&entry.key).await?;
+                }
+            }
+            match page.entries.pop().filter(|_| page.is_truncated) {
+                Some(last) => after = last.key,
+                None => return Ok(true),
+            }
+        }
+    }
+
+    async fn record_private_key(&self, key: &str) -> Result<()> {
+        let found = self.find(key).await?;
+        let is_recorded = found.settings.as_ref().is_some_and(|settings| settings.is_private);
+        let Some(attr) = found.attr.filter(|_| !is_recorded) else { return Ok(()) };
+
+        let op = ConfigureOp {
+            inode: attr.inode,
+            setting: S3Setting::PrivateKey.into(),
+            value: Some(Default::default()),
+            key: self.object_key(&found.dirs, key),
+            ..Default::default()
+        };
+        match as_gateway(self.store.client().configure(op)).await.map_err(Error::from) {
+            Err(error) if error.is_stale() => Ok(()),
+            done => done,
+        }
     }
 
     /// Takes the permissions of others from a file whose description demands that. So gateways of

@@ -133,6 +133,12 @@ impl Bucket {
         (self.top, [&self.path, key].concat())
     }
 
+    /// Names a key for the masters. `dirs` are those that the key has led through.
+    pub(super) fn object_key(&self, dirs: &[u64], key: &str) -> Option<pb::ObjectKey> {
+        let bucket = *dirs.first().filter(|_| self.origin == pb::Origin::Prefix)?;
+        Some(pb::ObjectKey { bucket, key: key.to_owned() })
+    }
+
     /// Refuses a change of this key that the caller may not make.
     pub(super) fn vet_change(&self, key: &str) -> Result<()> {
         self.scope.vet_write(key)?;

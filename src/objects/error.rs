@@ -20,7 +20,7 @@ pub enum Error {
     #[error("the bucket exists, and CreateBucket does not change its ACL: use PutBucketAcl")]
     BucketExists,
     #[error(
-        "another volume of this gateway owns the public URLs of a bucket with this name: choose another name, or see `mooseng s3 release`"
+        "a volume that shares a gateway with this one owns the public URLs of a bucket with this name: choose another name, or see `mooseng s3 release`"
     )]
     UrlsTaken,
     #[error(

@@ -146,7 +146,7 @@ impl Bucket {
         let op = pb::ObjectOp {
             // An ETag would not do: a new object may have the content of the old one.
             unchanged: Some(pb::Unchanged { inode, change }),
-            expiring: Some(pb::ExpiringKey { bucket: found.dirs[0], key: key.to_owned() }),
+            key: self.object_key(&found.dirs, key),
             ..Default::default()
         };
         self.remove(key, &found.dirs, op).await

@@ -1,4 +1,4 @@
-//! What the operations of S3 mean for files, without HTTP (invariants W1 to W8). A bucket is a
+//! What the operations of S3 mean for files, without HTTP (invariants W1 to W9). A bucket is a
 //! directory in the root of an export, and an object is a file below it.
 //!
 //! **Invariant:** a gateway keeps no state that matters. It takes no leases and no shares, so it
@@ -18,6 +18,7 @@ mod bucket;
 pub mod checksums;
 mod error;
 mod expiry;
+mod neighbours;
 pub mod policy;
 mod public_urls;
 mod reading;
@@ -34,6 +35,7 @@ pub use bucket::{Bucket, Listing, Page};
 pub use error::{Error, Result};
 pub use expiry::{Expiration, Sweeper};
 pub use mooseng_client::{Actor, uncharged};
+pub use neighbours::UrlConflict;
 pub use reading::Object;
 pub use rights::Rights;
 pub use settings::{Exposure, Setting};

@@ -12,6 +12,7 @@ use mooseng_core::pb::{self, S3Setting};
 use mooseng_core::seam::{self, Mono, Mutex};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 /// A gateway relies for so long on the owner that it has found. Only a release changes the owner.
@@ -26,12 +27,14 @@ pub(super) struct Publishers {
     stores: Arc<[Store]>,
     /// By bucket: the position of its export, and when the masters were asked.
     known: Arc<Mutex<BTreeMap<String, (usize, Mono)>>>,
+    /// Whether the masters know that the exports are neighbours.
+    pub are_introduced: Arc<AtomicBool>,
 }
 
 /// What shows that an export has published a bucket without a claim. Version 0.5.0 made none, and
 /// neither does a rename or a restore.
 #[derive(Clone, Copy)]
-enum Evidence<'a> {
+pub(super) enum Evidence<'a> {
     /// The bucket's ACL or policy.
     Settings,
     /// The ACL of this object.
@@ -41,7 +44,7 @@ enum Evidence<'a> {
 }
 
 /// Treats an export that was removed, and a bucket that is missing or closed, as having nothing.
-fn or_nothing<T: Default>(found: Result<T>) -> Result<T> {
+pub(super) fn or_nothing<T: Default>(found: Result<T>) -> Result<T> {
     match found {
         Err(Error::NoSuchBucket | Error::NoSuchKey | Error::Failed(Errno::EACCES)) => {
             Ok(T::default())
@@ -53,11 +56,11 @@ fn or_nothing<T: Default>(found: Result<T>) -> Result<T> {
 impl Store {
     /// Makes these the exports of one gateway.
     pub fn join(stores: Vec<Store>) -> Vec<Store> {
-        let publishers = Publishers { stores: stores.clone().into(), known: Arc::default() };
+        let publishers = Publishers { stores: stores.clone().into(), ..Default::default() };
         stores.into_iter().map(|store| Store { publishers: publishers.clone(), ..store }).collect()
     }
 
-    fn exports(&self) -> &[Store] {
+    pub(super) fn exports(&self) -> &[Store] {
         match &*self.publishers.stores {
             [] => std::slice::from_ref(self),
             all => all,
@@ -119,11 +122,11 @@ impl Store {
         Ok(())
     }
 
-    fn shares_root(&self, other: &Store) -> bool {
+    pub(super) fn shares_root(&self, other: &Store) -> bool {
         self.client().root() == other.client().root()
     }
 
-    fn records_claims(&self) -> bool {
+    pub(super) fn records_claims(&self) -> bool {
         guard!(PUBLIC_URL_CHANGES_OWNER, self.client().guards_settings())
     }
 
@@ -139,14 +142,19 @@ impl Store {
         }
 
         let search = async {
+            self.introduce_exports().await;
             if let Some(at) = self.oldest_claim(name).await? {
                 return Ok(Some(at));
             }
             let Some(at) = self.first_with(name, evidence).await? else { return Ok(None) };
-            if self.records_claims()
-                && let Err(error) = self.exports()[at].set_claim(name, Some(Bytes::new())).await
-            {
-                tracing::warn!(bucket = name, %error, "cannot record the owner of public URLs");
+            if self.records_claims() {
+                match self.exports()[at].set_claim(name, Some(Bytes::new())).await {
+                    Ok(()) => {}
+                    Err(Error::UrlsTaken) => return self.oldest_claim(name).await,
+                    Err(error) => {
+                        tracing::warn!(bucket = name, %error, "cannot record the owner of public URLs");
+                    }
+                }
             }
             Ok::<_, Error>(self.oldest_claim(name).await?.or(Some(at)))
         };
@@ -206,7 +214,7 @@ impl Store {
         Ok(found)
     }
 
-    async fn has_published(&self, name: &str, evidence: Evidence<'_>) -> Result<bool> {
+    pub(super) async fn has_published(&self, name: &str, evidence: Evidence<'_>) -> Result<bool> {
         let bucket = self.named(name, Scope::Public);
         or_nothing(match evidence {
             Evidence::Settings => bucket.openness().await.map(|it| it.admits_strangers()),
@@ -237,6 +245,9 @@ impl Store {
             value,
             ..Default::default()
         };
-        Ok(as_gateway(self.client().configure(op)).await?)
+        match as_gateway(self.client().configure(op)).await {
+            Err(Errno::EEXIST) => Err(Error::UrlsTaken),
+            done => Ok(done?),
+        }
     }
 }

@@ -49,6 +49,9 @@ pub struct Object {
     is_anonymous: bool,
     /// Whether it has been read from.
     has_begun: bool,
+    pub(super) key: Option<pb::ObjectKey>,
+    /// Whether the masters have recorded its key as private.
+    pub(super) is_private: bool,
 }
 
 impl Bucket {
@@ -118,6 +121,8 @@ impl Bucket {
             attr,
             expiration: Expiration::of(found.settings.as_ref(), key, &attr, &about),
             about,
+            key: self.object_key(&found.dirs, key),
+            is_private: found.settings.is_some_and(|settings| settings.is_private),
             etag: found.etag,
             open,
             place: self.place(key),

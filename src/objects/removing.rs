@@ -61,11 +61,11 @@ impl Bucket {
         };
         let at = path.matches('/').count();
         let name = path.rsplit('/').next().unwrap_or(path);
-        let pb::ObjectOp { condition, unchanged, expiring, prunes_plain, .. } = op;
+        let pb::ObjectOp { condition, unchanged, key: object_key, prunes_plain, .. } = op;
         let op = pb::ObjectOp {
             condition,
             unchanged,
-            expiring,
+            key: object_key,
             prunes_plain,
             ..operation(action, dirs[at], name)
         };

@@ -72,6 +72,8 @@ pub(super) struct Update {
     pub value: Option<Vec<u8>>,
     /// Fail with EEXIST if the inode has a description already.
     pub is_initial: bool,
+    /// That of an object whose ACL changes.
+    pub key: Option<pb::ObjectKey>,
 }
 
 impl Bucket {
@@ -105,7 +107,8 @@ impl Bucket {
 
         let uid = self.store.uid();
         let value = value.map(|it| BucketSetting { uid, ..it }.encode_to_vec());
-        let update = Update { attr, about, setting: setting.into(), value, is_initial: false };
+        let update =
+            Update { attr, about, setting: setting.into(), value, is_initial: false, key: None };
         self.update_bucket(update).await
     }
 
@@ -118,6 +121,7 @@ impl Bucket {
             setting: S3Setting::Tags,
             value: Some(value.clone()),
             is_initial: false,
+            key: None,
         };
         if key.is_empty() {
             self.vet_owner()?;
@@ -151,7 +155,7 @@ impl Bucket {
     /// ESTALE if the inode has lost its name since it was found.
     pub(super) async fn update(&self, update: Update) -> Result<()> {
         let client = self.store.client();
-        let Update { attr, about, setting, value, is_initial } = update;
+        let Update { attr, about, setting, value, is_initial, key } = update;
         let value = value.map(Bytes::from);
         let done = if guard!(SETTINGS_OVERWRITE_EACH_OTHER, client.guards_settings()) {
             let op = pb::ConfigureOp {
@@ -159,6 +163,7 @@ impl Bucket {
                 setting: setting.into(),
                 value,
                 is_initial,
+                key,
                 ..Default::default()
             };
             as_gateway(client.configure(op)).await

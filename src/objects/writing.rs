@@ -122,7 +122,10 @@ impl Bucket {
         let name = key.rsplit('/').next().unwrap_or(key);
         condition.vet(&found.etag)?;
         if let Some(dir) = found.dirs.get(key.matches('/').count()).filter(|_| !name.is_empty()) {
-            let op = self.described(operation(ObjectAction::Put, *dir, name), &about, &condition);
+            let op = pb::ObjectOp {
+                key: self.object_key(&found.dirs, key),
+                ..self.described(operation(ObjectAction::Put, *dir, name), &about, &condition)
+            };
             match as_gateway(self.store.client().put_object(
                 op,
                 with_umask(if about.is_private { 0o660 } else { 0o666 }, UMASK),
@@ -212,6 +215,7 @@ impl Bucket {
         let name = key.rsplit('/').next().unwrap_or(key);
         let op = pb::ObjectOp {
             inode: object.attr.inode,
+            key: self.object_key(&found.dirs, key),
             ..self.described(operation(ObjectAction::Describe, dir, name), &about, &condition)
         };
         let attr = match as_gateway(client.change_object(op)).await {
@@ -335,6 +339,7 @@ impl Writer {
         };
         let op = pb::ObjectOp {
             inode: self.file.as_ref().map_or(0, |file| file.inode.get()),
+            key: self.bucket.object_key(&self.dirs, &self.key),
             ..self.bucket.described(
                 operation(action, self.dirs[at], names[at]),
                 about,

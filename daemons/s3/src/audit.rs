@@ -1,7 +1,7 @@
-//! `mooseng s3 buckets` and `mooseng s3 release`, which use an export's credential as a gateway does.
+//! Shows and checks what is public: `mooseng s3 buckets`, `mooseng s3 release`, and a gateway's start.
 
 use mooseng_core::errno::Errno;
-use mooseng_objects::{Error, Exposure, Rights, Setting, Store};
+use mooseng_objects::{Error, Exposure, Rights, Setting, Store, UrlConflict};
 use mooseng_process::config::Config;
 use mooseng_process::fail::Fail;
 use serde::Serialize;
@@ -67,6 +67,27 @@ fn failure(credential: &Path, error: Error) -> Fail {
         }
         error => Fail::at(credential, error),
     }
+}
+
+/// Refuses the exports of a gateway if serving them together would change the owner of a public URL.
+pub(super) async fn admit_exports(stores: &[Store], credentials: &[PathBuf]) -> Result<(), Fail> {
+    let Some(first) = stores.first() else { return Ok(()) };
+    let conflicts = first.admit_exports().await.map_err(|error| {
+        Fail::new(format!("cannot compare the public buckets of the exports: {error}"))
+    })?;
+    if conflicts.is_empty() {
+        return Ok(());
+    }
+
+    let lines = conflicts.iter().map(|UrlConflict { bucket, exports }| {
+        let [one, other] = exports.map(|at| credentials[at].display());
+        format!("\n  {bucket}: {one} and {other}")
+    });
+    Err(Fail::new(format!(
+        "two volumes have published buckets of the same name, and a gateway can serve only one of them:{}\n\
+         Keep them on separate gateways, or make one of the buckets private and run `mooseng s3 release CREDENTIAL BUCKET`",
+        String::from_iter(lines)
+    )))
 }
 
 async fn audit(store: &Store, credential: &Path, name: &str) -> Result<BucketAudit, Error> {

@@ -183,6 +183,10 @@ impl Gateway {
             stores.push(connect(file, limits, &url).await?);
         }
         let stores = Store::join(stores);
+        if let Err(failure) = audit::admit_exports(&stores, &args.exports).await {
+            end_sessions(&stores).await;
+            return Err(failure);
+        }
         let front = Arc::new(front::Front::new(gate::Gate::new(&stores, domains, day)));
         let server = server::Server { listener, tls, front };
         Ok(Gateway { url, server, stores, upload_expiry, day, metrics })
@@ -200,10 +204,13 @@ impl Gateway {
             never = mooseng_process::metrics::serve(self.metrics, METRICS, || counts.clone()) => match never {},
             never = lifecycle::run_rounds(&self.stores, self.upload_expiry, self.day) => match never {},
         }
-        for store in &self.stores {
-            // All that was acknowledged is durable, so only the bytes of unfinished requests can
-            // fail here.
-            let _ = tokio::time::timeout(Duration::from_secs(10), store.client().shutdown()).await;
-        }
+        end_sessions(&self.stores).await;
+    }
+}
+
+async fn end_sessions(stores: &[Store]) {
+    for store in stores {
+        // All that was acknowledged is durable, so only the bytes of unfinished requests can fail here.
+        let _ = tokio::time::timeout(Duration::from_secs(10), store.client().shutdown()).await;
     }
 }

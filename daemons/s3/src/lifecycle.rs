@@ -6,6 +6,7 @@ use super::service::{Reply, reply};
 use super::{headers, settings};
 use futures_util::future::select_all;
 use hyper::HeaderMap;
+use mooseng_core::errno::Errno;
 use mooseng_core::pb::{BucketSetting, ExpiryRule};
 use mooseng_core::posix::objects::KEY_BYTES_MAX;
 use mooseng_objects::{Error, Expiration, Rights, Setting, Store, Sweeper, uncharged};
@@ -168,6 +169,8 @@ pub async fn run_rounds(stores: &[Store], upload_expiry: Duration, day: Duration
 
 async fn run_rounds_of(store: &Store, upload_expiry: Duration, pause: Duration) -> Infallible {
     let mut sweeper = Sweeper::default();
+    // The buckets whose private keys this process has recorded.
+    let mut searched = BTreeSet::new();
     loop {
         let actor = store.client().agent("expiry of uploads");
         match actor.runs(Box::pin(sweeper.sweep(store, upload_expiry))).await {
@@ -178,26 +181,30 @@ async fn run_rounds_of(store: &Store, upload_expiry: Duration, pause: Duration) 
             }
         }
 
-        for (name, _) in store.buckets(&Rights::Export).await.unwrap_or_default() {
-            watch_urls(store, &name).await;
+        let buckets = store.buckets(&Rights::Export).await.unwrap_or_default();
+        searched = buckets.iter().map(|it| it.1.inode).filter(|it| searched.contains(it)).collect();
+        for (name, attr) in buckets {
+            // This records the owner of a public bucket that has no claim and no visitors yet.
+            let _ = store.publisher(&name, None).await;
+            if !searched.contains(&attr.inode) && record_private_keys(store, &name).await {
+                searched.insert(attr.inode);
+            }
             expire(store, &name).await;
         }
         tokio::time::sleep(pause).await;
     }
 }
 
-/// Records the owner of a public bucket that has no claim and no visitors yet. Warns if two volumes
-/// have published one name through other gateways, because this one can serve only the first.
-async fn watch_urls(store: &Store, bucket: &str) {
-    let is_shadowed = async {
-        store.publisher(bucket, None).await?;
-        Ok::<_, Error>(store.has_claimed(bucket).await? && !store.owns_urls(bucket).await?)
-    };
-    if uncharged(is_shadowed).await == Ok(true) {
-        tracing::warn!(
-            bucket,
-            "two volumes of this gateway have published a bucket of this name, and its public URLs show the one that did so first; see `mooseng s3 buckets`"
-        );
+/// Returns whether it has searched the whole bucket.
+async fn record_private_keys(store: &Store, bucket: &str) -> bool {
+    let search = async { store.bucket(bucket, &Rights::Export).await?.record_private_keys().await };
+    match uncharged(Box::pin(search)).await {
+        Ok(is_searched) => is_searched,
+        Err(Error::NoSuchBucket | Error::Failed(Errno::EACCES)) => false,
+        Err(error) => {
+            tracing::warn!(bucket, %error, "cannot record the private keys; the next round tries again");
+            false
+        }
     }
 }
 

@@ -93,6 +93,7 @@ pub(super) fn queries() -> pb::QueryRequest {
         Query::Getxattr(pb::GetxattrQuery { inode: 2, name: "user.a".into() }),
         Query::Listxattr(pb::ListxattrQuery { inode: 2 }),
         Query::Object(pb::ObjectQuery {
+            with_claims: true,
             setting: "cors".into(),
             age_s: 1,
             inode: 1,

@@ -97,6 +97,9 @@ tables!(
     Unplaced,
     ServerSamples,
     PublicUrls,
+    UrlNeighbours,
+    PrivateKeys,
+    PrivateKeyCounts,
 );
 
 /// The input has a byte that chooses the table, a byte with the length of the key, the key, and the

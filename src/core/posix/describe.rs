@@ -5,7 +5,7 @@ use super::{CAPABILITY, Feature};
 use crate::ids::InodeId;
 use crate::pb::op::Op;
 use crate::pb::{
-    CreateOp, FileKind, ObjectAction, ObjectOp, RenameOp, RmdirOp, S3Setting, SetattrOp, UnlinkOp,
+    CreateOp, FileKind, ObjectAction, ObjectOp, RenameOp, RmdirOp, SetattrOp, UnlinkOp,
 };
 
 /// What an operation does to an inode, ordered from the weakest effect to the strongest.
@@ -119,9 +119,9 @@ pub fn describe(op: &Op) -> Description<'_> {
             (of_object(op), grows_if(op.puts()), free, Some(needs), UnlessRestoring)
         }
         Op::Configure(op) => {
-            // A gateway of a read-only export claims the URLs that it serves.
-            let is_claim = op.setting() == S3Setting::PublicUrl && op.value.is_some();
-            let touch = if is_claim { Touch::Uses } else { Touch::Attributes };
+            // A gateway of a read-only export, too, records what it finds.
+            let is_record = !op.setting().is_stored() && op.value.is_some();
+            let touch = if is_record { Touch::Uses } else { Touch::Attributes };
             let space = grows_if(op.value.is_some());
             (one(op.inode, touch), space, free, Some(Feature::GuardedSettings), UnlessRestoring)
         }

@@ -47,7 +47,8 @@ impl State<'_> {
             old.iter().try_for_each(|(_, object)| self.vet_expiry(op, object))?;
         }
         let is_needless = |old: &Inode| op.ends_bucket || (op.prunes_plain && old.is_like(&dir));
-        match (op.action(), old) {
+        let privacy = self.privacy_after_object(op)?;
+        let result = match (op.action(), old) {
             (Unspecified, _) => Err(Errno::EINVAL.into()),
             (Put, old) => self.put_object(dir, op, old),
             (PutFolder, None) => Err(Errno::ENOENT.into()),
@@ -71,7 +72,9 @@ impl State<'_> {
             }
             (Prune, Some((_, folder))) if !folder.is_hollow() => Err(Errno::ENOTEMPTY.into()),
             (Delete | DeleteFolder | Prune, Some(old)) => self.remove_object(dir, op, old),
-        }
+        }?;
+        self.store_privacy(privacy)?;
+        Ok(result)
     }
 
     /// Gives an inode the operation's description. That is the last step that can fail.

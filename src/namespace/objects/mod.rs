@@ -1,10 +1,11 @@
-//! Files and directories as the objects of S3 (invariants W1 to W8).
+//! Files and directories as the objects of S3 (invariants W1 to W9).
 
 mod access_keys;
 mod ages;
 mod changes;
 mod expiry;
 mod listing;
+mod private_keys;
 mod public_urls;
 mod rights;
 mod settings;
@@ -16,7 +17,7 @@ pub(crate) use settings::stored;
 
 use super::query::Asker;
 use super::state::{Inode, Outcome, State};
-use super::tables::{Counters, Dentries, PublicUrls, Xattrs};
+use super::tables::{Counters, Dentries, PrivateKeys, PublicUrls, Xattrs};
 use bytes::Bytes;
 use mooseng_core::errno::{Errno, refuse_if};
 use mooseng_core::guard;
@@ -68,7 +69,38 @@ impl Inode {
     }
 }
 
+/// The directory and the name to which a key leads.
+struct KeyPlace<'a> {
+    dir: Inode,
+    name: &'a str,
+    /// When the bucket or a directory of the key was last renamed.
+    moved_ns: i64,
+}
+
+impl KeyPlace<'_> {
+    fn is_that_of(&self, op: &pb::ObjectOp) -> bool {
+        self.dir.attr.inode == op.parent && op.name == self.name
+    }
+}
+
 impl State<'_> {
+    /// Follows the directories of a key; `None` if one is missing.
+    fn place_of_key<'a>(&self, bucket: &Inode, key: &'a str) -> Outcome<Option<KeyPlace<'a>>> {
+        refuse_if(key.len() > KEY_BYTES_MAX, Errno::EINVAL)?;
+        let mut names = key.split('/');
+        let last = names.next_back().unwrap_or_default();
+
+        let mut dir = bucket.clone();
+        let mut moved_ns = dir.row.moved_ns;
+        for name in names {
+            let Some(entry) = self.dentry(&dir, name.as_bytes())? else { return Ok(None) };
+            // Its holder may have answered a rename already.
+            dir = self.unheld(entry.inode)?;
+            moved_ns = moved_ns.max(dir.row.moved_ns);
+        }
+        Ok(Some(KeyPlace { dir, name: last, moved_ns }))
+    }
+
     /// Counts that a program `chooses` the mtime of a file, which may then be that of an earlier
     /// content (invariant W2).
     pub(super) fn redated(&self, inode: &mut Inode, chooses: bool) {
@@ -133,13 +165,18 @@ impl<R: Read> Seeker<'_, R> {
             found.claimed_at = claim.map_or(0, |claim| claim.id);
         }
 
+        if query.with_claims {
+            found.claims = Some(public_urls::claims_of(self.read, at.id())?);
+        }
+
         let mut moved_ns = 0;
         for name in names {
             match self.child(&at, name)? {
                 Some(dir) if dir.is_dir() => at = dir,
                 other => return Ok(pb::ObjectResult { is_blocked: other.is_some(), ..found }),
             }
-            if query.with_settings && found.settings.is_none() {
+            // Older gateways ask for no settings, and must not serve a private key either.
+            if (query.with_settings || self.is_anonymous) && found.settings.is_none() {
                 found.settings = Some(self.settings_for(&at, &query.path[name.len() + 1..])?);
             }
             moved_ns = at.row.moved_ns.max(moved_ns);
@@ -152,7 +189,9 @@ impl<R: Read> Seeker<'_, R> {
                 found.etag = inode.etag();
             }
             found.attr = Some(inode.attr);
-            found.is_readable = self.may(&inode, READ).is_ok();
+            let is_private = found.settings.as_ref().is_some_and(|it| it.is_private);
+            found.is_readable = self.may(&inode, READ).is_ok()
+                && !guard!(RESTORE_REOPENS_PRIVATE_KEY, is_private && self.is_anonymous);
             found.about = self.about(&inode)?;
             found.overwritten = inode.row.overwritten;
             if !query.setting.is_empty() && inode.row.xattrs > 0 {
@@ -181,6 +220,7 @@ impl<R: Read> Seeker<'_, R> {
         let is_public = self.is_anonymous
             && (public_in(&self.about(bucket)?) == id
                 || covers(&setting(S3Setting::Policy)?.policy.unwrap_or_default().reads, key));
-        Ok(pb::KeySettings { is_public, rules, moved_ns: 0 })
+        let is_private = self.read.contains::<PrivateKeys>(&(bucket.id(), key.into()))?;
+        Ok(pb::KeySettings { is_public, rules, moved_ns: 0, is_private })
     }
 }

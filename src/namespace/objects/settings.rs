@@ -23,17 +23,26 @@ pub(crate) fn stored(read: &impl Read, inode: &Inode, setting: S3Setting) -> Out
 }
 
 impl State<'_> {
-    /// The result has the inode's attributes, unless the setting is a public URL.
+    /// The result has the inode's attributes if the setting lies in an extended attribute.
     pub(crate) fn configure(&mut self, op: &ConfigureOp) -> Outcome<OpResult> {
         refuse_if(op.deadline_ns != 0 && self.now > op.deadline_ns, Errno::ETIMEDOUT)?;
-        let setting = op.setting();
-        if setting == S3Setting::PublicUrl {
-            return self.set_public_url(op).map(|()| OpResult::default());
+        match op.setting() {
+            S3Setting::PublicUrl => self.set_public_url(op)?,
+            S3Setting::UrlNeighbours => self.add_url_neighbours(op)?,
+            S3Setting::PrivateKey => {
+                let privacy = self.privacy_after_setting(op, &self.unheld(op.inode)?)?;
+                self.store_privacy(privacy)?
+            }
+            setting => return self.store_setting(op, setting),
         }
+        Ok(OpResult::default())
+    }
 
+    fn store_setting(&mut self, op: &ConfigureOp, setting: S3Setting) -> Outcome<OpResult> {
         let inode = self.unheld(op.inode)?;
         refuse_if(inode.attr.nlink == 0, Errno::ESTALE)?;
         self.vet_configurer(&inode, op)?;
+        let privacy = self.privacy_after_setting(op, &inode)?;
 
         let name = Bytes::from(setting.stored_xattr());
         let old = stored(self.db, &inode, setting)?;
@@ -44,6 +53,7 @@ impl State<'_> {
             }
             None => self.removexattr(&pb::RemovexattrOp { inode: op.inode, name })?,
         };
+        self.store_privacy(privacy)?;
 
         let mut inode = self.inode(op.inode)?;
         inode.attr.mode = setting.mode_after(&inode.attr, op.value.clone());

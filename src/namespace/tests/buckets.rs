@@ -1,6 +1,7 @@
 //! What the masters allow to the user of an export at a bucket, whatever its gateway sends.
 
 use super::*;
+use crate::tables::{PrivateKeyCounts, PrivateKeys};
 use mooseng_core::posix::objects::{ABOUT, SETTINGS, UPLOADS};
 use mooseng_core::posix::{RULES_0_5, RULES_0_6};
 use prost::Message;
@@ -129,4 +130,57 @@ fn a_claim_needs_a_bucket_and_the_new_rules_and_outlives_the_bucket() {
     rig.op(Op::Rmdir(pb::RmdirOp { parent: ROOT, name: "site".into(), writer: 0 })).unwrap();
     assert_eq!(rig.rows::<crate::tables::PublicUrls>(), 1);
     assert_eq!([(); 2].map(|()| rig.set_claim("site", false)), [None, Some(Errno::ENOENT)]);
+}
+
+impl Rig {
+    fn make_private(&mut self, bucket: u64, key: &str, inode: u64) -> Option<Errno> {
+        let acl = pb::CannedAcl { is_private: true, ..Default::default() };
+        let op = pb::ConfigureOp {
+            inode,
+            setting: pb::S3Setting::Acl.into(),
+            value: Some(acl.encode_to_vec().into()),
+            key: Some(pb::ObjectKey { bucket, key: key.to_owned() }),
+            ..Default::default()
+        };
+        self.op(Op::Configure(op)).err()
+    }
+}
+
+#[test]
+fn a_private_key_must_lead_to_its_file() {
+    let mut rig = Rig::production().upgraded(RULES_0_6);
+    let bucket = rig.mkdir(ROOT, "site");
+    let [own, _] = ["own", "other"].map(|name| rig.file(bucket, name));
+    for key in ["other", "missing", "other/own"] {
+        assert_eq!(rig.make_private(bucket, key, own), Some(Errno::ESTALE), "{key}");
+    }
+    assert_eq!(rig.rows::<PrivateKeys>(), 0);
+}
+
+#[test]
+fn unused_private_keys_are_bounded_and_go_with_their_bucket() {
+    let mut rig = Rig::production().upgraded(RULES_0_6);
+    let bucket = rig.mkdir(ROOT, "site");
+    for key in ["kept".to_owned()].into_iter().chain((0..100).map(|at| at.to_string())) {
+        let file = rig.file(bucket, &key);
+        assert_eq!(rig.make_private(bucket, &key, file), None);
+        if key != "kept" {
+            rig.unlink(bucket, &key, false).unwrap();
+        }
+    }
+    assert!((5..=15).contains(&rig.rows::<PrivateKeys>()), "{}", rig.rows::<PrivateKeys>());
+
+    let path = "site/kept".to_owned();
+    let query = pb::ObjectQuery { inode: ROOT, path, with_settings: true, ..Default::default() };
+    let found = rig.query(Query::Object(query)).result;
+    let Some(pb::query_result::Result::Object(found)) = found else { panic!("{found:?}") };
+    assert!(found.settings.is_some_and(|settings| settings.is_private));
+
+    rig.unlink(bucket, "kept", false).unwrap();
+    rig.op(Op::Rmdir(pb::RmdirOp { parent: ROOT, name: "site".into(), writer: 0 })).unwrap();
+    let purge = pb::PurgeInodeCmd { inode: bucket, max_extents: 3, lingering: true };
+    for _ in 0..10 {
+        rig.apply(Kind::PurgeInode(purge));
+    }
+    assert_eq!([rig.rows::<PrivateKeys>(), rig.rows::<PrivateKeyCounts>()], [0, 0]);
 }

@@ -166,6 +166,36 @@ def check_undo_keeps_an_object_private(one: Bucket, two: Bucket, home: Path) -> 
     assert one.public(*keys) == ["plain"], one.public(*keys)
 
 
+def check_no_restore_reopens_a_private_key(one: Bucket, two: Bucket, home: Path) -> None:
+    one.put_bucket_acl(ACL="public-read")
+    keys = ["plain", "dir/withdrawn", "replaced", "deleted"]
+    one.fill(*keys)
+    before = snapshot(home)
+    old = home / ".snapshots" / before
+    succeed("tar", "--xattrs", "-C", old, "-cf", "old.tar", ".")
+    restores: list[list[Any]] = [
+        ["cp", "-aT", old, home],
+        ["rsync", "-aXI", f"{old}/", home],
+        ["tar", "--xattrs", "-C", home, "-xf", "old.tar"],
+        ["sh", "-c", 'rm -r "$1/dir" && tar -C "$1" -xf old.tar', "-", home],
+        [MOOSENG, "undo", home, "--to", before],
+    ]
+    for restore in restores:
+        one.fill(*keys)
+        assert one.public(*keys) == keys
+        one.put_object_acl("dir/withdrawn", ACL="private")
+        one.put_object("replaced", Body=b"changed", ACL="private")
+        one.put_object_acl("deleted", ACL="private")
+        one.delete_object("deleted")
+
+        succeed(*restore)
+        assert [two.read(key).decode() for key in keys] == keys, restore
+        assert one.public(*keys) == ["plain"], (restore, one.public(*keys))
+
+    one.put_object_acl("deleted", ACL="public-read")
+    assert one.public(*keys) == ["plain", "deleted"]
+
+
 def check_a_bucket_of_a_snapshot_is_private(one: Bucket, two: Bucket, home: Path) -> None:
     settings = configure(one)
     before = snapshot(home)

@@ -125,6 +125,30 @@ def check_a_new_gateway_knows_the_owner(one: Bucket, two: Bucket, home: Path) ->
             assert page(blue.name, OWN_PORT) == b"blue"
 
 
+def check_a_new_export_takes_no_url_over(one: Bucket, two: Bucket, home: Path) -> None:
+    buckets = {}
+    for tenant in "early", "late":
+        admin("volume", "create", f"/{tenant}")
+        admin("export", "create", tenant, "--volume", f"/{tenant}", "--root")
+        buckets[tenant] = Bucket("shop", client_of(tenant, OWN))
+        with own_gateway(f"{tenant}.credential"):
+            buckets[tenant].create_bucket(ACL="public-read")
+            buckets[tenant].put_object("page", Body=tenant.encode())
+
+    both = "late.credential", "early.credential"
+    status, output = execute(MOOSENG, "s3", "serve", "--listen", f"127.0.0.1:{OWN_PORT}", *both)
+    assert status == 1 and "shop: late.credential and early.credential" in output, output
+
+    with own_gateway("early.credential"):
+        buckets["early"].put_bucket_acl(ACL="private")
+    succeed(MOOSENG, "s3", "release", "early.credential", "shop")
+    with own_gateway(*both):
+        assert page("shop", OWN_PORT) == b"late"
+    # A gateway of its own does not let a tenant take the name, or block the joint gateway's start.
+    with own_gateway("early.credential"):
+        assert_cannot_publish(buckets["early"])
+
+
 def check_a_released_url_is_free(one: Bucket, two: Bucket, home: Path) -> None:
     blue, red = tenants(one.name)
     release = [MOOSENG, "s3", "release", "user.credential", blue.name]

@@ -741,14 +741,15 @@ pub struct ObjectOp {
     /// ECANCELED unless the name has this inode (invariant W6)
     #[prost(message, optional, tag = "13")]
     pub unchanged: ::core::option::Option<Unchanged>,
-    /// ECANCELED unless the key leads to the name, and a current rule makes its object due
+    /// With `unchanged`: ECANCELED unless the key leads to the name, and a current rule makes its object due.
+    /// PUT, DESCRIBE: the About decides whether the key is private (invariant W9).
     #[prost(message, optional, tag = "14")]
-    pub expiring: ::core::option::Option<ExpiringKey>,
+    pub key: ::core::option::Option<ObjectKey>,
 }
 /// The key of an object in the bucket with this inode.
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ExpiringKey {
+pub struct ObjectKey {
     #[prost(uint64, tag = "1")]
     pub bucket: u64,
     #[prost(string, tag = "2")]
@@ -793,6 +794,34 @@ pub struct ConfigureOp {
     /// as in ObjectOp
     #[prost(int64, tag = "6")]
     pub deadline_ns: i64,
+    /// ACL of an object, PRIVATE_KEY: the key that leads to the inode
+    #[prost(message, optional, tag = "7")]
+    pub key: ::core::option::Option<ObjectKey>,
+}
+/// The roots of the volumes that a gateway has served together with this one. It cannot claim a name that one of them has.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UrlNeighboursRow {
+    #[prost(uint64, repeated, tag = "1")]
+    pub roots: ::prost::alloc::vec::Vec<u64>,
+}
+/// The names whose public URLs a volume has claimed.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UrlClaims {
+    #[prost(string, repeated, tag = "1")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, repeated, tag = "2")]
+    pub neighbours: ::prost::alloc::vec::Vec<u64>,
+}
+/// The number of a bucket's private keys, and the key at which the search for unused ones goes on.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PrivateKeysRow {
+    #[prost(uint64, tag = "1")]
+    pub count: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub cursor: ::prost::bytes::Bytes,
 }
 /// public and is_private are those of About. opens_file: others get the permission to read the file.
 #[allow(clippy::all)]
@@ -824,6 +853,9 @@ pub struct KeySettings {
     /// the latest rename of the bucket or of a directory of the key
     #[prost(int64, tag = "3")]
     pub moved_ns: i64,
+    /// anonymous callers may not read the key, whatever its file's mode
+    #[prost(bool, tag = "4")]
+    pub is_private: bool,
 }
 /// Follows a path from an inode, through directories only. An empty last name stands for the inode before it.
 /// is_anonymous: the permissions of all users count too.
@@ -848,6 +880,9 @@ pub struct ObjectQuery {
     /// the answer has `claimed_at` for the bucket of this name in the inode
     #[prost(string, tag = "7")]
     pub public_url: ::prost::alloc::string::String,
+    /// the answer has the `claims` of the inode
+    #[prost(bool, tag = "8")]
+    pub with_claims: bool,
 }
 /// The keys below a directory that have the prefix, in the order of their bytes from `from` on (invariant W3).
 #[allow(clippy::all)]
@@ -1126,6 +1161,10 @@ pub enum S3Setting {
     Lifecycle = 5,
     /// empty: the export's volume claims the public URLs of the bucket (invariant W8)
     PublicUrl = 6,
+    /// UrlNeighboursRow, which adds to those of the export's volume
+    UrlNeighbours = 7,
+    /// empty: the key becomes private if its file is (invariant W9)
+    PrivateKey = 8,
 }
 impl S3Setting {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1141,6 +1180,8 @@ impl S3Setting {
             Self::Cors => "S3_SETTING_CORS",
             Self::Lifecycle => "S3_SETTING_LIFECYCLE",
             Self::PublicUrl => "S3_SETTING_PUBLIC_URL",
+            Self::UrlNeighbours => "S3_SETTING_URL_NEIGHBOURS",
+            Self::PrivateKey => "S3_SETTING_PRIVATE_KEY",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1153,6 +1194,8 @@ impl S3Setting {
             "S3_SETTING_CORS" => Some(Self::Cors),
             "S3_SETTING_LIFECYCLE" => Some(Self::Lifecycle),
             "S3_SETTING_PUBLIC_URL" => Some(Self::PublicUrl),
+            "S3_SETTING_URL_NEIGHBOURS" => Some(Self::UrlNeighbours),
+            "S3_SETTING_PRIVATE_KEY" => Some(Self::PrivateKey),
             _ => None,
         }
     }
@@ -3837,6 +3880,8 @@ pub struct ObjectResult {
     /// the log index of the claim on the public URLs; 0 for none
     #[prost(uint64, tag = "12")]
     pub claimed_at: u64,
+    #[prost(message, optional, tag = "13")]
+    pub claims: ::core::option::Option<UrlClaims>,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

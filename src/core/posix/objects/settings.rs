@@ -20,6 +20,11 @@ impl S3Setting {
     pub const STORED: [S3Setting; 5] =
         [Self::Acl, Self::Tags, Self::Policy, Self::Cors, Self::Lifecycle];
 
+    /// Whether it lies in an extended attribute. The others have tables, and change no inode.
+    pub fn is_stored(self) -> bool {
+        S3Setting::STORED.contains(&self)
+    }
+
     /// Its name in extended attributes.
     pub fn name(self) -> &'static str {
         match self {
@@ -28,7 +33,10 @@ impl S3Setting {
             S3Setting::Policy => "policy",
             S3Setting::Cors => "cors",
             S3Setting::Lifecycle => "lifecycle",
-            S3Setting::PublicUrl | S3Setting::Unspecified => "",
+            S3Setting::PublicUrl
+            | S3Setting::UrlNeighbours
+            | S3Setting::PrivateKey
+            | S3Setting::Unspecified => "",
         }
     }
 
@@ -83,7 +91,7 @@ impl S3Setting {
                 let TagSet { tags } = decode(value.unwrap_or_default())?;
                 About { tags, ..about() }.encode_to_vec()
             }
-            (S3Setting::PublicUrl | S3Setting::Unspecified, _) => return Err(Errno::EINVAL),
+            _ if !self.is_stored() => return Err(Errno::EINVAL),
             (_, None) => return Ok(None),
             (_, Some(value)) => BucketSetting { bucket: inode, ..decode(value)? }.encode_to_vec(),
         };

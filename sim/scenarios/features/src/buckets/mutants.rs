@@ -12,6 +12,12 @@ pub(super) const ALL: &[Planted] = planted! {
         "a user who may only write publishes the owner's bucket or object";
     PUBLIC_URL_CHANGES_OWNER in [publishing 1]:
         "the order of the exports decides whose bucket answers a public URL";
+    NEW_EXPORT_TAKES_URLS in [publishing 1]:
+        "a gateway starts with a new export whose bucket replaces a public one";
+    NEIGHBOURS_CLAIM_ONE_NAME in [publishing 1]:
+        "a tenant publishes a neighbour's name through a gateway of its own";
+    RESTORE_REOPENS_PRIVATE_KEY in [restored_buckets 1]:
+        "cp -a or tar publishes an object that was made private in a public bucket";
     GATEWAY_KEEPS_OLD_RULES in [upgraded_buckets 2]:
         "a gateway that has started before the last master's upgrade never uses the new rules";
     COPY_CARRIES_SETTINGS in [restored_buckets 1]:

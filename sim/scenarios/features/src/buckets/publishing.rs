@@ -7,7 +7,7 @@ use super::{
 };
 use futures_util::future::join;
 use mooseng_core::pb::Pair;
-use mooseng_objects::{Acl, Error, Rights, Setting, Store};
+use mooseng_objects::{Acl, Error, Rights, Setting, Store, UrlConflict};
 use mooseng_sim_support::calm_day::Machine;
 use mooseng_sim_support::files::calm;
 use mooseng_sim_world::kernel::Process;
@@ -26,6 +26,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
 async fn run(seed: u64) {
     let day = begin(seed).await;
     let program = day.program(1, async |machine: Machine| {
+        join_separate_gateways(&machine).await;
         let [red, blue] = gateway(&machine, ["red", "blue"]).await;
         let [other, guest] = gateway(&machine, ["blue", "guest"]).await;
         let mut root = mount(&machine, "all").await;
@@ -37,6 +38,23 @@ async fn run(seed: u64) {
         share_a_name(&blue, &red, &mut root).await;
     });
     program.ends(PATIENCE, "the stories do not end").await;
+}
+
+async fn join_separate_gateways(machine: &Machine) {
+    let ([red], [blue]) = (gateway(machine, ["red"]).await, gateway(machine, ["blue"]).await);
+    let first = fill(&red, "shop", &["page"]).await;
+    served(publish(&first).await);
+    served(publish(&fill(&blue, "shop", &["page"]).await).await);
+
+    let [both, _] = gateway(machine, ["blue", "red"]).await;
+    let conflict = UrlConflict { bucket: "shop".to_owned(), exports: [0, 1] };
+    expect("the conflicts of a new export", &both.admit_exports().await, &Ok([conflict].into()));
+
+    served(first.configure(Setting::Policy, None).await);
+    served(red.release_urls("shop").await);
+    expect("the conflicts after a release", &both.admit_exports().await, &Ok([].into()));
+    expect("a neighbour publishes elsewhere", &publish(&first).await, &Err(Error::UrlsTaken));
+    expect("the owner on the joint gateway", &visit(&both, "shop/page").await, &Some(1000));
 }
 
 async fn create_existing_bucket(blue: &Store) {

@@ -35,13 +35,14 @@ async fn run(seed: u64) {
     let day = begin(seed).await;
     let stories = day.program(1, async |machine: Machine| {
         let [blue] = gateway(&machine, ["blue"]).await;
-        let root = mount(&machine, "all").await;
+        let mut root = mount(&machine, "all").await;
         fill_buckets(&blue).await;
         machine.steps.reach(1);
 
         machine.steps.wait_for(2).await;
         change_settings(&blue).await;
         undo_to_snapshot(&blue, &root).await;
+        restore_by_hand(&blue, &mut root).await;
         clone_buckets(&blue, &root).await;
         undo_from_trash(&blue, &root).await;
         let _ = blue.client().shutdown().await;
@@ -145,6 +146,32 @@ async fn undo_to_snapshot(blue: &Store, root: &Process) {
     expect("notes of lost settings", &left_out.join(" "), &"gone own/lost own/revoked".to_owned());
     let public = noted(&report, |it| matches!(it, What::PublicBucket));
     expect("notes of public buckets", &public.join(" "), &"site".to_owned());
+}
+
+/// What `cp -a`, `rsync` and `tar` do to a private object, and what ends its privacy.
+async fn restore_by_hand(blue: &Store, root: &mut Process) {
+    const URLS: [&str; 3] = ["hand/copied", "hand/renamed", "hand/dir/unpacked"];
+    let bucket = fill(blue, "hand", &["copied", "dir/unpacked", "draft"]).await;
+    served(bucket.set_public(true).await);
+    served(bucket.set_acl("copied", Acl::Private).await);
+    served(bucket.set_acl("dir/unpacked", Acl::Private).await);
+    served(try_put(&bucket, "renamed", Some(Acl::Private)).await);
+
+    let path = |key: &str| format!("{BLUE}/hand/{key}");
+    calm(root.chmod(&path("copied"), 0o644).await);
+    calm(root.rename(&path("draft"), &path("renamed")).await);
+    calm(root.unlink(&path("dir/unpacked")).await);
+    calm(root.rmdir(&path("dir")).await);
+    calm(root.mkdir(&path("dir")).await);
+    let file = calm(root.open(&path("dir/unpacked"), libc::O_CREAT | libc::O_WRONLY).await);
+    calm(root.fchmod(file, 0o644).await);
+    calm(root.close(file).await);
+    expect_public(blue, "after a restore by hand", &[], &URLS).await;
+    expect("the ACL of a restored object", &served(bucket.acl("copied").await).0, &Acl::Private);
+
+    served(bucket.set_acl("copied", Acl::PublicRead).await);
+    served(try_put(&bucket, "renamed", None).await);
+    expect_public(blue, "after new requests", &URLS[..2], &URLS[2..]).await;
 }
 
 async fn clone_buckets(blue: &Store, root: &Process) {

@@ -1,13 +1,14 @@
 //! A gateway works with the masters of version 0.5.0, and uses the new rules without a restart.
 
 use super::{
-    COMPARED, MASTER, PATIENCE, begin_with_rules, expect, expect_public, fill, gateway, publish,
-    served, try_put, visit,
+    BLUE, COMPARED, MASTER, PATIENCE, begin_with_rules, expect, expect_public, fill, gateway,
+    mount, publish, served, try_put, visit,
 };
 use mooseng_core::limits::RULES;
 use mooseng_core::posix::RULES_0_5;
 use mooseng_objects::{Acl, Error, Store};
 use mooseng_sim_support::calm_day::Machine;
+use mooseng_sim_support::files::calm;
 use mooseng_sim_support::strikes::masters_know_rules;
 use mooseng_sim_world::scenario::Scenario;
 use std::time::Duration;
@@ -49,6 +50,9 @@ async fn run(seed: u64) {
         }
         visit(&red, "both/other").await;
         expect("the owner of a shared name", &visit(&red, "both/logo").await, &Some(1002));
+        expect("the search for private keys", &site.record_private_keys().await, &Ok(true));
+        let root = mount(&machine, "all").await;
+        calm(root.chmod(&format!("{BLUE}/site/secret"), 0o644).await);
         expect_public(&blue, "after the upgrade", &PUBLIC, &PRIVATE).await;
     });
 

@@ -179,7 +179,7 @@ impl Moment {
             Some(Op::Commit(op)) => (op.inode, [bytes(&op.extents), 0]),
             Some(Op::Clone(op)) if op.source != 0 => (op.inode, [op.len, 0]),
             Some(Op::Setxattr(op)) => (op.inode, [(op.name.len() + op.value.len()) as u64, 0]),
-            Some(Op::Configure(op)) => {
+            Some(Op::Configure(op)) if op.setting().is_stored() => {
                 let (name, value) = super::objects::configured(self.tree.node(op.inode), op);
                 (op.inode, [(name.len() + value.map_or(0, |value| value.len())) as u64, 0])
             }

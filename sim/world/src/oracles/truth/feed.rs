@@ -118,7 +118,7 @@ impl Model {
             | Op::Setxattr(pb::SetxattrOp { inode, .. })
             | Op::Removexattr(pb::RemovexattrOp { inode, .. })
             | Op::SetAcl(pb::SetAclOp { inode, .. }) => vec![changed(Attrib, *inode)],
-            Op::Configure(it) if it.setting() != pb::S3Setting::PublicUrl => {
+            Op::Configure(it) if it.setting().is_stored() => {
                 vec![changed(Attrib, it.inode)]
             }
             Op::Close(it) => vec![changed(Close, it.inode)],

@@ -80,7 +80,7 @@ impl Node {
 impl Model {
     /// Carries out a change of a setting; `None` if it changes no inode.
     pub(super) fn configure(&mut self, op: &ConfigureOp) -> Option<String> {
-        (op.setting() != S3Setting::PublicUrl).then(|| {
+        op.setting().is_stored().then(|| {
             let (name, value) = configured(self.now.tree.node(op.inode), op);
             self.set_xattr(op.inode, name, value)
         })
@@ -100,7 +100,7 @@ impl Model {
         let tree = &self.now.tree;
         let paths = tree.find(ROOT, BUCKET).map(|bucket| tree.paths(bucket)).unwrap_or_default();
         let is_ruled = paths.into_iter().any(|it| it.1 == ino && it.0[1..].starts_with(EXPIRING));
-        let has_rule = op.expiring.as_ref().is_none_or(|key| {
+        let has_rule = op.key.as_ref().is_none_or(|key| {
             tree.node(key.bucket).xattrs.contains_key(&S3Setting::Lifecycle.stored_xattr())
         });
         let age = self.age(ino);

@@ -179,6 +179,8 @@ impl Gateway {
             // Each process or step calls these. `connect` needs a real file.
             StoreAdmit | StoreClient | StoreConnect | StoreLimits | StoreOver | StoreUid => {}
             StoreJoin => {}
+            StoreAdmitExports => same(store.admit_exports().await?.len(), 0)?,
+            BucketRecordPrivateKeys => _ = bucket.record_private_keys().await?,
             BucketPace => drop(bucket.pace().await),
             StoreVetServed => store.vet_served().await?,
             StoreSigner | StoreKnownSigner => {
