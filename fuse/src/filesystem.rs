@@ -516,13 +516,13 @@ impl Filesystem for MooseFilesystem {
         &self,
         request: &Request,
         ino: INodeNo,
-        _handle: FileHandle,
+        handle: FileHandle,
         _datasync: bool,
         reply: ReplyEmpty,
     ) {
         let (call, _turn) = self.begin(request, ino, Kind::Fsyncdir);
         self.spawn(call, (reply, done), move |shared| async move {
-            shared.frontend.settle(call, shared.client.fsync_dir(call.ino).await)
+            shared.frontend.sync_directory(call, handle.0).await
         });
     }
 

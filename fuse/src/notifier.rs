@@ -2,6 +2,7 @@
 
 use crate::attach::Place;
 use crate::convert::Root;
+use crate::system_call::SystemCall;
 use bytes::Bytes;
 use fuser::{INodeNo, Notifier};
 use mooseng_client::Program;
@@ -109,6 +110,17 @@ impl KernelCache for KernelNotifier {
             }
             found.ok().map(|found| found.stx_size)
         }))
+    }
+
+    fn is_rename_target(&self, thread: u32, name: &[u8]) -> seam::BoxFuture<'static, Option<bool>> {
+        let name = name.to_vec();
+        Box::pin(seam::blocking(move || SystemCall::of(thread)?.is_rename_target(&name)))
+    }
+
+    fn is_kernel_thread(&self, thread: u32) -> bool {
+        let program = crate::callers::path(thread, "exe").map(std::fs::read_link);
+        program
+            .is_some_and(|it| it.is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound))
     }
 
     fn program(&self, thread: u32) -> Program {

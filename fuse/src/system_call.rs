@@ -101,6 +101,33 @@ impl SystemCall {
         })
     }
 
+    /// Whether the call renames something to this name, or exchanges the name. `None` for a call
+    /// that may hide a rename, such as one of io_uring or of a 32-bit program.
+    pub fn is_rename_target(&self, name: &[u8]) -> Option<bool> {
+        use libc::*;
+        #[expect(non_upper_case_globals, reason = "the names are those of the kernel")]
+        let paths: &[usize] = match self.number {
+            SYS_renameat2 if self.args[4] & u64::from(RENAME_EXCHANGE) != 0 => &[1, 3],
+            SYS_renameat2 => &[3],
+            #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
+            SYS_renameat => &[3],
+            #[cfg(target_arch = "x86_64")]
+            SYS_rename => &[1],
+            SYS_openat | SYS_openat2 | SYS_statx | SYS_faccessat | SYS_faccessat2 | SYS_chdir
+            | SYS_execve | SYS_readlinkat | SYS_mkdirat | SYS_mknodat | SYS_symlinkat
+            | SYS_linkat | SYS_unlinkat | SYS_fchmodat | SYS_fchownat | SYS_utimensat
+            | SYS_getxattr | SYS_lgetxattr | SYS_listxattr | SYS_llistxattr | SYS_mount => &[],
+            #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
+            SYS_newfstatat => &[],
+            #[cfg(target_arch = "x86_64")]
+            SYS_open | SYS_stat | SYS_lstat | SYS_access | SYS_readlink | SYS_mkdir | SYS_rmdir
+            | SYS_link | SYS_unlink | SYS_chmod | SYS_chown => &[],
+            _ => return None,
+        };
+        let paths = paths.iter().map(|arg| self.path(*arg)).collect::<Option<Vec<_>>>()?;
+        Some(paths.iter().any(|path| path.file_name() == Some(OsStr::from_bytes(name))))
+    }
+
     /// The whole path for which access(2) tests the permission to write, if the call is that.
     pub fn tested(&self) -> Option<PathBuf> {
         let (dir, path) = match self.number {

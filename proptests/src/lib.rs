@@ -16,6 +16,7 @@ mod generate;
 pub mod machine;
 mod model;
 mod ops;
+pub mod racing;
 mod skipping;
 pub mod tutorial;
 

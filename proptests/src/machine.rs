@@ -636,7 +636,7 @@ impl Machine {
         }
         // One command removes only a limited number of pins. The last one returns 0.
         loop {
-            let cmd = pb::EndSessionCmd { session, expired: true };
+            let cmd = pb::EndSessionCmd { session, expired: true, ..Default::default() };
             let ended = self.propose(Proposal::EndSession(cmd));
             assert_eq!(ended.errno, 0);
             if matches!(ended.kind, Some(pb::outcome::Kind::Id(0))) {

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 const PARTS: [(&str, &str); 2] = [
     (
         "client",
-        "types attempts operations masters cache session chunks handles loader writeback early ops kernel connection",
+        "types cause attempts operations masters cache session chunks handles loader writeback early ops kernel connection",
     ),
     ("master", "cursor leadership node chunks access chunkservers mounts jobs admin rpc"),
 ];

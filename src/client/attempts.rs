@@ -6,6 +6,7 @@
 //! with ESTALE, and the second one with the error that a local filesystem gives in such a race.
 //! Programs never see ESTALE.
 
+use crate::cause::Cause;
 use mooseng_core::errno::Errno;
 use mooseng_core::guard;
 
@@ -50,7 +51,7 @@ impl Attempt {
                 Errno::ESTALE
             }
             (Way::Inode, Attempt::First) if guard!(REMOVED_FILE_NOT_RETRIED, gone) => Errno::ESTALE,
-            (Way::Descriptor, _) if gone => Errno::EIO,
+            (Way::Descriptor, _) if gone => Cause::Gone.into(),
             _ if gone => Errno::ENOENT,
             _ => errno,
         }

@@ -1,5 +1,6 @@
 //! A client whose files are closed, and whose session ends, when the values for them are dropped.
 
+use crate::cause::Cause;
 use crate::{Client, Handle};
 use futures_util::future::{Shared, join_all};
 use futures_util::{FutureExt, StreamExt};
@@ -136,11 +137,12 @@ impl OwnedFile {
         let (tell, told) = tokio::sync::oneshot::channel();
         let all = self.connection.behind.clone();
         let key = (self.handle, self.steps.fetch_add(1, Relaxed));
-        let ended = told.map(|told| told.unwrap_or(Err(Errno::EIO))).boxed().shared();
+        let ended =
+            told.map(|told| told.unwrap_or_else(|_| Err(Cause::Closed.into()))).boxed().shared();
         let changes = changes.then_some(self.inode);
         all.lock().insert(key, Behind { ended: ended.clone(), changes });
         self.connection.client.runtime.clone().spawn_eager(async move {
-            let done = work.await;
+            let done = self.connection.client.logged("write", self.inode, work).await;
             let _ = tell.send(done.map(|()| drop(self.connection.behind.lock().remove(&key))));
         });
         ended.inspect(move |_| drop(all.lock().remove(&key)))

@@ -3,7 +3,7 @@
 //! Methods named `*_cached` and `*_buffered` never wait, so a kernel thread may call them directly.
 //! The others are asynchronous, each with a deadline. No lock is held across an await.
 //!
-//! **Floors:** each part imports only from parts before it: `types`, `attempts`, `operations`,
+//! **Floors:** each part imports only from parts before it: `types`, `cause`, `attempts`, `operations`,
 //! `masters`, `cache`, `session`, `chunks`, `handles`, `loader`, `writeback`, `early`, `ops`,
 //! `kernel`. Only `ops` and this file have methods of [`Client`].
 
@@ -17,6 +17,7 @@ mooseng_core::assert_same_world!();
 
 mod attempts;
 mod cache;
+mod cause;
 mod chunks;
 pub mod connection;
 mod early;
@@ -33,6 +34,7 @@ mod types;
 mod writeback;
 
 pub use attempts::{Attempt, Way};
+pub use cause::{Cause, Wait};
 pub use masters::caller::Caller;
 pub use masters::caller::as_user;
 pub use masters::meter::{Actor, Program};
@@ -47,6 +49,7 @@ pub use types::*;
 
 use cache::Cache;
 use cache::closed_extents::bound_open;
+use cause::{ErrorLog, Failure, with_cause};
 use chunks::disk_cache::DiskCache;
 use chunks::fetch::Fetcher;
 use chunks::writers::Writers;
@@ -67,6 +70,7 @@ use mooseng_core::seam;
 use mooseng_core::seam::Mutex;
 use mooseng_wire::{Identity, Pool, Role};
 use session::Session;
+use std::fmt::Display;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -98,6 +102,8 @@ pub struct Client {
     removals: Arc<Removals>,
     found_dirs: FoundDirs,
     classes: Arc<Classes>,
+    rescues: ops::rescue::Reports,
+    errors: ErrorLog,
     /// The last inode whose open has asked the masters.
     last_loaded: AtomicU64,
     /// Whether close(2) waits for the commit in any case.
@@ -265,6 +271,8 @@ impl Client {
             removals,
             found_dirs: FoundDirs::default(),
             classes,
+            rescues: Default::default(),
+            errors: ErrorLog::default(),
             last_loaded: AtomicU64::new(0),
             sync_close: AtomicBool::new(false),
             dir: OnceLock::new(),
@@ -299,13 +307,15 @@ impl Client {
         let cache = self.cache.clone();
         let guarding = seam::spawn(async move { cache.shares.guard().await });
         let sharing = seam::spawn(ops::far_shares::run(self.me.clone()));
-        *self.tasks.lock() = vec![watching, giving_back, housekeeping, locating, guarding, sharing];
+        let rescuing = seam::spawn(ops::rescue::run(self.me.clone()));
+        *self.tasks.lock() =
+            vec![watching, giving_back, housekeeping, locating, guarding, sharing, rescuing];
     }
 
     /// Writes everything back, closes the session and stops. Returns the first error of a
     /// write-back, or EIO if the masters did not answer all operations in time.
     pub async fn shutdown(&self) -> Result<(), Errno> {
-        let written = self.writeback.commit_at_end().await;
+        let written = self.writeback.commit_at_end().await.and(self.await_rescues().await);
         self.writeback.tidy_at_end().await;
         let answered = self.session.barrier().await;
         self.session.settled().await;
@@ -334,8 +344,9 @@ impl Client {
         work: W,
     ) -> impl Future<Output = Result<T, Errno>> + use<T, W> {
         let (tell, told) = tokio::sync::oneshot::channel();
-        self.runtime.spawn_eager(async move { _ = tell.send(work.await) });
-        async { told.await.unwrap_or(Err(Errno::EIO)) }
+        let work = async move { _ = tell.send(work.await.map_err(Failure::of)) };
+        self.runtime.spawn_eager(with_cause(Box::pin(work)));
+        async { Ok(told.await.map_err(|_| Cause::Closed)??) }
     }
 
     /// The cluster that this client is connected to; all zeros if neither a master nor the
@@ -430,7 +441,10 @@ impl Client {
         let Stats {
             operations, queries, read_bytes, written_bytes, dirty_bytes, lost_bytes, ..
         } = self.stats();
+        let (unsaved, unsaved_count) = self.rescues.all();
         mooseng_core::pb::MountReport {
+            unsaved,
+            unsaved_count,
             version: mooseng_core::limits::VERSION.to_owned(),
             dir: self.dir.get().cloned().unwrap_or_default(),
             usage: self.masters.meter.report(self.masters.grant()),
@@ -522,6 +536,26 @@ fn keep(mut keeper: Keeper, session: Arc<OnceLock<Weak<Session>>>) -> Keeping {
         nonce.to_le_bytes().to_vec().into()
     });
     keeper.spawn()
+}
+
+impl Client {
+    /// Logs the cause of an EIO that the present task has got, and that a program is about to get.
+    pub fn log_error<D: Display>(&self, errno: Errno, operation: &str, file: impl FnOnce() -> D) {
+        if errno == Errno::EIO {
+            self.errors.log(operation, file);
+        }
+    }
+
+    /// Runs a call for a program, and logs the cause if it fails with EIO.
+    pub async fn logged<T>(
+        &self,
+        operation: &str,
+        file: impl Display,
+        call: impl Future<Output = Result<T, Errno>>,
+    ) -> Result<T, Errno> {
+        let log = |errno: &Errno| self.log_error(*errno, operation, || file);
+        with_cause(Box::pin(async { call.await.inspect_err(log) })).await
+    }
 }
 
 impl Mount for Client {

@@ -5,6 +5,7 @@
 
 use crate::cache::Cache;
 use crate::cache::inode::Inode;
+use crate::cause::Cause;
 use crate::chunks::fetch::Fetcher;
 use crate::masters::query::{Answer, Basis, Queries};
 use crate::session::Session;
@@ -132,7 +133,9 @@ impl Loader {
         let query =
             pb::ExtentsQuery { inode: inode.get(), from, to, limit: shrunk!(EXTENTS_ASKED) };
         let answer = self.ask(Query::Extents(query)).await?;
-        let Some(Found::Extents(found)) = answer.result.result else { return Err(Errno::EIO) };
+        let Some(Found::Extents(found)) = answer.result.result else {
+            return Err(Cause::UnexpectedAnswer.into());
+        };
         self.fetcher.learn(&found.chunks);
         Ok((found.extents.iter().map(|extent| clip(extent, from, to)).collect(), found.end))
     }
@@ -147,7 +150,9 @@ impl Loader {
     ) -> Result<pb::Attr, Errno> {
         let query = Query::Extents(pb::ExtentsQuery { inode: inode.id.get(), from, to, limit });
         let answer = self.ask_within(query, age).await?;
-        let Some(Found::Extents(found)) = answer.result.result else { return Err(Errno::EIO) };
+        let Some(Found::Extents(found)) = answer.result.result else {
+            return Err(Cause::UnexpectedAnswer.into());
+        };
         self.record_extents(inode, (from, to), &found, answer.basis)
     }
 
@@ -159,7 +164,7 @@ impl Loader {
         found: &pb::ExtentsResult,
         basis: Basis,
     ) -> Result<pb::Attr, Errno> {
-        let attr = found.attr.ok_or(Errno::EIO)?;
+        let attr = found.attr.ok_or(Cause::UnexpectedAnswer)?;
         self.fetcher.learn(&found.chunks);
         let mut state = inode.lock();
         state.learn(&attr, self.cache.valid(basis, inode.id));
@@ -204,9 +209,11 @@ impl Loader {
             }
             other => other?,
         };
-        let Some(Found::Attr(attr)) = answer.result.result else { return Err(Errno::EIO) };
+        let Some(Found::Attr(attr)) = answer.result.result else {
+            return Err(Cause::UnexpectedAnswer.into());
+        };
         let inode = self.cache.learn(&attr, answer.basis);
         let view = inode.lock().view();
-        view.ok_or(Errno::EIO)
+        view.ok_or_else(|| Cause::Gone.into())
     }
 }

@@ -58,6 +58,8 @@ pub const SHARES_RELIED_ON: Duration = Duration::from_secs(2);
 /// [`SHARES_RELIED_ON`] is for that mount to empty its kernel's caches, and for clocks that differ
 /// in speed.
 pub const NOTICE_WAIT_MAX: Duration = Duration::from_millis(2500);
+/// Most files that one mount reports by name because it could not store them.
+pub const UNSAVED_REPORTED_MAX: usize = 100;
 
 /// Number of the newest apply rules that this program knows (invariant V1).
 /// docs/internals/invariants.md lists what each number changed. Version 0.1.0 of the program has no

@@ -34,7 +34,7 @@ impl Filesystem {
         path: &Path,
         allowed: &(dyn Fn(&Attr) -> Option<SetAttr> + Sync),
     ) -> io::Result<()> {
-        self.call(|| async {
+        self.call("set_attributes", path, || async {
             let attr = self.find(path, true).await?;
             self.client()
                 .setattr(InodeId(attr.inode), allowed(&attr).ok_or(Errno::EPERM)?)
@@ -129,7 +129,7 @@ impl Filesystem {
     ) -> io::Result<Vec<u8>> {
         let path = path.as_ref();
         let name = name.as_ref().as_bytes();
-        self.call(|| async {
+        self.call("xattr", path, || async {
             let attr = self.with_xattr(path, name, READ).await?;
             self.client().getxattr(InodeId(attr.inode), name).await.map(Vec::from)
         })
@@ -139,7 +139,7 @@ impl Filesystem {
     /// The names of the extended attributes, as from listxattr(2).
     pub async fn xattr_names(&self, path: impl AsRef<Path>) -> io::Result<Vec<OsString>> {
         let path = path.as_ref();
-        let all = self.call(|| async {
+        let all = self.call("xattr_names", path, || async {
             self.client().listxattr(InodeId(self.find(path, true).await?.inode)).await
         });
         let shown = all
@@ -170,7 +170,7 @@ impl Filesystem {
         let name = name.as_ref().as_bytes();
         let value = value.as_ref();
         refuse_if(value.len() > mooseng_core::limits::XATTR_VALUE_BYTES_MAX, Errno::E2BIG)?;
-        self.call(|| async {
+        self.call("set_xattr", path, || async {
             let Attr { inode, gid, .. } = self.with_xattr(path, name, WRITE).await?;
             match is_acl(name) {
                 true => {
@@ -192,7 +192,7 @@ impl Filesystem {
     ) -> io::Result<()> {
         let path = path.as_ref();
         let name = name.as_ref().as_bytes();
-        self.call(|| async {
+        self.call("remove_xattr", path, || async {
             let attr = self.with_xattr(path, name, WRITE).await?;
             self.client().removexattr(InodeId(attr.inode), name).await
         })

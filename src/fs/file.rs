@@ -82,6 +82,8 @@ impl File {
         step: impl FnOnce(Arc<OwnedFile>) -> F,
     ) {
         let step = self.caller.runs(step(self.open.clone()));
+        let open = self.open.clone();
+        let step = async move { open.client().logged("read or seek", open.inode, step).await };
         *self.step.get_mut() = Some(Box::pin(self.open.client().detached(step)));
     }
 
@@ -146,7 +148,9 @@ impl File {
             let step =
                 self.caller.runs(read(self.open.clone(), offset + filled as u64, part.len()));
             let mut rest = ReadBuf::new(part);
-            self.open.client().detached(step).await?.iter().for_each(|piece| rest.put_slice(piece));
+            let client = self.open.client();
+            let pieces = client.logged("read", self.open.inode, client.detached(step)).await?;
+            pieces.iter().for_each(|piece| rest.put_slice(piece));
             filled += rest.filled().len();
             if rest.remaining() > 0 {
                 break;

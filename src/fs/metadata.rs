@@ -207,7 +207,9 @@ impl ReadDir {
             }
             let ReadDir { files, dir, offset, with_attrs, .. } = &*self;
             let page = files
-                .call(|| files.client().list(dir, *offset, shrunk!(PAGE_ENTRIES, 1), *with_attrs))
+                .call("read_dir", &self.path, || {
+                    files.client().list(dir, *offset, shrunk!(PAGE_ENTRIES, 1), *with_attrs)
+                })
                 .await?;
             let Some(last) = page.last() else { return Ok(None) };
             self.offset = last.offset;
@@ -220,13 +222,13 @@ impl Filesystem {
     /// The attributes of a path, as from stat(2).
     pub async fn metadata(&self, path: impl AsRef<Path>) -> io::Result<Metadata> {
         let path = path.as_ref();
-        self.call(|| self.find(path, true)).await.map(Metadata)
+        self.call("metadata", path, || self.find(path, true)).await.map(Metadata)
     }
 
     /// The same without following a symbolic link at the end, as from lstat(2).
     pub async fn symlink_metadata(&self, path: impl AsRef<Path>) -> io::Result<Metadata> {
         let path = path.as_ref();
-        self.call(|| self.find(path, false)).await.map(Metadata)
+        self.call("symlink_metadata", path, || self.find(path, false)).await.map(Metadata)
     }
 
     /// Whether the path leads to a file. Fails if that cannot be told.
@@ -240,7 +242,7 @@ impl Filesystem {
     /// The target of a symbolic link, as from readlink(2).
     pub async fn read_link(&self, path: impl AsRef<Path>) -> io::Result<PathBuf> {
         let path = path.as_ref();
-        let target = self.call(|| async {
+        let target = self.call("read_link", path, || async {
             self.client().readlink(InodeId(self.find(path, false).await?.inode)).await
         });
         Ok(OsStr::from_bytes(&target.await?).into())
@@ -249,7 +251,10 @@ impl Filesystem {
     /// Opens a directory, as opendir(3) does.
     pub async fn read_dir(&self, path: impl AsRef<Path>) -> io::Result<ReadDir> {
         let path = path.as_ref();
-        self.call(|| async { self.open_dir(self.find(path, true).await?, path).await }).await
+        self.call("read_dir", path, || async {
+            self.open_dir(self.find(path, true).await?, path).await
+        })
+        .await
     }
 
     pub(super) async fn open_dir(&self, attr: Attr, path: &Path) -> Result<ReadDir, Errno> {

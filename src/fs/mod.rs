@@ -30,6 +30,7 @@ use mooseng_client::Client;
 use mooseng_client::connection::Connection;
 use mooseng_core::errno::Errno;
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 /// How often a call follows its path, if other clients keep replacing what it leads to.
@@ -113,11 +114,14 @@ impl Filesystem {
     /// now.
     async fn call<T, F: Future<Output = Result<T, Errno>>>(
         &self,
+        operation: &str,
+        path: &Path,
         attempt: impl Fn() -> F,
     ) -> io::Result<T> {
         let _turn = self.client().turn().await;
         for _ in 0..ATTEMPTS_MAX {
-            match self.caller.runs(Box::pin(attempt())).await {
+            let call = self.client().logged(operation, path.display(), attempt());
+            match self.caller.runs(call).await {
                 Err(Errno::ESTALE) => {}
                 outcome => return Ok(outcome?),
             }

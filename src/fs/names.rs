@@ -26,7 +26,7 @@ impl Filesystem {
     pub async fn create_dir(&self, path: impl AsRef<Path>) -> io::Result<()> {
         let path = path.as_ref();
         let caller = &self.caller;
-        self.call(|| async {
+        self.call("create_dir", path, || async {
             let end = self.vacant(path, true).await?;
             self.may(&end.dir, WRITE | SEARCH).await?;
             let kind = FileKind::Directory;
@@ -62,7 +62,7 @@ impl Filesystem {
         let caller = &self.caller;
         refuse_if(target.is_empty(), Errno::ENOENT)?;
         refuse_if(target.contains(&0), Errno::EINVAL)?;
-        self.call(|| async {
+        self.call("symlink", link, || async {
             let end = self.vacant(link, false).await?;
             self.may(&end.dir, WRITE | SEARCH).await?;
             self.client()
@@ -81,7 +81,7 @@ impl Filesystem {
     ) -> io::Result<()> {
         let original = original.as_ref();
         let link = link.as_ref();
-        self.call(|| async {
+        self.call("hard_link", link, || async {
             let attr = self.find(original, false).await?;
             let end = self.vacant(link, false).await?;
             if !self.caller.owns(&attr) {
@@ -98,7 +98,7 @@ impl Filesystem {
     /// Removes a name that is not a directory's, as unlink(2) does.
     pub async fn remove_file(&self, path: impl AsRef<Path>) -> io::Result<()> {
         let path = path.as_ref();
-        self.call(|| async {
+        self.call("remove_file", path, || async {
             let end = self.walk(path, false).await?;
             let attr = end.found()?;
             refuse_if(!end.is_entry() || end.has_slash, Errno::EISDIR)?;
@@ -111,7 +111,7 @@ impl Filesystem {
     /// Removes an empty directory, as rmdir(2) does.
     pub async fn remove_dir(&self, path: impl AsRef<Path>) -> io::Result<()> {
         let path = path.as_ref();
-        self.call(|| async {
+        self.call("remove_dir", path, || async {
             let end = self.walk(path, false).await?;
             match &end.name[..] {
                 b"" => return Err(Errno::EBUSY),
@@ -133,7 +133,10 @@ impl Filesystem {
         if top.file_type() == FileType::Symlink {
             return self.remove_file(path).await;
         }
-        let mut open = vec![(self.call(|| self.open_dir(top.0, path)).await?, Vec::new())];
+        let mut open = vec![(
+            self.call("remove_dir_all", path, || self.open_dir(top.0, path)).await?,
+            Vec::new(),
+        )];
         while let Some((listing, _)) = open.last_mut() {
             let (attr, name) = match listing.next_entry().await? {
                 None => open
@@ -144,7 +147,10 @@ impl Filesystem {
                     let attr = entry.metadata()?.0;
                     let name = entry.file_name().as_bytes().to_vec();
                     if attr.kind() == FileKind::Directory {
-                        open.push((self.call(|| self.open_dir(attr, path)).await?, name));
+                        open.push((
+                            self.call("remove_dir_all", path, || self.open_dir(attr, path)).await?,
+                            name,
+                        ));
                         continue;
                     }
                     (attr, name)
@@ -153,7 +159,7 @@ impl Filesystem {
             let Some(dir) = open.last().map(|(listing, _)| listing.attr) else { break };
             let parent = InodeId(dir.inode);
             let is_dir = attr.kind() == FileKind::Directory;
-            let removed = self.call(|| async {
+            let removed = self.call("remove_dir_all", path, || async {
                 self.may_remove(&dir, &attr, is_dir).await?;
                 if is_dir {
                     client.rmdir(parent, &name).await
@@ -186,7 +192,7 @@ impl Filesystem {
     pub async fn rename(&self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
         let from = from.as_ref();
         let to = to.as_ref();
-        self.call(|| async {
+        self.call("rename", from, || async {
             let old = self.walk(from, false).await?;
             let new = self.walk(to, false).await?;
             refuse_if(!old.is_entry() || !new.is_entry(), Errno::EBUSY)?;

@@ -111,7 +111,7 @@ impl Filesystem {
         options: OpenOptions,
     ) -> io::Result<File> {
         let path = path.as_ref();
-        self.call(|| self.try_open(path, options)).await
+        self.call("open", path, || self.try_open(path, options)).await
     }
 
     async fn try_open(&self, path: &Path, options: OpenOptions) -> Result<File, Errno> {
@@ -191,6 +191,7 @@ impl Filesystem {
     /// less the umask. Within one volume and class the two share their bytes. EINVAL if both are
     /// one file.
     pub async fn copy(&self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<u64> {
+        let to = to.as_ref();
         let mut source = self.open(from).await?;
         let attr = source.metadata().await?.0;
         let mut target = self
@@ -198,7 +199,8 @@ impl Filesystem {
             .await?;
         refuse_if(target.open.inode == source.open.inode, Errno::EINVAL)?;
         target.set_len(0).await?;
-        let copied = self.call(|| target.open.copy_from(&source.open, 0..attr.size, 0)).await?;
+        let copied =
+            self.call("copy", to, || target.open.copy_from(&source.open, 0..attr.size, 0)).await?;
         target.close().await.map(|()| copied)
     }
 }

@@ -176,7 +176,7 @@ impl Filesystem {
     /// feed of a cluster is being prepared.
     pub async fn watch(&self, path: impl AsRef<Path>, from: Cursor) -> io::Result<Watch> {
         let path = path.as_ref();
-        let dir = InodeId(self.call(|| self.find(path, true)).await?.inode);
+        let dir = InodeId(self.call("watch", path, || self.find(path, true)).await?.inode);
         let mut watch = Watch {
             files: self.clone(),
             dir,

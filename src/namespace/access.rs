@@ -297,7 +297,11 @@ impl State<'_> {
     pub fn end_sessions(&mut self, ends: impl Fn(&pb::SessionRow) -> bool) -> Outcome<()> {
         let all: Vec<_> =
             self.db.range::<Sessions>(&SessionId(0), None).collect::<Result<_, _>>()?;
-        for (id, session) in all.into_iter().filter(|(_, row)| !row.ended && ends(row)) {
+        for (id, session) in all.into_iter().filter(|(_, row)| ends(row)) {
+            if session.ended {
+                self.fence(session)?;
+                continue;
+            }
             self.close_session(id, session)?;
             // The leader's background work drops its pins and locks.
             self.drop_claims(id, 0)?;

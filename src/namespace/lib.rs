@@ -40,6 +40,7 @@ mod older;
 mod query;
 mod regions;
 mod rename;
+mod resumption;
 pub mod rights;
 mod servers;
 mod sessions;

@@ -120,7 +120,13 @@ impl State<'_> {
     pub fn lock(&mut self, session: SessionId, op: &pb::LockOp) -> Outcome<OpResult> {
         self.write_dir()?;
         if guard!(HELD_FILE_LOCKED_BY_OTHERS, self.has(Feature::LocalLocks)) {
-            self.unheld(op.lock.ok_or(Errno::EINVAL)?.inode)?;
+            let mut file = self.inode(op.lock.ok_or(Errno::EINVAL)?.inode)?;
+            super::leases::vet_holder(self.db, &file, session)?;
+            // An expired holder may have granted locks itself, and must not resume (invariant B8).
+            if ![0, session.get()].contains(&file.row.holder) && self.has(Feature::Resumption) {
+                file.row.holder = 0;
+                self.write(file)?;
+            }
         }
         let mut wanted = Claim { request: op.request, ..new_claim(self.db, session, op.lock)? };
         if !self.has(Feature::LockFamilies) {

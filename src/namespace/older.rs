@@ -18,6 +18,12 @@ pub(super) fn proposal(kind: &Kind, rules: u32) -> Result<Cow<'_, Kind>, Errno> 
         Kind::ReplaceReplica(cmd) if lacks(Feature::Regions) => {
             Kind::ReplaceReplica(pb::ReplaceReplicaCmd { copy: false, ..*cmd })
         }
+        Kind::OpenSession(cmd) if lacks(Feature::Resumption) => {
+            Kind::OpenSession(pb::OpenSessionCmd { resumes: None, ..cmd.clone() })
+        }
+        Kind::EndSession(cmd) if lacks(Feature::Resumption) => {
+            Kind::EndSession(pb::EndSessionCmd { is_resumable: false, ..*cmd })
+        }
         Kind::RegisterMaster(cmd) if lacks(Feature::Regions) => {
             Kind::RegisterMaster(pb::RegisterMasterCmd { observer: false, ..cmd.clone() })
         }

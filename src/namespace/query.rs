@@ -328,8 +328,12 @@ fn getxattr(asker: Asker, read: &impl Read, q: &pb::GetxattrQuery) -> Outcome<by
         let pb::SumRow { size, bytes, inodes } = sum_below(read, &inode)?;
         return Ok(format!("{size} {bytes} {inodes}").into());
     }
+    let setting = pb::S3Setting::of_explicit_xattr(&q.name);
+    if setting == Some(pb::S3Setting::PrivateKeys) {
+        return super::objects::as_former_bucket(read, &inode);
+    }
     refuse_if(inode.row.xattrs == 0, Errno::ENODATA)?;
-    if let Some(setting) = pb::S3Setting::of_explicit_xattr(&q.name) {
+    if let Some(setting) = setting {
         let stored = super::objects::stored(read, &inode, setting)?;
         return Ok(setting.value_in(stored, q.inode).ok_or(Errno::ENODATA)?);
     }

@@ -15,7 +15,7 @@ use mooseng_core::ids::{ChunkId, InodeId, SessionId};
 use mooseng_core::pb::{self, Grant, op::Op, query::Query, query_result};
 use mooseng_core::posix::acl::is_acl;
 use mooseng_core::posix::rights::{Guarded, READ, SEARCH, User, WRITE, subject};
-use mooseng_core::posix::{Feature, Target, Touch, touched};
+use mooseng_core::posix::{Feature, RESCUE_DIR, Target, Touch, touched};
 use mooseng_tables::{Read, TableError};
 
 /// Most references to chunks that one query searches for readable files. A client that misses a
@@ -38,6 +38,9 @@ impl State<'_> {
             // It checks the grant itself, because its inode may be gone for all other operations.
             Op::Discard(_) => return Ok(()),
             _ if grant.is_full() => return Ok(()),
+            Op::Configure(op) if op.setting() == pb::S3Setting::PrivateKeys => {
+                self.vet_former_bucket(grant, op)?
+            }
             _ => {}
         }
         let mut is_dir = false;
@@ -59,10 +62,30 @@ impl State<'_> {
             return self.vet_setting(user, bucket, op);
         }
         grant.vet(op, is_dir)?;
+        if self.makes_rescue_dir(grant, op, by_root)? {
+            return Ok(());
+        }
         match grant.caller(by_root) {
             Some(User::Ordinary { .. }) if !self.has(Feature::Guards) => Ok(()),
             user => user.map_or(Ok(()), |user| self.vet_user(user, op)),
         }
+    }
+
+    /// Whether the operation makes a user's rescue directory at the top of a volume, which root usually
+    /// owns (invariant B9). An export that only squashes root lets its mount act as any other user anyway.
+    fn makes_rescue_dir(&self, grant: &Grant, op: &Op, by_root: bool) -> Outcome<bool> {
+        let Op::Create(op) = op else { return Ok(false) };
+        let is_named = op.name.starts_with(RESCUE_DIR.as_bytes())
+            && op.name[RESCUE_DIR.len()..] == *op.uid.to_string().as_bytes();
+        if !is_named || grant.all_as.is_some() || !self.has(Feature::Resumption) {
+            return Ok(false);
+        }
+
+        let is_private =
+            op.kind() == pb::FileKind::Directory && op.mode == 0o700 && op.upload_for == 0;
+        let is_own =
+            grant.user(by_root).is_none_or(|user| (user.uid, user.gid) == (op.uid, op.gid));
+        Ok(is_private && is_own && self.inode(op.parent)?.attr.volume == op.parent)
     }
 
     fn vet_user(&self, user: User, op: &Op) -> Outcome<()> {

@@ -53,11 +53,16 @@ impl State<'_> {
             host: cmd.host.clone(),
             ..SessionRow::default()
         };
-        self.grant_inodes(&mut session, self.limits.inode_range);
         if self.has(Feature::Leases) {
-            session.last_inode = session.first_inode.saturating_sub(1);
             session.leases = cmd.leases;
             self.counters.old_sessions += u64::from(!cmd.leases);
+        }
+        let is_resumed = cmd.resumes.as_ref().map(|asked| self.resume(&mut session, asked));
+        if !is_resumed.transpose()?.unwrap_or(false) {
+            self.grant_inodes(&mut session, self.limits.inode_range);
+            if self.has(Feature::Leases) {
+                session.last_inode = session.first_inode.saturating_sub(1);
+            }
         }
         self.db.put::<SessionNonces>(&cmd.client_nonce, &pb::IdRow { id: session.id })?;
         self.db.put::<Sessions>(&SessionId(session.id), &session)?;
@@ -75,6 +80,7 @@ impl State<'_> {
             rules: self.rules,
             grant: session.grant,
             has_feed: self.counters.feeds > 0,
+            resumed_after: session.is_resumed.then_some(session.last_seq),
             ..Default::default()
         }
     }
@@ -87,12 +93,19 @@ impl State<'_> {
     /// repeats it while the session has any of them.
     pub fn end_session(&mut self, cmd: &pb::EndSessionCmd) -> Outcome<u64> {
         let id = SessionId(cmd.session);
-        let session = self.db.get::<Sessions>(&id)?.ok_or(Errno::ESTALE)?;
+        let mut session = self.db.get::<Sessions>(&id)?.ok_or(Errno::ESTALE)?;
+        if guard!(EVICTED_SESSION_RESUMED, cmd.fences) {
+            self.fence(session.clone())?;
+        }
         if session.ended && self.db.get::<Tombstones>(&id)?.is_some() {
             return Ok(0);
         }
         if !session.ended {
             maybe!(cmd.expired, "session expired");
+            // The next owner of a lock must not get the changes that were made under it.
+            if cmd.is_resumable && !guard!(RESUMED_AFTER_LOST_LOCK, self.has_locks(id)?) {
+                session.leftover = Some(super::resumption::leftover_of(&session));
+            }
             self.close_session(id, session)?;
         }
         self.drop_claims(id, self.limits.purge_extents.max(1) as usize)
@@ -131,7 +144,7 @@ impl State<'_> {
     }
 
     /// Marks the session as ended, so that no operation of it is accepted from now on. Seals its
-    /// open chunks, and forgets its replies and requests.
+    /// open chunks, and forgets its requests, and its replies unless it has a leftover.
     pub fn close_session(&mut self, id: SessionId, mut session: SessionRow) -> Outcome<()> {
         for chunk in self.chunks_of(id)? {
             self.seal(chunk)?;
@@ -142,7 +155,7 @@ impl State<'_> {
         }
         self.end_allowances(id)?;
         let kept = session.acked_seq + 1..=session.last_seq;
-        for seq in kept {
+        for seq in kept.filter(|_| session.leftover.is_none()) {
             self.db.delete::<Replies>(&(id, Seq(seq)))?;
         }
         for request in self.requests_of(id)? {
@@ -166,6 +179,7 @@ impl State<'_> {
         let Some((id, _)) = oldest else { return Ok(()) };
         if let Some(session) = self.db.get::<Sessions>(&id)? {
             self.db.delete::<SessionNonces>(&session.client_nonce)?;
+            self.fence(session)?;
         }
         self.db.delete::<Sessions>(&id)?;
         self.db.delete::<Tombstones>(&id)?;

@@ -112,7 +112,7 @@ impl Bucket {
     pub async fn with_acl(&self, key: &str, about: About, acl: Acl) -> Result<About> {
         let CannedAcl { public, is_private, opens_file } =
             self.canned(key, acl, Target::New).await?;
-        Ok(About { public, is_private, opens_file, ..about })
+        Ok(About { public, is_private, opens_file, keeps_privacy: acl == Acl::Private, ..about })
     }
 
     /// The ACL of an object, and the object. As in S3 it does not show the policy, or a tool that

@@ -41,6 +41,9 @@ pub(super) enum Evidence<'a> {
     Object(&'a str),
     /// The ACL of any object.
     AnyObject,
+    /// The same in the other volumes only, when this one is about to claim the name anyway. The
+    /// search is long.
+    NeighboursObject,
 }
 
 /// Treats an export that was removed, and a bucket that is missing or closed, as having nothing.
@@ -78,6 +81,15 @@ impl Store {
         Ok(found.map(|at| self.exports()[at].clone()))
     }
 
+    /// Records the owner of a name under which version 0.5.0 has published only single objects, if
+    /// several exports share the gateway. Returns false if some masters are too old for that.
+    pub async fn adopt_urls(&self, name: &str) -> Result<bool> {
+        if self.records_claims() && self.exports().len() > 1 {
+            self.owner_of_urls(name, [Some(Evidence::Settings), Some(Evidence::AnyObject)]).await?;
+        }
+        Ok(self.records_claims())
+    }
+
     /// Whether this export's volume has claimed the public URLs of a bucket.
     pub async fn has_claimed(&self, name: &str) -> Result<bool> {
         Ok(self.claimed_at(name).await? > 0)
@@ -105,7 +117,7 @@ impl Store {
     /// Refuses a name whose public URLs belong to another volume. Returns whether they belong to
     /// this one.
     pub(super) async fn vet_urls_free(&self, name: &str) -> Result<bool> {
-        let evidence = [Some(Evidence::Settings), Some(Evidence::AnyObject)];
+        let evidence = [Some(Evidence::Settings), Some(Evidence::NeighboursObject)];
         match self.owner_of_urls(name, evidence).await? {
             Some(at) if !self.shares_root(&self.exports()[at]) => Err(Error::UrlsTaken),
             owner => Ok(owner.is_some()),
@@ -184,13 +196,12 @@ impl Store {
     ) -> Result<Option<usize>> {
         for evidence in evidence.into_iter().flatten() {
             for (at, store) in self.exports().iter().enumerate() {
-                // The search is long, and this volume is about to claim the name anyway.
                 let is_needless =
-                    matches!(evidence, Evidence::AnyObject) && self.shares_root(store);
+                    matches!(evidence, Evidence::NeighboursObject) && self.shares_root(store);
                 if !is_needless && store.has_published(name, evidence).await? {
                     return match evidence {
                         Evidence::Object(_) => self.first_with_objects(name, at).await.map(Some),
-                        Evidence::Settings | Evidence::AnyObject => Ok(Some(at)),
+                        _ => Ok(Some(at)),
                     };
                 }
             }
@@ -219,7 +230,7 @@ impl Store {
         or_nothing(match evidence {
             Evidence::Settings => bucket.openness().await.map(|it| it.admits_strangers()),
             Evidence::Object(key) => bucket.has_public_acl(key).await,
-            Evidence::AnyObject => {
+            Evidence::AnyObject | Evidence::NeighboursObject => {
                 let found = self.named(name, Scope::All).exposure(PAGES_SEARCHED_MAX).await;
                 found.map(|it| it.by_acl || it.by_policy || it.objects > 0)
             }

@@ -176,6 +176,14 @@ impl Settings {
         let mut back = Vec::new();
         let mut left_out = Vec::new();
 
+        // Before anything makes the bucket public again (invariant W9).
+        if is_latest
+            && copy.source.1.is_dir()
+            && let Some(former) = setting(copy.source.0, S3Setting::PrivateKeys)?
+        {
+            store(S3Setting::PrivateKeys, &former)?;
+        }
+
         match successor {
             Successor::StaysPrivate => {
                 store_acl(CannedAcl { is_private: true, ..Default::default() })?;

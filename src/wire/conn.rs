@@ -36,6 +36,10 @@ const ASKS_FOR_REPLY: u64 = 1 << 63;
 /// Id of the pings that measure the round trip.
 const TIMED: u64 = ASKS_FOR_REPLY;
 
+/// What waits behind the bytes of other connections gets at most so many times its usual patience,
+/// because its own peer may be dead.
+const QUEUED_PATIENCE: u32 = 4;
+
 type Answer = Result<Frame, CallError>;
 
 /// A call without an answer.
@@ -92,6 +96,8 @@ pub struct Waiting<'a> {
     done: bool,
     /// A ping has asked whether the reply is under way.
     asked: bool,
+    /// Sending the request again would load the link.
+    has_payload: bool,
     _permit: SemaphorePermit<'a>,
 }
 
@@ -178,6 +184,7 @@ impl Conn {
         permit: SemaphorePermit<'a>,
     ) -> Result<Waiting<'a>, CallError> {
         let answer = self.expect(id)?;
+        let has_payload = !out.payload.is_empty();
         let verdict = hook::on_send(&FrameInfo {
             method,
             body: &out.head[frame::HEADER_BYTES..],
@@ -203,7 +210,15 @@ impl Conn {
             }
             Verdict::Cut => self.fail("cut"),
         }
-        Ok(Waiting { conn: self, id, answer, done: false, asked: false, _permit: permit })
+        Ok(Waiting {
+            conn: self,
+            id,
+            answer,
+            done: false,
+            asked: false,
+            has_payload,
+            _permit: permit,
+        })
     }
 
     /// A frame of this connection without method and content, for the hooks.
@@ -383,13 +398,16 @@ impl Waiting<'_> {
     }
 
     async fn while_request_moves(&mut self, patience: Duration) -> Option<Answer> {
+        let sent = seam::now();
         let mut left = patience;
         loop {
             if let Some(answer) = self.within(left).await {
                 return Some(answer);
             }
             let moved_at = self.conn.calls.lock().waiting.get(&self.id)?.moved_at;
-            left = rest(moved_at, patience)?;
+            let latest = moved_at.unwrap_or(sent) + patience * (QUEUED_PATIENCE - 1);
+            let queue_moved_at = self.conn.pace.others_moved_at().filter(|_| self.has_payload);
+            left = rest(moved_at.max(queue_moved_at.map(|at| at.min(latest))), patience)?;
             mark!("call goes on because its request moves");
         }
     }
@@ -629,7 +647,12 @@ impl Task {
             self.ping(TIMED);
         }
         let silent = now.since(Mono(self.conn.alive_at.load(Ordering::Relaxed)));
+        let is_link_busy = rest(self.conn.pace.others_moved_at(), self.silence_max).is_some();
         match self.pinged {
+            // The ping may wait behind the bytes of other connections.
+            Some(at) if is_link_busy && now.since(at) < self.silence_max * QUEUED_PATIENCE => {
+                Ok(())
+            }
             Some(at) if silent > self.silence_max && now.since(at) >= self.ping_after => {
                 mark!("silent peer given up");
                 Err(format!("the peer has been silent for {} ms", silent.as_millis()))

@@ -5,6 +5,7 @@
 //! short, and heartbeats, handshakes and other calls pass. If several streams share a link, each
 //! piece takes longer, and all pieces shrink.
 
+use mooseng_core::guard;
 use mooseng_core::limits::FRAME_PAYLOAD_BYTES_MAX;
 use mooseng_core::seam::{self, Mono, Mutex};
 use std::sync::Arc;
@@ -87,6 +88,13 @@ impl Pace {
     /// Whether calls have lately spent much of a piece's time on the link.
     pub fn is_crowded(&self) -> bool {
         seam::now() < self.state.lock().crowded_until
+    }
+
+    /// When bytes of this process have last crossed a slow link, to any peer. The link may be the
+    /// process's own, and then everything for this peer waits behind such bytes.
+    pub fn others_moved_at(&self) -> Option<Mono> {
+        let Lag { behind, counted } = *self.clock.0.lock();
+        guard!(QUEUED_CALL_TIMES_OUT, !behind.is_zero()).then_some(counted)
     }
 
     /// Whether the round trip is so long that it makes the pieces longer.

@@ -39,6 +39,8 @@ const REMOUNT: &str = "remount";
 const SUBDIR_REMEDY: &str = "name a directory of the export";
 /// Line by which the background process reports that the mount is up.
 pub const READY: &str = "mounted";
+/// With `--report`, a mount whose `subdir` is missing prints this in front of its message.
+const NO_SUBDIR: &str = "no-subdir: ";
 /// After a signal the mount stays in place for at most this time, while it writes back.
 const WRITTEN_BACK_WITHIN: Duration = Duration::from_secs(10);
 /// After an unmount the process serves open files for at most this time.
@@ -133,7 +135,7 @@ fn run(cli: &Cli) -> Result<u8, Fail> {
     let predecessor = running.or_else(|| cli.after_crash.then(Predecessor::crashed)).transpose()?;
     files::raise_limit(0);
     mooseng_core::seam::reuse_buffers();
-    let limits = Arc::new(config.limits.limits()?);
+    let limits = Arc::new(config.limits.client_limits()?);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(limits.network_threads.max(1))
         .enable_all()
@@ -305,7 +307,9 @@ pub fn check_options(options: &[String]) -> Result<(), Fail> {
 
 /// Whether a mount has ended with this line because its `subdir` is missing.
 pub fn lacks_subdir(line: &str) -> bool {
-    line.ends_with(SUBDIR_REMEDY) && line.contains(&Errno::ENOENT.to_string())
+    // Mounts before version 0.6.0 print only the message.
+    line.starts_with(NO_SUBDIR)
+        || line.ends_with(SUBDIR_REMEDY) && line.contains(&Errno::ENOENT.to_string())
 }
 
 /// Whether this program knows the mount option.
@@ -371,7 +375,7 @@ impl Process<'_> {
             predecessor.is_some().then(|| views::recall(&client, file));
             views::record(&client, file);
         }
-        if !inherits && let Err(fail) = prepare(&client, &plan.flags).await {
+        if !inherits && let Err(fail) = prepare(&client, plan).await {
             let _ = client.end().await;
             return Err(fail);
         }
@@ -486,13 +490,20 @@ fn announce(
 
 /// Gives a new client its cache and its root, logs what its user should know, and ends the sessions
 /// of dead mounts.
-async fn prepare(client: &Arc<Client>, flags: &OptionFlags) -> Result<(), Fail> {
+async fn prepare(client: &Arc<Client>, plan: &Plan) -> Result<(), Fail> {
+    let flags = &plan.flags;
     let export = client.trust().credential().export.clone();
     if flags.export.is_empty() && !export.is_empty() {
         tracing::info!("this mount uses the open export {export}; -o export=NAME chooses another");
     }
     flags.cache.open(client).await?;
-    let failed = |errno| Fail::new(format!("subdir={}: {errno}; {SUBDIR_REMEDY}", flags.subdir));
+    let failed = |errno| {
+        let fail = Fail::new(format!("subdir={}: {errno}; {SUBDIR_REMEDY}", flags.subdir));
+        if errno == Errno::ENOENT && plan.detach == Detach::OnlyReport {
+            let _ = writeln!(std::io::stdout(), "{NO_SUBDIR}{fail}");
+        }
+        fail
+    };
     client.enter(flags.subdir.as_bytes()).await.map_err(failed)?;
     if let Some(line) = client.unreachable_servers().await {
         tracing::warn!("{line}");

@@ -1,5 +1,6 @@
 //! The memory that this process may use, for caches that follow it.
 
+use mooseng_core::limits::Limits;
 use std::path::Path;
 
 /// The tables' cache takes this part of the memory. The kernel's cache has the file's other pages.
@@ -12,6 +13,29 @@ const INODES_DIVISOR: u64 = 16;
 const INODE_BYTES: u64 = 3 << 10;
 /// Most cached inodes, because the end of a session walks over all of them.
 const INODES_MAX: u64 = 4 << 20;
+/// A client gets its default buffers and caches in this much memory, and proportionally smaller
+/// ones in less. Together they then stay below half of it.
+const CLIENT_BYTES_FULL: u64 = 2 << 30;
+/// Smaller buffers would save little beside the program itself.
+const CLIENT_BYTES_MIN: u64 = 128 << 20;
+
+/// Shrinks all buffers and caches of a client to the memory that the process may use.
+pub fn fit_client(limits: &mut Limits) {
+    fit_client_into(usable(), limits)
+}
+
+fn fit_client_into(memory: u64, limits: &mut Limits) {
+    let budget = memory.clamp(CLIENT_BYTES_MIN, CLIENT_BYTES_FULL);
+    for size in [
+        &mut limits.dirty_bytes_max,
+        &mut limits.data_cache_bytes,
+        &mut limits.chunks_known_max,
+        &mut limits.inodes_cached_max,
+        &mut limits.inodes_held_max,
+    ] {
+        *size = (*size as u64 * budget / CLIENT_BYTES_FULL) as usize;
+    }
+}
 
 /// The size of a master's cache of tables, bytes: at least `least`.
 pub fn for_tables(least: usize) -> usize {
@@ -49,6 +73,19 @@ fn limit_of(groups: &str, root: &Path) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_clients_buffers_take_less_than_half_of_its_memory() {
+        for memory in [128 << 20, 256 << 20, 1 << 30, 64 << 30] {
+            let mut limits = Limits::production();
+            fit_client_into(memory, &mut limits);
+
+            assert!(limits.check().is_ok());
+            let inodes = limits.inodes_cached_max * INODE_BYTES as usize;
+            let data = (limits.dirty_bytes_max + limits.data_cache_bytes) * 2;
+            assert!((inodes + data) as u64 <= memory / 2, "in {memory} bytes");
+        }
+    }
 
     #[test]
     fn the_lowest_limit_of_a_group_and_its_parents_counts() {

@@ -53,7 +53,11 @@ pub fn refusal(error: Error) -> S3Error {
         Error::PartTooSmall => (400, "EntityTooSmall"),
         Error::Changed | Error::Limited => (503, "SlowDown"),
         Error::Late | Error::Unreachable => (503, "ServiceUnavailable"),
-        Error::Failed(errno) => return failure(errno),
+        Error::Failed(errno) => {
+            let mut answer = failure(errno);
+            answer.set_source(errno.into());
+            return answer;
+        }
     };
     custom(status, code, error)
 }

@@ -290,7 +290,8 @@ pub async fn post(
         let (etag, checksum) = receiver.write(&mut writer).await?;
         writer.finish(About { etag, checksum, ..about }).await.answer()
     };
-    let mooseng_objects::Stored { etag, expiration, .. } = caller.runs(stored).await?;
+    let mooseng_objects::Stored { etag, expiration, .. } =
+        caller.runs("post_object", &key, stored).await?;
     let encoded = urlencoding::encode(&key).replace("%2F", "/");
     let path = format!("{}/{encoded}", head.uri.path().trim_end_matches('/'));
     let location = exchange.url(&head.headers, &path);

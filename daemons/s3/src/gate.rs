@@ -226,9 +226,20 @@ impl Caller {
     }
 
     /// Runs the work for its request.
-    pub async fn runs<T>(&self, work: impl Future<Output = S3Result<T>>) -> S3Result<T> {
-        let actor = self.store.client().agent(&self.agent);
-        actor.runs(Box::pin(work)).await.map_err(|error| self.explain(error))
+    pub async fn runs<T>(
+        &self,
+        operation: &str,
+        path: &str,
+        work: impl Future<Output = S3Result<T>>,
+    ) -> S3Result<T> {
+        let client = self.store.client();
+        let log = |error: &S3Error| {
+            if let Some(errno) = std::error::Error::source(error).and_then(|it| it.downcast_ref()) {
+                client.log_error(*errno, operation, || path);
+            }
+        };
+        let work = Box::pin(async { work.await.inspect_err(log) });
+        client.agent(&self.agent).runs(work).await.map_err(|error| self.explain(error))
     }
 
     /// Corrects an error whose meaning depends on the caller or on the state of the cluster.

@@ -92,7 +92,7 @@ pub fn run(config_file: Option<&Path>, args: &ServeArgs) -> Result<(), Fail> {
     mooseng_core::seam::reuse_buffers();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     runtime.map_err(Fail::runtime)?.block_on(async {
-        let gateway = Gateway::open(args, &config.limits.limits()?).await?;
+        let gateway = Gateway::open(args, &config.limits.client_limits()?).await?;
         let mut stop = Stop::catch()?;
         signals::reopen_log_at_hangup(config_file, config.log.clone())?;
         tracing::info!("the gateway serves {}", gateway.url);

@@ -171,7 +171,10 @@ async fn run_rounds_of(store: &Store, upload_expiry: Duration, pause: Duration) 
     let mut sweeper = Sweeper::default();
     // The buckets whose private keys this process has recorded.
     let mut searched = BTreeSet::new();
+    // Those in which it has looked for public objects without a claim.
+    let mut adopted = BTreeSet::new();
     loop {
+        let was_upgraded = store.client().guards_settings();
         let actor = store.client().agent("expiry of uploads");
         match actor.runs(Box::pin(sweeper.sweep(store, upload_expiry))).await {
             Ok(0) => {}
@@ -182,16 +185,28 @@ async fn run_rounds_of(store: &Store, upload_expiry: Duration, pause: Duration) 
         }
 
         let buckets = store.buckets(&Rights::Export).await.unwrap_or_default();
-        searched = buckets.iter().map(|it| it.1.inode).filter(|it| searched.contains(it)).collect();
+        let present = BTreeSet::from_iter(buckets.iter().map(|(_, attr)| attr.inode));
+        searched.retain(|bucket| present.contains(bucket));
+        adopted.retain(|bucket| present.contains(bucket));
         for (name, attr) in buckets {
             // This records the owner of a public bucket that has no claim and no visitors yet.
             let _ = store.publisher(&name, None).await;
+            if !adopted.contains(&attr.inode) && store.adopt_urls(&name).await == Ok(true) {
+                adopted.insert(attr.inode);
+            }
             if !searched.contains(&attr.inode) && record_private_keys(store, &name).await {
                 searched.insert(attr.inode);
             }
             expire(store, &name).await;
         }
-        tokio::time::sleep(pause).await;
+
+        // What older gateways have left is recorded as soon as the masters can do so.
+        let upgrade = async {
+            while was_upgraded || !store.client().guards_settings() {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+        };
+        let _ = tokio::time::timeout(pause, upgrade).await;
     }
 }
 

@@ -7,16 +7,12 @@ use super::gate::Gate;
 use super::headers::{self, in_query, text};
 use super::mending::{Mender, Original};
 use super::service::Service;
-use hyper::HeaderMap;
 use hyper::http::request::Parts;
+use hyper::{HeaderMap, StatusCode};
 use s3s::auth::{S3Auth, SecretKey};
 use s3s::service::S3ServiceBuilder;
 use s3s::{Body, HttpRequest, HttpResponse, S3Error, S3Result, s3_error};
 use std::sync::{Arc, OnceLock};
-
-/// How s3s answers a correct signature with such a region. Each other answer refuses the request,
-/// and a system test with a wrong secret pins this order of its checks.
-const AFTER_SIGNATURE: &str = "<Code>InvalidRequest</Code><Message>invalid credential region";
 
 /// Whether the request is signed for a region that s3s refuses.
 pub fn is_odd(Parts { uri, headers, .. }: &Parts) -> bool {
@@ -27,15 +23,35 @@ pub fn is_odd(Parts { uri, headers, .. }: &Parts) -> bool {
     !region.is_empty() && region.parse::<s3s::region::Region>().is_err()
 }
 
-/// Notes the id of the key for whose secret s3s asks.
+/// Notes the id of the key whose secret s3s has got.
 struct Witness(Gate, Arc<OnceLock<String>>);
 
 #[async_trait::async_trait]
 impl S3Auth for Witness {
     async fn get_secret_key(&self, id: &str) -> S3Result<SecretKey> {
+        let secret = self.0.get_secret_key(id).await?;
         self.1.get_or_init(|| id.to_owned());
-        self.0.get_secret_key(id).await
+        Ok(secret)
     }
+}
+
+/// Gives s3s a secret that no key has.
+struct Decoy;
+
+#[async_trait::async_trait]
+impl S3Auth for Decoy {
+    async fn get_secret_key(&self, _: &str) -> S3Result<SecretKey> {
+        Ok(SecretKey::from("\0"))
+    }
+}
+
+/// The answer of a service without a gate, which carries out no operation, to the head of a request.
+async fn check(gate: &Gate, auth: impl S3Auth, head: &Parts) -> S3Result<HttpResponse> {
+    let mut checker = S3ServiceBuilder::new(Service);
+    checker.set_auth(auth);
+    checker.set_host(gate.clone());
+    let verdict = checker.build().call(HttpRequest::from_parts(head.clone(), Body::empty())).await;
+    verdict.map_err(|why| s3_error!(InternalError, "{why:?}"))
 }
 
 /// S3's answer to a wrong region, after which most clients sign again.
@@ -48,7 +64,7 @@ fn wrong_region() -> S3Error {
     error
 }
 
-/// Lets a service without a gate, which carries out no operation, check the head of the request.
+/// Serves the request if its signature is right.
 pub async fn serve(
     gate: &Gate,
     mender: &Mender,
@@ -60,13 +76,11 @@ pub async fn serve(
         return Err(wrong_region());
     }
     let asked = Arc::new(OnceLock::new());
-    let mut checker = S3ServiceBuilder::new(Service);
-    checker.set_auth(Witness(gate.clone(), asked.clone()));
-    checker.set_host(gate.clone());
-    let verdict = checker.build().call(HttpRequest::from_parts(head.clone(), Body::empty())).await;
-    let verdict = verdict.map_err(|why| s3_error!(InternalError, "{why:?}"))?;
-    let xml = verdict.body().bytes().unwrap_or_default();
-    let is_signed = String::from_utf8_lossy(&xml).contains(AFTER_SIGNATURE);
+    let verdict = check(gate, Witness(gate.clone(), asked.clone()), &head).await?;
+    // Only the signature depends on the secret. So if s3s objects to the region with the real secret,
+    // and forbids the request with another one, the signature is right.
+    let is_signed = verdict.status() == StatusCode::BAD_REQUEST
+        && check(gate, Decoy, &head).await?.status() == StatusCode::FORBIDDEN;
     let Some(id) = asked.get().filter(|_| is_signed) else { return Ok(verdict) };
     let Parts { method, uri, headers, extensions, .. } = head;
     let original = Original { uri, headers, signer: Some(id.clone()), trailers: None };

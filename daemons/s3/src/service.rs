@@ -28,7 +28,9 @@ macro_rules! operations {
         impl s3s::S3 for Service {
             $(async fn $name(&self, mut request: S3Request<dto::$input>) -> Reply<dto::$output> {
                 let caller = Caller::of(&mut request)?;
-                caller.runs(super::$file::$name(caller.clone(), request)).await
+                let uri = request.uri.clone();
+                let work = super::$file::$name(caller.clone(), request);
+                caller.runs(stringify!($name), uri.path(), work).await
             })*
         }
     };

@@ -21,8 +21,8 @@ pub(super) struct MountsArgs {
 
 #[derive(Subcommand)]
 enum MountsCommand {
-    /// End the session of a mount: its locks end, and it loses what it has not synced; a mount that
-    /// runs opens a new one
+    /// End the session of a mount: its locks end, and what it has not synced goes to a rescue
+    /// directory; a mount that runs opens a new one
     Evict {
         /// Number of the mount, as `mounts` shows it
         mount: String,

@@ -27,6 +27,7 @@ mod order;
 mod pages;
 mod programs;
 mod races;
+mod racing;
 mod regions;
 mod released;
 mod s3;

@@ -160,6 +160,11 @@ impl Allowances {
         }
     }
 
+    /// The masters have ended all allowances.
+    pub fn end_all(&self) {
+        self.payers.lock().values_mut().for_each(|allowance| allowance.left = Amount::ZERO);
+    }
+
     /// Forgets the payer, unless programs have asked for more since the last request. Returns
     /// whether it has.
     pub fn end(&self, payer: Payer) -> bool {

@@ -3,6 +3,8 @@
 
 use super::Cache;
 use super::inode::{Inode, InodeState};
+use super::unsaved::Loss;
+use crate::cause::Cause;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::{InodeId, NthSession};
 use mooseng_core::mark;
@@ -91,7 +93,7 @@ impl Dirty {
 
 impl Cache {
     /// The session has ended. No other session may commit the bytes that were written in it
-    /// (invariant B1), so these are lost, and every open file description reports that. A file that
+    /// (invariant B1), so these can only be rescued, and every open file description reports that. A file that
     /// was clean at the end and was written since keeps its bytes, because they belong to the next
     /// session.
     pub fn session_lost(&self, session: NthSession) {
@@ -100,7 +102,7 @@ impl Cache {
             let Some(file) = &mut state.file else { continue };
             if file.is_dirty() && file.uncommitted.session() <= session {
                 mark!("dirty data lost with the session");
-                self.give_up(&mut state, Errno::EIO);
+                self.give_up(&mut state, Loss::SessionEnded);
             }
             drop(state);
             self.dirty.remove(&inode);
@@ -108,17 +110,25 @@ impl Cache {
         }
     }
 
-    /// Drops the file's dirty bytes and records the error, which its open file descriptions report.
-    pub fn give_up(&self, state: &mut InodeState, errno: Errno) {
+    /// Sets the file's dirty bytes aside for a rescue, and records the error, which its open file
+    /// descriptions report.
+    pub fn give_up(&self, state: &mut InodeState, cause: Loss) {
         let Some(file) = &mut state.file else { return };
-        self.failed(file, errno);
-        self.drop_dirty(state);
+        self.failed(file, if let Loss::NotWritten(errno) = cause { errno } else { Errno::EIO });
+        file.failures.blame(match cause {
+            Loss::SessionEnded => Cause::SessionEnded,
+            Loss::NotWritten(_) | Loss::BehindLostFile => Cause::Abandoned,
+        });
+        self.drop_dirty(state, Some(cause));
     }
 
-    /// Drops the file's dirty bytes. The caller has recorded the error before. The next rename or
-    /// link of the file reports the loss too. If the file is not open here, the loss is also
-    /// counted and logged.
-    pub fn drop_dirty(&self, state: &mut InodeState) {
+    /// Drops the file's dirty bytes, and with a cause sets them aside for a rescue. The caller has
+    /// recorded the error before. The next rename or link of the file reports the loss too. If the
+    /// file is neither rescued nor open here, the loss is also counted and logged.
+    pub fn drop_dirty(&self, state: &mut InodeState, rescue: Option<Loss>) {
+        let is_kept = rescue.is_some_and(|cause| self.unsaved.keep_dirty(state, cause));
+        let inode = state.attr.map_or(0, |attr| attr.inode);
+        let name = state.name.as_ref().map(|name| name.1.clone()).unwrap_or_default();
         let Some(file) = &mut state.file else { return };
         let bytes = file.uncommitted.dirty_bytes();
         if file.uncommitted.was_closed_early() {
@@ -136,9 +146,9 @@ impl Cache {
         }
         let closed = !file.opens.any();
         self.dirty.changed(bytes, 0);
-        if closed && bytes > 0 {
+        if closed && bytes > 0 && !is_kept {
             self.dirty.lost.fetch_add(bytes as u64, Ordering::Relaxed);
-            tracing::error!(bytes, "written data of a closed file is lost");
+            tracing::error!(inode, ?name, bytes, "written data of a closed file is lost");
         }
     }
 

@@ -3,6 +3,7 @@
 use super::extents::ExtentMap;
 use super::truncated_tail::TruncatedTail;
 use super::uncommitted::Uncommitted;
+use crate::cause::Cause;
 use crate::masters::meter::Actor;
 use mooseng_core::errno::Errno;
 use mooseng_core::pb::{CommitOp, HandedInode};
@@ -23,6 +24,10 @@ pub struct FileData {
     pub writer: Actor,
     /// Whether the file was made or changed since its last writer on this mount has closed it.
     pub is_written: bool,
+    /// Whether a program has synced the file.
+    pub is_synced: bool,
+    /// The file's change counter before the uncommitted writes.
+    pub based_on: u64,
     /// Whether commits clear setuid and setgid.
     pub privileges: Privileges,
     /// Number of the file's entry among the closed files with extents (`ClosedExtents`), if the
@@ -79,13 +84,13 @@ pub struct Failures {
     count: u64,
     /// Error of the latest failed write-back.
     last: Option<Errno>,
+    /// Its cause, if it is EIO.
+    cause: Option<Box<Cause>>,
     /// Why written bytes were lost. The next rename or link of the file fails with this error,
     /// once, unless the file is synced or emptied before.
     lost: Option<Errno>,
     /// A failed write-back is not repeated before this time, unless a caller waits for it.
     retry_at: Mono,
-    /// When the first of the write-backs failed that have failed in a row.
-    failing_since: Option<Mono>,
     /// Bytes were lost after a close(2) that did not wait. The next descriptor reports that.
     untold: bool,
 }
@@ -119,9 +124,20 @@ impl Failures {
         self.last.filter(|_| self.count > count)
     }
 
+    /// Passes on the cause of an error that [`Failures::after`] or [`Failures::take_lost`] has returned.
+    pub fn explain(&self, errno: Errno) -> Errno {
+        Cause::WriteBack(self.cause.clone().unwrap_or_else(|| Cause::Unknown.into()))
+            .explains(errno)
+    }
+
     /// Why written bytes were lost, if the next rename or link must report that.
     pub fn lost(&self) -> Option<Errno> {
         self.lost
+    }
+
+    /// Whether the next open file description reports the latest failure.
+    pub fn is_untold(&self) -> bool {
+        self.untold
     }
 
     /// Whether a later call must report a loss.
@@ -129,35 +145,26 @@ impl Failures {
         self.lost.is_some() || self.untold
     }
 
-    /// Whether the latest write-back has failed.
-    pub fn is_failing(&self) -> bool {
-        self.failing_since.is_some()
-    }
-
     /// Whether it is too soon to repeat a failed write-back that no caller waits for.
     pub fn is_paused(&self, now: Mono) -> bool {
         now < self.retry_at
     }
 
-    /// Records a failed write-back.
+    /// Records a failed write-back, with the cause of the present task's EIO.
     pub fn record(&mut self, errno: Errno) {
         self.count += 1;
+        self.cause = (errno == Errno::EIO).then(|| Cause::take().into());
         self.last = Some(errno);
+    }
+
+    /// Gives the latest failure a cause that no call has run into.
+    pub fn blame(&mut self, cause: Cause) {
+        self.cause = Some(cause.into());
     }
 
     /// Delays the next write-back until this time, unless a caller waits for it.
     pub fn pause_until(&mut self, at: Mono) {
         self.retry_at = at;
-    }
-
-    /// Adds a failure to those in a row. Returns when the first of them happened.
-    pub fn extend_row(&mut self, now: Mono) -> Mono {
-        *self.failing_since.get_or_insert(now)
-    }
-
-    /// A write-back has succeeded.
-    pub fn end_row(&mut self) {
-        self.failing_since = None;
     }
 
     /// Records that written bytes were lost, for the next rename or link.

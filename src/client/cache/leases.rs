@@ -336,6 +336,16 @@ impl Leases {
         }
     }
 
+    /// Makes the client give back all held inodes.
+    pub fn recall_all(&self) {
+        let mut all = Vec::new();
+        self.sweep(|inode| {
+            all.push(inode.id.get());
+            true
+        });
+        self.recall(&all);
+    }
+
     /// Whether another mount wants the inode, and the masters have not taken it back yet.
     pub(super) fn is_wanted(&self, inode: InodeId) -> bool {
         self.recalled.lock().all.contains(&inode)

@@ -14,6 +14,7 @@ pub mod inode;
 pub mod invalidate;
 pub mod lasting_names;
 pub mod leases;
+pub mod losses;
 pub mod parts;
 pub mod pending;
 pub mod prefetch;
@@ -21,6 +22,7 @@ pub mod shares;
 pub mod timed;
 pub mod truncated_tail;
 pub mod uncommitted;
+pub mod unsaved;
 pub mod validity;
 pub mod xattrs;
 
@@ -30,6 +32,7 @@ use dirs::{CachedName, Dir, Target};
 use dirty::Dirty;
 use held_locks::HeldLocks;
 use inode::{Inode, Table};
+use losses::Losses;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
 use mooseng_core::limits::{Limits, NAME_BYTES_MAX};
@@ -37,10 +40,10 @@ use mooseng_core::pb::{self, Attr, FileKind, OpResult, op};
 use mooseng_core::posix::notices;
 use mooseng_core::seam::{self, Mutex};
 use mooseng_core::{fault, guard, mark, shrunk};
-use pending::{LeaseRequests, Losses};
+use pending::LeaseRequests;
 use shares::Shares;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use timed::Timed;
 use validity::Fact;
 
@@ -67,6 +70,10 @@ pub struct Cache {
     pub locks: HeldLocks,
     /// Inodes with lost changes.
     pub losses: Losses,
+    /// The content of files that could not be stored, until it is rescued.
+    pub unsaved: unsaved::Unsaved,
+    /// Counts the fsyncs of programs, and a takeover, before which there may have been some.
+    syncs: AtomicU32,
     /// Requests for leases of directories.
     pub lease_requests: Mutex<LeaseRequests>,
     /// The inodes whose changes the leader reports.
@@ -91,11 +98,24 @@ impl Cache {
             ),
             locks: HeldLocks::default(),
             losses: Losses::default(),
+            unsaved: Default::default(),
+            syncs: AtomicU32::new(0),
             lease_requests: Mutex::default(),
             shares: Shares::default(),
             timed: Timed::default(),
             limits,
         }
+    }
+
+    /// A number that changes with each fsync on this mount, and is 0 only before the first.
+    pub fn syncs(&self) -> u32 {
+        self.syncs.load(Ordering::Relaxed)
+    }
+
+    /// See [`Cache::syncs`].
+    pub fn count_sync(&self) {
+        let next = |count: u32| Some(count.wrapping_add(1).max(1));
+        _ = self.syncs.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
     }
 
     /// Most entries on one page of a directory. The cache must have room for the inodes of a whole
@@ -298,6 +318,12 @@ impl Cache {
         if ok {
             self.names_changed(op, result, basis);
             self.data_changed(op, result);
+            if let (op::Op::Rename(op), Some(attr)) = (op, &result.attr) {
+                self.remember_name(
+                    InodeId(attr.inode),
+                    (InodeId(op.new_parent), op.new_name.clone()),
+                );
+            }
         } else if let op::Op::Create(create) = op
             && let (Some(attr), Some(dir)) = (&result.attr, &result.parent)
         {
@@ -328,6 +354,8 @@ impl Cache {
         // If the create was sent again, another client may have changed the new inode before this
         // answer came.
         let is_new = state.attr.is_none_or(|known| known.change <= attr.change);
+        state.name =
+            (!create.nameless).then(|| (InodeId(create.parent), create.name.clone()).into());
         match attr.kind() {
             FileKind::Directory if is_new => {
                 let parent = InodeId(create.parent);
@@ -367,12 +395,14 @@ impl Cache {
     /// The session has ended, and the masters have dropped all of its pins, locks and leases.
     pub fn keep_nothing(&self) {
         self.locks.clear();
+        self.table.all().iter().for_each(|inode| inode.lock().lose_hold());
+        self.lose_pins();
+    }
+
+    /// The masters have dropped all pins of this mount.
+    pub fn lose_pins(&self) {
         for inode in self.table.all() {
-            let mut state = inode.lock();
-            state.lose_hold();
-            if let Some(file) = &mut state.file {
-                file.opens.lose_pin();
-            }
+            inode.lock().file.iter_mut().for_each(|file| file.opens.lose_pin());
         }
     }
 

@@ -9,21 +9,20 @@
 use super::dirs::CachedName;
 use super::file::Pin;
 use super::inode::{Inode, InodeState};
+use super::unsaved::Loss;
 use super::{Cache, attrs_of};
+use crate::cause::Cause;
 use crate::masters::query::Basis;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
+use mooseng_core::invariant;
 use mooseng_core::pb::{Attr, OpResult, op};
 use mooseng_core::posix::{Target, Touch, touched};
-use mooseng_core::seam::{self, Mono, Mutex};
-use mooseng_core::{invariant, shrunk};
-use std::collections::BTreeSet;
+use mooseng_core::seam::{self, Mono};
 use std::sync::Arc;
 
 /// An operation changes at most this many inodes.
 const INODES_MAX: usize = 4;
-/// Maximum number of inodes for which the client remembers an unreported loss.
-const LOSSES_MAX: usize = 16 << 10;
 
 /// The pending operations of one inode.
 #[derive(Clone, Copy, Debug, Default)]
@@ -241,7 +240,8 @@ impl Cache {
     /// An operation that was answered early is lost: its session has ended, or the client has given
     /// it up. The next fsync of each of its inodes reports that, and so does the next rename of a
     /// file that has lost its content.
-    pub fn broken(&self, changes: &Changes, op: &op::Op) {
+    pub fn broken(&self, changes: &Changes, op: &op::Op, cause: Loss) {
+        self.keep_unsaved(op, changes.iter().chain(&changes.unwritten), cause);
         for inode in changes.iter() {
             let mut state = inode.lock();
             state.ahead.early -= 1;
@@ -250,6 +250,7 @@ impl Cache {
             if let Some(file) = &mut state.file {
                 if let op::Op::Commit(_) = op {
                     file.failures.lose(Errno::EIO);
+                    file.failures.blame(Cause::ChangesLost);
                 }
                 // The lost operation may be the one that requested the pin.
                 file.opens.lose_pin_request();
@@ -269,31 +270,6 @@ impl Cache {
         }
         self.dirty.untold.lock().changes += 1;
         self.dirty.lose();
-    }
-}
-
-/// Inodes with changes that were lost after a program had been told that they succeeded.
-#[derive(Debug, Default)]
-pub struct Losses(Mutex<BTreeSet<InodeId>>);
-
-impl Losses {
-    /// The inodes with an unreported loss.
-    pub fn all(&self) -> Vec<u64> {
-        self.0.lock().iter().map(|inode| inode.get()).collect()
-    }
-
-    pub fn add(&self, inode: InodeId) {
-        let mut lost = self.0.lock();
-        lost.insert(inode);
-        if lost.len() > shrunk!(LOSSES_MAX) {
-            lost.pop_first();
-        }
-    }
-
-    /// Returns whether the inode has an unreported loss, and clears it. The caller must report the
-    /// loss to a program.
-    pub fn take(&self, inode: InodeId) -> bool {
-        self.0.lock().remove(&inode)
     }
 }
 

@@ -195,6 +195,18 @@ impl Uncommitted {
         self.dirty.get(off, len)
     }
 
+    /// All uncommitted bytes by their offsets. Later pieces replace earlier ones.
+    pub fn pieces(&mut self) -> Vec<(u64, Bytes)> {
+        let in_flight = self.flights.iter().flat_map(|flight| flight.pieces.iter());
+        let mut pieces = Vec::from_iter(in_flight.map(|(off, data)| (*off, data.clone())));
+        pieces.extend(self.dirty.get(0, self.dirty.end()));
+        if self.floats() {
+            // A failed flight has returned to the dirty map, before the later ones.
+            pieces.sort_by_key(|(off, _)| *off);
+        }
+        pieces
+    }
+
     /// Flights under way, oldest first.
     pub fn flights(&self) -> &VecDeque<Flight> {
         &self.flights

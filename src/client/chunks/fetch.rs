@@ -6,6 +6,7 @@
 use super::block_cache::BlockCache;
 use super::disk_cache::{self, DiskCache, SEGMENT_BYTES};
 use super::readahead::Readers;
+use crate::cause::Cause;
 use crate::masters::Masters;
 use crate::masters::query::Queries;
 use bytes::Bytes;
@@ -400,7 +401,7 @@ impl Drop for Claim<'_> {
 
 impl From<ReadError> for Errno {
     fn from(_: ReadError) -> Errno {
-        Errno::EIO
+        Cause::Unreadable.into()
     }
 }
 

@@ -16,6 +16,7 @@
 pub use super::jobs::Placed;
 use super::jobs::{Job, JobState, Segment, Taken};
 use super::lanes::{Group, LANES_MAX, Lane};
+use crate::cause::Cause;
 use crate::masters::{MasterError, Masters};
 use crate::session::{Current, Operation, Session};
 use mooseng_chunks::encode::{Packer, Rope, stripes};
@@ -33,6 +34,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::oneshot;
+
+mod fallback;
 
 /// A mount keeps at most so many pieces dirty for each lane but one, which its links carry in about
 /// five seconds (invariant N2). It must commit them within a minute when another mount wants their
@@ -92,6 +95,8 @@ pub struct Writers {
     refused_at: AtomicU64,
     /// Whether the masters have refused the last chunk because chunkservers were missing.
     pub lacks_servers: AtomicBool,
+    /// Until when stripes are stored as copies without a request for a chunk of their layout.
+    uncoded_until: Mutex<BTreeMap<Key, Mono>>,
     /// How many dirty bytes the links allow.
     dirty_allowed: AtomicUsize,
     /// Counters.
@@ -111,6 +116,7 @@ impl Writers {
             placed_at: AtomicU64::new(0),
             refused_at: AtomicU64::new(0),
             lacks_servers: AtomicBool::new(false),
+            uncoded_until: Mutex::default(),
             dirty_allowed: AtomicUsize::new(FIRST_PIECE_BYTES * PIECES_DIRTY_MAX),
             counts: Counts::default(),
         })
@@ -153,11 +159,8 @@ impl Writers {
         self.dirty_allowed.store(carried.min(grown), Ordering::Relaxed);
     }
 
-    /// Appends runs (offset and bytes) to chunks of this layout. If it is k+m with k > 1, the runs
-    /// must be whole stripes. Returns when all servers have acknowledged the bytes. With `sync` the
-    /// last append also syncs its chunk. The caller must pass each placement to
-    /// [`Writers::release`] in the end.
-    pub async fn place(
+    /// [`Writers::place`] in exactly this layout. EAGAIN: only copies are possible now.
+    async fn place_as(
         self: &Arc<Writers>,
         file: InodeId,
         (class, volume): (u32, u64),
@@ -179,7 +182,7 @@ impl Writers {
             key,
             runs.into_iter().map(|(off, rope)| Segment { job: job.clone(), off, rope, lane: None }),
         );
-        outcome.await.unwrap_or(Err(Errno::EIO))
+        outcome.await.map_err(|_| Cause::Closed)?.map_err(|errno| Cause::NotStored.explains(errno))
     }
 
     fn queue(self: &Arc<Writers>, key: Key, segments: impl Iterator<Item = Segment>) {
@@ -358,12 +361,16 @@ impl Writers {
         // All other errors are between this client and the servers. The application gets EIO for
         // them.
         let full = matches!(error, OpenError::NoRoom(_));
-        let errno = if full { Errno::ENOSPC } else { Errno::EIO };
+        let errno = match error {
+            OpenError::NoRoom(_) => Errno::ENOSPC,
+            OpenError::TooFewForShards => Errno::EAGAIN,
+            _ => Errno::EIO,
+        };
         let patience = |job: &Job| match error {
             // Bytes that were written in a session are lost when it ends. Jobs of the next session
             // go on waiting; they may have begun before this answer of the masters came.
             OpenError::Expired(over) if job.session <= *over => Duration::ZERO,
-            OpenError::Closed => Duration::ZERO,
+            OpenError::Closed | OpenError::TooFewForShards => Duration::ZERO,
             OpenError::NoRoom(patience) => (*patience).min(deadline),
             _ => deadline,
         };
@@ -509,12 +516,22 @@ impl Writers {
             }
         };
         if reply.errno == Errno::ESTALE.get() {
-            self.session.expire(current.nth);
-            return Err(OpenError::Expired(current.nth));
+            self.session.found_over(current);
+            // The next attempt finds out whether the session is resumed.
+            let is_over = self.session.is_over(current.nth);
+            return Err(if is_over {
+                OpenError::Expired(current.nth)
+            } else {
+                OpenError::Errno(Errno::EIO)
+            });
         }
         if [Errno::EROFS.get(), Errno::EACCES.get()].contains(&reply.errno) {
             // The export has changed since the file was opened. Waiting does not help.
             return Err(OpenError::Closed);
+        }
+        let fits_copies = !key.layout.is_copies() && reply.servers as usize > key.layout.parity();
+        if reply.lacks_servers && guard!(CODED_WRITES_NEED_ALL_SERVERS, fits_copies) {
+            return Err(OpenError::TooFewForShards);
         }
         self.lacks_servers.store(reply.lacks_servers, Ordering::Relaxed);
         if reply.errno == Errno::ENOSPC.get() {
@@ -683,6 +700,8 @@ enum OpenError {
     /// No server has room for a chunk. The client should ask again for this time before it fails a
     /// job.
     NoRoom(Duration),
+    /// Too few servers run for k+m shards, but enough for m+1 copies.
+    TooFewForShards,
     /// The session with this [`Current::nth`] is over.
     Expired(NthSession),
     Closed,

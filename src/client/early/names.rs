@@ -145,6 +145,7 @@ impl Early {
         let mut state = inode.lock();
         let changed = changes([&dir, &inode]);
         let valid = self.cache.valid_when_created(when.now);
+        let own_name = (parent, op.name.clone());
         let place = self.session.submit_early(&lease, Op::Create(op), when.at_ns, changed)?;
         let subdirs = i32::from(attr.kind() == FileKind::Directory);
         names.change_names(&[(name, Some(Target::of(&attr)))], subdirs, place, when);
@@ -152,6 +153,8 @@ impl Early {
         state.begin(attr, parent, &lease, when, valid);
         state.answered_early(place, true, when.now);
         state.ahead.made = place;
+        state.name = Some(own_name.into());
+        state.syncs_at_birth = Some(self.cache.syncs());
         drop(state);
         self.session.leases.add(inode.clone());
         Some((inode, attr))

@@ -10,6 +10,7 @@ use crate::cache::dirs::{CachedName, Dir, Target};
 use crate::cache::file::FileData;
 use crate::cache::inode::{Inode, InodeState};
 use bytes::Bytes;
+use mooseng_core::guard;
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::op::Op;
 use mooseng_core::pb::{self, FileKind};
@@ -49,6 +50,15 @@ impl InodeState {
         let predicted = in_held_dir && self.ahead.unknown == 0;
         let can = !lost && (!unwritten || (predicted && self.can_be_awaited()));
         can.then_some(Moved { in_held_dir, predicted, unwritten })
+    }
+
+    /// Whether a program may have synced this file, or a file in this directory.
+    fn may_be_synced(&self, is_dir: bool, syncs: u32) -> bool {
+        match self.syncs_at_birth {
+            None => syncs > 0,
+            Some(then) if is_dir => syncs != then,
+            Some(_) => self.file.as_ref().is_some_and(|file| file.is_synced),
+        }
     }
 
     /// Records that the inode has a name in the directory `held_dir` now.
@@ -161,6 +171,14 @@ impl Early {
         let mut moved_state = lock(moved.as_ref());
         let mut victim_state = lock(victim.as_ref());
         let is_dir = source.kind == FileKind::Directory;
+        // The program will rely on an fsync of the directory next. It may open the directory only
+        // after a loss, when no descriptor is left that owes the report (invariant G8).
+        let syncs = self.cache.syncs();
+        let is_synced =
+            moved_state.as_ref().map_or(syncs > 0, |it| it.may_be_synced(is_dir, syncs));
+        if guard!(SYNCED_FILE_RENAMED_EARLY, is_synced) {
+            return None;
+        }
         let move_known = match &moved_state {
             Some(state) => Some(state.vet_moved(old.0, is_dir, when.now)?),
             None if is_dir => return None,
@@ -197,6 +215,7 @@ impl Early {
         }
         if let (Some(state), Some(known)) = (&mut moved_state, move_known) {
             state.move_to(new.0, known, place, when);
+            state.name = Some((new.0, Bytes::copy_from_slice(new.1)).into());
         }
         let dropped = match (&mut victim_state, loss_known) {
             (Some(state), Some(known)) => state.lose_name(known, &lease, place, when),

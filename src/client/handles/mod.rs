@@ -6,6 +6,7 @@ pub mod removals;
 pub mod reported_errors;
 
 use crate::cache::inode::{Inode, InodeState, Table};
+use crate::cause::Cause;
 use crate::chunks::readahead::ReadAhead;
 use crate::masters::meter::Actor;
 use crate::types::{Handle, Manner};
@@ -35,6 +36,8 @@ pub struct OpenFile {
     pub direct: AtomicBool,
     /// The failures that it has reported. **Lock order:** after the inode.
     pub reports: Mutex<Reports>,
+    /// It has yet to report the losses of metadata changes from this time on.
+    pub owes_since: Mutex<Mono>,
     /// The earliest session in which the program has taken a lock through this description and not
     /// released it.
     locked_in: AtomicU64,
@@ -110,7 +113,7 @@ impl OpenFile {
         let locked_in = self.locked_in.load(Ordering::Acquire);
         let lost =
             guard!(WRITE_AFTER_LOCK_LOST, locked_in != NO_LOCK && locked_in < session().get());
-        if lost { Err(Errno::EIO) } else { Ok(()) }
+        if lost { Err(Cause::LockLost.into()) } else { Ok(()) }
     }
 }
 
@@ -142,6 +145,7 @@ impl Handles {
             opener: Actor::current(),
             direct: AtomicBool::new(false),
             reports: Mutex::new(Reports::after(reported)),
+            owes_since: Mutex::new(now),
             locked_in: NO_LOCK.into(),
             ahead: Mutex::default(),
         };
@@ -159,7 +163,7 @@ impl Handles {
     /// The open file of a handle.
     pub fn get(&self, handle: Handle) -> Result<Arc<OpenFile>, Errno> {
         let is_lost = || (1..=self.last_lost.load(Ordering::Relaxed)).contains(&handle.0);
-        let unknown = || if is_lost() { Errno::EIO } else { Errno::EBADF };
+        let unknown = || if is_lost() { Cause::HandleLost.into() } else { Errno::EBADF };
         self.open.lock().get(&handle.0).cloned().ok_or_else(unknown)
     }
 
@@ -195,6 +199,7 @@ impl Handles {
                 opener: Actor::default(),
                 direct: old.is_direct.into(),
                 reports: Mutex::new(Reports::taken(old)),
+                owes_since: Mutex::new(now),
                 locked_in: old
                     .has_lock
                     .map_or(NO_LOCK, |has| session.get() * u64::from(has))
@@ -216,6 +221,11 @@ impl Handles {
             !opens.any()
         };
         Some((file, last))
+    }
+
+    /// The open files.
+    pub fn all(&self) -> Vec<Arc<OpenFile>> {
+        self.open.lock().values().cloned().collect()
     }
 
     /// Inodes that are open.

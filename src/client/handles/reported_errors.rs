@@ -5,6 +5,7 @@
 //! program, and fsync must report the failure too.
 
 use crate::cache::file::FileData;
+use crate::cause::Cause;
 use mooseng_core::errno::Errno;
 use mooseng_core::guard;
 use mooseng_core::pb::HandedFile;
@@ -59,7 +60,7 @@ impl Reports {
         if guard!(CLOSE_HIDES_ERROR_FROM_FSYNC, by == Reporter::SyncOrWrite) {
             reported = std::mem::replace(&mut self.by_sync, file.failures.count());
         }
-        file.failures.after(reported).map_or(Ok(()), Err)
+        file.failures.after(reported).map_or(Ok(()), |errno| Err(file.failures.explain(errno)))
     }
 
     /// Whether the next fsync has to report a failed write-back of the file.
@@ -78,7 +79,7 @@ impl Reports {
             }
             Reporter::SyncOrWrite => owed || lost,
         };
-        if fails { Err(Errno::EIO) } else { Ok(()) }
+        if fails { Err(Cause::ChangesLost.into()) } else { Ok(()) }
     }
 }
 

@@ -6,6 +6,7 @@
 //! (`src/client/attempts.rs` has the rules). This module keeps track of both. Every error of the
 //! client passes through it on its way to the kernel.
 
+mod fresh_paths;
 mod turns;
 mod unnumbered;
 
@@ -13,6 +14,7 @@ use super::Frontend;
 use super::requests::Request as Kind;
 use crate::masters::caller::Caller;
 use crate::{Actor, Attempt, Handle, Way};
+use fresh_paths::FreshPaths;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
 use mooseng_core::seam::{Mono, Mutex, now};
@@ -42,6 +44,8 @@ pub struct Call {
     /// The open file that the call asks for attributes through, or changes them.
     pub(super) handle: Option<Handle>,
     pub(super) attempt: Attempt,
+    /// The kernel has just looked up each name of the path, whichever attempt this is.
+    pub(super) has_fresh_path: bool,
 }
 
 impl Call {
@@ -64,7 +68,20 @@ impl Frontend {
         // The kernel names root for its own requests. Only `begin_write` can tell whether a write is one.
         let is_unknown = matches!(kind, Kind::Release | Kind::Releasedir | Kind::Write);
         let actor = if is_unknown { Actor::default() } else { self.count_for(caller) };
-        Call { caller, actor, kind, ino, handle: None, attempt }
+        let has_fresh_path = self.has_fresh_path(caller.thread, kind, ino);
+        Call { caller, actor, kind, ino, handle: None, attempt, has_fresh_path }
+    }
+
+    fn has_fresh_path(&self, thread: u32, kind: Kind, ino: InodeId) -> bool {
+        let fresh = &self.callers.fresh_paths;
+        if precedes_call(kind) {
+            fresh.passes(thread, ino);
+        }
+        let passed = (!precedes_call(kind) && !may_come_late(kind)).then(|| fresh.end(thread));
+        passed.flatten().is_some_and(|passed| {
+            let is_passed = |(dir, _)| passed.contains(&dir);
+            passed.contains(&ino) || self.view.latest_name(ino).is_some_and(is_passed)
+        })
     }
 
     /// Counts a request of a program, and returns its actor.
@@ -97,9 +114,12 @@ impl Frontend {
     /// The errno that the kernel gets when the client fails a request with `error`. Records whether
     /// the kernel continues the call after it.
     pub(super) fn failed(&self, call: Call, error: Errno) -> Errno {
-        let answer = call.attempt.answer(way(call.kind), error);
+        // The kernel also repeats a call whose lookup in a stand-in has failed.
+        let way = if super::is_stand_in(call.ino) { Way::Inode } else { way(call.kind) };
+        let answer = call.attempt.answer(way, error);
         let thread = call.caller.thread;
         tracing::trace!(?call, %error, %answer, "request of the kernel failed");
+        self.client.log_error(answer, call.kind.name(), || self.path_for_log(call.ino));
         match answer {
             Errno::ESTALE if thread == 0 => self.callers.unnumbered.expect_repeat(call.ino),
             Errno::ESTALE => self.callers.expect_repeat(thread, call.kind),
@@ -109,6 +129,19 @@ impl Frontend {
             _ => self.callers.ended(thread, call.kind),
         }
         answer
+    }
+
+    /// The path by which programs have reached an inode, as far as it is cached, and its number.
+    fn path_for_log(&self, ino: InodeId) -> String {
+        const NAMES_MAX: usize = 64;
+        let name_of = |ino| {
+            let cached = || self.client.cache.table.peek(ino)?.lock().name.as_deref().cloned();
+            self.view.name_of(ino).or_else(cached)
+        };
+        let way_up = std::iter::successors(name_of(ino), |(parent, _)| name_of(*parent));
+        let mut names = Vec::from_iter(way_up.take(NAMES_MAX).map(|(_, name)| name));
+        names.reverse();
+        format!("{:?} ({ino})", String::from_utf8_lossy(&names.join(&b'/')))
     }
 
     /// Whether the call changed an inode that has no name left and is not open here. Its path may
@@ -140,6 +173,12 @@ fn precedes_call(kind: Kind) -> bool {
     matches!(kind, Kind::Lookup | Kind::Getattr | Kind::Readlink | Kind::Getxattr)
 }
 
+/// Whether the kernel may send this kind of request in the background. It names a thread that has
+/// gone on, so it can arrive in the middle of that thread's next system call.
+fn may_come_late(kind: Kind) -> bool {
+    matches!(kind, Kind::Release | Kind::Releasedir | Kind::Read | Kind::Write | Kind::Forget)
+}
+
 /// Whether one system call may send `first` in its first attempt and `second` in the second. An
 /// open may send different requests, because its name may lead to another type of file by then, or
 /// be gone.
@@ -157,9 +196,20 @@ fn accepts_absent_name(kind: Kind) -> bool {
 struct Retry {
     /// The request that got ESTALE.
     kind: Kind,
+    began: Mono,
+    /// The same, or the end of the latest wait for the masters.
     since: Mono,
     /// The directory of the latest lookup, if that found nothing.
     absent: Option<InodeId>,
+    /// When the latest request of the second attempt arrived.
+    asked: Mono,
+}
+
+impl Retry {
+    /// Whether that request has waited for the masters. Such a wait does not end the attempt.
+    fn is_slow(&self) -> bool {
+        now().since(self.asked) > unnumbered::REPEATED_WITHIN
+    }
 }
 
 /// The threads whose system call the kernel repeats after ESTALE.
@@ -170,6 +220,7 @@ pub struct Callers {
     count: AtomicUsize,
     /// The same for threads with the number 0.
     pub(super) unnumbered: Unnumbered,
+    fresh_paths: FreshPaths,
 }
 
 impl Callers {
@@ -179,13 +230,26 @@ impl Callers {
         self.retries.lock().values().any(is_young) || self.unnumbered.during(|_| ()).is_some()
     }
 
+    /// If the system call of this lookup is a rename, the kernel has got its source since this time.
+    /// `None` if the call is known to be another one. A second attempt uses no cached name.
+    pub(super) fn may_rename_since(&self, call: Call) -> Option<Mono> {
+        let retries = (call.attempt == Attempt::Second).then(|| self.retries.lock());
+        match retries.as_ref().and_then(|all| all.get(&call.caller.thread)) {
+            None => Some(Mono(0)),
+            Some(retry) if retry.kind == Kind::Rename || precedes_call(retry.kind) => {
+                Some(retry.began)
+            }
+            Some(_) => None,
+        }
+    }
+
     fn any_retries(&self) -> bool {
         self.count.load(Relaxed) > 0
     }
 
     /// The attempt that a new request about `ino` belongs to.
     fn attempt(&self, caller: u32, kind: Kind, ino: InodeId) -> Attempt {
-        if !self.any_retries() {
+        if !self.any_retries() || may_come_late(kind) {
             return Attempt::First;
         }
         let mut all = self.retries.lock();
@@ -201,6 +265,7 @@ impl Callers {
         let checks = matches!(kind, Kind::Getattr | Kind::Getxattr);
         let goes_on = retry.absent.is_none() || accepts_absent_name(kind) || checks;
         if recent && goes_on && (precedes_call(kind) || same_call(retry.kind, kind)) {
+            retry.asked = now();
             return Attempt::Second;
         }
         all.remove(&caller);
@@ -210,33 +275,42 @@ impl Callers {
 
     /// A request of the caller gets ESTALE, so the kernel will repeat its system call.
     fn expect_repeat(&self, caller: u32, kind: Kind) {
+        if precedes_call(kind) {
+            self.fresh_paths.begin(caller);
+        }
+
         let mut all = self.retries.lock();
         if all.len() >= shrunk!(ENTRIES_BEFORE_CLEANUP) {
             all.retain(|_, retry| now().since(retry.since) < SECOND_ATTEMPT_MAX);
         }
-        all.insert(caller, Retry { kind, since: now(), absent: None });
+        all.insert(caller, Retry { kind, began: now(), since: now(), absent: None, asked: now() });
         self.count.store(all.len(), Relaxed);
     }
 
     /// A lookup of the caller has found nothing in this directory.
     fn found_nothing(&self, caller: u32, dir: InodeId) {
+        self.fresh_paths.goes_on(caller);
         if self.any_retries()
             && let Some(retry) = self.retries.lock().get_mut(&caller)
         {
             retry.absent = Some(dir);
+            retry.since = if retry.is_slow() { now() } else { retry.since };
         }
     }
 
     /// A request of the caller gets its final answer. This ends the system call, unless the kernel
     /// may send more requests for it.
     fn ended(&self, caller: u32, kind: Kind) {
-        if !self.any_retries() {
+        self.fresh_paths.goes_on(caller);
+        if !self.any_retries() || may_come_late(kind) {
             return;
         }
         let mut all = self.retries.lock();
         if all.get(&caller).is_some_and(|retry| retry.kind == kind || !precedes_call(kind)) {
             all.remove(&caller);
             self.count.store(all.len(), Relaxed);
+        } else if let Some(retry) = all.get_mut(&caller).filter(|retry| retry.is_slow()) {
+            retry.since = now();
         }
     }
 }
@@ -263,11 +337,14 @@ mod tests {
     }
 
     #[test]
-    fn a_close_ends_the_call_of_its_thread() {
+    fn the_release_of_an_earlier_file_does_not_end_a_call() {
         let callers = Callers::default();
         let attempt = |caller, kind| callers.attempt(caller, kind, InodeId(1));
         callers.expect_repeat(7, Kind::Open);
         assert_eq!(attempt(7, Kind::Release), Attempt::First);
+        callers.ended(7, Kind::Release);
+        assert_eq!(attempt(7, Kind::Open), Attempt::Second);
+        assert_eq!(attempt(7, Kind::Flush), Attempt::First);
         assert_eq!(attempt(7, Kind::Open), Attempt::First, "the thread has begun another call");
     }
 

@@ -1,15 +1,16 @@
 //! Names and attributes, which the kernel caches for a while.
 
 use super::file::Wait;
+use super::promises::Name;
 use super::{Call, Frontend, Request, export, is_always_asked};
 use crate::cache::validity::Fact;
 use crate::{Attempt, Handle, NewNode, SetAttr};
 use bytes::Bytes;
 use mooseng_core::errno::Errno;
-use mooseng_core::guard;
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{Attr, FileKind, Owner};
 use mooseng_core::seam::now;
+use mooseng_core::{guard, mark};
 use std::time::Duration;
 
 /// Attributes of an inode for the kernel.
@@ -48,8 +49,11 @@ impl Frontend {
             return None;
         }
         let found = self.client.lookup_cached(call.ino, name)?;
-        let must_wait =
-            |attr| self.files.is_too_early(attr) || self.old_name(call.ino, attr).is_some();
+        let must_wait = |attr| {
+            self.files.is_too_early(attr)
+                || self.old_name(call.ino, attr).is_some()
+                || !self.former_names(call, name, attr).is_empty()
+        };
         if found.as_ref().is_ok_and(must_wait) {
             return None;
         }
@@ -58,7 +62,9 @@ impl Frontend {
 
     /// Finds a name in a directory.
     pub async fn lookup(&self, call: Call, name: &[u8]) -> Result<Cacheable, Errno> {
+        let _doubt = self.revoker.keep_doubt(call.ino);
         self.await_old_names().await;
+        self.await_expiries(call.ino).await;
         let parent = call.ino;
         let _locked = self.revoker.lock(call.ino, false);
         // The rare ways are boxed, because each request pays for the size of this future.
@@ -76,6 +82,12 @@ impl Frontend {
             self.client.lookup(parent, name).await
         };
         if let Some(attr) = found.as_ref().ok().filter(|_| !export::is_dots(name)) {
+            let former = self.former_names(call, name, attr);
+            if !former.is_empty()
+                && let Some(stand_in) = Box::pin(self.stand_in_for(call, name, attr, former)).await
+            {
+                return self.settle(call, Ok(stand_in));
+            }
             self.drop_old_name(parent, attr).await;
         }
         self.files.make_way(found.as_mut().ok()).await;
@@ -85,7 +97,9 @@ impl Frontend {
     /// [`Frontend::getattr`] from the client's caches; `None` if the masters must be asked.
     pub fn getattr_cached(&self, call: Call) -> Option<Result<Cacheable, Errno>> {
         let attr = self.client.getattr_cached(call.ino)?;
-        let must_wait = self.files.is_too_early(&attr) || self.is_for_unsure_read(call);
+        let must_wait = self.files.is_too_early(&attr)
+            || self.is_for_unsure_read(call)
+            || self.revoker.is_behind_in(&attr);
         (!must_wait && !self.drops_old_name()).then(|| self.attributes(call, Ok(attr)))
     }
 
@@ -106,6 +120,8 @@ impl Frontend {
     pub async fn getattr(&self, call: Call) -> Result<Cacheable, Errno> {
         let _doubt = self.revoker.keep_doubt(call.ino);
         self.await_old_names().await;
+        self.await_expiries(call.ino).await;
+        self.revoker.catch_up_in(call.ino).await;
         if let Some(handle) = self.reader_of_appends(call) {
             self.client.land(handle).await;
         }
@@ -233,6 +249,7 @@ impl Frontend {
             // first attempt must get the final errno, like a second one.
             call.attempt = Attempt::Second;
         }
+        self.check_whole_path(call)?;
         let _locked = self.revoker.lock(call.ino, true);
         self.listings.drop_listing(call.ino).await;
         let made = self.client.mknod(call.ino, name, new).await;
@@ -241,6 +258,7 @@ impl Frontend {
 
     /// Creates a directory.
     pub async fn mkdir(&self, call: Call, name: &[u8], new: NewNode) -> Result<Cacheable, Errno> {
+        self.check_whole_path(call)?;
         let _locked = self.revoker.lock(call.ino, true);
         self.listings.drop_listing(call.ino).await;
         let made = self.client.mkdir(call.ino, name, new).await;
@@ -256,6 +274,7 @@ impl Frontend {
         uid: u32,
         gid: u32,
     ) -> Result<Cacheable, Errno> {
+        self.check_whole_path(call)?;
         let _locked = self.revoker.lock(call.ino, true);
         self.listings.drop_listing(call.ino).await;
         let made = self.client.symlink(call.ino, name, target, uid, gid).await;
@@ -264,6 +283,7 @@ impl Frontend {
 
     /// Gives an inode another name.
     pub async fn link(&self, call: Call, parent: InodeId, name: &[u8]) -> Result<Cacheable, Errno> {
+        self.check_whole_path(call)?;
         let _locked = self.revoker.lock(parent, true);
         self.listings.drop_listing(parent).await;
         self.files.has_counted(call.ino);
@@ -274,6 +294,7 @@ impl Frontend {
 
     /// Removes a name, but not that of a directory.
     pub async fn unlink(&self, call: Call, name: &[u8]) -> Result<(), Errno> {
+        self.check_whole_path(call)?;
         let _locked = self.revoker.lock(call.ino, true);
         self.listings.drop_listing(call.ino).await;
         let _unlinking = self.files.unlinking(call.ino, name);
@@ -282,6 +303,7 @@ impl Frontend {
 
     /// Removes an empty directory.
     pub async fn rmdir(&self, call: Call, name: &[u8]) -> Result<(), Errno> {
+        self.check_whole_path(call)?;
         let removed =
             self.client.cache.hint(call.ino, name).map(|inode| self.revoker.lock(inode.id, true));
         let _locked = (self.revoker.lock(call.ino, true), removed);
@@ -299,6 +321,7 @@ impl Frontend {
         flags: u32,
         whiteout: Option<Owner>,
     ) -> Result<(), Errno> {
+        self.check_whole_path(call)?;
         let _locked = [call.ino, new.0].map(|dir| self.revoker.lock(dir, true));
         // A directory that moves gets another `..`.
         let moved =
@@ -311,16 +334,47 @@ impl Frontend {
         let renamed =
             self.client.rename_leaving(whiteout, (call.ino, &name), (new.0, &new.1), flags).await;
         if renamed.is_ok() {
-            let names = [(new.0, &new.1[..]), (call.ino, &name[..])];
-            for (inode, name) in
-                moved.iter().zip(names).take(1 + usize::from(flags & libc::RENAME_EXCHANGE != 0))
-            {
-                let dir = inode.as_ref().filter(|inode| self.view.name_of(inode.id).is_some());
-                dir.into_iter().for_each(|dir| self.view.calls(dir.id, name));
-            }
-            self.carry_promises(&(call.ino, name), &new, flags & libc::RENAME_EXCHANGE != 0);
+            let ids = moved.map(|inode| inode.map(|inode| inode.id));
+            self.renamed([(call.ino, name), new.clone()], ids, flags & libc::RENAME_EXCHANGE != 0);
         }
         self.settle(call, renamed)
+    }
+
+    /// Records that the kernel has moved the first name to the second. `inodes` are those to which
+    /// the names led before, as far as the client knows.
+    fn renamed(&self, [old, new]: [Name; 2], inodes: [Option<InodeId>; 2], exchanges: bool) {
+        let ways = [(&old, Some(&new)), (&new, exchanges.then_some(&old))];
+        for (ino, (from, to)) in inodes.into_iter().zip(ways) {
+            let Some(ino) = ino else { continue };
+            let has_moved = self.view.moves(ino, (from.0, &from.1), to);
+            if !has_moved {
+                // The kernel has changed a stand-in instead, and keeps its name of a directory.
+                self.cache.drop_attributes(ino);
+            }
+            let is_renamed_dir = self.view.name_of(ino).is_some_and(|it| has_moved || it == *from);
+            if let Some((parent, name)) = to.filter(|_| is_renamed_dir) {
+                self.view.calls(ino, (*parent, name));
+            }
+        }
+        self.carry_promises(&old, &new, exchanges);
+    }
+
+    /// Fails with ESTALE if any directory or symbolic link in the call's path may have been replaced.
+    /// The kernel must be known to repeat the call.
+    pub(super) fn check_whole_path(&self, call: Call) -> Result<(), Errno> {
+        let has_lapsed = || self.client.cache.shares.have_lapsed() && self.revoker.has_names();
+        let is_doubtful = || self.revoker.doubts_all_paths() || has_lapsed();
+        if call.attempt == Attempt::First
+            && !call.has_fresh_path
+            && guard!(OPEN_PASSES_REPLACED_DIR, is_doubtful())
+            && !self.callers.unnumbered.may_repeat(call)
+            // The kernel's NFS server has no path, and would pass ESTALE on to its client.
+            && !self.cache.is_kernel_thread(call.caller.thread)
+        {
+            mark!("path looked up anew while names are being dropped");
+            return Err(self.failed(call, Errno::ESTALE));
+        }
+        Ok(())
     }
 
     /// Fails with ESTALE if the call may have reached its inode by a name that the kernel has not
@@ -335,7 +389,10 @@ impl Frontend {
         if is_doubtful && call.attempt == Attempt::First && by_path() {
             return Err(self.failed(call, Errno::ESTALE));
         }
-        Ok(())
+        match call.kind {
+            Request::Open | Request::Opendir => self.check_whole_path(call),
+            _ => Ok(()),
+        }
     }
 
     /// The answer to a request about a name in a directory.

@@ -4,6 +4,7 @@ use super::file::Version;
 use super::requests::Request;
 use super::{Call, Frontend};
 use crate::cache::validity::Fact;
+use crate::cause::Cause;
 use crate::{Attempt, Handle, ListedEntry, OpenDir};
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
@@ -40,6 +41,9 @@ impl Frontend {
             return None;
         }
         let dir = self.client.open_dir_cached(call.ino)?;
+        if let Err(errno) = self.check_whole_path(call) {
+            return Some(Err(errno));
+        }
         Some(self.opened_directory(call, Ok(dir)))
     }
 
@@ -47,6 +51,7 @@ impl Frontend {
     /// path may lead to another directory by now. This cannot wait until readdir: the kernel
     /// repeats only the open.
     pub async fn open_directory(&self, call: Call) -> Result<OpenedDir, Errno> {
+        self.await_expiries(call.ino).await;
         self.check_path(call)?;
         let found = self.client.open_dir(call.ino).await;
         self.opened_directory(call, found)
@@ -95,6 +100,12 @@ impl Frontend {
         ))
     }
 
+    /// fsync(2) of the open directory with this handle.
+    pub async fn sync_directory(&self, call: Call, handle: u64) -> Result<(), Errno> {
+        let dir = self.directories.get(handle, call.ino);
+        self.settle(call, self.client.fsync_open_dir(call.ino, &dir).await)
+    }
+
     /// The kernel has closed a directory.
     pub fn close_directory(&self, call: Call, handle: u64) {
         self.directories.close(handle);
@@ -138,7 +149,9 @@ impl Frontend {
         let listed = self.client.list(dir, offset, shrunk!(ENTRIES), call.lists_attrs()).await;
         let mut entries = listed.map_err(|error| match self.failed(call, error) {
             // readdir(3) takes ENOENT for the end of the listing.
-            Errno::ENOENT if self.client.never_empties(call.ino) => Errno::EIO,
+            Errno::ENOENT if self.client.never_empties(call.ino) => {
+                self.failed(call, Cause::Gone.into())
+            }
             other => other,
         })?;
         for entry in &mut entries {

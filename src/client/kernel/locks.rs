@@ -3,6 +3,7 @@
 
 use super::file::Wait;
 use super::{Call, Frontend};
+use crate::cause::Cause;
 use crate::{Handle, LockFound, LockRequest, SetAttr};
 use futures_util::future::{FusedFuture, FutureExt, select};
 use mooseng_core::errno::Errno;
@@ -43,7 +44,7 @@ impl Frontend {
     pub(super) fn check_lock(&self, call: Call, set: &SetAttr) -> Result<(), Errno> {
         match call.handle {
             Some(handle) if set.size.is_some() && self.client.has_lost_lock(handle) => {
-                Err(self.failed(call, Errno::EIO))
+                Err(self.failed(call, Cause::LockLost.into()))
             }
             _ => Ok(()),
         }

@@ -13,6 +13,7 @@ mod entries;
 mod export;
 mod file;
 mod files;
+mod former_names;
 mod hazards;
 mod listing;
 mod locks;
@@ -36,6 +37,7 @@ pub use crate::{LockFound, LockRequest};
 pub use calls::Call;
 pub use entries::Cacheable;
 pub use file::Route;
+pub use former_names::is_stand_in;
 pub use listing::OpenedDir;
 pub use opening::OpenedFile;
 pub use reads::ReadRequest;
@@ -52,6 +54,7 @@ use directories::Directories;
 use files::Files;
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{Attr, FileKind};
+use mooseng_core::seam::BoxFuture;
 use revoking::Revoker;
 use std::ops::Range;
 use std::pin::Pin;
@@ -80,6 +83,15 @@ pub trait KernelCache: Send + Sync {
     /// Invalidates names in a directory. This waits for the inode's lock, even if there are no
     /// names and it is a file's, so it must not run on the threads that answer requests.
     fn drop_names(&self, dir: InodeId, names: Vec<(Bytes, NameChange)>) -> Dropping;
+    /// Whether a thread that waits for a lookup is renaming something to this name, or exchanging
+    /// it; `None` if its system call cannot be seen.
+    fn is_rename_target(&self, _thread: u32, _name: &[u8]) -> BoxFuture<'static, Option<bool>> {
+        Box::pin(async { None })
+    }
+    /// Whether a thread belongs to the kernel, as those of its NFS server do.
+    fn is_kernel_thread(&self, _thread: u32) -> bool {
+        false
+    }
     /// The program of a thread that waits for an answer; an empty one if that is not known.
     fn program(&self, _thread: u32) -> crate::Program {
         Default::default()
@@ -117,6 +129,7 @@ pub struct Frontend {
     claims: snapshots::Claims,
     /// Has a receiver for each drop of a moved directory's old name that is under way.
     old_names: tokio::sync::watch::Sender<()>,
+    stand_ins: former_names::StandIns,
     directories: Directories,
     parts: parts::Parts,
     warned: hazards::Warned,
@@ -130,6 +143,7 @@ impl Frontend {
     /// For a kernel that has cached nothing yet. It may cache what the mount does not share for
     /// `ttl` at most.
     pub fn new(client: Arc<Client>, ttl: Duration, cache: Arc<dyn KernelCache>) -> Frontend {
+        client.cache.unsaved.enable();
         let view = Arc::<KernelView>::default();
         let files = Files::new(client.clone(), cache.clone(), view.clone());
         let listings = Arc::new(Listings::new(cache.clone()));
@@ -146,6 +160,7 @@ impl Frontend {
             callers: Callers::default(),
             claims: snapshots::Claims::default(),
             old_names: Default::default(),
+            stand_ins: Default::default(),
             directories: Directories::default(),
             parts: parts::Parts::default(),
             warned: hazards::Warned::default(),
@@ -194,7 +209,11 @@ impl Frontend {
     /// Records an answer that brings attributes with a name in a directory.
     fn names_in(&self, name: (InodeId, &[u8]), attr: &Attr) {
         self.names(InodeId(attr.inode));
-        if attr.kind() == FileKind::Directory && !export::is_dots(name.1) {
+        if export::is_dots(name.1) {
+            return;
+        }
+        self.view.gives(attr, name);
+        if attr.kind() == FileKind::Directory {
             self.view.calls(InodeId(attr.inode), name);
         }
     }

@@ -45,9 +45,13 @@ impl Frontend {
         if may_repeat && self.callers.unnumbered.reopens(call.ino).await {
             call.attempt = Attempt::Second;
         }
+        self.await_expiries(call.ino).await;
         self.check_path(call)?;
         let opened = self.client.open_by_path(call.ino, flags, call.attempt).await;
         let handle = self.settle(call, opened)?;
+        if let Some(name) = flushes(flags).then(|| self.view.latest_name(call.ino)).flatten() {
+            self.client.cache.remember_name(call.ino, name);
+        }
         Ok(self.opened(call.ino, handle, flags).await)
     }
 
@@ -58,6 +62,7 @@ impl Frontend {
         name: &[u8],
         new: NewFile,
     ) -> Result<(Cacheable, OpenedFile), Errno> {
+        self.check_whole_path(call)?;
         let _locked = self.revoker.lock(call.ino, true);
         self.listings.drop_listing(call.ino).await;
         let created = self.client.create_by_path(call.ino, name, new, call.attempt).await;

@@ -7,7 +7,7 @@ use crate::cache::truncated_tail::APPLIED_AFTER;
 use crate::cache::validity::Fact;
 use bytes::Bytes;
 use mooseng_core::ids::InodeId;
-use mooseng_core::pb::Attr;
+use mooseng_core::pb::{Attr, FileKind};
 use mooseng_core::posix::rights::is_searchable;
 use mooseng_core::seam::{Mono, now};
 use mooseng_core::{mark, shrunk};
@@ -44,6 +44,8 @@ pub(super) struct Promise {
     pub until: Mono,
     /// The number of the revocation that is taking it back; 0 if there is none.
     pub revoked_by: u64,
+    /// Whether paths lead on through the name, because it is that of a directory or symbolic link.
+    pub leads_on: bool,
 }
 
 /// The promises that the kernel may still rely on.
@@ -66,6 +68,7 @@ struct Recent {
     name: Option<(InodeId, usize)>,
     at: Mono,
     ttl: Duration,
+    leads_on: bool,
 }
 
 impl Promises {
@@ -84,9 +87,11 @@ impl Promises {
         self.attrs.len().max(self.names.len()) + self.recent.len() < most
     }
 
-    fn add(&mut self, ino: InodeId, name: Option<(InodeId, &[u8])>, at: Mono, ttl: Duration) {
+    fn add(&mut self, attr: &Attr, name: Option<(InodeId, &[u8])>, at: Mono, ttl: Duration) {
         self.recent_names.extend_from_slice(name.unwrap_or_default().1);
-        self.recent.push(Recent { ino, name: name.map(|(dir, name)| (dir, name.len())), at, ttl });
+        let name = name.map(|(dir, name)| (dir, name.len()));
+        let leads_on = matches!(attr.kind(), FileKind::Directory | FileKind::Symlink);
+        self.recent.push(Recent { ino: InodeId(attr.inode), name, at, ttl, leads_on });
     }
 
     /// Must be called before the maps are read.
@@ -94,18 +99,20 @@ impl Promises {
         let mut recent = take(&mut self.recent);
         let mut names = take(&mut self.recent_names);
         let mut left = &names[..];
-        for Recent { ino, name, at, ttl } in recent.drain(..) {
-            let name = name.map(|(dir, len)| (dir, left.split_off(..len).unwrap_or_default()));
-            self.enter(ino, name, at, ttl);
+        for promise in recent.drain(..) {
+            let name =
+                promise.name.map(|(dir, len)| (dir, left.split_off(..len).unwrap_or_default()));
+            self.enter(&promise, name);
         }
         names.clear();
         self.recent = recent;
         self.recent_names = names;
     }
 
-    fn enter(&mut self, ino: InodeId, name: Option<(InodeId, &[u8])>, now: Mono, ttl: Duration) {
+    fn enter(&mut self, promise: &Recent, name: Option<(InodeId, &[u8])>) {
+        let Recent { ino, at: now, ttl, leads_on, .. } = *promise;
         let until = now + ttl + APPLIED_AFTER;
-        let new = Promise { other: InodeId(0), at: Mono(0), until, revoked_by: 0 };
+        let new = Promise { other: InodeId(0), at: Mono(0), until, revoked_by: 0, leads_on };
         let attrs = self.attrs.entry(ino).or_insert(new);
         attrs.until = attrs.until.max(until);
         attrs.revoked_by = 0;
@@ -113,7 +120,7 @@ impl Promises {
             attrs.other = dir;
             attrs.at = now;
             let named = self.names.entry((dir, Bytes::copy_from_slice(name))).or_insert(new);
-            *named = Promise { other: ino, at: now, until: named.until.max(until), revoked_by: 0 };
+            *named = Promise { other: ino, at: now, until: named.until.max(until), ..new };
         }
     }
 }
@@ -148,6 +155,14 @@ impl Frontend {
         if dir.is_some_and(is_judged) || self.revoker.is_doubtful(ino) {
             return Duration::ZERO;
         }
+        // An exchange of two cached names of one inode would not reach the mount (invariant S13).
+        let has_moved = |name| {
+            let may_move = !attr.has_hard_links() && !ino.is_past();
+            may_move && !self.view.former_names(attr, name, mooseng_core::seam::Mono(0)).is_empty()
+        };
+        if name.is_some_and(has_moved) || self.revoker.is_behind_in(attr) {
+            return Duration::ZERO;
+        }
         if self.has_two_numbers([Some(ino), dir]) {
             return Duration::ZERO;
         }
@@ -178,7 +193,7 @@ impl Frontend {
                 self.ttl.min(Duration::from_secs(1)).min(now.until(until))
             }
         };
-        promises.add(ino, name, now, ttl);
+        promises.add(attr, name, now, ttl);
         if name.is_some() {
             self.revoker.unapplied.answers(call.caller.thread, now);
         }

@@ -18,6 +18,13 @@ macro_rules! requests {
     (@unit $variant:ident) => { () };
 }
 
+impl Request {
+    /// Its name in the counters and the log.
+    pub fn name(self) -> &'static str {
+        NAMES[self as usize]
+    }
+}
+
 requests! {
     Lookup "lookup", Forget "forget", Getattr "getattr", Setattr "setattr", Readlink "readlink",
     Mknod "mknod", Mkdir "mkdir", Unlink "unlink", Rmdir "rmdir", Symlink "symlink", Rename "rename",

@@ -3,7 +3,11 @@
 //! Attributes go at once. A name goes only under the lock of its directory, which a system call may
 //! hold while it waits for another mount, and that mount may wait for this one. So the client
 //! acknowledges the notice before such a name is gone, and meanwhile fails the first attempt to
-//! open or change the name's inode. The kernel then looks the path up anew.
+//! open or change the name's inode. The kernel then looks the path up anew. If that inode is a
+//! directory or symbolic link, the same holds for all paths.
+//!
+//! When the shares lapse, the kernel must drop all names, and no other mount waits for that. So all
+//! paths are in doubt until it is done, however long that takes.
 //!
 //! The kernel applies an answer only when the thread that asked runs again, which may be after a
 //! revocation. The thread holds the directory's lock until it has added a new inode, and the kernel
@@ -19,7 +23,7 @@ use crate::cache::truncated_tail::APPLIED_AFTER;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use mooseng_core::ids::InodeId;
-use mooseng_core::pb::Notice;
+use mooseng_core::pb::{Attr, FileKind, Notice};
 use mooseng_core::seam::{self, Mono, Mutex, MutexGuard, now};
 use mooseng_core::{guard, mark};
 use std::collections::BTreeMap;
@@ -32,6 +36,11 @@ use std::time::Duration;
 const CHECKED_EVERY: Duration = Duration::from_millis(2);
 /// Longest wait for the lock of one directory before the notice is acknowledged.
 const LOCK_WAIT_MAX: Duration = Duration::from_millis(500);
+/// A call that has passed a name just before its drop reaches the mount within this time, not
+/// counting its waits for the mount's answers.
+const PATH_USED_WITHIN: Duration = Duration::from_secs(2);
+/// Stands among the doubtful inodes for all paths. No inode has this number.
+const ALL_PATHS: InodeId = InodeId(0);
 
 /// The promises of one mount, and the means to take them back.
 pub(super) struct Revoker {
@@ -47,6 +56,8 @@ pub(super) struct Revoker {
     doubtful: Mutex<BTreeMap<InodeId, (u32, Mono)>>,
     /// Length of `doubtful`, which is nearly always 0. Requests read it without taking the lock.
     doubts: AtomicUsize,
+    /// Number of revocations of all names that are under way.
+    sweeps: AtomicUsize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -84,9 +95,24 @@ impl Drop for Doubt {
     fn drop(&mut self) {
         let mut doubtful = self.0.doubtful.lock();
         for ino in &self.1 {
-            doubtful.entry(*ino).and_modify(|(count, until)| {
-                (*count, *until) = (*count - 1, now() + APPLIED_AFTER)
-            });
+            let margin = if *ino == ALL_PATHS { PATH_USED_WITHIN } else { APPLIED_AFTER };
+            doubtful
+                .entry(*ino)
+                .and_modify(|(count, until)| (*count, *until) = (*count - 1, now() + margin));
+        }
+    }
+}
+
+/// A request that has begun while all paths were in doubt.
+pub(super) struct Wait<'a> {
+    revoker: &'a Arc<Revoker>,
+    since: Mono,
+}
+
+impl Drop for Wait<'_> {
+    fn drop(&mut self) {
+        if now().since(self.since) > PATH_USED_WITHIN / 2 {
+            drop(Doubt::new(self.revoker, vec![ALL_PATHS]));
         }
     }
 }
@@ -95,7 +121,7 @@ impl Drop for Doubt {
 #[derive(Default)]
 struct InDir {
     names: Vec<(Bytes, NameChange)>,
-    /// The inodes of these names.
+    /// The inodes of these names, and [`ALL_PATHS`] if paths lead on through one.
     named: Vec<InodeId>,
     /// Inodes that the kernel may be about to add from an answer about this directory.
     young: Vec<InodeId>,
@@ -111,6 +137,10 @@ struct Plan {
     number: u64,
     attrs: Vec<InodeId>,
     dirs: BTreeMap<InodeId, InDir>,
+    /// The inodes that are doubtful from its beginning to its end.
+    doubtful: Vec<InodeId>,
+    /// Whether it takes all promises back.
+    is_sweep: bool,
 }
 
 impl Plan {
@@ -141,6 +171,7 @@ impl Plan {
         }
         dir.names.extend(change.map(|change| (name.clone(), change)));
         dir.named.push(promise.other);
+        dir.named.extend(promise.leads_on.then_some(ALL_PATHS));
     }
 
     fn notice(&mut self, promises: &mut Promises, notice: &Notice, expiry: Option<NameChange>) {
@@ -167,8 +198,8 @@ impl Plan {
 impl Revoker {
     pub fn new(cache: Arc<dyn KernelCache>) -> Revoker {
         let (promises, locks, doubtful) = Default::default();
-        let (can_expire, doubts, unapplied) = Default::default();
-        Revoker { promises, unapplied, can_expire, cache, locks, doubtful, doubts }
+        let (can_expire, doubts, sweeps, unapplied) = Default::default();
+        Revoker { promises, unapplied, can_expire, cache, locks, doubtful, doubts, sweeps }
     }
 
     /// The promises, all in their maps.
@@ -200,17 +231,81 @@ impl Revoker {
         doubtful.get(&ino).is_some_and(lasts)
     }
 
-    /// Must be called for a request that may wait between a call's use of a name and its open.
-    pub fn keep_doubt(self: &Arc<Revoker>, ino: InodeId) -> Option<Doubt> {
-        self.is_doubtful(ino).then(|| Doubt::new(self, vec![ino]))
+    /// Whether any path may lead through a name that is gone.
+    pub fn doubts_all_paths(&self) -> bool {
+        self.is_doubtful(ALL_PATHS)
+    }
+
+    /// Must be called for a request that may wait between a call's use of a name and its open. Only
+    /// a wait for the masters prolongs the doubt about all paths, or each request would.
+    pub fn keep_doubt(self: &Arc<Revoker>, ino: InodeId) -> (Option<Doubt>, Option<Wait<'_>>) {
+        let wait = self.doubts_all_paths().then(|| Wait { revoker: self, since: now() });
+        (self.is_doubtful(ino).then(|| Doubt::new(self, vec![ino])), wait)
+    }
+
+    /// Whether the kernel may have cached any name under a share.
+    pub fn has_names(&self) -> bool {
+        let now = now();
+        self.entered().names.values().any(|promise| now < promise.until)
     }
 
     /// Whether the kernel relies on no promise.
     pub fn is_clear(&self) -> bool {
         let promises = self.entered();
         let now = now();
+        let is_over = |(ino, (count, until)): (&InodeId, &(u32, Mono))| {
+            *count == 0 && (*until <= now || *ino == ALL_PATHS)
+        };
         promises.attrs.values().chain(promises.names.values()).all(|promise| promise.until <= now)
-            && self.doubtful.lock().values().all(|(count, until)| *count == 0 && *until <= now)
+            && self.doubtful.lock().iter().all(is_over)
+    }
+
+    /// The names in a directory that a revocation of all names has not reached yet.
+    fn backlog_in(&self, dir: InodeId) -> Vec<(Bytes, u64)> {
+        if self.sweeps.load(Ordering::Acquire) == 0 || self.expiry().is_none() {
+            return Vec::new();
+        }
+        let inside = (dir, Bytes::new())..(InodeId(dir.get() + 1), Bytes::new());
+        let promises = self.entered();
+        let revoked = promises.names.range(inside).filter(|(_, promise)| promise.revoked_by != 0);
+        revoked.map(|((_, name), promise)| (name.clone(), promise.revoked_by)).collect()
+    }
+
+    /// Whether this is a directory with such names. The kernel must then ask for its attributes
+    /// before it uses one, which calls [`Revoker::catch_up_in`].
+    pub fn is_behind_in(&self, attr: &Attr) -> bool {
+        attr.kind() == FileKind::Directory && !self.backlog_in(InodeId(attr.inode)).is_empty()
+    }
+
+    /// Expires these names now, so that stat(2) need not wait for the other directories. The wait
+    /// is bounded, because the request may hold the directory's lock.
+    pub async fn catch_up_in(self: &Arc<Revoker>, dir: InodeId) {
+        let backlog = self.backlog_in(dir);
+        if backlog.is_empty() {
+            return;
+        }
+        let me = self.clone();
+        let task = seam::spawn(async move {
+            let names = backlog.iter().map(|(name, _)| (name.clone(), NameChange::Expired));
+            me.drop_names(dir, names.collect()).await;
+            backlog.into_iter().for_each(|(name, number)| me.forget(number, &[], [(dir, name)]));
+        });
+        _ = Box::pin(tokio::time::timeout(APPLIED_AFTER, task)).await;
+    }
+
+    /// Expires one name, whether or not it has a promise.
+    pub async fn expire(&self, (dir, name): &Name) {
+        // A kernel without expiry has the name for a second at most, and would unmount what lies below.
+        let names = self.expiry().map(|change| (name.clone(), change));
+        self.drop_names(*dir, Vec::from_iter(names)).await;
+    }
+
+    async fn drop_names(&self, dir: InodeId, names: Vec<(Bytes, NameChange)>) {
+        // A thread that waits for the lock cannot be killed, and would keep this process from ending.
+        while self.is_locked(dir, |lock| now().since(lock.since) >= CHECKED_EVERY) {
+            tokio::time::sleep(CHECKED_EVERY).await;
+        }
+        self.cache.drop_names(dir, names).await;
     }
 
     fn expiry(&self) -> Option<NameChange> {
@@ -222,13 +317,13 @@ impl Revoker {
         if names.is_empty() {
             return;
         }
-        let rest = self.carry_out(|plan, promises| {
+        self.carry_out(|plan, promises| {
             for name in names {
                 let Some(promise) = promises.names.get_mut(name) else { continue };
                 plan.name(name, promise, self.expiry());
             }
+            plan.doubtful = plan.dirs.values().flat_map(|dir| &dir.named).copied().collect();
         });
-        rest.map(seam::spawn);
     }
 
     /// Drops the attributes that `fill` plans. Returns the work that needs locks of directories.
@@ -241,7 +336,7 @@ impl Revoker {
         let mut plan = Plan { number: promises.revocations, ..Plan::default() };
         fill(&mut plan, &mut promises);
         drop(promises);
-        let Plan { number, attrs, dirs } = plan;
+        let Plan { number, attrs, dirs, doubtful, is_sweep } = plan;
         let me = self.clone();
         // A thread that serves the kernel must not spend long here.
         if dirs.is_empty() && attrs.len() <= 64 {
@@ -249,23 +344,27 @@ impl Revoker {
             self.forget(number, &attrs, []);
             return None;
         }
-        Some(
-            async move {
-                for some in attrs.chunks(256) {
-                    me.drop_attributes(some);
-                    tokio::task::yield_now().await;
-                }
-                for (dir, work) in dirs {
-                    me.in_directory(number, dir, work).await;
-                }
-                me.forget(number, &attrs, []);
+        let doubt = Doubt::new(self, doubtful);
+        self.sweeps.fetch_add(is_sweep.into(), Ordering::AcqRel);
+        // The task keeps both counts right even if the caller drops its wait.
+        let task = seam::spawn(async move {
+            for some in attrs.chunks(256) {
+                me.drop_attributes(some);
+                tokio::task::yield_now().await;
             }
-            .boxed(),
-        )
+            for (dir, work) in dirs {
+                me.in_directory(number, dir, work).await;
+            }
+            me.forget(number, &attrs, []);
+            me.sweeps.fetch_sub(is_sweep.into(), Ordering::AcqRel);
+            drop(doubt);
+        });
+        Some(task.map(drop).boxed())
     }
 
     fn drop_attributes(&self, inodes: &[InodeId]) {
-        inodes.iter().for_each(|ino| self.cache.drop_attributes(*ino));
+        let inodes = inodes.iter().filter(|ino| **ino != ALL_PATHS);
+        inodes.for_each(|ino| self.cache.drop_attributes(*ino));
     }
 
     /// Forgets the promises that the revocation with this number has taken back, unless they were
@@ -306,12 +405,7 @@ impl Revoker {
         let me = self.clone();
         let added = young.clone();
         let mut task = seam::spawn(async move {
-            // A thread that waits for the lock cannot be killed, and would keep this process from
-            // ending.
-            while me.is_locked(dir, |lock| now().since(lock.since) >= CHECKED_EVERY) {
-                tokio::time::sleep(CHECKED_EVERY).await;
-            }
-            me.cache.drop_names(dir, names.clone()).await;
+            me.drop_names(dir, names.clone()).await;
             me.drop_attributes(&added);
             me.forget(number, &[], names.into_iter().map(|(name, _)| (dir, name)));
         });
@@ -352,6 +446,9 @@ impl Revoke for Revoker {
                     .names
                     .iter_mut()
                     .for_each(|(name, promise)| plan.name(name, promise, expiry));
+                plan.is_sweep = true;
+                let has_names = plan.dirs.values().any(|dir| !dir.named.is_empty());
+                plan.doubtful.extend(has_names.then_some(ALL_PATHS));
                 // Each path begins in a directory, whose attributes the kernel checks first.
                 plan.attrs.sort_by_key(|ino| !plan.dirs.contains_key(ino));
             }

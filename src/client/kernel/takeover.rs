@@ -159,6 +159,7 @@ impl Frontend {
 
     fn with_own_state(&self, of_client: Handover) -> Handover {
         let (dirs, next_dir) = self.directories.all();
+        dirs.values().for_each(|it| self.client.pass_on_loss(it.inode(), *it.owes_since.lock()));
         let dirs = dirs.into_iter().map(|(handle, dir)| pb::HandedDir {
             handle,
             caches: self.listings.lists(dir.inode(), handle),
@@ -167,6 +168,7 @@ impl Frontend {
         Handover {
             dirs: dirs.collect(),
             next_dir,
+            losses: self.client.cache.losses.unreported(),
             records: self.view.hand_over(&self.pruning(), |ino| self.files.present(ino)),
             real_dirs: self
                 .claims
@@ -213,6 +215,9 @@ impl Frontend {
     /// (invariant J3).
     pub fn follow_crashes(&self, crashes: u32) {
         let client = &self.client;
+        if crashes > 0 {
+            client.cache.count_sync();
+        }
         let last = u64::from(crashes).wrapping_mul(HANDLES_MAX);
         let lost = Handover { last_file: last, last_lost_file: last, ..Handover::default() };
         client.handles.take_over(

@@ -20,6 +20,8 @@ use std::time::Duration;
 
 /// Number of hash maps, each with its own lock, so that threads seldom wait for each other.
 const SHARDS: usize = 16;
+/// Most names that the record of an inode keeps.
+const NAMES_MAX: usize = 8;
 
 #[derive(Default)]
 struct Known {
@@ -31,7 +33,31 @@ struct Known {
     directories: u32,
     /// The one name that the kernel has of a directory.
     name: Option<Box<Name>>,
+    /// The names by which a system call may have reached the inode.
+    given: Vec<GivenName>,
     content: Content,
+}
+
+/// A name that the kernel has got for an inode.
+struct GivenName {
+    name: Name,
+    /// The inode's change counter in the last answer with this name.
+    change: u64,
+    /// When the kernel has last got it.
+    at: Mono,
+    /// The kernel has been told to expire it, and has not got it again since.
+    is_expiring: bool,
+}
+
+impl GivenName {
+    fn is(&self, (parent, name): (InodeId, &[u8])) -> bool {
+        self.name.0 == parent && self.name.1 == name
+    }
+
+    /// Whether the name may have stopped leading to the inode, which has another name too.
+    fn may_be_stale(&self, attr: &Attr) -> bool {
+        !attr.has_hard_links() || self.change != attr.change
+    }
 }
 
 /// What the kernel has of an inode.
@@ -185,8 +211,78 @@ impl KernelView {
         };
         let name = (from.parent != 0)
             .then(|| Box::new((InodeId(from.parent), Bytes::copy_from_slice(&from.name))));
-        let known = Known { lookups: from.lookups, named_at: now(), directories: 0, name, content };
+        let lookups = from.lookups;
+        let known = Known { lookups, named_at: now(), name, content, ..Default::default() };
         self.shard(InodeId(from.inode)).records.insert(InodeId(from.inode), known);
+    }
+
+    // ---- the names of an inode ----
+
+    /// Records that the kernel gets this name with these attributes.
+    pub fn gives(&self, attr: &Attr, name: (InodeId, &[u8])) {
+        let ino = InodeId(attr.inode);
+        let mut shard = self.shard(ino);
+        let Some(Known { given, .. }) = shard.records.get_mut(&ino) else { return };
+        if let Some(known) = given.iter_mut().find(|it| it.is(name)) {
+            known.change = attr.change;
+            known.at = now();
+            known.is_expiring = false;
+            return;
+        }
+
+        if given.len() == NAMES_MAX {
+            given.remove(0);
+        }
+        let name = (name.0, Bytes::copy_from_slice(name.1));
+        given.reserve_exact(1);
+        given.push(GivenName { name, change: attr.change, at: now(), is_expiring: false });
+    }
+
+    /// The other names that the kernel has got of this inode since this time, and that may lead
+    /// elsewhere by now.
+    pub fn former_names(&self, attr: &Attr, name: (InodeId, &[u8]), since: Mono) -> Vec<Name> {
+        let ino = InodeId(attr.inode);
+        let shard = self.shard(ino);
+        let given = shard.records.get(&ino).map_or(&[][..], |known| &known.given);
+        let former =
+            given.iter().filter(|it| !it.is(name) && it.at >= since && it.may_be_stale(attr));
+        former.map(|it| it.name.clone()).collect()
+    }
+
+    /// The name that the kernel has got last for this inode.
+    pub fn latest_name(&self, ino: InodeId) -> Option<Name> {
+        Some(self.shard(ino).records.get(&ino)?.given.last()?.name.clone())
+    }
+
+    /// Records that the kernel is told to expire a name. Returns false if it was told before.
+    pub fn begin_expiry(&self, ino: InodeId, name: &Name) -> bool {
+        let mut shard = self.shard(ino);
+        let given = shard.records.get_mut(&ino).map(|known| &mut known.given);
+        let found = given.and_then(|given| given.iter_mut().find(|it| it.name == *name));
+        found.is_some_and(|it| !std::mem::replace(&mut it.is_expiring, true))
+    }
+
+    /// The kernel has expired the name, so no call uses it without a new lookup.
+    pub fn end_expiry(&self, ino: InodeId, name: &Name) {
+        if let Some(known) = self.shard(ino).records.get_mut(&ino) {
+            known.given.retain(|it| it.name != *name || !it.is_expiring);
+        }
+    }
+
+    /// The kernel has moved its name of an inode, or with `None` removed it. Returns false if the
+    /// kernel has not got that name for this inode.
+    pub fn moves(&self, ino: InodeId, old: (InodeId, &[u8]), new: Option<&Name>) -> bool {
+        let mut shard = self.shard(ino);
+        let Some(Known { given, .. }) = shard.records.get_mut(&ino) else { return false };
+        let Some(at) = given.iter().position(|it| it.is(old)) else { return false };
+        let moved = given.remove(at);
+        given.extend(new.map(|new| GivenName {
+            name: new.clone(),
+            at: now(),
+            is_expiring: false,
+            ..moved
+        }));
+        true
     }
 
     // ---- files ----

@@ -1,6 +1,7 @@
 //! Storage classes: which layout the data of a class gets.
 
 use super::query::Queries;
+use crate::cause::Cause;
 use mooseng_core::erasure::Layout;
 use mooseng_core::errno::Errno;
 use mooseng_core::pb;
@@ -38,7 +39,9 @@ impl Classes {
     /// Fetches all classes from the masters.
     pub async fn refresh(&self, queries: &Arc<Queries>) -> Result<(), Errno> {
         let answer = queries.ask(Query::Classes(pb::ClassesQuery {})).await?;
-        let Some(Found::Classes(found)) = answer.result.result else { return Err(Errno::EIO) };
+        let Some(Found::Classes(found)) = answer.result.result else {
+            return Err(Cause::UnexpectedAnswer.into());
+        };
         let known = found.classes.iter().filter_map(|class| {
             let layout = Layout::try_from(class.layout.as_ref()?).ok()?;
             let has_policy = class.policy.as_ref().is_some_and(|it| *it != pb::Policy::default());

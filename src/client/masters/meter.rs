@@ -1,5 +1,6 @@
 //! Counts the load of each user, job and volume, for the leader.
 
+use crate::cause::with_cause;
 use mooseng_core::pb::{self, JobLoad, Load};
 use mooseng_core::seam::{self, Mono, Mutex};
 use std::collections::BTreeMap;
@@ -56,8 +57,9 @@ impl Actor {
         ACTOR.sync_scope(self, calls)
     }
 
-    /// Runs calls of the client.
-    pub fn runs<F: Future + Unpin>(self, mut calls: F) -> impl Future<Output = F::Output> + Unpin {
+    /// Runs calls of the client, and keeps the cause of their latest EIO.
+    pub fn runs<F: Future + Unpin>(self, calls: F) -> impl Future<Output = F::Output> + Unpin {
+        let mut calls = with_cause(calls);
         std::future::poll_fn(move |context| self.does(|| Pin::new(&mut calls).poll(context)))
     }
 }

@@ -10,6 +10,7 @@ pub mod recall;
 pub mod throttle;
 pub mod views;
 
+use crate::cause::Cause;
 use clock::Clock;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::SessionId;
@@ -70,7 +71,10 @@ impl std::fmt::Display for MasterError {
 
 impl From<MasterError> for Errno {
     fn from(error: MasterError) -> Errno {
-        if let MasterError::Denied(_) = error { Errno::EACCES } else { Errno::EIO }
+        match error {
+            MasterError::Denied(_) => Errno::EACCES,
+            error => Cause::Masters(error.to_string()).into(),
+        }
     }
 }
 

@@ -6,6 +6,7 @@ use super::meter::Actor;
 use super::throttle::{Use, is_uncharged};
 use super::views::Views;
 use super::{MasterError, Masters};
+use crate::cause::{Cause, Wait};
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::{InodeId, LogIndex};
 use mooseng_core::pb::query::Query as Kind;
@@ -174,7 +175,7 @@ impl Queries {
             Some(answer) => answer,
             None => {
                 mark!("query gave up at its deadline");
-                Err(Errno::EIO)
+                Err(Cause::Timeout(Wait::Masters).into())
             }
         }
     }
@@ -202,7 +203,7 @@ impl Queries {
     ) -> Result<Answer, Errno> {
         let past = self.views.translate(&mut query)?;
         maybe!(self.places.available_permits() == 0, "query waited for a place");
-        let place = self.places.clone().acquire_owned().await.map_err(|_| Errno::EIO)?;
+        let place = self.places.clone().acquire_owned().await.map_err(|_| Cause::Closed)?;
         let (done, answer) = oneshot::channel();
         let by_root = self.masters.is_squashed_root();
         let snapshot = past.map(|past| past.snapshot);
@@ -232,7 +233,10 @@ impl Queries {
             seam::spawn_eager(self.clone().work(to));
         }
         self.masters.throttle.charge(Use::Calls, u64::from(!is_free));
-        let mut answer = answer.await.unwrap_or(Err(Errno::EIO))?;
+        let mut answer = answer
+            .await
+            .map_err(|_| Cause::Closed)?
+            .map_err(|errno| Cause::Timeout(Wait::Masters).explains(errno))?;
         if !is_free {
             self.count(&answer.result);
         }

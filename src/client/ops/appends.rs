@@ -4,6 +4,7 @@
 use crate::Client;
 use crate::cache::inode::{Inode, InodeState};
 use crate::cache::uncommitted::Placing;
+use crate::cause::{Cause, Wait};
 use crate::handles::OpenFile;
 use crate::handles::reported_errors::Reporter;
 use crate::types::Handle;
@@ -69,7 +70,7 @@ impl Client {
         // A call that bars writes waits for a commit, which has this deadline.
         let deadline = self.limits.operation_deadline * 3;
         let waited = self.masters.pool.clock().timeout(deadline, inode.wait_until(has_changed));
-        waited.await.ok_or(Errno::EIO)
+        waited.await.ok_or_else(|| Cause::Timeout(Wait::WriteBack).into())
     }
 
     /// Commits the floating bytes if they may come to lie before the offset `end`. No new ones come

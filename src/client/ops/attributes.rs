@@ -2,6 +2,7 @@
 
 use crate::Client;
 use crate::cache::validity::{Fact, Reasons};
+use crate::cause::Cause;
 use crate::operations::setattr_op;
 use crate::types::SetAttr;
 use bytes::Bytes;
@@ -81,7 +82,7 @@ impl Client {
             .result
         {
             Some(Found::Statfs(found)) => Ok(found),
-            _ => Err(Errno::EIO),
+            _ => Err(Cause::UnexpectedAnswer.into()),
         }
     }
 
@@ -133,7 +134,7 @@ impl Client {
         }
         done?;
         let view = inode.lock().view();
-        view.ok_or(Errno::EIO)
+        view.ok_or_else(|| Cause::Gone.into())
     }
 }
 
@@ -144,6 +145,6 @@ pub(super) fn data(answer: crate::masters::query::Answer) -> Result<Bytes, Errno
         Some(Found::Data(data)) => Ok(data),
         // An empty value may arrive as an answer without a result.
         None => Ok(Bytes::new()),
-        _ => Err(Errno::EIO),
+        _ => Err(Cause::UnexpectedAnswer.into()),
     }
 }

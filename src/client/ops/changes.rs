@@ -2,6 +2,7 @@
 //! have the masters' numbers here, and pass no cache.
 
 use crate::Client;
+use crate::cause::Cause;
 use crate::chunks::fetch::ReadError;
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -24,7 +25,7 @@ impl Client {
         refuse_if(self.masters.ordinary_caller().is_some(), Errno::EPERM)?;
         match self.queries.ask(Query::Changes(Box::new(query))).await?.result.result {
             Some(Found::Changes(found)) => Ok(*found),
-            _ => Err(Errno::EIO),
+            _ => Err(Cause::UnexpectedAnswer.into()),
         }
     }
 
@@ -104,7 +105,9 @@ impl Client {
             Some(Source::Inline(bytes)) => Ok(vec![bytes.clone()]),
             Some(Source::Chunk(at)) => {
                 let found = self.fetcher.get(ChunkId(at.chunk), at.off, extent.len).await;
-                found.map_err(|it| if it == ReadError::Stale { Errno::ESTALE } else { Errno::EIO })
+                found.map_err(|it| {
+                    if it == ReadError::Stale { Errno::ESTALE } else { Cause::Unreadable.into() }
+                })
             }
         };
         join_all(extents.iter().map(read)).await

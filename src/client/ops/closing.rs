@@ -4,6 +4,7 @@
 
 use crate::Client;
 use crate::cache::inode::Inode;
+use crate::cache::unsaved::Loss;
 use crate::handles::reported_errors::Reporter;
 use crate::types::Handle;
 use crate::writeback::closed::was_closed_early;
@@ -70,8 +71,7 @@ impl Client {
 
     /// Ends an open file description, and then the locks that were taken through it. If it was the
     /// inode's last one on this mount, the dirty bytes are committed, or dropped if the file has no
-    /// name left. If the commit fails, they are lost. The loss is counted and logged, because no
-    /// call is left that could report it.
+    /// name left. If the commit fails, they are rescued or lost.
     pub async fn release(&self, handle: Handle) {
         let Some((open, last)) = self.handles.close(handle) else { return };
         let inode = &open.inode;
@@ -90,11 +90,13 @@ impl Client {
         } else if self.closes_early(inode) || was_closed_early(inode) {
             // Pages of a mapping may have been written after close(2).
             self.begin_write_back(inode);
-        } else if Box::pin(self.writeback.commit_all(inode)).await.is_err() {
+        } else if let Err(errno) = Box::pin(self.writeback.commit_all(inode)).await {
             {
                 let mut state = inode.lock();
                 if !state.file().opens.any() {
-                    self.cache.drop_dirty(&mut state);
+                    // A rescue would take the room that the program has been told is missing.
+                    let has_room = !matches!(errno, Errno::ENOSPC | Errno::EDQUOT);
+                    self.cache.drop_dirty(&mut state, has_room.then_some(Loss::NotWritten(errno)));
                 }
             }
             inode.changed.notify_waiters();

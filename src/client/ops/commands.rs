@@ -4,6 +4,7 @@
 pub mod volumes;
 
 use crate::Client;
+use crate::cause::Cause;
 use mooseng_core::errno::{Errno, refuse_if};
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::admin_call::Call;
@@ -83,7 +84,7 @@ impl Client {
             pb::code::OK => self.loader.getattr_fresh(ino).await.map(drop),
             pb::code::NOT_FOUND => Err(Errno::EINVAL),
             pb::code::FAILED_PRECONDITION => Err(Errno::ERANGE),
-            _ => Err(Errno::EIO),
+            _ => Err(Cause::UnexpectedAnswer.into()),
         }
     }
 }

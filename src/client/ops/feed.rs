@@ -1,6 +1,7 @@
 //! Reads the feed of a directory's volume, for `mooseng watch` and the libraries.
 
 use crate::Client;
+use crate::cause::{Cause, Wait};
 use bytes::Bytes;
 use mooseng_core::errno::{Errno, refuse_if};
 use mooseng_core::ids::InodeId;
@@ -40,7 +41,8 @@ impl Client {
             match self.command(Call::Feed(request.clone())).await?.answer {
                 Some(Answer::Feed(reply)) => return Errno::check(reply.errno).map(|()| reply),
                 // The master has lost the lead meanwhile.
-                _ => refuse_if(!backoff.wait().await, Errno::EIO)?,
+                _ if backoff.wait().await => {}
+                _ => return Err(Cause::Timeout(Wait::Masters).into()),
             }
         }
     }

@@ -10,6 +10,7 @@ use crate::Client;
 use crate::cache::cookies::{Next, last_cookie};
 use crate::cache::dirs::{Dir, Listed};
 use crate::cache::validity::Fact;
+use crate::cause::Cause;
 use crate::masters::query::Answer;
 use futures_util::future::join;
 use mooseng_core::errno::Errno;
@@ -54,6 +55,8 @@ struct Bounds {
 pub struct OpenDir {
     inode: InodeId,
     state: Mutex<Reading>,
+    /// It has yet to report the losses of changes from this time on.
+    pub(crate) owes_since: Mutex<seam::Mono>,
     /// As long as this lives, the directory counts as open; see [`crate::handles::open_dirs`].
     _open: Option<Arc<()>>,
 }
@@ -70,7 +73,7 @@ struct Reading {
 impl OpenDir {
     /// An open directory that gets its bounds at the first read.
     pub fn new(inode: InodeId) -> OpenDir {
-        OpenDir { inode, state: Mutex::default(), _open: None }
+        OpenDir { inode, state: Mutex::default(), owes_since: Mutex::new(seam::now()), _open: None }
     }
 
     /// The directory.
@@ -431,7 +434,9 @@ impl Client {
         answer: Answer,
     ) -> Result<pb::ReaddirResult, Errno> {
         let dir = answer.result.dir;
-        let Some(Found::Readdir(page)) = answer.result.result else { return Err(Errno::EIO) };
+        let Some(Found::Readdir(page)) = answer.result.result else {
+            return Err(Cause::UnexpectedAnswer.into());
+        };
         self.cache.listed(ino, cookie, dir.as_ref(), &page, answer.basis);
         Ok(page)
     }

@@ -15,6 +15,7 @@ use crate::Client;
 use crate::cache::held_locks::{FileLocks, unlock_of};
 use crate::cache::inode::Inode;
 use crate::cache::validity::Fact;
+use crate::cause::{Cause, Wait};
 use crate::handles::OpenFile;
 use crate::masters::query::Queries;
 use crate::session::local_locks::Asking;
@@ -108,7 +109,8 @@ impl From<Lost> for Refused {
         match lost {
             Lost::Expired => Refused::SessionOver,
             Lost::TimedOut => Refused::Unknown,
-            Lost::GivenUp | Lost::Denied | Lost::Closed => Refused::With(Errno::EIO),
+            Lost::Denied => Refused::With(Cause::SessionEnded.into()),
+            Lost::GivenUp | Lost::Closed => Refused::With(lost.into()),
         }
     }
 }
@@ -187,7 +189,7 @@ impl Client {
                 // file may lock it again while the masters still have its old lock.
                 Err(Refused::With(Errno::EAGAIN)) if self.cache.locks.is_closing(&lock) => {}
                 Err(Refused::With(errno)) => return Err(errno),
-                Err(Refused::Unknown) => return Err(Errno::EIO),
+                Err(Refused::Unknown) => return Err(Cause::Timeout(Wait::Masters).into()),
                 Ok(()) => {
                     open.locked(session);
                     self.note_unlocked(&open.inode, replaced);
@@ -321,7 +323,7 @@ impl Client {
         let query = Query::Lock(pb::LockQuery { lock: Some(lock), session, request: 0 });
         match self.loader.ask(query).await?.result.result {
             Some(Found::Lock(found)) => Ok(found),
-            _ => Err(Errno::EIO),
+            _ => Err(Cause::UnexpectedAnswer.into()),
         }
     }
 
@@ -394,7 +396,7 @@ impl Client {
             Err(Refused::Unknown) => {
                 // The stream drops an operation whose caller has given up. But the locks must end.
                 self.session.unlock_later(session, op);
-                return Err(Errno::EIO);
+                return Err(Cause::Timeout(Wait::Masters).into());
             }
         }
         Ok(())

@@ -1,6 +1,7 @@
 //! Files without a name: those of `O_TMPFILE`, and the donors of the mover (invariant U5).
 
 use crate::Client;
+use crate::cause::Cause;
 use crate::operations::create_op;
 use crate::session::Operation;
 use crate::types::{Handle, NewFile, NewNode};
@@ -60,7 +61,7 @@ impl Client {
         let NewFile { mode, uid, gid, flags } = new;
         let node = self.owned(NewNode { kind: FileKind::Regular, mode, uid, gid, rdev: 0 });
         let op = pb::CreateOp { nameless: true, donor, ..create_op(parent, &[], node, &[], true) };
-        let attr = self.session.run(Op::Create(op)).await?.attr.ok_or(Errno::EIO)?;
+        let attr = self.session.run(Op::Create(op)).await?.attr.ok_or(Cause::UnexpectedAnswer)?;
         let inode = self.cache.table.get_or_new(InodeId(attr.inode));
         let handle = self.handles.open_new(inode, flags, seam::now());
         if !self.classes.knows(attr.class)
@@ -100,10 +101,13 @@ impl Client {
             region: to.region.clone(),
         };
         let until = seam::now() + self.limits.operation_deadline;
-        let reply =
-            self.masters.call::<calls::OpenChunk>(&request, until).await.map_err(|_| Errno::EIO)?;
+        let reply = self
+            .masters
+            .call::<calls::OpenChunk>(&request, until)
+            .await
+            .map_err(|error| Cause::Masters(error.to_string()))?;
         Errno::check(reply.errno)?;
-        reply.chunk.ok_or(Errno::EIO)
+        reply.chunk.ok_or_else(|| Cause::UnexpectedAnswer.into())
     }
 
     /// Makes a durable range of such a chunk the next bytes of the donor.

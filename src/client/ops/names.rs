@@ -5,6 +5,7 @@ mod fleeting;
 
 use super::opening::is_open;
 use crate::Client;
+use crate::cause::Cause;
 use crate::handles::removals::Removal;
 use crate::operations::create_op;
 use crate::session::Operation;
@@ -84,7 +85,7 @@ impl Client {
             }
         }
         Errno::check(errno)?;
-        let attr = found.ok_or(Errno::EIO)?;
+        let attr = found.ok_or(Cause::UnexpectedAnswer)?;
         self.found_dir(parent, name, &attr);
         let Some(inode) = self.cache.table.get(InodeId(attr.inode)) else { return Ok(attr) };
         // The lookup has not waited for this mount's own changes of the file.
@@ -162,7 +163,7 @@ impl Client {
             (0, Some(attr)) => attr,
             (errno, _) if errno != Errno::EEXIST.get() || new.flags & libc::O_EXCL != 0 => {
                 Errno::check(errno)?;
-                return Err(Errno::EIO);
+                return Err(Cause::UnexpectedAnswer.into());
             }
             (_, known) => {
                 mark!("create found the file there");
@@ -188,8 +189,9 @@ impl Client {
             }
         }
         let handle = self.handles.open_new(inode.clone(), new.flags, seam::now());
-        let view = inode.lock().view();
-        Ok((view.unwrap_or(attr), handle))
+        let mut state = inode.lock();
+        state.syncs_at_birth = Some(self.cache.syncs());
+        Ok((state.view().unwrap_or(attr), handle))
     }
 
     /// Creates a directory.
@@ -234,7 +236,7 @@ impl Client {
             return Ok(attr);
         }
         let op = Op::Create(create_op(parent, name, new, target, false));
-        let attr = Box::pin(self.session.run(op)).await?.attr.ok_or(Errno::EIO)?;
+        let attr = Box::pin(self.session.run(op)).await?.attr.ok_or(Cause::UnexpectedAnswer)?;
         self.made_name(parent, name);
         Ok(attr)
     }
@@ -256,7 +258,7 @@ impl Client {
         });
         let linked = self.session.run(Operation { session, ..op.into() }).await?;
         self.made_name(parent, name);
-        linked.attr.ok_or(Errno::EIO)
+        linked.attr.ok_or_else(|| Cause::UnexpectedAnswer.into())
     }
 
     /// Removes a name, but not that of a directory. A file that is open on this mount stays
@@ -441,7 +443,7 @@ impl Client {
         let query = pb::LookupQuery { parent: dir.get(), name: Bytes::from_static(b"..") };
         match self.loader.ask(Query::Lookup(query)).await?.result.result {
             Some(Found::Attr(attr)) => Ok(attr),
-            _ => Err(Errno::EIO),
+            _ => Err(Cause::UnexpectedAnswer.into()),
         }
     }
 }

@@ -2,6 +2,7 @@
 //! permissions.
 
 use crate::cache::inode::Inode;
+use crate::cause::Cause;
 use crate::chunks::writers::{Placed, Writers};
 use crate::operations::create_op;
 use crate::ops::attributes::data;
@@ -61,10 +62,10 @@ impl Client {
     pub async fn access_key(&self, id: &str) -> Result<pb::AccessKeyRow, Errno> {
         if self.has_bucket_settings() {
             let row = data(self.queries.ask(Query::SigningKey(id.to_owned())).await?)?;
-            return pb::AccessKeyRow::decode(row).map_err(|_| Errno::EIO);
+            return pb::AccessKeyRow::decode(row).map_err(|_| Cause::UnexpectedAnswer.into());
         }
         let secret = data(self.queries.ask(Query::AccessKey(id.to_owned())).await?)?;
-        let secret = String::from_utf8(secret.into()).map_err(|_| Errno::EIO)?;
+        let secret = String::from_utf8(secret.into()).map_err(|_| Cause::UnexpectedAnswer)?;
         Ok(pb::AccessKeyRow { secret, ..Default::default() })
     }
 
@@ -122,7 +123,9 @@ impl Client {
         opens: bool,
     ) -> Result<(Box<pb::ObjectResult>, Option<Handle>), Errno> {
         let answer = self.queries.ask(Query::Object(query)).await?;
-        let Some(Found::Object(found)) = answer.result.result else { return Err(Errno::EIO) };
+        let Some(Found::Object(found)) = answer.result.result else {
+            return Err(Cause::UnexpectedAnswer.into());
+        };
         if let Some(dir) = found.dir.filter(|_| !opens) {
             self.cache.learn(&dir, answer.basis.unshared());
         }
@@ -137,7 +140,7 @@ impl Client {
     pub async fn list_keys(&self, query: pb::KeysQuery) -> Result<pb::KeysResult, Errno> {
         match self.queries.ask(Query::Keys(Box::new(query))).await?.result.result {
             Some(Found::Keys(page)) => Ok(page),
-            _ => Err(Errno::EIO),
+            _ => Err(Cause::UnexpectedAnswer.into()),
         }
     }
 

@@ -51,6 +51,7 @@ impl Client {
             leases: true,
             acls: true,
             epoch: self.masters.epoch(),
+            resumes: None,
         };
         let found = self.masters.call::<calls::OpenSession>(&request, until).await;
         let found = found.map_err(failed)?;

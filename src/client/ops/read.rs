@@ -7,6 +7,7 @@ use crate::Client;
 use crate::cache::inode::Inode;
 use crate::cache::parts::{Part, plan};
 use crate::cache::validity::Fact;
+use crate::cause::Cause;
 use crate::chunks::fetch::ReadError;
 use crate::handles::OpenFile;
 use crate::masters::throttle::Use;
@@ -160,7 +161,7 @@ impl Client {
                 }
             }
         }
-        Err(Errno::EIO)
+        Err(Cause::KeptChanging.into())
     }
 
     /// Fetches the bytes of a plan that has no [`Part::Unknown`].
@@ -234,7 +235,7 @@ impl Client {
                 self.loader.load_extents(&open.inode, from, self.limits.follower_age()).await?;
             }
         }
-        Err(Errno::EIO)
+        Err(Cause::KeptChanging.into())
     }
 
     /// Asks the masters whether another mount has changed the file, unless what is cached is still

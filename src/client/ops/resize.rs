@@ -3,6 +3,7 @@
 use crate::Client;
 use crate::cache::inode::Inode;
 use crate::cache::truncated_tail::APPLIED_AFTER;
+use crate::cause::{Cause, Wait};
 use crate::operations::setattr_op;
 use crate::session::{Lost, Operation};
 use crate::types::{Handle, SetAttr};
@@ -40,7 +41,7 @@ impl Client {
         let Ok(result) = tokio::time::timeout(deadline, &mut answer).await else {
             mark!("change of size given up");
             self.hold_until_resized(inode, size, answer);
-            return Err(Errno::EIO);
+            return Err(Cause::Timeout(Wait::Masters).into());
         };
         Errno::check(result?.errno)?;
         {
@@ -57,7 +58,7 @@ impl Client {
         self.session.settled().await;
         drop(resizing);
         let view = inode.lock().view();
-        view.ok_or(Errno::EIO)
+        view.ok_or_else(|| Cause::Gone.into())
     }
 
     /// fallocate(2): makes the file at least `off + len` bytes long, or leaves its size alone with
@@ -105,7 +106,7 @@ impl Client {
         if size == 0 {
             state.file().failures.take_lost();
         }
-        state.view().ok_or(Errno::EIO)
+        state.view().ok_or_else(|| Cause::Gone.into())
     }
 
     /// Commits a change of an open file that leaves its bytes and its size as they are.
@@ -168,7 +169,10 @@ impl Client {
                     return me.writeback.send_held(inode, held, end).await;
                 }
                 // Callers that wait for the held bytes get an error, as after a failed write-back.
-                me.cache.failed(inode.lock().file(), Errno::EIO);
+                let mut state = inode.lock();
+                me.cache.failed(state.file(), Errno::EIO);
+                state.file().failures.blame(Cause::Timeout(Wait::Masters));
+                drop(state);
                 inode.changed.notify_waiters();
             }
         });

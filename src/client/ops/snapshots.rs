@@ -2,6 +2,7 @@
 //! (invariants X5, X7).
 
 use crate::Client;
+use crate::cause::Cause;
 use mooseng_core::errno::{Errno, refuse_if};
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{self, Attr, op::Op};
@@ -70,7 +71,7 @@ impl Client {
         };
         let id = InodeId(top.inode);
         let past = views.past(id)?;
-        let above = views.above(id).ok_or(Errno::EIO)?;
+        let above = views.above(id).ok_or(Cause::Gone)?;
         if past.snapshot != trash::SNAPSHOT {
             return self.permit_snapshot(InodeId(past.inode), &above).await.map(|()| top);
         }

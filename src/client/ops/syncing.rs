@@ -1,9 +1,11 @@
 //! Makes all changes of a mount durable, for syncfs(2) and before an unmount.
 
-use crate::Client;
 use crate::cache::dirty::Untold;
+use crate::cause::Cause;
+use crate::{Client, OpenDir};
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
+use mooseng_core::posix::RESCUE_DIR;
 use std::fmt;
 
 /// Most files that a report names.
@@ -24,6 +26,8 @@ pub struct NotDurable {
     pub lost_bytes: u64,
     /// Operations that were answered early and are lost, since the last report.
     pub lost_changes: u64,
+    /// The files among these losses that the mount has rescued.
+    pub rescued_files: u64,
 }
 
 impl fmt::Display for NotDurable {
@@ -42,12 +46,19 @@ impl fmt::Display for NotDurable {
         if self.changes_wait {
             parts.push("changes of names, attributes or small files wait for the masters".into());
         }
+        let fate = if self.rescued_files > 0 { "not in their place" } else { "lost" };
         if self.lost_bytes > 0 {
-            parts.push(format!("{} bytes of closed files are lost", self.lost_bytes));
+            parts.push(format!("{} bytes of closed files are {fate}", self.lost_bytes));
         }
         if self.lost_changes > 0 {
             let count = self.lost_changes;
-            parts.push(format!("{count} changes of names, attributes or small files are lost"));
+            parts.push(format!("{count} changes of names, attributes or small files are {fate}"));
+        }
+        if self.rescued_files > 0 {
+            let count = self.rescued_files;
+            parts.push(format!(
+                "{count} files are rescued to {RESCUE_DIR}UID, as the mount's log says"
+            ));
         }
         if parts.is_empty() {
             parts.push("the cluster has not confirmed the last changes".into());
@@ -63,7 +74,7 @@ impl Client {
     /// closed files. Fails if a write-back fails, and once for each loss of data or operations
     /// whose system calls had succeeded.
     pub async fn sync_all(&self) -> Result<(), NotDurable> {
-        let written = self.write_back_all().await;
+        let written = self.write_back_all().await.and(self.await_rescues().await);
         self.session.settled().await;
         self.account(written)
     }
@@ -78,6 +89,7 @@ impl Client {
     /// Whether [`Client::sync_all`] would succeed at once.
     pub fn is_durable(&self) -> bool {
         self.cache.dirty.bytes() == 0
+            && self.cache.unsaved.waiting().is_empty()
             && self.session.unapplied().is_none()
             && *self.cache.dirty.untold.lock() == Untold::default()
     }
@@ -96,26 +108,31 @@ impl Client {
         if outcome.is_ok() && untold == Untold::default() {
             return Ok(());
         }
+        let dirty = self.cache.dirty.all();
         Err(NotDurable {
             errno: outcome.err().unwrap_or(Errno::EIO),
-            files: self.cache.dirty.all().iter().map(|inode| inode.id).collect(),
-            waiting_bytes: self.cache.dirty.bytes() as u64,
+            files: dirty.iter().map(|inode| inode.id).chain(self.cache.unsaved.waiting()).collect(),
+            waiting_bytes: (self.cache.dirty.bytes() + self.cache.unsaved.bytes()) as u64,
             changes_wait: self.session.unapplied().is_some(),
             lost_bytes: untold.bytes,
             lost_changes: untold.changes,
+            rescued_files: self.rescues.take_untold(),
         })
     }
 
     /// fsync(2) of a directory: returns when every earlier operation of this mount is committed.
+    /// Fails with EIO if one that was answered early is lost meanwhile, or if this directory has an
+    /// earlier, unreported loss.
     pub async fn fsync_dir(&self, ino: InodeId) -> Result<(), Errno> {
-        let answered = self.session.barrier().await;
-        self.settle(ino).await.and(answered)
+        self.fsync_open_dir(ino, &OpenDir::new(ino)).await
     }
 
-    /// Waits until the masters have applied all operations that were answered early. Fails with EIO
-    /// if any of them was lost meanwhile, or if this inode has an earlier, unreported loss.
-    async fn settle(&self, ino: InodeId) -> Result<(), Errno> {
+    /// [`Client::fsync_dir`] that also reports the losses since `dir` was opened, once each.
+    pub async fn fsync_open_dir(&self, ino: InodeId, dir: &OpenDir) -> Result<(), Errno> {
+        self.cache.count_sync();
+        let answered = self.session.barrier().await;
         let applied = self.session.early_applied().await;
-        if self.cache.losses.take(ino) { Err(Errno::EIO) } else { applied }
+        let is_lost = self.cache.losses.report(ino, &mut dir.owes_since.lock());
+        if is_lost { Err(Cause::ChangesLost.into()) } else { applied.and(answered) }
     }
 }

@@ -60,6 +60,7 @@ impl Client {
             inode.lock().file().cut.as_ref().is_some_and(|it| it.is_needed(now))
         };
         let is_dirty = guard!(SUCCESSOR_LACKS_DIRTY_BYTES, self.cache.dirty.bytes() > 0);
+        let is_dirty = is_dirty || !self.cache.unsaved.waiting().is_empty();
         if is_dirty || leases.any() || leases.any_wanted() || inodes.iter().any(is_cut) {
             return None;
         }
@@ -72,6 +73,10 @@ impl Client {
             };
             inodes.extend(self.cache.table.all().into_iter().filter(is_due));
         }
+        self.handles
+            .all()
+            .iter()
+            .for_each(|it| self.pass_on_loss(it.inode.id, *it.owes_since.lock()));
         let untold = std::mem::take(&mut *self.cache.dirty.untold.lock());
         let mut all = Handover {
             last_chunk_request: self.writers.next_request(),
@@ -79,7 +84,6 @@ impl Client {
             inodes: inodes.iter().map(|inode| handed(inode)).collect(),
             locks: self.cache.locks.all(false),
             doubtful_locks: self.cache.locks.all(true),
-            losses: self.cache.losses.all(),
             untold_bytes: untold.bytes,
             untold_changes: untold.changes,
             ..session
@@ -89,8 +93,16 @@ impl Client {
         Some(all)
     }
 
+    /// Makes a successor report the loss that a descriptor still owes, if there is one.
+    pub(crate) fn pass_on_loss(&self, inode: InodeId, owes_since: seam::Mono) {
+        if self.cache.losses.is_owed(inode, owes_since) {
+            self.cache.losses.add(inode);
+        }
+    }
+
     /// The reverse of [`Client::hand_over`]. The open directories must have been taken over.
     pub(crate) fn take_over(self: &Arc<Client>, from: &Handover) {
+        self.cache.count_sync();
         let now = seam::now();
         let seen = from.seen.unwrap_or_default();
         self.session.take_over(from);

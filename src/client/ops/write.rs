@@ -7,6 +7,7 @@ use super::read::is_fresh;
 use crate::Client;
 use crate::cache::inode::Inode;
 use crate::cache::uncommitted::Placing;
+use crate::cause::{Cause, Wait};
 use crate::handles::OpenFile;
 use crate::handles::reported_errors::Reporter;
 use crate::masters::meter::Actor;
@@ -206,7 +207,7 @@ impl Client {
     /// because it would otherwise wait for ever.
     fn has_room(&self, len: usize) -> bool {
         let bytes = self.cache.dirty.bytes();
-        bytes == 0 || bytes + len <= self.writers.dirty_bytes_max()
+        bytes == 0 || bytes + len + self.cache.unsaved.bytes() <= self.writers.dirty_bytes_max()
     }
 
     /// Whether there is room, and no other write waits for it.
@@ -245,7 +246,12 @@ impl Client {
             }
         };
         let deadline = self.limits.operation_deadline;
-        self.masters.pool.clock().timeout(deadline, waiting).await.unwrap_or(Err(Errno::EIO))
+        self.masters
+            .pool
+            .clock()
+            .timeout(deadline, waiting)
+            .await
+            .unwrap_or_else(|| Err(Cause::Timeout(Wait::DirtySpace).into()))
     }
 
     /// Puts data into the inode's dirty map, and starts a flight if there are enough dirty bytes.
@@ -283,11 +289,13 @@ impl Client {
             let now = seam::now();
             state.end_own_cut();
             state.modified(self.masters.clock.now_ns());
+            let change = state.attr.map_or(0, |attr| attr.change);
             let file = state.file();
             let before = file.uncommitted.dirty().bytes();
             let was_dirty = file.is_dirty();
             if !was_dirty {
                 file.uncommitted.begin_in(self.session.writing());
+                file.based_on = change;
             }
             open.check_lock(|| file.uncommitted.session())?;
             file.written_by(Actor::current().or(open.opener));
@@ -341,12 +349,17 @@ impl Client {
     /// was answered early. If both has failed, the error of the first is returned, and the other
     /// loss counts as reported too.
     pub(super) async fn store(&self, open: &OpenFile, by: Reporter) -> Result<(), Errno> {
+        if by == Reporter::SyncOrWrite {
+            open.inode.lock().file().is_synced = true;
+            self.cache.count_sync();
+        }
         let committed = self.commit_through(open, by).await;
         let applied = self.session.early_applied().await;
         // The loss is taken under this lock, so that an fsync beside a close finds it in one of the
         // two places.
         let mut reports = open.reports.lock();
-        let kept = reports.changes(self.cache.losses.take(open.inode.id), by);
+        let is_lost = self.cache.losses.report(open.inode.id, &mut open.owes_since.lock());
+        let kept = reports.changes(is_lost, by);
         committed.and(kept).and(applied)
     }
 

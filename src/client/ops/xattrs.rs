@@ -3,6 +3,7 @@
 use super::attributes::data;
 use crate::Client;
 use crate::cache::inode::Inode;
+use crate::cause::Cause;
 use bytes::Bytes;
 use mooseng_core::errno::{Errno, refuse_if};
 use mooseng_core::ids::InodeId;
@@ -103,7 +104,7 @@ impl Client {
             match self.loader.ask_nearest(query).await?.result.result {
                 Some(Found::Names(found)) => found,
                 None => pb::NamesResult::default(),
-                _ => return Err(Errno::EIO),
+                _ => return Err(Cause::UnexpectedAnswer.into()),
             };
         if let Some(inode) = self.cache.table.get(ino) {
             let mut state = inode.lock();

@@ -4,6 +4,7 @@
 //! lives.
 
 use super::Session;
+use crate::cause::{Cause, Wait};
 use mooseng_core::backoff::Backoff;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::NthSession;
@@ -30,8 +31,7 @@ impl Session {
         self.confirmed.at.fetch_max(at.0, Ordering::Relaxed);
     }
 
-    /// Whether the answer to a Watch is overdue, and the client does not know that the session is
-    /// over.
+    /// Whether the answer to a Watch is overdue, and the client has not given the session up.
     pub fn is_in_doubt(&self) -> bool {
         let silence = seam::now().since(Mono(self.confirmed.at.load(Ordering::Relaxed)));
         if guard!(WRITE_JOINS_EXPIRED_SESSION, silence > self.limits.keepalive + WATCH_ANSWER_TIME)
@@ -42,19 +42,32 @@ impl Session {
         false
     }
 
-    /// Waits until the session is not in doubt. Has no deadline of its own.
-    pub(super) async fn end_doubt(self: &Arc<Session>) {
-        if !self.is_in_doubt() {
+    /// Waits until the masters have said whether the session lives. Has no deadline of its own.
+    pub(super) async fn await_verdict(self: &Arc<Session>) {
+        let is_open = || self.is_in_doubt() && !self.state.lock().has_lapsed;
+        if !is_open() {
             return;
         }
         mark!("waited for a session in doubt");
         let _asking = self.confirmed.asking.lock().await;
         let mut backoff = Backoff::constant(self.limits.retry_pause);
-        while self.is_in_doubt() {
+        while is_open() {
             self.keepalive().await;
-            if self.is_in_doubt() {
+            if is_open() {
                 backoff.wait().await;
             }
+        }
+    }
+
+    /// Waits until the session is not in doubt, which includes the attempt to resume it.
+    async fn end_doubt(self: &Arc<Session>) {
+        self.await_verdict().await;
+        loop {
+            let progress = self.progress.notified();
+            if !(self.is_in_doubt() && self.state.lock().has_lapsed) {
+                return;
+            }
+            progress.await;
         }
     }
 
@@ -63,7 +76,9 @@ impl Session {
     pub async fn for_writing(self: &Arc<Session>) -> Result<NthSession, Errno> {
         if self.is_in_doubt() {
             let deadline = self.limits.operation_deadline;
-            tokio::time::timeout(deadline, self.end_doubt()).await.map_err(|_| Errno::EIO)?;
+            tokio::time::timeout(deadline, self.end_doubt())
+                .await
+                .map_err(|_| Cause::Timeout(Wait::Session))?;
         }
         Ok(self.writing())
     }

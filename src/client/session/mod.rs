@@ -4,8 +4,8 @@
 //! operations that come meanwhile form the next one. A batch without an answer is sent again, with
 //! the same sequence numbers, until a leader answers (invariant B1): callers give up at the
 //! operation deadline, but the stream cannot go on before it knows the outcome. When the masters
-//! end the session, the outcome of the batch under way stays unknown, and its operations never move
-//! to another session. The client opens a new session for the rest.
+//! end the session, the client asks them to [resume](resuming) it. If they refuse, the outcome of
+//! the batch under way stays unknown, and the client opens a new session for the rest.
 //!
 //! **Lock order:** inodes before the state of the session, because an operation that is answered
 //! early is queued while its inodes are locked.
@@ -14,20 +14,25 @@ pub mod batching;
 pub mod doubt;
 mod leasing;
 pub mod local_locks;
+mod lost;
 mod notices;
 pub mod queue;
 pub mod renewal;
 mod reserving;
+mod resuming;
 mod settling;
 pub mod waiting_renames;
 pub mod watch;
 
+pub use lost::Lost;
 pub use queue::Operation;
 
 use crate::cache::leases::{Lease, Leases};
 use crate::cache::pending::Changes;
 use crate::cache::shares::Revoked;
+use crate::cache::unsaved::Loss;
 use crate::cache::{Cache, kept_by};
+use crate::cause::{Cause, Wait};
 use crate::masters::query::Basis;
 use crate::masters::throttle::Use;
 use crate::masters::{MasterError, Masters};
@@ -40,33 +45,13 @@ use mooseng_core::seam::{self, Mono, Mutex};
 use mooseng_core::{fault, mark};
 use mooseng_wire::{Direction, calls};
 use queue::{Queued, Stream, finish, op_len};
+use renewal::Opening;
 use std::sync::Arc;
 use tokio::sync::{Notify, Semaphore, oneshot};
 use watch::Grants;
 
 /// Limit on the number of waiting operations, in full batches.
 const WAITING_BATCHES: usize = 16;
-
-/// Why an operation has no result.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lost {
-    /// The session ended; the operation may have been executed.
-    Expired,
-    /// No answer before the operation deadline; it may yet be executed.
-    TimedOut,
-    /// The operation was not sent, because one before it was given up.
-    GivenUp,
-    /// The operation was not sent, because the masters give the client no session any more.
-    Denied,
-    /// The client is closed.
-    Closed,
-}
-
-impl From<Lost> for Errno {
-    fn from(lost: Lost) -> Errno {
-        if lost == Lost::Denied { Errno::EACCES } else { Errno::EIO }
-    }
-}
 
 /// The current session.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -116,6 +101,8 @@ struct Batch {
 /// What the stream does next.
 enum Next {
     Batch(Batch),
+    /// Ask the masters to resume the session, which they have ended.
+    Resume,
     /// Open another session, because this one is over.
     Reopen,
     /// Stop, because no caller waits for an operation in the queue. The next caller starts the
@@ -135,7 +122,7 @@ impl Session {
     ) -> Result<Arc<Session>, MasterError> {
         let limits = masters.limits.clone();
         let (opened, nonce, asked) =
-            renewal::open_session(&masters, &host, inherited, until).await?;
+            renewal::open_session(&masters, &host, Opening::Inherited(inherited), until).await?;
         let mut state = Stream::new();
         state.begin(&opened, nonce);
         masters.opened(&opened);
@@ -421,7 +408,7 @@ impl Session {
             (state.last_early, state.broken)
         };
         self.passed(place).await?;
-        if self.state.lock().broken == broken { Ok(()) } else { Err(Errno::EIO) }
+        if self.state.lock().broken == broken { Ok(()) } else { Err(Cause::ChangesLost.into()) }
     }
 
     /// Waits until all operations that were submitted before have ended. Fails with EIO if some
@@ -433,7 +420,7 @@ impl Session {
         };
         self.kick();
         self.passed(upto).await?;
-        if self.state.lock().broken == broken { Ok(()) } else { Err(Errno::EIO) }
+        if self.state.lock().broken == broken { Ok(()) } else { Err(Cause::ChangesLost.into()) }
     }
 
     /// Waits until the operation at this place in the stream has ended, and all before it.
@@ -449,7 +436,12 @@ impl Session {
             }
         };
         let deadline = self.limits.operation_deadline;
-        self.masters.pool.clock().timeout(deadline, waiting).await.ok_or(Errno::EIO)
+        self.masters
+            .pool
+            .clock()
+            .timeout(deadline, waiting)
+            .await
+            .ok_or_else(|| Cause::Timeout(Wait::Masters).into())
     }
 
     /// Takes no more operations. If the stream is running, it still sends the queued ones;
@@ -490,10 +482,11 @@ impl Session {
         loop {
             self.gather().await;
             if !self.state.lock().queue.is_empty() {
-                self.end_doubt().await;
+                self.await_verdict().await;
             }
             match self.next() {
                 Next::Batch(batch) => self.send(batch).await,
+                Next::Resume => _ = Box::pin(self.resume(None)).await,
                 Next::Reopen if self.reopen().await => {}
                 Next::Reopen | Next::End => break,
                 Next::Rest => return,
@@ -521,6 +514,8 @@ impl Session {
         let mut state = self.state.lock();
         if state.ended {
             return Next::Reopen;
+        } else if state.has_lapsed {
+            return Next::Resume;
         }
         if !(state.urgent || state.closed) {
             state.streaming = false;
@@ -592,6 +587,20 @@ impl Session {
     }
 
     async fn send(self: &Arc<Session>, batch: Batch) {
+        let mut refused = self.send_once(batch).await;
+        while let Some(batch) = refused.take() {
+            if let Some(applied) = Box::pin(self.resume(Some(batch))).await {
+                refused = self.send_once(applied).await;
+                // The remembered results may name pins, which have ended with the old session.
+                self.cache.lose_pins();
+            }
+        }
+        self.state.lock().sending = None;
+        self.progress.notify_waiters();
+    }
+
+    /// Returns the batch if its session has ended, and may be resumed.
+    async fn send_once(self: &Arc<Session>, batch: Batch) -> Option<Batch> {
         let asked = seam::now();
         let sent = self.masters.call::<calls::SubmitBatch>(&batch.request, Mono(u64::MAX)).await;
         if let Ok(reply) = &sent {
@@ -609,6 +618,9 @@ impl Session {
                     }
                 }
                 self.answer(batch, reply);
+            }
+            Ok(reply) if reply.errno == Errno::ESTALE.get() && !self.is_over(batch.nth) => {
+                return Some(batch);
             }
             Ok(reply) => {
                 let errno = Errno::new(reply.errno);
@@ -634,8 +646,7 @@ impl Session {
                 let _ = self.end(seam::now() + self.limits.retry_pause_max).await;
             }
         }
-        self.state.lock().sending = None;
-        self.progress.notify_waiters();
+        None
     }
 
     fn answer(self: &Arc<Session>, mut batch: Batch, reply: pb::BatchReply) {
@@ -751,7 +762,9 @@ impl Session {
         self.state.lock().done += entries.len() as u64;
         for entry in entries {
             if entry.early {
-                self.cache.broken(&entry.changes, &entry.op);
+                let cause =
+                    if why == Lost::GivenUp { Loss::BehindLostFile } else { Loss::SessionEnded };
+                self.cache.broken(&entry.changes, &entry.op, cause);
                 self.state.lock().broken += 1;
             } else {
                 self.cache.unknown(&entry.op);

@@ -109,6 +109,23 @@ impl Queued {
         self.waits && !comes
     }
 
+    /// The names whose files the operation removes or moves, if a program has its answer already.
+    pub fn taken_names(&self) -> Vec<pb::TakenName> {
+        let taken = |parent, name: &bytes::Bytes| pb::TakenName {
+            parent,
+            name: name.clone(),
+            at_ns: self.at_ns,
+        };
+        match &self.op {
+            _ if !self.early => Vec::new(),
+            op::Op::Unlink(op) => vec![taken(op.parent, &op.name)],
+            op::Op::Rename(op) => {
+                vec![taken(op.parent, &op.name), taken(op.new_parent, &op.new_name)]
+            }
+            _ => Vec::new(),
+        }
+    }
+
     /// Whether the operation must be dropped if an earlier one in the queue is lost: it was
     /// answered early, or its result depends on names and attributes.
     fn follows(&self) -> bool {
@@ -124,6 +141,8 @@ pub struct Stream {
     pub current: Current,
     /// The session is over, and another one is to be opened.
     pub ended: bool,
+    /// The masters have ended the session, and the stream has yet to ask whether it can be resumed.
+    pub has_lapsed: bool,
     /// The nonce of the request that opened the session.
     pub nonce: u64,
     pub next_seq: u64,
@@ -197,6 +216,7 @@ impl Stream {
         self.current =
             Current { id: SessionId(opened.session), nth: NthSession(self.current.nth.get() + 1) };
         self.ended = false;
+        self.has_lapsed = false;
         self.nonce = nonce;
         self.rules = opened.rules;
         self.next_seq = 1;
@@ -210,7 +230,8 @@ impl Stream {
 
     /// Closes the stream for a successor, unless an operation has not ended.
     pub fn hand_over(&mut self) -> Option<pb::Handover> {
-        let is_idle = self.queue.is_empty() && !(self.streaming || self.ended || self.closed);
+        let is_idle = self.queue.is_empty()
+            && !(self.streaming || self.ended || self.has_lapsed || self.closed);
         self.closed |= is_idle;
         is_idle.then(|| pb::Handover {
             next_seq: self.next_seq,
@@ -254,6 +275,13 @@ impl Stream {
         self.blind += u32::from(entry.changes.blind);
         self.queue.push_back(entry);
         self.last
+    }
+
+    /// Puts the operations of a batch that was not applied back at the front of the queue.
+    pub fn take_back(&mut self, entries: Vec<Queued>) {
+        self.refilling = false;
+        let placed = entries.into_iter().rev().filter(|entry| entry.place > 0);
+        placed.for_each(|entry| self.queue.push_front(entry));
     }
 
     /// Queues an operation that may overtake all others except the one at `place`. It goes to the

@@ -1,7 +1,7 @@
 //! The end of a session, and the opening of the next one.
 
 use super::queue::Queued;
-use super::{Lost, Session};
+use super::{Current, Lost, Session};
 use crate::masters::{MasterError, Masters};
 use mooseng_core::backoff::Backoff;
 use mooseng_core::ids::NthSession;
@@ -72,17 +72,9 @@ impl Session {
                 return false;
             }
             let until = seam::now() + self.limits.operation_deadline;
-            match open_session(&self.masters, &self.host, None, until).await {
+            match open_session(&self.masters, &self.host, Opening::Inherited(None), until).await {
                 Ok((opened, nonce, asked)) => {
-                    if opened.epoch > self.masters.epoch() {
-                        self.cache.forget_history();
-                    }
-                    self.is_denied.store(false, Relaxed);
-                    self.masters.opened(&opened);
-                    self.was_alive(asked);
-                    self.state.lock().begin(&opened, nonce);
-                    self.opened.notify_waiters();
-                    self.leases.begin_session(self.current().nth, asked);
+                    self.begin(&opened, nonce, asked);
                     return true;
                 }
                 Err(MasterError::Closed) => return false,
@@ -103,11 +95,37 @@ impl Session {
         }
     }
 
-    /// The masters have answered that the session is over. Treats that as an expiry unless the
-    /// client itself is closed.
-    pub fn found_over(self: &Arc<Session>, nth: NthSession) {
-        if !self.state.lock().closed {
-            self.expire(nth);
+    /// Begins a session that owes nothing to the last one. `asked` is when the request was sent first.
+    pub(super) fn begin(&self, opened: &pb::OpenSessionReply, nonce: u64, asked: Mono) {
+        if opened.epoch > self.masters.epoch() {
+            self.cache.forget_history();
+        }
+        self.is_denied.store(false, Relaxed);
+        self.masters.opened(opened);
+        self.was_alive(asked);
+        self.state.lock().begin(opened, nonce);
+        self.opened.notify_waiters();
+        self.leases.begin_session(self.current().nth, asked);
+    }
+
+    /// The masters have answered that this session is over. Unless the client itself is closed, that
+    /// is an expiry, or the stream tries to resume the session if it has unsaved changes.
+    pub fn found_over(self: &Arc<Session>, session: Current) {
+        let mut state = self.state.lock();
+        if state.closed || state.ended || state.current != session {
+            return;
+        }
+        let has_unsaved =
+            state.unapplied().is_some() || state.sending.is_some() || self.cache.dirty.bytes() > 0;
+        state.has_lapsed |= has_unsaved;
+        let has_lapsed = state.has_lapsed;
+        drop(state);
+
+        if has_lapsed {
+            self.hurry_on();
+            self.start_stream();
+        } else {
+            self.expire(session.nth);
         }
     }
 
@@ -121,12 +139,20 @@ impl Session {
         let asked = seam::now();
         let until = asked + self.limits.keepalive.max(Duration::from_secs(1));
         match self.masters.call::<calls::Keepalive>(&request, until).await {
-            Ok(reply) if reply.errno != 0 => self.found_over(current.nth),
-            Err(MasterError::Denied(_)) => self.found_over(current.nth),
+            Ok(reply) if reply.errno != 0 => self.found_over(current),
+            Err(MasterError::Denied(_)) => self.found_over(current),
             Ok(_) => self.was_alive(asked),
             Err(error) => tracing::debug!(%error, "keepalive without an answer"),
         }
     }
+}
+
+/// What a new session takes from another one.
+pub(super) enum Opening {
+    /// It is the session of this predecessor, if there is one.
+    Inherited(Option<pb::Greeting>),
+    /// It takes the place of an expired session, if the masters allow that.
+    Resumed(pb::Resumption),
 }
 
 /// Opens a session. If the masters' answer was lost and the client asks again, the session may have
@@ -135,9 +161,13 @@ impl Session {
 pub(super) async fn open_session(
     masters: &Masters,
     host: &str,
-    inherited: Option<pb::Greeting>,
+    opening: Opening,
     until: Mono,
 ) -> Result<(pb::OpenSessionReply, u64, Mono), MasterError> {
+    let (inherited, mut resumes) = match opening {
+        Opening::Inherited(greeting) => (greeting, None),
+        Opening::Resumed(resumption) => (None, Some(resumption)),
+    };
     let mut known_nonce = inherited.map(|it| it.nonce);
     loop {
         let asked = seam::now();
@@ -150,6 +180,7 @@ pub(super) async fn open_session(
             leases: true,
             acls: true,
             epoch: masters.epoch(),
+            resumes: resumes.take(),
         };
         let reply = masters.call::<calls::OpenSession>(&request, until).await?;
         if reply.errno == 0 {

@@ -312,7 +312,7 @@ impl Watcher {
         };
         match answer {
             Ok((reply, _)) if reply.errno != 0 => {
-                self.session.found_over(session.nth);
+                self.session.found_over(session);
                 Ended::Early
             }
             Ok((reply, _)) => {

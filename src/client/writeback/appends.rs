@@ -12,6 +12,7 @@ use crate::cache::dirty_map::runs;
 use crate::cache::extents::Source;
 use crate::cache::inode::{Inode, InodeState};
 use crate::cache::uncommitted::Flight;
+use crate::cause::{Cause, Wait};
 use crate::chunks::writers::Placed;
 use crate::session::Operation;
 use bytes::Bytes;
@@ -200,7 +201,7 @@ impl WriteBack {
                     mark!("append waited for a purge");
                     backoff.wait().await;
                 }
-                Err(Errno::E2BIG) => return Err(Errno::EIO),
+                Err(Errno::E2BIG) => return Err(Cause::Timeout(Wait::Masters).into()),
                 outcome => return outcome,
             }
         }
@@ -224,7 +225,7 @@ impl WriteBack {
                 biased;
                 // A commit that waits for a recall must not come back into the stream behind later
                 // appends.
-                () = inode.wait_until(is_given_up) => Err(Errno::EIO),
+                () = inode.wait_until(is_given_up) => Err(Cause::Abandoned.into()),
                 result = self.session.clone().carry_out(commit) => result.map_err(Errno::from),
             }
         });
@@ -235,7 +236,7 @@ impl WriteBack {
             }
             mark!("append outlived its deadline");
             tracing::warn!(inode = %inode.id, "appended data waits for the masters; fsync reports it");
-            self.cache.failed(inode.lock().file(), Errno::EIO);
+            self.cache.failed(inode.lock().file(), Cause::Timeout(Wait::Masters).into());
             inode.changed.notify_waiters();
             self.cache.dirty.room.notify_waiters();
         }

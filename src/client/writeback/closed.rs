@@ -1,24 +1,24 @@
 //! Write-back that no program waits for: of closed files, and of files whose rename waits in the
-//! stream (invariant B5). If the client cannot commit such data for too long, it discards the data.
+//! stream (invariant B5). The client keeps trying to commit such data, unless other mounts wait for it.
 
 use super::{Mount, WriteBack};
-use crate::cache::file::FileData;
-use crate::cache::inode::{Inode, InodeState};
+use crate::cache::inode::Inode;
 use crate::cache::uncommitted::Fate;
+use crate::cache::unsaved::Loss;
 use mooseng_core::backoff::Backoff;
 use mooseng_core::errno::Errno;
 use mooseng_core::seam;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// If the client cannot commit the dirty bytes of a closed file for this long, it discards them.
+/// For so long an unmount, or another mount that wants a lease, waits for a failing write-back.
 pub const GIVEN_UP_AFTER: Duration = Duration::from_secs(60);
 
 /// How long the client batches closed files, so that the chunkservers store many with one append
 /// and one sync.
 const FILES_GATHERED_FOR: Duration = Duration::from_millis(10);
 
-/// While a rename waits for data, the client checks at this interval whether to discard the data.
+/// While a rename waits for data, the client checks at this interval whether to give the data up.
 const LOOKED_AT_EVERY: Duration = Duration::from_secs(2);
 
 impl WriteBack {
@@ -51,31 +51,6 @@ impl WriteBack {
         self.runtime.spawn(follow(self.mount.clone(), file.clone(), place));
     }
 
-    /// Whether to discard data that has blocked the stream for a long time: its write-back is
-    /// failing, or other mounts have recalled a lease that this mount cannot give back while the
-    /// stream is blocked.
-    fn is_hopeless(&self, file: &Inode) -> bool {
-        let fails = |data: &FileData| data.failures.is_failing();
-        file.lock().file.as_deref().is_some_and(fails) || self.session.leases.any_wanted()
-    }
-
-    /// Must be called when a write-back of the file has failed or succeeded. Drops the dirty bytes
-    /// of a closed file whose write-backs have failed for too long. The next descriptor of the file
-    /// reports the loss.
-    pub fn give_up_closed(&self, state: &mut InodeState, failed: bool) {
-        let Some(file) = &mut state.file else { return };
-        if !failed {
-            file.failures.end_row();
-            return;
-        }
-        let now = seam::now();
-        let since = file.failures.extend_row(now);
-        let unwatched = !file.opens.any() && file.uncommitted.was_closed_early();
-        if unwatched && now.since(since) >= GIVEN_UP_AFTER {
-            self.cache.drop_dirty(state);
-        }
-    }
-
     /// Writes all dirty bytes back before the client shuts down. After a failure the client retries
     /// for up to a minute if close(2) has already returned for some of these bytes. Returns the
     /// last error.
@@ -90,9 +65,9 @@ impl WriteBack {
         }
     }
 
-    /// Discards the file's uncommitted bytes. Its open file descriptions report `errno`.
+    /// Sets the file's uncommitted bytes aside for a rescue. Its open file descriptions report `errno`.
     pub fn give_up(&self, inode: &Arc<Inode>, errno: Errno) {
-        self.cache.give_up(&mut inode.lock(), errno);
+        self.cache.give_up(&mut inode.lock(), Loss::NotWritten(errno));
         self.cache.dirty.remove(inode);
         inode.changed.notify_waiters();
     }
@@ -124,7 +99,8 @@ async fn follow(mount: Weak<dyn Mount>, file: Arc<Inode>, place: u64) {
             // The stream is busy, or an earlier rename holds it up.
             Err(_) if !session.is_held_up_at(place) => held_up_since = now,
             Err(_) if now.since(held_up_since) < GIVEN_UP_AFTER => {}
-            Err(_) if writeback.is_hopeless(&file) => writeback.give_up(&file, Errno::EIO),
+            // The blocked stream cannot give a lease back, and the masters would end the session.
+            Err(_) if session.leases.any_wanted() => writeback.give_up(&file, Errno::EIO),
             Err(_) => {}
         }
     }

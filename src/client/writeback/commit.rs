@@ -6,6 +6,7 @@ use super::WriteBack;
 use crate::cache::dirty_map::{Run, runs};
 use crate::cache::inode::{Inode, InodeState};
 use crate::cache::uncommitted::Flight;
+use crate::cause::{Cause, Wait};
 use crate::chunks::writers::Placed;
 use crate::session::Operation;
 use bytes::Bytes;
@@ -130,7 +131,7 @@ impl WriteBack {
             let placed = if self.masters.pool.clock().now() < until {
                 self.place(inode, left, urgent).await
             } else {
-                Err(Errno::EIO)
+                Err(Cause::NotStored.into())
             };
             let placed = placed.inspect_err(|_| {
                 ready.iter().for_each(|part| self.writers.release(part));
@@ -169,19 +170,19 @@ impl WriteBack {
     /// order. Fails with EIO if this flight was given up meanwhile.
     pub(super) async fn wait_for_turn(&self, inode: &Inode, flight: &Flight) -> Result<(), Errno> {
         if fault!("client: write-back fails") {
-            return Err(Errno::EIO);
+            return Err(Cause::NotStored.into());
         }
         let ready = |state: &mut InodeState| {
             let flights = state.file.as_ref()?.uncommitted.flights();
             if !flights.iter().any(|other| other.number == flight.number) {
-                return Some(Err(Errno::EIO));
+                return Some(Err(Cause::Abandoned.into()));
             }
             flights.front().is_some_and(|f| f.number == flight.number).then_some(Ok(()))
         };
         // Each earlier flight ends by a deadline of its own.
         let deadline = self.limits.operation_deadline * 2;
         let turn = self.masters.pool.clock().timeout(deadline, inode.wait_until(ready));
-        turn.await.unwrap_or(Err(Errno::EIO))
+        turn.await.unwrap_or_else(|| Err(Cause::Timeout(Wait::WriteBack).into()))
     }
 
     // ---- placing ----

@@ -10,6 +10,8 @@ use super::WriteBack;
 use crate::cache::file::FileData;
 use crate::cache::inode::{Inode, InodeState};
 use crate::cache::uncommitted::Flight;
+use crate::cache::unsaved::Loss;
+use crate::cause::{Cause, Wait, with_cause};
 use futures_util::future::join_all;
 use mooseng_core::erasure::Layout;
 use mooseng_core::errno::Errno;
@@ -111,8 +113,11 @@ impl WriteBack {
     /// Stores and commits a flight. If it is `urgent`, its last append also syncs the chunk, which
     /// saves a round trip.
     async fn run_flight(&self, inode: &Arc<Inode>, flight: &Flight, urgent: bool) {
-        let outcome = self.store_and_commit(inode, flight, urgent).await;
-        self.end_flight(inode, flight, outcome);
+        let flying = std::pin::pin!(async {
+            let outcome = self.store_and_commit(inode, flight, urgent).await;
+            self.end_flight(inode, flight, outcome);
+        });
+        with_cause(flying).await
     }
 
     // ---- the end of a flight ----
@@ -160,15 +165,14 @@ impl WriteBack {
         (at, flight): (usize, &Flight),
         outcome: Result<(), Errno>,
     ) {
-        if let Err(errno) = outcome
-            && flight.session != self.session.writing()
-        {
+        if outcome.is_err() && flight.session != self.session.writing() {
             // No later session may commit these bytes (invariant B1). They are given up here, so
             // that the loss is reported once: `Cache::session_lost` then finds nothing dirty in
             // this inode.
-            self.cache.give_up(state, errno);
+            self.cache.give_up(state, Loss::SessionEnded);
         } else {
             let size = state.placed_size();
+            let change = state.attr.map_or(0, |attr| attr.change);
             let file = state.file();
             let before = file.uncommitted.dirty_bytes();
             file.uncommitted.remove_flight(at);
@@ -176,18 +180,22 @@ impl WriteBack {
                 file.uncommitted.landed(flight, size);
             }
             match outcome {
-                Ok(()) => file.uncommitted.flight_committed(flight),
+                Ok(()) => {
+                    file.uncommitted.flight_committed(flight);
+                    file.based_on = change;
+                }
                 Err(errno) => self.flight_failed(inode, state, flight, errno),
             }
             let after = state.file().uncommitted.dirty_bytes();
             self.cache.dirty.changed(before, after);
         }
-        if matches!(outcome, Err(Errno::ESTALE | Errno::EFBIG | Errno::EINVAL | Errno::EDQUOT)) {
+        if let Err(errno @ (Errno::ESTALE | Errno::EFBIG | Errno::EINVAL | Errno::EDQUOT)) = outcome
+        {
             // The inode is gone, or cannot hold these bytes. They must not keep the room from other
-            // files.
-            self.cache.drop_dirty(state);
+            // files. No program has learned of that if the file was closed early.
+            let is_owed = errno != Errno::ESTALE && state.file().uncommitted.was_closed_early();
+            self.cache.drop_dirty(state, is_owed.then_some(Loss::NotWritten(errno)));
         }
-        self.give_up_closed(state, outcome.is_err());
     }
 
     /// Puts the bytes of a failed flight back into the dirty map, except where newer ones are, and
@@ -217,7 +225,7 @@ impl WriteBack {
         let ready = |state: &mut InodeState| {
             let file = state.file();
             if let Some(errno) = file.failures.after(failures) {
-                return Some(Err(errno));
+                return Some(Err(file.failures.explain(errno)));
             }
             file.uncommitted.is_committed(target).then_some(Ok(()))
         };
@@ -225,7 +233,7 @@ impl WriteBack {
         // has a deadline of its own.
         let deadline = self.limits.operation_deadline * 3;
         let done = self.masters.pool.clock().timeout(deadline, inode.wait_until(ready)).await;
-        done.unwrap_or(Err(Errno::EIO))
+        done.unwrap_or_else(|| Err(Cause::Timeout(Wait::WriteBack).into()))
     }
 
     /// Commits what was written to an inode before it is renamed or linked (invariant B5). If
@@ -233,7 +241,10 @@ impl WriteBack {
     /// an application that ignored that error from replacing a good file with a damaged one.
     pub async fn commit_to_name(&self, inode: &Arc<Inode>) -> Result<(), Errno> {
         let committed = self.commit_all(inode).await;
-        let lost = inode.lock().file.as_mut().and_then(|file| file.failures.take_lost());
+        let lost =
+            inode.lock().file.as_mut().and_then(|file| {
+                file.failures.take_lost().map(|errno| file.failures.explain(errno))
+            });
         lost.map_or(committed, Err)
     }
 
@@ -245,14 +256,14 @@ impl WriteBack {
         // frozen.
         let frozen = inode.wait_until(|state| state.file().uncommitted.freeze());
         let clock = self.masters.pool.clock();
-        clock.timeout(deadline, frozen).await.ok_or(Errno::EIO)?;
+        clock.timeout(deadline, frozen).await.ok_or(Cause::Timeout(Wait::WriteBack))?;
         let none =
             |state: &mut InodeState| state.file().uncommitted.flights().is_empty().then_some(());
         let waited = clock.timeout(deadline, inode.wait_until(none)).await;
         if waited.is_none() {
             self.thaw(inode);
         }
-        waited.ok_or(Errno::EIO)
+        waited.ok_or_else(|| Cause::Timeout(Wait::WriteBack).into())
     }
 
     /// Undoes one [`WriteBack::freeze`]. Flights may begin again when all are undone.

@@ -7,6 +7,7 @@ use super::untidy::Work;
 use crate::cache::dirty_map::runs;
 use crate::cache::inode::Inode;
 use crate::cache::uncommitted::Flight;
+use crate::cause::Cause;
 use crate::chunks::writers::Placed;
 use crate::session::Operation;
 use bytes::Bytes;
@@ -220,7 +221,7 @@ impl WriteBack {
 
     /// The bytes of an extent, by their offsets in the file.
     async fn bytes_of(&self, extent: &Extent) -> Result<Vec<(u64, Bytes)>, Errno> {
-        let parts = match extent.source.as_ref().ok_or(Errno::EIO)? {
+        let parts = match extent.source.as_ref().ok_or(Cause::UnexpectedAnswer)? {
             Source::Inline(data) => vec![data.clone()],
             Source::Chunk(at) => {
                 self.loader.fetcher.get(ChunkId(at.chunk), at.off, extent.len).await?

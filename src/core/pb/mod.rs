@@ -104,6 +104,13 @@ pub fn label_name(label: &str) -> &str {
     label.split_once('=').map_or("", |(name, _)| name.trim())
 }
 
+impl Attr {
+    /// Whether this is a file with several names.
+    pub fn has_hard_links(&self) -> bool {
+        self.nlink > 1 && self.kind() != FileKind::Directory
+    }
+}
+
 /// The beginning of a text, at most `bytes_max` bytes long.
 pub fn clip(text: &str, bytes_max: usize) -> String {
     text[..text.floor_char_boundary(bytes_max)].to_owned()

@@ -59,6 +59,9 @@ pub const SUMS: &str = "mooseng.sums";
 /// The first cookie of a directory entry; 1 and 2 are "." and "..".
 pub const FIRST_COOKIE: u64 = 3;
 
+/// With a uid: the directory into which a mount rescues the files of that user.
+pub const RESCUE_DIR: &str = ".mooseng-rescued-";
+
 /// The part of an extent that lies in `[from, to)`. The extent must overlap this range.
 pub fn clip(extent: &Extent, from: u64, to: u64) -> Extent {
     let start = extent.file_off.max(from);

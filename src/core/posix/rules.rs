@@ -123,6 +123,8 @@ pub enum Feature {
     /// One operation changes a setting of S3, public URLs have an owner, and the masters decide
     /// whether an object expires.
     GuardedSettings,
+    /// A new session can take the place of one whose client was only silent.
+    Resumption,
 }
 
 impl Feature {
@@ -139,7 +141,7 @@ impl Feature {
             | DefaultMoveLimit | Disks | Clocks | Objects | WholeVolumes | OwnerQuotas => RULES_0_4,
             ObjectDeadlines | Invitations | Sending | BucketSettings | ManySubdirs | Feeds
             | Rates | Claims => RULES_0_5,
-            GuardedSettings => RULES_0_6,
+            GuardedSettings | Resumption => RULES_0_6,
         }
     }
 

@@ -14,8 +14,8 @@ use std::sync::Arc;
 pub(super) async fn evict(shared: &Arc<Shared>, session: SessionId) -> Result<u64, Failure> {
     let row = linearizable_view(shared).await?.get::<Sessions>(&session);
     match row.map_err(shared.stops())? {
-        Some(row) if row.ended => {}
-        Some(_) => _ = sessions::end(shared, session, true).await?,
+        Some(row) if row.ended && row.leftover.is_none() => {}
+        Some(_) => _ = sessions::end(shared, session, sessions::Ending::Forced).await?,
         None => {
             let text = format!("there is no mount {session}: see `mooseng mounts`");
             return Err(Failure::not_found(text));

@@ -88,7 +88,8 @@ pub(crate) async fn step(shared: &Arc<Shared>) -> Result<(), Refusal> {
     }
     // For a session that has ended already, this command drops some more of its pins and locks.
     for session in ended_with_pins(shared).map_err(fatal)? {
-        let command = pb::EndSessionCmd { session: session.get(), expired: true };
+        let command =
+            pb::EndSessionCmd { session: session.get(), expired: true, ..Default::default() };
         proposals.push(pb::proposal::Kind::EndSession(command));
     }
     for row in view.range::<Deletable>(&ChunkId(0), None).take(deleted_max(shared)) {

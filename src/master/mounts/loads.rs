@@ -56,6 +56,12 @@ impl Loads {
         let usage = report.usage.take().inspect(|usage| self.by_volume.add(usage, now));
         report.version = clip(&report.version, 32);
         report.dir = clip(&report.dir, 255);
+        report.unsaved.truncate(mooseng_core::limits::UNSAVED_REPORTED_MAX);
+        for file in &mut report.unsaved {
+            for text in [&mut file.path, &mut file.cause, &mut file.rescued_to] {
+                *text = clip(&text.replace(char::is_control, "?"), 255);
+            }
+        }
         let load = report.load.unwrap_or_default();
         let first = || Reported { report: report.clone(), base: (load, now), ..Default::default() };
         let mount = self.mounts.entry(session).or_insert_with(first);

@@ -83,11 +83,16 @@ pub(crate) async fn open_chunk(
         Err(no_room) => {
             confirm_lead(shared).await?;
             let (patience, lacks_servers) = patience(shared, &layout, no_room)?;
+            let outcome = match lacks_servers && data > 1 && no_room.usable > parity as usize {
+                true => "stores copies meanwhile, unless it is older than 0.6.0".to_owned(),
+                false => format!("waits for up to {patience:?}, then gets ENOSPC"),
+            };
             warn(&format!(
-                "no room for a new chunk of {data}+{parity}: {no_room}; its writer waits for up \
-                 to {patience:?}, then gets ENOSPC"
+                "no room for a new chunk of {data}+{parity}: {no_room}; its writer {outcome}"
             ));
-            let reply = pb::OpenChunkReply { lacks_servers, ..refused(Errno::ENOSPC, patience) };
+            let servers = no_room.usable as u32;
+            let reply =
+                pb::OpenChunkReply { lacks_servers, servers, ..refused(Errno::ENOSPC, patience) };
             return Ok(Outgoing::new::<calls::OpenChunk>(&reply));
         }
     };

@@ -75,7 +75,7 @@ impl<'a> OwnSession<'a> {
     }
 
     pub(crate) async fn end(self) -> Result<(), Stop> {
-        let end = pb::EndSessionCmd { session: self.id.get(), expired: false };
+        let end = pb::EndSessionCmd { session: self.id.get(), ..Default::default() };
         self.shared.propose(proposal::Kind::EndSession(end)).await.map_err(refusal)?;
         self.shared.leader_state().sessions.forget(self.id);
         Ok(())

@@ -24,6 +24,17 @@ const HOST_BYTES_MAX: usize = 255;
 /// given up before.
 const RELEASE_MAX: Duration = Duration::from_secs(90);
 
+/// Why the leader ends a session.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ending {
+    /// Its client has asked for that.
+    Closed,
+    /// Its client is silent, and may resume it later.
+    Silent,
+    /// An administrator or another mount needs it gone for good.
+    Forced,
+}
+
 /// Live sessions, and when the leader last heard from each.
 #[derive(Default)]
 pub(crate) struct LiveSessions(BTreeMap<SessionId, Mono>);
@@ -98,6 +109,10 @@ pub(crate) async fn open(
         leases,
         export: pass.export,
         ignores_acls: !request.acls,
+        // After a restore, the tables are not those from which the client has predicted its changes.
+        resumes: request
+            .resumes
+            .filter(|_| request.epoch == shared.raft.epoch() && !leadership::is_restoring(shared)),
     };
     let (_, _, outcome) =
         shared.propose(pb::proposal::Kind::OpenSession(command)).await.map_err(refusal)?;
@@ -160,7 +175,7 @@ pub(crate) async fn close(
     shared: &Arc<Shared>,
     request: pb::CloseSessionRequest,
 ) -> Result<Outgoing, Refusal> {
-    let outcome = end(shared, SessionId(request.session), false).await?;
+    let outcome = end(shared, SessionId(request.session), Ending::Closed).await?;
     settle::leave(shared, SessionId(request.session))?;
     Ok(Outgoing::new::<calls::CloseSession>(&pb::CloseSessionReply { errno: outcome.errno }))
 }
@@ -184,23 +199,28 @@ pub(crate) async fn expire(shared: &Arc<Shared>) -> Result<(), Refusal> {
         // While the leader ended the sessions before this one, it may have heard from this one
         // again.
         let Some(last) = shared.leader_state().sessions.0.get(&session).copied() else { continue };
-        let Some(why) = why_over(shared, session, last)? else { continue };
+        let Some((ending, why)) = why_over(shared, session, last)? else { continue };
         tracing::warn!(%session, "session expired: its client {why}; its open chunks are sealed");
         mark!("session expired");
-        end(shared, session, true).await?;
+        end(shared, session, ending).await?;
     }
     Ok(())
 }
 
 /// Why the leader must end a session that it last heard from at `last`; `None` if the session may
 /// go on.
-fn why_over(shared: &Shared, session: SessionId, last: Mono) -> Result<Option<String>, Refusal> {
+fn why_over(
+    shared: &Shared,
+    session: SessionId,
+    last: Mono,
+) -> Result<Option<(Ending, String)>, Refusal> {
     let limits = &shared.limits;
     let silent = clock().since(last);
     let wanted = shared.watches.wanted_for(session);
     if wanted.is_some_and(|time| time > RELEASE_MAX) {
         mark!("session of an unwilling holder ended");
-        return Ok(Some(format!("has not given back for {RELEASE_MAX:?} what others want")));
+        let why = format!("has not given back for {RELEASE_MAX:?} what others want");
+        return Ok(Some((Ending::Forced, why)));
     }
     let is_in_the_way = || {
         let by_locks = || lock_waits::is_in_the_way(shared, session);
@@ -209,7 +229,7 @@ fn why_over(shared: &Shared, session: SessionId, last: Mono) -> Result<Option<St
     let shorter = limits.holder_silence_max();
     let longest = if silent > shorter && is_in_the_way()? { shorter } else { limits.session_ttl };
     maybe!(silent > longest && silent <= limits.session_ttl, "silent holder ended early");
-    Ok((silent > longest).then(|| format!("was silent for {longest:?}")))
+    Ok((silent > longest).then(|| (Ending::Silent, format!("was silent for {longest:?}"))))
 }
 
 /// Called at the start of a term: a new leader gives every live session its whole time to live.
@@ -234,11 +254,16 @@ pub(crate) fn adopt(shared: &Shared) -> Result<(), TableError> {
 pub(crate) async fn end(
     shared: &Arc<Shared>,
     session: SessionId,
-    expired: bool,
+    ending: Ending,
 ) -> Result<pb::Outcome, Refusal> {
     let open = open_chunks(shared, session).map_err(shared.stops())?;
     seals::expect_seals(shared, &open);
-    let command = pb::EndSessionCmd { session: session.get(), expired };
+    let command = pb::EndSessionCmd {
+        session: session.get(),
+        expired: ending != Ending::Closed,
+        is_resumable: ending == Ending::Silent,
+        fences: ending == Ending::Forced,
+    };
     let (_, _, outcome) =
         shared.propose(pb::proposal::Kind::EndSession(command)).await.map_err(refusal)?;
     ended(shared, session);

@@ -72,6 +72,10 @@ fn fitting(shared: &Shared, view: &View, part: fn(u64) -> u64) -> Result<u64, Re
     views.values_mut().for_each(|view| view.is_ailing = false);
     let mut servers =
         Vec::from_iter(views.iter().map(|(server, view)| view.offer(*server, kind, false)));
+    // Mounts store copies while too few servers run for the shards (invariant A8).
+    let running = servers.iter().filter(|server| server.alive && !server.draining).count() as u32;
+    let has_only_copies = (layout.parity + 1..layout.data + layout.parity).contains(&running);
+    let layout = if has_only_copies { pb::Layout { data: 1, ..layout } } else { layout };
     // The free remains of full disks do not count, because such a server gets no new shards.
     servers.retain(|server| mooseng_placement::has_room(server.room_bytes));
     servers.iter_mut().for_each(|server| server.free_bytes = part(server.free_bytes));

@@ -565,7 +565,7 @@ mod lock_tests {
                 host,
                 leases: true,
                 acls: true,
-                epoch: 0,
+                ..Default::default()
             };
             mount.session = mount.call::<calls::OpenSession>(&request).await.session;
             mount

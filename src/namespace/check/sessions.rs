@@ -100,8 +100,9 @@ fn ranges_of(session: &SessionRow) -> impl Iterator<Item = (u64, u64)> {
 /// chunks and remembered requests.
 fn replies(read: &impl Read, sessions: &AllSessions, tally: &mut Tally) -> Verdict {
     index::<Replies>(read, tally)?;
-    for (id, session) in sessions.iter().filter(|(_, s)| !s.ended) {
-        let window = session.acked_seq + 1..=session.last_seq;
+    for (id, session) in sessions {
+        let acked_seq = session.leftover.as_ref().map_or(session.acked_seq, |it| it.acked_seq);
+        let window = acked_seq + 1..=session.last_seq;
         window.for_each(|seq| tally.due(Replies::NAME, (id, Seq(seq)), 1));
     }
     let requests = each::<ChunkRequests>(read)?.map(|row| row.map(|(key, _)| key.0));

@@ -8,6 +8,7 @@ use crate::tables::Dentries;
 use mooseng_core::errno::{Errno, refuse_if};
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{FileKind, KeyEntry, KeysQuery, KeysResult};
+use mooseng_core::posix::RESCUE_DIR;
 use mooseng_core::posix::objects::{KEY_BYTES_MAX, PAGE_KEYS_MAX, UPLOADS, after, common_prefix};
 use mooseng_core::posix::rights::{READ, SEARCH};
 use mooseng_core::{guard, shrunk};
@@ -124,8 +125,9 @@ impl<R: Read> Walk<'_, R> {
                 break;
             }
             seen += 1;
-            let is_hidden =
-                name.strip_suffix(b"/") == Some(UPLOADS.as_bytes()) || key.len() > KEY_BYTES_MAX;
+            let is_hidden = name.strip_suffix(b"/").is_some_and(|dir| {
+                dir == UPLOADS.as_bytes() || dir.starts_with(RESCUE_DIR.as_bytes())
+            }) || key.len() > KEY_BYTES_MAX;
             if (seen > shrunk!(NAMES_MAX) || self.about_bytes > ABOUT_BYTES_MAX) && key > self.from
             {
                 self.page.next = key.into();

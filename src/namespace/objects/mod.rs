@@ -12,12 +12,13 @@ mod settings;
 
 pub use access_keys::{secret_of, signing_key};
 pub(crate) use ages::note_skew;
+pub(crate) use private_keys::as_former_bucket;
 pub(crate) use rights::with_owner;
 pub(crate) use settings::stored;
 
 use super::query::Asker;
 use super::state::{Inode, Outcome, State};
-use super::tables::{Counters, Dentries, PrivateKeys, PublicUrls, Xattrs};
+use super::tables::{Counters, Dentries, PublicUrls, Xattrs};
 use bytes::Bytes;
 use mooseng_core::errno::{Errno, refuse_if};
 use mooseng_core::guard;
@@ -220,7 +221,7 @@ impl<R: Read> Seeker<'_, R> {
         let is_public = self.is_anonymous
             && (public_in(&self.about(bucket)?) == id
                 || covers(&setting(S3Setting::Policy)?.policy.unwrap_or_default().reads, key));
-        let is_private = self.read.contains::<PrivateKeys>(&(bucket.id(), key.into()))?;
+        let is_private = private_keys::is_private(self.read, bucket.id(), key)?;
         Ok(pb::KeySettings { is_public, rules, moved_ns: 0, is_private })
     }
 }

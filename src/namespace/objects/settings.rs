@@ -29,6 +29,7 @@ impl State<'_> {
         match op.setting() {
             S3Setting::PublicUrl => self.set_public_url(op)?,
             S3Setting::UrlNeighbours => self.add_url_neighbours(op)?,
+            S3Setting::PrivateKeys => self.take_over_private_keys(op)?,
             S3Setting::PrivateKey => {
                 let privacy = self.privacy_after_setting(op, &self.unheld(op.inode)?)?;
                 self.store_privacy(privacy)?

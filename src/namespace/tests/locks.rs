@@ -124,7 +124,11 @@ impl Mounts {
 
     /// One step of ending a mount's session.
     fn end(&mut self, mount: usize) -> Vec<u64> {
-        let cmd = pb::EndSessionCmd { session: self.sessions[mount].0, expired: true };
+        let cmd = pb::EndSessionCmd {
+            session: self.sessions[mount].0,
+            expired: true,
+            ..Default::default()
+        };
         let outcome = self.rig.ask(Kind::EndSession(cmd));
         assert_eq!(outcome.errno, 0);
         self.requests(&outcome)

@@ -162,7 +162,7 @@ impl Rig {
     }
 
     pub fn end_session(&mut self, session: u64) {
-        let cmd = pb::EndSessionCmd { session, expired: true };
+        let cmd = pb::EndSessionCmd { session, expired: true, ..Default::default() };
         assert_eq!(self.ask(Kind::EndSession(cmd)).errno, 0);
     }
 

@@ -132,7 +132,8 @@ fn an_ending_session_drops_its_pins_in_bounded_steps() {
         rig.unlink(ROOT, &format!("f{i}"), false).unwrap();
         rig.op(Op::Unpin(pb::UnpinOp { inode: *file })).unwrap();
     }
-    let end = Kind::EndSession(pb::EndSessionCmd { session: other, expired: true });
+    let end =
+        Kind::EndSession(pb::EndSessionCmd { session: other, expired: true, ..Default::default() });
     let mut left = files.len() as u64;
     for dropped in [step, step, step, 1, 0] {
         assert_eq!(id_of(&rig.ask(end.clone())), dropped);
@@ -179,7 +180,10 @@ fn tombstones_are_bounded() {
         let cmd = pb::OpenSessionCmd { client_nonce: nonce, ..Default::default() };
         let outcome = rig.apply(Kind::OpenSession(cmd));
         let Some(outcome::Kind::Session(opened)) = outcome.kind else { panic!("{outcome:?}") };
-        rig.apply(Kind::EndSession(pb::EndSessionCmd { session: opened.session, expired: false }));
+        rig.apply(Kind::EndSession(pb::EndSessionCmd {
+            session: opened.session,
+            ..Default::default()
+        }));
     }
     rig.check();
     assert_eq!(rig.rows::<Tombstones>() as u64, TOMBSTONES_MAX);

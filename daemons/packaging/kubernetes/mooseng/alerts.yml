@@ -71,7 +71,7 @@ groups:
         expr: max without (instance) (mooseng_cluster_problems{check="class_too_wide"}) > 0
         for: 15s
         labels: { severity: warning }
-        annotations: { summary: "Too few chunkservers serve for new files of another class than the default. `mooseng health` names the remedy." }
+        annotations: { summary: "Too few chunkservers serve for the layout of a class. `mooseng health` names the remedy." }
       - alert: MooseNGDiskFailed
         expr: max without (instance) (mooseng_cluster_problems{check="disk_failed"}) > 0
         for: 15s
@@ -167,6 +167,11 @@ groups:
         for: 15s
         labels: { severity: warning }
         annotations: { summary: "A mount has lost written bytes while no program could be told. `mooseng health` names the remedy." }
+      - alert: MooseNGFilesRescued
+        expr: max without (instance) (mooseng_cluster_problems{check="files_rescued"}) > 0
+        for: 15s
+        labels: { severity: warning }
+        annotations: { summary: "A mount could not store files in their place, and rescues them to another directory. `mooseng health` names the remedy." }
       - alert: MooseNGBackupMissing
         expr: max without (instance) (mooseng_cluster_problems{check="backup_missing"}) > 0
         for: 15s

@@ -152,6 +152,15 @@ impl LimitsConfig {
 
     /// The production limits for this machine, with the configured changes.
     pub fn limits(&self) -> Result<Limits, Fail> {
+        self.limits_with(|_| {})
+    }
+
+    /// The same for a mount or a gateway, whose buffers must fit into the process's memory.
+    pub fn client_limits(&self) -> Result<Limits, Fail> {
+        self.limits_with(memory::fit_client)
+    }
+
+    fn limits_with(&self, fit: fn(&mut Limits)) -> Result<Limits, Fail> {
         let mut limits = Limits::production();
         // The other half of the cores answers the kernel, or works on disks. Fewer network threads also
         // pass fewer requests to each other; each such request waits for a core to wake up.
@@ -159,6 +168,7 @@ impl LimitsConfig {
         limits.network_threads = cores / 2;
         limits.redb_cache_bytes = memory::for_tables(limits.redb_cache_bytes);
         limits.inodes_cached_max = memory::for_inodes(limits.inodes_cached_max);
+        fit(&mut limits);
         self.apply(&mut limits)?;
         Ok(limits)
     }

@@ -143,7 +143,7 @@ impl Trial {
             host: who.to_owned(),
             leases: true,
             acls: true,
-            epoch: 0,
+            ..Default::default()
         };
         self.call::<calls::OpenSession>(who, &request).unwrap().session
     }

@@ -31,8 +31,13 @@ impl Greedy {
     async fn open(master: String, export: &str) -> Greedy {
         let pool = identity::pool(&identity::credential(export), 0);
         let host = "greedy".to_owned();
-        let request =
-            pb::OpenSessionRequest { client_nonce: 7, host, leases: true, acls: true, epoch: 0 };
+        let request = pb::OpenSessionRequest {
+            client_nonce: 7,
+            host,
+            leases: true,
+            acls: true,
+            ..Default::default()
+        };
         let wait = Duration::from_secs(10);
         let opened = pool.call::<calls::OpenSession>(&master, &request, vec![], wait).await;
         let session = opened.expect("the master is up").0.session;

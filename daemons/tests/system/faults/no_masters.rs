@@ -52,6 +52,13 @@ fn without_a_majority_calls_wait_and_fail_with_eio() {
     file.write_all(b" and more").unwrap();
     fails_at_the_deadline("fsync", || file.sync_all());
     fails_at_the_deadline("mkdir", || fs::create_dir(mount.path("refused")));
+    let log = mount.daemon.as_ref().unwrap().log();
+    for parts in [["fsync", "\"file\"", "write-back"], ["mkdir", "file=", "masters"]] {
+        let is_it = |line: &str| {
+            line.contains("fails with EIO") && parts.iter().all(|it| line.contains(it))
+        };
+        assert!(log.lines().any(is_it), "no line has {parts:?}: {log}");
+    }
     // Otherwise the close of the file would wait for the masters too.
     mount.kill();
 }

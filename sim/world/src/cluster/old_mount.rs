@@ -87,7 +87,7 @@ impl OldMount {
                 host: host.to_owned(),
                 leases: false,
                 acls: false,
-                epoch: 0,
+                ..Default::default()
             };
             let reply = masters.call::<OpenSession>(&request).await;
             if reply.errno == 0 {

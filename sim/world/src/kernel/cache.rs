@@ -11,7 +11,7 @@ use bytes::Bytes;
 use mooseng_client::kernel::{Cacheable, Dropping, KernelCache, NameChange, Probing};
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{Attr, FileKind};
-use mooseng_core::seam::{Mono, Mutex, now};
+use mooseng_core::seam::{BoxFuture, Mono, Mutex, now};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -276,6 +276,15 @@ impl KernelCache for Cache {
     fn probe_size(&self, ino: InodeId, _: usize) -> Probing {
         let kernel = self.kernel.get().and_then(Weak::upgrade);
         Box::pin(async move { kernel?.probe(ino).await })
+    }
+
+    fn is_rename_target(&self, thread: u32, name: &[u8]) -> BoxFuture<'static, Option<bool>> {
+        let kernel = self.kernel.get().and_then(Weak::upgrade);
+        let targets = kernel.as_ref().and_then(|kernel| kernel.rename_targets.as_ref());
+        let has_name = |names: &Vec<String>| names.iter().any(|it| it.as_bytes() == name);
+        Box::pin(std::future::ready(
+            targets.map(|all| all.lock().get(&thread).is_some_and(has_name)),
+        ))
     }
 
     fn drop_names(&self, dir: InodeId, names: Vec<(Bytes, NameChange)>) -> Dropping {

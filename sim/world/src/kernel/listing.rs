@@ -137,9 +137,14 @@ impl Kernel {
         Ok(found)
     }
 
-    pub(super) async fn fsync_directory(&self, dir: &Inode, thread: u32) -> Result<(), Errno> {
+    pub(super) async fn fsync_directory(
+        &self,
+        dir: &Inode,
+        handle: u64,
+        thread: u32,
+    ) -> Result<(), Errno> {
         let _names = dir.lock.write().await;
-        self.ask_fsyncdir(thread, dir.ino).await
+        self.ask_fsyncdir(thread, dir.ino, handle).await
     }
 
     /// Caches an entry, if it came with attributes. Those of `.` and `..` have none.

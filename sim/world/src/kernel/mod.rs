@@ -49,7 +49,7 @@ use connection::Connection;
 use mooseng_client::Client;
 use mooseng_core::pb::Attr;
 use mooseng_core::seam::Mutex;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -92,6 +92,9 @@ pub struct Kernel {
     threads: AtomicU32,
     /// Threads of users other than root.
     users: Mutex<BTreeSet<u32>>,
+    /// The names that each thread is renaming something to; `None` if the mount cannot see system
+    /// calls, as in a container.
+    rename_targets: Option<Mutex<BTreeMap<u32, Vec<String>>>>,
     /// System calls so far.
     calls: AtomicU64,
     watch: OnceLock<Watch>,
@@ -123,6 +126,7 @@ impl Kernel {
             connection: Connection::new(client, ttl, &cache, is_old),
             cache,
             between_directories: tokio::sync::Mutex::new(()),
+            rename_targets: rng.fork("traced").chance(2, 3).then(Mutex::default),
             rng: Mutex::new(rng),
             threads: AtomicU32::new(0),
             users: Mutex::default(),

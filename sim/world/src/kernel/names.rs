@@ -133,6 +133,20 @@ impl Kernel {
         flags: u32,
         attempt: Try,
     ) -> Result<(), Errno> {
+        let paths = [to].into_iter().chain((flags & RENAME_EXCHANGE != 0).then_some(from));
+        let names = paths.map(|path| path.rsplit('/').next().unwrap_or(path).to_owned()).collect();
+        self.rename_targets.as_ref().map(|all| all.lock().insert(attempt.thread, names));
+        let outcome = self.move_name((from, to), flags, attempt).await;
+        self.rename_targets.as_ref().map(|all| all.lock().remove(&attempt.thread));
+        outcome
+    }
+
+    async fn move_name(
+        &self,
+        (from, to): (&str, &str),
+        flags: u32,
+        attempt: Try,
+    ) -> Result<(), Errno> {
         let thread = attempt.thread;
         let mut old = self.walk(from, attempt);
         let mut new = self.walk(to, attempt);

@@ -124,7 +124,9 @@ impl Process {
         let file = self.file(fd)?;
         match file.target {
             Target::File(_) => self.kernel.fsync(file, self.thread).await,
-            Target::Directory(_) => self.kernel.fsync_directory(&file.inode, self.thread).await,
+            Target::Directory(opened) => {
+                self.kernel.fsync_directory(&file.inode, opened.handle, self.thread).await
+            }
         }
     }
 

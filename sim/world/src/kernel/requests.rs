@@ -70,7 +70,9 @@ impl Sent<'_> {
 
     /// Shows the attributes of an answer to the oracle that watches them.
     fn shown(&self, answer: Result<Cacheable, Errno>) -> Result<Cacheable, Errno> {
-        if let (Ok(found), Some(watch)) = (&answer, self.kernel.watch.get()) {
+        if let (Ok(found), Some(watch)) = (&answer, self.kernel.watch.get())
+            && !mooseng_client::kernel::is_stand_in(InodeId(found.attr.inode))
+        {
             watch(&found.attr);
         }
         answer
@@ -445,9 +447,14 @@ impl Kernel {
         Ok(found)
     }
 
-    pub(super) async fn ask_fsyncdir(&self, thread: u32, ino: InodeId) -> Result<(), Errno> {
+    pub(super) async fn ask_fsyncdir(
+        &self,
+        thread: u32,
+        ino: InodeId,
+        handle: u64,
+    ) -> Result<(), Errno> {
         let (sent, call) = self.begin(thread, Request::Fsyncdir, ino).await;
-        sent.settled(call, sent.client.fsync_dir(ino)).await
+        sent.waited(sent.frontend.sync_directory(call, handle)).await
     }
 
     pub(super) fn tell_releasedir(&self, ino: InodeId, handle: u64) {

@@ -143,7 +143,11 @@ impl State {
         for (proposal, outcome) in command.proposals.iter().zip(outcomes) {
             match (&proposal.kind, &outcome.kind) {
                 (Some(Proposal::OpenSession(cmd)), Some(outcome::Kind::Session(reply))) => {
-                    let new = || Session { host: cmd.host.clone(), last_seq: 0, ended: false };
+                    let new = || Session {
+                        host: cmd.host.clone(),
+                        last_seq: reply.resumed_after(),
+                        ended: false,
+                    };
                     self.sessions.entry(reply.session).or_insert_with(new);
                 }
                 (Some(Proposal::EndSession(cmd)), _) if outcome.errno == 0 => self.end(cmd.session),

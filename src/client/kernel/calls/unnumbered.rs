@@ -7,7 +7,7 @@
 //! masters for each name, and does not let the kernel cache the answer. Every request about an
 //! inode that was found in this way counts as a second attempt.
 
-use super::{Kind, SECOND_ATTEMPT_MAX, way};
+use super::{Call, Kind, SECOND_ATTEMPT_MAX, way};
 use crate::{Attempt, Way};
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
@@ -144,6 +144,15 @@ impl Unnumbered {
             self.during(|period| period.found.insert(InodeId(attr.inode)));
         }
         outcome
+    }
+
+    /// Whether a call that counts as a first attempt may be a second one without a lookup, such as
+    /// that of a program which lists its working directory.
+    pub fn may_repeat(&self, call: Call) -> bool {
+        let has_failed = |period: &mut Period| period.stale.contains_key(&call.ino);
+        call.caller.thread == 0
+            && call.kind == Kind::Opendir
+            && self.during(has_failed) == Some(true)
     }
 
     /// Whether the kernel must not cache a name of this inode.

@@ -554,6 +554,30 @@ pub struct MountReport {
     /// absent from older mounts, and while the mount is idle
     #[prost(message, optional, tag = "9")]
     pub usage: ::core::option::Option<Usage>,
+    /// the first 100 of the files that it could not store in place
+    #[prost(message, repeated, tag = "10")]
+    pub unsaved: ::prost::alloc::vec::Vec<UnsavedReport>,
+    /// all of these
+    #[prost(uint64, tag = "11")]
+    pub unsaved_count: u64,
+}
+/// A file whose content or change a mount has accepted, and could not store in its place.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UnsavedReport {
+    /// counts such files of the mount
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// below the mount point
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub cause: ::prost::alloc::string::String,
+    #[prost(enumeration = "UnsavedFate", tag = "4")]
+    pub fate: i32,
+    /// a directory below the mount point, in which the file has its whole path
+    #[prost(string, tag = "5")]
+    pub rescued_to: ::prost::alloc::string::String,
 }
 /// Who has used a mount in the last so many milliseconds, and where. Bytes are those that programs read and write.
 #[allow(clippy::all)]
@@ -700,6 +724,41 @@ impl EventKind {
         }
     }
 }
+#[allow(clippy::all)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum UnsavedFate {
+    /// the mount has the content in memory, and keeps trying to rescue it
+    Waiting = 0,
+    Rescued = 1,
+    Lost = 2,
+    /// a change of the name is lost, but no content
+    Undone = 3,
+}
+impl UnsavedFate {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Waiting => "UNSAVED_FATE_WAITING",
+            Self::Rescued => "UNSAVED_FATE_RESCUED",
+            Self::Lost => "UNSAVED_FATE_LOST",
+            Self::Undone => "UNSAVED_FATE_UNDONE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "UNSAVED_FATE_WAITING" => Some(Self::Waiting),
+            "UNSAVED_FATE_RESCUED" => Some(Self::Rescued),
+            "UNSAVED_FATE_LOST" => Some(Self::Lost),
+            "UNSAVED_FATE_UNDONE" => Some(Self::Undone),
+            _ => None,
+        }
+    }
+}
 /// Changes the object that has a name, if its ETag meets the condition (invariant W1). EEXIST: it does not. ENODATA: there is no
 /// such object. EISDIR, ENOTDIR: the name belongs to another kind of inode than the action is for.
 #[allow(clippy::all)]
@@ -815,6 +874,7 @@ pub struct UrlClaims {
     pub neighbours: ::prost::alloc::vec::Vec<u64>,
 }
 /// The number of a bucket's private keys, and the key at which the search for unused ones goes on.
+/// set: their rows lie under this inode, which is that of the bucket before any restore.
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PrivateKeysRow {
@@ -822,6 +882,14 @@ pub struct PrivateKeysRow {
     pub count: u64,
     #[prost(bytes = "bytes", tag = "2")]
     pub cursor: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "3")]
+    pub set: u64,
+}
+#[allow(clippy::all)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FormerBucket {
+    #[prost(uint64, tag = "1")]
+    pub inode: u64,
 }
 /// public and is_private are those of About. opens_file: others get the permission to read the file.
 #[allow(clippy::all)]
@@ -968,6 +1036,9 @@ pub struct About {
     /// a copy onto itself gives others the permission to read the file
     #[prost(bool, tag = "10")]
     pub opens_file: bool,
+    /// the ACL is `private`, so a key that is private stays so, also while its bucket is closed
+    #[prost(bool, tag = "11")]
+    pub keeps_privacy: bool,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1165,6 +1236,8 @@ pub enum S3Setting {
     UrlNeighbours = 7,
     /// empty: the key becomes private if its file is (invariant W9)
     PrivateKey = 8,
+    /// FormerBucket: a restored bucket takes over the private keys of the removed one
+    PrivateKeys = 9,
 }
 impl S3Setting {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1182,6 +1255,7 @@ impl S3Setting {
             Self::PublicUrl => "S3_SETTING_PUBLIC_URL",
             Self::UrlNeighbours => "S3_SETTING_URL_NEIGHBOURS",
             Self::PrivateKey => "S3_SETTING_PRIVATE_KEY",
+            Self::PrivateKeys => "S3_SETTING_PRIVATE_KEYS",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1196,6 +1270,7 @@ impl S3Setting {
             "S3_SETTING_PUBLIC_URL" => Some(Self::PublicUrl),
             "S3_SETTING_URL_NEIGHBOURS" => Some(Self::UrlNeighbours),
             "S3_SETTING_PRIVATE_KEY" => Some(Self::PrivateKey),
+            "S3_SETTING_PRIVATE_KEYS" => Some(Self::PrivateKeys),
             _ => None,
         }
     }
@@ -3081,7 +3156,7 @@ pub struct OpResult {
 /// leases: the client knows Watch, HoldOp and replies about held inodes. Another client gets its session only when
 /// nothing is held.
 #[allow(clippy::all)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct OpenSessionRequest {
     #[prost(uint64, tag = "1")]
     pub client_nonce: u64,
@@ -3095,6 +3170,39 @@ pub struct OpenSessionRequest {
     /// the client obeys ACLs
     #[prost(bool, tag = "5")]
     pub acls: bool,
+    /// ignored unless the new session can take the old one's place
+    #[prost(message, optional, tag = "6")]
+    pub resumes: ::core::option::Option<Resumption>,
+}
+/// The client's session has expired with unsaved changes. A new session takes its place, unless another one has changed
+/// what these depend on (invariant B8).
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Resumption {
+    #[prost(uint64, tag = "1")]
+    pub session: u64,
+    /// inodes that it held, and that must still have a name
+    #[prost(uint64, repeated, tag = "2")]
+    pub held: ::prost::alloc::vec::Vec<u64>,
+    /// the same for those that need not exist
+    #[prost(uint64, repeated, tag = "3")]
+    pub held_if_any: ::prost::alloc::vec::Vec<u64>,
+    /// files that it has written without a lease
+    #[prost(message, repeated, tag = "4")]
+    pub unchanged: ::prost::alloc::vec::Vec<Unchanged>,
+    #[prost(message, repeated, tag = "5")]
+    pub taken: ::prost::alloc::vec::Vec<TakenName>,
+}
+/// An unsaved operation from this time removes or moves the name. Its file must not have changed since.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TakenName {
+    #[prost(uint64, tag = "1")]
+    pub parent: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(int64, tag = "3")]
+    pub at_ns: i64,
 }
 #[allow(clippy::all)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3125,6 +3233,10 @@ pub struct OpenSessionReply {
     /// as in WatchReply
     #[prost(bool, tag = "10")]
     pub has_feed: bool,
+    /// Present if the session has taken another one's place: the last operation applied there. The session goes on with
+    /// that one's sequence numbers, replies and inode ids.
+    #[prost(uint64, optional, tag = "11")]
+    pub resumed_after: ::core::option::Option<u64>,
 }
 /// Operations of one session, in order: ops\[i\] has sequence number first_seq + i.
 #[allow(clippy::all)]
@@ -3425,7 +3537,7 @@ pub struct OpenChunkReply {
     /// above 0: the client seals the chunk after this time, so that it can be copied
     #[prost(uint32, tag = "6")]
     pub seal_after_ms: u32,
-    /// how many servers in the chunk's regions take chunks; 0 from masters that do not say
+    /// how many servers in the chunk's regions take chunks, also with ENOSPC; 0 from masters that do not say
     #[prost(uint32, tag = "7")]
     pub servers: u32,
     /// with ENOSPC: chunkservers are missing, not space
@@ -4162,7 +4274,7 @@ pub mod outcome {
     }
 }
 #[allow(clippy::all)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct OpenSessionCmd {
     #[prost(uint64, tag = "1")]
     pub client_nonce: u64,
@@ -4176,6 +4288,8 @@ pub struct OpenSessionCmd {
     /// EPERM then, if the session could reach a volume that has some
     #[prost(bool, tag = "5")]
     pub ignores_acls: bool,
+    #[prost(message, optional, tag = "6")]
+    pub resumes: ::core::option::Option<Resumption>,
 }
 #[allow(clippy::all)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4184,6 +4298,12 @@ pub struct EndSessionCmd {
     pub session: u64,
     #[prost(bool, tag = "2")]
     pub expired: bool,
+    /// its client was only silent
+    #[prost(bool, tag = "3")]
+    pub is_resumable: bool,
+    /// no session may take its place, even if it has ended before
+    #[prost(bool, tag = "4")]
+    pub fences: bool,
 }
 /// servers: one for each shard, in order.
 #[allow(clippy::all)]
@@ -4604,6 +4724,21 @@ pub struct SessionRow {
     /// its client obeys ACLs
     #[prost(bool, tag = "16")]
     pub acls: bool,
+    /// of a tombstone whose place another session may take
+    #[prost(message, optional, tag = "17")]
+    pub leftover: ::core::option::Option<Leftover>,
+    /// it has taken another session's place
+    #[prost(bool, tag = "18")]
+    pub is_resumed: bool,
+}
+/// The inode ids that an ended session had left. Its replies after `acked_seq` are kept.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Leftover {
+    #[prost(message, repeated, tag = "1")]
+    pub ranges: ::prost::alloc::vec::Vec<InodeRange>,
+    #[prost(uint64, tag = "2")]
+    pub acked_seq: u64,
 }
 #[allow(clippy::all)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

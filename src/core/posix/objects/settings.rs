@@ -33,6 +33,7 @@ impl S3Setting {
             S3Setting::Policy => "policy",
             S3Setting::Cors => "cors",
             S3Setting::Lifecycle => "lifecycle",
+            S3Setting::PrivateKeys => "private_keys",
             S3Setting::PublicUrl
             | S3Setting::UrlNeighbours
             | S3Setting::PrivateKey
@@ -48,7 +49,8 @@ impl S3Setting {
     /// The setting that has this [`EXPLICIT`] attribute.
     pub fn of_explicit_xattr(name: &[u8]) -> Option<S3Setting> {
         let name = name.strip_prefix(EXPLICIT.as_bytes())?;
-        S3Setting::STORED.into_iter().find(|it| it.name().as_bytes() == name)
+        let mut all = S3Setting::STORED.into_iter().chain([S3Setting::PrivateKeys]);
+        all.find(|it| it.name().as_bytes() == name)
     }
 
     /// The extended attribute that stores it.
@@ -85,7 +87,8 @@ impl S3Setting {
         let content = match (self, value) {
             (S3Setting::Acl, value) => {
                 let CannedAcl { public, is_private, .. } = decode(value.unwrap_or_default())?;
-                About { public, is_private, opens_file: false, ..about() }.encode_to_vec()
+                About { public, is_private, opens_file: false, keeps_privacy: false, ..about() }
+                    .encode_to_vec()
             }
             (S3Setting::Tags, value) => {
                 let TagSet { tags } = decode(value.unwrap_or_default())?;

@@ -3,6 +3,7 @@
 
 use super::copy_checks::*;
 use super::disk_checks::*;
+use super::mount_checks::{files_rescued, writes_lost};
 use mooseng_core::limits::Limits;
 use mooseng_core::pb::{self, ServerState, ServerStatus, Severity, StatusReply, region_of};
 use mooseng_core::{guard, labels};
@@ -55,7 +56,7 @@ checks! {
     rack_silent, Warning, "All chunkservers with another label, such as a rack, are silent.";
     server_silent, Warning, "A chunkserver sends no heartbeats, and is not in maintenance.";
     server_dead, Warning, "A chunkserver was declared dead, and is not removed.";
-    class_too_wide, Warning, "Too few chunkservers serve for new files of another class than the default.";
+    class_too_wide, Warning, "Too few chunkservers serve for the layout of a class.";
     disk_failed, Warning, "A disk of a chunkserver has failed, is missing or does not answer.";
     disk_ailing, Warning, "A disk still takes writes, but has damaged many replicas.";
     disk_slow, Warning, "A disk has needed more than half a second for each of several probes.";
@@ -75,6 +76,7 @@ checks! {
     chunks_below_policy, Warning, "Chunks crowd a failure domain, or lie in the wrong region.";
     copies_late, Warning, "The copies in a region are behind by more than two minutes.";
     writes_lost, Warning, "A mount has lost written bytes while no program could be told.";
+    files_rescued, Warning, "A mount could not store files in their place, and rescues them to another directory.";
     backup_missing, Warning, "The Helm chart runs the cluster, and no backup has been made.";
     backup_old, Warning, "Freeing is delayed for backups, and the newest backup is older than that delay.";
     backup_lacks_bytes, Warning, "Nearly full disks have freed bytes that the newest backup needs.";
@@ -470,22 +472,31 @@ fn servers_for_files(status: &StatusReply, layout: Option<pb::Layout>) -> (usize
     (status.servers.iter().filter(works).count(), needed as usize)
 }
 
+/// Mounts store stripes as copies on so many servers, while the layout has too few.
+fn servers_for_copies(layout: Option<pb::Layout>) -> usize {
+    layout.unwrap_or_default().parity as usize + 1
+}
+
 fn too_few_servers(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let (have, needed) = servers_for_files(status, status.default_layout);
+    let needed = needed.min(servers_for_copies(status.default_layout));
     let text = format!("new files need {needed} chunkservers, and {have} can take data");
     whole(has_heard_all(status) && have < needed, text, "start or add chunkservers")
 }
 
-fn class_too_wide(status: &StatusReply, _: &Limits) -> Vec<Found> {
-    let found = |class: &pb::StorageClass| {
-        let name = &class.name;
-        let (have, needed) = servers_for_files(status, class.layout);
+fn class_too_wide(status: &StatusReply, limits: &Limits) -> Vec<Found> {
+    let found = |(name, layout): (&str, Option<pb::Layout>)| {
+        let (have, needed) = servers_for_files(status, layout);
+        let fate = if have < servers_for_copies(layout) { "wait" } else { "are stored as copies" };
         let text = format!(
-            "writes of class {name} wait: they need {needed} chunkservers, and {have} can take data"
+            "writes of class {name} {fate}: they need {needed} chunkservers, and {have} can take data"
         );
-        (have < needed).then(|| [name.clone(), text, "start or add chunkservers".to_owned()])
+        (have < needed).then(|| [name.to_owned(), text, "start or add chunkservers".to_owned()])
     };
-    status.classes.iter().filter(|_| has_heard_all(status)).filter_map(found).collect()
+    let is_writable = too_few_servers(status, limits).is_empty();
+    let default = is_writable.then_some(("default", status.default_layout));
+    let classes = status.classes.iter().map(|class| (&*class.name, class.layout)).chain(default);
+    classes.filter(|_| has_heard_all(status)).filter_map(found).collect()
 }
 
 /// A removed file that is both in the trash and in a snapshot keeps its space until it has left both.
@@ -560,17 +571,6 @@ fn copies_late(status: &StatusReply, limits: &Limits) -> Vec<Found> {
         ]
     };
     status.regions.iter().filter(is_late).map(found).collect()
-}
-
-fn writes_lost(status: &StatusReply, _: &Limits) -> Vec<Found> {
-    let found = |mount: &pb::MountStatus| {
-        let id = mount.session;
-        let lost = mount.report.as_ref()?.lost_bytes;
-        let text = format!("mount x{id} on {} has lost {lost} written bytes", mount.host);
-        let remedy = "its log names the files; mounting anew ends this warning".to_owned();
-        (lost > 0).then(|| [format!("x{id}"), text, remedy])
-    };
-    status.mounts.iter().filter_map(found).collect()
 }
 
 fn restoring(status: &StatusReply, _: &Limits) -> Vec<Found> {

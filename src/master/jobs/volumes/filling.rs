@@ -343,7 +343,7 @@ impl Walk<'_, '_> {
                 false => Op::Setxattr(pb::SetxattrOp { inode, name, value, flags: 0 }),
             });
         }
-        if has_xattrs && self.removed.is_some() {
+        if self.removed.is_some() && (has_xattrs || source.kind() == FileKind::Directory) {
             self.restore_s3_settings(&source, inode).await?;
         }
         self.finishing.push(Op::Setattr(pb::SetattrOp {
@@ -366,7 +366,8 @@ impl Walk<'_, '_> {
         }
 
         let is_dir = source.kind() == FileKind::Directory;
-        for setting in S3Setting::STORED.into_iter().filter(|it| is_dir || *it == S3Setting::Acl) {
+        let all = [S3Setting::PrivateKeys].into_iter().chain(S3Setting::STORED);
+        for setting in all.filter(|it| is_dir || *it == S3Setting::Acl) {
             let name = setting.explicit_xattr().into();
             let query = Query::Getxattr(pb::GetxattrQuery { inode: source.inode, name });
             let mut value = match self.data(query).await {

@@ -18,6 +18,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "a tenant publishes a neighbour's name through a gateway of its own";
     RESTORE_REOPENS_PRIVATE_KEY in [restored_buckets 1]:
         "cp -a or tar publishes an object that was made private in a public bucket";
+    RESTORED_BUCKET_FORGETS_PRIVATE_KEYS in [restored_buckets 1]:
+        "a bucket comes back from the trash with its public ACL, and without its private keys";
     GATEWAY_KEEPS_OLD_RULES in [upgraded_buckets 2]:
         "a gateway that has started before the last master's upgrade never uses the new rules";
     COPY_CARRIES_SETTINGS in [restored_buckets 1]:

@@ -163,11 +163,19 @@ async fn restore_by_hand(blue: &Store, root: &mut Process) {
     calm(root.unlink(&path("dir/unpacked")).await);
     calm(root.rmdir(&path("dir")).await);
     calm(root.mkdir(&path("dir")).await);
+    calm(root.chmod(&path("dir"), 0o777).await);
     let file = calm(root.open(&path("dir/unpacked"), libc::O_CREAT | libc::O_WRONLY).await);
     calm(root.fchmod(file, 0o644).await);
     calm(root.close(file).await);
     expect_public(blue, "after a restore by hand", &[], &URLS).await;
     expect("the ACL of a restored object", &served(bucket.acl("copied").await).0, &Acl::Private);
+
+    served(bucket.set_public(false).await);
+    served(try_put(&bucket, "dir/unpacked", Some(Acl::Private)).await);
+    served(bucket.set_public(true).await);
+    let private = served(bucket.with_acl("folder/", Default::default(), Acl::Private).await);
+    served(bucket.put("folder/", Default::default(), private, Condition::default()).await);
+    expect_public(blue, "after a PUT of a private folder", &[], &["hand/folder/"]).await;
 
     served(bucket.set_acl("copied", Acl::PublicRead).await);
     served(try_put(&bucket, "renamed", None).await);
@@ -197,6 +205,7 @@ async fn undo_from_trash(blue: &Store, root: &Process) {
     let undo = move || trash::undo(BLUE.as_ref(), asked);
     let (_, report) = root.run(true, undo).await.0.expect("the trash has the buckets");
 
+    calm(root.chmod(&format!("{BLUE}/site/secret"), 0o644).await);
     expect_last_settings(blue, "after undo").await;
     let back = noted(&report, |it| matches!(it, What::SettingsBack { .. }));
     expect("notes of settings that are back", &back.join(" "), &"own/kept site".to_owned());

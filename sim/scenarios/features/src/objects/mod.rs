@@ -19,6 +19,7 @@ use mooseng_core::seam::{self, Mutex};
 use mooseng_namespace::tables::{Inodes, Trash};
 use mooseng_objects::Store;
 use mooseng_sim_servers::chaos::damage_chaos;
+use mooseng_sim_support::admin_calls::without_resumption;
 use mooseng_sim_support::calm_day::CalmDay;
 use mooseng_sim_support::strikes::masters_know_rules;
 use mooseng_sim_world::cluster::full::{self, connect, errand};
@@ -286,7 +287,8 @@ async fn lose(seed: u64) {
         let users = users.clone();
         async move { mount::lose(&users.start(context, config, false).await).await }
     };
-    errand(&day.world, 1, main).ends(CONVERGED * 4, "the program does not end").await;
+    let program = errand(&day.world, 1, main);
+    without_resumption(&day, program.ends(CONVERGED * 4, "the program does not end")).await;
 }
 
 async fn run(seed: u64, trouble: Trouble) {

@@ -28,6 +28,7 @@ impl Run {
         while self.command(Kind::EndSession(pb::EndSessionCmd {
             session: self.batches[0].session,
             expired: true,
+            ..Default::default()
         })) != Ok(0)
         {}
         expect("a new epoch", self.command(Kind::BeginEpoch(1)), Ok(0));

@@ -13,6 +13,7 @@ use mooseng_core::errno::Errno;
 use mooseng_core::ids::{InodeId, ROOT};
 use mooseng_core::limits::Limits;
 use mooseng_core::pb::FileKind;
+use mooseng_sim_support::admin_calls::without_resumption;
 use mooseng_sim_support::calm_day::{CalmDay, Machine};
 use mooseng_sim_support::files::{FILE_BYTES, READ_ONLY, READ_WRITE, calm, names, written};
 use mooseng_sim_world::failure::{Oracle, violation};
@@ -57,7 +58,8 @@ async fn run(seed: u64) {
         the_next_descriptor_reports_a_loss(Holder::new(&machine, "reported").await).await;
         a_rename_without_data_is_given_up(Holder::new(&machine, "given up").await).await;
     });
-    program.ends(Duration::from_secs(280), "the stories do not end").await;
+    without_resumption(&day, program.ends(Duration::from_secs(280), "the stories do not end"))
+        .await;
     day.cluster.converge(&day.world).await;
 }
 

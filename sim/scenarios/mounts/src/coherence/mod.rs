@@ -15,6 +15,7 @@ mod locks;
 mod mutants;
 mod names_made_anew;
 mod programs;
+mod racing_programs;
 mod removed_elsewhere;
 mod replaced_under_open;
 mod share_races;
@@ -64,6 +65,7 @@ pub static SUBJECT: Subject = Subject {
         takeovers::FAILED,
         cut_then_removed::SCENARIO,
         linked_after_unlink::SCENARIO,
+        racing_programs::SCENARIO,
     ],
     planted: mutants::ALL,
     shares: &[],

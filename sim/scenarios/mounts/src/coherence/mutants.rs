@@ -242,4 +242,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "the kernel counts the removal of a name twice if the removal waits for a stopped mount";
     SUCCESSOR_FORGETS_LOST_LOCK in [takeovers 200]:
         "after a takeover a descriptor writes although its lock was lost";
+    RENAME_WINS_TWICE in [racing_programs 4]:
+        "a rename succeeds without the mount, because the kernel has found one inode under both names";
+    OPEN_PASSES_REPLACED_DIR in [racing_programs 8]:
+        "an open passes a replaced directory whose name the kernel has not dropped yet";
 };

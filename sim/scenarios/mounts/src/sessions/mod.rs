@@ -6,6 +6,7 @@ mod expired_session_writes;
 mod frozen_close;
 mod given_up_operations;
 mod mutants;
+mod network_gaps;
 mod open_across_sessions;
 mod outage_during_job;
 mod pin_after_election;
@@ -24,6 +25,7 @@ pub static SUBJECT: Subject = Subject {
         write_after_sleep::SCENARIO,
         expired_session_writes::SCENARIO,
         frozen_close::SCENARIO,
+        network_gaps::SCENARIO,
         sessions_without_majority::SCENARIO,
         outage_during_job::SCENARIO,
         pin_after_election::SCENARIO,

@@ -13,6 +13,7 @@
 use mooseng_client::{Client, Handle};
 use mooseng_core::ids::{InodeId, ROOT};
 use mooseng_core::limits::Limits;
+use mooseng_sim_support::admin_calls::without_resumption;
 use mooseng_sim_support::calm_day::{CalmDay, Day, Machine};
 use mooseng_sim_support::files::{READ_ONLY, READ_WRITE, calm, create, open};
 use mooseng_sim_world::disk::SimDisk;
@@ -104,7 +105,7 @@ async fn run(seed: u64, loss: Loss) {
             FREEZE => {
                 world.pause("c1");
                 let replaces_leader = std::mem::take(&mut is_first_freeze) && masters > 1;
-                tokio::join!(outlast_session(&day), async {
+                tokio::join!(without_resumption(&day, outlast_session(&day)), async {
                     if replaces_leader {
                         replace_leader(&day).await;
                     }

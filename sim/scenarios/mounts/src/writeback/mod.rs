@@ -3,6 +3,7 @@
 mod error_reporting;
 mod fewer_copies;
 mod late_truncate;
+mod missing_servers;
 mod mutants;
 mod overwritten;
 mod rewrite_failed_bytes;
@@ -21,6 +22,7 @@ pub static SUBJECT: Subject = Subject {
         error_reporting::FSYNC_ERRORS,
         servers_fail::SCENARIO,
         fewer_copies::SCENARIO,
+        missing_servers::SCENARIO,
         sparse_file::SCENARIO,
         truncate_during_sync::SCENARIO,
         late_truncate::SCENARIO,

@@ -30,4 +30,6 @@ pub(super) const ALL: &[Planted] = planted! {
         "bytes of a failed write-back replace newer ones";
     SHORT_REPLICA_NOT_REPLACED in [sealed_short 4]:
         "a replica that the seal finds too short is not replaced";
+    CODED_WRITES_NEED_ALL_SERVERS in [missing_servers 2]:
+        "writes to a k+m class fail while one of exactly k+m chunkservers is down";
 };

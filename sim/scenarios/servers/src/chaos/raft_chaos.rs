@@ -231,8 +231,13 @@ impl Client {
     async fn open(&mut self) -> Session {
         let client_nonce = seam::rng::random_u64();
         let host = "sim".into();
-        let request =
-            pb::OpenSessionRequest { client_nonce, host, leases: true, acls: true, epoch: 0 };
+        let request = pb::OpenSessionRequest {
+            client_nonce,
+            host,
+            leases: true,
+            acls: true,
+            ..Default::default()
+        };
         let reply = self.call::<OpenSession>(&request).await;
         let inodes = reply.first_inode..reply.first_inode + u64::from(reply.inode_count);
         Session { id: reply.session, next_seq: 1, inodes, files: vec![], names: 0 }

@@ -6,6 +6,8 @@ use mooseng_sim_world::scenario::Planted;
 pub(super) const ALL: &[Planted] = planted! {
     READ_WAITS_FOR_SLOW_SERVER in [slow_server 4]:
         "a read waits for a slow server although another one has the bytes";
+    QUEUED_CALL_TIMES_OUT in [slow_mount_links 20]:
+        "a mount takes live servers for dead while its pings wait behind its own bytes";
     DATA_SHARD_FETCHED_TWICE in [slow_mount_links 20]:
         "a read fetches its data shards once more to compute a lost one";
     WRITER_WAITS_FOR_SLOW_SERVER in [slow_server 4]:

@@ -330,8 +330,13 @@ impl Client {
     async fn open(&mut self) {
         let client_nonce = seam::rng::random_u64();
         let host = "sim".into();
-        let request =
-            pb::OpenSessionRequest { client_nonce, host, leases: true, acls: true, epoch: 0 };
+        let request = pb::OpenSessionRequest {
+            client_nonce,
+            host,
+            leases: true,
+            acls: true,
+            ..Default::default()
+        };
         self.session = self.call::<OpenSession>(&request).await;
     }
 

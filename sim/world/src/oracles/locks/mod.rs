@@ -218,7 +218,11 @@ impl State {
             let mut granted = outcome.granted.clone();
             let changes = match (&proposal.kind, &outcome.kind) {
                 (Some(Proposal::OpenSession(cmd)), Some(outcome::Kind::Session(reply))) => {
-                    let new = || Session { host: cmd.host.clone(), last_seq: 0, ended_ns: None };
+                    let new = || Session {
+                        host: cmd.host.clone(),
+                        last_seq: reply.resumed_after(),
+                        ended_ns: None,
+                    };
                     self.sessions.entry(reply.session).or_insert_with(new);
                     false
                 }

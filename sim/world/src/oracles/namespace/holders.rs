@@ -39,6 +39,14 @@ impl Holders {
         self.open.insert(session, knows_leases);
     }
 
+    pub fn resume(&mut self, session: u64, old: &pb::Resumption) {
+        self.begin(session, true);
+        for inode in old.held.iter().chain(&old.held_if_any) {
+            let holder = self.holders.get_mut(inode).filter(|holder| **holder == old.session);
+            holder.into_iter().for_each(|holder| *holder = session);
+        }
+    }
+
     pub fn end(&mut self, session: u64) {
         self.open.remove(&session);
     }

@@ -70,6 +70,8 @@ struct State {
     changes: BTreeMap<Key, Call<Act, Answer>>,
     reads: Vec<Call<Act, Answer>>,
     log: BTreeMap<u64, Logged>,
+    /// For each resumed session: the one whose place it has taken, and the last operation of that.
+    resumed: BTreeMap<u64, (u64, u64)>,
 }
 
 /// The oracle. Clones share their state.
@@ -117,6 +119,14 @@ impl Applies for Namespace {
         };
         let mut state = self.state();
         state.tick();
+        for (proposal, outcome) in command.proposals.iter().zip(&outcomes) {
+            if let (Some(Proposal::OpenSession(cmd)), Some(outcome::Kind::Session(reply))) =
+                (&proposal.kind, &outcome.kind)
+                && let Some((old, last_seq)) = cmd.resumes.as_ref().zip(reply.resumed_after)
+            {
+                state.resumed.entry(reply.session).or_insert((old.session, last_seq));
+            }
+        }
         let logged = Logged { command, outcomes, moment: state.moment };
         state.log.entry(applied.index.0).or_insert(logged);
     }
@@ -161,7 +171,13 @@ impl State {
             self.asked.insert(id, Asked::Queries(moment, request));
             return;
         }
-        let Ok(batch) = pb::Batch::decode(frame.body) else { return };
+        let Ok(mut batch) = pb::Batch::decode(frame.body) else { return };
+        // A resumed session repeats a batch of the old one, whose operations these are.
+        while let Some((old, _)) =
+            self.resumed.get(&batch.session).filter(|it| batch.first_seq <= it.1)
+        {
+            batch.session = *old;
+        }
         for (key, op) in operations(&batch) {
             let call = Call { invoked: moment, op: op.clone(), fate: Fate::Unknown };
             let first = self.changes.entry(key).or_insert(call);
@@ -389,6 +405,14 @@ impl Effects {
         if self.sessions.values().any(|session| session.nonce == nonce) {
             return Err(format!("nonce {nonce} gets a second session at {index}"));
         }
+        if let Some(asked) = cmd.resumes.as_ref().filter(|_| reply.resumed_after.is_some()) {
+            let old = self.sessions.get(&asked.session).filter(|old| old.ended);
+            let results =
+                old.ok_or(format!("a live session is resumed at {index}"))?.results.clone();
+            self.sessions.insert(reply.session, Session { nonce, ended: false, results });
+            self.push(index, Act::Resume(reply.session, asked.clone()));
+            return Ok(());
+        }
         self.sessions.insert(reply.session, Session { nonce, ..Session::default() });
         let range = reply.first_inode..reply.first_inode + u64::from(reply.inode_count);
         self.push(index, Act::Begin(reply.session, range, cmd.leases));
@@ -428,6 +452,8 @@ impl Effects {
                 self.repeated += 1;
                 let forgets = result.errno == Errno::EPROTO.get();
                 forgotten |= forgets;
+                // A resumed session may lack a lease that the first answer has granted.
+                let first = &pb::OpResult { holds: first.holds && result.holds, ..*first };
                 if !forgets && first != result {
                     return Err(format!("{key:?} gives {first:?}, and repeated {result:?}"));
                 }

@@ -30,6 +30,8 @@ pub enum Act {
     /// A session begins, and gets this range of inode numbers. The last value tells whether its
     /// client knows leases.
     Begin(u64, Range<u64>, bool),
+    /// A session takes the place of an ended one, with its inode numbers and these of its leases.
+    Resume(u64, pb::Resumption),
     /// A session ends, because an operation has failed whose program was told that it succeeds. It
     /// keeps its pins.
     Break(u64),
@@ -103,6 +105,11 @@ impl Model for Replay {
                 // knows leases.
                 self.holders.begin(*session, *knows_leases && self.fs.rules > 0);
                 return self.grant(*session, range.clone());
+            }
+            Act::Resume(session, old) => {
+                self.holders.resume(*session, old);
+                let ranges = self.granted.remove(&old.session).unwrap_or_default();
+                self.granted.insert(*session, ranges);
             }
             Act::Break(session) => self.close(*session),
             Act::End(session, dropped) => return self.end(*session, *dropped),

@@ -311,7 +311,8 @@ impl Model {
             (Kind::InitCluster(init), _) => _ = self.now.history.settings.insert(0, init.history()),
             (Kind::OpenSession(new), Some(outcome::Kind::Session(reply))) => {
                 // The next mount of a machine asks for a dead one's session under another name.
-                let new = Session { host: new.host.clone(), ..Session::default() };
+                let done = reply.resumed_after();
+                let new = Session { host: new.host.clone(), done, ..Session::default() };
                 self.now.sessions.entry(reply.session).or_insert(new);
             }
             (Kind::EndSession(end), _) => {

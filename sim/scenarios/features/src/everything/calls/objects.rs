@@ -180,6 +180,7 @@ impl Gateway {
             StoreAdmit | StoreClient | StoreConnect | StoreLimits | StoreOver | StoreUid => {}
             StoreJoin => {}
             StoreAdmitExports => same(store.admit_exports().await?.len(), 0)?,
+            StoreAdoptUrls => _ = store.adopt_urls(name).await?,
             BucketRecordPrivateKeys => _ = bucket.record_private_keys().await?,
             BucketPace => drop(bucket.pace().await),
             StoreVetServed => store.vet_served().await?,

@@ -313,7 +313,7 @@ impl Intruder {
             host: "intruder".into(),
             leases: true,
             acls: true,
-            epoch: 0,
+            ..Default::default()
         };
         let opened =
             self.call::<calls::OpenSession>(&request).await.filter(|reply| reply.errno == 0)?;

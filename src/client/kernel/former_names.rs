@@ -1,0 +1,138 @@
+//! Makes sure that the masters decide each rename (invariant S13).
+//!
+//! The kernel looks up the source of a rename, or takes it from its cache, and then looks up the
+//! target. If both lead to one inode, it reports success without a request. That happens when
+//! another mount has just done the same rename. So the lookup of a target never finds an inode that
+//! the kernel may still know by a former name. It finds a *stand-in*, whose number no file has, and
+//! the kernel sends the rename.
+//!
+//! A lookup does not say what it is for. If the mount cannot see the caller's system call, it first
+//! has the kernel expire the former name. That needs the directory's lock, and so proves that no
+//! rename is between its two lookups. Otherwise the caller gets the stand-in. Any other use of
+//! that fails with ESTALE, and the kernel repeats the call.
+
+use super::promises::Name;
+use super::{Cacheable, Call, Frontend};
+use crate::Attempt;
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use mooseng_core::ids::InodeId;
+use mooseng_core::pb::Attr;
+use mooseng_core::{guard, mark};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+/// The numbers of stand-ins begin here, far above those of files and below those of snapshots.
+const FIRST_STAND_IN: u64 = 1 << 62;
+/// How long the kernel may cache the attributes of a stand-in that only a rename uses.
+const RENAME_TTL: Duration = Duration::from_secs(60);
+/// A first attempt waits so long for an expiry. It often holds the lock itself, and can be repeated.
+const FIRST_WAIT: Duration = Duration::from_millis(10);
+/// The wait of a second attempt, and of a request about a stand-in.
+const LAST_WAIT: Duration = Duration::from_millis(500);
+
+/// The stand-ins of one mount.
+#[derive(Default)]
+pub(super) struct StandIns {
+    count: AtomicU64,
+    /// Has a receiver for each expiry of a former name that is under way.
+    expiries: watch::Sender<()>,
+}
+
+/// Whether this is the number of a stand-in.
+pub fn is_stand_in(ino: InodeId) -> bool {
+    (FIRST_STAND_IN..2 * FIRST_STAND_IN).contains(&ino.get())
+}
+
+impl Frontend {
+    /// The names by which a rename may hold this inode, if this lookup finds it.
+    pub(super) fn former_names(&self, call: Call, name: &[u8], attr: &Attr) -> Vec<Name> {
+        let since = self.callers.may_rename_since(call);
+        match since.filter(|_| guard!(RENAME_WINS_TWICE, !InodeId(attr.inode).is_past())) {
+            Some(since) => self.view.former_names(attr, (call.ino, name), since),
+            None => Vec::new(),
+        }
+    }
+
+    /// The answer to a lookup that must not find this inode; `None` if it may.
+    pub(super) async fn stand_in_for(
+        &self,
+        call: Call,
+        name: &[u8],
+        attr: &Attr,
+        mut former: Vec<Name>,
+    ) -> Option<Cacheable> {
+        let is_target = self.cache.is_rename_target(call.caller.thread, name).await;
+        if attr.has_hard_links() {
+            former = self.without_true_links(attr, former, is_target).await;
+        }
+        if former.is_empty() {
+            return None;
+        }
+
+        let expired = self.expire_names(InodeId(attr.inode), former, is_target.is_none());
+        let ttl = match is_target {
+            Some(false) => return None,
+            Some(true) => RENAME_TTL,
+            None => {
+                let wait = if call.attempt == Attempt::First { FIRST_WAIT } else { LAST_WAIT };
+                timeout(wait, expired).await.err()?;
+                Duration::ZERO
+            }
+        };
+        mark!("lookup answered with a stand-in");
+        let inode = FIRST_STAND_IN + self.stand_ins.count.fetch_add(1, Relaxed);
+        let attr = Attr { inode, has_acl: None, ..*attr };
+        Some(Cacheable { attr, ttl, name_ttl: Duration::ZERO })
+    }
+
+    /// Leaves out the names that still lead to the file. A rename between them changes nothing.
+    async fn without_true_links(
+        &self,
+        attr: &Attr,
+        names: Vec<Name>,
+        is_target: Option<bool>,
+    ) -> Vec<Name> {
+        let mut former = Vec::new();
+        // A call that is no rename needs no answer, and the names stay in doubt.
+        for (dir, name) in names.into_iter().filter(|_| is_target != Some(false)) {
+            match self.client.lookup_now(dir, &name).await {
+                Ok(found) if found.inode == attr.inode => self.view.gives(&found, (dir, &name)),
+                _ => former.push((dir, name)),
+            }
+        }
+        former
+    }
+
+    /// Begins to expire names of an inode, and returns the wait for that. Unless the caller
+    /// `must_wait`, this skips the names whose expiry has begun.
+    fn expire_names(
+        &self,
+        ino: InodeId,
+        mut names: Vec<Name>,
+        must_wait: bool,
+    ) -> impl Future<Output = ()> + use<> {
+        names.retain(|name| self.view.begin_expiry(ino, name) || must_wait);
+        let tasks = Vec::from_iter(names.into_iter().map(|name| {
+            let (view, revoker) = (self.view.clone(), self.revoker.clone());
+            let under_way = self.stand_ins.expiries.subscribe();
+            self.client.runtime.spawn(async move {
+                revoker.expire(&name).await;
+                view.end_expiry(ino, &name);
+                drop(under_way);
+            })
+        }));
+        join_all(tasks).map(drop)
+    }
+
+    /// Must be called before a request about this inode fails. If it is a stand-in, the second
+    /// attempt then finds the real inode.
+    pub(super) async fn await_expiries(&self, ino: InodeId) {
+        if is_stand_in(ino) {
+            // The box keeps the futures of requests small.
+            _ = Box::pin(timeout(LAST_WAIT, self.stand_ins.expiries.closed())).await;
+        }
+    }
+}

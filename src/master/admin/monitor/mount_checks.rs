@@ -1,0 +1,68 @@
+//! The checks of what mounts could not store.
+
+use super::checks::Found;
+use mooseng_core::limits::Limits;
+use mooseng_core::pb::{MountReport, MountStatus, StatusReply, UnsavedFate, UnsavedReport};
+
+fn reports(status: &StatusReply) -> impl Iterator<Item = (&MountStatus, &MountReport)> {
+    status.mounts.iter().filter_map(|mount| Some((mount, mount.report.as_ref()?)))
+}
+
+/// The subject has the host and not the session, so that a new session begins no new events.
+fn about_file(mount: &MountStatus, report: &MountReport, file: &UnsavedReport) -> Found {
+    let UnsavedReport { number, path, cause, rescued_to, .. } = file;
+    let (host, dir) = (&mount.host, &report.dir);
+    let (text, remedy) = match file.fate() {
+        UnsavedFate::Rescued => (
+            format!("{dir}/{path} on {host} is rescued to {dir}/{rescued_to}, because {cause}"),
+            "move the files back where that is right, and then remove that directory",
+        ),
+        UnsavedFate::Waiting => (
+            format!("{dir}/{path} on {host} is only in the mount's memory, because {cause}"),
+            "keep the mount running, and make room for the file; the mount's log says what fails",
+        ),
+        UnsavedFate::Lost => (
+            format!("the last writes to {dir}/{path} on {host} are lost, because {cause}"),
+            "write the file again; mounting anew ends this warning",
+        ),
+        UnsavedFate::Undone => (
+            format!(
+                "the last change of the name or attributes of {dir}/{path} on {host} is lost, because {cause}"
+            ),
+            "repeat the change; mounting anew ends this warning",
+        ),
+    };
+    [format!("{host}#{number}"), text, remedy.to_owned()]
+}
+
+fn files_with(status: &StatusReply, fates: [UnsavedFate; 2]) -> Vec<Found> {
+    let mut found = Vec::new();
+    for (mount, report) in reports(status) {
+        let files = report.unsaved.iter().filter(|file| fates.contains(&file.fate()));
+        found.extend(files.map(|file| about_file(mount, report, file)));
+    }
+    found
+}
+
+pub(super) fn writes_lost(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    let bytes =
+        reports(status).filter(|(_, report)| report.lost_bytes > 0).map(|(mount, report)| {
+            let (id, lost) = (mount.session, report.lost_bytes);
+            let text = format!("mount x{id} on {} has lost {lost} written bytes", mount.host);
+            let remedy = "its log names the files; mounting anew ends this warning".to_owned();
+            [format!("x{id}"), text, remedy]
+        });
+    bytes.chain(files_with(status, [UnsavedFate::Lost, UnsavedFate::Undone])).collect()
+}
+
+pub(super) fn files_rescued(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    let unnamed = reports(status).filter_map(|(mount, report)| {
+        let more = report.unsaved_count.saturating_sub(report.unsaved.len() as u64);
+        let text =
+            format!("the mount on {} could not store {more} more files in place", mount.host);
+        (more > 0).then(|| [mount.host.clone(), text, "its log names all of them".to_owned()])
+    });
+    let mut found = files_with(status, [UnsavedFate::Rescued, UnsavedFate::Waiting]);
+    found.extend(unnamed);
+    found
+}
