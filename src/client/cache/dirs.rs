@@ -198,6 +198,11 @@ impl Dir {
         }
     }
 
+    /// An operation of this mount on the directory is under way, however long ago the last one was.
+    pub fn expect_own_change(&mut self, until: Mono) {
+        self.own_until = self.own_until.max(until);
+    }
+
     /// Whether no answer has shown a later state of the directory than the entries.
     fn is_newest(&self) -> bool {
         self.heard <= self.change

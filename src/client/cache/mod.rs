@@ -130,7 +130,11 @@ impl Cache {
         let inode = self.table.get_or_new(InodeId(attr.inode));
         let mut state = inode.lock();
         let valid = self.valid(basis, inode.id);
+        let is_changing = state.ahead.unknown > 0;
         if let Some(dir) = &mut state.dir {
+            if is_changing {
+                dir.expect_own_change(valid.horizon);
+            }
             dir.learn_change(attr.change, valid.clone(), seam::now());
         }
         state.learn(attr, valid);

@@ -8,6 +8,7 @@
 use mooseng_client::{Client, Handle, SetAttr};
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
+use mooseng_sim_support::admin_calls::without_resumption;
 use mooseng_sim_support::calm_day::{CalmDay, Day, Machine};
 use mooseng_sim_support::files::{calm, create, try_create};
 use mooseng_sim_world::failure::{Oracle, violation};
@@ -42,7 +43,9 @@ async fn run(seed: u64) {
     steps.wait_for(READY).await;
     if plan::strikes(FaultClass::ClientFrozen) {
         world.pause("c1");
-        tokio::time::sleep(world.limits().session_ttl + Duration::from_secs(2)).await;
+        let freeze = tokio::time::sleep(world.limits().session_ttl + Duration::from_secs(2));
+        // In every second run the mount can resume its session.
+        if seed % 2 == 1 { without_resumption(&day, freeze).await } else { freeze.await }
     }
     thaw.notify_waiters();
     world.resume("c1");
