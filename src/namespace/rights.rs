@@ -11,7 +11,7 @@ use crate::Covers;
 use bytes::Bytes;
 use mooseng_core::errno::{Errno, refuse_if};
 use mooseng_core::guard;
-use mooseng_core::ids::{ChunkId, InodeId, SessionId};
+use mooseng_core::ids::{ChunkId, InodeId, ROOT, SessionId};
 use mooseng_core::pb::{self, Grant, op::Op, query::Query, query_result};
 use mooseng_core::posix::acl::is_acl;
 use mooseng_core::posix::rights::{Guarded, READ, SEARCH, User, WRITE, subject};
@@ -85,7 +85,8 @@ impl State<'_> {
             op.kind() == pb::FileKind::Directory && op.mode == 0o700 && op.upload_for == 0;
         let is_own =
             grant.user(by_root).is_none_or(|user| (user.uid, user.gid) == (op.uid, op.gid));
-        Ok(is_private && is_own && self.inode(op.parent)?.attr.volume == op.parent)
+        let is_top = op.parent == ROOT.get() || self.inode(op.parent)?.attr.volume == op.parent;
+        Ok(is_private && is_own && is_top)
     }
 
     fn vet_user(&self, user: User, op: &Op) -> Outcome<()> {

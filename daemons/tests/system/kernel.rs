@@ -34,13 +34,13 @@ fn what_was_lost_is_not_read_from_memory() {
     }
     let cluster = cluster_with_short_sessions("lost");
     let mount = cluster.mount("mount");
-    let file = lose_a_write(&cluster, &mount, "file");
+    let file = lose_a_write(&mount, "file");
     file.sync_all().unwrap_err();
     drop(file);
     is_as_before(&fs::read(mount.path("file")).unwrap());
 
     // A program that has the file open already reads the right bytes once it has a lock.
-    let file = lose_a_write(&cluster, &mount, "locked");
+    let file = lose_a_write(&mount, "locked");
     file.sync_all().unwrap_err();
     file.lock().unwrap();
     let mut found = [0; 8192];
@@ -63,12 +63,12 @@ fn a_child_process_hides_no_loss_from_its_parent() {
     let cluster = cluster_with_short_sessions("child");
     let mount = cluster.mount("mount");
     let start_child = || assert!(Command::new("true").status().unwrap().success());
-    let file = lose_a_write(&cluster, &mount, "synced");
+    let file = lose_a_write(&mount, "synced");
     start_child();
     assert_eq!(file.sync_all().unwrap_err().raw_os_error(), Some(libc::EIO));
     file.sync_all().expect("fsync reports a loss once");
 
-    let file = lose_a_write(&cluster, &mount, "damaged");
+    let file = lose_a_write(&mount, "damaged");
     start_child();
     drop(file);
     let renamed = fs::rename(mount.path("damaged"), mount.path("synced"));
@@ -81,10 +81,13 @@ fn cluster_with_short_sessions(name: &str) -> Cluster {
     Cluster::start(name, options.limit("dirty_age_ms_max", 60_000))
 }
 
-/// Makes a file of synced `a`s and overwrites them. Then the mount is stopped and
-/// evicted, so the file loses the new bytes. The caller must run apart: the close in a child process of
+/// Makes a file of synced `a`s and overwrites them. Then the mount is stopped until its session has
+/// expired, so the file loses the new bytes. The caller must run apart: the close in a child process of
 /// another test would commit the bytes.
-fn lose_a_write(cluster: &Cluster, mount: &Mount, name: &str) -> File {
+fn lose_a_write(mount: &Mount, name: &str) -> File {
+    // A session that has lost a lock is not resumed.
+    let locked = File::create(mount.path("lock")).unwrap();
+    locked.lock().unwrap();
     fs::write(mount.path(name), [b'a'; 8192]).unwrap();
     let mut file = OpenOptions::new().read(true).write(true).open(mount.path(name)).unwrap();
     file.sync_all().unwrap();
@@ -93,7 +96,6 @@ fn lose_a_write(cluster: &Cluster, mount: &Mount, name: &str) -> File {
     file.write_all(&[b'b'; 8192]).unwrap();
     let daemon = mount.daemon.as_ref().unwrap();
     daemon.signal(Signal::STOP);
-    cluster.tool(&format!("mounts evict {}", cluster.admin("mounts")[0]["mount"]));
     pause(5_000);
     daemon.signal(Signal::CONT);
     file

@@ -53,7 +53,7 @@ fn without_a_majority_calls_wait_and_fail_with_eio() {
     fails_at_the_deadline("fsync", || file.sync_all());
     fails_at_the_deadline("mkdir", || fs::create_dir(mount.path("refused")));
     let log = mount.daemon.as_ref().unwrap().log();
-    for parts in [["fsync", "\"file\"", "write-back"], ["mkdir", "file=", "masters"]] {
+    for parts in [["fsync", "\"file\"", "write-back"], ["operation=", "(i1)", "masters"]] {
         let is_it = |line: &str| {
             line.contains("fails with EIO") && parts.iter().all(|it| line.contains(it))
         };

@@ -5,7 +5,8 @@
 mod nemesis;
 mod process;
 
-use crate::common::{knob, need_fuse, turn, until};
+use crate::common::forked::is_apart;
+use crate::common::{knob, need_fuse, until};
 use crate::programs::is_installed;
 use futures_util::FutureExt;
 use mooseng_proptests::SplitMix;
@@ -32,10 +33,11 @@ fn finish<T>(program: impl Future<Output = T>) -> T {
 #[ignore = "takes a minute"]
 fn racing_programs_get_what_the_manual_promises() {
     need_fuse();
-    if !is_installed("nftables", "nft --version") {
+    if !is_installed("nftables", "nft --version")
+        || !is_apart("racing::racing_programs_get_what_the_manual_promises")
+    {
         return;
     }
-    let _turn = turn();
     crate::released::own_network();
     let seed = knob("MOOSENG_RACING_SEED", 1);
     let time = Duration::from_secs(knob("MOOSENG_RACING_SECONDS", 40));
@@ -44,7 +46,7 @@ fn racing_programs_get_what_the_manual_promises() {
     let mut nemesis = Nemesis::start(&roots, SplitMix(seed));
     let began = Instant::now();
     let history = History::default();
-    let process = |mount: usize| Process { root: &roots[mount], began };
+    let process = |mount: usize| Process::new(&roots[mount], began);
     finish(racing::set_up(&mut process(0), &history)).unwrap();
 
     std::thread::scope(|threads| {
@@ -52,8 +54,14 @@ fn racing_programs_get_what_the_manual_promises() {
         for mount in 0..MOUNTS {
             for (nth, role) in Role::all_of(mount).into_iter().enumerate() {
                 let seed = seed * 100 + (mount * 10 + nth) as u64;
-                let (system, history) = (process(mount), &history);
-                threads.spawn(move || finish(racing::run(system, history, role, mount, seed)));
+                let (process, history) = (&process, &history);
+                threads.spawn(move || {
+                    // Otherwise the programs that the nemesis starts would inherit the descriptors, and
+                    // wait for a mount when they close them.
+                    // SAFETY: the thread uses no descriptor that another one opens or closes later.
+                    assert_eq!(unsafe { libc::unshare(libc::CLONE_FILES) }, 0);
+                    finish(racing::run(process(mount), history, role, mount, seed))
+                });
             }
         }
         while began.elapsed() < time {

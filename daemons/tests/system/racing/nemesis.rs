@@ -8,9 +8,7 @@ use crate::common::{Daemon, pause};
 use mooseng_proptests::racing::{KILLED_MOUNT, MOUNTS};
 use mooseng_proptests::{Draw, SplitMix};
 use rustix::process::{Gid, Signal};
-use std::fs::File;
 use std::process::Command;
-use std::sync::Arc;
 
 const MASTERS: usize = 3;
 const FIRST_MASTER_GROUP: usize = 7000;
@@ -106,8 +104,11 @@ impl<'a> Nemesis<'a> {
     pub fn start(roots: &'a [Root; MOUNTS], rng: SplitMix) -> Nemesis<'a> {
         nft("add table ip test; \
              add chain ip test marks { type filter hook output priority 0; }; \
-             add chain ip test cuts { type filter hook input priority 0; }; \
-             add rule ip test marks ct state new ct mark set meta skgid");
+             add chain ip test cuts { type filter hook input priority 0; }");
+        for group in (0..MASTERS).map(|at| FIRST_MASTER_GROUP + at).chain((0..MOUNTS).map(|at| FIRST_MOUNT_GROUP + at)) {
+            nft(&format!("add rule ip test marks meta skgid {group} ct state new ct mark set {group}"));
+        }
+
         let options = Options::new(MASTERS, 3).limit("network_threads", CORES / 2);
         let cluster = Cluster::start("racing", options);
         let mut nemesis = Nemesis { mounts: Default::default(), cluster, roots, rng, faults: 0 };
@@ -128,11 +129,17 @@ impl<'a> Nemesis<'a> {
         in_group(FIRST_MASTER_GROUP + master, || self.cluster.start_master(master));
     }
 
+    /// Kills the mount if it runs, and starts a new one.
     fn start_mount(&mut self, index: usize) {
+        let mut root = self.roots[index].write().unwrap();
+        if let Some(old) = self.mounts[index].take() {
+            old.kill();
+        }
+
         let name = format!("mount{index}-{}", self.faults);
         let args = [&self.cluster.masters_flag(), "--threads", &CORES.to_string()];
         let mount = in_group(FIRST_MOUNT_GROUP + index, || self.cluster.mount_with(&name, &args));
-        *self.roots[index].0.lock().unwrap() = Some(Arc::new(File::open(&mount.dir).unwrap()));
+        root.clone_from(&mount.dir);
         self.mounts[index] = Some(mount);
     }
 
@@ -154,10 +161,7 @@ impl<'a> Nemesis<'a> {
                 pause(ms);
             }
             Fault::PauseMount => stop_for(&self.mounts[mount].as_ref().unwrap().daemon, ms),
-            Fault::KillMount => {
-                self.mounts[KILLED_MOUNT].take().unwrap().kill();
-                self.start_mount(KILLED_MOUNT);
-            }
+            Fault::KillMount => self.start_mount(KILLED_MOUNT),
             Fault::EvictMount => self.evict(mount),
             Fault::CutLeader(direction) => {
                 let address = self.cluster.master_address(leader);

@@ -3,19 +3,22 @@
 use mooseng_core::errno::Errno;
 use mooseng_proptests::racing::Syscalls;
 use rustix::fs::{self, AtFlags, Mode, OFlags, RenameFlags};
+use std::cell::RefCell;
 use std::fs::File;
 use std::io::{self, Read, Write};
-use std::sync::{Arc, Mutex};
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::RwLock;
 use std::time::{Duration, Instant};
 
-/// The root directory of a mount. Paths begin at a descriptor, so that they never lead to the bare
-/// mount point of a killed mount.
-#[derive(Default)]
-pub struct Root(pub Mutex<Option<Arc<File>>>);
+/// Where a mount is. It is locked for writing while the mount is replaced.
+pub type Root = RwLock<PathBuf>;
 
 pub struct Process<'a> {
-    pub root: &'a Root,
-    pub began: Instant,
+    root: &'a Root,
+    /// Paths begin at this descriptor, so that they never lead to the bare mount point of a killed mount.
+    opened: RefCell<Option<(PathBuf, Rc<File>)>>,
+    began: Instant,
 }
 
 fn errno(error: impl Into<io::Error>) -> Errno {
@@ -23,12 +26,23 @@ fn errno(error: impl Into<io::Error>) -> Errno {
 }
 
 impl Process<'_> {
-    fn root(&self) -> Arc<File> {
-        self.root.0.lock().unwrap().clone().expect("the mount has started")
+    pub fn new(root: &Root, began: Instant) -> Process<'_> {
+        Process { root, opened: RefCell::default(), began }
+    }
+
+    fn root(&self) -> Result<Rc<File>, Errno> {
+        let path = self.root.read().unwrap();
+        let mut opened = self.opened.borrow_mut();
+        if let Some((_, dir)) = opened.as_ref().filter(|(known, _)| *known == *path) {
+            return Ok(dir.clone());
+        }
+
+        let dir = fs::open(&*path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).map_err(errno)?;
+        Ok(opened.insert((path.clone(), Rc::new(dir.into()))).1.clone())
     }
 
     fn open(&self, path: &str, flags: OFlags) -> Result<File, Errno> {
-        let opened = fs::openat(self.root(), path, flags | OFlags::CLOEXEC, Mode::RWXU);
+        let opened = fs::openat(self.root()?, path, flags | OFlags::CLOEXEC, Mode::RWXU);
         opened.map(File::from).map_err(errno)
     }
 }
@@ -80,20 +94,20 @@ impl Syscalls for Process<'_> {
     }
 
     async fn mkdir(&self, path: &str) -> Result<(), Errno> {
-        fs::mkdirat(self.root(), path, Mode::RWXU).map_err(errno)
+        fs::mkdirat(self.root()?, path, Mode::RWXU).map_err(errno)
     }
 
     async fn rmdir(&self, path: &str) -> Result<(), Errno> {
-        fs::unlinkat(self.root(), path, AtFlags::REMOVEDIR).map_err(errno)
+        fs::unlinkat(self.root()?, path, AtFlags::REMOVEDIR).map_err(errno)
     }
 
     async fn rename(&self, from: &str, to: &str) -> Result<(), Errno> {
-        let root = self.root();
+        let root = self.root()?;
         fs::renameat(&root, from, &root, to).map_err(errno)
     }
 
     async fn exchange(&self, one: &str, other: &str) -> Result<(), Errno> {
-        let root = self.root();
+        let root = self.root()?;
         fs::renameat_with(&root, one, &root, other, RenameFlags::EXCHANGE).map_err(errno)
     }
 }
