@@ -16,16 +16,16 @@ pub(super) const ALL: &[Planted] = planted! {
         "a mount that wakes gives new bytes to the session that has expired meanwhile";
     OUTAGE_COUNTS_AS_SILENCE in [sessions_without_majority 8]:
         "a leader counts its time without a majority against the sessions";
-    RESUMED_OVER_CHANGES in [network_gaps 10]:
+    RESUMED_OVER_CHANGES in [network_gaps 20]:
         "a mount stores its old changes in a directory that another mount has changed meanwhile";
-    EVICTED_SESSION_RESUMED in [network_gaps 10]:
+    EVICTED_SESSION_RESUMED in [network_gaps 20]:
         "an evicted mount stores its unsaved files under their names";
-    RESUMED_AFTER_LOST_LOCK in [network_gaps 10]:
+    RESUMED_AFTER_LOST_LOCK in [network_gaps 20]:
         "a mount stores what it wrote under a lock that it has lost";
-    UNSAVED_FILE_DISCARDED in [network_gaps 10]:
+    UNSAVED_FILE_DISCARDED in [network_gaps 20]:
         "a mount discards the closed files that it cannot store under their names";
-    ONE_FSYNC_TAKES_LOSS in [network_gaps 10]:
+    ONE_FSYNC_TAKES_LOSS in [network_gaps 20]:
         "of several programs that sync a directory, only the first learns that its rename is lost";
-    SYNCED_FILE_RENAMED_EARLY in [network_gaps 10]:
+    SYNCED_FILE_RENAMED_EARLY in [network_gaps 20]:
         "write, fsync, rename and fsync of the directory succeed, although the rename is lost";
 };

@@ -9,11 +9,11 @@ use futures_util::future::join_all;
 use mooseng_core::errno::Errno;
 use mooseng_core::pb::LockKind;
 use mooseng_core::posix::RESCUE_DIR;
-use mooseng_sim_support::admin_calls::evict;
+use mooseng_sim_support::admin_calls::{evict, without_resumption};
 use mooseng_sim_support::calm_day::{CalmDay, Machine, silence_client};
 use mooseng_sim_support::files::calm;
 use mooseng_sim_world::failure::{Oracle, violation};
-use mooseng_sim_world::kernel::{FileLock, Kernel, LockCall, Process};
+use mooseng_sim_world::kernel::{Fd, FileLock, Kernel, LockCall, Process};
 use mooseng_sim_world::scenario::Scenario;
 use mooseng_sim_world::stats;
 use std::sync::Arc;
@@ -86,10 +86,14 @@ async fn run(seed: u64) {
     let other = day.program(2, move |machine| looks(machine, event, closed.clone()));
 
     day.steps.wait_for(CLOSED).await;
-    if event == Eviction {
-        evict(&day, "c1").await;
+    match event {
+        // The eviction comes after the session has expired.
+        Eviction if gap > day.world.limits().session_ttl => {
+            without_resumption(&day, sleep(gap)).await
+        }
+        Eviction => _ = tokio::join!(evict(&day, "c1"), sleep(gap)),
+        _ => sleep(gap).await,
     }
-    sleep(gap).await;
     day.world.no_holes();
     writer.ends(PATIENCE, "the writer's mount does not store its files").await;
     other.ends(PATIENCE, "the files are not read").await;
@@ -109,6 +113,12 @@ async fn writes(machine: Machine, event: Event, closed: Arc<AtomicUsize>) -> Arc
     for saver in 0..SAVERS {
         calm(store(&mut process, &format!("/job/draft{saver}"), b"saved", saver == 0).await);
     }
+    let mut savers = Vec::new();
+    for saver in 0..SAVERS {
+        let mut process = kernel.process();
+        let dir = if saver == 0 { None } else { Some(calm(process.opendir("/job").await)) };
+        savers.push(saves(process, saver, dir));
+    }
     let _ = kernel.client().sync_all().await;
 
     silence_client(&machine.world());
@@ -125,7 +135,7 @@ async fn writes(machine: Machine, event: Event, closed: Arc<AtomicUsize>) -> Arc
     let saving = async {
         sleep(Duration::from_millis(400)).await;
         machine.steps.reach(CLOSED);
-        join_all((0..SAVERS).map(|saver| saves(kernel.process(), saver))).await
+        join_all(savers).await
     };
     tokio::join!(storing, saving);
 
@@ -139,12 +149,11 @@ async fn writes(machine: Machine, event: Event, closed: Arc<AtomicUsize>) -> Arc
 
 /// The first saver has synced its file, and opens the directory only after the gap. The others have
 /// it open before.
-async fn saves(mut process: Process, saver: usize) {
+async fn saves(mut process: Process, saver: usize, early: Option<Fd>) {
     let path = format!("/job/saved{saver}");
     let saved = async {
         // Its rename keeps the directory locked until the gap ends.
         sleep(Duration::from_millis(if saver == 0 { 300 } else { 0 })).await;
-        let early = if saver == 0 { None } else { Some(process.opendir("/job").await?) };
         process.rename(&format!("/job/draft{saver}"), &path).await?;
         sleep(Duration::from_secs(if saver == 0 { 700 } else { 680 + saver as u64 })).await;
         let dir = match early {
@@ -167,9 +176,10 @@ async fn looks(machine: Machine, event: Event, closed: Arc<AtomicUsize>) {
     machine.steps.reach(MOUNTED);
 
     machine.steps.wait_for(CLOSED).await;
+    let last = closed.load(Relaxed).saturating_sub(1);
     match event {
         Event::Listing | Event::LostLock => _ = calm(process.list("/job").await),
-        Event::Conflict => calm(store(&mut process, "/job/0", b"later", true).await),
+        Event::Conflict => calm(store(&mut process, &format!("/job/{last}"), b"later", true).await),
         Event::Nothing | Event::Eviction => {}
     }
 
@@ -182,7 +192,7 @@ async fn looks(machine: Machine, event: Event, closed: Arc<AtomicUsize>) {
         let path = format!("/job/{file}");
         let found =
             [load(&mut process, &path).await, load(&mut process, &format!("{rescue}{path}")).await];
-        let later = (event == Event::Conflict && file == 0).then(|| b"later".to_vec());
+        let later = (event == Event::Conflict && file == last).then(|| b"later".to_vec());
         let own = Some(content(file));
         if found != if is_rescued { [later, own] } else { [own, None] } {
             let [in_place, rescued] = found.map(|bytes| bytes.map(|bytes| bytes.len()));
