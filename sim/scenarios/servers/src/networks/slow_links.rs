@@ -5,9 +5,9 @@
 //! `slow_server_links` the ports of masters and chunkservers are slow: a burst of small files is
 //! logged, a follower needs a snapshot, and a chunk is repaired.
 //!
-//! Checked: no call fails, and no master is deposed (O7); the bytes are right (O3); they cross
-//! once, at the speed of the link (O18); a transfer that stands still is given up after its
-//! deadline (O7). Not checked: other faults meanwhile (`cluster_chaos`).
+//! Checked: no call fails, no master is deposed, and no live server is given up (O7); the bytes are
+//! right (O3); they cross once, at the speed of the link (O18); a transfer that stands still is
+//! given up after its deadline (O7). Not checked: other faults meanwhile (`cluster_chaos`).
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -104,6 +104,12 @@ async fn writes(machine: Machine, mbits: u64) -> Arc<Client> {
     let data = u64::from(world.options.data);
     let parity = u64::from(world.options.parity);
     transfer.check(&world, FILE_BYTES as u64 * (data + parity) / data, mbits);
+    if let Some(count) = mooseng_core::marks::hits().get("silent peer given up") {
+        violation(
+            Oracle::Availability,
+            format!("{count} connections to live servers were given up"),
+        );
+    }
     machine.steps.wait_for(READ).await;
     notices_a_stop(&client, &world).await;
     client
