@@ -105,8 +105,13 @@ impl<'a> Nemesis<'a> {
         nft("add table ip test; \
              add chain ip test marks { type filter hook output priority 0; }; \
              add chain ip test cuts { type filter hook input priority 0; }");
-        for group in (0..MASTERS).map(|at| FIRST_MASTER_GROUP + at).chain((0..MOUNTS).map(|at| FIRST_MOUNT_GROUP + at)) {
-            nft(&format!("add rule ip test marks meta skgid {group} ct state new ct mark set {group}"));
+        for group in (0..MASTERS)
+            .map(|at| FIRST_MASTER_GROUP + at)
+            .chain((0..MOUNTS).map(|at| FIRST_MOUNT_GROUP + at))
+        {
+            nft(&format!(
+                "add rule ip test marks meta skgid {group} ct state new ct mark set {group}"
+            ));
         }
 
         let options = Options::new(MASTERS, 3).limit("network_threads", CORES / 2);
