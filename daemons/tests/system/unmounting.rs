@@ -85,7 +85,8 @@ fn an_unmount_fails_if_data_was_lost() {
                 daemon.log()
             }
         };
-        assert!(said.contains("300000 bytes of closed files are lost"), "{name}: {said}");
+        let report = "300000 bytes of closed files are not in their place; 1 files are rescued";
+        assert!(said.contains(report), "{name}: {said}");
         if name != "signal" {
             assert!(mounted(&mount.dir), "{name}");
             mount.unmount();
