@@ -410,17 +410,19 @@ async fn add_master(plan: &Plan, index: u16) -> Result<(), Fail> {
     Masters::new(&[], &plan.addresses())?.add_master(&plan.master(index)).await.map(drop)
 }
 
-/// Waits until all chunkservers are alive.
+/// Waits until all chunkservers are alive and have reported their replicas. Until then, the health
+/// of the cluster is unknown.
 async fn wait_for_chunkservers(plan: &Plan) -> Result<(), Fail> {
     let masters = Masters::new(&[], &plan.addresses())?;
     let deadline = seam::now() + PATIENCE;
     loop {
         let status = masters.status().await?;
         let alive = status.servers.iter().filter(|server| server.alive).count();
-        if alive >= usize::from(plan.chunkservers) {
+        let is_late = seam::now() > deadline;
+        if alive >= usize::from(plan.chunkservers) && (status.counted || is_late) {
             return Ok(());
         }
-        if seam::now() > deadline {
+        if is_late {
             return Err(Fail::new(format!(
                 "only {alive} of {} chunkservers have started",
                 plan.chunkservers

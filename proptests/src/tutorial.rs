@@ -49,7 +49,9 @@ pub fn follow(page: &str, shell: &mut Command) {
         let mut printed = lasting_words(part[0]);
         let mut wanted = shown.iter().flat_map(|line| lasting_words(line));
         let missing = wanted.find(|word| !printed.any(|other| other == *word));
-        assert!(missing.is_none(), "`{command}` does not print {missing:?}:\n{output}");
-        assert!(!shown.is_empty() || part[1].starts_with('0'), "`{command}` fails:\n{output}");
+        // A report may show only the first lines, so the command's own output comes first.
+        let context = format!("{:?}\n{output}", part[0]);
+        assert!(missing.is_none(), "`{command}` does not print {missing:?}: {context}");
+        assert!(!shown.is_empty() || part[1].starts_with('0'), "`{command}` fails: {context}");
     }
 }

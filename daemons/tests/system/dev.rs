@@ -268,7 +268,9 @@ fn the_tutorial_prints_what_it_shows() {
         let path = format!("{}:/usr/bin:/bin", program("mooseng").with_file_name("").display());
         let mut shell = Command::new("timeout");
         shell.args(["-s", "KILL", "400"]).args(common::OWN_MOUNTS);
-        shell.args(["unshare", "-pf", "--kill-child", "--mount-proc", "bash"]);
+        shell.args(["unshare", "-pf", "--kill-child", "--mount-proc", "sh", "-ec"]);
+        // `status` rightly warns of a disk that other tests keep busy, so the data lies in memory.
+        shell.arg(r#"mount -t tmpfs none "$HOME"; exec bash"#);
         shell.current_dir(repository).env_clear().env("PATH", path).env("HOME", home.path());
         let page = page.unwrap().replace("/home/ann", &home.path().to_string_lossy());
         mooseng_proptests::tutorial::follow(&page, &mut shell);
