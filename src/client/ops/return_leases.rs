@@ -32,7 +32,7 @@ const IDLE_MAX: usize = 8 * INODES_MAX;
 /// The client gives back an inode that it has not changed for this long. While it holds the inode,
 /// it opens it without asking the masters. But another mount that needs the inode must wait for a
 /// recall, or 10 s if this mount is dead.
-const IDLE_KEPT: Duration = Duration::from_secs(60);
+const IDLE_KEPT: Duration = Duration::from_secs(20);
 /// Replaces `IDLE_KEPT` for closed files while the client holds more than half of the leases that
 /// it may hold. This makes room for new leases.
 const CROWDED_CLOSED_KEPT: Duration = Duration::from_secs(1);

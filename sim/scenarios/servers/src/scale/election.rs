@@ -97,8 +97,8 @@ async fn run(seed: u64, servers: u32, replicas: u64) {
         followers.iter().map(|name| world.take_used(name).ns).max().unwrap_or(0)
             / time.as_micros() as u64
     };
-    // Mounts keep the leases of their files for a minute, and call twice as often meanwhile.
-    let holding = load(Duration::from_secs(55)).await;
+    // Mounts keep the leases of their files for 20 s, and call twice as often meanwhile.
+    let holding = load(Duration::from_secs(15)).await;
     let idle = load(WATCHED).await;
     judge([
         ("elections", term().unwrap_or(0) - before.unwrap_or(0), 1..2),
