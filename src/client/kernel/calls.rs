@@ -14,6 +14,7 @@ use super::Frontend;
 use super::requests::Request as Kind;
 use crate::masters::caller::Caller;
 use crate::{Actor, Attempt, Handle, Way};
+use bytes::Bytes;
 use fresh_paths::FreshPaths;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
@@ -111,15 +112,33 @@ impl Frontend {
         }
     }
 
+    /// [`Frontend::settle`] for a request about a name in a directory.
+    pub(super) fn settle_name<T>(
+        &self,
+        call: Call,
+        name: (InodeId, &[u8]),
+        outcome: Result<T, Errno>,
+    ) -> Result<T, Errno> {
+        match outcome {
+            Err(error) => Err(self.failed_at(call, error, || self.path_for_log(name.0, name.1))),
+            done => self.settle(call, done),
+        }
+    }
+
     /// The errno that the kernel gets when the client fails a request with `error`. Records whether
     /// the kernel continues the call after it.
     pub(super) fn failed(&self, call: Call, error: Errno) -> Errno {
+        let file = || format!("{} ({})", self.path_for_log(call.ino, b""), call.ino);
+        self.failed_at(call, error, file)
+    }
+
+    fn failed_at(&self, call: Call, error: Errno, file: impl FnOnce() -> String) -> Errno {
         // The kernel also repeats a call whose lookup in a stand-in has failed.
         let way = if super::is_stand_in(call.ino) { Way::Inode } else { way(call.kind) };
         let answer = call.attempt.answer(way, error);
         let thread = call.caller.thread;
         tracing::trace!(?call, %error, %answer, "request of the kernel failed");
-        self.client.log_error(answer, call.kind.name(), || self.path_for_log(call.ino));
+        self.client.log_error(answer, call.kind.name(), file);
         match answer {
             Errno::ESTALE if thread == 0 => self.callers.unnumbered.expect_repeat(call.ino),
             Errno::ESTALE => self.callers.expect_repeat(thread, call.kind),
@@ -131,8 +150,8 @@ impl Frontend {
         answer
     }
 
-    /// The path by which programs have reached an inode, as far as it is cached, and its number.
-    fn path_for_log(&self, ino: InodeId) -> String {
+    /// The path by which programs have reached an inode, as far as it is cached, and then `last`.
+    fn path_for_log(&self, ino: InodeId, last: &[u8]) -> String {
         const NAMES_MAX: usize = 64;
         let name_of = |ino| {
             let cached = || self.client.cache.table.peek(ino)?.lock().name.as_deref().cloned();
@@ -141,7 +160,10 @@ impl Frontend {
         let way_up = std::iter::successors(name_of(ino), |(parent, _)| name_of(*parent));
         let mut names = Vec::from_iter(way_up.take(NAMES_MAX).map(|(_, name)| name));
         names.reverse();
-        format!("{:?} ({ino})", String::from_utf8_lossy(&names.join(&b'/')))
+        names.extend((!last.is_empty()).then(|| Bytes::copy_from_slice(last)));
+
+        let path = if names.is_empty() { b".".to_vec() } else { names.join(&b'/') };
+        format!("{:?}", String::from_utf8_lossy(&path))
     }
 
     /// Whether the call changed an inode that has no name left and is not open here. Its path may

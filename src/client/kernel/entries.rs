@@ -298,7 +298,7 @@ impl Frontend {
         let _locked = self.revoker.lock(call.ino, true);
         self.listings.drop_listing(call.ino).await;
         let _unlinking = self.files.unlinking(call.ino, name);
-        self.settle(call, self.client.unlink(call.ino, name).await)
+        self.settle_name(call, (call.ino, name), self.client.unlink(call.ino, name).await)
     }
 
     /// Removes an empty directory.
@@ -308,7 +308,7 @@ impl Frontend {
             self.client.cache.hint(call.ino, name).map(|inode| self.revoker.lock(inode.id, true));
         let _locked = (self.revoker.lock(call.ino, true), removed);
         self.listings.drop_listing(call.ino).await;
-        self.settle(call, self.client.rmdir(call.ino, name).await)
+        self.settle_name(call, (call.ino, name), self.client.rmdir(call.ino, name).await)
     }
 
     /// Renames a name in the directory of the call. `flags` are those of renameat2(2), but for
@@ -335,9 +335,13 @@ impl Frontend {
             self.client.rename_leaving(whiteout, (call.ino, &name), (new.0, &new.1), flags).await;
         if renamed.is_ok() {
             let ids = moved.map(|inode| inode.map(|inode| inode.id));
-            self.renamed([(call.ino, name), new.clone()], ids, flags & libc::RENAME_EXCHANGE != 0);
+            self.renamed(
+                [(call.ino, name.clone()), new.clone()],
+                ids,
+                flags & libc::RENAME_EXCHANGE != 0,
+            );
         }
-        self.settle(call, renamed)
+        self.settle_name(call, (call.ino, &name), renamed)
     }
 
     /// Records that the kernel has moved the first name to the second. `inodes` are those to which
@@ -402,7 +406,7 @@ impl Frontend {
         name: (InodeId, &[u8]),
         outcome: Result<Attr, Errno>,
     ) -> Result<Cacheable, Errno> {
-        let attr = self.settle(call, outcome)?;
+        let attr = self.settle_name(call, name, outcome)?;
         Ok(self.send(call, Some(name), attr))
     }
 

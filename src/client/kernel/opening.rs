@@ -66,7 +66,7 @@ impl Frontend {
         let _locked = self.revoker.lock(call.ino, true);
         self.listings.drop_listing(call.ino).await;
         let created = self.client.create_by_path(call.ino, name, new, call.attempt).await;
-        let (attr, handle) = self.settle(call, created)?;
+        let (attr, handle) = self.settle_name(call, (call.ino, name), created)?;
         let found = self.send(call, Some((call.ino, name)), attr);
         Ok((found, self.opened(InodeId(attr.inode), handle, new.flags).await))
     }
