@@ -477,9 +477,14 @@ fn servers_for_copies(layout: Option<pb::Layout>) -> usize {
     layout.unwrap_or_default().parity as usize + 1
 }
 
-fn too_few_servers(status: &StatusReply, _: &Limits) -> Vec<Found> {
+/// [`servers_for_files`] of the default class, if its stripes may be stored as copies.
+fn servers_for_any_write(status: &StatusReply) -> (usize, usize) {
     let (have, needed) = servers_for_files(status, status.default_layout);
-    let needed = needed.min(servers_for_copies(status.default_layout));
+    (have, needed.min(servers_for_copies(status.default_layout)))
+}
+
+fn too_few_servers(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    let (have, needed) = servers_for_any_write(status);
     let text = format!("new files need {needed} chunkservers, and {have} can take data");
     whole(has_heard_all(status) && have < needed, text, "start or add chunkservers")
 }
@@ -512,7 +517,7 @@ fn way_to_room(status: &StatusReply) -> String {
 }
 
 fn disks_full(status: &StatusReply, _: &Limits) -> Vec<Found> {
-    let (have, needed) = servers_for_files(status, status.default_layout);
+    let (have, needed) = servers_for_any_write(status);
     let text = "the chunkservers have no room for new files: writes fail with ENOSPC".to_owned();
     whole(
         has_heard_all(status) && have >= needed && status.free_bytes == 0,
