@@ -50,7 +50,7 @@ fn violations_in(events: &Events) -> Vec<String> {
     let jobs = events.winners.iter().enumerate().filter(|(_, winners)| winners.len() > 1);
     let jobs = jobs.map(|(job, winners)| format!("the mounts {winners:?} have won job {job}"));
     let readings = events.readings.iter().filter_map(|reading| {
-        let why = fault_of(reading, &events.versions[reading.register as usize])?;
+        let why = fault_of(reading, &events.versions[&reading.register])?;
         let Reading { register, mount, began_ns, version, .. } = reading;
         Some(format!("{why}: mount {mount} has read {register:?} {version:?} at {began_ns} ns"))
     });

@@ -2,26 +2,35 @@
 
 use mooseng_core::errno::Errno;
 use mooseng_core::seam::Mutex;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
+/// So many directories are replaced in turn. Each rests long enough for the kernels to cache it.
+pub(super) const SITES: usize = 16;
+
 /// A path whose content one program replaces again and again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Register {
     /// A new file is renamed over it.
     Document,
     /// Its directory is exchanged with a new one.
-    Release,
+    Release { site: usize },
 }
 
 impl Register {
-    pub const ALL: [Register; 2] = [Register::Document, Register::Release];
-
-    pub fn path(self) -> &'static str {
+    pub fn path(self) -> String {
         match self {
-            Register::Document => "docs/document",
-            Register::Release => "current/version",
+            Register::Document => "docs/document".to_owned(),
+            Register::Release { site } => format!("site-{site}/current/version"),
         }
     }
+}
+
+/// The site whose directory is being replaced. Other programs crowd around it meanwhile.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BusySite {
+    pub site: usize,
+    pub until_ns: u64,
 }
 
 /// One replacement of a register. If its rename has failed, it may take effect at any later time.
@@ -59,7 +68,10 @@ pub(super) struct Deposit {
 pub(super) struct Events {
     /// By job: the mounts of its confirmed winners.
     pub winners: Vec<Vec<usize>>,
-    pub versions: [Vec<Version>; 2],
+    pub versions: BTreeMap<Register, Vec<Version>>,
+    pub busy_site: Option<BusySite>,
+    /// The number of faults that have ended.
+    pub outages: usize,
     pub readings: Vec<Reading>,
     pub deposits: Vec<Deposit>,
     /// Counts the names that programs have taken.
@@ -81,6 +93,11 @@ impl History {
     /// Makes the programs return after their present step.
     pub fn end(&self) {
         self.is_over.store(true, Relaxed);
+    }
+
+    /// Must be called after each fault. Some programs put their fsync off until then.
+    pub fn outage_ends(&self) {
+        self.events.lock().outages += 1;
     }
 
     pub(super) fn is_over(&self) -> bool {

@@ -66,6 +66,7 @@ fn racing_programs_get_what_the_manual_promises() {
         }
         while began.elapsed() < time {
             nemesis.strike();
+            history.outage_ends();
         }
     });
 
@@ -76,7 +77,9 @@ fn racing_programs_get_what_the_manual_promises() {
         until("a mount has stored everything", 120, || sync().ok().filter(|len| *len == 0));
     }
     let verdict = finish(racing::check(&mut process(0), &history)).unwrap();
-    let shown = &verdict.violations[..verdict.violations.len().min(20)];
+    // The violations come in groups of one kind, and a sample from all of them says most.
+    let step = verdict.violations.len().div_ceil(30).max(1);
+    let shown = Vec::from_iter(verdict.violations.iter().step_by(step));
     assert!(shown.is_empty(), "{} violations: {shown:#?}", verdict.violations.len());
     assert!(verdict.jobs_won > 0 && verdict.readings > 0 && verdict.files_in_place > 0);
     println!("{verdict:?} after {} faults", nemesis.faults);

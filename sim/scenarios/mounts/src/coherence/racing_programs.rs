@@ -117,6 +117,7 @@ async fn run(seed: u64) {
     for _ in 0..FAULTS {
         sleep(Duration::from_millis(500 + rng.below(2_000))).await;
         strike(&day, &mut rng).await;
+        history.outage_ends();
     }
     sleep(Duration::from_secs(2)).await;
     history.end();
