@@ -1,16 +1,12 @@
 //! The end of a mount loses nothing silently, and a killed program ends without the masters.
 
 use crate::common::cluster::{Cluster, Mount, Options, mounted};
-use crate::common::{Daemon, need_fuse, noise, one_line, pause, program, text, turn, until};
+use crate::common::{need_fuse, noise, one_line, pause, program, signal_all, text, turn, until};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, Stdio};
-
-fn signal_all(daemons: &[Option<Daemon>], signal: Signal) {
-    daemons.iter().flatten().for_each(|daemon| daemon.signal(signal));
-}
 
 fn shell(script: &str, mount: &Mount) -> Child {
     let mut command = Command::new("sh");

@@ -110,11 +110,16 @@ impl Client {
     async fn attempt_rescue(&self, job: Job) -> Option<Job> {
         let Job { number, ref file, ref path, .. } = job;
         let (bytes, cause) = (file.bytes(), file.cause);
-        let outcome = match self.session.is_denied() {
+        let is_denied = self.session.is_denied();
+        let outcome = match is_denied {
             true => Err(Errno::EACCES),
             false => self.store_rescued(&job).await,
         };
-        let is_restoring = *self.masters.restoring.lock();
+        // A lack of permissions is not final: an administrator can make the rescue directory.
+        let is_final = |errno| {
+            let is_refused = is_denied || matches!(errno, Errno::EROFS | Errno::EOPNOTSUPP);
+            is_refused && !*self.masters.restoring.lock()
+        };
 
         match outcome {
             Ok(storing::Rescued { dir, file: rescued, is_partial }) => {
@@ -122,9 +127,7 @@ impl Client {
                 tracing::warn!(%path, %rescued, is_partial, %cause, "a file could not be stored in its place, and is rescued");
                 self.rescues.rescued(number, dir, is_partial);
             }
-            Err(errno @ (Errno::EACCES | Errno::EPERM | Errno::EROFS | Errno::EOPNOTSUPP))
-                if !is_restoring =>
-            {
+            Err(errno) if is_final(errno) => {
                 mark!("rescue refused");
                 tracing::error!(%path, bytes, %cause, %errno, "written data is lost, because this mount may not rescue it");
                 self.cache.dirty.lost.fetch_add(bytes as u64, Ordering::Relaxed);

@@ -399,3 +399,8 @@ pub fn xattr(path: &Path, name: &str) -> Vec<u8> {
         .unwrap_or_else(|e| panic!("{}: {name}: {e}", path.display()));
     value
 }
+
+/// Sends the signal to those of the daemons that run.
+pub fn signal_all(daemons: &[Option<Daemon>], signal: Signal) {
+    daemons.iter().flatten().for_each(|daemon| daemon.signal(signal));
+}

@@ -8,6 +8,7 @@ mod full;
 mod main_job;
 mod moving_disks;
 mod no_masters;
+mod rescue;
 mod rot;
 mod shared_log;
 mod tiers;

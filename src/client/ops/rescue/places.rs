@@ -100,6 +100,7 @@ impl Paths<'_> {
 }
 
 /// A directory and its path.
+#[derive(Clone)]
 pub(super) struct Place {
     pub dir: InodeId,
     pub path: Path,
@@ -134,24 +135,26 @@ impl Client {
 
         let owner = &job.file.attr;
         let name = format!("{RESCUE_DIR}{}", self.grant().owner(owner.uid, owner.gid).uid);
-        let mut refusal = Errno::EACCES;
-        let highest = Place { dir: tops[0].dir, path: tops[0].path.clone() };
-        let last = tops.len();
-        for (nth, top) in tops.into_iter().chain([highest]).enumerate() {
-            if nth == last {
-                self.demand_rescue_dir(top.dir, name.as_bytes(), owner).await?;
-            }
-            match self.private_dir(top, name.as_bytes(), owner).await {
-                Ok(all) => {
-                    return self
-                        .private_dir(all, format!("x{}", job.session).as_bytes(), owner)
-                        .await;
-                }
-                Err(errno @ (Errno::EACCES | Errno::EPERM)) => refusal = errno,
-                Err(errno) => return Err(errno),
+        let all = self.first_private_dir(&tops, name.as_bytes(), owner).await?;
+        self.private_dir(all, format!("x{}", job.session).as_bytes(), owner).await
+    }
+
+    /// [`Client::private_dir`] in the first of these directories that allows it.
+    async fn first_private_dir(
+        &self,
+        tops: &[Place],
+        name: &[u8],
+        owner: &Attr,
+    ) -> Result<Place, Errno> {
+        for top in tops {
+            match self.private_dir(top.clone(), name, owner).await {
+                Err(Errno::EACCES | Errno::EPERM) => {}
+                outcome => return outcome,
             }
         }
-        Err(refusal)
+
+        self.demand_rescue_dir(tops[0].dir, name, owner).await?;
+        self.private_dir(tops[0].clone(), name, owner).await
     }
 
     /// Makes the directory although its owner may not write the parent. The masters allow that at the

@@ -19,7 +19,7 @@ fn about_file(mount: &MountStatus, report: &MountReport, file: &UnsavedReport) -
         ),
         UnsavedFate::Waiting => (
             format!("{dir}/{path} on {host} is only in the mount's memory, because {cause}"),
-            "keep the mount running, and make room for the file; the mount's log says what fails",
+            "keep the mount running, and give it room and a directory that it may write; its log says what fails",
         ),
         UnsavedFate::Lost => (
             format!("the last writes to {dir}/{path} on {host} are lost, because {cause}"),
