@@ -11,6 +11,7 @@ mod turns;
 mod unnumbered;
 
 use super::Frontend;
+use super::promises::Name;
 use super::requests::Request as Kind;
 use crate::masters::caller::Caller;
 use crate::{Actor, Attempt, Handle, Way};
@@ -18,6 +19,7 @@ use bytes::Bytes;
 use fresh_paths::FreshPaths;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
+use mooseng_core::pb::FileKind;
 use mooseng_core::seam::{Mono, Mutex, now};
 use mooseng_core::{guard, shrunk};
 use std::collections::BTreeMap;
@@ -29,6 +31,9 @@ use unnumbered::Unnumbered;
 /// The client does not always see how a second attempt ends. After this time the attempt counts as
 /// ended.
 const SECOND_ATTEMPT_MAX: Duration = Duration::from_secs(10);
+/// The same if the request that got ESTALE tells what the call is. Other requests then end the
+/// attempt, while its own may wait in the kernel for a directory's lock throughout an outage.
+const KNOWN_CALL_MAX: Duration = Duration::from_secs(3600);
 /// Expired entries of [`Callers`] are removed only when there are at least this many entries.
 const ENTRIES_BEFORE_CLEANUP: usize = 256;
 
@@ -64,7 +69,7 @@ impl Frontend {
         self.revoker.unapplied.sees(caller.thread, kind);
         let attempt = match caller.thread {
             0 => self.callers.unnumbered.attempt(kind, ino),
-            thread => self.callers.attempt(thread, kind, ino),
+            thread => self.callers.attempt(thread, kind),
         };
         // The kernel names root for its own requests. Only `begin_write` can tell whether a write is one.
         let is_unknown = matches!(kind, Kind::Release | Kind::Releasedir | Kind::Write);
@@ -120,7 +125,7 @@ impl Frontend {
         outcome: Result<T, Errno>,
     ) -> Result<T, Errno> {
         match outcome {
-            Err(error) => Err(self.failed_at(call, error, || self.path_for_log(name.0, name.1))),
+            Err(error) => Err(self.failed_at(call, error, Some(name))),
             done => self.settle(call, done),
         }
     }
@@ -128,11 +133,14 @@ impl Frontend {
     /// The errno that the kernel gets when the client fails a request with `error`. Records whether
     /// the kernel continues the call after it.
     pub(super) fn failed(&self, call: Call, error: Errno) -> Errno {
-        let file = || format!("{} ({})", self.path_for_log(call.ino, b""), call.ino);
-        self.failed_at(call, error, file)
+        self.failed_at(call, error, None)
     }
 
-    fn failed_at(&self, call: Call, error: Errno, file: impl FnOnce() -> String) -> Errno {
+    fn failed_at(&self, call: Call, error: Errno, name: Option<(InodeId, &[u8])>) -> Errno {
+        let file = || match name {
+            Some((dir, name)) => self.path_for_log(dir, name),
+            None => format!("{} ({})", self.path_for_log(call.ino, b""), call.ino),
+        };
         // The kernel also repeats a call whose lookup in a stand-in has failed.
         let way = if super::is_stand_in(call.ino) { Way::Inode } else { way(call.kind) };
         let answer = call.attempt.answer(way, error);
@@ -143,7 +151,7 @@ impl Frontend {
             Errno::ESTALE if thread == 0 => self.callers.unnumbered.expect_repeat(call.ino),
             Errno::ESTALE => self.callers.expect_repeat(thread, call.kind),
             Errno::ENOENT if call.kind == Kind::Lookup => {
-                self.callers.found_nothing(thread, call.ino);
+                self.callers.found_nothing(thread, call.ino, name.map_or(b"", |(_, name)| name));
             }
             _ => self.callers.ended(thread, call.kind),
         }
@@ -203,10 +211,10 @@ fn may_come_late(kind: Kind) -> bool {
 
 /// Whether one system call may send `first` in its first attempt and `second` in the second. An
 /// open may send different requests, because its name may lead to another type of file by then, or
-/// be gone.
+/// be gone. The truncation of O_TRUNC is a request of its own.
 fn same_call(first: Kind, second: Kind) -> bool {
     let opens = |kind| matches!(kind, Kind::Open | Kind::Create | Kind::Opendir);
-    first == second || (opens(first) && opens(second))
+    first == second || ((opens(first) || first == Kind::Setattr) && opens(second))
 }
 
 /// Whether the kernel continues the call after a lookup has found that its name does not exist.
@@ -221,13 +229,25 @@ struct Retry {
     began: Mono,
     /// The same, or the end of the latest wait for the masters.
     since: Mono,
-    /// The directory of the latest lookup, if that found nothing.
-    absent: Option<InodeId>,
+    /// The name of the latest lookup, if that found nothing.
+    absent: Option<Absent>,
     /// When the latest request of the second attempt arrived.
     asked: Mono,
 }
 
+/// A name that a lookup has not found.
+struct Absent {
+    name: Name,
+    /// The kernel has looked it up twice.
+    is_repeated: bool,
+}
+
 impl Retry {
+    fn is_recent(&self) -> bool {
+        let longest = if precedes_call(self.kind) { SECOND_ATTEMPT_MAX } else { KNOWN_CALL_MAX };
+        now().since(self.since) < longest
+    }
+
     /// Whether that request has waited for the masters. Such a wait does not end the attempt.
     fn is_slow(&self) -> bool {
         now().since(self.asked) > unnumbered::REPEATED_WITHIN
@@ -253,11 +273,19 @@ impl Callers {
     }
 
     /// If the system call of this lookup is a rename, the kernel has got its source since this time.
-    /// `None` if the call is known to be another one. A second attempt uses no cached name.
-    pub(super) fn may_rename_since(&self, call: Call) -> Option<Mono> {
+    /// `None` if the call is another one. A second attempt uses no cached name.
+    ///
+    /// The end of a second attempt is not always visible, so this is only for a mount that cannot
+    /// see the system call itself.
+    pub(super) fn may_rename_since(&self, call: Call, kind: FileKind) -> Option<Mono> {
         let retries = (call.attempt == Attempt::Second).then(|| self.retries.lock());
-        match retries.as_ref().and_then(|all| all.get(&call.caller.thread)) {
+        let retry = retries.as_ref().and_then(|all| all.get(&call.caller.thread));
+        match retry.filter(|retry| retry.absent.is_none()) {
             None => Some(Mono(0)),
+            // A stand-in harms a rename only as a directory in its paths.
+            Some(retry) if retry.kind == Kind::Rename && kind != FileKind::Directory => {
+                Some(Mono(0))
+            }
             Some(retry) if retry.kind == Kind::Rename || precedes_call(retry.kind) => {
                 Some(retry.began)
             }
@@ -265,28 +293,43 @@ impl Callers {
         }
     }
 
+    /// Corrects the attempt of a lookup by its name. If the kernel has cached a name and a lookup
+    /// does not find it, the kernel looks it up once more. Any other lookup after that begins a
+    /// new call.
+    pub(super) fn for_lookup(&self, call: Call, name: &[u8]) -> Call {
+        let thread = call.caller.thread;
+        if call.attempt == Attempt::First || thread == 0 {
+            return call;
+        }
+
+        let mut all = self.retries.lock();
+        let Some(absent) = all.get(&thread).and_then(|retry| retry.absent.as_ref()) else {
+            return call;
+        };
+        if absent.name.0 == call.ino && absent.name.1 == name && !absent.is_repeated {
+            return call;
+        }
+        all.remove(&thread);
+        self.count.store(all.len(), Relaxed);
+        Call { attempt: Attempt::First, ..call }
+    }
+
     fn any_retries(&self) -> bool {
         self.count.load(Relaxed) > 0
     }
 
-    /// The attempt that a new request about `ino` belongs to.
-    fn attempt(&self, caller: u32, kind: Kind, ino: InodeId) -> Attempt {
+    /// The attempt that a new request belongs to.
+    fn attempt(&self, caller: u32, kind: Kind) -> Attempt {
         if !self.any_retries() || may_come_late(kind) {
             return Attempt::First;
         }
         let mut all = self.retries.lock();
         let Some(retry) = all.get_mut(&caller) else { return Attempt::First };
-        let recent = now().since(retry.since) < SECOND_ATTEMPT_MAX;
-        // If the kernel has cached a name and a lookup does not find it, the kernel looks it up
-        // once more. After that the call ends, unless it creates the name: then the kernel may
-        // first check permissions.
-        let looks_up_again = kind == Kind::Lookup && retry.absent == Some(ino);
-        if looks_up_again {
-            retry.absent = None;
-        }
-        let checks = matches!(kind, Kind::Getattr | Kind::Getxattr);
+        // A call ends at an absent name, unless it creates the name: then the kernel may first check
+        // permissions. [`Callers::for_lookup`] decides about lookups.
+        let checks = matches!(kind, Kind::Lookup | Kind::Getattr | Kind::Getxattr);
         let goes_on = retry.absent.is_none() || accepts_absent_name(kind) || checks;
-        if recent && goes_on && (precedes_call(kind) || same_call(retry.kind, kind)) {
+        if retry.is_recent() && goes_on && (precedes_call(kind) || same_call(retry.kind, kind)) {
             retry.asked = now();
             return Attempt::Second;
         }
@@ -303,19 +346,20 @@ impl Callers {
 
         let mut all = self.retries.lock();
         if all.len() >= shrunk!(ENTRIES_BEFORE_CLEANUP) {
-            all.retain(|_, retry| now().since(retry.since) < SECOND_ATTEMPT_MAX);
+            all.retain(|_, retry| retry.is_recent());
         }
         all.insert(caller, Retry { kind, began: now(), since: now(), absent: None, asked: now() });
         self.count.store(all.len(), Relaxed);
     }
 
-    /// A lookup of the caller has found nothing in this directory.
-    fn found_nothing(&self, caller: u32, dir: InodeId) {
+    /// A lookup of the caller has not found this name in this directory.
+    fn found_nothing(&self, caller: u32, dir: InodeId, name: &[u8]) {
         self.fresh_paths.goes_on(caller);
         if self.any_retries()
             && let Some(retry) = self.retries.lock().get_mut(&caller)
         {
-            retry.absent = Some(dir);
+            let name = (dir, Bytes::copy_from_slice(name));
+            retry.absent = Some(Absent { name, is_repeated: retry.absent.is_some() });
             retry.since = if retry.is_slow() { now() } else { retry.since };
         }
     }
@@ -331,8 +375,9 @@ impl Callers {
         if all.get(&caller).is_some_and(|retry| retry.kind == kind || !precedes_call(kind)) {
             all.remove(&caller);
             self.count.store(all.len(), Relaxed);
-        } else if let Some(retry) = all.get_mut(&caller).filter(|retry| retry.is_slow()) {
-            retry.since = now();
+        } else if let Some(retry) = all.get_mut(&caller) {
+            retry.since = if retry.is_slow() { now() } else { retry.since };
+            retry.absent.take_if(|_| kind == Kind::Lookup);
         }
     }
 }
@@ -341,10 +386,44 @@ impl Callers {
 mod tests {
     use super::*;
 
+    fn look_up(callers: &Callers, name: &[u8]) -> Attempt {
+        let call = Call {
+            caller: Caller { thread: 7, user: 0 },
+            actor: Actor::default(),
+            kind: Kind::Lookup,
+            ino: InodeId(1),
+            handle: None,
+            attempt: callers.attempt(7, Kind::Lookup),
+            has_fresh_path: false,
+        };
+        callers.for_lookup(call, name).attempt
+    }
+
+    #[test]
+    fn a_lookup_after_an_absent_name_begins_the_next_call() {
+        for (misses, next) in [(1, &b"other"[..]), (2, b"other"), (2, b"name")] {
+            let callers = Callers::default();
+            callers.expect_repeat(7, Kind::Rename);
+            for _ in 0..misses {
+                assert_eq!(look_up(&callers, b"name"), Attempt::Second);
+                callers.found_nothing(7, InodeId(1), b"name");
+            }
+            assert_eq!(look_up(&callers, next), Attempt::First, "{misses} {next:?}");
+        }
+    }
+
+    #[test]
+    fn an_open_whose_truncation_has_failed_is_repeated() {
+        let callers = Callers::default();
+        callers.expect_repeat(7, Kind::Setattr);
+        callers.found_nothing(7, InodeId(1), b"name");
+        assert_eq!(callers.attempt(7, Kind::Create), Attempt::Second);
+    }
+
     #[test]
     fn only_requests_of_the_repeated_call_are_a_second_attempt() {
         let callers = Callers::default();
-        let is_second = |caller, kind| callers.attempt(caller, kind, InodeId(1)) == Attempt::Second;
+        let is_second = |caller, kind| callers.attempt(caller, kind) == Attempt::Second;
         callers.expect_repeat(7, Kind::Open);
         assert!(!is_second(8, Kind::Open), "another thread");
         assert!(is_second(7, Kind::Lookup) && is_second(7, Kind::Getattr));
@@ -361,7 +440,7 @@ mod tests {
     #[test]
     fn the_release_of_an_earlier_file_does_not_end_a_call() {
         let callers = Callers::default();
-        let attempt = |caller, kind| callers.attempt(caller, kind, InodeId(1));
+        let attempt = |caller, kind| callers.attempt(caller, kind);
         callers.expect_repeat(7, Kind::Open);
         assert_eq!(attempt(7, Kind::Release), Attempt::First);
         callers.ended(7, Kind::Release);
@@ -377,20 +456,20 @@ mod tests {
             (Kind::Open, Kind::Open, Attempt::First),
             (Kind::Open, Kind::Create, Attempt::Second),
             (Kind::Mkdir, Kind::Mkdir, Attempt::Second),
-            (Kind::Mkdir, Kind::Lookup, Attempt::First),
             (Kind::Rmdir, Kind::Rmdir, Attempt::First),
         ] {
             callers.expect_repeat(7, kind);
-            callers.found_nothing(7, InodeId(1));
-            assert_eq!(callers.attempt(7, then, InodeId(2)), attempt, "{kind:?} {then:?}");
+            callers.found_nothing(7, InodeId(1), b"name");
+            assert_eq!(callers.attempt(7, then), attempt, "{kind:?} {then:?}");
             callers.ended(7, kind);
         }
         assert!(!callers.any_retries());
         callers.expect_repeat(7, Kind::Setattr);
-        callers.found_nothing(7, InodeId(1));
-        assert_eq!(callers.attempt(7, Kind::Lookup, InodeId(1)), Attempt::Second);
+        callers.found_nothing(7, InodeId(1), b"name");
+        assert_eq!(look_up(&callers, b"name"), Attempt::Second);
+        callers.ended(7, Kind::Lookup);
         assert_eq!(
-            callers.attempt(7, Kind::Setattr, InodeId(2)),
+            callers.attempt(7, Kind::Setattr),
             Attempt::Second,
             "the second lookup found the name"
         );

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{Attr, FileKind, Owner};
-use mooseng_core::seam::now;
+use mooseng_core::seam::{Mono, now};
 use mooseng_core::{guard, mark};
 use std::time::Duration;
 
@@ -52,7 +52,7 @@ impl Frontend {
         let must_wait = |attr| {
             self.files.is_too_early(attr)
                 || self.old_name(call.ino, attr).is_some()
-                || !self.former_names(call, name, attr).is_empty()
+                || !self.former_names(call, name, attr, Mono(0)).is_empty()
         };
         if found.as_ref().is_ok_and(must_wait) {
             return None;
@@ -62,6 +62,7 @@ impl Frontend {
 
     /// Finds a name in a directory.
     pub async fn lookup(&self, call: Call, name: &[u8]) -> Result<Cacheable, Errno> {
+        let call = self.callers.for_lookup(call, name);
         let _doubt = self.revoker.keep_doubt(call.ino);
         self.await_old_names().await;
         self.await_expiries(call.ino).await;
@@ -82,7 +83,7 @@ impl Frontend {
             self.client.lookup(parent, name).await
         };
         if let Some(attr) = found.as_ref().ok().filter(|_| !export::is_dots(name)) {
-            let former = self.former_names(call, name, attr);
+            let former = self.former_names(call, name, attr, Mono(0));
             if !former.is_empty()
                 && let Some(stand_in) = Box::pin(self.stand_in_for(call, name, attr, former)).await
             {

@@ -13,11 +13,11 @@
 
 use super::promises::Name;
 use super::{Cacheable, Call, Frontend};
-use crate::Attempt;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::Attr;
+use mooseng_core::seam::Mono;
 use mooseng_core::{guard, mark};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -47,12 +47,18 @@ pub fn is_stand_in(ino: InodeId) -> bool {
 }
 
 impl Frontend {
-    /// The names by which a rename may hold this inode, if this lookup finds it.
-    pub(super) fn former_names(&self, call: Call, name: &[u8], attr: &Attr) -> Vec<Name> {
-        let since = self.callers.may_rename_since(call);
-        match since.filter(|_| guard!(RENAME_WINS_TWICE, !InodeId(attr.inode).is_past())) {
-            Some(since) => self.view.former_names(attr, (call.ino, name), since),
-            None => Vec::new(),
+    /// The names by which a rename may hold this inode, if this lookup finds it, and the kernel has
+    /// got the rename's source since this time.
+    pub(super) fn former_names(
+        &self,
+        call: Call,
+        name: &[u8],
+        attr: &Attr,
+        since: Mono,
+    ) -> Vec<Name> {
+        match guard!(RENAME_WINS_TWICE, !InodeId(attr.inode).is_past()) {
+            true => self.view.former_names(attr, (call.ino, name), since),
+            false => Vec::new(),
         }
     }
 
@@ -65,6 +71,12 @@ impl Frontend {
         mut former: Vec<Name>,
     ) -> Option<Cacheable> {
         let is_target = self.cache.is_rename_target(call.caller.thread, name).await;
+        let mut wait = FIRST_WAIT;
+        if is_target.is_none() {
+            let since = self.callers.may_rename_since(call, attr.kind())?;
+            wait = if since == Mono(0) { FIRST_WAIT } else { LAST_WAIT };
+            former = self.former_names(call, name, attr, since);
+        }
         if attr.has_hard_links() {
             former = self.without_true_links(attr, former, is_target).await;
         }
@@ -77,7 +89,6 @@ impl Frontend {
             Some(false) => return None,
             Some(true) => RENAME_TTL,
             None => {
-                let wait = if call.attempt == Attempt::First { FIRST_WAIT } else { LAST_WAIT };
                 timeout(wait, expired).await.err()?;
                 Duration::ZERO
             }

@@ -1,6 +1,7 @@
 //! Opening files, and what the kernel keeps of its caches at an open.
 
 use super::{Cacheable, Call, Frontend};
+use crate::cause::Cause;
 use crate::handles::bypasses_pages;
 use crate::{Attempt, Handle, NewFile};
 use mooseng_core::errno::Errno;
@@ -47,12 +48,26 @@ impl Frontend {
         }
         self.await_expiries(call.ino).await;
         self.check_path(call)?;
-        let opened = self.client.open_by_path(call.ino, flags, call.attempt).await;
+        let mut opened = self.client.open_by_path(call.ino, flags, call.attempt).await;
+        if opened == Err(Errno::ESTALE) && call.attempt == Attempt::Second {
+            opened = Err(Box::pin(self.error_of_deleted(call.ino)).await);
+        }
         let handle = self.settle(call, opened)?;
         if let Some(name) = flushes(flags).then(|| self.view.latest_name(call.ino)).flatten() {
             self.client.cache.remember_name(call.ino, name);
         }
         Ok(self.opened(call.ino, handle, flags).await)
+    }
+
+    /// The error of a last attempt whose file was deleted while the open waited for the masters. If
+    /// another file has replaced it, ENOENT would deny a name that has always existed.
+    async fn error_of_deleted(&self, ino: InodeId) -> Errno {
+        let Some((dir, name)) = self.view.latest_name(ino) else { return Errno::ESTALE };
+        match self.client.lookup_now(dir, &name).await {
+            Ok(_) => Cause::KeptChanging.into(),
+            Err(Errno::EIO) => Errno::EIO,
+            Err(_) => Errno::ESTALE,
+        }
     }
 
     /// Creates a regular file and opens it.
