@@ -159,7 +159,7 @@ impl Keeper {
         let mut masters = kept.roster().addresses();
         masters.extend(self.masters());
         let pool = self.pool_as(Trust::new(Stage::Member, kept));
-        refresh(&pool, &masters, &self.process.limits, &self.admission.survivor).await?;
+        refresh(&pool, &masters, &self.process.limits, &self.admission.survivor.key()).await?;
         let is_daemon = matches!(self.process.identity.role, Role::Master | Role::Chunkserver);
         let own = if is_daemon { self.trust() } else { pool.trust() }.credential();
         let request = pb::EnrolRequest { claim: (self.process.claim)(), ..request_for(&own) };

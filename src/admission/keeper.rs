@@ -288,9 +288,8 @@ impl Keeper {
     }
 
     async fn keep_up(&mut self) -> Result<(), NotAdmitted> {
-        let vouched =
-            refresh(&self.pool, &self.masters(), &self.process.limits, &self.admission.survivor)
-                .await;
+        let survivor = self.admission.survivor.key();
+        let vouched = refresh(&self.pool, &self.masters(), &self.process.limits, &survivor).await;
         let own = self.trust().credential();
         // An older token must not lead the process back to an old root, which a removed master
         // still has.

@@ -39,11 +39,33 @@ pub struct Admission {
     pub export: String,
     /// The short key of a master that has gone on alone, and that an administrator wants the
     /// process to follow; the whole key of a restored one; or empty (invariants R4 and U2).
-    pub survivor: String,
+    pub survivor: Survivor,
     /// The credentials that this user has on this machine.
     pub shelf: Option<Shelf>,
     /// Gets the code for `mooseng admit` when the process begins to wait.
     pub announce: Arc<dyn Fn(&str) + Send + Sync>,
+}
+
+/// The setting `survivor`. Clones share it, so that it can change while the process runs.
+#[derive(Clone, Default)]
+pub struct Survivor(Arc<mooseng_core::seam::Mutex<String>>);
+
+impl Survivor {
+    /// The setting with this key.
+    pub fn new(key: &str) -> Survivor {
+        let survivor = Survivor::default();
+        survivor.set(key);
+        survivor
+    }
+
+    /// Replaces the key. The process uses it when it next asks the masters for their roster.
+    pub fn set(&self, key: &str) {
+        key.trim().clone_into(&mut self.0.lock());
+    }
+
+    fn key(&self) -> String {
+        self.0.lock().clone()
+    }
 }
 
 impl Default for Admission {
@@ -53,7 +75,7 @@ impl Default for Admission {
             token: None,
             is_unattended: false,
             export: String::new(),
-            survivor: String::new(),
+            survivor: Survivor::default(),
             shelf: None,
             announce: Arc::new(|code| tracing::warn!("{}", waiting_line(code))),
         }

@@ -67,7 +67,7 @@ impl Login {
     fn take(&mut self, place: Place) -> Result<(), String> {
         self.keeper = Some(self.keeper(Admission {
             credential: Some(place),
-            survivor: self.survivor.clone(),
+            survivor: mooseng_admission::Survivor::new(&self.survivor),
             ..Admission::default()
         })?);
         Ok(())

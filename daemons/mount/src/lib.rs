@@ -339,6 +339,9 @@ async fn serve(
 ) -> Result<(), Fail> {
     let stop = Stop::catch()?;
     signals::reopen_log_at_hangup(plan.flags.config.as_deref(), config.log.clone())?;
+    let survivor = plan.admission.survivor.clone();
+    signals::reload_survivor_at_hangup(plan.flags.config.as_deref(), survivor)?;
+
     let is_in_background = matches!(plan.detach, Detach::BeforeLogging | Detach::AfterLogging);
     let started_in = is_in_background.then(|| std::env::current_dir().unwrap_or("/".into()));
     let mut process = Process { config, limits, plan, stop, started_in, stopped: None };

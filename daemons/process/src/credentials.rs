@@ -20,7 +20,7 @@ pub fn admission(program: &'static str, survivor: &str) -> Admission {
     Admission {
         shelf: Shelf::of_user(),
         announce,
-        survivor: survivor.trim().to_owned(),
+        survivor: mooseng_admission::Survivor::new(survivor),
         ..Admission::default()
     }
 }

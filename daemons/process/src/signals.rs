@@ -4,10 +4,11 @@
 use crate::config::{Config, Log};
 use crate::fail::Fail;
 use crate::logging;
+use mooseng_admission::Survivor;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Receives SIGTERM and SIGINT. While the program is ending, more of them have no effect; only
@@ -37,8 +38,7 @@ impl Stop {
 /// force. Needs a tokio runtime.
 pub fn reopen_log_at_hangup(file: Option<&Path>, mut log: Log) -> Result<(), Fail> {
     let mut hangups = catch(SignalKind::hangup())?;
-    // A mount leaves its directory later.
-    let file = file.map(|file| std::path::absolute(file).unwrap_or(file.to_owned()));
+    let file = file.map(absolute);
     tokio::spawn(async move {
         while hangups.recv().await.is_some() {
             let apply = |config: Config| logging::start(&config.log).map(|()| log = config.log);
@@ -53,6 +53,25 @@ pub fn reopen_log_at_hangup(file: Option<&Path>, mut log: Log) -> Result<(), Fai
         }
     });
     Ok(())
+}
+
+/// From now on SIGHUP also applies the setting `survivor`. A mount can so follow a restored master
+/// without a restart, which would discard its unsaved files. Needs a tokio runtime.
+pub fn reload_survivor_at_hangup(file: Option<&Path>, survivor: Survivor) -> Result<(), Fail> {
+    let mut hangups = catch(SignalKind::hangup())?;
+    let file = file.map(absolute);
+    tokio::spawn(async move {
+        while hangups.recv().await.is_some() {
+            // The task of the log reports a configuration that cannot be read.
+            _ = Config::load(file.as_deref()).map(|config| survivor.set(&config.cluster.survivor));
+        }
+    });
+    Ok(())
+}
+
+/// A mount leaves its working directory later.
+fn absolute(file: &Path) -> PathBuf {
+    std::path::absolute(file).unwrap_or(file.to_owned())
 }
 
 fn catch(kind: SignalKind) -> Result<Signal, Fail> {

@@ -108,7 +108,14 @@ async fn restore(common: &Common, file: &Path, args: &RestoreArgs) -> Result<(),
     say!(
         "2. start all chunkservers and mounts anew; if the master has a new address, give it with --masters"
     );
-    done.survivor.inspect(|key| say!("   each needs this once: MOOSENG_CLUSTER__SURVIVOR={key}"));
+    done.survivor
+        .as_ref()
+        .inspect(|key| say!("   each needs this once: MOOSENG_CLUSTER__SURVIVOR={key}"));
+    if done.survivor.is_some() {
+        say!(
+            "   a mount that still runs rescues its unsaved files if you set `survivor` in its configuration and send it SIGHUP"
+        );
+    }
     say!("3. look at the files, and run: mooseng restore finish");
     say!(
         "until then no byte is deleted; to restore another backup instead, add --epoch {}",

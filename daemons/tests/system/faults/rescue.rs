@@ -1,5 +1,7 @@
-//! An evicted mount rescues what a program has appended, and exposes nothing by that.
+//! After an eviction or a restore, a mount rescues what a program has appended, and exposes nothing
+//! by that.
 
+use crate::admin::backups::restore;
 use crate::common::cluster::{Cluster, Mount, Options};
 use crate::common::{need_fuse, noise, signal_all, text, turn, until};
 use mooseng_core::posix::RESCUE_DIR;
@@ -16,6 +18,8 @@ const USER: u32 = 1000;
 const LEN: usize = 100_000;
 /// The user may write this file, but neither of the directories above it.
 const FILE: &str = "shared/log";
+const BACKUP: &str = "backup";
+const CONFIG: &str = "writer.toml";
 
 fn committed() -> Vec<u8> {
     noise(1, LEN)
@@ -25,16 +29,17 @@ fn appended() -> Vec<u8> {
     noise(2, LEN)
 }
 
-/// A writer's mount that has been evicted with unsaved data, and is stopped.
-struct Evicted {
+/// A mount that holds data which it cannot store.
+struct Unsaved {
     program: Child,
     writer: Mount,
     admin: Mount,
     cluster: Cluster,
 }
 
-impl Evicted {
-    fn start(name: &str, export_flags: &str) -> Evicted {
+impl Unsaved {
+    /// The chunkservers are stopped.
+    fn start(name: &str, export_flags: &str) -> Unsaved {
         need_fuse();
         let cluster = Cluster::start(name, Options::new(1, 2));
         let admin = cluster.mount("admin");
@@ -44,12 +49,31 @@ impl Evicted {
         fs::set_permissions(admin.path(FILE), Permissions::from_mode(0o640)).unwrap();
         File::open(admin.path(FILE)).unwrap().sync_all().unwrap();
 
+        let credential = cluster.export("writer", export_flags);
+        cluster.admin(&format!("backup {}", cluster.temp.path().join(BACKUP).display()));
+        let config = cluster.temp.path().join(CONFIG);
+        fs::write(&config, "").unwrap();
+        let writer =
+            cluster.mount_with("writer", &[&credential, "--config", config.to_str().unwrap()]);
+
         // Another process has the descriptor, because each child of this one would close a copy.
-        let writer = cluster.mount_with("writer", &[&cluster.export("writer", export_flags)]);
         let mut program = Command::new("tee");
         program.arg("-a").arg(writer.path(FILE)).uid(USER).gid(USER);
         let quiet = program.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         let mut program = quiet.spawn().unwrap();
+
+        signal_all(&cluster.chunkservers, Signal::STOP);
+        program.stdin.as_mut().unwrap().write_all(&appended()).unwrap();
+        until("the mount has accepted the data", 30, || {
+            (fs::metadata(writer.path(FILE)).ok()?.len() == 2 * LEN as u64).then_some(())
+        });
+        Unsaved { program, writer, admin, cluster }
+    }
+
+    /// The mount is stopped.
+    fn evicted(name: &str, export_flags: &str) -> Unsaved {
+        let unsaved = Unsaved::start(name, export_flags);
+        let Unsaved { writer, cluster, .. } = &unsaved;
         let session = until("the mount names its directory", 30, || {
             let mounts = cluster.admin("mounts");
             let found =
@@ -57,23 +81,18 @@ impl Evicted {
             found.map(|it| it["mount"].to_string())
         });
 
-        signal_all(&cluster.chunkservers, Signal::STOP);
-        program.stdin.as_mut().unwrap().write_all(&appended()).unwrap();
-        until("the mount has accepted the data", 30, || {
-            (fs::metadata(writer.path(FILE)).ok()?.len() == 2 * LEN as u64).then_some(())
-        });
         writer.daemon.as_ref().unwrap().signal(Signal::STOP);
         cluster.admin(&format!("mounts evict {session}"));
         signal_all(&cluster.chunkservers, Signal::CONT);
-        Evicted { program, writer, admin, cluster }
+        unsaved
     }
 
     /// Returns when the mount has resumed, and its rescue has been refused.
-    fn without_writable_dir(name: &str) -> Evicted {
-        let mut evicted = Evicted::start(name, &format!("--volume / --all-as {USER}:{USER}"));
-        evicted.resume();
-        evicted.await_warning("only in the mount's memory");
-        evicted
+    fn without_writable_dir(name: &str) -> Unsaved {
+        let mut unsaved = Unsaved::evicted(name, &format!("--volume / --all-as {USER}:{USER}"));
+        unsaved.resume();
+        unsaved.await_warning("only in the mount's memory");
+        unsaved
     }
 
     fn make_rescue_dir(&self) {
@@ -118,36 +137,61 @@ fn owner_and_mode(path: &Path) -> (u32, u32) {
 #[test]
 fn a_rescued_file_is_whole_and_private() {
     let _turn = turn();
-    let mut evicted = Evicted::start("rescue-whole", "--volume /");
-    evicted.resume();
+    let mut unsaved = Unsaved::evicted("rescue-whole", "--volume /");
+    unsaved.resume();
 
-    let copy = evicted.rescued("");
+    let copy = unsaved.rescued("");
     assert!(fs::read(&copy).unwrap() == [committed(), appended()].concat());
     assert_eq!(owner_and_mode(&copy), (USER, 0o640));
-    assert_eq!(owner_and_mode(&evicted.rescue_dir()), (USER, 0o700));
-    assert!(fs::read(evicted.admin.path(FILE)).unwrap() == committed(), "the mount is fenced");
-    evicted.await_warning("is rescued to");
+    assert_eq!(owner_and_mode(&unsaved.rescue_dir()), (USER, 0o700));
+    assert!(fs::read(unsaved.admin.path(FILE)).unwrap() == committed(), "the mount is fenced");
+    unsaved.await_warning("is rescued to");
+
+    let Unsaved { writer, cluster, .. } = &unsaved;
+    writer.daemon.as_ref().unwrap().signal(Signal::TERM);
+    until("an event outlasts the mount", 60, || {
+        let events = text(&cluster.tool("events").stdout);
+        events.lines().any(|it| it.contains("a mount has ended") && it.contains(FILE)).then_some(())
+    });
 }
 
 #[test]
 fn a_mount_that_may_write_no_directory_keeps_the_data_until_it_gets_one() {
     let _turn = turn();
-    let evicted = Evicted::without_writable_dir("rescue-refused");
-    evicted.make_rescue_dir();
-    assert!(fs::read(evicted.rescued("")).unwrap() == [committed(), appended()].concat());
+    let unsaved = Unsaved::without_writable_dir("rescue-refused");
+    unsaved.make_rescue_dir();
+    assert!(fs::read(unsaved.rescued("")).unwrap() == [committed(), appended()].concat());
 }
 
 #[test]
 fn a_rescue_takes_nothing_from_an_original_that_has_changed() {
     let _turn = turn();
-    let evicted = Evicted::without_writable_dir("rescue-changed");
-    let (original, later) = (evicted.admin.path(FILE), noise(3, LEN));
+    let unsaved = Unsaved::without_writable_dir("rescue-changed");
+    let (original, later) = (unsaved.admin.path(FILE), noise(3, LEN));
     fs::write(&original, &later).unwrap();
     File::open(&original).unwrap().sync_all().unwrap();
-    evicted.make_rescue_dir();
+    unsaved.make_rescue_dir();
 
-    let copy = fs::read(evicted.rescued(".partial")).unwrap();
+    let copy = fs::read(unsaved.rescued(".partial")).unwrap();
     let before = copy.strip_suffix(&appended()[..]).expect("it ends with the unsaved bytes");
     assert!(before.iter().all(|byte| *byte == 0));
     assert!(fs::read(&original).unwrap() == later);
+}
+
+#[test]
+fn a_running_mount_follows_a_restored_master_and_rescues_its_data() {
+    let _turn = turn();
+    let mut unsaved = Unsaved::start("rescue-restored", "--volume /");
+    let temp = unsaved.cluster.temp.path().to_owned();
+    restore(&mut unsaved.cluster, &temp.join(BACKUP), "1");
+
+    let (_, survivor) = unsaved.cluster.options.env.last().unwrap();
+    fs::write(temp.join(CONFIG), format!("[cluster]\nsurvivor = {survivor:?}\n")).unwrap();
+    unsaved.writer.daemon.as_ref().unwrap().signal(Signal::HUP);
+    unsaved.cluster.admin("restore finish --yes");
+    unsaved.admin = unsaved.cluster.mount("restored");
+    unsaved.resume();
+
+    assert!(fs::read(unsaved.rescued("")).unwrap() == [committed(), appended()].concat());
+    assert!(fs::read(unsaved.admin.path(FILE)).unwrap() == committed(), "the mount is fenced");
 }

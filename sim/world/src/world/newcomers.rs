@@ -42,7 +42,7 @@ impl Newcomers {
         let machine = machine.to_owned();
         let announce =
             Arc::new(move |code: &str| _ = codes.lock().insert(machine.clone(), code.to_owned()));
-        let survivor = self.survivor.lock().clone();
+        let survivor = mooseng_admission::Survivor::new(&self.survivor.lock());
         let is_unattended = self.are_unattended.load(std::sync::atomic::Ordering::Relaxed);
         Some(Admission { announce, shelf, survivor, is_unattended, ..Admission::default() })
     }

@@ -272,7 +272,8 @@ impl Run {
                         "a mount follows one master of three without being told to",
                     );
                 }
-                let told = old.map(|old| mooseng_admission::Admission { survivor: key, ..old });
+                let survivor = mooseng_admission::Survivor::new(&key);
+                let told = old.map(|old| mooseng_admission::Admission { survivor, ..old });
                 Client::connect_with(machine.config.clone(), told).await.expect("the key is right");
             }
         };
