@@ -322,6 +322,9 @@ impl Client {
         self.session.close();
         self.cache.shares.end();
         let until = seam::now() + self.limits.operation_deadline.min(Duration::from_secs(10));
+        if self.rescues.all().1 > 0 {
+            self.session.send_last_report(self.report(), until).await;
+        }
         if let Err(error) = self.session.end(until).await {
             tracing::debug!(%error, "cannot close the session; the masters end it when it expires");
         }

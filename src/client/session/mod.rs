@@ -467,6 +467,15 @@ impl Session {
         self.masters.call::<calls::CloseSession>(&request, until).await.map(|_| ())
     }
 
+    /// Sends a report outside the regular calls, which end before the session does.
+    pub async fn send_last_report(&self, report: pb::MountReport, until: Mono) {
+        let session = self.current().id.get();
+        let request = pb::WatchRequest { session, report: Some(report), ..Default::default() };
+        if let Err(error) = self.masters.call::<calls::Watch>(&request, until).await {
+            tracing::debug!(%error, "the leader has not got the mount's last report");
+        }
+    }
+
     // ---- the stream ----
 
     /// Starts the stream unless it is running. The stream begins on the caller's thread, so that a

@@ -175,9 +175,21 @@ pub(crate) async fn close(
     shared: &Arc<Shared>,
     request: pb::CloseSessionRequest,
 ) -> Result<Outgoing, Refusal> {
+    record_unsaved(shared, SessionId(request.session)).map_err(shared.stops())?;
     let outcome = end(shared, SessionId(request.session), Ending::Closed).await?;
     settle::leave(shared, SessionId(request.session))?;
     Ok(Outgoing::new::<calls::CloseSession>(&pb::CloseSessionReply { errno: outcome.errno }))
+}
+
+/// `health` ends its warnings with the mount, and may not have seen the last ones.
+fn record_unsaved(shared: &Shared, session: SessionId) -> Result<(), TableError> {
+    let report = shared.leader_state().loads.of(session).map(|mount| mount.report.clone());
+    if let Some(report) = report.filter(|report| !report.unsaved.is_empty())
+        && let Some(row) = shared.raft.view().get::<Sessions>(&session)?
+    {
+        shared.monitor.mount_ends(&row.host, &report);
+    }
+    Ok(())
 }
 
 /// Commits the expiry of sessions that were silent for too long, or have kept what others want for

@@ -1,17 +1,20 @@
 //! The checks of what mounts could not store.
 
+use super::Monitor;
 use super::checks::Found;
 use mooseng_core::limits::Limits;
-use mooseng_core::pb::{MountReport, MountStatus, StatusReply, UnsavedFate, UnsavedReport};
+use mooseng_core::pb::{
+    MountReport, MountStatus, Severity, StatusReply, UnsavedFate, UnsavedReport,
+};
 
 fn reports(status: &StatusReply) -> impl Iterator<Item = (&MountStatus, &MountReport)> {
     status.mounts.iter().filter_map(|mount| Some((mount, mount.report.as_ref()?)))
 }
 
 /// The subject has the host and not the session, so that a new session begins no new events.
-fn about_file(mount: &MountStatus, report: &MountReport, file: &UnsavedReport) -> Found {
+fn about_file(host: &str, report: &MountReport, file: &UnsavedReport) -> Found {
     let UnsavedReport { number, path, cause, rescued_to, .. } = file;
-    let (host, dir) = (&mount.host, &report.dir);
+    let dir = &report.dir;
     let (text, remedy) = match file.fate() {
         UnsavedFate::Rescued => (
             format!("{dir}/{path} on {host} is rescued to {dir}/{rescued_to}, because {cause}"),
@@ -35,11 +38,23 @@ fn about_file(mount: &MountStatus, report: &MountReport, file: &UnsavedReport) -
     [format!("{host}#{number}"), text, remedy.to_owned()]
 }
 
+impl Monitor {
+    /// Records an event for each unsaved file of a mount that is ending.
+    pub(crate) fn mount_ends(&self, host: &str, report: &MountReport) {
+        for file in &report.unsaved {
+            let is_rescued = file.fate() == UnsavedFate::Rescued;
+            let check = if is_rescued { "files_rescued" } else { "writes_lost" };
+            let [_, text, _] = about_file(host, report, file);
+            self.happened(check, Severity::Warning, &format!("a mount has ended: {text}"));
+        }
+    }
+}
+
 fn files_with(status: &StatusReply, fates: [UnsavedFate; 2]) -> Vec<Found> {
     let mut found = Vec::new();
     for (mount, report) in reports(status) {
         let files = report.unsaved.iter().filter(|file| fates.contains(&file.fate()));
-        found.extend(files.map(|file| about_file(mount, report, file)));
+        found.extend(files.map(|file| about_file(&mount.host, report, file)));
     }
     found
 }
