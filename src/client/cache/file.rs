@@ -231,6 +231,8 @@ pub struct Opens {
     /// Whether a notice has told of another mount's change since the file was opened or locked
     /// here.
     changed_elsewhere: bool,
+    /// The file's creation is lost, so nothing that its descriptors write can be stored.
+    is_file_lost: bool,
 }
 
 fn reads_pages(flags: i32) -> bool {
@@ -299,11 +301,23 @@ impl Opens {
             self.since = at;
             self.changed_elsewhere = false;
         }
+        // The masters have applied the creation after all.
+        self.is_file_lost = false;
         self.count += 1;
         self.page_readers += u32::from(reads_pages(flags));
         self.page_appenders += u32::from(appends_to_pages(flags));
         self.writers += u32::from(flags & libc::O_ACCMODE != libc::O_RDONLY);
         self.mappers += u32::from(flags & libc::O_ACCMODE == libc::O_RDWR);
+    }
+
+    /// Records that the file's creation is lost.
+    pub fn lose_file(&mut self) {
+        self.is_file_lost = true;
+    }
+
+    /// Whether the file's creation is lost, and no open has found it since.
+    pub fn is_file_lost(&self) -> bool {
+        self.is_file_lost
     }
 
     /// Undoes one [`Opens::open`].

@@ -12,7 +12,7 @@ use mooseng_core::pb::{
     Attr, FileKind, RemovexattrOp, RmdirOp, SetattrOp, UnlinkOp, extent::Source,
 };
 use mooseng_core::seam::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -76,6 +76,8 @@ impl UnsavedFile {
 #[derive(Debug, Default)]
 pub struct Haul {
     pub files: BTreeMap<InodeId, UnsavedFile>,
+    /// The inodes whose creation is lost. Their later renames and removals need no report.
+    pub created: BTreeSet<InodeId>,
     /// The names of the directories whose creation is lost.
     pub dirs: BTreeMap<InodeId, Name>,
     /// The extended attributes whose setting is lost.
@@ -196,6 +198,13 @@ impl Cache {
         inodes: impl Iterator<Item = &'a Arc<Inode>>,
         cause: Loss,
     ) {
+        if let Op::Create(op) = op
+            && let Some(inode) = self.table.peek(InodeId(op.inode))
+            && let Some(file) = &mut inode.lock().file
+        {
+            file.opens.lose_file();
+        }
+
         let unsaved = &self.unsaved;
         if !unsaved.is_enabled() {
             return;
@@ -211,7 +220,10 @@ impl Cache {
         };
 
         match op {
-            Op::Create(op) => self.keep_created(InodeId(op.inode), cause),
+            Op::Create(op) => {
+                unsaved.haul.lock().created.insert(InodeId(op.inode));
+                self.keep_created(InodeId(op.inode), cause)
+            }
             Op::Commit(op) => {
                 let Some(inode) = self.table.peek(InodeId(op.inode)) else { return };
                 let inline = op.extents.iter().filter_map(|extent| match &extent.source {
@@ -229,12 +241,16 @@ impl Cache {
                 lose_attributes(*inode)
             }
             Op::Unlink(UnlinkOp { parent, name, .. }) | Op::Rmdir(RmdirOp { parent, name, .. }) => {
-                unsaved.haul.lock().names.push(((InodeId(*parent), name.clone()), cause))
+                let ids = Vec::from_iter(inodes.map(|inode| inode.id));
+                let mut haul = unsaved.haul.lock();
+                if !ids.iter().any(|id| haul.created.contains(id)) {
+                    haul.names.push(((InodeId(*parent), name.clone()), cause));
+                }
             }
             Op::Rename(op) => {
                 let ids = Vec::from_iter(inodes.map(|inode| inode.id));
                 let mut haul = unsaved.haul.lock();
-                if !ids.iter().any(|id| haul.files.contains_key(id) || haul.dirs.contains_key(id)) {
+                if !ids.iter().any(|id| haul.files.contains_key(id) || haul.created.contains(id)) {
                     haul.names.push(((InodeId(op.new_parent), op.new_name.clone()), cause));
                 }
             }

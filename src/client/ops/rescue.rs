@@ -77,7 +77,7 @@ impl Client {
     }
 
     async fn jobs_of(&self, haul: Haul) -> Vec<Job> {
-        let Haul { files, dirs, mut xattrs, names, mut attributes } = haul;
+        let Haul { files, dirs, mut xattrs, names, mut attributes, .. } = haul;
         attributes.retain(|id, _| !files.contains_key(id) && !dirs.contains_key(id));
         let session = self.session.current().id.get();
         let mut paths = Paths::new(self, dirs);

@@ -270,6 +270,9 @@ impl Client {
         }
         let enough = {
             let mut state = open.inode.lock();
+            if guard!(LOST_FILE_TAKES_WRITES, state.file().opens.is_file_lost()) {
+                return Err(Cause::ChangesLost.into());
+            }
             // Refused bytes are dropped, so a writer above its quota would never wait for room and
             // learn of the error there.
             if state.file().failures.after(0) == Some(Errno::EDQUOT) {

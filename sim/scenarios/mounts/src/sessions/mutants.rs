@@ -24,6 +24,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "a mount stores what it wrote under a lock that it has lost";
     UNSAVED_FILE_DISCARDED in [network_gaps 20]:
         "a mount discards the closed files that it cannot store under their names";
+    LOST_FILE_TAKES_WRITES in [network_gaps 20]:
+        "writes to an open file whose creation is lost succeed, and are discarded";
     ONE_FSYNC_TAKES_LOSS in [network_gaps 20]:
         "of several programs that sync a directory, only the first learns that its rename is lost";
     SYNCED_FILE_RENAMED_EARLY in [network_gaps 20]:

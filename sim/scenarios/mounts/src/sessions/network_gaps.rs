@@ -3,7 +3,8 @@
 //!
 //! Checked: every closed file is in its place if the others have only looked, and otherwise in the
 //! rescue directory and nowhere else; the other mount's file stays (O3). Of several programs that
-//! rename a file and sync the directory, none is told that a lost rename is durable (O11).
+//! rename a file and sync the directory, none is told that a lost rename is durable (O11). A file
+//! whose creation is lost accepts no more writes (O3).
 
 use futures_util::future::join_all;
 use mooseng_core::errno::Errno;
@@ -123,7 +124,9 @@ async fn writes(machine: Machine, event: Event, closed: Arc<AtomicUsize>) -> Arc
 
     silence_client(&machine.world());
     // Where the seed has made the mount's bounds small, a call soon waits for the masters.
+    let mut log = None;
     let storing = async {
+        log = process.open("/job/log", libc::O_CREAT | libc::O_WRONLY).await.ok();
         for file in 0..FILES {
             let stored = store(&mut process, &format!("/job/{file}"), &content(file), false).await;
             if stored.is_err() || machine.steps.is_reached(CLOSED) {
@@ -142,6 +145,14 @@ async fn writes(machine: Machine, event: Event, closed: Arc<AtomicUsize>) -> Arc
     // The first attempt may report the rescue.
     while kernel.client().sync_all().await.is_err() {
         sleep(Duration::from_secs(1)).await;
+    }
+    if let Some(log) = log
+        && process.write(log, b"later").await.is_ok()
+    {
+        let _ = process.close(log).await;
+        if load(&mut process, "/job/log").await.is_none() {
+            violation(Oracle::Durability, "a write to a lost file has succeeded".to_owned());
+        }
     }
     machine.steps.reach(STORED);
     kernel
