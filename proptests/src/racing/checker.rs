@@ -4,6 +4,7 @@ use super::history::{Deposit, Events, History, Reading, Version, content};
 use super::{KILLED_MOUNT, Syscalls};
 use mooseng_core::errno::Errno;
 use mooseng_core::posix::RESCUE_DIR;
+use std::time::Duration;
 
 /// What a history holds, and which promises it breaks.
 #[derive(Debug, Default)]
@@ -19,10 +20,15 @@ pub struct Verdict {
 }
 
 /// Must be called when the programs have returned, and their mounts have stored all that they hold.
-pub async fn check(system: &mut impl Syscalls, history: &History) -> Result<Verdict, Errno> {
+/// `lag` is for how long the mounts' settings allow outdated names, which is zero by default.
+pub async fn check(
+    system: &mut impl Syscalls,
+    history: &History,
+    lag: Duration,
+) -> Result<Verdict, Errno> {
     let events = std::mem::take(&mut *history.events.lock());
     let mut verdict = Verdict {
-        violations: violations_in(&events),
+        violations: violations_in(&events, lag.as_nanos() as u64),
         jobs_won: events.winners.iter().filter(|winners| !winners.is_empty()).count(),
         readings: events.readings.len(),
         excused_errors: events.excused,
@@ -45,19 +51,19 @@ pub async fn check(system: &mut impl Syscalls, history: &History) -> Result<Verd
     Ok(verdict)
 }
 
-fn violations_in(events: &Events) -> Vec<String> {
+fn violations_in(events: &Events, lag_ns: u64) -> Vec<String> {
     let errors = events.errors.iter().map(|(who, errno)| format!("the {who} has got {errno:?}"));
     let jobs = events.winners.iter().enumerate().filter(|(_, winners)| winners.len() > 1);
     let jobs = jobs.map(|(job, winners)| format!("the mounts {winners:?} have won job {job}"));
     let readings = events.readings.iter().filter_map(|reading| {
-        let why = fault_of(reading, &events.versions[&reading.register])?;
+        let why = fault_of(reading, &events.versions[&reading.register], lag_ns)?;
         let Reading { register, mount, began_ns, version, .. } = reading;
         Some(format!("{why}: mount {mount} has read {register:?} {version:?} at {began_ns} ns"))
     });
     errors.chain(jobs).chain(readings).collect()
 }
 
-fn fault_of(reading: &Reading, versions: &[Version]) -> Option<String> {
+fn fault_of(reading: &Reading, versions: &[Version], lag_ns: u64) -> Option<String> {
     let found = reading
         .version
         .filter(|at| versions.get(*at).is_some_and(|version| version.began_ns <= reading.ended_ns));
@@ -65,7 +71,7 @@ fn fault_of(reading: &Reading, versions: &[Version]) -> Option<String> {
 
     let earlier = versions[found + 1..].iter().take_while(|it| it.began_ns < reading.began_ns);
     let replaced_ns = earlier.filter_map(|later| later.durable_ns).next()?;
-    let late_ns = reading.began_ns.checked_sub(replaced_ns).filter(|late_ns| *late_ns > 0)?;
+    let late_ns = reading.began_ns.checked_sub(replaced_ns).filter(|late_ns| *late_ns > lag_ns)?;
     versions[found].is_renamed.then(|| format!("an open gets a file {late_ns} ns after its end"))
 }
 
@@ -118,7 +124,7 @@ mod tests {
         let is_wrong = |began_ns, version| {
             let register = Register::Document;
             let reading = Reading { register, mount: 0, began_ns, ended_ns: began_ns + 1, version };
-            fault_of(&reading, &versions).is_some()
+            fault_of(&reading, &versions, 0).is_some()
         };
 
         assert!(!is_wrong(25, Some(0)) && !is_wrong(25, Some(2)), "during the replacement");

@@ -13,6 +13,7 @@ use mooseng_proptests::SplitMix;
 use mooseng_proptests::racing::{self, History, MOUNTS, Role};
 use nemesis::Nemesis;
 use process::{Process, Root};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// Ends the programs also if the test panics.
@@ -76,10 +77,11 @@ fn racing_programs_get_what_the_manual_promises() {
             || rustix::fs::getxattr(&mount.dir, mooseng_core::posix::xattrs::SYNC, &mut [0; 4096]);
         until("a mount has stored everything", 120, || sync().ok().filter(|len| *len == 0));
     }
-    let verdict = finish(racing::check(&mut process(0), &history)).unwrap();
-    // The violations come in groups of one kind, and a sample from all of them says most.
-    let step = verdict.violations.len().div_ceil(30).max(1);
-    let shown = Vec::from_iter(verdict.violations.iter().step_by(step));
+    let verdict = finish(racing::check(&mut process(0), &history, Duration::ZERO)).unwrap();
+    // One example of each kind says most.
+    let kind = |violation: &str| violation.replace(char::is_numeric, "");
+    let shown = BTreeMap::from_iter(verdict.violations.iter().map(|it| (kind(it), it)));
+    let shown = Vec::from_iter(shown.into_values());
     assert!(shown.is_empty(), "{} violations: {shown:#?}", verdict.violations.len());
     assert!(verdict.jobs_won > 0 && verdict.readings > 0 && verdict.files_in_place > 0);
     println!("{verdict:?} after {} faults", nemesis.faults);

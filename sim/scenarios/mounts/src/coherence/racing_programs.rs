@@ -151,7 +151,10 @@ async fn races(machine: Machine, history: Arc<History>, mount: usize) -> Arc<Ker
 
 async fn judges(machine: Machine, history: Arc<History>) {
     let mut system = Simulated(kernel(&machine).await.process());
-    let verdict = calm(racing::check(&mut system, &history).await);
+    // Without shares, names have a time to live (invariant E4).
+    let limits = &machine.config.limits;
+    let lag = if limits.share_blocks_max == 0 { limits.attr_ttl } else { Duration::ZERO };
+    let verdict = calm(racing::check(&mut system, &history, lag).await);
     stats::add("jobs won", verdict.jobs_won as u64);
     stats::add("replaced files read", verdict.readings as u64);
     stats::add("closed files found", verdict.files_in_place as u64);
