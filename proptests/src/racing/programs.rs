@@ -17,6 +17,8 @@ const JOBS_PER_SERIES: usize = 12;
 /// How long a site is busy before and after its directory is replaced, milliseconds.
 const BUSY_MS: u64 = 20;
 const BUSY_MS_MAX: u64 = 500;
+/// A mount has usually reconnected so long after a fault, milliseconds.
+const RECOVERY_MS: u64 = 6_000;
 
 /// The errors of a mount that is cut off, lacks chunkservers, or was killed.
 const EXCUSED: [i32; 4] = [libc::EIO, libc::ENOSPC, libc::ENOTCONN, libc::ECONNABORTED];
@@ -313,6 +315,8 @@ impl<S: Syscalls> Program<'_, S> {
         };
         let spooled = unless_lost(spooled.await);
 
+        // An fsync is hardest to answer when the mount has a new session already.
+        self.system.pause_ms(RECOVERY_MS).await;
         let synced = sync_and_close(&mut self.system, opened).await;
         renamed.iter_mut().for_each(|deposit| deposit.is_durable &= synced.is_ok());
         history.events.lock().deposits.extend(renamed);

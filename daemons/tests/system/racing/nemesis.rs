@@ -192,7 +192,8 @@ impl<'a> Nemesis<'a> {
         let Some(found) = listed.as_array().unwrap().iter().find(is_it) else { return };
 
         cut(FIRST_MOUNT_GROUP + mount, None, Direction::Out);
-        pause(1_000);
+        // Each spooler renames a file meanwhile.
+        pause(3_000);
         self.cluster.tool(&format!("mounts evict {}", found["mount"]));
     }
 }

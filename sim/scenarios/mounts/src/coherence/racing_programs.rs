@@ -187,7 +187,8 @@ async fn strike(day: &Day, rng: &mut Rng) {
         }
         2 | 3 => {
             world.hole(std::slice::from_ref(&mount), &world.all_names());
-            sleep(Duration::from_secs(1)).await;
+            // Each spooler renames a file meanwhile.
+            sleep(Duration::from_secs(3)).await;
             evict(day, &mount).await;
         }
         direction => {

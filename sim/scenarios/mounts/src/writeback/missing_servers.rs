@@ -32,10 +32,8 @@ const ONE_DOWN: u8 = 1;
 const WRITTEN: u8 = 2;
 const THREE_DOWN: u8 = 3;
 const READ: u8 = 4;
-const ALL_BACK: u8 = 5;
-const DIRECTORY_MADE: u8 = 6;
-const ALL_DOWN: u8 = 7;
-const RENAMED: u8 = 8;
+const ALL_DOWN: u8 = 5;
+const RENAMED: u8 = 6;
 
 async fn run(seed: u64) {
     let calm = CalmDay::new(seed).chunkservers(4).layout(2, 2).production_limits();
@@ -52,13 +50,7 @@ async fn run(seed: u64) {
     steps.reach(THREE_DOWN);
     steps.wait_for(READ).await;
 
-    // A close waits for its data unless the masters have lately seen room for it.
-    day.restart(&servers[..3]).await;
-    sleep(Duration::from_secs(30)).await;
-    steps.reach(ALL_BACK);
-    steps.wait_for(DIRECTORY_MADE).await;
-
-    day.kill(&servers);
+    day.kill(&servers[3..]);
     steps.reach(ALL_DOWN);
     steps.wait_for(RENAMED).await;
     sleep(Duration::from_secs(300)).await;
@@ -75,21 +67,26 @@ async fn writes(machine: Machine) -> Arc<Kernel> {
     machine.steps.wait_for(THREE_DOWN).await;
     let other = machine.mount().await;
     read_long(&other, "striped", STRIPED_BYTES).await;
-    machine.steps.reach(READ);
-    machine.steps.wait_for(ALL_BACK).await;
 
     let ttl = machine.config.limits.attr_ttl;
     let kernel = Kernel::new(client, ttl, machine.rng("kernel"));
     let mut process = kernel.process();
     calm(process.mkdir("/job").await);
     calm(process.mkdir("/job/first").await);
-    // The mount relies on a new lease only after the leader has renewed it.
-    sleep(Duration::from_secs(2)).await;
-    machine.steps.reach(DIRECTORY_MADE);
+    machine.steps.reach(READ);
     machine.steps.wait_for(ALL_DOWN).await;
     let file = calm(process.open("/job/draft", libc::O_CREAT | libc::O_WRONLY).await);
     calm(process.write(file, &[7; RENAMED_BYTES]).await);
-    calm(process.close(file).await);
+    let closed = process.close(file).await;
+    if machine.config.limits.inodes_held_max == 0 {
+        // Without leases a close waits for its data, and must report the outage.
+        if closed.is_ok() {
+            violation(Oracle::ErrorReporting, "a close succeeds without chunkservers".to_owned());
+        }
+        machine.steps.reach(RENAMED);
+        return kernel;
+    }
+    calm(closed);
     calm(process.rename("/job/draft", "/job/result").await);
     calm(process.mkdir("/job/later").await);
     machine.steps.reach(RENAMED);
