@@ -272,25 +272,12 @@ impl Callers {
         self.retries.lock().values().any(is_young) || self.unnumbered.during(|_| ()).is_some()
     }
 
-    /// If the system call of this lookup is a rename, the kernel has got its source since this time.
-    /// `None` if the call is another one. A second attempt uses no cached name.
-    ///
-    /// The end of a second attempt is not always visible, so this is only for a mount that cannot
-    /// see the system call itself.
-    pub(super) fn may_rename_since(&self, call: Call, kind: FileKind) -> Option<Mono> {
-        let retries = (call.attempt == Attempt::Second).then(|| self.retries.lock());
-        let retry = retries.as_ref().and_then(|all| all.get(&call.caller.thread));
-        match retry.filter(|retry| retry.absent.is_none()) {
-            None => Some(Mono(0)),
-            // A stand-in harms a rename only as a directory in its paths.
-            Some(retry) if retry.kind == Kind::Rename && kind != FileKind::Directory => {
-                Some(Mono(0))
-            }
-            Some(retry) if retry.kind == Kind::Rename || precedes_call(retry.kind) => {
-                Some(retry.began)
-            }
-            Some(_) => None,
-        }
+    /// When the second attempt of this lookup began, if a stand-in of this kind would fail the call.
+    pub(super) fn repeats_since(&self, call: Call, kind: FileKind) -> Option<Mono> {
+        let retries = (call.attempt == Attempt::Second).then(|| self.retries.lock())?;
+        let retry = retries.get(&call.caller.thread)?;
+        // A stand-in harms a rename only as a directory in its paths.
+        (retry.kind != Kind::Rename || kind == FileKind::Directory).then_some(retry.began)
     }
 
     /// Corrects the attempt of a lookup by its name. If the kernel has cached a name and a lookup

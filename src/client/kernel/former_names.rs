@@ -72,10 +72,17 @@ impl Frontend {
     ) -> Option<Cacheable> {
         let is_target = self.cache.is_rename_target(call.caller.thread, name).await;
         let mut wait = FIRST_WAIT;
-        if is_target.is_none() {
-            let since = self.callers.may_rename_since(call, attr.kind())?;
-            wait = if since == Mono(0) { FIRST_WAIT } else { LAST_WAIT };
-            former = self.former_names(call, name, attr, since);
+        // A second stand-in would fail a repeated call. But what looks like one may be the thread's
+        // next call, so the names still count that the kernel could use when the attempt began.
+        if is_target.is_none()
+            && let Some(since) = self.callers.repeats_since(call, attr.kind())
+        {
+            let recent = self.former_names(call, name, attr, since);
+            let promises = self.revoker.entered();
+            let is_promised =
+                |name: &Name| promises.names.get(name).is_some_and(|it| it.until >= since);
+            former.retain(|name| recent.contains(name) || is_promised(name));
+            wait = LAST_WAIT;
         }
         if attr.has_hard_links() {
             former = self.without_true_links(attr, former, is_target).await;

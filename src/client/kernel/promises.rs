@@ -183,7 +183,12 @@ impl Frontend {
             promises.has_room(self.client.limits.inodes_cached_max.min(LASTING_MAX), now);
         let ttl = match self.standing(name, (attr, fact), now) {
             Standing::Stale => return Duration::ZERO,
-            Standing::Unshared => return self.ttl.min(self.client.cache.timed_for(dir, ino)),
+            Standing::Unshared => {
+                let ttl = self.ttl.min(self.client.cache.timed_for(dir, ino));
+                drop(promises);
+                name.inspect(|name| self.view.times(ino, *name, ttl));
+                return ttl;
+            }
             _ if self.client.session.leases.is_leaving.load(Ordering::Relaxed) => {
                 return Duration::ZERO;
             }

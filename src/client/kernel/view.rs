@@ -45,6 +45,8 @@ struct GivenName {
     change: u64,
     /// When the kernel has last got it.
     at: Mono,
+    /// Until when the kernel may use it by a time to live that no notice ends.
+    timed_until: Mono,
     /// The kernel has been told to expire it, and has not got it again since.
     is_expiring: bool,
 }
@@ -235,17 +237,28 @@ impl KernelView {
         }
         let name = (name.0, Bytes::copy_from_slice(name.1));
         given.reserve_exact(1);
-        given.push(GivenName { name, change: attr.change, at: now(), is_expiring: false });
+        let (change, timed_until) = (attr.change, Mono(0));
+        given.push(GivenName { name, change, at: now(), timed_until, is_expiring: false });
     }
 
-    /// The other names that the kernel has got of this inode since this time, and that may lead
-    /// elsewhere by now.
+    /// Records that the kernel may cache a name for this long without a promise.
+    pub fn times(&self, ino: InodeId, name: (InodeId, &[u8]), ttl: Duration) {
+        let mut shard = self.shard(ino);
+        let given = shard.records.get_mut(&ino).map(|known| &mut known.given);
+        if let Some(found) = given.and_then(|given| given.iter_mut().find(|it| it.is(name))) {
+            found.timed_until = now() + ttl;
+        }
+    }
+
+    /// The other names that the kernel has got of this inode since this time, or could then use by
+    /// their time to live, and that may lead elsewhere by now.
     pub fn former_names(&self, attr: &Attr, name: (InodeId, &[u8]), since: Mono) -> Vec<Name> {
         let ino = InodeId(attr.inode);
         let shard = self.shard(ino);
         let given = shard.records.get(&ino).map_or(&[][..], |known| &known.given);
+        let is_recent = |it: &GivenName| it.at.max(it.timed_until) >= since;
         let former =
-            given.iter().filter(|it| !it.is(name) && it.at >= since && it.may_be_stale(attr));
+            given.iter().filter(|it| !it.is(name) && is_recent(it) && it.may_be_stale(attr));
         former.map(|it| it.name.clone()).collect()
     }
 
