@@ -64,6 +64,8 @@ pub struct Replay {
     time: i64,
     /// Inode numbers that each session may give to new files.
     granted: BTreeMap<u64, Vec<Range<u64>>>,
+    /// Those of ended sessions, which a resumed session takes over.
+    left_over: BTreeMap<u64, Vec<Range<u64>>>,
     highest_granted: u64,
     /// The pins, by inode and session. Each is an open handle of the model.
     pins: BTreeMap<(u64, u64), u64>,
@@ -108,7 +110,7 @@ impl Model for Replay {
             }
             Act::Resume(session, old) => {
                 self.holders.resume(*session, old);
-                let ranges = self.granted.remove(&old.session).unwrap_or_default();
+                let ranges = self.left_over.remove(&old.session).unwrap_or_default();
                 self.granted.insert(*session, ranges);
             }
             Act::Break(session) => self.close(*session),
@@ -461,7 +463,7 @@ impl Replay {
 
     /// The session is over. It may still have pins.
     fn close(&mut self, session: u64) {
-        self.granted.remove(&session);
+        self.left_over.extend(self.granted.remove_entry(&session));
         self.holders.end(session);
     }
 
