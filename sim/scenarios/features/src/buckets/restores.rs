@@ -157,6 +157,8 @@ async fn restore_by_hand(blue: &Store, root: &mut Process) {
     served(bucket.set_acl("dir/unpacked", Acl::Private).await);
     served(try_put(&bucket, "renamed", Some(Acl::Private)).await);
 
+    // A mount without shares sees the new bucket only when its cached names have run out.
+    tokio::time::sleep(Duration::from_secs(2)).await;
     let path = |key: &str| format!("{BLUE}/hand/{key}");
     calm(root.chmod(&path("copied"), 0o644).await);
     calm(root.rename(&path("draft"), &path("renamed")).await);
