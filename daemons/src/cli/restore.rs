@@ -108,10 +108,8 @@ async fn restore(common: &Common, file: &Path, args: &RestoreArgs) -> Result<(),
     say!(
         "2. start all chunkservers and mounts anew; if the master has a new address, give it with --masters"
     );
-    done.survivor
-        .as_ref()
-        .inspect(|key| say!("   each needs this once: MOOSENG_CLUSTER__SURVIVOR={key}"));
-    if done.survivor.is_some() {
+    if let Some(key) = done.survivor {
+        say!("   each needs this once: MOOSENG_CLUSTER__SURVIVOR={key}");
         say!(
             "   a mount that still runs rescues its unsaved files if you set `survivor` in its configuration and send it SIGHUP"
         );
