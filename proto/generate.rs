@@ -12,7 +12,8 @@ use tonic_build::Builder;
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 /// The files of the package `mooseng.v1`.
-const MOOSENG: [&str; 14] = [
+const MOOSENG: [&str; 15] = [
+    "fitness.proto",
     "takeover.proto",
     "objects.proto",
     "usage.proto",

@@ -66,6 +66,7 @@ fn run(cli: Cli) -> Result<(), Fail> {
     let config = Config::load(cli.config.as_deref())?;
     let limits = nodes::limits(&config)?;
     logging::start(&config.log)?;
+    mooseng_process::panics::log_and_exit();
     let (admission, joined) =
         credentials::joining("mooseng-chunkserver", (&cli.join, &cli.masters), &config)?;
     let masters = [config.masters_or(&cli.masters)?, joined].concat();

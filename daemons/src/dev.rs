@@ -119,6 +119,7 @@ impl Plan {
 /// Runs until a signal or the end of the command.
 pub(crate) fn run(args: &DevArgs) -> Result<(), Fail> {
     logging::start(&config::Log { level: Some("warn".into()), ..config::Log::default() })?;
+    mooseng_process::panics::log();
     let open_files = getrlimit(Resource::Nofile);
     files::raise_limit(0);
     std::fs::create_dir_all(&args.mount)

@@ -1,5 +1,6 @@
 //! `mooseng-master`.
 
+mod export;
 pub(crate) mod metrics;
 
 use crate::alone;
@@ -53,6 +54,13 @@ pub(crate) struct Cli {
     /// the lost regions, unless they are given as --alone=eu,us
     #[arg(long, value_name = "LOST", num_args = 0.., value_delimiter = ',')]
     alone: Option<Vec<String>>,
+    /// Do not start, but write the state of this stopped master to a backup for `mooseng restore`.
+    /// It ends before the first log entry that cannot be applied
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["alone", "join"])]
+    export: Option<PathBuf>,
+    /// With --export: end before the log entry with this number
+    #[arg(long, value_name = "ENTRY", requires = "export")]
+    before: Option<u64>,
     /// Configuration file
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -69,6 +77,7 @@ fn run(cli: Cli) -> Result<(), Fail> {
     let is_in_chart = std::env::var_os("MOOSENG_CHART").is_some();
     let limits = Arc::new(Limits { is_in_chart, ..config.limits.limits()? });
     logging::start(&config.log)?;
+    mooseng_process::panics::log_and_exit();
     files::raise_limit(limits.connections_max);
     let listen = nodes::listen_address(cli.listen, &config, address::MASTER_PORT)?;
     let grpc = match cli.grpc_listen.or(config.node.grpc.clone()) {
@@ -115,6 +124,9 @@ fn run(cli: Cli) -> Result<(), Fail> {
     // than the work.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(Fail::runtime)?;
+    if let Some(file) = &cli.export {
+        return runtime.block_on(export::run(&plan, file, cli.before));
+    }
     if let Some(lost) = cli.alone {
         alone::go(&plan, lost)?;
     }

@@ -28,7 +28,10 @@ pub(crate) struct MooseFilesystem {
 
 impl MooseFilesystem {
     pub(crate) fn new(shared: Arc<Shared>, runtime: tokio::runtime::Handle) -> MooseFilesystem {
-        runtime.spawn(answering::tick(Arc::downgrade(&shared)));
+        let weak = Arc::downgrade(&shared);
+        runtime.spawn(mooseng_core::seam::keep_running("requests", move || {
+            answering::tick(weak.clone())
+        }));
         MooseFilesystem { shared, runtime }
     }
 

@@ -190,7 +190,9 @@ impl Keeper {
         let mut last = String::new();
         let mut warning_due = seam::now() + WARNED_AFTER;
         loop {
-            match self.step().await {
+            // Without this task the credential would expire.
+            let stepped = seam::contain(self.step()).await;
+            match stepped.unwrap_or_else(|panic| Err(NotAdmitted::Unreachable(panic.to_string()))) {
                 Ok(()) => {
                     backoff.reset();
                     // Strangers can cause doubts, but not more than one round in this time.

@@ -295,21 +295,37 @@ impl Client {
                 client.write_back_all().await.is_ok()
             })
         };
-        let watching = seam::spawn(session::watch::run(
-            self.masters.clone(),
-            self.session.clone(),
-            report,
-            flush,
-        ));
-        let giving_back = seam::spawn(ops::return_leases::run(self.me.clone()));
-        let housekeeping = seam::spawn(housekeeping(self.me.clone(), self.tick_interval()));
-        let locating = seam::spawn(masters::nearest::run(self.masters.clone()));
-        let cache = self.cache.clone();
-        let guarding = seam::spawn(async move { cache.shares.guard().await });
-        let sharing = seam::spawn(ops::far_shares::run(self.me.clone()));
-        let rescuing = seam::spawn(ops::rescue::run(self.me.clone()));
-        *self.tasks.lock() =
-            vec![watching, giving_back, housekeeping, locating, guarding, sharing, rescuing];
+        let (masters, session) = (self.masters.clone(), self.session.clone());
+        let watch = move || {
+            session::watch::run(masters.clone(), session.clone(), report.clone(), flush.clone())
+        };
+        let (masters, cache, interval) =
+            (self.masters.clone(), self.cache.clone(), self.tick_interval());
+        let guard_shares = move || {
+            let cache = cache.clone();
+            async move { cache.shares.guard().await }
+        };
+        *self.tasks.lock() = vec![
+            seam::spawn(seam::keep_running("watch", watch)),
+            self.keep_running("leases", ops::return_leases::run),
+            self.keep_running("housekeeping", move |client| housekeeping(client, interval)),
+            seam::spawn(seam::keep_running("nearest master", move || {
+                masters::nearest::run(masters.clone())
+            })),
+            seam::spawn(seam::keep_running("shares", guard_shares)),
+            self.keep_running("far shares", ops::far_shares::run),
+            self.keep_running("rescue", ops::rescue::run),
+        ];
+    }
+
+    /// Starts a long-lived task, and starts it again after a panic.
+    fn keep_running<F: Future<Output = ()> + Send + 'static>(
+        &self,
+        name: &'static str,
+        task: impl Fn(Weak<Client>) -> F + Send + 'static,
+    ) -> seam::work::JoinHandle<()> {
+        let me = self.me.clone();
+        seam::spawn(seam::keep_running(name, move || task(me.clone())))
     }
 
     /// Writes everything back, closes the session and stops. Returns the first error of a

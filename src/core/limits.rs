@@ -219,9 +219,9 @@ pub struct Limits {
     /// How far the length in a replica's header may lag behind the durable length. After a restart
     /// the store checks the blocks beyond the recorded length.
     pub recorded_lag_bytes: u64,
-    /// How fast a chunkserver scrubs each disk, bytes per second.
+    /// How fast a chunkserver scrubs each disk, and a master its tables, bytes per second.
     pub scrub_bytes_per_second: u64,
-    /// Shortest time from the beginning of one scrub of a disk to the next.
+    /// Shortest time from the beginning of one such scrub to the next.
     pub scrub_period: Duration,
     /// Time between two probes of each disk of a chunkserver. A probe writes and syncs one block,
     /// with the scrub's progress. With 0 a disk's fault shows only when a client meets it, and each

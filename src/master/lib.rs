@@ -41,6 +41,7 @@ mod testing;
 
 pub use jobs::moves::{Backlog, MoverLink};
 pub use node::alone::{AloneError, go_alone};
+pub use node::export::{SaveError, SavedState, export};
 pub use node::restore::{RestoreError, RestorePlan, Restored, restore, vet_restore};
 pub use node::superblock::{IdentityError, format, found};
 
@@ -143,6 +144,8 @@ pub(crate) struct Shared {
     region: String,
     encryption: pb::Encryption,
     steady: survey::Steady,
+    reach: access::reach::Reach,
+    rest: Mutex<node::succession::Rest>,
     places: Mutex<moves::Places>,
     superblock: Arc<Superblock>,
     fatal: FatalHook,
@@ -191,6 +194,7 @@ struct LeaderState {
     leaving: chunks::leaving::Leaving,
     unsent_seals: chunks::seals::UnsentSeals,
     succession: node::succession::Succession,
+    outdone: node::succession::Outdone,
     newest_key: access::authority::NewestKey,
     signed: access::gate::Signed,
     beats: chunkservers::beats::Beats,
@@ -297,6 +301,8 @@ impl Shared {
             region: pb::region_of(&config.labels).to_owned(),
             encryption: disk.device().encryption,
             steady: survey::Steady::default(),
+            reach: Default::default(),
+            rest: Mutex::default(),
             places: Mutex::default(),
             superblock,
             fatal,
@@ -331,8 +337,8 @@ impl Shared {
         self.raft.propose(pb::Proposal { kind: Some(kind) })
     }
 
-    /// Reads the tables for background work, on another thread. An error of the tables ends this
-    /// master.
+    /// Reads the tables for background work, on another thread. After an error of the tables this
+    /// master serves no more.
     async fn aside<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> Result<T, TableError> + Send + 'static,
@@ -342,11 +348,12 @@ impl Shared {
         self.raft.read_aside(read).await.ok_or_else(stopping)?.map_err(self.stops())
     }
 
-    /// Ends this master because its tables could not be read. The error itself is never sent as a
-    /// reply (invariant C2).
+    /// Quarantines or ends this master, because its tables could not be read. The error itself is
+    /// never sent as a reply (invariant C2).
     pub(crate) fn broken(&self, error: &TableError) -> Refusal {
-        (self.fatal)(&format!("tables: {error}"));
-        Refusal::new(RefusalCode::ShuttingDown, "this master's tables failed; it is shutting down")
+        self.raft.tables_failed(error);
+        let text = "this master's tables have failed, so it has stopped serving: see its log";
+        Refusal::new(RefusalCode::ShuttingDown, text)
     }
 
     /// [`Shared::broken`] for `map_err`.
@@ -409,7 +416,7 @@ impl Master {
             started => started?,
         };
         shared.places.lock().own = moves::Presence::new(addresses);
-        // If the tables cannot be read, this master ends by its hook.
+        // If the tables cannot be read, `Shared::broken` has dealt with that.
         let _ = authority::follow(&shared);
         router.open(shared.clone());
         let leading = seam::spawn(jobs::run(shared.clone()));
@@ -564,6 +571,7 @@ fn raft_config(
         cluster,
         incarnation,
         address: member.address.clone(),
+        peers: rejoin::peers(member, config),
         limits: config.limits.clone(),
         disk: disk.clone(),
         bootstrap: member.founder,

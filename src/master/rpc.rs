@@ -1,7 +1,7 @@
 //! Dispatches the calls of clients, chunkservers and other masters.
 
 use crate::Shared;
-use crate::access::gate;
+use crate::access::{authority, gate, reach};
 use crate::admin;
 use crate::chunkservers::{self, digests, reports};
 use crate::leadership::Answer;
@@ -10,7 +10,7 @@ use crate::mounts::{open_chunk, queries, recall, sessions, settle, watch};
 use crate::node::{moves, succession};
 use mooseng_core::errno::Errno;
 use mooseng_core::pb;
-use mooseng_core::seam::{Spawner, Threads};
+use mooseng_core::seam::{self, Spawner, Threads};
 use mooseng_core::trust::Trust;
 use mooseng_wire::is_of_mount;
 use mooseng_wire::{Call, Handler, Incoming, Outgoing, Peer, Refusal, RefusalCode, calls};
@@ -70,6 +70,9 @@ impl Handler for Router {
         request: Incoming,
     ) -> Pin<Box<dyn Future<Output = Answer> + Send>> {
         Box::pin(async move {
+            if let Some(shared) = self.shared.get() {
+                reach::note(shared, &peer, request.method);
+            }
             if request.method == calls::Vouch::METHOD {
                 let roster = self.trust.credential().roster.clone();
                 return Ok(Outgoing::new::<calls::Vouch>(&pb::VouchReply { roster }));
@@ -85,13 +88,31 @@ impl Handler for Router {
             if stays {
                 return answer.await;
             }
-            let ended = || Err(Refusal::new(RefusalCode::Internal, "the handler has ended"));
-            self.main.run(answer).await.unwrap_or_else(ended)
+            let answer = self.main.run(Box::pin(seam::contain(answer))).await.and_then(Result::ok);
+            answer.unwrap_or_else(|| {
+                Err(Refusal::new(RefusalCode::Internal, "the handler has ended"))
+            })
         })
     }
 }
 
+/// The calls that a quarantined master answers, because they do not need its tables.
+const WITHOUT_TABLES: [u16; 8] = [
+    calls::RaftVote::METHOD,
+    calls::RaftPreVote::METHOD,
+    calls::RaftAppend::METHOD,
+    calls::RaftSnapshot::METHOD,
+    calls::StandForElection::METHOD,
+    calls::Inspect::METHOD,
+    calls::Meet::METHOD,
+    calls::Leader::METHOD,
+];
+
 async fn route(shared: Arc<Shared>, peer: Arc<Peer>, request: Incoming) -> Answer {
+    if shared.raft.is_quarantined() && !WITHOUT_TABLES.contains(&request.method) {
+        let other = shared.raft.leader().filter(|(node, _)| *node != shared.raft.node());
+        return Err(Refusal::new(RefusalCode::NotLeader, other.unwrap_or_default().1));
+    }
     match request.method {
         calls::OpenSession::METHOD..=calls::Settled::METHOD => {
             return of_mount(&shared, &peer, request).await;
@@ -103,7 +124,8 @@ async fn route(shared: Arc<Shared>, peer: Arc<Peer>, request: Incoming) -> Answe
         calls::Enrol::METHOD => return admin::enrol(&shared, &peer, request).await,
         calls::Leader::METHOD => {
             gate::known(&shared, &peer)?;
-            return Ok(Outgoing::new::<calls::Leader>(&super::node::survey::describe(&shared)));
+            let reply = super::node::survey::describe(&shared, peer.identity.role);
+            return Ok(Outgoing::new::<calls::Leader>(&reply));
         }
         calls::Servers::METHOD => {
             gate::mount(&shared, &peer, 0).await?;
@@ -114,6 +136,12 @@ async fn route(shared: Arc<Shared>, peer: Arc<Peer>, request: Incoming) -> Answe
             return moves::meet(&shared, &peer, request.decode::<calls::Meet>()?).await;
         }
         calls::Join::METHOD => gate::joining(&shared, &peer).await?,
+        // The tables of a cluster with an identity have its root key.
+        calls::CopyTables::METHOD
+            if peer.proof.is_none() && authority::gate(&shared, &shared.raft.view())?.is_some() =>
+        {
+            return Err(Refusal::new(RefusalCode::Unproven, "the tables are not sent in clear"));
+        }
         _ => gate::raft(&shared, &peer)?,
     }
     if request.method == calls::Committed::METHOD {

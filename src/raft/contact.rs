@@ -40,6 +40,10 @@ struct State {
     caller: (u64, Mono),
     /// The highest index that this master has named to a follower as committed.
     announced: u64,
+    /// Elections and requests for a vote that openraft may not have handled yet.
+    open_ballots: u32,
+    /// Until when this master has promised a leader, without openraft, to vote for no other one.
+    promised_until: Mono,
 }
 
 impl State {
@@ -124,6 +128,33 @@ impl Contact {
     pub fn owes_only(&self, process: u64, promise: Duration) -> bool {
         let (caller, since) = self.state.lock().caller;
         caller == process && seam::now().since(since) > promise
+    }
+
+    /// openraft is about to be asked for a vote, for this master or another one.
+    pub fn open_ballot(&self) {
+        self.state.lock().open_ballots += 1;
+    }
+
+    /// openraft has handled that request, and now has this vote.
+    pub fn close_ballot(&self, vote: Vote) {
+        self.note_vote(vote);
+        self.state.lock().open_ballots -= 1;
+    }
+
+    /// Promises the leader of `vote` to vote for no other master for this time (invariant L1).
+    /// Returns `false` if this master may have done so already.
+    pub fn promise(&self, vote: Vote, time: Duration) -> bool {
+        let mut state = self.state.lock();
+        let is_free = state.open_ballots == 0 && state.vote == vote;
+        if is_free {
+            state.promised_until = seam::now() + time;
+        }
+        is_free
+    }
+
+    /// Whether such a promise binds this master now.
+    pub fn is_promised(&self) -> bool {
+        seam::now() < self.state.lock().promised_until
     }
 
     /// The time since the last [`Contact::hear`].

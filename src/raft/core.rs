@@ -3,11 +3,13 @@
 
 use super::ProposeError;
 use super::clocks::Clocks;
+use super::copies::Copies;
 use super::following::Following;
 use super::log::Log;
 use super::machine::Shared;
 use super::members::Member;
 use super::network::Peers;
+use super::pace::SLOW_SYNC;
 use super::propose::{Done, Waiting};
 use super::purge;
 use super::reads::Reader;
@@ -16,12 +18,14 @@ use super::space::{Space, SpaceNeeds, SpaceState};
 use super::types::Types;
 use mooseng_core::ids::{LogIndex, NodeId, Term, Uuid};
 use mooseng_core::limits::Limits;
+use mooseng_core::seam::Disk;
 use mooseng_core::{fault, guard, mark, pb};
+use mooseng_tables::TableError;
 use mooseng_wire::Pool;
 use openraft::error::Fatal;
 use openraft::{Raft, ServerState};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Mutex, Semaphore, mpsc, oneshot};
 
@@ -38,6 +42,7 @@ pub struct Core {
     pub(super) cluster: Uuid,
     pub(super) incarnation: Uuid,
     pub(super) limits: Arc<Limits>,
+    pub(super) disk: Arc<dyn Disk>,
     pub(super) raft: Raft<Types>,
     pub(super) shared: Arc<Shared>,
     pub(super) log: Log,
@@ -64,6 +69,11 @@ pub struct Core {
     pub(super) at_start: (Term, LogIndex),
     /// State of the disk's free space.
     pub(super) space: Arc<SpaceState>,
+    pub(super) copies: Copies,
+    /// How long the last entry of this leader took until it was applied.
+    pub(super) last_commit_ms: AtomicU64,
+    /// An administrator has ended the hold of the upgrade, so it is not adopted again.
+    pub(super) is_finalized: AtomicBool,
     pub(super) stopping: AtomicBool,
 }
 
@@ -87,6 +97,29 @@ impl Core {
     /// Whether this node leads, as far as it knows.
     pub fn is_leader(&self) -> bool {
         self.raft.metrics().borrow().state == ServerState::Leader
+    }
+
+    /// Whether this master's tables are corrupt, so that it must answer nothing from them (invariant
+    /// C4).
+    pub fn is_quarantined(&self) -> bool {
+        self.shared.integrity.is_quarantined()
+    }
+
+    /// A read of the tables has failed. Damage quarantines this master, and any other error ends it.
+    pub fn tables_failed(&self, error: &TableError) {
+        if !self.shared.quarantine_for(error) {
+            (self.fatal)(&format!("tables: {error}"));
+        }
+    }
+
+    /// Ends this master, and reports why.
+    pub(super) fn fail(&self, why: &str) {
+        self.shared.stop_checkpoints();
+        if !self.stopping.swap(true, Ordering::Relaxed) {
+            let line = format!("master {} stops: {why}", self.node.0);
+            tracing::error!("{line}");
+            (self.fatal)(&line);
+        }
     }
 
     pub fn term(&self) -> Term {
@@ -151,8 +184,13 @@ impl Core {
     /// Proposes a command and waits until this node has applied it. Returns term and index of its
     /// log entry, and its outcome.
     pub async fn propose(&self, proposal: pb::Proposal) -> Result<Done, ProposeError> {
-        if !self.is_leader() {
+        if !self.is_leader() || self.is_quarantined() {
             return Err(self.not_leader());
+        }
+        if self.may_be_repeat(&proposal)
+            && let Some(done) = Box::pin(self.outcome_of_repeat(&proposal)).await
+        {
+            return Ok(done);
         }
         if fault!("raft: queue full") {
             return Err(ProposeError::Busy);
@@ -180,7 +218,7 @@ impl Core {
 
     /// Whether a second entry in flight pays: there are other voters, and a majority is near.
     /// openraft sends one append at a time, so with a far majority the second entry only makes
-    /// proposals wait for one more round trip.
+    /// proposals wait for one more round trip. On a slow disk it makes them wait for one more sync.
     pub(super) fn overlaps_entries(&self) -> bool {
         let is_near = |id| {
             self.peers.contact.round_trip(id).is_none_or(|time| {
@@ -188,7 +226,8 @@ impl Core {
             })
         };
         let members = self.raft.metrics().borrow().membership_config.clone();
-        self.voters() > 1 && super::contact::is_majority(&members, is_near)
+        let is_quick = self.log.pace.usual() <= SLOW_SYNC;
+        self.voters() > 1 && is_quick && super::contact::is_majority(&members, is_near)
     }
 
     /// The disk space that log and tables need.
@@ -214,6 +253,7 @@ impl Core {
             let finished = self.shared.finished.notified();
             let full = self.shared.overlay_bytes() >= self.limits.overlay_bytes_max;
             if !full && (!self.is_checkpoint_urgent() || self.space.is_low() && !self.log_is_low())
+                || self.is_quarantined()
             {
                 return;
             }
@@ -244,11 +284,14 @@ pub async fn watch(core: Arc<Core>) {
             Ok(()) => {}
         }
     };
-    core.shared.stop_checkpoints();
-    if !core.stopping.swap(true, Ordering::Relaxed) {
-        let line = format!("master {} stops: {why}", core.node.0);
-        tracing::error!("{line}");
-        (core.fatal)(&line);
+    core.fail(&why);
+}
+
+/// Measures the disk again and again while it is slow and idle.
+pub async fn measure(core: Arc<Core>) {
+    loop {
+        tokio::time::sleep(core.limits.election_max).await;
+        core.log.measure_if_due().await;
     }
 }
 
@@ -268,12 +311,11 @@ pub async fn maintain(core: Arc<Core>, mut space: Space) {
         let (bytes, log_is_low, job) = core.log.with_wal(|wal| {
             // An error fences the log, and the next write reports it.
             let _ = wal.flush();
-            // While the disk has no room for the next segment, only every 16th round tries to
-            // prepare it.
-            rounds_without_space =
-                if wal.space_is_low() { (rounds_without_space + 1) % 16 } else { 0 };
+            // While the next segment cannot be created, only every 16th round tries to prepare it.
+            let lacks_segment = wal.shortage().is_some();
+            rounds_without_space = if lacks_segment { (rounds_without_space + 1) % 16 } else { 0 };
             let job = if rounds_without_space == 0 { wal.spare_wanted() } else { None };
-            (wal.stats().bytes, wal.space_is_low(), job)
+            (wal.stats().bytes, lacks_segment, job)
         });
         // Only entries that a checkpoint covers can be purged from the log. With little free space
         // the checkpoint begins earlier.
@@ -294,7 +336,7 @@ pub async fn maintain(core: Arc<Core>, mut space: Space) {
         let due = log_is_long
             || overlay >= core.limits.overlay_bytes_checkpoint
             || core.is_checkpoint_urgent();
-        if due || fault!("raft: checkpoint early") {
+        if (due || fault!("raft: checkpoint early")) && !core.shared.integrity.is_frozen() {
             bytes_at_checkpoint = bytes;
             let _ = core.raft.trigger().snapshot().await;
         }

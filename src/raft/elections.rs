@@ -1,14 +1,18 @@
 //! When a master stands for election (invariant L2), and the heartbeats that keep the others from
 //! it. openraft's own timer is off, because it raises the term of a master that is cut off, which
 //! then deposes the leader when it returns.
+//!
+//! On slow disks an election takes much longer than the silence after which masters stand. So the
+//! candidate tells the others that it still waits for a disk (invariant L6).
 
 use super::contact::is_majority;
 use super::core::Core;
-use super::types::{LogId, Master, Members, Vote, id_from_wal, id_to_pb};
+use super::pace::{HUNG_SYNC, is_much_slower};
+use super::types::{LogId, Master, Members, Vote, id_from_wal, id_to_pb, vote_to_pb};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use mooseng_core::limits::Limits;
 use mooseng_core::{guard, mark, pb, seam};
-use mooseng_wire::{RefusalCode, calls};
+use mooseng_wire::{CallError, RefusalCode, calls};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -31,17 +35,24 @@ fn patience(limits: &Limits) -> Duration {
 
 /// How much longer this node waits than those of a region that is to lead: for each turn, as long
 /// as an election takes. A master whose large packets vanish lets all others go first (invariant
-/// L4).
+/// L4), and so does one that knows of a fitter master (invariant L5).
 fn deference(core: &Core) -> Duration {
     if core.peers.reach.is_unfit() {
         return super::reach::election_time(&core.limits);
     }
-    let turn = core.turn.load(Ordering::Relaxed);
+    // The leader is not waited for, because its silence is the reason to stand.
+    let leader = core.leader().map(|(node, _)| node);
+    let has_fitter = core.fitter_masters().iter().any(|(_, node)| Some(*node) != leader);
+    let turn = if has_fitter { LAST_TURN } else { core.turn.load(Ordering::Relaxed) };
     core.limits.promise() * turn.min(LAST_TURN)
 }
 
 /// Runs for the life of the node.
 pub async fn run(core: Arc<Core>) {
+    tokio::join!(biased; watch_leader(core.clone()), campaign(&core));
+}
+
+async fn watch_leader(core: Arc<Core>) {
     let limits = &core.limits;
     let contact = &core.peers.contact;
     let mut waits = patience(limits);
@@ -50,7 +61,10 @@ pub async fn run(core: Arc<Core>) {
         let is_alone = members.voter_ids().eq([core.node.0]);
         let pause = if let Some((vote, members)) = core.leadership() {
             beat(&core, vote, &members)
-        } else if !members.voter_ids().any(|id| id == core.node.0) {
+        } else if !members.voter_ids().any(|id| id == core.node.0) || core.is_quarantined() {
+            limits.heartbeat
+        } else if core.log.vote_being_saved().is_some() {
+            contact.hear();
             limits.heartbeat
         } else if is_alone {
             stand_alone(&core).await;
@@ -64,8 +78,7 @@ pub async fn run(core: Arc<Core>) {
             if !guard!(ELECTION_WITHOUT_PREVOTE, !pre_vote(&core, &members).await)
                 && contact.silence() >= waits
             {
-                contact.hear();
-                let _ = core.raft.trigger().elect().await;
+                core.stand().await;
             }
             waits = patience(limits);
             between(limits.heartbeat / 2, limits.heartbeat)
@@ -87,18 +100,60 @@ async fn stand_again(core: &Core, members: &Members) {
     while seam::now() < until && !core.is_leader() {
         let is_free = || contact.silence() > limits.promise();
         if is_free() && pre_vote(core, members).await && is_free() && !core.is_leader() {
-            contact.hear();
-            let _ = core.raft.trigger().elect().await;
-            return;
+            return core.stand().await;
         }
         tokio::time::sleep(limits.heartbeat / 10).await;
+    }
+}
+
+/// While this master's election waits for disks, keeps all masters from beginning another one.
+async fn campaign(core: &Core) {
+    let contact = &core.peers.contact;
+    let mut calls = FuturesUnordered::new();
+    loop {
+        calls.clear();
+        core.log.voting.notified().await;
+
+        // When a voter last said that it was saving its vote for this master.
+        let mut awaited = None;
+        loop {
+            let listen = async {
+                while let Some(saving) = calls.next().await {
+                    if saving == core.log.vote().as_ref().map(vote_to_pb) {
+                        awaited = Some(seam::now());
+                    }
+                }
+                std::future::pending::<()>().await;
+            };
+            let _ = tokio::time::timeout(core.limits.heartbeat, listen).await;
+
+            let own = core.log.vote().filter(|vote| vote.leader_id.node_id == core.node.0);
+            let Some(vote) = own.filter(|_| core.leadership().is_none()) else { break };
+            let is_waiting = core.log.pace.busy_for().is_some_and(|time| time < HUNG_SYNC)
+                || awaited.is_some_and(|at| seam::now().since(at) < core.limits.promise());
+            let is_waiting = guard!(SLOW_ELECTION_BEGINS_ANEW, is_waiting);
+            if is_waiting {
+                mark!("raft: an election waits for disks");
+                contact.hear();
+            } else if core.peers.votes_asked.load(Ordering::Relaxed) == 0 {
+                break;
+            }
+
+            let members = core.raft.metrics().borrow().membership_config.clone();
+            for (id, master) in members.nodes().filter(|(id, _)| **id != core.node.0) {
+                let (id, master) = (*id, master.clone());
+                calls.push(async move {
+                    call(core, id, &master, is_waiting.then_some(vote)).await.ok()?.saving
+                });
+            }
+        }
     }
 }
 
 /// The only voter needs no other vote. It stands unless it is still writing its own.
 async fn stand_alone(core: &Core) {
     if core.raft.metrics().borrow().state == openraft::ServerState::Follower {
-        let _ = core.raft.trigger().elect().await;
+        core.stand().await;
     }
 }
 
@@ -138,30 +193,74 @@ async fn pre_vote(core: &Core, members: &Members) -> bool {
 
 /// Whether master `to` would vote for this node.
 async fn ask(core: &Core, to: u64, master: &Master) -> (u64, bool) {
-    let request = pb::RaftVoteRequest {
-        vote: None,
-        last_log: core.last_log().as_ref().map(id_to_pb),
-        from_incarnation: core.incarnation.bytes(),
-        to,
-        to_incarnation: master.incarnation.bytes(),
-        epoch: core.peers.epoch.own,
-    };
-    let deadline = core.limits.promise();
-    let Ok(address) = core.pool.trust().routes().for_raft(to, &master.address) else {
-        return (to, false);
-    };
-    let call = core.pool.call::<calls::RaftPreVote>(&address, &request, Vec::new(), deadline);
-    let would = match call.await.inspect_err(|error| core.peers.epoch.note(error)) {
-        Ok((reply, _)) => reply.granted,
+    let would = match call(core, to, master, None).await {
+        Ok(reply) => reply.granted,
         // An older version does not know the call. Only the election shows how that master votes.
         Err(error) => error.code() == Some(RefusalCode::BadRequest),
     };
     (to, would)
 }
 
+/// Makes the call RaftPreVote. With a vote it says that the election for that vote waits for disks.
+async fn call(
+    core: &Core,
+    to: u64,
+    master: &Master,
+    waiting: Option<Vote>,
+) -> Result<pb::RaftVoteReply, CallError> {
+    let request = pb::RaftVoteRequest {
+        vote: waiting.as_ref().map(vote_to_pb),
+        last_log: core.last_log().as_ref().map(id_to_pb),
+        from_incarnation: core.incarnation.bytes(),
+        to,
+        to_incarnation: master.incarnation.bytes(),
+        epoch: core.peers.epoch.own,
+        sync_us: core.log.pace.expected().as_micros() as u64,
+    };
+    let deadline = core.limits.promise();
+    let address = core.pool.trust().routes().for_raft(to, &master.address);
+    let address = address.map_err(CallError::NotSent)?;
+    let call = core.pool.call::<calls::RaftPreVote>(&address, &request, Vec::new(), deadline);
+    Ok(call.await.inspect_err(|error| core.peers.epoch.note(error))?.0)
+}
+
+/// Kept while openraft may be asked for a vote. Until it has handled that request, this master makes
+/// no promise without it.
+pub struct Ballot<'a>(&'a Core);
+
+impl Drop for Ballot<'_> {
+    fn drop(&mut self) {
+        let peers = self.0.peers.clone();
+        // openraft handles its requests in order.
+        self.0.raft.external_request(move |state| peers.contact.close_ballot(*state.vote_ref()));
+    }
+}
+
 impl Core {
     pub(super) fn last_log(&self) -> Option<LogId> {
         self.log.with_wal(|wal| wal.last()).map(id_from_wal)
+    }
+
+    pub(super) fn open_ballot(&self) -> Ballot<'_> {
+        self.peers.contact.open_ballot();
+        Ballot(self)
+    }
+
+    /// Begins an election of this master.
+    pub(super) async fn stand(&self) {
+        self.peers.contact.hear();
+        let _ballot = self.open_ballot();
+        // An error means that openraft's core has ended, which `core::watch` reports.
+        let _ = self.raft.trigger().elect().await;
+    }
+
+    /// A candidate says that its election waits for disks. This master waits too, unless its own
+    /// disk is much faster.
+    pub(super) fn note_campaign(&self, vote: Vote, sync_time: Duration) {
+        let contact = &self.peers.contact;
+        if vote >= contact.highest_vote() && !is_much_slower(sync_time, self.log.pace.expected()) {
+            contact.hear();
+        }
     }
 
     /// The answer to the pre-vote of a master whose log ends at `last`.
@@ -171,7 +270,9 @@ impl Core {
         let is_followed = self
             .leadership()
             .is_some_and(|(vote, members)| contact.is_confirmed(vote, &members, lately));
-        !is_followed && contact.silence() > self.limits.promise() && last >= self.last_log()
+        let is_free =
+            contact.silence() > self.limits.promise() && self.log.vote_being_saved().is_none();
+        !is_followed && is_free && last >= self.last_log()
     }
 
     /// Whether the request for this vote may go to openraft, which lets a leader vote at any time.
@@ -180,6 +281,9 @@ impl Core {
     pub(super) fn may_vote(&self, candidate: Vote) -> bool {
         if self.lease().is_some() {
             mark!("raft: a leader with a lease refuses a vote");
+            return false;
+        }
+        if self.peers.contact.is_promised() {
             return false;
         }
         if let Some((own, _)) = self.leadership().filter(|(own, _)| candidate > *own) {

@@ -1,6 +1,6 @@
 //! Invariant B3: a leader whose wall clock is far from the masters' median hands the leadership
-//! over to a master whose clock is near the median. The order of the regions is another reason to
-//! hand over.
+//! over to a master whose clock is near the median. The order of the regions and a fitter master are
+//! other reasons to hand over. No reason makes a master the leader that is worse off (invariant L5).
 //!
 //! A group without a leader is worse than a leader with a wrong clock. So the leader continues
 //! until it finds a suitable master. After the handover it may stand for election again, like any
@@ -87,8 +87,9 @@ impl Rounds {
 }
 
 /// Tries to make one of these followers the leader. Returns whether this node's term has ended;
-/// `None` if all of them lag too far behind to try.
-pub async fn attempt(core: &Core, near: &[u64]) -> Option<bool> {
+/// `None` if all of them are less fit than this node, or lag too far behind to try.
+pub async fn attempt(core: &Core, followers: &[u64]) -> Option<bool> {
+    let near = &Vec::from_iter(followers.iter().copied().filter(|id| !core.is_less_fit(*id)));
     near.iter().find_map(|id| matched(core, *id, BEHIND_MAX))?;
     let term = core.term();
     hand_over(core, near).await;
@@ -107,7 +108,9 @@ fn matched(core: &Core, node: u64, behind_max: u64) -> Option<LogId> {
 /// Asks one of the masters `near` the median, which must have the whole log, to stand for election.
 /// Until that master leads or the attempt fails, this node adds no entries to the log.
 async fn hand_over(core: &Core, near: &[u64]) {
-    let pause = core.limits.election_min;
+    // The entries in flight wait for the disk, and so does the vote for the successor.
+    let syncs = core.log.pace.usual() * 2;
+    let pause = core.limits.election_min + syncs;
     let poll = core.limits.heartbeat / 10;
     let term = core.term();
     // With all slots taken no entry is in flight, and proposals wait.
@@ -130,7 +133,7 @@ async fn hand_over(core: &Core, near: &[u64]) {
         tracing::info!(node, %refusal, "a follower refused to stand for election");
         return;
     }
-    let give_up = seam::now() + core.limits.election_max;
+    let give_up = seam::now() + core.limits.election_max + syncs;
     while core.is_leader() && core.term() == term {
         if seam::now() >= give_up {
             return;

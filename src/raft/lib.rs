@@ -5,11 +5,13 @@
 //! [`RaftNode::start`]. The log is synced on the runtime's own threads; checkpoints and snapshots
 //! are written on threads that may block for long.
 //!
-//! **A damaged master.** If the log or the tables are damaged, missing or older than they were, the
-//! master may have lost votes and entries that it acknowledged. It must not take part under its id
-//! again, so [`RaftNode::start`] fails. If [`StartError::is_damage`] is true, the master can enter
-//! its group again under a new id, because the other masters still have that data.
-//! [`RaftNode::corruption`] reports damage to the tables that was found after the start.
+//! **A damaged log.** If the log is damaged, missing or older than it was, the master may have lost
+//! votes and entries that it acknowledged. It must not take part under its id again, so
+//! [`RaftNode::start`] fails. If [`StartError::is_damage`] is true, the master can enter its group
+//! again under a new id, because the other masters still have that data.
+//!
+//! **Damaged tables** follow from the log, so the master keeps its id. The modules `scrub` and
+//! `inspect` find the damage, and `quarantine` and `rebuild` repair it.
 //!
 //! **A full disk.** The module `space` decides when the leader may propose only commands that free
 //! space.
@@ -24,24 +26,36 @@ mooseng_core::assert_same_world!();
 
 mod clocks;
 mod contact;
+mod copies;
 mod core;
 mod elections;
 mod epoch;
+mod export;
+mod fitness;
 mod following;
 mod handover;
+mod hold;
+mod inspect;
+mod integrity;
 mod log;
 mod machine;
 mod members;
 mod network;
+mod pace;
 mod propose;
 mod purge;
+mod quarantine;
 mod reach;
 mod reads;
+mod rebuild;
 mod receive;
 mod rehearsal;
+mod repeats;
 mod rules;
 mod runtime;
+mod scrub;
 mod space;
+mod start;
 mod steady;
 #[cfg(test)]
 mod tests;
@@ -50,9 +64,13 @@ mod work;
 
 pub use self::core::FatalHook;
 pub use epoch::is_of_other_restore;
+pub use export::{ExportError, Exported, state_before};
+pub use fitness::{Aspect, has_slower_disk};
+pub use hold::HOLD;
 pub use machine::{Applied, Observe, Taken};
 pub use members::{Joined, Member, NotJoined, join};
 pub use propose::Done;
+pub use quarantine::ENTRY_REMEDY;
 pub use space::RESERVE;
 
 use self::core::Core;
@@ -62,21 +80,18 @@ use mooseng_core::ids::{LogIndex, NodeId, Term, Uuid};
 use mooseng_core::limits::Limits;
 use mooseng_core::seam::Mutex;
 use mooseng_core::seam::{self, Disk};
-use mooseng_core::{guard, mark, pb};
+use mooseng_core::{guard, pb};
 use mooseng_namespace::Namespace;
-use mooseng_tables::{Db, TableError, View};
+use mooseng_tables::{TableError, View};
 use mooseng_wal::{Wal, WalError};
 use mooseng_wire::{Incoming, Outgoing, Peer, Pool, Refusal, Role};
 use network::Peers;
-use openraft::{Config, SnapshotPolicy};
 use space::Space;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use types::Master;
 use work::DiskWork;
 
 /// The file of the tables on the master's disk.
@@ -92,6 +107,8 @@ pub struct RaftConfig {
     pub incarnation: Uuid,
     /// host:port at which the other masters reach this one.
     pub address: String,
+    /// Addresses of other masters, which are asked for a copy if the tables cannot be opened.
+    pub peers: Vec<String>,
     pub limits: Arc<Limits>,
     pub disk: Arc<dyn Disk>,
     /// Whether to found a group with this node as its only member if the log is empty.
@@ -173,11 +190,6 @@ pub struct RaftCounters {
     pub log_bytes: u64,
 }
 
-/// The remedy for a master that may have lost votes or entries that it acknowledged.
-const REPLACE: &str = "remove this master from the group and start a new one in an empty \
-                       directory with --join; a single master can go on only with an earlier copy of \
-                       its whole directory, and loses all later changes";
-
 /// Creates an empty log in a new data directory. Call this before the node id is written to the
 /// directory, because a node with an id and without a log refuses to start (invariant B4).
 pub fn prepare(disk: &Arc<dyn Disk>, limits: &Limits) -> Result<(), WalError> {
@@ -209,17 +221,15 @@ impl RaftNode {
     /// Opens log and tables, applies the entries that are known to be committed, and joins the
     /// group.
     pub async fn start(config: RaftConfig, pool: Arc<Pool>) -> Result<Arc<RaftNode>, StartError> {
-        check_present(&config)?;
+        start::check_present(&config)?;
         let work = DiskWork::default();
         let space = Space::new(config.disk.clone(), &config.limits, work.clone());
         let mut wal = Wal::open(config.disk.clone(), &config.limits)?;
-        let (db, checkpoint) = Db::open(config.disk.clone(), TABLES, &config.limits)?;
-        seam::settle().await;
-        check_not_rolled_back(&config, &wal, checkpoint.as_ref())?;
+        let ((machine, checkpoint), suspicion) =
+            start::open_tables(&config, &pool, &mut wal).await?;
         if config.began_epoch {
             epoch::begin(&config, &mut wal)?;
         }
-        let machine = Namespace::new(db, config.limits.clone());
         let observe = config.observe.clone();
         let (shared, checkpointed) =
             Shared::new(machine, checkpoint.as_ref(), &config.limits, observe, work)
@@ -228,19 +238,26 @@ impl RaftNode {
             Term(wal.vote().map_or(0, |vote| vote.term.0)),
             wal.last().map_or(LogIndex(0), |id| id.index),
         );
-        let mut log = Log::new(wal, &config.limits, checkpointed);
-        log.steps_down =
-            guard!(RESTARTED_LEADER_KEEPS_TERM, has_led_others(&config, &log, &shared).await?);
+        let mut log = Log::new(wal, &config.limits, checkpointed)?;
+        seam::settle().await;
+        let has_led_others = start::has_led_others(&config, &log, &shared).await?;
+        log.steps_down = guard!(RESTARTED_LEADER_KEEPS_TERM, has_led_others);
+        let mut damaged_for_good = false;
+        if let Some(suspicion) = suspicion {
+            let has_others = start::has_others(&log, &shared).await?;
+            damaged_for_good = suspicion.resume(&shared.integrity, &*config.disk, has_others);
+        }
+
         let peers = Peers::new(&config, at_start.0, pool, log.clone(), shared.clone());
         let raft = openraft::Raft::new(
             config.node.0,
-            Arc::new(openraft_config(&config)?),
+            Arc::new(start::openraft_config(&config)?),
             peers.clone(),
             log.clone(),
             Applier { shared: shared.clone(), log: log.clone(), rehearsal: Default::default() },
         )
         .await
-        .map_err(|e| start_error(&shared, e.to_string()))?;
+        .map_err(|e| start::start_error(&shared, e.to_string()))?;
         // `peers` was passed to openraft before this handle existed.
         let _ = peers.raft.set(raft.clone());
         shared.set_running();
@@ -252,6 +269,7 @@ impl RaftNode {
             cluster: config.cluster,
             incarnation: config.incarnation,
             limits: config.limits.clone(),
+            disk: config.disk.clone(),
             raft,
             shared,
             log,
@@ -269,11 +287,16 @@ impl RaftNode {
             fatal: config.fatal.clone(),
             at_start,
             space: space.state(),
+            copies: Default::default(),
+            last_commit_ms: 0.into(),
+            is_finalized: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
         });
         let node = RaftNode { core, tasks: Mutex::default() };
         node.enter_group(&config).await?;
-        *node.tasks.lock() = spawn_tasks(&node.core, proposal_queue, read_queue, space);
+        let mut tasks = spawn_tasks(&node.core, proposal_queue, read_queue, space);
+        tasks.push(seam::spawn(scrub::run(node.core.clone(), damaged_for_good)));
+        *node.tasks.lock() = tasks;
         Ok(Arc::new(node))
     }
 
@@ -281,8 +304,8 @@ impl RaftNode {
     /// the node runs.
     async fn enter_group(&self, config: &RaftConfig) -> Result<(), StartError> {
         let raft = &self.core.raft;
-        let entered = match check_membership(config, raft).await {
-            Ok(()) => create_group(config, raft).await,
+        let entered = match start::check_membership(config, raft).await {
+            Ok(()) => start::create_group(config, raft).await,
             refused => refused,
         };
         if entered.is_err() {
@@ -320,7 +343,7 @@ impl RaftNode {
     }
 
     /// On the leader: asks this voter to lead, and returns whether the term has ended. `None` if
-    /// the voter's clock is wrong, or its log too short.
+    /// the voter's clock is wrong, its log too short, or its fitness worse than this master's.
     pub async fn hand_over(&self, to: NodeId) -> Option<bool> {
         handover::attempt(&self.core, &self.core.clocks.near(&[to.0])).await
     }
@@ -364,9 +387,17 @@ impl RaftNode {
         self.core.node
     }
 
-    /// Damage that was found in the table file.
+    /// Damage to the tables that this master has not repaired.
     pub fn corruption(&self) -> Option<String> {
-        self.core.shared.lock().machine.db().corruption()
+        let finding = self.core.shared.integrity.finding();
+        let damage = finding.filter(|finding| finding.cause != integrity::Cause::Entry);
+        damage.map(|finding| finding.text).or(self.core.shared.lock().machine.db().corruption())
+    }
+
+    /// Changes the tables past the log, as a fault of the machine or the program would.
+    #[cfg(feature = "sim")]
+    pub fn tamper<R>(&self, change: impl FnOnce(&mut mooseng_tables::Db) -> R) -> R {
+        change(self.core.shared.lock().machine.db_mut())
     }
 
     /// Whether no leader has called this node for this time, or no majority has answered it as the
@@ -384,7 +415,7 @@ impl RaftNode {
         let term = self.core.term();
         let last = self.core.shared.lock().last;
         let own = last.is_some_and(|id| id.leader_id.term == term.0);
-        self.is_leader() && own && !self.core.is_replaying()
+        self.is_leader() && own && !self.core.is_replaying() && !self.is_quarantined()
     }
 
     /// The time that a command proposed now would carry, nanoseconds since 1970.
@@ -420,25 +451,19 @@ impl RaftNode {
         members::remove(&self.core, node).await
     }
 
-    /// Answers the calls RaftVote, RaftAppend, RaftSnapshot, Committed, Join, Leader and
-    /// StandForElection.
+    /// Answers the calls between masters, and the call Leader.
     pub async fn handle(&self, peer: Arc<Peer>, request: Incoming) -> Result<Outgoing, Refusal> {
         self.core.handle(&peer, request).await
     }
 
-    /// Whether the disk is nearly full, so that only commands that free space should be proposed.
-    pub fn space_is_low(&self) -> bool {
+    /// Whether this master's own disk is nearly full.
+    pub fn own_space_is_low(&self) -> bool {
         self.core.space.is_low()
     }
 
     /// By how many bytes the rows must shrink before the tables need no more of the disk.
     pub fn excess_row_bytes(&self) -> u64 {
         self.core.shared.lock().machine.db().excess_row_bytes()
-    }
-
-    /// Disk space that new commands can use before space is low, bytes.
-    pub fn spare_disk_bytes(&self) -> u64 {
-        self.core.space.spare_bytes()
     }
 
     pub fn metrics(&self) -> RaftCounters {
@@ -459,11 +484,12 @@ impl RaftNode {
             let _ = task.await;
         }
         self.core.shared.stop_checkpoints();
+        self.core.log.stop_waiting();
         let _ = self.core.raft.shutdown().await;
         self.core.shared.work.end().await;
         self.core.stop_receiving().await;
         // If an earlier error has fenced the log, that error was reported then.
-        let _ = self.core.log.with_wal(Wal::close);
+        let _ = self.core.log.close().await;
         // After this the node writes nothing to the directory, which may be opened again at once.
         self.core.shared.lock().machine.db_mut().retire();
     }
@@ -505,139 +531,8 @@ fn spawn_tasks(
         seam::spawn(handover::run(core.clone())),
         seam::spawn(reach::run(core.clone())),
         seam::spawn(rules::raise(core.clone())),
+        seam::spawn(self::core::measure(core.clone())),
+        seam::spawn(inspect::run(core.clone())),
+        seam::spawn(quarantine::run(core.clone())),
     ]
-}
-
-/// Invariant B4: an empty directory never starts under an existing id.
-fn check_present(config: &RaftConfig) -> Result<(), StartError> {
-    let found = mooseng_wal::inspect(&*config.disk)?;
-    if guard!(WIPED_MASTER_KEEPS_NUMBER, found.live.is_empty()) {
-        mark!("raft: empty directory refused");
-        return Err(StartError::Lost(format!(
-            "{} holds no log although it belongs to master {}: its votes and entries are lost; \
-             {REPLACE}",
-            config.disk.describe(),
-            config.node.0,
-        )));
-    }
-    Ok(())
-}
-
-/// Invariant B4: log and tables must fit together. If the log ends before the checkpoint, an older
-/// copy of the log was restored, unless the log announces the snapshot that has replaced the
-/// tables. If the log does not begin right after the checkpoint or earlier, the entries between
-/// them are missing.
-fn check_not_rolled_back(
-    config: &RaftConfig,
-    wal: &Wal,
-    checkpoint: Option<&pb::CheckpointMeta>,
-) -> Result<(), StartError> {
-    let applied = checkpoint.and_then(|meta| meta.last_applied).map_or(0, |id| id.index);
-    let index = |id: Option<mooseng_wal::LogId>| id.map_or(0, |id| id.index.0);
-    let remedy = format!("an older copy of the log or the tables was restored: {REPLACE}");
-    let place = config.disk.describe();
-    if applied > index(wal.last()).max(index(wal.installing())) {
-        return Err(StartError::Lost(format!(
-            "{place}: the log ends at {}, before the checkpoint at {applied}; {remedy}",
-            index(wal.last()),
-        )));
-    }
-    if applied < index(wal.purged()) {
-        return Err(StartError::Lost(format!(
-            "{place}: the tables are at {applied}, but the log begins after {}; {remedy}",
-            index(wal.purged()),
-        )));
-    }
-    Ok(())
-}
-
-/// Invariant B4: this must be the directory with which this node joined the group. A single voter
-/// may have got a new superblock, because no other master can give it back its state.
-async fn check_membership(
-    config: &RaftConfig,
-    raft: &openraft::Raft<types::Types>,
-) -> Result<(), StartError> {
-    let node = config.node.0;
-    let incarnation = config.incarnation;
-    // openraft's metrics show no members until its core runs, so the core is asked.
-    let asked = raft.with_raft_state(move |state| {
-        let members = state.membership_state.effective();
-        let joined_as = members.get_node(&node).map(|member| member.incarnation);
-        members.voter_ids().any(|id| id != node) && joined_as.is_some_and(|id| id != incarnation)
-    });
-    // If the core has ended, `core::watch` reports why.
-    let is_other_directory = asked.await.unwrap_or(false);
-    if !is_other_directory {
-        return Ok(());
-    }
-    let dir = config.disk.describe();
-    Err(StartError::Identity(format!(
-        "{dir} is not the directory with which master {node} joined; {REPLACE}"
-    )))
-}
-
-/// Whether this node led a group with other masters when it stopped. It must not go on in that term
-/// (invariant C1): its last entry may have been cut off as a torn tail, although it had rotted and
-/// others have it.
-async fn has_led_others(
-    config: &RaftConfig,
-    log: &Log,
-    shared: &Arc<Shared>,
-) -> Result<bool, StartError> {
-    let vote = log.with_wal(|wal| wal.vote());
-    if !vote.is_some_and(|vote| vote.committed && vote.node == config.node) {
-        return Ok(false);
-    }
-    let mut log = log.clone();
-    let mut applier =
-        Applier { shared: shared.clone(), log: log.clone(), rehearsal: Default::default() };
-    let members = openraft::StorageHelper::new(&mut log, &mut applier).get_membership().await;
-    let members = members.map_err(|error| start_error(shared, error.to_string()))?;
-    Ok(members.effective().nodes().count() > 1)
-}
-
-/// The error for a node whose openraft did not start because of `why`. Damage to the tables, if
-/// some was found, is the cause of that.
-fn start_error(shared: &Shared, why: String) -> StartError {
-    let corruption = shared.lock().machine.db().corruption();
-    corruption.map_or(StartError::Raft(why), |what| StartError::Lost(format!("{what}; {REPLACE}")))
-}
-
-/// Creates a group with this node as its only member, if that is configured and the log is empty.
-async fn create_group(
-    config: &RaftConfig,
-    raft: &openraft::Raft<types::Types>,
-) -> Result<(), StartError> {
-    let failed = |e: &dyn std::fmt::Display| StartError::Raft(e.to_string());
-    if !config.bootstrap || raft.is_initialized().await.map_err(|e| failed(&e))? {
-        return Ok(());
-    }
-    let master = Master { address: config.address.clone(), incarnation: config.incarnation };
-    let members = BTreeMap::from([(config.node.0, master)]);
-    raft.initialize(members).await.map_err(|e| failed(&e))
-}
-
-fn openraft_config(config: &RaftConfig) -> Result<Config, StartError> {
-    let limits = &config.limits;
-    let ms =
-        |duration: std::time::Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    Config {
-        cluster_name: config.cluster.to_string(),
-        // openraft sends heartbeats only every one and a half intervals, when it checks its timers.
-        heartbeat_interval: (ms(limits.heartbeat) * 2 / 3).max(1),
-        // Without its timer openraft uses the first of these times only as the deadline of a vote.
-        // For the second one after a leader's call it refuses votes.
-        enable_elect: false,
-        election_timeout_min: ms(limits.promise()).saturating_sub(1),
-        election_timeout_max: ms(limits.promise()),
-        install_snapshot_timeout: ms(limits.append_deadline),
-        max_payload_entries: 256,
-        snapshot_policy: SnapshotPolicy::Never,
-        // openraft must never purge the log by itself, because the module `purge` decides that.
-        max_in_snapshot_log_to_keep: u64::MAX,
-        purge_batch_size: 1,
-        ..Config::default()
-    }
-    .validate()
-    .map_err(|e| StartError::Raft(e.to_string()))
 }

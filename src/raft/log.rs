@@ -1,18 +1,20 @@
 //! openraft's log storage over [`mooseng_wal`]. Entries and votes are written on the calling thread
-//! and are durable before openraft gets its answer. While mounts send queries, another thread syncs
-//! the entries. Recent entries stay decoded in memory.
+//! and are durable before openraft gets its answer. While mounts send queries or the disk is slow,
+//! another thread syncs them. Recent entries stay decoded in memory.
 //!
 //! openraft counts log entries from 0, `wal` from 1.
 
 use super::machine::operations;
+use super::pace::{Pace, SLOW_SYNC};
 use super::types::{
     Entry, LogId, Types, Vote, entry_bytes, entry_from_bytes, id_from_wal, id_to_wal,
     vote_from_wal, vote_to_wal,
 };
+use bytes::Bytes;
 use mooseng_core::ids::LogIndex;
 use mooseng_core::limits::Limits;
 use mooseng_core::seam::{Mono, Mutex, MutexGuard};
-use mooseng_core::{mark, pb, seam, shrunk};
+use mooseng_core::{guard, mark, pb, seam, shrunk};
 use mooseng_wal::{Wal, WalError};
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{
@@ -20,10 +22,11 @@ use openraft::{
 };
 use std::collections::VecDeque;
 use std::fmt::Debug;
-use std::ops::{Bound, RangeBounds};
+use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 /// Another thread syncs the log only if the last query is at most so old.
 const QUERIED_WITHIN: Duration = Duration::from_secs(1);
@@ -31,6 +34,10 @@ const QUERIED_WITHIN: Duration = Duration::from_secs(1);
 /// arrived during such a sync, the next ones are inline for [`INLINE_FOR`].
 const SHORT_SYNC: Duration = Duration::from_millis(2);
 const INLINE_FOR: Duration = Duration::from_millis(20);
+/// Pause between two attempts to prepare a segment that the next record needs.
+const SHORTAGE_PAUSE: Duration = Duration::from_millis(200);
+/// An idle disk that was slow is measured again after this time, or after ten of its syncs.
+const MEASURED_AFTER: Duration = Duration::from_secs(1);
 
 /// The log of this node, shared by its clones.
 #[derive(Clone)]
@@ -39,11 +46,14 @@ pub struct Log {
     /// When the last query arrived. Network threads set it, and they must not wait for `state`,
     /// which is locked during an inline sync.
     queried: Arc<Mutex<Option<Mono>>>,
-    /// Held while another thread syncs. Of two syncs at once only one would get an error of the
-    /// disk.
-    sync_turn: Arc<tokio::sync::Mutex<()>>,
-    /// A leader whose disk hangs for longer stands still, so that the others elect a new one.
-    patience: Duration,
+    /// Held by whoever adds records, until they are synced: no record may be added during a sync,
+    /// and of two syncs at once only one would get an error of the disk.
+    turn: Arc<tokio::sync::Mutex<()>>,
+    pub pace: Arc<Pace>,
+    /// Notified when a vote is about to be saved.
+    pub voting: Arc<Notify>,
+    /// Ends the waits for a segment.
+    is_stopping: Arc<AtomicBool>,
     checkpointed: watch::Receiver<Checkpointed>,
     /// openraft gets the stored vote as that of a candidate, so that it does not go on leading in
     /// that term.
@@ -63,6 +73,7 @@ struct State {
     /// Number of entries appended since the start.
     entries: u64,
     inline_until: Mono,
+    is_saving_vote: bool,
 }
 
 fn write_error(error: WalError) -> StorageError<u64> {
@@ -74,7 +85,16 @@ fn read_error(error: impl std::fmt::Display) -> StorageError<u64> {
 }
 
 impl Log {
-    pub fn new(wal: Wal, limits: &Limits, checkpointed: watch::Receiver<Checkpointed>) -> Log {
+    /// Syncs once, to measure the disk.
+    pub fn new(
+        mut wal: Wal,
+        limits: &Limits,
+        checkpointed: watch::Receiver<Checkpointed>,
+    ) -> Result<Log, WalError> {
+        wal.touch();
+        let (synced, took) = seam::cost::timed(|| wal.sync());
+        synced?;
+
         let state = State {
             wal,
             recent: VecDeque::new(),
@@ -82,11 +102,18 @@ impl Log {
             recent_bytes_max: limits.log_cache_bytes,
             entries: 0,
             inline_until: Mono::default(),
+            is_saving_vote: false,
         };
-        let state = Arc::new(Mutex::new(state));
-        let patience = limits.heartbeat;
-        let (queried, sync_turn) = (Arc::default(), Arc::default());
-        Log { state, queried, sync_turn, patience, checkpointed, steps_down: false }
+        Ok(Log {
+            state: Arc::new(Mutex::new(state)),
+            queried: Arc::default(),
+            turn: Arc::default(),
+            pace: Arc::new(Pace::new(took)),
+            voting: Arc::default(),
+            is_stopping: Arc::default(),
+            checkpointed,
+            steps_down: false,
+        })
     }
 
     /// Notes that a query has arrived, so that the next ones need not wait for syncs.
@@ -96,27 +123,140 @@ impl Log {
 
     /// [`Wal::announce_install`].
     pub async fn announce_install(&self, upto: &LogId) -> Result<(), WalError> {
-        let _turn = self.sync_turn.lock().await;
-        self.state().wal.announce_install(id_to_wal(upto))
+        let upto = id_to_wal(upto);
+        self.record_in_task(move |wal| wal.set_installing(upto)).await
     }
 
-    /// Makes the appended entries durable.
+    /// Measures an idle disk that was slow, so that this master learns when it has recovered.
+    pub async fn measure_if_due(&self) {
+        let latest = self.pace.latest();
+        if latest > SLOW_SYNC && self.pace.idle_for() > MEASURED_AFTER.max(latest * 10) {
+            let touch = |wal: &mut Wal| {
+                wal.touch();
+                Ok(())
+            };
+            // An error fences the log, and the next write reports it.
+            let _ = self.record_in_task(touch).await;
+        }
+    }
+
+    /// [`Log::record`] for a caller that may be dropped: the turn must outlast the sync.
+    async fn record_in_task(
+        &self,
+        add: impl FnOnce(&mut Wal) -> Result<(), WalError> + Send + 'static,
+    ) -> Result<(), WalError> {
+        let log = self.clone();
+        let task = seam::spawn(async move { log.record(|state| add(&mut state.wal)).await });
+        task.await.unwrap_or_else(|error| Err(WalError::Fenced(error.to_string())))
+    }
+
+    /// Adds a short record, and has another thread sync it.
+    async fn record(
+        &self,
+        add: impl FnOnce(&mut State) -> Result<(), WalError>,
+    ) -> Result<(), WalError> {
+        let _turn = self.turn.lock().await;
+        self.make_room(0).await?;
+        let added = add(&mut self.state());
+        seam::settle().await;
+        added?;
+        self.sync_aside().await
+    }
+
+    /// Makes the appended entries durable. The caller has the turn.
     async fn sync(&self) -> Result<(), WalError> {
         let began = seam::now();
         let queried = *self.queried.lock();
-        if self.state().syncs_inline(began, queried) {
-            return self.state().wal.sync();
+        let is_slow = guard!(SLOW_SYNC_BLOCKS_MASTER, self.pace.latest() > SLOW_SYNC);
+        if !is_slow && self.state().syncs_inline(began, queried) {
+            let (synced, took) = seam::cost::timed(|| self.state().wal.sync());
+            self.pace.end(Some(took));
+            return synced;
         }
-        let _turn = self.sync_turn.lock().await;
-        let Some(file) = self.state().wal.begin_sync()? else { return Ok(()) };
-        mark!("raft: log synced by another thread");
-        let synced = seam::blocking_briefly(self.patience, move || file.sync_data()).await;
-        let mut state = self.state();
+
+        self.sync_aside().await?;
         let now = seam::now();
         if *self.queried.lock() < Some(began) && now.since(began) < SHORT_SYNC {
-            state.inline_until = now + INLINE_FOR;
+            self.state().inline_until = now + INLINE_FOR;
         }
-        state.wal.end_sync(synced)
+        Ok(())
+    }
+
+    /// Syncs on another thread. The caller has the turn.
+    async fn sync_aside(&self) -> Result<(), WalError> {
+        loop {
+            let Some(file) = self.state().wal.begin_sync()? else { return Ok(()) };
+            mark!("raft: log synced by another thread");
+            self.pace.begin();
+            let (synced, took) =
+                seam::blocking(move || seam::cost::timed(|| file.sync_data())).await;
+            self.pace.end(Some(took));
+            self.state().wal.end_sync(synced)?;
+        }
+    }
+
+    /// Makes sure that the next record needs no slow step on this thread, and finds a segment. While
+    /// the disk is full or no file can be opened, this waits: the log would otherwise be fenced. The
+    /// caller has the turn.
+    async fn make_room(&self, payload_bytes: usize) -> Result<(), WalError> {
+        if self.state().wal.fits(payload_bytes) {
+            return Ok(());
+        }
+        self.sync_aside().await?;
+
+        self.pace.begin();
+        while guard!(SHORTAGE_FENCES_LOG, !self.is_stopping.load(Ordering::Relaxed)) {
+            let (job, is_preparing) = self.with_wal(|wal| (wal.spare_wanted(), wal.is_preparing()));
+            match job {
+                Some(job) => {
+                    let spare = seam::blocking(move || job.run()).await;
+                    self.with_wal(|wal| wal.add_spare(spare));
+                }
+                None if is_preparing => tokio::time::sleep(SHORT_SYNC).await,
+                // A segment is free, or the disk has an error that the log will report.
+                None => break,
+            }
+            if self.with_wal(|wal| wal.shortage().is_some() && !wal.has_room(payload_bytes)) {
+                mark!("raft: the log waits for a segment");
+                tokio::time::sleep(SHORTAGE_PAUSE).await;
+            }
+        }
+        self.pace.end(None);
+        Ok(())
+    }
+
+    /// Ends all waits for a segment, now and later.
+    pub fn stop_waiting(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
+    }
+
+    /// [`Wal::close`], after the sync that may be under way.
+    pub async fn close(&self) -> Result<(), WalError> {
+        let _turn = self.turn.lock().await;
+        self.state().wal.close()
+    }
+
+    /// The latest vote, which may not be durable yet.
+    pub fn vote(&self) -> Option<Vote> {
+        self.state().wal.vote().map(vote_from_wal)
+    }
+
+    /// That vote, while it is not durable.
+    pub fn vote_being_saved(&self) -> Option<Vote> {
+        let state = self.state();
+        state.wal.vote().filter(|_| state.is_saving_vote).map(vote_from_wal)
+    }
+
+    /// Drops the entries in memory, which no checksum protects. They are read from the disk again.
+    pub fn forget_recent(&self) {
+        let mut state = self.state();
+        state.recent.clear();
+        state.recent_bytes = 0;
+    }
+
+    /// The first entries of a range of openraft's indexes, as many as one call would carry.
+    pub fn read_some(&self, range: Range<u64>) -> Result<Vec<Entry>, String> {
+        self.state().read(range.start, range.end, shrunk!(REPLICATE_BYTES_MAX, 1024))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -167,21 +307,12 @@ impl State {
         now < self.inline_until || queried.is_none_or(|at| now.since(at) > QUERIED_WITHIN)
     }
 
-    fn append(&mut self, entries: Vec<Entry>) -> Result<(), WalError> {
-        let records: Vec<mooseng_wal::Entry> = entries
-            .iter()
-            .map(|entry| mooseng_wal::Entry {
-                id: id_to_wal(&entry.log_id),
-                payload: entry_bytes(&entry.payload),
-            })
-            .collect();
-        self.wal.append(&records)?;
-        self.entries += entries.len() as u64;
-        for (entry, record) in entries.into_iter().zip(records) {
-            let bytes = memory(&entry, record.payload.len());
-            self.recent_bytes += bytes;
-            self.recent.push_back((entry, bytes));
-        }
+    fn append(&mut self, entry: Entry, payload: Bytes) -> Result<(), WalError> {
+        let bytes = memory(&entry, payload.len());
+        self.wal.append(&[mooseng_wal::Entry { id: id_to_wal(&entry.log_id), payload }])?;
+        self.entries += 1;
+        self.recent_bytes += bytes;
+        self.recent.push_back((entry, bytes));
         while self.recent_bytes > self.recent_bytes_max && self.recent.len() > 1 {
             self.drop_oldest();
         }
@@ -209,7 +340,7 @@ impl State {
         while self.recent.front().is_some_and(|(entry, _)| entry.log_id.index <= upto.index) {
             self.drop_oldest();
         }
-        self.wal.sync()
+        Ok(())
     }
 
     /// Entries in `[from, to)` by openraft's indexes, from memory where possible. Stops after about
@@ -280,7 +411,7 @@ impl RaftLogReader<Types> for Log {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, StorageError<u64>> {
-        let entries = self.state().read(start, end, shrunk!(REPLICATE_BYTES_MAX, 1024));
+        let entries = self.read_some(start..end);
         seam::settle().await;
         entries.map_err(read_error)
     }
@@ -302,18 +433,24 @@ impl RaftLogStorage<Types> for Log {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError<u64>> {
-        let saved = self.state().wal.save_vote(vote_to_wal(vote));
-        seam::settle().await;
+        self.voting.notify_one();
+        let set = |state: &mut State| {
+            state.is_saving_vote = true;
+            state.wal.set_vote(vote_to_wal(vote))
+        };
+        let saved = self.record(set).await;
+        self.state().is_saving_vote = false;
         saved.map_err(|error| StorageIOError::write_vote(AnyError::new(&error)).into())
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError<u64>> {
-        let vote = self.state().wal.vote().map(vote_from_wal);
-        Ok(vote.map(|vote| Vote { committed: vote.committed && !self.steps_down, ..vote }))
+        Ok(self.vote().map(|vote| Vote { committed: vote.committed && !self.steps_down, ..vote }))
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError<u64>> {
         let Some(committed) = committed else { return Ok(()) };
+        let _turn = self.turn.lock().await;
+        self.make_room(0).await.map_err(write_error)?;
         self.state().wal.save_committed(id_to_wal(&committed)).map_err(write_error)
     }
 
@@ -335,9 +472,16 @@ impl RaftLogStorage<Types> for Log {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries = entries.into_iter().collect();
-        let appended = self.state().append(entries);
-        let synced = if appended.is_ok() { self.sync().await } else { appended };
+        let append = async {
+            let _turn = self.turn.lock().await;
+            for entry in entries {
+                let payload = entry_bytes(&entry.payload);
+                self.make_room(payload.len()).await?;
+                self.state().append(entry, payload)?;
+            }
+            self.sync().await
+        };
+        let synced = append.await;
         seam::settle().await;
         synced.map_err(write_error)?;
         callback.log_io_completed(Ok(()));
@@ -346,6 +490,8 @@ impl RaftLogStorage<Types> for Log {
 
     async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError<u64>> {
         mark!("raft: conflicting entries truncated");
+        let _turn = self.turn.lock().await;
+        self.make_room(0).await.map_err(write_error)?;
         self.state().truncate(&log_id).map_err(write_error)
     }
 
@@ -361,8 +507,6 @@ impl RaftLogStorage<Types> for Log {
         if !reached.unwrap_or(false) {
             return Err(read_error("no checkpoint covers the entries to purge"));
         }
-        let purged = self.state().purge(&upto);
-        seam::settle().await;
-        purged.map_err(write_error)
+        self.record(|state| state.purge(&upto)).await.map_err(write_error)
     }
 }

@@ -8,7 +8,12 @@
 //!
 //! **A full disk.** A checkpoint that finds the disk full changes nothing and is tried again until
 //! there is room. Reads and commands continue meanwhile. Only the log cannot be purged.
+//!
+//! **Corrupt tables.** A quarantined master skips the entries that openraft passes on, and applies
+//! them from its log when it has new tables. So the tables may be behind openraft, or ahead of it.
 
+use super::inspect::Hashes;
+use super::integrity::{Cause, Integrity};
 use super::log::{Checkpointed, Log};
 use super::types::{Entry, LogId, Members, Types, id_from_pb, id_to_pb, membership_from_pb};
 use super::types::{Master, members_to_pb};
@@ -17,15 +22,16 @@ use mooseng_core::backoff::Backoff;
 use mooseng_core::ids::{LogIndex, NodeId, Term};
 use mooseng_core::limits::Limits;
 use mooseng_core::seam::{Mutex, MutexGuard};
-use mooseng_core::{fault, mark, pb, seam};
+use mooseng_core::{fault, guard, mark, pb, seam};
 use mooseng_namespace::Namespace;
-use mooseng_tables::{Checkpoint, Finished, Garbage, Read, Received, TableError, View};
+use mooseng_tables::{Checkpoint, Finished, Garbage, Installed, Read, Received, TableError, View};
 use openraft::entry::EntryPayload;
 use openraft::storage::RaftStateMachine;
 use openraft::{
     AnyError, OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta, StorageError,
     StorageIOError, StoredMembership,
 };
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -80,6 +86,14 @@ pub struct Inner {
     pub last: Option<LogId>,
     /// The membership after that entry.
     pub members: Members,
+    /// The last entry that openraft has passed on for applying.
+    pub committed: Option<LogId>,
+    pub hashes: Hashes,
+    /// How often the tables were replaced.
+    pub installs: u64,
+    /// New tables must have applied the entry with this index of openraft: the log may be purged up
+    /// to it, or this master cannot apply it.
+    pub least_copy: u64,
     /// Last entry and membership of the durable checkpoint.
     durable: Option<(LogId, Members)>,
 }
@@ -87,6 +101,7 @@ pub struct Inner {
 /// The state machine, shared by the tasks of the node. Its lock is never held across an await.
 pub struct Shared {
     inner: Mutex<Inner>,
+    pub integrity: Integrity,
     /// Tells the log which entries it may purge.
     checkpointed: watch::Sender<Checkpointed>,
     /// Notified when a checkpoint should begin.
@@ -129,9 +144,23 @@ impl Shared {
         mooseng_core::posix::vet_released(rules)
             .map_err(|why| TableError::Unreleased(why).to_string())?;
         let (checkpointed, watching) = watch::channel(Some(reached));
-        let inner = Inner { machine, last, members: members.unwrap_or_default(), durable };
+        let mut hashes = Hashes::default();
+        if last.is_some() {
+            hashes.push(reached, machine.db().hash());
+        }
+        let inner = Inner {
+            machine,
+            last,
+            members: members.unwrap_or_default(),
+            committed: last,
+            hashes,
+            installs: 0,
+            least_copy: last.map_or(0, |id| id.index),
+            durable,
+        };
         let shared = Shared {
             inner: Mutex::new(inner),
+            integrity: Integrity::default(),
             checkpointed,
             wanted: Notify::new(),
             finished: Notify::new(),
@@ -191,52 +220,149 @@ impl Shared {
         }
     }
 
+    /// Quarantines this master if the error is damage. Returns whether it is quarantined: its old
+    /// tables may then fail in any way.
+    pub fn quarantine_for(&self, error: &TableError) -> bool {
+        if error.is_corrupt() {
+            self.integrity.quarantine(Cause::Damage, error.finding());
+        }
+        self.integrity.is_quarantined()
+    }
+
+    /// Applies the entries that openraft passes on. One that is skipped has no outcomes.
     fn apply(&self, entries: Vec<Entry>) -> Result<Vec<Vec<pb::Outcome>>, (LogId, TableError)> {
         let mut inner = self.lock();
         let mut results = Vec::with_capacity(entries.len());
         for entry in entries {
-            let mut outcomes = Vec::new();
-            match &entry.payload {
-                EntryPayload::Blank => {}
-                EntryPayload::Normal(command) => {
-                    let term = Term(entry.log_id.leader_id.term);
-                    let index = LogIndex(entry.log_id.index + 1);
-                    outcomes = inner
-                        .machine
-                        .apply(term, index, &command.command)
-                        .map_err(|error| (entry.log_id, error))?;
-                    self.operations.fetch_add(operations(&command.command), Ordering::Relaxed);
-                    self.rules.fetch_max(command.command.rules, Ordering::Relaxed);
-                }
-                EntryPayload::Membership(membership) => {
-                    inner.members = StoredMembership::new(Some(entry.log_id), membership.clone());
-                }
-            }
-            inner.last = Some(entry.log_id);
-            let taken = match &entry.payload {
-                EntryPayload::Normal(command) => Taken::Command(&command.command, &outcomes),
-                EntryPayload::Blank | EntryPayload::Membership(_) => Taken::Other,
-            };
-            self.observe(&inner, taken);
-            results.push(outcomes);
+            inner.committed = Some(entry.log_id);
+            let is_applied = inner.last.is_some_and(|last| last.index >= entry.log_id.index);
+            results.push(if is_applied || self.integrity.is_quarantined() {
+                Vec::new()
+            } else {
+                self.apply_or_halt(&mut inner, &entry).map_err(|error| (entry.log_id, error))?
+            });
         }
+        self.ask_for_checkpoint(&inner);
+        Ok(results)
+    }
+
+    fn ask_for_checkpoint(&self, inner: &Inner) {
         let db = inner.machine.db();
         if db.overlay_bytes() >= self.overlay_bytes_checkpoint || db.is_checkpoint_urgent() {
             self.wanted.notify_one();
         }
-        Ok(results)
+    }
+
+    /// Applies an entry. If that fails halfway, the master is quarantined, so the entry is never
+    /// left out. Only an error that must end the process is returned.
+    fn apply_or_halt(
+        &self,
+        inner: &mut Inner,
+        entry: &Entry,
+    ) -> Result<Vec<pb::Outcome>, TableError> {
+        let failure = match seam::catch_panic(|| self.apply_one(inner, entry)) {
+            Ok(Ok(outcomes)) => return Ok(outcomes),
+            Ok(Err(error @ TableError::Malformed { .. })) => {
+                describe_failure(&entry.log_id, &error)
+            }
+            Ok(Err(error)) if self.quarantine_for(&error) => return Ok(Vec::new()),
+            Ok(Err(error)) => return Err(error),
+            Err(panic) => describe_failure(&entry.log_id, &panic),
+        };
+        mark!("raft: an entry cannot be applied");
+        inner.least_copy = inner.least_copy.max(entry.log_id.index);
+        self.integrity.quarantine(Cause::Entry, failure);
+        Ok(Vec::new())
+    }
+
+    fn apply_one(&self, inner: &mut Inner, entry: &Entry) -> Result<Vec<pb::Outcome>, TableError> {
+        let index = LogIndex(entry.log_id.index + 1);
+        let mut outcomes = Vec::new();
+        match &entry.payload {
+            EntryPayload::Blank => {}
+            EntryPayload::Normal(command) => {
+                let term = Term(entry.log_id.leader_id.term);
+                outcomes = inner.machine.apply(term, index, &command.command)?;
+                self.operations.fetch_add(operations(&command.command), Ordering::Relaxed);
+                self.rules.fetch_max(command.command.rules, Ordering::Relaxed);
+            }
+            EntryPayload::Membership(membership) => {
+                inner.members = StoredMembership::new(Some(entry.log_id), membership.clone());
+            }
+        }
+        inner.last = Some(entry.log_id);
+        inner.hashes.push(index.0, inner.machine.db().hash());
+
+        let taken = match &entry.payload {
+            EntryPayload::Normal(command) => Taken::Command(&command.command, &outcomes),
+            EntryPayload::Blank | EntryPayload::Membership(_) => Taken::Other,
+        };
+        self.observe(inner, taken);
+        Ok(outcomes)
+    }
+
+    /// The indexes of the committed entries that the new tables of a quarantined master lack. If
+    /// there are none, the quarantine ends. Also `None` if these tables have failed too.
+    pub fn missing_entries(&self) -> Option<Range<u64>> {
+        let inner = self.lock();
+        let after = |id: Option<LogId>| id.map_or(0, |id| id.index + 1);
+        let missing = after(inner.last)..after(inner.committed);
+        if missing.is_empty() {
+            self.integrity.note_caught_up();
+        }
+        Some(missing).filter(|missing| !missing.is_empty() && !self.integrity.is_frozen())
+    }
+
+    /// Applies some of these entries.
+    pub fn replay(&self, entries: &[Entry]) -> Result<(), TableError> {
+        let mut inner = self.lock();
+        for entry in entries {
+            let is_next = inner.last.is_some_and(|last| last.index + 1 == entry.log_id.index);
+            if is_next && !self.integrity.is_frozen() {
+                self.apply_or_halt(&mut inner, entry)?;
+            }
+        }
+        self.ask_for_checkpoint(&inner);
+        Ok(())
+    }
+
+    /// Replaces the state by tables from another master, which have applied the entry `last`.
+    pub fn show(
+        &self,
+        inner: &mut Inner,
+        installed: Installed,
+        last: LogId,
+        members: Members,
+    ) -> Result<Garbage, TableError> {
+        let garbage = inner.machine.db_mut().finish_install(installed);
+        self.rules.fetch_max(inner.machine.rules()?, Ordering::Relaxed);
+        inner.last = Some(last);
+        inner.members = members;
+        inner.installs += 1;
+        inner.hashes = Hashes::default();
+        inner.hashes.push(last.index + 1, inner.machine.db().hash());
+
+        self.integrity.note_replaced();
+        self.observe(inner, Taken::Snapshot);
+        Ok(garbage)
     }
 
     /// Freezes the state for a checkpoint. `None` if no entry was applied yet, if another
-    /// checkpoint is being written, or if the disk might have no room.
+    /// checkpoint is being written, if the disk might have no room, or if the tables are corrupt or
+    /// ahead of openraft.
     fn begin(&self) -> Option<Begun> {
         let pressed = self.pressed.swap(false, Ordering::Relaxed);
         let mut inner = self.lock();
-        let last = inner.last?;
+        let committed = inner.committed?;
+        let last = inner.last.filter(|last| last.index <= committed.index)?;
+        if self.integrity.is_frozen() {
+            return None;
+        }
         let members = inner.members.clone();
         // `begin_checkpoint` sets the state hash.
         let meta = checkpoint_meta(&last, &members, 0);
         let checkpoint = inner.machine.db_mut().begin_checkpoint(meta, pressed)?;
+        inner.least_copy = inner.least_copy.max(last.index);
         Some((checkpoint, last, members))
     }
 
@@ -245,6 +371,7 @@ impl Shared {
         // A checkpoint may finish after a newer snapshot has replaced the tables.
         if inner.durable.as_ref().is_none_or(|(durable, _)| durable.index < last.index) {
             inner.durable = Some((last, members));
+            inner.least_copy = inner.least_copy.max(last.index);
             self.checkpointed.send_replace(Some(last.index + 1));
         }
         self.finished.notify_waiters();
@@ -260,7 +387,17 @@ pub(super) fn operations(command: &pb::Command) -> u64 {
     command.proposals.iter().map(of).sum()
 }
 
-fn checkpoint_position(meta: &pb::CheckpointMeta) -> Result<(LogId, Members), String> {
+/// Names an entry that cannot be applied, and the reason.
+pub fn describe_failure(entry: &LogId, why: &dyn std::fmt::Display) -> String {
+    format!(
+        "log entry {} of term {} cannot be applied: {why}",
+        entry.index + 1,
+        entry.leader_id.term
+    )
+}
+
+/// The last entry and the membership of a checkpoint.
+pub fn checkpoint_position(meta: &pb::CheckpointMeta) -> Result<(LogId, Members), String> {
     let last = meta.last_applied.as_ref().ok_or("the checkpoint names no last entry")?;
     let members = meta.membership.as_ref().map(membership_from_pb).transpose()?;
     Ok((id_from_pb(last)?, members.unwrap_or_default()))
@@ -316,8 +453,8 @@ pub struct Builder {
 
 impl RaftSnapshotBuilder<Types> for Builder {
     async fn build_snapshot(&mut self) -> Result<Snapshot<Types>, StorageError<u64>> {
-        if let Some((checkpoint, last, members)) = self.begun().await? {
-            let finished = self.write(checkpoint).await?;
+        while let Some((checkpoint, last, members)) = self.begun().await? {
+            let Some(finished) = self.write(checkpoint).await? else { continue };
             mark!("raft: checkpoint");
             let garbage = {
                 let mut inner = self.shared.lock();
@@ -350,8 +487,8 @@ impl Builder {
     }
 
     /// Writes a checkpoint, and tries again while the disk is full. Commands that free space are
-    /// applied meanwhile.
-    async fn write(&self, checkpoint: Checkpoint) -> Result<Finished, StorageError<u64>> {
+    /// applied meanwhile. `None` if the tables are corrupt.
+    async fn write(&self, checkpoint: Checkpoint) -> Result<Option<Finished>, StorageError<u64>> {
         let mut checkpoint = Box::new(checkpoint);
         let mut backoff = Backoff::constant(FULL_PAUSE);
         loop {
@@ -362,11 +499,16 @@ impl Builder {
             let tried = self.shared.work.run(write).await;
             let (again, written) = tried.ok_or_else(|| snapshot_error(STOPPING))?;
             match written {
-                Ok(finished) => return Ok(finished),
+                Ok(finished) => return Ok(Some(finished)),
                 Err(error) if error.is_full() => {
                     mark!("raft: checkpoint tried again");
                     tracing::warn!("a checkpoint waits for disk space: {error}");
                 }
+                Err(error) if guard!(SHORTAGE_FENCES_LOG, error.is_out_of_files()) => {
+                    mark!("raft: checkpoint waits for a descriptor");
+                    tracing::warn!("a checkpoint waits for a file descriptor: {error}");
+                }
+                Err(error) if self.shared.quarantine_for(&error) => return Ok(None),
                 Err(error) => {
                     self.shared.stop_checkpoints();
                     return Err(snapshot_error(error));
@@ -393,13 +535,11 @@ impl Applier {
         mark!("raft: snapshot installed");
         let garbage = {
             let mut inner = self.shared.lock();
-            let garbage = inner.machine.db_mut().finish_install(installed);
-            let rules = inner.machine.rules().map_err(snapshot_error)?;
-            self.shared.rules.fetch_max(rules, Ordering::Relaxed);
-            inner.last = Some(last);
-            inner.members = members.clone();
+            let garbage = self.shared.show(&mut inner, installed, last, members.clone());
+            let garbage = garbage.map_err(snapshot_error)?;
+            inner.committed = Some(last);
             self.shared.set_durable(&mut inner, last, members);
-            self.shared.observe(&inner, Taken::Snapshot);
+            self.shared.integrity.note_caught_up();
             garbage
         };
         discard(garbage).await;
@@ -424,8 +564,8 @@ impl RaftStateMachine<Types> for Applier {
         if fault!("raft: entries applied late") {
             tokio::time::sleep(Duration::from_millis(30)).await;
         }
-        let rehearsed = self.rehearsal.run(&self.shared, &entries).await;
-        let results = rehearsed.and_then(|()| self.shared.apply(entries));
+        self.rehearsal.run(&self.shared, &entries).await;
+        let results = self.shared.apply(entries);
         seam::settle().await;
         results.map_err(|(at, error)| StorageIOError::apply(at, AnyError::new(&error)).into())
     }

@@ -4,8 +4,10 @@ use super::RaftConfig;
 use super::clocks::Clocks;
 use super::contact::Contact;
 use super::epoch::Epoch;
+use super::fitness::Fitnesses;
 use super::log::Log;
 use super::machine::{Shared, SnapshotBody};
+use super::pace::HUNG_SYNC;
 use super::purge::Held;
 use super::reach::Reach;
 use super::types::{
@@ -34,6 +36,7 @@ use openraft::{OptionalSend, Snapshot, SnapshotMeta};
 
 use std::future::Future;
 use std::pin::pin;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -44,12 +47,25 @@ const SNAPSHOT_RETRIES: u32 = 8;
 /// (invariant N2).
 const SNAPSHOT_PIECES_MAX: usize = 16;
 
+/// Longest wait for a vote, which takes two syncs and may wait behind another one. The election
+/// does not depend on it: it begins anew as soon as no disk is at work for it.
+const VOTE_DEADLINE: Duration = Duration::from_secs(20);
+
+/// A leader falls silent when its sync takes so many times as long as those of a majority without
+/// it.
+const SILENT_AFTER_SYNCS: u32 = 3;
+/// An append may wait for so many syncs of the follower.
+const APPEND_SYNCS: u32 = 4;
+
 type AppendError = RPCError<u64, Master, RaftError<u64>>;
 
 /// What all connections to other masters share.
 pub struct Peers {
     pub contact: Contact,
     pub reach: Reach,
+    pub fitnesses: Fitnesses,
+    /// Calls for votes that are under way.
+    pub votes_asked: AtomicU32,
     pub epoch: Epoch,
     pub pool: Arc<Pool>,
     pub limits: Arc<Limits>,
@@ -75,6 +91,8 @@ impl Peers {
         Arc::new(Peers {
             contact: Contact::new(term.0),
             reach: Reach::default(),
+            fitnesses: Fitnesses::default(),
+            votes_asked: AtomicU32::new(0),
             epoch: Epoch::new(config.epoch),
             pool,
             limits: config.limits.clone(),
@@ -114,6 +132,16 @@ impl Peers {
         self.shared.rules()
     }
 
+    /// Whether the leader `own` waits so long for its disk that the others would do better without
+    /// it. It then sends no heartbeats, so that they elect one of them.
+    fn is_stalled(&self, own: u64) -> bool {
+        let waited = self.log.pace.busy_for().filter(|time| *time > self.limits.heartbeat);
+        let (Some(waited), Some(raft)) = (waited, self.raft.get()) else { return false };
+        let members = raft.metrics().borrow().membership_config.clone();
+        let others = self.fitnesses.sync_time_without(own, &members);
+        waited > others.map_or(HUNG_SYNC, |time| (time * SILENT_AFTER_SYNCS).min(HUNG_SYNC))
+    }
+
     /// Sends one append call to the master `target` and notes its answer. Sends nothing if the peer
     /// does not know `rules`.
     async fn append(
@@ -125,7 +153,8 @@ impl Peers {
     ) -> Result<pb::RaftAppendReply, CallError> {
         let sent = seam::now();
         let vote = vote_from_pb(&request.vote).map_err(CallError::NotSent)?;
-        if self.reach.is_silent(vote.leader_id.term) {
+        let is_stalled = || request.heads.is_empty() && self.is_stalled(vote.leader_id.node_id);
+        if self.reach.is_silent(vote.leader_id.term) || is_stalled() {
             return Err(CallError::NotSent("this master lets another one lead".to_owned()));
         }
         self.contact.note_sent(vote, target.0, request.commit.map_or(0, |commit| commit.index));
@@ -146,6 +175,7 @@ impl Peers {
         }
         let (reply, _) = answer?;
         self.clocks.note_answer(target.0, reply.clock_ms, sent);
+        self.fitnesses.note(target.0, reply.fitness);
         match reply.result() {
             Appended::HigherVote => {
                 self.contact.note_vote(vote_from_pb(&reply.vote).map_err(CallError::Lost)?)
@@ -160,6 +190,10 @@ impl Peers {
         }
         if request.heads.is_empty() {
             self.contact.note_round_trip(target.0, seam::now().since(sent));
+            // The follower waits for its disk, so it is not the network that delays the entries.
+            if reply.result() == Appended::Partial {
+                self.reach.note_entries(target.0, false);
+            }
         }
         Ok(reply)
     }
@@ -344,7 +378,8 @@ impl Link {
             let (request, payload) = shortened(request, payload, piece);
             let begun = request.clone();
             let call = async move {
-                let deadline = peers.limits.append_deadline;
+                let sync_time = peers.fitnesses.sync_time_of(target.0).min(HUNG_SYNC);
+                let deadline = peers.limits.append_deadline + sync_time * APPEND_SYNCS;
                 peers.append((target, &master, rules), &request, payload, deadline).await
             };
             self.appending = Some((begun, Call(seam::spawn(call))));
@@ -458,7 +493,7 @@ impl Link {
                     && confirmed.is_closed()))
                 && (request.offset - received) as usize + bytes <= link;
             if let Some(from) = after.take_if(|_| fits) {
-                let (piece, last) = cut(view.clone(), from, bytes).await?;
+                let (piece, last) = cut(&self.peers.shared, view.clone(), from, bytes).await?;
                 let this = pb::RaftSnapshotRequest { done: last.is_none(), ..request.clone() };
                 after = last;
                 request.offset += piece.len() as u64;
@@ -495,6 +530,7 @@ impl Link {
 /// The rows after the key `from`, about so many bytes of them, and the key of the last one unless
 /// they end the snapshot.
 async fn cut(
+    shared: &Shared,
     view: View,
     from: Vec<u8>,
     bytes: usize,
@@ -507,8 +543,15 @@ async fn cut(
         let why = "a checkpoint needs the disk space of this snapshot".to_owned();
         return Err(unreachable(&CallError::NotSent(why)).into());
     }
+    let in_doubt = || unreachable(&CallError::NotSent("the tables are corrupt".to_owned()));
+    if shared.integrity.is_quarantined() {
+        return Err(in_doubt().into());
+    }
     let bytes = if fault!("raft: snapshot piece cut short") { 1 } else { bytes };
     seam::blocking(move || view.piece(&from, bytes)).await.map_err(|error| {
+        if shared.quarantine_for(&error) {
+            return in_doubt().into();
+        }
         let error = openraft::AnyError::error(error);
         openraft::StorageError::from(openraft::StorageIOError::read_snapshot(None, error)).into()
     })
@@ -567,7 +610,7 @@ impl RaftNetwork<Types> for Link {
     async fn vote(
         &mut self,
         rpc: VoteRequest<u64>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<u64>, RPCError<u64, Master, RaftError<u64>>> {
         let request = pb::RaftVoteRequest {
             vote: Some(vote_to_pb(&rpc.vote)),
@@ -576,13 +619,18 @@ impl RaftNetwork<Types> for Link {
             to: self.target.0,
             to_incarnation: self.master.incarnation.bytes(),
             epoch: self.peers.epoch.own,
+            sync_us: 0,
         };
         let pool = &self.peers.pool;
-        let ttl = option.hard_ttl();
+        let is_patient = guard!(VOTE_DEADLINE_TOO_SHORT, true);
+        let ttl = if is_patient { VOTE_DEADLINE } else { self.peers.limits.promise() };
         let address = pool.trust().routes().for_raft(self.target.0, &self.master.address);
         let address = address.map_err(|why| unreachable(&CallError::NotSent(why)))?;
         let call = pool.call::<calls::RaftVote>(&address, &request, Vec::new(), ttl);
-        let (reply, _) = call.await.map_err(|error| RPCError::Unreachable(unreachable(&error)))?;
+        self.peers.votes_asked.fetch_add(1, Ordering::Relaxed);
+        let answer = call.await;
+        self.peers.votes_asked.fetch_sub(1, Ordering::Relaxed);
+        let (reply, _) = answer.map_err(|error| RPCError::Unreachable(unreachable(&error)))?;
         Ok(VoteResponse {
             vote: vote_from_pb(&reply.vote).map_err(malformed)?,
             vote_granted: reply.granted,

@@ -4,7 +4,7 @@ use super::ProposeError;
 use super::core::{Core, PROPOSE_DEADLINE};
 use super::types::{LogCommand, Types};
 use mooseng_core::ids::{LogIndex, Term};
-use mooseng_core::{fault, invariant, mark, maybe, pb, seam};
+use mooseng_core::{fault, guard, invariant, mark, maybe, pb, seam};
 use openraft::error::ClientWriteError;
 use openraft::raft::ClientWriteResult;
 use prost::Message;
@@ -50,15 +50,17 @@ pub async fn run(core: Arc<Core>, mut queue: mpsc::Receiver<Waiting>) {
         while !fault!("raft: batch cut short")
             && let Ok(waiting) = queue.try_recv()
         {
-            bytes += waiting.proposal.encoded_len();
-            let fits_links = bytes <= ENTRY_BYTES_ANY_LINK
-                || bytes <= *piece.get_or_insert_with(|| piece_of_majority(&core));
-            if bytes > core.space.entry_bytes_max(&core.limits) || !fits_links {
+            let grown = bytes + waiting.proposal.encoded_len();
+            let fits_links = grown <= ENTRY_BYTES_ANY_LINK
+                || grown <= *piece.get_or_insert_with(|| piece_of_majority(&core));
+            if grown > core.space.entry_bytes_max(&core.limits) || !fits_links {
                 left_over = Some(waiting);
                 break;
             }
+            bytes = grown;
             batch.push(waiting);
         }
+        wait_for_segment(&core, bytes).await;
         maybe!(batch.len() > 1, "raft: proposals packed");
         let (proposals, answers): (Vec<_>, Vec<_>) = batch
             .into_iter()
@@ -71,15 +73,18 @@ pub async fn run(core: Arc<Core>, mut queue: mpsc::Receiver<Waiting>) {
             continue;
         }
         let rules = core.shared.rules().max(core.shared.raising.load(Ordering::Relaxed));
-        let frugal = core.space.is_low();
+        let frugal = core.space_is_low();
         let (super::steady::Time { wall_ns: time_ns, skew_ns, .. }, is_set_back) = core.stamp();
         let command = pb::Command { time_ns, proposals, rules, frugal, skew_ns, is_set_back };
         let term = core.term();
+        let began = seam::now();
         match core.raft.client_write_ff(LogCommand::new(command)).await {
             Ok(written) => {
                 let core = core.clone();
                 seam::spawn(async move {
                     let result = outcome(&core, term, written).await;
+                    let took_ms = seam::now().since(began).as_millis() as u64;
+                    core.last_commit_ms.store(took_ms, Ordering::Relaxed);
                     if fault!("raft: answer late") {
                         tokio::time::sleep(core.limits.heartbeat / 2).await;
                     }
@@ -89,6 +94,16 @@ pub async fn run(core: Arc<Core>, mut queue: mpsc::Receiver<Waiting>) {
             }
             Err(_) => answer(&core, None, answers),
         }
+    }
+}
+
+/// Waits while the log has no room for an entry of about this length. A checkpoint frees a segment.
+async fn wait_for_segment(core: &Core, bytes: usize) {
+    let lacks_room = || !core.log.with_wal(|wal| wal.accepts(1, bytes));
+    while guard!(SHORTAGE_FENCES_LOG, lacks_room()) && core.is_leader() {
+        mark!("raft: proposals wait for a segment");
+        core.shared.wanted.notify_one();
+        tokio::time::sleep(core.limits.heartbeat).await;
     }
 }
 
@@ -131,6 +146,10 @@ fn answer(
     answers: Vec<oneshot::Sender<Result<Done, ProposeError>>>,
 ) {
     let failed = match result {
+        // An entry has at least one proposal, so this master has not applied it.
+        Some(Ok(response)) if response.data.is_empty() => {
+            ProposeError::Unknown("the tables of this master are being rebuilt".to_owned())
+        }
         Some(Ok(response)) => {
             let term = Term(response.log_id.leader_id.term);
             let index = LogIndex(response.log_id.index + 1);

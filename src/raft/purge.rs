@@ -79,7 +79,8 @@ fn target(core: &Core) -> Option<(u64, u64)> {
     let kept = core.limits.log_entries_kept;
     // On a nearly full disk a free segment is more important than entries that a follower might ask
     // for.
-    let kept_now = if core.space.is_low() { 0 } else { kept };
+    let is_short = core.space.is_low() || core.log.with_wal(|wal| wal.shortage().is_some());
+    let kept_now = if is_short { 0 } else { kept };
     // For openraft the durable checkpoint is this node's last snapshot.
     let covered = metrics.snapshot?.index.checked_sub(kept_now)?;
     let Some(held) = core.peers.held.upto(&metrics, kept).filter(|held| *held < covered) else {
@@ -88,7 +89,7 @@ fn target(core: &Core) -> Option<(u64, u64)> {
     let segments = core.log.with_wal(|wal| wal.segments());
     let has_room = segments * core.limits.wal_segment_bytes <= core.space.spare_bytes();
     let may_grow = segments <= SEGMENTS_ALWAYS_HELD || guard!(HELD_LOG_IS_SHORT, has_room);
-    if may_grow && !core.space.is_low() {
+    if may_grow && !is_short {
         mark!("raft: the log is kept for a follower that is being sent a snapshot");
         return Some((held, kept));
     }

@@ -145,7 +145,31 @@ async fn survey(core: &Core) -> BTreeMap<u64, Passing> {
         if large.is_ok() && unanswered.is_none_or(|at| seam::now().since(at) > deadline * 2) {
             return (node, Passing::All);
         }
-        (node, if ping(Vec::new()).await.is_ok() { Passing::Small } else { Passing::Nothing })
+        // An overloaded machine answers late, whatever the size of the packet.
+        let began = seam::now();
+        let is_answered = ping(Vec::new()).await.is_ok();
+        let is_late = seam::now().since(began) > core.limits.promise();
+        (node, if is_answered && !is_late { Passing::Small } else { Passing::Nothing })
     });
-    join_all(pings.collect::<Vec<_>>()).await.into_iter().collect()
+
+    let mut has_stood_still = false;
+    let mut found: BTreeMap<u64, Passing> = tokio::select! {
+        biased;
+        () = watch_own_pace(&core.limits, &mut has_stood_still) => BTreeMap::new(),
+        found = join_all(pings.collect::<Vec<_>>()) => found.into_iter().collect(),
+    };
+    if has_stood_still {
+        found.retain(|_, passing| *passing == Passing::All);
+    }
+    found
+}
+
+/// Never returns. Notes if this process gets no processor for so long that it misses deadlines by
+/// itself.
+async fn watch_own_pace(limits: &Limits, has_stood_still: &mut bool) {
+    loop {
+        let due = seam::now() + limits.heartbeat;
+        tokio::time::sleep(limits.heartbeat).await;
+        *has_stood_still |= seam::now().since(due) > limits.promise();
+    }
 }

@@ -41,7 +41,8 @@ impl Core {
     pub fn lease(&self) -> Option<Term> {
         let (vote, members) = self
             .leadership()
-            .filter(|_| guard!(READ_CONFIRMATION_TIMES_OUT, self.limits.leader_lease))?;
+            .filter(|_| guard!(READ_CONFIRMATION_TIMES_OUT, self.limits.leader_lease))
+            .filter(|_| !self.is_quarantined())?;
         self.peers.contact.has_lease(vote, &members).then_some(Term(vote.leader_id.term))
     }
 
@@ -50,7 +51,8 @@ impl Core {
     fn applied_in(&self, term: Term) -> Option<LogIndex> {
         let last = self.shared.lock().last?;
         let is_own = (last.leader_id.term, last.leader_id.node_id) == (term.0, self.node.0);
-        (is_own && !self.is_replaying()).then_some(LogIndex(last.index + 1))
+        (is_own && !self.is_replaying() && !self.is_quarantined())
+            .then_some(LogIndex(last.index + 1))
     }
 
     /// Makes sure that this node still leads after this call began (invariant L1), and waits until

@@ -7,6 +7,7 @@
 
 use super::core::Core;
 use super::machine::{Shared, SnapshotBody, checkpoint_meta, describe};
+use super::pace::{HUNG_SYNC, SLOW_SYNC};
 use super::types::{
     Entry, LogId, Members, Types, Vote, entry_from_bytes, id_to_pb, membership_from_pb,
     opt_id_from_pb, vote_from_pb, vote_to_pb,
@@ -16,12 +17,14 @@ use bytes::Bytes;
 use mooseng_core::errno::Errno;
 use mooseng_core::ids::Uuid;
 use mooseng_core::seam::Mutex;
-use mooseng_core::{guard, mark, pb, seam, shrunk};
+use mooseng_core::{guard, mark, maybe, pb, seam, shrunk};
 use mooseng_tables::{Install, TableError};
 use mooseng_wire::{Call, Incoming, Outgoing, Peer, Refusal, RefusalCode, calls};
+use openraft::entry::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
 use openraft::{Raft, Snapshot};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{MutexGuard, oneshot};
 use tokio::task::JoinHandle;
 
@@ -117,8 +120,8 @@ macro_rules! envelope {
 
 impl Core {
     /// Answers a call of [`calls::RaftPreVote`], [`calls::RaftVote`], [`calls::RaftAppend`],
-    /// [`calls::RaftSnapshot`], [`calls::StandForElection`], [`calls::Committed`], [`calls::Join`]
-    /// or [`calls::Leader`].
+    /// [`calls::RaftSnapshot`], [`calls::StandForElection`], [`calls::Committed`], [`calls::Join`],
+    /// [`calls::Inspect`], [`calls::CopyTables`] or [`calls::Leader`].
     pub(super) async fn handle(&self, peer: &Peer, request: Incoming) -> Result<Outgoing, Refusal> {
         match request.method {
             calls::RaftVote::METHOD | calls::RaftPreVote::METHOD => {
@@ -129,6 +132,8 @@ impl Core {
             calls::StandForElection::METHOD => self.handle_stand(peer, &request).await,
             calls::Committed::METHOD => self.handle_committed(peer, &request).await,
             calls::Join::METHOD => self.handle_join(peer, &request).await,
+            calls::Inspect::METHOD => self.handle_inspect(peer, &request).await,
+            calls::CopyTables::METHOD => self.handle_copy(peer, &request).await,
             calls::Leader::METHOD => Ok(Outgoing::new::<calls::Leader>(&self.leader_reply())),
             method => Err(Refusal::not_served(method)),
         }
@@ -171,14 +176,22 @@ impl Core {
         self.check(peer, &envelope!(request))?;
         let last_log_id = opt_id_from_pb(&request.last_log).map_err(bad)?;
         if is_pre_vote {
-            let reply =
-                pb::RaftVoteReply { granted: self.would_vote(last_log_id), ..Default::default() };
+            if let Ok(vote) = vote_from_pb(&request.vote) {
+                self.note_campaign(vote, Duration::from_micros(request.sync_us));
+            }
+            let works = self.log.pace.busy_for().is_none_or(|time| time < HUNG_SYNC);
+            let reply = pb::RaftVoteReply {
+                granted: self.would_vote(last_log_id),
+                saving: self.log.vote_being_saved().filter(|_| works).as_ref().map(vote_to_pb),
+                ..Default::default()
+            };
             return Ok(Outgoing::new::<calls::RaftPreVote>(&reply));
         }
         let vote = vote_from_pb(&request.vote).map_err(bad)?;
         if !self.may_vote(vote) {
             return Err(Refusal::new(RefusalCode::Busy, "a majority follows this leader"));
         }
+        let _ballot = self.open_ballot();
         let reply = self.raft.vote(VoteRequest { vote, last_log_id }).await.map_err(fatal)?;
         if reply.vote_granted {
             self.peers.contact.note_vote(vote);
@@ -188,6 +201,7 @@ impl Core {
             vote: Some(vote_to_pb(&reply.vote)),
             granted: reply.vote_granted,
             last_log: reply.last_log_id.as_ref().map(id_to_pb),
+            saving: None,
         }))
     }
 
@@ -209,7 +223,12 @@ impl Core {
             contact.hear();
             contact.note_caller(request.process);
         }
-        let reply = self.raft.append_entries(rpc).await.map_err(fatal)?;
+        let reply = if self.confirms_while_busy(&rpc, request.process) {
+            AppendEntriesResponse::PartialSuccess(None)
+        } else {
+            self.admit(&rpc.entries, incoming.payload.len()).await?;
+            self.raft.append_entries(rpc).await.map_err(fatal)?
+        };
         if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
             contact.hear();
             self.clocks.note_median(request.median_ms);
@@ -227,7 +246,50 @@ impl Core {
             vote: vote.as_ref().map(vote_to_pb),
             clock_ms: clocks::wall_ms(),
             promise_ms: u32::try_from(self.limits.promise().as_millis()).unwrap_or(0),
+            fitness: Some(self.fitness()),
         }))
+    }
+
+    /// Whether this follower answers a heartbeat without openraft, which waits for a slow disk. The
+    /// leader would otherwise lose its lease during each sync, and answer no reads.
+    fn confirms_while_busy(&self, rpc: &AppendEntriesRequest<Types>, process: u64) -> bool {
+        // Leaders that name no process take such an answer for one about entries.
+        if !rpc.entries.is_empty() || process == 0 {
+            return false;
+        }
+        let pace = &self.log.pace;
+        let is_busy = pace.busy_for().is_some_and(|time| time < HUNG_SYNC);
+        let confirms = guard!(BUSY_FOLLOWER_SEEMS_DEAD, is_busy && pace.expected() > SLOW_SYNC)
+            && self.log.vote() == Some(rpc.vote)
+            && self.log.vote_being_saved().is_none()
+            && self.peers.contact.promise(rpc.vote, self.limits.promise());
+        maybe!(confirms, "raft: a busy follower confirms its leader");
+        confirms
+    }
+
+    /// Slows the leader down while this follower's disk is nearly full, and refuses commands for which
+    /// the log has no room. The leader sends them again.
+    async fn admit(&self, entries: &[Entry], bytes: usize) -> Result<(), Refusal> {
+        if !entries.iter().any(|entry| matches!(entry.payload, EntryPayload::Normal(_))) {
+            return Ok(());
+        }
+        if self.space.is_scarce(&self.limits) && !self.is_quarantined() {
+            let _ =
+                tokio::time::timeout(self.limits.append_deadline / 2, self.wait_for_room()).await;
+        }
+        if guard!(SHORTAGE_FENCES_LOG, !self.log.with_wal(|wal| wal.accepts(entries.len(), bytes)))
+        {
+            mark!("raft: entries refused for want of a segment");
+            let why = "its disk is full, or it has no file descriptor for a log segment";
+            return Err(Refusal::new(RefusalCode::NoSpace, why));
+        }
+        Ok(())
+    }
+
+    async fn handle_inspect(&self, peer: &Peer, request: &Incoming) -> Result<Outgoing, Refusal> {
+        let request = request.decode::<calls::Inspect>()?;
+        self.check(peer, &envelope!(request))?;
+        Ok(Outgoing::new::<calls::Inspect>(&self.inspect(request.index, request.order()).await?))
     }
 
     async fn handle_snapshot(&self, peer: &Peer, incoming: &Incoming) -> Result<Outgoing, Refusal> {
@@ -347,6 +409,14 @@ impl Core {
         }
     }
 
+    /// Drops an unfinished snapshot, whose sender may have given it up, so that its file is free.
+    pub(super) async fn abandon_receiving(&self) {
+        let mut receiving = self.receiving.lock().await;
+        let _ = receiving.finish().await;
+        let unfinished = std::mem::take(&mut *receiving).install;
+        self.shared.work.run(move || drop(unfinished)).await;
+    }
+
     /// Called while the node stops. Afterwards no received snapshot writes or removes files.
     pub(super) async fn stop_receiving(&self) {
         let mut receiving = self.receiving.lock().await;
@@ -354,10 +424,10 @@ impl Core {
         std::mem::take(&mut *receiving).install.inspect(|install| install.leave());
     }
 
-    /// Whether the state includes the entry `id`. If so, everything up to that entry is durable
+    /// Whether openraft has passed on the entry `id` for applying. If so, everything up to that entry is durable
     /// here.
     fn has_applied(&self, id: LogId) -> bool {
-        self.shared.lock().last.is_some_and(|last| last.index >= id.index)
+        self.shared.lock().committed.is_some_and(|last| last.index >= id.index)
     }
 
     /// The leader asks this node to take over the leadership (invariant B3).
@@ -369,11 +439,13 @@ impl Core {
         if self.peers.reach.is_unfit() {
             return Err(Refusal::new(RefusalCode::Busy, "large packets of this master vanish"));
         }
+        if self.is_quarantined() {
+            return Err(Refusal::new(RefusalCode::Busy, "the tables of this master are corrupt"));
+        }
         if !self.peers.contact.owes_only(request.process, self.limits.promise()) {
             return Err(Refusal::new(RefusalCode::Busy, "another leader may rely on this master"));
         }
-        self.peers.contact.hear();
-        self.raft.trigger().elect().await.map_err(fatal)?;
+        self.stand().await;
         self.peers.contact.chosen.notify_one();
         Ok(Outgoing::new::<calls::StandForElection>(&pb::StandReply {}))
     }

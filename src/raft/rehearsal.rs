@@ -6,7 +6,7 @@ use super::machine::Shared;
 use super::types::{Entry, LogId};
 use mooseng_core::ids::{LogIndex, Term};
 use mooseng_core::{fault, guard, pb, seam};
-use mooseng_tables::{Read, TableError};
+use mooseng_tables::Read;
 use openraft::entry::EntryPayload;
 
 /// So many calls of `apply` are rehearsed after a slow read. With warm tables a rehearsal would
@@ -25,18 +25,18 @@ pub struct Rehearsal {
 }
 
 impl Rehearsal {
-    /// Must be called before these entries are applied.
-    pub async fn run(
-        &mut self,
-        shared: &Shared,
-        entries: &[Entry],
-    ) -> Result<(), (LogId, TableError)> {
+    /// Must be called before these entries are applied. `apply` meets any error or panic again, and
+    /// deals with it.
+    pub async fn run(&mut self, shared: &Shared, entries: &[Entry]) {
+        if shared.integrity.is_quarantined() {
+            return;
+        }
         let slow = shared.lock().machine.db().levels().disk_reads();
         let is_cold = std::mem::replace(&mut self.slow_reads, slow) < slow;
         self.left = if is_cold { AFTER_SLOW_READ } else { self.left.saturating_sub(1) };
         let pays = self.left > 0 && shared.cache_bytes >= CACHE_BYTES_MIN;
         if !guard!(APPLY_READS_COLD_PAGES, pays || fault!("raft: needless rehearsal")) {
-            return Ok(());
+            return;
         }
         let machine = shared.lock().machine.scratch();
         let mut parts = Vec::new();
@@ -51,11 +51,9 @@ impl Rehearsal {
             }
         }
         let apply = move |(id, command): (LogId, pb::Command)| {
-            let done =
-                machine.scratch().apply(Term(id.leader_id.term), LogIndex(id.index + 1), &command);
-            done.map(drop).map_err(|error| (id, error))
+            let (term, index) = (Term(id.leader_id.term), LogIndex(id.index + 1));
+            drop(seam::catch_panic(|| machine.scratch().apply(term, index, &command)));
         };
-        let all = shared.work.run(|| seam::concurrently(THREADS_MAX, parts, apply)).await;
-        all.into_iter().flatten().collect()
+        shared.work.run(|| seam::concurrently(THREADS_MAX, parts, apply)).await;
     }
 }

@@ -8,8 +8,9 @@
 //! snapshots, and their votes and entries are refused.
 
 use super::core::Core;
+use super::inspect::Answer;
 use mooseng_core::posix::vet_released;
-use mooseng_core::{mark, pb};
+use mooseng_core::{guard, mark, pb};
 use mooseng_wire::{Peer, Refusal, RefusalCode};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,12 +18,13 @@ use std::sync::atomic::Ordering;
 /// Heartbeat intervals from one check of the group by its leader to the next.
 const HEARTBEATS_PER_CHECK: u32 = 10;
 
-/// While this node leads, raises the number as soon as all members allow it. Ends when the group
+/// While this node leads, raises the number as soon as all members allow it, and none holds the
+/// upgrade. Ends when the group
 /// follows the highest rules that this program knows.
 pub async fn raise(core: Arc<Core>) {
     loop {
         let wanted = if core.is_leader() { known_by_all(&core).await } else { 0 };
-        let raises = wanted > core.shared.rules();
+        let raises = wanted > core.shared.rules() && !is_held(&core).await;
         core.shared.raising.store(if raises { wanted } else { 0 }, Ordering::Relaxed);
         if raises {
             // An empty command, which only brings the number into the log. Another command may do
@@ -39,6 +41,23 @@ pub async fn raise(core: Arc<Core>) {
         let pause = if core.is_leader() && !raises { HEARTBEATS_PER_CHECK } else { 1 };
         tokio::time::sleep(core.limits.heartbeat * pause).await;
     }
+}
+
+/// Whether a member holds the upgrade, or may do so because it does not answer (invariant V5). A new
+/// cluster has no older version to go back to.
+async fn is_held(core: &Core) -> bool {
+    let view = core.shared.lock().machine.db().view();
+    if matches!(mooseng_namespace::cluster(&view), Ok(None)) {
+        return false;
+    }
+
+    let answers = core.inspect_all(0, pb::MasterOrder::Report).await;
+    let holds = |answer: &Answer| match answer.report() {
+        Some(report) => report.holds_rules,
+        None => matches!(answer, Answer::Silent),
+    };
+    let is_held = core.is_upgrade_held() || answers.iter().any(|(_, answer)| holds(answer));
+    guard!(HELD_RULES_RAISED, is_held)
 }
 
 /// The highest number that every member knows. A member that does not answer, or is of no release,

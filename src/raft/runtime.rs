@@ -9,6 +9,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+/// A time in openraft's configuration that switches its timeout off.
+pub const NO_DEADLINE_MS: u64 = 0;
+
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Runtime;
 
@@ -66,7 +69,7 @@ pub struct Elapsed;
 /// A future that must finish before a deadline.
 pub struct Timeout<F> {
     future: Pin<Box<F>>,
-    sleep: Pin<Box<tokio::time::Sleep>>,
+    sleep: Option<Pin<Box<tokio::time::Sleep>>>,
 }
 
 impl<F: Future> Future for Timeout<F> {
@@ -76,7 +79,8 @@ impl<F: Future> Future for Timeout<F> {
         if let Poll::Ready(value) = self.future.as_mut().poll(cx) {
             return Poll::Ready(Ok(value));
         }
-        self.sleep.as_mut().poll(cx).map(|()| Err(Elapsed))
+        let Some(sleep) = &mut self.sleep else { return Poll::Pending };
+        sleep.as_mut().poll(cx).map(|()| Err(Elapsed))
     }
 }
 
@@ -132,18 +136,21 @@ impl openraft::AsyncRuntime for Runtime {
         tokio::time::sleep(seam::now().until(deadline.0))
     }
 
+    /// [`NO_DEADLINE_MS`] stands for no deadline.
     fn timeout<R, F: Future<Output = R> + Send>(
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        Timeout { future: Box::pin(future), sleep: Box::pin(tokio::time::sleep(duration)) }
+        let has_deadline = duration != Duration::from_millis(NO_DEADLINE_MS);
+        let sleep = has_deadline.then(|| Box::pin(tokio::time::sleep(duration)));
+        Timeout { future: Box::pin(future), sleep }
     }
 
     fn timeout_at<R, F: Future<Output = R> + Send>(
         deadline: Moment,
         future: F,
     ) -> Self::Timeout<R, F> {
-        Self::timeout(seam::now().until(deadline.0), future)
+        Timeout { future: Box::pin(future), sleep: Some(Box::pin(Self::sleep_until(deadline))) }
     }
 
     fn is_panic(error: &Self::JoinError) -> bool {

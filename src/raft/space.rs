@@ -7,7 +7,7 @@
 //! space, and their log entries and checkpoints use the blocks of the former reserve. Operations
 //! that need more space fail with ENOSPC (`master::space`). When enough space is free, the master
 //! creates the reserve again, and the leader accepts all operations. Each master watches its own
-//! disk, but only the leader's disk decides what is proposed.
+//! disk. The leader goes by its own and by those of the roomiest quorum (`Core::room`).
 //!
 //! **Checkpoints** begin earlier while space is low, because the log can reuse a segment only when
 //! a checkpoint covers its entries. Proposals wait while the checkpoint of the pending changes
@@ -20,6 +20,7 @@
 
 use super::work::DiskWork;
 use mooseng_core::limits::{BLOCK_BYTES, Limits};
+use mooseng_core::pb::DiskRoom;
 use mooseng_core::seam::{Disk, DiskFile, OpenMode};
 use std::io;
 use std::sync::Arc;
@@ -27,6 +28,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// The file of reserved blocks on the master's disk.
 pub const RESERVE: &str = "reserve";
+
+/// A checkpoint copies at most so many bytes of the table file for each byte of the overlay.
+const COPIED_PER_CHANGED: u64 = 64;
 
 /// Watches the free space on one master's disk.
 pub struct Space {
@@ -75,6 +79,8 @@ impl SpaceNeeds {
 #[derive(Debug, Default)]
 pub struct SpaceState {
     low: AtomicBool,
+    /// Space is low, and what the reserve has released is used up too.
+    critical: AtomicBool,
     tight: AtomicBool,
     /// Free space of the disk, bytes.
     free: AtomicU64,
@@ -86,6 +92,20 @@ impl SpaceState {
     /// Whether only commands that free space should be proposed.
     pub fn is_low(&self) -> bool {
         self.low.load(Ordering::Relaxed)
+    }
+
+    /// How much room the disk has left.
+    pub fn room(&self) -> DiskRoom {
+        match (self.is_low(), self.critical.load(Ordering::Relaxed)) {
+            (false, _) => DiskRoom::Ample,
+            (true, false) => DiskRoom::Low,
+            (true, true) => DiskRoom::Critical,
+        }
+    }
+
+    /// Whether the checkpoint of a full overlay might not fit. Each of its rows may copy a page.
+    pub fn is_scarce(&self, limits: &Limits) -> bool {
+        self.free.load(Ordering::Relaxed) / COPIED_PER_CHANGED < limits.overlay_bytes_max as u64
     }
 
     /// Whether the log's next segment might not fit, so that old segments should be freed soon.
@@ -155,6 +175,7 @@ impl Space {
         self.state.spare.store(spare, Ordering::Relaxed);
         self.state.tight.store(free < self.segment_bytes, Ordering::Relaxed);
         let low = self.reserve.is_none();
+        self.state.critical.store(low && is_short && !had_reserve, Ordering::Relaxed);
         if low != self.state.low.swap(low, Ordering::Relaxed) {
             self.log_change(low, free);
         }

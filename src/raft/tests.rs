@@ -77,6 +77,7 @@ impl Place {
             cluster: CLUSTER,
             incarnation: self.incarnation,
             address: address.clone(),
+            peers: Vec::new(),
             limits: self.limits.clone(),
             disk,
             bootstrap,
@@ -461,6 +462,7 @@ fn vote_request(from: &Place, to: &Running) -> Incoming {
     use mooseng_wire::{Call, calls};
     use prost::Message;
     let request = pb::RaftVoteRequest {
+        sync_us: 0,
         vote: Some(pb::RaftVote { term: 1000, node: from.node, committed: false }),
         last_log: None,
         from_incarnation: from.incarnation.bytes(),

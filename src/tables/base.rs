@@ -22,7 +22,7 @@ type RowsTable<'txn> = redb::Table<'txn, &'static [u8], &'static [u8]>;
 /// An open table file.
 pub(super) struct Store {
     db: Database,
-    blocks: Arc<Blocks>,
+    pub(super) blocks: Arc<Blocks>,
     fault: Arc<Fault>,
 }
 
@@ -189,6 +189,16 @@ impl Base {
 
     pub(super) fn disk_reads(&self) -> u64 {
         self.store.blocks.disk_reads.load(Ordering::Relaxed)
+    }
+
+    /// Runs `scan`, whose slow reads do not count in [`Base::disk_reads`]: they say nothing about
+    /// the rows that are in use.
+    pub(super) fn uncounted<T>(&self, scan: impl FnOnce() -> T) -> T {
+        let is_uncounted = &self.store.blocks.is_uncounted;
+        is_uncounted.store(true, Ordering::Relaxed);
+        let done = scan();
+        is_uncounted.store(false, Ordering::Relaxed);
+        done
     }
 
     /// Whether both read the same file, even if it was opened twice.

@@ -50,6 +50,8 @@ pub(super) struct Blocks {
     has_readers: AtomicBool,
     /// How many reads have waited for the disk, on any thread.
     pub(super) disk_reads: AtomicU64,
+    /// Whether reads are left out of that count at present.
+    pub(super) is_uncounted: AtomicBool,
 }
 
 /// A read from the system's cache is quicker than this.
@@ -60,6 +62,9 @@ struct State {
     /// CRC of every block, by number; 0 if it was never written. Entry 0 stands for redb's header
     /// and stays 0.
     crcs: Vec<u32>,
+    /// By number, whether this process has read the block intact or written it. Another block may
+    /// fail its CRC without harm, if a crashed process has written it and not committed.
+    is_known: Vec<bool>,
     /// Number of CRCs that are not 0.
     written: u64,
     /// redb's header.
@@ -107,6 +112,7 @@ impl Blocks {
         Blocks {
             file,
             disk_reads: 0.into(),
+            is_uncounted: false.into(),
             id,
             fault,
             state: Mutex::new(state),
@@ -128,7 +134,7 @@ impl Blocks {
         fault.note(file.read_exact_at(0, &mut head))?;
         let id = read_head(&head).map_err(|detail| fault.corrupt(detail))?;
         let mut state = State::new();
-        state.crcs.resize(blocks as usize, 0);
+        state.resize(blocks);
         let blocks = Blocks::over(file, id, fault, state);
         blocks.load()?;
         blocks.sync()?;
@@ -294,7 +300,43 @@ impl Blocks {
                 return Err(self.fault.corrupt(detail));
             }
         }
+        self.state.lock().set_known(first, count);
         Ok(())
+    }
+
+    /// Reads up to `most` blocks from `first` on from the disk itself, past all caches. Returns the
+    /// number of the next block, or `None` at the end of the file. The error describes a block that
+    /// was intact and is no longer. Readers may still have it in a cache, so they go on. Nothing
+    /// may write to the file meanwhile.
+    pub(super) fn scrub(&self, first: u64, most: u64) -> Result<Option<u64>, String> {
+        let state = self.state.lock();
+        let left = (state.crcs.len() as u64).saturating_sub(first);
+        let count = most.min(run_of(first)).min(left) as usize;
+        if count == 0 || state.set_aside.is_some() {
+            return Ok(None);
+        }
+        let crcs = state.crcs[first as usize..][..count].to_vec();
+        let is_known = state.is_known[first as usize..][..count].to_vec();
+        drop(state);
+
+        let next = Some(first + count as u64);
+        if !is_known.contains(&true) {
+            return Ok(next);
+        }
+        let mut data = vec![0; count * BLOCK_BYTES];
+        match self.file.read_uncached_at(block_offset(first), &mut data) {
+            Err(error) if seam::is_out_of_files(&error) => return Ok(Some(first)),
+            Err(error) => return Err(format!("{}: block {first}: {error}", self.fault.file())),
+            Ok(()) => {}
+        }
+
+        for (at, (data, block)) in data.chunks(BLOCK_BYTES).zip(first..).enumerate() {
+            if is_known[at] && crcs[at] != block_crc(self.id, block, data) {
+                let (file, byte) = (self.fault.file(), block_offset(block));
+                return Err(format!("{file}: block {block} (at byte {byte}) fails its CRC"));
+            }
+        }
+        Ok(next)
     }
 
     fn write_blocks(&self, first: u64, data: &[u8]) -> io::Result<()> {
@@ -364,7 +406,8 @@ impl redb::StorageBackend for Blocks {
             return Ok(());
         }
         let (read, took) = seam::cost::timed(|| self.read_blocks(offset / BLOCK, out));
-        self.disk_reads.fetch_add((took > SLOW_READ).into(), Ordering::Relaxed);
+        let counts = took > SLOW_READ && !self.is_uncounted.load(Ordering::Relaxed);
+        self.disk_reads.fetch_add(counts.into(), Ordering::Relaxed);
         read
     }
 
@@ -416,6 +459,7 @@ impl State {
     fn new() -> State {
         State {
             crcs: Vec::new(),
+            is_known: Vec::new(),
             written: 0,
             header: Box::new([0; PAYLOAD_BYTES]),
             current: BTreeMap::new(),
@@ -450,7 +494,12 @@ impl State {
         self.dirty.insert(Place::Root);
     }
 
+    fn set_known(&mut self, first: u64, count: usize) {
+        self.is_known.iter_mut().skip(first as usize).take(count).for_each(|known| *known = true);
+    }
+
     fn set_crcs(&mut self, first: u64, crcs: &[u32]) {
+        self.set_known(first, crcs.len());
         let places = &mut self.crcs[first as usize..][..crcs.len()];
         self.written -= written(places);
         places.copy_from_slice(crcs);
@@ -475,6 +524,7 @@ impl State {
             self.durable_blocks = self.durable_blocks.min(blocks);
         }
         self.crcs.resize(blocks as usize, 0);
+        self.is_known.resize(blocks as usize, false);
         cut
     }
 

@@ -19,6 +19,7 @@ use mooseng_core::seam::Disk;
 use mooseng_core::seam::Mutex;
 use mooseng_core::{mark, maybe, pb};
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 /// A checkpoint writes a new table file if the old one is larger than its rows times this factor,
@@ -33,7 +34,9 @@ pub(super) struct Files {
     slack_bytes: u64,
     /// Counts the installed snapshots. A checkpoint that began before the last one is void. Locked
     /// while a checkpoint or a snapshot changes the table file.
-    epoch: Mutex<u64>,
+    pub(super) epoch: Mutex<u64>,
+    /// A block of the table file has rotted, so the next checkpoint should write a new file.
+    pub(super) has_rot: AtomicBool,
     /// Whether a snapshot uses the temporary file.
     installing: Mutex<bool>,
     /// Whether that file, if it exists, is of an earlier process or for the next one.
@@ -50,6 +53,7 @@ impl Files {
             cache_bytes: limits.redb_cache_bytes,
             slack_bytes: limits.table_slack_bytes,
             epoch: Mutex::new(0),
+            has_rot: AtomicBool::new(false),
             installing: Mutex::default(),
             may_have_leftover: Mutex::new(true),
             shown: Mutex::default(),
@@ -129,7 +133,9 @@ impl Files {
     pub(super) fn publish(&self, suffix: &str) -> Result<(), TableError> {
         let renamed = self.disk.rename(&self.temporary(suffix), &self.path);
         let durable = renamed.and_then(|()| self.disk.sync_dir(self.directory()));
-        durable.map_err(|error| self.io_error(error))
+        durable.map_err(|error| self.io_error(error))?;
+        self.has_rot.store(false, Ordering::Relaxed);
+        Ok(())
     }
 
     fn directory(&self) -> &str {
@@ -139,6 +145,9 @@ impl Files {
     /// Whether to write all rows to a new file, because it would be much smaller and the disk has
     /// room for it. On a nearly full disk it need only be smaller.
     fn should_rewrite(&self, store: &Store, row_bytes: u64) -> Result<bool, TableError> {
+        if self.has_rot.load(Ordering::Relaxed) && self.has_room(self.rewrite_bytes(row_bytes)) {
+            return Ok(true);
+        }
         let file = store.written_bytes();
         if file <= self.used_bytes_max(row_bytes) {
             return Ok(false);
@@ -235,7 +244,11 @@ pub struct Checkpoint {
     pub(super) store: Option<Arc<Store>>,
     pub(super) base: Option<Arc<Base>>,
     pub(super) frozen: Arc<Level>,
+    /// The checksum of `frozen`.
+    pub(super) checksum: u64,
     pub(super) meta: pb::CheckpointMeta,
+    /// An attempt that has failed may have taken the name of the table file from `store`.
+    pub(super) is_replaced: bool,
 }
 
 /// A durable checkpoint. [`super::Db::finish_checkpoint`] shows it to readers.
@@ -258,9 +271,11 @@ pub struct Garbage {
 
 impl Checkpoint {
     /// Writes the checkpoint; blocks until it is durable. If this fails because the disk is full
-    /// ([`TableError::is_full`]), nothing has changed, readers continue, and the call can be
-    /// repeated.
+    /// ([`TableError::is_full`]) or for want of a file descriptor, readers continue, and the call
+    /// can be repeated. Rows that have changed in memory never reach the disk.
     pub fn write(&mut self) -> Result<Finished, TableError> {
+        super::scrub::verify_level(&self.frozen, self.checksum)?;
+
         let files = self.files.clone();
         let epoch = files.epoch.lock();
         let shown = if *epoch == self.epoch {
@@ -302,6 +317,9 @@ impl Checkpoint {
     /// ([`Base::protect`]), but would overwrite pages that only older views read.
     fn writable(&mut self) -> Result<Option<Arc<Store>>, TableError> {
         let (Some(store), Some(base)) = (&self.store, &self.base) else { return Ok(None) };
+        if self.is_replaced {
+            return Ok(None);
+        }
         if !store.is_spoiled() {
             return Ok(Some(store.clone()));
         }
@@ -322,7 +340,7 @@ impl Checkpoint {
     }
 
     /// Writes all rows to a new file, which replaces the table file.
-    fn rewrite(&self) -> Result<Arc<Store>, TableError> {
+    fn rewrite(&mut self) -> Result<Arc<Store>, TableError> {
         maybe!(self.store.is_some(), "table file written anew");
         let store = self.files.create("new")?;
         let fill = store.fill()?;
@@ -343,6 +361,7 @@ impl Checkpoint {
         })?;
         result?;
         fill.finish(&self.meta)?;
+        self.is_replaced = true;
         self.files.publish("new")?;
         if let Some(old) = &self.store {
             old.retire();

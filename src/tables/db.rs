@@ -5,6 +5,7 @@ use super::base::{Base, Store};
 use super::checkpoint::{Checkpoint, Files, Finished, Garbage};
 use super::install::{Install, Installed};
 use super::key::KeyBytes;
+use super::scrub::Progress;
 use super::view::{Level, Slot, View};
 use super::{Key, KeyRow, Read, Table, TableError, raw_key, row_hash};
 use bytes::Bytes;
@@ -21,18 +22,20 @@ const SLOT_BYTES: usize = 96;
 /// The tables, owned by their one writer. Reads see every write at once.
 #[derive(Default)]
 pub struct Db {
-    view: View,
+    pub(super) view: View,
     overlay_bytes: usize,
     /// Number of rows in all tables.
     rows: u64,
     /// Bytes of all rows and their keys.
     row_bytes: u64,
     /// `None` if the tables live in memory only.
-    files: Option<Arc<Files>>,
+    pub(super) files: Option<Arc<Files>>,
     /// The table file; `None` before the first checkpoint.
-    store: Option<Arc<Store>>,
+    pub(super) store: Option<Arc<Store>>,
     /// Counts the installed snapshots. A checkpoint that began before the last one is void.
     epoch: u64,
+    /// The scrub of the rows that is under way.
+    pub(super) scrub: Option<Progress>,
     /// Buffers for the raw key and the row of the present change.
     key: Vec<u8>,
     row: Vec<u8>,
@@ -68,6 +71,11 @@ impl Db {
         }
         db.files = Some(files);
         Ok((db, found))
+    }
+
+    /// Empty tables for a snapshot that is to replace the file `path`, which is not read.
+    pub fn without_rows(disk: Arc<dyn Disk>, path: &str, limits: &Limits) -> Db {
+        Db { files: Some(Arc::new(Files::new(disk, path, limits))), ..Db::memory() }
     }
 
     /// Damage that was found in the file since it was opened.
@@ -203,11 +211,13 @@ impl Db {
         meta.row_bytes = self.row_bytes;
         let frozen = Arc::new(std::mem::take(&mut self.view.overlay));
         self.view.frozen = Some(frozen.clone());
+        self.view.frozen_checksum = std::mem::take(&mut self.view.overlay_checksum);
         self.overlay_bytes = 0;
+        let checksum = self.view.frozen_checksum;
         let epoch = self.epoch;
         let store = self.store.clone();
         let base = self.view.base.clone();
-        Some(Checkpoint { files, epoch, store, base, frozen, meta })
+        Some(Checkpoint { files, epoch, store, base, frozen, checksum, meta, is_replaced: false })
     }
 
     /// Replaces the frozen overlay and the old base by the written checkpoint. Readers see this as
@@ -252,6 +262,9 @@ impl Db {
         self.show(installed.shown, &installed.meta);
         let rows = installed.level.iter().filter_map(|(key, slot)| Some((key, slot.row()?)));
         self.overlay_bytes = rows.map(|(key, row)| slot_bytes(key.as_slice()) + row.len()).sum();
+        if !installed.level.is_empty() {
+            self.view.overlay_checksum = installed.meta.state_hash;
+        }
         self.view.overlay = installed.level;
         garbage
     }
@@ -276,6 +289,7 @@ impl Db {
         let (store, base) = shown.unzip();
         self.view = View::new(base, meta.state_hash);
         self.store = store;
+        self.scrub = None;
         self.overlay_bytes = 0;
         self.rows = meta.rows;
         self.row_bytes = meta.row_bytes;
@@ -315,6 +329,8 @@ impl Db {
         let old = match self.view.overlay.get_mut(key) {
             Some(slot) => {
                 let old = slot.row().map(|old| measure(old));
+                let checksum = old.map_or_else(|| slot.checksum(key), |(_, hash)| hash);
+                self.view.overlay_checksum = self.view.overlay_checksum.wrapping_sub(checksum);
                 *slot = match slot {
                     Slot::Fresh(_) => Slot::Fresh(row.into()),
                     Slot::Gone | Slot::Changed(_) => Slot::Changed(row.into()),
@@ -339,7 +355,9 @@ impl Db {
         self.forget(old);
         self.rows += 1;
         self.row_bytes += (self.key.len() + self.row.len()) as u64;
-        self.view.hash = self.view.hash.wrapping_add(row_hash(&self.key, &self.row));
+        let hash = row_hash(&self.key, &self.row);
+        self.view.overlay_checksum = self.view.overlay_checksum.wrapping_add(hash);
+        self.change_hash(hash);
         Ok(())
     }
 
@@ -347,25 +365,29 @@ impl Db {
     fn delete_raw(&mut self) -> Result<(), TableError> {
         let key = &*self.key;
         let measure = |old: &[u8]| (old.len(), row_hash(key, old));
-        let overlay = &mut self.view.overlay;
+        let View { overlay, overlay_checksum: checksum, .. } = &mut self.view;
         let old = match overlay.get(key) {
             Some(Slot::Gone) => None,
             Some(Slot::Fresh(old)) => {
                 let old = measure(old);
                 overlay.remove(key);
+                *checksum = checksum.wrapping_sub(old.1);
                 self.overlay_bytes -= slot_bytes(key) + old.0;
                 Some(old)
             }
             Some(Slot::Changed(old)) => {
                 let old = measure(old);
                 overlay.insert(KeyBytes::new(key), Slot::Gone);
+                *checksum = checksum.wrapping_sub(old.1).wrapping_add(Slot::Gone.checksum(key));
                 self.overlay_bytes -= old.0;
                 Some(old)
             }
             None => {
                 let old = self.view.raw_below(key)?.map(|old| measure(&old));
                 if old.is_some() {
-                    self.view.overlay.insert(KeyBytes::new(key), Slot::Gone);
+                    let View { overlay, overlay_checksum: checksum, .. } = &mut self.view;
+                    overlay.insert(KeyBytes::new(key), Slot::Gone);
+                    *checksum = checksum.wrapping_add(Slot::Gone.checksum(key));
                     self.overlay_bytes += slot_bytes(key);
                 }
                 old
@@ -381,7 +403,15 @@ impl Db {
         if let Some((len, hash)) = old {
             self.rows -= 1;
             self.row_bytes -= (self.key.len() + len) as u64;
-            self.view.hash = self.view.hash.wrapping_sub(hash);
+            self.change_hash(hash.wrapping_neg());
+        }
+    }
+
+    /// Adds to the state hash for a change of the key in the buffer.
+    fn change_hash(&mut self, difference: u64) {
+        self.view.hash = self.view.hash.wrapping_add(difference);
+        if let Some(scrub) = &mut self.scrub {
+            scrub.note_change(&self.key, difference);
         }
     }
 }

@@ -83,11 +83,16 @@ struct History {
     pending: (u64, Model),
     /// Views, each with the rows that it must show.
     kept: Vec<(View, Model)>,
+    /// The scrub under way, with the part that it has taken and not added yet.
+    scrub: Option<(RowScrub, Option<ScrubPart>)>,
 }
 
 impl History {
     fn step(&mut self, index: u64) {
         let names = 60;
+        if index.is_multiple_of(5) {
+            self.scrub();
+        }
         match self.rng.below(40) {
             0..16 => {
                 let key = key(&mut self.rng, names);
@@ -118,6 +123,24 @@ impl History {
             _ if self.rng.below(6) == 0 => self.install(index),
             _ => {}
         }
+    }
+
+    /// Does the next step of a scrub, which must find nothing whatever happens between its steps.
+    fn scrub(&mut self) {
+        let db = &mut self.db;
+        db.view().verify_memory().unwrap();
+        self.scrub = match self.scrub.take() {
+            None => Some((RowScrub::begin(db), None)),
+            Some((mut scrub, Some(part))) => {
+                scrub.add(part).unwrap();
+                Some((scrub, None))
+            }
+            Some((scrub, None)) if scrub.is_complete() => return scrub.finish(db).unwrap(),
+            Some((scrub, None)) => {
+                let end = scrub.plan(&db.view(), 500).unwrap();
+                scrub.take(db, end).map(|part| (scrub, Some(part)))
+            }
+        };
     }
 
     /// Does the next step of a checkpoint: shows it to readers, writes it, or begins it.
@@ -171,6 +194,7 @@ fn random_histories_agree_with_a_map_across_checkpoints_installs_and_restarts() 
                 pending: durable.clone(),
                 durable,
                 kept: Vec::new(),
+                scrub: None,
             };
             compare_all(&history.db.view(), &history.model);
             (0..1500).for_each(|step| history.step(start * 10_000 + step + 1));
@@ -396,4 +420,60 @@ fn the_tables_are_empty_after_their_file_was_discarded() {
     Db::discard(&*disk, "tables.redb").unwrap();
     let (db, found) = Db::open(disk, "tables.redb", &Limits::tiny()).unwrap();
     assert_eq!((found, db.hash(), db.file_bytes()), (None, 0, 0));
+}
+
+fn scrub_rows(db: &mut Db) -> Result<(), TableError> {
+    let mut scrub = RowScrub::begin(db);
+    while !scrub.is_complete() {
+        let end = scrub.plan(&db.view(), 1000)?;
+        let part = scrub.take(db, end).unwrap();
+        scrub.add(part)?;
+    }
+    scrub.finish(db)
+}
+
+fn scrub_blocks(db: &Db) -> Result<(), String> {
+    let mut scrub = BlockScrub::begin(db).unwrap();
+    while scrub.step(64 << 10)? {}
+    Ok(())
+}
+
+#[test]
+fn a_row_that_has_changed_in_memory_is_found_and_never_written() {
+    let (_scratch, disk, model) = filled("flipped", 100);
+    let (mut db, _) = Db::open(disk.clone(), "tables.redb", &Limits::tiny()).unwrap();
+    let key = model.keys().next().unwrap();
+    db.put::<Names>(key, &dentry(1000)).unwrap();
+    db.put_unnoticed::<Names>(key, &dentry(1001));
+    assert!(scrub_rows(&mut db).unwrap_err().is_corrupt());
+
+    // What was computed from the wrong row may be wrong too, so its removal changes nothing.
+    db.delete::<Names>(key).unwrap();
+    assert!(db.view().verify_memory().unwrap_err().is_corrupt());
+    let written = db.begin_checkpoint(meta(3), false).unwrap().write();
+    assert!(written.is_err_and(|error| error.is_corrupt()));
+    drop(db);
+    assert_eq!(read_all(&disk).unwrap(), (2, model));
+}
+
+#[test]
+fn rot_below_the_cache_is_found_and_repaired_by_a_new_file() {
+    let (_scratch, disk, model) = filled("rot", 100);
+    let limits = Limits { redb_cache_bytes: 16 << 20, ..Limits::tiny() };
+    let (mut db, _) = Db::open(disk.clone(), "tables.redb", &limits).unwrap();
+    scrub_rows(&mut db).unwrap();
+    scrub_blocks(&db).unwrap();
+
+    let file = disk.open("tables.redb", mooseng_core::seam::OpenMode::Write).unwrap();
+    for at in (5 * 4096..file.len().unwrap()).step_by(4096) {
+        file.write_at(at + 100, b"rot").unwrap();
+    }
+    scrub_rows(&mut db).expect("the cache hides the rot");
+    assert!(scrub_blocks(&db).unwrap_err().contains("fails its CRC") && db.has_rot());
+
+    let finished = db.begin_checkpoint(meta(3), false).unwrap().write().unwrap();
+    drop(db.finish_checkpoint(finished));
+    assert!(scrub_blocks(&db).is_ok() && !db.has_rot());
+    drop(db);
+    assert_eq!(read_all(&disk).unwrap(), (3, model));
 }

@@ -25,6 +25,11 @@ impl Fault {
         Fault { file, first: Mutex::new(None) }
     }
 
+    /// Path of the file.
+    pub(super) fn file(&self) -> &str {
+        &self.file
+    }
+
     /// Fails if an earlier call failed.
     pub(super) fn check(&self) -> io::Result<()> {
         self.first().map_or(Ok(()), |cause| Err(cause.io()))

@@ -8,7 +8,8 @@
 //!             base             redb, over a file whose blocks carry CRCs   (on disk)
 //! ```
 //! A scan merges the levels lazily. A [`View`] shows all levels at one moment. After any error of a
-//! table the process ends; the error is never sent as a reply (invariant C2).
+//! table the master stops serving; the error is never sent as a reply (invariant C2). The module
+//! `scrub` looks for damage before a read meets it.
 //!
 //! **A full disk.** A checkpoint or a received snapshot that finds no room changes nothing and can
 //! be tried again: see [`Checkpoint`], [`Install`] and the module `blocks`.
@@ -29,6 +30,7 @@ mod key;
 mod layout;
 mod merge;
 mod piece;
+mod scrub;
 mod view;
 
 #[cfg(test)]
@@ -44,6 +46,7 @@ pub use install::{Install, Installed, Received};
 pub use key::{FixedPart, Key, Part};
 pub use merge::Rows;
 pub use piece::rows_of;
+pub use scrub::{BlockScrub, RowScrub, ScrubPart};
 pub use view::View;
 
 use std::io;
@@ -58,21 +61,24 @@ pub trait Table: 'static {
     type Row: prost::Message + Default + Clone;
 }
 
-/// Why a table cannot be read or written. The process ends; the error is never sent as a reply.
+/// Why a table cannot be read or written. The error is never sent as a reply.
 #[derive(Debug, thiserror::Error)]
 pub enum TableError {
     /// The disk returned other bytes than were written. A snapshot of another master can replace
     /// the file.
     #[error(
-        "{file} is corrupt: {detail}; remove this master from the group and start a new one in an \
-         empty directory with --join; a single master can go on only with an earlier copy of \
-         its whole directory, and loses all later changes"
+        "{file} is corrupt: {detail}; a master repairs that from a sound one of its group; if \
+         there is none, restore a backup (`mooseng restore`) or an earlier copy of the whole \
+         directory, which loses all later changes"
     )]
     Corrupt {
         /// Path of the file.
         file: String,
         detail: String,
     },
+    /// Rows have changed in memory, or no longer add up to the state hash.
+    #[error("{0}")]
+    Mismatch(&'static str),
     /// The disk failed.
     #[error("{file}: {error}")]
     Io {
@@ -102,9 +108,22 @@ pub enum TableError {
 }
 
 impl TableError {
-    /// Whether the table file is damaged. A snapshot of another master can replace it.
+    /// Whether the tables are damaged. A snapshot of another master can replace them.
     pub fn is_corrupt(&self) -> bool {
-        matches!(self, TableError::Corrupt { .. })
+        matches!(self, TableError::Corrupt { .. } | TableError::Mismatch(_))
+    }
+
+    /// What is wrong, without a remedy.
+    pub fn finding(&self) -> String {
+        match self {
+            TableError::Corrupt { file, detail } => format!("{file} is corrupt: {detail}"),
+            other => other.to_string(),
+        }
+    }
+
+    /// Whether the process had no file descriptor left. The call can be repeated.
+    pub fn is_out_of_files(&self) -> bool {
+        matches!(self, TableError::Io { error, .. } if mooseng_core::seam::is_out_of_files(error))
     }
 
     /// Whether the disk was full. The file is intact, and the call can be repeated.

@@ -3,7 +3,7 @@
 use super::base::{Base, Guard};
 use super::key::KeyBytes;
 use super::merge::Rows;
-use super::{Read, TableError};
+use super::{Read, TableError, row_hash};
 use imbl::OrdMap;
 use mooseng_core::seam::cost::{Cost, charge};
 use std::ops::{Bound, Deref};
@@ -26,6 +26,11 @@ impl Slot {
             Slot::Gone => None,
             Slot::Fresh(row) | Slot::Changed(row) => Some(row),
         }
+    }
+
+    /// What this entry adds to the checksum of its level.
+    pub(super) fn checksum(&self, key: &[u8]) -> u64 {
+        self.row().map_or_else(|| !row_hash(key, &[]), |row| row_hash(key, row))
     }
 
     pub(super) fn raw(&self) -> Option<Raw<'_>> {
@@ -60,6 +65,9 @@ pub struct View {
     pub(super) frozen: Option<Arc<Level>>,
     pub(super) base: Option<Arc<Base>>,
     pub(super) hash: u64,
+    /// The sums of [`Slot::checksum`] over the overlay and over the frozen overlay.
+    pub(super) overlay_checksum: u64,
+    pub(super) frozen_checksum: u64,
     /// By the id of a table, a range of raw keys that has no rows. Scans jump over its deleted
     /// rows.
     pub(super) gaps: OrdMap<u8, (KeyBytes, KeyBytes)>,
@@ -108,7 +116,7 @@ impl View {
         let mut rows = self.rows();
         let mut sum = 0u64;
         while let Some((key, row)) = rows.next_raw()? {
-            sum = sum.wrapping_add(super::row_hash(&key, &row));
+            sum = sum.wrapping_add(row_hash(&key, &row));
         }
         Ok(sum)
     }

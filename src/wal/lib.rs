@@ -14,8 +14,8 @@
 //! **A full disk.** The next segment is prepared before it is needed ([`Wal::spare_wanted`]). If
 //! the disk has no room for it, [`Wal::space_is_low`] reports that while the active segment still
 //! has space. A purge after a checkpoint frees old segments for reuse, which takes no room on the
-//! disk. If there is neither a free segment nor room for a new one when the active segment is full,
-//! the log is fenced.
+//! disk. The same holds if the process has no file descriptor left. The caller must ask
+//! [`Wal::has_room`] before it adds records: if a record finds no segment, the log is fenced.
 
 // The unit tests run in the real world.
 #![cfg(not(all(test, feature = "sim")))]
@@ -75,7 +75,7 @@ pub struct Entry {
 pub enum WalError {
     /// The operating system reported an error.
     #[error("cannot {what} {file}: {message}")]
-    Io { file: String, what: &'static str, message: String, full: bool },
+    Io { file: String, what: &'static str, message: String, shortage: Option<Shortage> },
     /// A record that was durable is damaged or missing.
     #[error(
         "{file}: {detail}; this master may have lost votes or entries that it acknowledged and \
@@ -89,14 +89,25 @@ pub enum WalError {
     Fenced(String),
 }
 
+/// What the log lacks for its next segment. A shortage may pass, and damages nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shortage {
+    Space,
+    Descriptors,
+}
+
 impl WalError {
     fn io(disk: &dyn Disk, path: &str, what: &'static str, error: &io::Error) -> WalError {
-        let full = seam::is_full(error);
+        let shortage = match error {
+            _ if seam::is_full(error) => Some(Shortage::Space),
+            _ if seam::is_out_of_files(error) => Some(Shortage::Descriptors),
+            _ => None,
+        };
         WalError::Io {
             file: format!("{}/{path}", disk.describe()),
             what,
             message: error.to_string(),
-            full,
+            shortage,
         }
     }
 }
@@ -141,6 +152,19 @@ impl Recovered {
     }
 }
 
+/// The file that a sync is for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Syncing {
+    /// The active segment, up to the record with this sequence number.
+    Segment(u64),
+    VoteFile,
+}
+
+/// Entries leave this part of the last segment to the records that free other segments.
+const MARGIN_PART: u64 = 8;
+/// No vote, purge or position has a longer body.
+const SHORT_BODY_BYTES_MAX: usize = 64;
+
 /// The open log. It has one owner; calls are synchronous and ordered.
 pub struct Wal {
     disk: Arc<dyn Disk>,
@@ -148,6 +172,8 @@ pub struct Wal {
     vote_file: VoteFile,
     /// Generation of the newest durable segment according to the vote file.
     vote_file_segment: u64,
+    /// Whether the vote file must be written although it names the active segment.
+    is_vote_file_due: bool,
     vote: Option<Vote>,
     committed: Option<LogId>,
     purged: Option<LogId>,
@@ -159,8 +185,8 @@ pub struct Wal {
     /// Sequence number of the last record, and of the last durable one.
     sequence: u64,
     durable: u64,
-    /// Sequence number of the last record when the latest sync began.
-    syncing: u64,
+    /// What the latest sync makes durable.
+    syncing: Syncing,
     /// The error that fenced the log.
     fenced: Option<String>,
     stats: WalStats,
@@ -179,6 +205,7 @@ impl Wal {
             segments,
             vote_file,
             vote_file_segment: found.vote_file.segment,
+            is_vote_file_due: false,
             vote: found.vote,
             committed: found.committed,
             purged: found.purged,
@@ -188,7 +215,7 @@ impl Wal {
             offset: record::round_up(found.end as usize, SECTOR_BYTES) as u64,
             sequence: found.last_sequence,
             durable: found.last_sequence,
-            syncing: 0,
+            syncing: Syncing::Segment(0),
             fenced: None,
             stats: WalStats::default(),
             disk,
@@ -270,20 +297,22 @@ impl Wal {
 
     /// Saves the vote as a record and in the vote file. It is durable when this returns.
     pub fn save_vote(&mut self, vote: Vote) -> Result<(), WalError> {
-        self.push(Kind::Vote, 0, &[&record::encode_vote(&vote)])?;
-        self.vote = Some(vote);
-        self.sync()?;
-        self.write_vote_file()
+        self.set_vote(vote)?;
+        self.sync()
     }
 
-    fn write_vote_file(&mut self) -> Result<(), WalError> {
-        let vote = self.vote.unwrap_or_default();
-        let segment = self.segments.generation();
-        let written = self.vote_file.write(&vote, segment).and_then(|()| self.vote_file.sync());
-        self.stats.fsyncs += 1;
-        written.map_err(|e| self.fence(&VoteFile::path(), "write the vote to", &e))?;
-        self.vote_file_segment = segment;
+    /// Like [`Wal::save_vote`], but durable only after [`Wal::sync`].
+    pub fn set_vote(&mut self, vote: Vote) -> Result<(), WalError> {
+        self.push(Kind::Vote, 0, &[&record::encode_vote(&vote)])?;
+        self.vote = Some(vote);
+        self.touch();
         Ok(())
+    }
+
+    /// Makes the next [`Wal::sync`] write the vote file. That measures an idle disk, and takes no
+    /// space.
+    pub fn touch(&mut self) {
+        self.is_vote_file_due = true;
     }
 
     /// Called when the master stops cleanly. Adds a record whose watermark covers all records
@@ -343,9 +372,15 @@ impl Wal {
     /// record the next start would find a checkpoint ahead of the log, and take the log for an
     /// older copy (invariant B4).
     pub fn announce_install(&mut self, upto: LogId) -> Result<(), WalError> {
+        self.set_installing(upto)?;
+        self.sync()
+    }
+
+    /// Like [`Wal::announce_install`], but durable only after [`Wal::sync`].
+    pub fn set_installing(&mut self, upto: LogId) -> Result<(), WalError> {
         self.push(Kind::Install, upto.index.0, &[&record::encode_id(&upto)])?;
         self.installing = Some(upto);
-        self.sync()
+        Ok(())
     }
 
     /// Writes all pending records, without making them durable.
@@ -363,17 +398,21 @@ impl Wal {
         Ok(())
     }
 
-    /// Makes all records so far durable with one fdatasync.
+    /// Makes all records so far durable: with one fdatasync, and with a second one after a vote or
+    /// in a new segment.
     pub fn sync(&mut self) -> Result<(), WalError> {
-        self.begin_sync()?.map_or(Ok(()), |file| self.end_sync(file.sync_data()))
+        while let Some(file) = self.begin_sync()? {
+            self.end_sync(file.sync_data())?;
+        }
+        Ok(())
     }
 
-    /// The first half of [`Wal::sync`]. Returns the file that the caller must sync; `None` if all
-    /// records are durable. The caller must add no record before [`Wal::end_sync`].
+    /// The first half of a step of [`Wal::sync`]. Returns the file that the caller must sync; `None`
+    /// if everything is durable. The caller must add no record before [`Wal::end_sync`].
     pub fn begin_sync(&mut self) -> Result<Option<Arc<dyn DiskFile>>, WalError> {
         self.check_fence()?;
         if self.durable == self.sequence {
-            return Ok(None);
+            return self.write_vote_file();
         }
         // A durable sector is never written again: the next record starts in a fresh one.
         let end = self.offset as usize + self.pending.len();
@@ -381,26 +420,42 @@ impl Wal {
         self.pending.resize(self.pending.len() + padding, 0);
         self.flush()?;
         self.stats.fsyncs += 1;
-        self.syncing = self.sequence;
+        self.syncing = Syncing::Segment(self.sequence);
         Ok(Some(self.segments.active().file.clone()))
+    }
+
+    /// Writes the vote file if it is out of date, and returns it. The head of the active segment is
+    /// durable by now, so the file names that segment, and a start notices if it is lost.
+    fn write_vote_file(&mut self) -> Result<Option<Arc<dyn DiskFile>>, WalError> {
+        let segment = self.segments.generation();
+        if !self.is_vote_file_due && self.vote_file_segment == segment {
+            return Ok(None);
+        }
+
+        let written = self.vote_file.write(&self.vote.unwrap_or_default(), segment);
+        let file = written.map_err(|e| self.fence(&VoteFile::path(), "write the vote to", &e))?;
+        self.stats.fsyncs += 1;
+        self.syncing = Syncing::VoteFile;
+        Ok(Some(file))
     }
 
     /// Takes the outcome of the sync that [`Wal::begin_sync`] has asked for.
     pub fn end_sync(&mut self, synced: io::Result<()>) -> Result<(), WalError> {
         self.check_fence()?;
-        invariant!(self.syncing == self.sequence, "no record is added during a sync");
+        let Syncing::Segment(sequence) = self.syncing else {
+            synced.map_err(|e| self.fence(&VoteFile::path(), "write the vote to", &e))?;
+            self.vote_file_segment = self.segments.generation();
+            self.is_vote_file_due = false;
+            return Ok(());
+        };
+
+        invariant!(sequence == self.sequence, "no record is added during a sync");
         if let Err(error) = synced {
             return Err(self.fence(&self.segments.active().path(), "sync", &error));
         }
         self.durable = self.sequence;
         self.segments.release(self.durable);
-        // The first sync in a segment makes its head durable. From now on the vote file names this
-        // segment, so that a start notices if it is lost.
-        if self.vote_file_segment == self.segments.generation() {
-            Ok(())
-        } else {
-            self.write_vote_file()
-        }
+        Ok(())
     }
 
     /// The entries in `[from, to)` that the log holds, in order. Stops after `bytes_max` bytes, but
@@ -432,6 +487,11 @@ impl Wal {
         self.segments.spare_wanted()
     }
 
+    /// Whether such a job is under way.
+    pub fn is_preparing(&self) -> bool {
+        self.segments.is_preparing()
+    }
+
     /// Takes the result of a [`SpareJob`].
     pub fn add_spare(&mut self, spare: Result<Spare, WalError>) {
         self.segments.add_spare(spare);
@@ -440,7 +500,40 @@ impl Wal {
     /// Whether the disk had no room for the next segment. The leader should then propose only
     /// commands that free space.
     pub fn space_is_low(&self) -> bool {
-        self.segments.space_is_low()
+        self.shortage() == Some(Shortage::Space)
+    }
+
+    /// Why the last attempt to prepare a segment has failed, unless one was freed since.
+    pub fn shortage(&self) -> Option<Shortage> {
+        self.segments.shortage()
+    }
+
+    /// Whether an entry with a payload of this length fits into the active segment. For any other
+    /// record the length is 0.
+    pub fn fits(&self, payload_bytes: usize) -> bool {
+        let body_bytes = (record::ENTRY_PREFIX_BYTES + payload_bytes).max(SHORT_BODY_BYTES_MAX);
+        record::record_bytes(body_bytes) as u64 <= self.bytes_left()
+    }
+
+    /// Whether such a record can be added without creating a file.
+    pub fn has_room(&self, payload_bytes: usize) -> bool {
+        self.fits(payload_bytes) || self.segments.has_free()
+    }
+
+    /// Whether the log should take `count` entries with so many bytes in all. During a shortage the
+    /// end of the last segment is kept for votes and purges.
+    pub fn accepts(&self, count: usize, payload_bytes: usize) -> bool {
+        if self.shortage().is_none() || self.segments.has_free() {
+            return true;
+        }
+        let overhead = count * (record::record_bytes(record::ENTRY_PREFIX_BYTES) + SECTOR_BYTES);
+        let margin = self.segments.active().len / MARGIN_PART;
+        (payload_bytes + overhead) as u64 + margin <= self.bytes_left()
+    }
+
+    fn bytes_left(&self) -> u64 {
+        let used = self.offset + self.pending.len() as u64;
+        self.segments.active().len.saturating_sub(used)
     }
 
     /// Position in `entries` of the entry at this log index.
@@ -481,7 +574,8 @@ impl Wal {
         let bytes = record::record_bytes(body_len);
         let at = self.offset + self.pending.len() as u64;
         let segment_len = self.segments.active().len;
-        let early = at > segment_len / 4 && fault!("wal: segment cut early");
+        let early =
+            at > segment_len / 4 && self.segments.has_free() && fault!("wal: segment cut early");
         if early || at + bytes as u64 > segment_len {
             self.sync()?;
             self.begin_segment(self.sequence, bytes)?;

@@ -5,8 +5,8 @@
 //! A segment's *slot* is the number in the file's name. Its *generation* is higher at each reuse of
 //! the file, so the generations give the order of the live segments.
 
-use super::WalError;
 use super::recover::{DIR, Recovered, slot_path};
+use super::{Shortage, WalError};
 use mooseng_core::mark;
 use mooseng_core::seam::{Disk, DiskFile, OpenMode};
 use std::collections::BTreeMap;
@@ -73,7 +73,7 @@ pub struct Segments {
     generation_seen: u64,
     /// Whether a [`SpareJob`] is under way.
     preparing: bool,
-    space_is_low: bool,
+    shortage: Option<Shortage>,
     /// Requests for a spare that are still to be ignored after a failed attempt.
     skip: u32,
 }
@@ -116,7 +116,7 @@ impl Segments {
             free,
             retired: Vec::new(),
             preparing: false,
-            space_is_low: false,
+            shortage: None,
             skip: 0,
         })
     }
@@ -175,7 +175,7 @@ impl Segments {
                 // If this fails, the file only wastes space until the next start finds it.
                 let _ = self.disk.remove(&segment.path());
             }
-            self.space_is_low = false;
+            self.shortage = None;
         }
     }
 
@@ -220,7 +220,7 @@ impl Segments {
     /// The job of preparing a spare segment. `None` if a segment is free, about to become free, or
     /// being prepared.
     pub fn spare_wanted(&mut self) -> Option<SpareJob> {
-        if !self.free.is_empty() || !self.retired.is_empty() || self.preparing {
+        if self.has_free() || self.preparing {
             return None;
         }
         if self.skip > 0 {
@@ -242,19 +242,32 @@ impl Segments {
         self.preparing = false;
         match spare {
             Ok(spare) => {
-                self.space_is_low = false;
+                self.shortage = None;
                 self.free.push(spare.0);
             }
-            Err(WalError::Io { full: true, .. }) => self.space_is_low = true,
+            Err(WalError::Io { shortage: shortage @ Some(_), .. }) => self.shortage = shortage,
             // The disk has space but another problem, so the leader need not refuse operations. If
             // the log needs the segment later and cannot prepare it then either, the log is fenced.
-            Err(_) => self.skip = SPARE_SKIPPED,
+            Err(_) => {
+                self.shortage = None;
+                self.skip = SPARE_SKIPPED;
+            }
         }
     }
 
-    /// Whether the last attempt to prepare a spare failed because the disk is full.
-    pub fn space_is_low(&self) -> bool {
-        self.space_is_low
+    /// What the last attempt to prepare a spare has lacked.
+    pub fn shortage(&self) -> Option<Shortage> {
+        self.shortage
+    }
+
+    /// Whether a segment is ready for use, or will be after the next sync.
+    pub fn has_free(&self) -> bool {
+        !self.free.is_empty() || !self.retired.is_empty()
+    }
+
+    /// Whether a [`SpareJob`] is under way.
+    pub fn is_preparing(&self) -> bool {
+        self.preparing
     }
 }
 

@@ -78,9 +78,9 @@ impl VoteFile {
         Ok(VoteFile { file, sequence: content.sequence })
     }
 
-    /// Writes the vote and the newest durable segment over the older record. Durable after
-    /// [`VoteFile::sync`].
-    pub fn write(&mut self, vote: &Vote, segment: u64) -> io::Result<()> {
+    /// Writes the vote and the newest durable segment over the older record. Returns the file,
+    /// which the caller must sync.
+    pub fn write(&mut self, vote: &Vote, segment: u64) -> io::Result<Arc<dyn DiskFile>> {
         self.sequence += 1;
         let header = Header {
             kind: Kind::Vote,
@@ -92,11 +92,8 @@ impl VoteFile {
         let at = (self.sequence % 2) * BLOCK_BYTES;
         let mut bytes = Vec::new();
         record::encode(&mut bytes, at, &header, &[&record::encode_vote(vote)]);
-        self.file.write_at(at, &bytes)
-    }
-
-    pub fn sync(&self) -> io::Result<()> {
-        self.file.sync_data()
+        self.file.write_at(at, &bytes)?;
+        Ok(self.file.clone())
     }
 
     /// Its path, for messages.

@@ -106,6 +106,10 @@ calls! {
     43 Meet(MeetRequest) -> MeetReply;
     /// Client to leader: where are some chunkservers that are alive?
     44 Servers(EmptyRow) -> ServersReply;
+    /// Master to master: its fitness and state hash, after it has carried out an order.
+    45 Inspect(InspectRequest) -> InspectReply;
+    /// Master to master: send a part of a copy of the tables (in the reply's payload).
+    46 CopyTables(CopyTablesRequest) -> CopyTablesReply, bulk: true, asks_for: len;
     /// Chunkserver to leader: register this server with its disks.
     64 Register(RegisterRequest) -> RegisterReply;
     /// Chunkserver to leader: this server is alive; the state of its disks.

@@ -442,7 +442,7 @@ impl Serving {
         if polls == Some(0) {
             return Ok(());
         }
-        if let Poll::Ready(answer) = answer.as_mut().poll(cx) {
+        if let Poll::Ready(answer) = poll_handler(&mut answer, cx) {
             return self.reply(handled(head, began), answer);
         }
         let weight = if calls::is_bulk(method) { BULK_WEIGHT } else { 1 };
@@ -586,6 +586,13 @@ async fn finish(pending: &mut FuturesUnordered<Pending>) {
     while poll_fn(|cx| Pin::new(&mut *pending).poll_next(cx)).await.is_some() {}
 }
 
+/// Polls a handler once. A panic fails only its call, so that no request can end the process.
+fn poll_handler(answer: &mut Answer, cx: &mut Context<'_>) -> Poll<Result<Outgoing, Refusal>> {
+    seam::catch_panic(|| answer.as_mut().poll(cx)).unwrap_or_else(|_| {
+        Poll::Ready(Err(Refusal::new(RefusalCode::Internal, "the handler has panicked")))
+    })
+}
+
 /// Polls a handler, which was polled once before, to its end. Drops it after `patience` or, in the
 /// simulation, after `polls` polls in all.
 async fn run_handler(
@@ -601,7 +608,7 @@ async fn run_handler(
             return Poll::Ready(Err(refusal));
         }
         left = left.map(|left| left - 1);
-        answer.as_mut().poll(cx)
+        poll_handler(&mut answer, cx)
     });
     match tokio::time::timeout(patience, counted).await {
         Ok(answer) => answer,

@@ -331,6 +331,8 @@ impl Masters {
             // What a master has said explains more than the silence of a later one.
             let mut said = None;
             let mut refusal = None;
+            // During an upgrade a later master may know the call.
+            let mut too_old = None;
             let mut has_shown = false;
             let own = login.own_master.clone().map(|grpc| Service { master: None, grpc });
             for Service { grpc, master } in own.iter().chain(&self.services) {
@@ -364,9 +366,9 @@ impl Masters {
                         refusal = Some((grpc, Refused(status.message().to_owned())));
                     }
                     Err(status) if status.code() == Code::Unimplemented => {
-                        return Err(Fail::new(format!(
-                            "the master at {grpc} does not know this command: upgrade it"
-                        )));
+                        let line =
+                            format!("the master at {grpc} does not know this command: upgrade it");
+                        too_old.get_or_insert(Status::unimplemented(line));
                     }
                     Err(status) => return Err(status.into()),
                 }
@@ -376,6 +378,9 @@ impl Masters {
                 if !login.try_local(local, by).await {
                     return Ok(Err(why));
                 }
+            }
+            if let Some(status) = too_old.filter(|_| said.is_none()) {
+                return Err(status.into());
             }
             last = said.unwrap_or(last);
         }

@@ -34,6 +34,7 @@ pub mod regions;
 pub mod snapshots;
 pub mod status;
 mod target;
+pub mod upgrades;
 pub mod usage;
 pub mod volumes;
 pub mod warm;

@@ -3,6 +3,7 @@
 use super::Masters;
 use super::backups::Upkeep;
 use super::monitor::Mount;
+use crate::upgrades::tables_name;
 use mooseng_core::pb;
 use mooseng_process::fail::Fail;
 use serde::Serialize;
@@ -176,6 +177,9 @@ pub struct Master {
     pub version: Option<String>,
     /// See [`encryption`].
     pub encryption: Option<&'static str>,
+    /// See [`tables_name`]. Unknown if the master is silent or older, as is `sync_us`.
+    pub tables: Option<&'static str>,
+    pub sync_us: Option<u64>,
 }
 
 /// `fscrypt`, `dm-crypt` or `none`, if the daemon knows what encrypts its directory.
@@ -323,6 +327,8 @@ impl From<pb::MasterStatus> for Master {
     fn from(master: pb::MasterStatus) -> Master {
         Master {
             encryption: encryption(master.encryption()),
+            tables: master.report.as_ref().map(tables_name),
+            sync_us: master.report.and_then(|report| report.fitness).map(|fitness| fitness.sync_us),
             node: master.node,
             address: master.address,
             voter: master.voter,

@@ -127,6 +127,7 @@ pub fn run(locator: Locator, Args { name, part }: Args) -> Result<(), Fail> {
         )));
     }
     logging::start(&Config::load(locator.config.as_deref())?.log)?;
+    mooseng_process::panics::log_and_exit();
     let cluster = || {
         let missing = || {
             Fail::usage(

@@ -131,6 +131,7 @@ fn run(cli: &Cli) -> Result<u8, Fail> {
         return start_in_background(cli, &plan);
     }
     logging::start(&config.log)?;
+    mooseng_process::panics::log();
     let running = cli.takeover.then(|| Predecessor::at(&mut plan.mount));
     let predecessor = running.or_else(|| cli.after_crash.then(Predecessor::crashed)).transpose()?;
     files::raise_limit(0);

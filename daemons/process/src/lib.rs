@@ -13,5 +13,6 @@ pub mod logging;
 mod memory;
 pub mod metrics;
 pub mod out;
+pub mod panics;
 pub mod signals;
 pub mod units;

@@ -26,11 +26,13 @@ impl Stop {
 
     /// Waits for one of the two signals, and returns its name.
     pub async fn wait(&mut self) -> &'static str {
-        tokio::select! {
+        let name = tokio::select! {
             biased;
             _ = self.term.recv() => "SIGTERM",
             _ = self.int.recv() => "SIGINT",
-        }
+        };
+        crate::panics::note_stop();
+        name
     }
 }
 

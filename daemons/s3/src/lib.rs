@@ -88,6 +88,7 @@ pub struct Gateway {
 pub fn run(config_file: Option<&Path>, args: &ServeArgs) -> Result<(), Fail> {
     let config = Config::load(config_file)?;
     logging::start(&config.log)?;
+    mooseng_process::panics::log();
     files::raise_limit(2 * server::CONNECTIONS_MAX);
     mooseng_core::seam::reuse_buffers();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();

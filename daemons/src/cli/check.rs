@@ -2,6 +2,7 @@
 
 use super::{Common, backup};
 use crate::nodes;
+use mooseng_admin::upgrades::ScrubbedMaster;
 use mooseng_core::pb;
 use mooseng_core::trust::sealing::Key;
 use mooseng_namespace::VIOLATIONS_MAX;
@@ -38,10 +39,13 @@ async fn check(
     (file, key): (Option<&Path>, Option<&Key>),
     dir: std::path::PathBuf,
 ) -> Result<(), Fail> {
+    let mut scrubbed = None;
     let (file, masters) = match file {
         Some(file) => (backup::find(file, false, &dir).await?, None),
         None => {
             let masters = common.connect()?;
+            // First, because a corrupt leader could send no backup.
+            scrubbed = masters.scrub_tables().await?;
             (backup::fetch(&masters, &dir, None).await?.0, Some(masters))
         }
     };
@@ -65,7 +69,16 @@ async fn check(
             violations.len()
         )
     });
+    let scrubbed = scrubbed.unwrap_or_default();
+    let was_repaired = scrubbed.iter().any(|master| master.tables == "repaired");
     if let Some(masters) = masters {
+        lines.extend(scrubbed.iter().filter_map(describe_scrub));
+        let faulty = scrubbed.iter().find(|master| master.is_faulty());
+        damage = damage.or(faulty.map(|it| {
+            format!("the tables of master m{} are {}: see `mooseng health`", it.node, it.tables)
+        }));
+        result["masters"] = json!(scrubbed);
+
         let files = masters.list_unreadable().await?;
         let unknown = masters.status().await?.upkeep.map_or(0, |upkeep| upkeep.unknown_bytes);
         lines.extend(
@@ -85,11 +98,24 @@ async fn check(
         result["unreadable"] = json!(files.unreadable);
         (result["complete"], result["unknown_bytes"]) = (json!(files.complete), json!(unknown));
     }
-    lines.extend(damage.is_none().then(|| "no damage was found".to_owned()));
+    let verdict = if was_repaired { "no damage is left" } else { "no damage was found" };
+    lines.extend(damage.is_none().then(|| verdict.to_owned()));
     if common.json {
         out::json(&result)
     } else {
         say!("{}", lines.join("\n"))
     }
     damage.map_or(Ok(()), |damage| Err(Fail::new(damage)))
+}
+
+/// A line about a master whose tables are not known to have been sound.
+fn describe_scrub(master: &ScrubbedMaster) -> Option<String> {
+    let node = master.node;
+    Some(match (master.tables, &master.finding) {
+        ("silent", _) => {
+            format!("note: master m{node} does not answer, so its tables were not checked")
+        }
+        ("too_old", _) => format!("note: master m{node} is too old to check its tables"),
+        (state, finding) => format!("{state}  master m{node}: {}", out::plain(finding.as_ref()?)),
+    })
 }

@@ -23,6 +23,7 @@ pub(crate) mod status;
 mod top;
 mod trees;
 mod umount;
+mod upgrade;
 mod usage;
 mod volume;
 
@@ -212,6 +213,9 @@ enum Command {
     Backup(backup::BackupArgs),
     /// Make a master's data directory from a backup, after those of all masters are lost
     Restore(restore::RestoreArgs),
+    /// Hold an upgrade of the masters so that it can be rolled back, or finalize it
+    #[command(subcommand)]
+    Upgrade(upgrade::UpgradeCommand),
     /// Verify a backup, or the running cluster; the exit code is 1 if anything is damaged
     Check {
         /// A file that `mooseng backup` has written [default: the cluster]
@@ -330,6 +334,7 @@ fn run(cli: Cli) -> Result<(), Fail> {
         Command::Prune(args) => copies::prune::run(&common, &args),
         Command::Backup(args) => wait(backup::run(&common, args)),
         Command::Restore(args) => wait(restore::run(&common, args)),
+        Command::Upgrade(command) => wait(upgrade::run(&common, command)),
         Command::Check { file, key } => wait(check::run(&common, file.as_deref(), key.as_deref())),
         Command::Key { file } => key::create(&common, &file),
         Command::Move(command) => wait(backup::limit(&common, command)),

@@ -1,6 +1,7 @@
 //! The metrics of a master. Those of the whole cluster come from the leader's last check.
 
 use mooseng_admin::status::{severity_name, state};
+use mooseng_admin::upgrades::tables_name;
 use mooseng_core::latency::Histogram;
 use mooseng_core::limits::VERSION;
 use mooseng_core::pb::{self, StatusReply};
@@ -21,6 +22,7 @@ pub(crate) struct Sample {
     behind: Vec<pb::RegionStatus>,
     applied_index: u64,
     leads: bool,
+    report: pb::MasterReport,
     batches: Histogram,
     queries: Histogram,
     checked: Option<Arc<StatusReply>>,
@@ -33,10 +35,28 @@ impl Sample {
             behind: master.copies_behind(),
             applied_index: master.raft().applied().get(),
             leads: master.raft().is_leader_ready() && !master.raft().is_unheard_for(UNHEARD_MAX),
+            report: master.raft().report(),
             batches: master.latencies().batches.histogram(),
             queries: master.latencies().queries.histogram(),
             checked: master.admin().checked(),
         }
+    }
+
+    fn fitness(&self) -> pb::Fitness {
+        self.report.fitness.unwrap_or_default()
+    }
+
+    fn tables(&self) -> Vec<Series> {
+        let own = tables_name(&self.report);
+        let states = ["sound", "disputed", "damaged", "corrupt", "halted"];
+        states.map(|state| by(state, (state == own).into())).into()
+    }
+
+    fn callers(&self) -> Vec<Series> {
+        let counted = self.fitness().callers.filter(|callers| callers.is_complete);
+        let series =
+            |it: pb::Callers| [by("chunkserver", it.servers.into()), by("mount", it.mounts.into())];
+        counted.into_iter().flat_map(series).collect()
     }
 
     /// Series that only the leader serves.
@@ -184,6 +204,13 @@ pub(crate) const METRICS: &[Metric<Sample>] = metric_list! {
     Gauge master_info [version] "Always 1." |_| vec![by(VERSION, 1)];
     Gauge master_leads [] "1 if this master is the leader and ready to answer, otherwise 0." |now| one(now.leads.into());
     Gauge master_applied_index [] "Index of the last log entry that this master has applied." |now| one(now.applied_index);
+    Gauge master_tables [state] "1 for the state of this master's tables: sound, disputed, damaged, corrupt or halted." Sample::tables;
+    Counter master_table_repairs [] "Times that this master has repaired its tables." |now| one(now.report.repairs);
+    Gauge master_scrub_age_seconds [] "Time since the last scrub of the tables has ended; absent before the first."
+        |now| now.report.scrubbed_ms.map_or(Vec::new(), |ms| one(ms / 1000));
+    Gauge master_log_sync_microseconds [] "Usual time of a sync of the log." |now| one(now.fitness().sync_us);
+    Gauge master_spare_bytes [] "Disk space that new metadata can use before this master's disk counts as nearly full." |now| one(now.fitness().spare_bytes);
+    Gauge master_callers [role] "Chunkservers and mounts that reach this master; absent while it cannot tell." Sample::callers;
     OldCounter master_log_fsyncs [] "Calls of fdatasync for the log." |now| one(now.log.fsyncs);
     OldCounter master_log_entries [] "Entries appended to the log." |now| one(now.log.entries);
     OldCounter master_log_bytes [] "Bytes written to the log." |now| one(now.log.log_bytes);

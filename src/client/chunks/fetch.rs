@@ -101,7 +101,8 @@ impl Fetcher {
             missed: Mutex::default(),
             disk: OnceLock::new(),
         });
-        seam::spawn(give_back(Arc::downgrade(&fetcher)));
+        let weak = Arc::downgrade(&fetcher);
+        seam::spawn(seam::keep_running("read buffers", move || give_back(weak.clone())));
         fetcher
     }
 

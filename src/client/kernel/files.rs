@@ -84,7 +84,10 @@ impl Files {
         let files =
             Arc::new(Files { client, cache, view, direct_io, changed, expecting, uncounted });
         files.client.cache.shares.add_above(Arc::<Files>::downgrade(&files));
-        files.client.runtime.spawn(check_regularly(Arc::downgrade(&files)));
+        let weak = Arc::downgrade(&files);
+        files.client.runtime.spawn(mooseng_core::seam::keep_running("open files", move || {
+            check_regularly(weak.clone())
+        }));
         files
     }
 

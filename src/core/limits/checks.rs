@@ -65,7 +65,7 @@ const fn is_within(value: u128, least: u64, most: u64) -> bool {
 
 ranges! {
     needed {
-        // A vote must reach a disk within half of `election_max`, and a mount waits 30 s for a
+        // A pre-vote must be answered within half of `election_max`, and a mount waits 30 s for a
         // leader.
         election_min: 100..=10_000,
         election_max: 200..=20_000,

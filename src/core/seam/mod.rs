@@ -8,6 +8,7 @@ pub mod cost;
 pub mod disk;
 pub mod mem_disk;
 pub mod memory;
+pub mod panics;
 pub mod paths;
 pub mod pulse;
 pub mod rng;
@@ -29,6 +30,7 @@ pub use disk::{
 #[cfg(feature = "sim")]
 pub use locks::{Condvar, Mutex, MutexGuard};
 pub use memory::{return_memory, reuse_buffers};
+pub use panics::{catch_panic, contain, keep_running};
 pub use parking_lot::RwLock;
 #[cfg(not(feature = "sim"))]
 pub use parking_lot::{Condvar, Mutex, MutexGuard};
@@ -36,8 +38,8 @@ pub use pulse::Pulse;
 #[cfg(feature = "sim")]
 pub use threads::before_system_call;
 pub use work::{
-    BoxFuture, Spawner, Threads, blocking, blocking_briefly, blocking_here, concurrently,
-    in_new_thread, poll_once, settle, spawn, spawn_eager,
+    BoxFuture, Spawner, Threads, blocking, blocking_here, concurrently, in_new_thread, poll_once,
+    settle, spawn, spawn_eager,
 };
 #[cfg(feature = "sim")]
 pub use work::{on_stall, owe, owed};

@@ -5,7 +5,6 @@ use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 pub use tokio::task::JoinHandle;
 
 /// Starts a task on the calling node's runtime. The future is boxed, because tokio's code for tasks
@@ -164,29 +163,6 @@ where
     blocking(work).await
 }
 
-/// [`blocking`] for work without which the node must not seem alive. After `patience` the calling
-/// thread stands still until the work has ended, as with an inline call.
-pub async fn blocking_briefly<T, F>(patience: Duration, work: F) -> T
-where
-    F: FnOnce() -> T + Send + 'static,
-    T: Send + 'static,
-{
-    #[cfg(not(feature = "sim"))]
-    {
-        let (done, outcome) = std::sync::mpsc::sync_channel(1);
-        let _ = tokio::time::timeout(patience, blocking(move || done.send(work()).is_ok())).await;
-        outcome.recv().expect("the work does not panic")
-    }
-    #[cfg(feature = "sim")]
-    {
-        let (value, owed) = sim::elsewhere(Box::new(move || Box::new(work()))).await;
-        sim::pay(owed.min(patience)).await;
-        owe(owed.saturating_sub(patience));
-        settle().await;
-        *value.downcast().expect("the work's result")
-    }
-}
-
 /// Does the same disk work for each item, for up to `most` items at a time, and waits for all of
 /// them. Call it inside of [`blocking`]. The results are in the order of the items.
 pub fn concurrently<I, T, F>(most: usize, items: Vec<I>, work: F) -> Vec<T>
@@ -235,13 +211,15 @@ pub use sim::{on_stall, owe, owed};
 #[cfg(not(feature = "sim"))]
 mod real {
     use super::{Done, Work};
-    use crate::seam::Mutex;
+    use crate::seam::{Mutex, catch_panic};
     use std::panic::resume_unwind;
 
     pub(super) async fn blocking(work: Work) -> Done {
         #[expect(clippy::disallowed_methods, reason = "the seam itself")]
-        let joined = tokio::task::spawn_blocking(work).await;
-        joined.unwrap_or_else(|error| resume_unwind(error.into_panic()))
+        let joined = tokio::task::spawn_blocking(|| catch_panic(work)).await;
+        // The panic is raised again here, because only the caller knows whether it is contained.
+        let done = joined.unwrap_or_else(|error| resume_unwind(error.into_panic()));
+        done.unwrap_or_else(|panic| panic!("{panic}"))
     }
 
     /// Uses this thread and up to `workers - 1` more; fewer if the system refuses to start them.
@@ -334,7 +312,7 @@ mod sim {
     /// Work that takes effect at once shows a caller that counts later writes as synced. Work that
     /// takes effect at its end shows one that does not wait for it, because a reply or a power loss
     /// can overtake it.
-    pub(super) async fn elsewhere(work: Work) -> (Done, Duration) {
+    async fn elsewhere(work: Work) -> (Done, Duration) {
         if crate::fault!("seam: work runs as a thread") {
             let before = take_owed();
             let thread = madsim::task::spawn_local(crate::seam::threads::run(work));
@@ -412,6 +390,8 @@ mod tests {
     #[cfg(feature = "sim")]
     #[test]
     fn the_time_added_is_that_of_the_busiest_worker() {
+        use std::time::Duration;
+
         owe(Duration::from_millis(5));
         concurrently(2, vec![40, 10, 10, 10, 30], |ms| owe(Duration::from_millis(ms)));
         assert_eq!(sim::take_owed(), Duration::from_millis(5 + 30 + 30));

@@ -82,6 +82,9 @@ pub(crate) async fn commit(shared: &Shared, kind: Kind) -> Result<(), Refusal> {
 
 /// Brings this master's credential up to date with its tables.
 pub(crate) fn follow(shared: &Shared) -> Result<(), Refusal> {
+    if shared.raft.is_quarantined() {
+        return Ok(());
+    }
     let Some(gate) = gate(shared, &shared.raft.view())? else { return Ok(()) };
     // A change of the leader must not prolong the life of a key.
     key_age(shared, &gate);

@@ -3,3 +3,4 @@
 
 pub(super) mod authority;
 pub(super) mod gate;
+pub(super) mod reach;

@@ -310,9 +310,8 @@ pub(super) async fn admit_by_code(
         return Err(Failure::invalid(text));
     }
     if like.is_some() && !shared.raft.has(Feature::Guards) {
-        let text =
-            "--like: not all masters run this version: upgrade them, or remove those that are gone";
-        return Err(Failure::not_now(text));
+        let why = super::why_old_rules(shared, "upgrade them, or remove those that are gone");
+        return Err(Failure::not_now(format!("--like: {why}")));
     }
     let exports = Vec::from_iter(is_mount.then(|| like.unwrap_or_else(|| own_export(&party))));
     let party = pb::PartyRow { export: request.like, ..party };

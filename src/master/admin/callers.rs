@@ -88,12 +88,7 @@ impl Caller {
         if let Some(manager) = manager {
             manager.confine(&mut call)?;
         } else if !self.may(shared, &call)? {
-            let text = "this call needs an administrator's credential: name it with \
-             --credential, or run `mooseng` on a master's machine as root or as the master's \
-             user; a master with `[limits] trust_local_users = 1` \
-             (MOOSENG_LIMITS__TRUST_LOCAL_USERS=1) trusts every local connection of root and of \
-             its own user, also those of a port forwarder";
-            return Err(Failure::new(Code::Unauthenticated, text));
+            return Err(not_an_administrator());
         }
         let key = self.key(&call).filter(|key| !key.is_empty());
         let by = match (pb::clip(user, 64), key.map(|key| mooseng_core::trust::short(&key))) {
@@ -110,6 +105,20 @@ impl Caller {
     /// `why`.
     pub(super) fn vet_alone(&self, shared: &Shared, call: &Call, why: &str) -> Result<(), Failure> {
         if self.may(shared, call)? { Ok(()) } else { Err(Failure::new(Code::Unavailable, why)) }
+    }
+
+    /// Lets a master that does not lead carry out the call by itself.
+    pub(super) fn vet_on_follower(&self, shared: &Shared, call: &Call) -> Result<(), Failure> {
+        let raft = &shared.raft;
+        // Such tables may lack the revocation of the key.
+        let is_stale = raft.is_quarantined() || raft.is_unheard_for(shared.limits.server_suspect);
+        if is_stale && self.key(call).is_some() {
+            return Err(Failure::new(
+                Code::Unavailable,
+                "this master follows no leader at present",
+            ));
+        }
+        if self.may(shared, call)? { Ok(()) } else { Err(not_an_administrator()) }
     }
 
     fn may(&self, shared: &Shared, call: &Call) -> Result<bool, Failure> {
@@ -130,6 +139,15 @@ impl Caller {
         Ok(!(authority::is_enforced(shared, &view)?
             || outlasts_enforcement(call) && authority::gate(shared, &view)?.is_some()))
     }
+}
+
+fn not_an_administrator() -> Failure {
+    let text = "this call needs an administrator's credential: name it with \
+         --credential, or run `mooseng` on a master's machine as root or as the master's \
+         user; a master with `[limits] trust_local_users = 1` \
+         (MOOSENG_LIMITS__TRUST_LOCAL_USERS=1) trusts every local connection of root and of \
+         its own user, also those of a port forwarder";
+    Failure::new(Code::Unauthenticated, text)
 }
 
 /// Whether the call gives its caller access that `mooseng ca enforce` would not end. The match has
@@ -159,6 +177,7 @@ fn outlasts_enforcement(call: &Call) -> bool {
         | Call::ListUnreadable(_)
         | Call::LoseRegion(_)
         | Call::Maintain(_)
+        | Call::Masters(_)
         | Call::OrderRegions(_)
         | Call::Quota(_)
         | Call::RemoveClass(_)

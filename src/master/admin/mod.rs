@@ -24,6 +24,7 @@ mod masters;
 pub(super) mod monitor;
 mod mounts;
 mod ops;
+mod orders;
 mod quotas;
 mod regions;
 mod scrubs;
@@ -61,8 +62,8 @@ use callers::Caller;
 use failure::Failure;
 use monitor::status;
 use mooseng_core::ids::ServerId;
-use mooseng_core::mark;
 use mooseng_core::pb::{self, admin_answer::Answer, admin_call::Call};
+use mooseng_core::{mark, seam};
 use mooseng_tables::View;
 use mooseng_wire::{CallError, Incoming, Outgoing, Peer, Refusal, RefusalCode, calls};
 use std::sync::Arc;
@@ -109,7 +110,14 @@ impl Admin {
     async fn call(&self, call: Call) -> Result<Answer, Failure> {
         if must_lead(&self.shared).is_ok() {
             // The box keeps the futures of all callers small, and their types shallow.
-            return Box::pin(self.caller.carry_out(&self.shared, call, &self.user)).await;
+            let carry_out = Box::pin(self.caller.carry_out(&self.shared, call, &self.user));
+            let panicked =
+                |panic| Failure::new(Code::Internal, format!("the leader has a bug: {panic}"));
+            return seam::contain(carry_out).await.map_err(panicked)?;
+        }
+        if let Call::Masters(request) = call {
+            self.caller.vet_on_follower(&self.shared, &call)?;
+            return Ok(Answer::Masters(orders::carry_out(&self.shared, request).await?));
         }
         let Some((node, address)) = self.shared.raft.leader() else {
             return Err(Failure::new(Code::Unavailable, "no leader is known: is a majority up?"));
@@ -218,9 +226,18 @@ fn unexpected(answer: &Answer) -> Status {
 /// Refuses a call that needs rules which the masters do not use yet.
 fn vet_rules(shared: &Shared, needed: mooseng_core::posix::Feature) -> Result<(), Failure> {
     if !shared.raft.has(needed) {
-        return Err(Failure::not_now("not all masters run this version: upgrade them"));
+        return Err(Failure::not_now(why_old_rules(shared, "upgrade them")));
     }
     Ok(())
+}
+
+/// Why the masters do not use the newest rules. `remedy` is for masters of an older version.
+fn why_old_rules(shared: &Shared, remedy: &str) -> String {
+    if shared.raft.is_upgrade_held() {
+        return "the upgrade is held, so new features are off: see `mooseng upgrade status`"
+            .to_owned();
+    }
+    format!("not all masters run this version: {remedy}")
 }
 
 /// A view of the state that includes every write acknowledged before this call.

@@ -3,7 +3,8 @@
 use super::failure::Failure;
 use super::{
     access, admission, chunkservers, classes, drains, feeds, files, linearizable_view, masters,
-    monitor, mounts, quotas, regions, scrubs, snapshots, status, unreadable, upkeep, volumes,
+    monitor, mounts, orders, quotas, regions, scrubs, snapshots, status, unreadable, upkeep,
+    volumes,
 };
 use crate::Shared;
 use mooseng_core::ids::{NodeId, ServerId, SessionId, Uuid};
@@ -96,6 +97,7 @@ pub(super) fn describe(call: &Call) -> Option<String> {
         Call::Quota(it) => quotas::describe(it)?,
         Call::Feed(it) => feeds::describe(it)?,
         Call::ChangeDisk(it) => drains::describe(it)?,
+        Call::Masters(it) => orders::describe(it)?,
         Call::SetClass(_) | Call::Enrol(_) | Call::Backup(_) | Call::Scrub(_) => return None,
         Call::Status(_) | Call::ListClasses(_) | Call::FileInfo(_) | Call::ListLocks(_) => {
             return None;
@@ -153,6 +155,7 @@ async fn dispatch(shared: &Arc<Shared>, call: Call) -> Result<Answer, Failure> {
         Call::Scrub(request) => {
             Answer::Scrubbed(Box::pin(scrubs::carry_out(shared, request)).await?)
         }
+        Call::Masters(request) => Answer::Masters(orders::carry_out(shared, request).await?),
         Call::RemoveClass(request) => done(classes::remove_class(shared, request.name).await?),
         Call::Backup(request) => Answer::Piece(upkeep::backup(shared, request).await?),
         Call::SetUpkeep(request) => done(upkeep::set(shared, request).await?),

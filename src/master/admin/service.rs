@@ -91,6 +91,7 @@ service! {
     feed: Feed(FeedRequest) -> Feed(FeedReply);
     list_server_samples: ListServerSamples(ServerSamplesRequest) -> Samples(SamplesReply);
     scrub: Scrub(ScrubRequest) -> Scrubbed(ScrubReply);
+    masters: Masters(MastersRequest) -> Masters(MastersReply);
 }
 
 /// The methods that do more than forward their call.
@@ -122,6 +123,7 @@ impl Admin {
 
     fn answer_health(&self, request: &Request<pb::HealthRequest>) -> Response<pb::HealthReply> {
         let reason = match self.shared.raft.leader() {
+            _ if self.shared.raft.is_quarantined() => "this master rebuilds its tables".to_owned(),
             Some(_) => String::new(),
             None => "no leader is known".to_owned(),
         };

@@ -421,7 +421,7 @@ pub(crate) async fn declare_dead(shared: &Shared) -> Result<(), Refusal> {
     for row in rows {
         let server = ServerId(row.id);
         let in_use = matches!(row.state(), pb::ServerState::Active | pb::ServerState::Draining);
-        if leadership::noticed_stall(shared) {
+        if leadership::noticed_stall(shared) || crate::node::succession::excuses_silence(shared) {
             return Ok(());
         }
         let silence = shared.leader_state().beats.silence(server);

@@ -35,7 +35,9 @@ struct Watching {
 pub(crate) async fn run(shared: &Shared) {
     let mut watching = Watching::default();
     while !shared.region.is_empty() {
-        if let Err(error) = step(shared, &mut watching).await {
+        if !shared.raft.is_quarantined()
+            && let Err(error) = step(shared, &mut watching).await
+        {
             shared.broken(&error);
         }
         tokio::time::sleep(SURVEY_PAUSE).await;
@@ -75,7 +77,11 @@ async fn step(shared: &Shared, watching: &mut Watching) -> Result<(), TableError
     let heard: Vec<NodeId> = voters.iter().map(|(node, _)| *node).chain([raft.node()]).collect();
     let fit = voters.iter().filter(|(node, answer)| {
         let hears = |other: &NodeId| other == node || answer.steady.contains(&other.get());
-        whole.contains(&answer.region) && !answer.disk_full && heard.iter().all(hears)
+        let is_resting = raft.fitness_of(*node).is_some_and(|fitness| fitness.is_resting);
+        whole.contains(&answer.region)
+            && !answer.disk_full
+            && !is_resting
+            && heard.iter().all(hears)
     });
     let mut fit: Vec<_> = fit.map(|(node, answer)| (rank(&answer.region), *node)).collect();
     fit.retain(|(place, _)| *place < rank(&shared.region));

@@ -22,7 +22,7 @@ pub(super) mod usage;
 pub(super) mod volumes;
 
 use crate::Shared;
-use crate::access::authority;
+use crate::access::{authority, reach};
 use crate::chunkservers::{self, digests, reports};
 use crate::leadership::{confirm_lead, noticed_stall, refusal, restart_clocks};
 use crate::mounts::{sessions, settle};
@@ -77,7 +77,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     tokio::join!(biased; rounds(shared.clone()), watch_for_stalls(shared.clone()), leader_region::run(&shared), audit::run(&shared));
 }
 
-/// Checks for stalls and a full disk beside the rounds. Otherwise a long round of background work
+/// Checks for stalls and a fitter master beside the rounds. Otherwise a long round of background work
 /// would look like a stall.
 async fn watch_for_stalls(shared: Arc<Shared>) {
     loop {
@@ -88,6 +88,7 @@ async fn watch_for_stalls(shared: Arc<Shared>) {
         if guard!(LONG_ROUND_HIDES_OUTAGE, shared.raft.is_leader() && is_alone) {
             restart_clocks(&shared);
         }
+        reach::publish(&shared);
         succession::watch(&shared);
     }
 }
@@ -102,7 +103,7 @@ async fn rounds(shared: Arc<Shared>) {
                 "rules not recorded in the superblock, next round tries again: {error}"
             );
         }
-        // An error of the tables has ended this master.
+        // `Shared::broken` has dealt with an error of the tables.
         let _ = authority::follow(&shared);
         alone::stop_if_superseded(&shared).await;
         let since = shared.raft.members_since();

@@ -205,7 +205,7 @@ pub(crate) async fn expire(shared: &Arc<Shared>) -> Result<(), Refusal> {
         }
     }
     for session in over {
-        if leadership::noticed_stall(shared) {
+        if leadership::noticed_stall(shared) || crate::node::succession::excuses_silence(shared) {
             return Ok(());
         }
         // While the leader ended the sessions before this one, it may have heard from this one

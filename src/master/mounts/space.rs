@@ -1,9 +1,9 @@
 //! What the leader does while disks are nearly full.
 //!
-//! **Its own disk.** The leader refuses every operation that grows the metadata. Such an operation
+//! **The masters' disks.** The leader refuses every operation that grows the metadata. Such an operation
 //! fails with ENOSPC, but keeps its place in the session's stream. Files can still be removed,
-//! truncated and closed, which makes room again. `raft::space` decides when the disk counts as
-//! nearly full. The disks of the other masters do not matter here.
+//! truncated and closed, which makes room again. `raft::space` decides when a disk counts as
+//! nearly full. What matters is the leader's disk, and that a quorum has room.
 //!
 //! **Disks of chunkservers.** While a chunkserver is nearly full, garbage is collected sooner and
 //! in smaller amounts.
@@ -145,7 +145,7 @@ pub(crate) fn has_full_server(shared: &Shared, chunk: &pb::Chunk) -> bool {
     beats.any(|beat| !mooseng_placement::has_room(beat.room_bytes()))
 }
 
-/// Refuses an operation that grows the metadata while this master's disk is nearly full.
+/// Refuses an operation that grows the metadata while the masters' disks are nearly full.
 pub(crate) fn vet_growth(shared: &Shared) -> Result<(), Errno> {
     if shared.raft.space_is_low() {
         mark!("master: growth refused");
@@ -154,7 +154,7 @@ pub(crate) fn vet_growth(shared: &Shared) -> Result<(), Errno> {
     Ok(())
 }
 
-/// While this master's disk is nearly full, replaces each operation of a batch that grows the
+/// While the masters' disks are nearly full, replaces each operation of a batch that grows the
 /// metadata by a `RefusedOp`. That one keeps the sequence number, so that the session's stream goes
 /// on (invariant B1). If the operation was applied earlier, the client still gets the remembered
 /// reply.
@@ -163,10 +163,16 @@ pub(super) fn refuse_growth(shared: &Shared, batch: &mut pb::Batch) {
     let counters = || shared.raft.view().get::<Counters>(&0).ok().flatten().unwrap_or_default();
     let all_grow = shared.raft.space_is_low() && counters().snapshots > 0;
     let mut ops = batch.ops.iter().filter_map(|op| op.op.as_ref());
-    let may_remove = all_grow && ops.any(removes) && are_all_automatic(shared);
-    if may_remove {
+    let has_removal = all_grow && ops.any(removes);
+    let snapshots_give_way = has_removal && are_all_automatic(shared);
+    if snapshots_give_way {
         shared.leader_state().demand.has_removal = true;
     }
+    // A user's snapshot never gives way. Removals may use the reserve, but leave enough of it to
+    // delete the snapshot.
+    let has_reserve =
+        || guard!(SNAPSHOT_BLOCKS_REMOVALS, shared.raft.room() < pb::DiskRoom::Critical);
+    let may_remove = snapshots_give_way || has_removal && has_reserve();
     let changes = |op: &op::Op| {
         !(may_remove && removes(op))
             && posix::touched(op).any(|(_, touch)| touch != posix::Touch::Uses)

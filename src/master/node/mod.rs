@@ -2,6 +2,7 @@
 //! it has lost its files or its majority.
 
 pub(super) mod alone;
+pub(super) mod export;
 pub(super) mod moves;
 pub(super) mod probe;
 pub(super) mod rejoin;

@@ -1,7 +1,8 @@
-//! Rejoining the group with a damaged log or damaged tables, without an operator (invariant C1).
+//! Rejoining the group with a damaged log, without an operator (invariant C1).
 //!
 //! Such a master can not go on under its number, because it may have forgotten a vote or an entry
-//! that it acknowledged.
+//! that it acknowledged. A master with damaged tables takes this way only if no other one can send it
+//! a copy.
 //!
 //! 1. It asks the other masters to admit it under a new number.
 //! 2. When a majority of them has agreed, it moves its files into the directory `damaged` and

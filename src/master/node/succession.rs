@@ -1,10 +1,16 @@
-//! A leader whose disk is nearly full hands over to a master that has room. Until that has failed,
-//! mounts wait instead of getting ENOSPC, and history does not give way.
+//! A leader hands over to a fitter master (invariant L5).
+//!
+//! If its disk is nearly full, it does so at once. Until that has failed, mounts wait instead of
+//! getting ENOSPC, and history does not give way. Any other difference must last for a moment, and a
+//! master that has handed over for one rests: meanwhile it does not do so again, and the order of the
+//! regions does not make it the leader.
 
 use super::survey::survey;
 use crate::Shared;
-use mooseng_core::guard;
+use mooseng_core::ids::NodeId;
 use mooseng_core::seam::{self, Mono};
+use mooseng_core::{guard, mark};
+use mooseng_raft::Aspect;
 use mooseng_wire::{Refusal, RefusalCode};
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +19,44 @@ use std::time::Duration;
 const ATTEMPT_EVERY: Duration = Duration::from_secs(5);
 /// After so many failures history gives way although other masters have room.
 const FAILURES_MAX: u32 = 12;
+
+/// For so long another master must have been fitter.
+const OUTDONE_FOR: Duration = Duration::from_millis(1500);
+/// The rest after a master's first handover. It doubles with each further one.
+const REST: Duration = Duration::from_secs(60);
+const REST_DOUBLINGS_MAX: u32 = 6;
+/// For at most so long the silence of processes does not count, because they reach another master.
+const SILENCE_EXCUSED_FOR: Duration = Duration::from_secs(30);
+
+/// Since when other masters have been fitter than this leader.
+#[derive(Default)]
+pub(crate) struct Outdone {
+    since: Option<Mono>,
+    /// The same for those that more processes reach.
+    in_reach_since: Option<Mono>,
+    next_attempt: Mono,
+}
+
+/// Keeps the leadership from going back and forth, if each master is unwell only while it leads.
+#[derive(Default)]
+pub(crate) struct Rest {
+    until: Mono,
+    handovers: u32,
+}
+
+impl Rest {
+    /// Returns when the rest ends.
+    fn begin(&mut self) -> Mono {
+        let now = seam::now();
+        let longest = REST * (1 << REST_DOUBLINGS_MAX);
+        if now.since(self.until) > longest {
+            self.handovers = 0;
+        }
+        self.until = now + REST * (1 << self.handovers.min(REST_DOUBLINGS_MAX));
+        self.handovers += 1;
+        self.until
+    }
+}
 
 /// The attempts since the leader's disk has become full.
 #[derive(Default)]
@@ -24,7 +68,58 @@ pub(crate) struct Succession {
 /// Begins an attempt if one is due. Call this regularly, and not in a round, which may wait for the
 /// full disk.
 pub(crate) fn watch(shared: &Arc<Shared>) {
-    let is_needed = shared.raft.space_is_low() && shared.raft.is_leader();
+    watch_space(shared);
+    watch_fitness(shared);
+}
+
+fn watch_fitness(shared: &Arc<Shared>) {
+    let mut fitter = shared.raft.fitter_masters();
+    let leads = guard!(UNFIT_LEADER_KEEPS_LEADING, shared.raft.is_leader_ready());
+    fitter.retain(|(aspect, _)| leads && *aspect != Aspect::Room);
+    let now = seam::now();
+    let is_resting = guard!(LEADERSHIP_FLAPS, shared.raft.fitness().is_resting)
+        && !fitter.iter().any(|(_, node)| is_far_ahead(shared, *node));
+
+    let outdone = &mut shared.leader_state().outdone;
+    let is_outreached = fitter.iter().any(|(aspect, _)| *aspect == Aspect::Reach);
+    outdone.in_reach_since = is_outreached.then(|| outdone.in_reach_since.unwrap_or(now));
+    outdone.since = (!fitter.is_empty()).then(|| outdone.since.unwrap_or(now));
+    let has_lasted = outdone.since.is_some_and(|since| now.since(since) >= OUTDONE_FOR);
+    if has_lasted && !is_resting && now >= outdone.next_attempt {
+        outdone.next_attempt = now + ATTEMPT_EVERY;
+        seam::spawn(hand_over(shared.clone(), fitter));
+    }
+}
+
+/// Whether more than twice as many chunkservers or mounts reach that master. No rest is worth an
+/// outage.
+fn is_far_ahead(shared: &Shared, node: NodeId) -> bool {
+    let own = shared.raft.fitness().callers.unwrap_or_default();
+    let other = shared.raft.fitness_of(node).and_then(|it| it.callers).unwrap_or_default();
+    own.is_complete && (other.servers > own.servers * 2 || other.mounts > own.mounts * 2)
+}
+
+async fn hand_over(shared: Arc<Shared>, fitter: Vec<(Aspect, NodeId)>) {
+    for (aspect, node) in fitter {
+        let Some(done) = shared.raft.hand_over(node).await else { continue };
+        tracing::warn!(%node, ?aspect, done, "a master that is better off than this leader is asked to lead");
+        if done {
+            mark!("master: an unfit leader hands over");
+            shared.raft.rest_until(shared.rest.lock().begin());
+            return;
+        }
+    }
+}
+
+/// Whether processes that are silent here may only be cut off from this leader, which is about to
+/// hand over. They must then be neither declared dead nor expired.
+pub(crate) fn excuses_silence(shared: &Shared) -> bool {
+    let since = shared.leader_state().outdone.in_reach_since;
+    since.is_some_and(|since| seam::now().since(since) < SILENCE_EXCUSED_FOR)
+}
+
+fn watch_space(shared: &Arc<Shared>) {
+    let is_needed = shared.raft.own_space_is_low() && shared.raft.is_leader();
     let succession = &mut shared.leader_state().succession;
     let now = seam::now();
     if !is_needed {
@@ -67,7 +162,7 @@ async fn attempt(shared: &Shared) -> u32 {
 
 /// Whether the leader's disk is nearly full, and it has failed to hand over less often than this.
 fn is_trying(shared: &Shared, failures: u32) -> bool {
-    shared.raft.space_is_low()
+    shared.raft.own_space_is_low()
         && can_do_without_leader(shared)
         && shared.leader_state().succession.failures < failures
 }

@@ -21,8 +21,8 @@ const LOCK: &str = "LOCK";
 /// `superblock.new`, and a file system's root directory has `lost+found`.
 const IGNORED_IN_EMPTY: [&str; 3] = [LOCK, "superblock.new", "lost+found"];
 /// Files that stay in place when a master moves its old files aside to rejoin its group.
-pub(super) const KEPT: [&str; 5] =
-    [LOCK, SUPERBLOCK, credential::FILE, "superblock.new", "lost+found"];
+pub(super) const KEPT: [&str; 6] =
+    [LOCK, SUPERBLOCK, credential::FILE, mooseng_raft::HOLD, "superblock.new", "lost+found"];
 /// Node id of a cluster's first master. The others get theirs from the log.
 const FOUNDER: u64 = 1;
 /// For how long a new master asks to be admitted before its start fails.

@@ -8,7 +8,7 @@ use mooseng_core::limits::{Limits, VERSION};
 use mooseng_core::pb;
 use mooseng_core::seam::{self, Mono, Mutex};
 use mooseng_raft::Member;
-use mooseng_wire::{Pool, calls};
+use mooseng_wire::{Pool, Role, calls};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,9 +49,10 @@ impl Outage {
     }
 }
 
-/// What this master says about itself and its leader.
-pub(crate) fn describe(shared: &Shared) -> pb::LeaderReply {
+/// What this master says about itself and its leader, to a caller of this role.
+pub(crate) fn describe(shared: &Shared, caller: Role) -> pb::LeaderReply {
     pb::LeaderReply {
+        report: (caller == Role::Master).then(|| shared.raft.report()),
         region: shared.region.clone(),
         steady: shared.steady.masters(&shared.limits),
         version: VERSION.to_owned(),
@@ -59,7 +60,7 @@ pub(crate) fn describe(shared: &Shared) -> pb::LeaderReply {
         clock_ms: seam::wall_ns() / 1_000_000,
         leaderless_ms: shared.outage.lock().ms_before(shared.raft.term()),
         encryption: shared.encryption.into(),
-        disk_full: shared.raft.space_is_low(),
+        disk_full: shared.raft.own_space_is_low(),
         ..shared.raft.leader_reply()
     }
 }

@@ -788,6 +788,28 @@ pub mod admin_client {
             req.extensions_mut().insert(GrpcMethod::new("mooseng.v1.Admin", "Scrub"));
             self.inner.unary(req, path, codec).await
         }
+        /// Needs no leader.
+        pub async fn masters(
+            &mut self,
+            request: impl tonic::IntoRequest<::mooseng_core::pb::MastersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<::mooseng_core::pb::MastersReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/mooseng.v1.Admin/Masters");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("mooseng.v1.Admin", "Masters"));
+            self.inner.unary(req, path, codec).await
+        }
         pub async fn volume(
             &mut self,
             request: impl tonic::IntoRequest<::mooseng_core::pb::VolumeRequest>,

@@ -1,6 +1,6 @@
 //! Damage to a master's files has the effects that docs/internals/disk-format.md states. A single
 //! master either refuses to start, with one line that names the file and the remedy, or it has all
-//! its data. In a group the others go on, and the damaged master rejoins or is replaced.
+//! its data. In a group the others go on, and the damaged master rebuilds its tables, rejoins or is replaced.
 
 use crate::common::cluster::{Cluster, Options};
 use crate::common::damage::{Damage, copy_dir};
@@ -82,8 +82,8 @@ fn read_u64(bytes: &[u8], at: usize) -> u64 {
 /// Expected effect of the damage.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Effect {
-    /// A single master does not start, and names the remedy. In a group the master rejoins or must
-    /// be replaced.
+    /// A single master does not start, and names the remedy. In a group the master rebuilds its
+    /// tables, rejoins or must be replaced.
     Refused,
     /// The master starts and has all its data.
     Harmless,
@@ -167,7 +167,8 @@ fn refusal(cluster: &Cluster, index: usize) -> String {
 fn assert_file_and_remedy(case: &Case, dir: &Path, line: &str) {
     let file = if case.file.exists() { case.file.to_string_lossy() } else { dir.to_string_lossy() };
     assert!(line.contains(&*file), "{}: does not name {file}: {line}", case.what);
-    let remedy = line.contains("--join") || line.contains("empty directory");
+    let remedy =
+        ["--join", "empty directory", "mooseng restore"].iter().any(|it| line.contains(it));
     assert!(remedy, "{}: no remedy: {line}", case.what);
 }
 
@@ -279,13 +280,15 @@ fn a_damaged_master_of_three_rejoins_while_the_others_go_on() {
         make_classes(&cluster, made..made + 3);
         made += 3;
         let before = node_number(&cluster, damaged);
+        // Damaged tables are rebuilt under the old number.
+        let renumbered = case.effect == Effect::Refused && !row.starts_with("tables");
         if row.starts_with("superblock") {
             let line = refusal(&cluster, damaged);
             assert_file_and_remedy(&case, &dir, &line);
             replace(&mut cluster, damaged);
         } else {
             cluster.start_master(damaged);
-            if case.effect == Effect::Refused {
+            if renumbered {
                 until("the master has rejoined its group", 60, || {
                     (node_number(&cluster, damaged) != before && members(&cluster) == 3)
                         .then_some(())
@@ -295,7 +298,6 @@ fn a_damaged_master_of_three_rejoins_while_the_others_go_on() {
         cluster.wait_until_up();
         // A master that rejoined or was replaced has a new number. Only a rejoin keeps the old
         // files, in `damaged`.
-        let renumbered = case.effect == Effect::Refused;
         assert_eq!(node_number(&cluster, damaged) != before, renumbered, "{row}");
         assert_eq!(
             dir.join("damaged/wal").exists(),

@@ -1,5 +1,6 @@
 //! Daemons are killed, and their disks are damaged, full or moved.
 
+mod corrupt_masters;
 mod damage;
 mod disks;
 mod durable;

@@ -7,6 +7,7 @@ extern crate madsim_tokio as tokio;
 pub mod admin_calls;
 pub mod calm_day;
 pub mod files;
+pub mod grey_faults;
 pub mod region_steps;
 pub mod replicas;
 pub mod strikes;

@@ -101,6 +101,7 @@ async fn send(mut client: AdminClient<Channel>, call: Call) -> Result<Answer, St
         RemoveMaster => remove_master -> Done,
         RemoveServer => remove_server -> Done,
         Scrub => scrub -> Scrubbed,
+        Masters => masters -> Masters,
         SetClass => set_class -> Done,
         SetUpkeep => set_upkeep -> Done,
         Snapshot => snapshot -> Snapshots,

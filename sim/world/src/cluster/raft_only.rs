@@ -120,6 +120,7 @@ impl Masters {
                 cluster: CLUSTER,
                 incarnation,
                 address: address.clone(),
+                peers: Vec::new(),
                 limits: config.limits.clone(),
                 disk: disk.clone(),
                 bootstrap: founds_cluster,

@@ -34,6 +34,9 @@ pub struct Faults {
     /// then succeeds.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub hangs_ms: u64,
+    /// Every sync of a file takes this long, milliseconds.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub sync_ms: u64,
     /// Opening an existing file takes this long, milliseconds, and no two files are opened at the
     /// same time. If `only` is set, this applies only to the files that `only` selects.
     #[serde(default, skip_serializing_if = "is_zero")]

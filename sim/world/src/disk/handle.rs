@@ -432,7 +432,8 @@ impl DiskFile for OpenFile {
     fn sync_data(&self) -> io::Result<()> {
         let mut state = self.admitted()?;
         state.admit_change(self.incarnation)?;
-        state.spend(100, 300);
+        let slow_us = state.faults.sync_ms * 1000;
+        state.spend(slow_us + 100, slow_us + 300);
         let ok = !state.strikes(Fault::Sync, Of::File(self.number));
         let State { rng, files, counters, recent, .. } = &mut *state;
         let content = files.get_mut(&self.number).map(|file| &mut file.content);

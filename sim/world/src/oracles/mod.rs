@@ -86,8 +86,11 @@ pub mod traffic;
 pub mod truth;
 pub mod waits;
 
+use mooseng_core::ids::LogIndex;
 use mooseng_core::seam::Mutex;
-use mooseng_raft::Applied;
+use mooseng_core::seam::panics::InjectedPanic;
+use mooseng_raft::{Applied, Taken};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// An oracle that sees every entry and snapshot that a state machine applies.
@@ -97,25 +100,54 @@ pub trait Applies: Send + Sync {
 }
 
 /// The oracles that watch one group of masters: O4, and those that a scenario adds.
-#[derive(Clone)]
-pub struct Appliers(Arc<Mutex<Vec<Arc<dyn Applies>>>>);
+#[derive(Clone, Default)]
+pub struct Appliers {
+    states: state_hash::StateHash,
+    added: Arc<Mutex<Vec<Arc<dyn Applies>>>>,
+    panics: Arc<Mutex<Panics>>,
+}
 
-impl Default for Appliers {
-    fn default() -> Appliers {
-        Appliers(Arc::new(Mutex::new(vec![Arc::new(state_hash::StateHash::default())])))
-    }
+/// Where `apply` is made to panic.
+#[derive(Default)]
+struct Panics {
+    /// At the next entry of these machines.
+    once: BTreeSet<String>,
+    /// At this entry, on all machines.
+    at: Option<LogIndex>,
 }
 
 impl Appliers {
     /// Adds an oracle.
     pub fn add(&self, oracle: Arc<dyn Applies>) {
-        self.0.lock().push(oracle);
+        self.added.lock().push(oracle);
+    }
+
+    /// The scenario changes this machine's state, which may differ until it installs a snapshot.
+    pub fn expect_divergence(&self, node: &str) {
+        self.states.expect_divergence(node);
+    }
+
+    /// This machine panics at the end of the next entry that it applies.
+    pub fn panic_once(&self, node: &str) {
+        self.panics.lock().once.insert(node.to_owned());
+    }
+
+    /// From now on each machine panics at the end of this entry.
+    pub fn panic_at(&self, index: Option<LogIndex>) {
+        self.panics.lock().at = index;
     }
 }
 
 impl Applies for Appliers {
     fn applied(&self, node: &str, applied: &Applied<'_>) {
-        let all = self.0.lock().clone();
+        self.states.applied(node, applied);
+        let all = self.added.lock().clone();
         all.iter().for_each(|oracle| oracle.applied(node, applied));
+
+        let mut panics = self.panics.lock();
+        let is_entry = !matches!(applied.what, Taken::Snapshot);
+        if is_entry && (panics.once.remove(node) || panics.at == Some(applied.index)) {
+            std::panic::resume_unwind(Box::new(InjectedPanic));
+        }
     }
 }

@@ -9,8 +9,8 @@ use super::Applies;
 use crate::failure::{Oracle, violation};
 use crate::stats;
 use mooseng_core::seam::Mutex;
-use mooseng_raft::Applied;
-use std::collections::BTreeMap;
+use mooseng_raft::{Applied, Taken};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// A master's state at an index: the state hash, and the index of the entry that set its members.
@@ -18,11 +18,15 @@ type At = (u64, u64);
 
 /// The first state seen at each index, and the machine that had it. Clones share their state.
 #[derive(Clone, Default)]
-pub struct StateHash(Arc<Mutex<BTreeMap<u64, (At, String)>>>);
+pub struct StateHash {
+    seen: Arc<Mutex<BTreeMap<u64, (At, String)>>>,
+    /// The machines whose state a scenario has changed.
+    diverged: Arc<Mutex<BTreeSet<String>>>,
+}
 
 impl StateHash {
     fn reached(&self, node: &str, index: u64, at: At) {
-        let mut seen = self.0.lock();
+        let mut seen = self.seen.lock();
         let (first, by) = seen.entry(index).or_insert_with(|| (at, node.to_owned())).clone();
         drop(seen);
         if first != at {
@@ -37,15 +41,25 @@ impl StateHash {
         stats::count("states compared");
     }
 
+    /// Leaves this machine out until it installs a snapshot.
+    pub fn expect_divergence(&self, node: &str) {
+        self.diverged.lock().insert(node.to_owned());
+    }
+
     /// The highest index that a master has applied.
     pub fn highest(&self) -> u64 {
-        let seen = self.0.lock();
+        let seen = self.seen.lock();
         seen.keys().next_back().copied().unwrap_or(0)
     }
 }
 
 impl Applies for StateHash {
     fn applied(&self, node: &str, applied: &Applied<'_>) {
-        self.reached(node, applied.index.0, (applied.hash, applied.members_since.0));
+        if matches!(applied.what, Taken::Snapshot) {
+            self.diverged.lock().remove(node);
+        }
+        if !self.diverged.lock().contains(node) {
+            self.reached(node, applied.index.0, (applied.hash, applied.members_since.0));
+        }
     }
 }

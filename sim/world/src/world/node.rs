@@ -373,14 +373,17 @@ impl Node {
     ///   earlier process met.
     ///
     /// But a chunkserver that has started must survive failed reads, full disks and a lack of
-    /// descriptors.
+    /// descriptors, and a master the last two.
     pub(super) fn may_end(&self) -> bool {
         let disks = self.disks();
         let now = self.shared.counters();
         let state = self.shared.state();
-        let must_survive = state.runs && self.role() == Role::Chunkserver;
         let failures = |counters: &Counters| {
-            let survivable = if must_survive { counters.survivable() } else { 0 };
+            let survivable = match self.role() {
+                Role::Chunkserver if state.runs => counters.survivable(),
+                Role::Master if state.runs => counters.enospc + counters.emfile,
+                _ => 0,
+            };
             counters.failures() - survivable
         };
         let damaged = now.iter().any(|counters| counters.silent_changes() > 0);

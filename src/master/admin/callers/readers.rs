@@ -26,6 +26,7 @@ pub(super) fn only_reads(call: &Call) -> bool {
         | Call::ListServerSamples(_)
         | Call::ListUnreadable(_) => true,
         Call::Feed(it) => it.kind.is_none(),
+        Call::Masters(it) => it.order == i32::from(pb::MasterOrder::Report),
         Call::Quota(it) => !it.is_change(),
         Call::Snapshot(it) => it.command.is_none(),
         Call::Volume(it) => matches!(it.kind, None | Some(volume_request::Kind::List(_))),

@@ -788,6 +788,28 @@ pub mod admin_client {
             req.extensions_mut().insert(GrpcMethod::new("mooseng.v1.Admin", "Scrub"));
             self.inner.unary(req, path, codec).await
         }
+        /// Needs no leader.
+        pub async fn masters(
+            &mut self,
+            request: impl tonic::IntoRequest<::mooseng_core::pb::MastersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<::mooseng_core::pb::MastersReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/mooseng.v1.Admin/Masters");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("mooseng.v1.Admin", "Masters"));
+            self.inner.unary(req, path, codec).await
+        }
         pub async fn volume(
             &mut self,
             request: impl tonic::IntoRequest<::mooseng_core::pb::VolumeRequest>,
@@ -1081,6 +1103,14 @@ pub mod admin_server {
             request: tonic::Request<::mooseng_core::pb::ScrubRequest>,
         ) -> std::result::Result<
             tonic::Response<::mooseng_core::pb::ScrubReply>,
+            tonic::Status,
+        >;
+        /// Needs no leader.
+        async fn masters(
+            &self,
+            request: tonic::Request<::mooseng_core::pb::MastersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<::mooseng_core::pb::MastersReply>,
             tonic::Status,
         >;
         async fn volume(
@@ -2538,6 +2568,51 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ScrubSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/mooseng.v1.Admin/Masters" => {
+                    #[allow(non_camel_case_types)]
+                    struct MastersSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<::mooseng_core::pb::MastersRequest>
+                    for MastersSvc<T> {
+                        type Response = ::mooseng_core::pb::MastersReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<::mooseng_core::pb::MastersRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::masters(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = MastersSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

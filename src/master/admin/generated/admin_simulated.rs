@@ -626,6 +626,23 @@ pub mod admin_client {
             let path = http::uri::PathAndQuery::from_static("/mooseng.v1.Admin/Scrub");
             self.inner.unary(request.into_request(), path, codec).await
         }
+        pub async fn masters(
+            &mut self,
+            request: impl tonic::IntoRequest<::mooseng_core::pb::MastersRequest>,
+        ) -> Result<tonic::Response<::mooseng_core::pb::MastersReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::new(
+                        tonic::Code::Unknown,
+                        format!("Service was not ready: {e}"),
+                    )
+                })?;
+            let codec = ();
+            let path = http::uri::PathAndQuery::from_static("/mooseng.v1.Admin/Masters");
+            self.inner.unary(request.into_request(), path, codec).await
+        }
         pub async fn volume(
             &mut self,
             request: impl tonic::IntoRequest<::mooseng_core::pb::VolumeRequest>,
@@ -820,6 +837,10 @@ pub mod admin_server {
             &self,
             request: tonic::Request<::mooseng_core::pb::ScrubRequest>,
         ) -> Result<tonic::Response<::mooseng_core::pb::ScrubReply>, tonic::Status>;
+        async fn masters(
+            &self,
+            request: tonic::Request<::mooseng_core::pb::MastersRequest>,
+        ) -> Result<tonic::Response<::mooseng_core::pb::MastersReply>, tonic::Status>;
         async fn volume(
             &self,
             request: tonic::Request<::mooseng_core::pb::VolumeRequest>,
@@ -1582,6 +1603,29 @@ pub mod admin_server {
                             });
                         let response: tonic::Response<_> = (*inner)
                             .scrub(request)
+                            .await?;
+                        Ok(
+                            response
+                                .map(|msg| {
+                                    stream::once(async move { Ok(Box::new(msg) as BoxMessage) })
+                                        .boxed()
+                                }),
+                        )
+                    })
+                }
+                "/mooseng.v1.Admin/Masters" => {
+                    let inner = self.inner.clone();
+                    Box::pin(async move {
+                        let request = request
+                            .map(|mut stream| {
+                                let first = stream.next().now_or_never().unwrap().unwrap();
+                                *first
+                                    .unwrap()
+                                    .downcast::<::mooseng_core::pb::MastersRequest>()
+                                    .unwrap()
+                            });
+                        let response: tonic::Response<_> = (*inner)
+                            .masters(request)
                             .await?;
                         Ok(
                             response

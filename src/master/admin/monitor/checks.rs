@@ -3,6 +3,7 @@
 
 use super::copy_checks::*;
 use super::disk_checks::*;
+use super::master_checks::*;
 use super::mount_checks::{files_rescued, writes_lost};
 use mooseng_core::limits::Limits;
 use mooseng_core::pb::{self, ServerState, ServerStatus, Severity, StatusReply, region_of};
@@ -43,6 +44,9 @@ macro_rules! checks {
 }
 
 checks! {
+    entry_failed, Critical, "A master cannot apply an entry of the log, and has stopped serving.";
+    master_corrupt, Critical, "The tables of a master are corrupt, and not repaired yet.";
+    masters_disagree, Critical, "The tables of masters differ, and no majority agrees.";
     no_leader, Critical, "No master leads, so all mounts wait.";
     chunks_unreadable, Critical, "Chunks have too few replicas on servers that answer.";
     too_few_servers, Critical, "Too few chunkservers serve for new files of the default class.";
@@ -50,6 +54,10 @@ checks! {
     master_disk_full, Critical, "The disk of a master is nearly full.";
     restoring, Critical, "The cluster is being restored from a backup, so mounts can only read.";
     master_silent, Warning, "A master does not answer.";
+    master_isolated, Warning, "Chunkservers or mounts reach other masters, but not this one.";
+    master_drops_packets, Warning, "Only small packets pass between a master and the others.";
+    master_disk_slow, Warning, "A master's disk syncs much more slowly than another's, or needs more than 150 ms.";
+    master_out_of_files, Warning, "A master has no file descriptor for a log segment.";
     master_behind, Warning, "A master answers, but lacks much of the log.";
     master_far, Warning, "A voter is too far from the leader for the configured times.";
     region_silent, Warning, "All chunkservers of a region are silent.";
@@ -91,6 +99,8 @@ checks! {
     disk_draining, Note, "A disk of a chunkserver is being drained.";
     server_maintained, Note, "A chunkserver is in maintenance.";
     master_without_vote, Note, "A master has joined, and has no vote.";
+    master_repaired, Note, "A master has repaired its tables in the last day.";
+    upgrade_held, Note, "An administrator holds the upgrade, so that it can be rolled back.";
     mixed_versions, Note, "Masters and chunkservers run different versions.";
 }
 
@@ -163,7 +173,10 @@ fn no_leader(status: &StatusReply, limits: &Limits) -> Vec<Found> {
     let voters = || status.masters.iter().filter(|master| master.voter);
     let all = voters().count();
     let answer = voters().filter(|master| master.answers).count();
-    let remedy = if answer * 2 > all {
+    let is_slow = !master_disk_slow(status, limits).is_empty();
+    let remedy = if answer * 2 > all && is_slow {
+        "the masters' disks are slow, and an election takes about ten of their syncs"
+    } else if answer * 2 > all {
         "an election takes seconds; if this lasts, check the network between the masters and their logs"
     } else if limits.is_in_chart {
         "start the missing masters; only if their volumes are gone for good, see `recovery` in the chart's values"
@@ -198,9 +211,12 @@ fn master_behind(status: &StatusReply, _: &Limits) -> Vec<Found> {
 
 fn master_disk_full(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let full = status.masters.iter().filter(|master| master.disk_full);
+    let voters = || status.masters.iter().filter(|master| master.voter);
+    let has_quorum =
+        voters().filter(|it| it.answers && !it.disk_full).count() * 2 > voters().count();
     let found = |master: &pb::MasterStatus| {
         let node = master.node;
-        let when = if master.leader { "" } else { "if it must lead, " };
+        let when = if master.leader || !has_quorum { "" } else { "if it must lead, " };
         let remedy = format!("{when}new files and writes fail with ENOSPC until space is freed");
         [format!("m{node}"), format!("the disk of master m{node} is nearly full"), remedy]
     };

@@ -8,6 +8,7 @@ pub(crate) mod census;
 pub mod checks;
 mod copy_checks;
 mod disk_checks;
+mod master_checks;
 mod mount_checks;
 pub(super) mod status;
 

@@ -10,6 +10,7 @@ use crate::mounts::statfs;
 use crate::node::survey;
 use mooseng_core::ids::{ChunkId, InodeId, NodeId, ServerId, SessionId};
 use mooseng_core::limits::WATCH_ANSWER_TIME;
+use mooseng_core::trust::Stage;
 use mooseng_core::{guard, pb, seam};
 use mooseng_namespace::tables::{
     Classes, Counters, Masters, RegionSettings, ServerChunks, SessionLocks, Sessions, Volumes,
@@ -97,13 +98,19 @@ pub(in crate::admin) async fn own(shared: &Shared, why: &str) -> Result<pb::Stat
         let text = format!("master {} was removed from its group: stop it", shared.raft.node());
         return Err(Failure::new(tonic::Code::Unavailable, text));
     }
-    let view = shared.raft.view();
+    let is_quarantined = shared.raft.is_quarantined();
+    let view = if is_quarantined { View::default() } else { shared.raft.view() };
     let broken = shared.stops();
     let mut status = local(shared, &view).map_err(broken)?;
-    access::describe(shared, &view, &mut status)?;
     status.leader = 0;
     status.masters.iter_mut().for_each(|master| master.leader = false);
-    status.servers = servers(shared, &view, false).map_err(broken)?;
+    if is_quarantined {
+        status.has_identity = shared.pool.trust().stage() == Stage::Member;
+        status.enforced = shared.pool.trust().is_enforced();
+    } else {
+        access::describe(shared, &view, &mut status)?;
+        status.servers = servers(shared, &view, false).map_err(broken)?;
+    }
     ask_masters(shared, &mut status.masters).await;
     status.warning = format!("{why}; this is what master {} knows", shared.raft.node());
     checks::judge(&mut status, &shared.limits);
@@ -123,6 +130,7 @@ fn local(shared: &Shared, view: &View) -> Result<pb::StatusReply, TableError> {
         masters: masters(shared, view)?,
         region_order: view.get::<RegionSettings>(&0)?.unwrap_or_default().order,
         epoch: shared.raft.epoch(),
+        rules: shared.raft.rules(),
         inodes: counters.inodes,
         bytes: counters.bytes,
         log_fsyncs: metrics.fsyncs,
@@ -158,7 +166,7 @@ pub(crate) async fn ask_masters(shared: &Shared, masters: &mut [pb::MasterStatus
     let began = seam::now();
     others.retain(|member| member.node != shared.raft.node());
     let mut answers = survey::survey(&shared.pool, &others, shared.limits.election_max).await;
-    answers.insert(shared.raft.node(), survey::describe(shared));
+    answers.insert(shared.raft.node(), survey::describe(shared, mooseng_wire::Role::Master));
     // Each answer was given at some time of the survey.
     let own_ms = seam::wall_ns() / 1_000_000;
     let took_ms = seam::now().since(began).as_millis() as u64;
@@ -166,6 +174,7 @@ pub(crate) async fn ask_masters(shared: &Shared, masters: &mut [pb::MasterStatus
         let Some(answer) = answers.remove(&NodeId(master.node)) else { continue };
         master.answers = true;
         master.disk_full = answer.disk_full;
+        master.report = answer.report;
         master.encryption = answer.encryption;
         master.region = answer.region;
         master.last_index = answer.last_index;

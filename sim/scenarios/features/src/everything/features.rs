@@ -77,6 +77,8 @@ pub enum Feature {
     Feeds,
     /// Volumes have low limits of calls and bytes.
     Limits,
+    /// A master is slow, full, corrupt or half connected, and the cluster must serve meanwhile.
+    GreyMasters,
     /// These three commands need a kernel.
     CloneCommand,
     UndoCommand,
@@ -135,6 +137,7 @@ impl Feature {
             | Feature::UnevenServers
             | Feature::AilingDisks => 1,
             Feature::Exports
+            | Feature::GreyMasters
             | Feature::Copies
             | Feature::Feeds
             | Feature::ObjectCalls

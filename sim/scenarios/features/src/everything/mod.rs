@@ -22,6 +22,7 @@ mod commands;
 mod copies;
 mod corner_cases;
 mod features;
+mod grey_masters;
 mod hardware;
 mod last_trials;
 mod mount;
@@ -285,7 +286,7 @@ async fn low_limits(seed: u64) {
     // These bring faults of their own, such as a successor that dies and outlasts the session.
     let faults = {
         use Feature::*;
-        [Regions, Deafness, MissedDeadlines, Backups, Claims, Takeovers]
+        [Regions, Deafness, MissedDeadlines, Backups, Claims, Takeovers, GreyMasters]
     };
     features.0.retain(|it| !faults.contains(it));
     let mut options = options(seed, &features).calm();
@@ -337,6 +338,7 @@ async fn work(options: Options, features: Features) -> Truth {
     if let Some(sharing) = sharing {
         sharing.await.expect("the administrator of feeds and limits ends");
     }
+    stage.strike_beside_tenants().await;
     stop_tenants(&stage, &users).await;
     if let Some(watchers) = &watchers {
         watchers.finish().await;
@@ -388,6 +390,7 @@ async fn work(options: Options, features: Features) -> Truth {
     stage.clear_up().await;
     cluster.converge(world).await;
     chunks::check(world, cluster).await;
+    stage.strike_at_the_end().await;
     if stage.features.has(Feature::LastWrites) {
         stage.disks_take_data().await;
     }

@@ -3,10 +3,10 @@
 //! of three.
 //!
 //! Checked: a single master starts with everything that it has acknowledged, or refuses to start
-//! with an error that names the file and the remedy. In a group with an undamaged majority the
-//! master keeps everything, or rejoins under another number, and all masters agree (O3, O4, O7).
-//! Only a damaged superblock needs an operator. Without a majority the master refuses to start, and
-//! its files stay where they are. Not checked: several kinds of damage at once.
+//! with an error that names the file and the remedy. In a group a master with damaged tables rebuilds them and keeps its number, also
+//! without a majority. Beside an undamaged majority any other keeps everything, or rejoins under
+//! another number, and all masters agree (O3, O4, O7). Only a damaged superblock needs an operator.
+//! Without a majority a master with a damaged log refuses to start, and its files stay where they are. Not checked: several kinds of damage at once.
 
 use mooseng_core::erasure::Layout;
 use mooseng_core::ids::{LogIndex, NodeId, Uuid};
@@ -33,7 +33,15 @@ pub const SCENARIO: Scenario = Scenario {
     about: "one structure on a master's disk is damaged: no acknowledged data is lost",
     seeds: 4 * CASES.len() as u64,
     limit: Duration::from_secs(300),
-    must_count: &[stats::OPERATIONS, "refused", "harmless", "replaced", "entered anew", "kept"],
+    must_count: &[
+        stats::OPERATIONS,
+        "refused",
+        "harmless",
+        "replaced",
+        "entered anew",
+        "kept",
+        "rebuilt",
+    ],
     run: |seed| Box::pin(run(seed)),
 };
 
@@ -139,6 +147,9 @@ async fn run(seed: u64) {
         let expected = damage_disk(&mut disk);
         stopped.push(DamagedMaster { case, name, expected, applied, node, masters });
     }
+    if masters > 1 && case.starts_with("tables") {
+        return tables_are_rebuilt(&world, &group, &stopped).await;
+    }
     let majority = masters - damaged > masters / 2;
     for master in &stopped {
         let before = Files::of(&world.disks(&master.name)[0]);
@@ -152,6 +163,27 @@ async fn run(seed: u64) {
     if masters > 1 && majority {
         group.work(20).await;
         group.agree(masters as usize).await;
+    }
+}
+
+/// O7: the masters go on under their numbers, with all rows.
+async fn tables_are_rebuilt(world: &Arc<World>, group: &Group, stopped: &[DamagedMaster]) {
+    for master in stopped {
+        world.restart(&master.name).await;
+    }
+    group.work(20).await;
+    // A scrub finds the damage that no read has met.
+    tokio::time::sleep(world.limits().scrub_period * 2).await;
+    group.agree(stopped[0].masters as usize).await;
+
+    for DamagedMaster { case, name, node, .. } in stopped {
+        if group.ended(name).is_some() || group.running(name).node() != *node {
+            violation(
+                Oracle::Availability,
+                format!("{case}: {name} has ended, or has another number"),
+            );
+        }
+        stats::count("rebuilt");
     }
 }
 
@@ -405,36 +437,14 @@ impl DamagedMaster {
         if self.masters == 1 {
             return;
         }
-        if self.case.starts_with("superblock") {
-            group.replace(world, &self.name, self.masters).await;
-            stats::count("replaced");
-            return;
+        if !self.case.starts_with("superblock") {
+            stuck(
+                Oracle::Availability,
+                format!("{}: {} has not rejoined its group", self.case, self.name),
+            );
         }
-        // The master has read the damage. Its next work on the damaged file ends its process. The
-        // process that is started after that knows of the damage, and the master rejoins the group.
-        for _ in 0..600 {
-            if group.ended(&self.name).is_some() {
-                break;
-            }
-            group.work(5).await;
-        }
-        group.forget(&self.name);
-        world.restart(&self.name).await;
-        self.rejoins(world, group).await;
-    }
-
-    /// O7: waits until the master runs under another number.
-    async fn rejoins(&self, world: &World, group: &Group) {
-        for _ in 0..600 {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-            if group.get(&self.name).is_some_and(|master| master.node() != self.node) {
-                return self.check_old_files(world);
-            }
-        }
-        stuck(
-            Oracle::Availability,
-            format!("{}: {} has not rejoined its group under another number", self.case, self.name),
-        );
+        group.replace(world, &self.name, self.masters).await;
+        stats::count("replaced");
     }
 
     /// O3: a master that has rejoined under another number has kept its old files.
@@ -562,7 +572,7 @@ impl DamagedMaster {
                 )
             }
         };
-        let remedy = ["--join", "add it as a new", "empty directory"];
+        let remedy = ["--join", "empty directory", "mooseng restore"];
         let named = line.contains(file) || line.contains("the log ends at");
         if !named || !remedy.iter().any(|remedy| line.contains(remedy)) {
             violation(

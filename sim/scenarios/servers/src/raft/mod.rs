@@ -3,6 +3,7 @@
 mod deposed_leader;
 mod failover;
 mod founder_dies;
+mod grey_masters;
 pub(crate) mod handovers;
 mod leader_cut_off;
 mod leader_lease;
@@ -36,6 +37,7 @@ pub static SUBJECT: Subject = Subject {
         leader_lease::SCENARIO,
         handovers::SCENARIO,
         rotten_last_entry::SCENARIO,
+        grey_masters::SCENARIO,
     ],
     planted: mutants::ALL,
     shares: &[failover::GAPS],

@@ -24,4 +24,32 @@ pub(super) const ALL: &[Planted] = planted! {
         "a restarted leader resumes its term, although it may have lost its last entry";
     CHOSEN_MASTER_STANDS_ONCE in [handovers 4]:
         "the target of a handover does not stand again when the followers' promises end";
+    UNFIT_LEADER_KEEPS_LEADING in [grey_masters 2]:
+        "a leader that is slow or cut off from its clients continues to lead";
+    LEADERSHIP_FLAPS in [grey_masters 13]:
+        "a master that has handed over does so again without a rest";
+    SHORTAGE_FENCES_LOG in [grey_masters 3]:
+        "a master ends if it has no space or descriptor for a log segment";
+    FULL_FOLLOWERS_IGNORED in [grey_masters 13]:
+        "the leader admits growth although no quorum has room";
+    SNAPSHOT_BLOCKS_REMOVALS in [grey_masters 13]:
+        "a full leader refuses all removals while a user's snapshot exists";
+    VOTE_DEADLINE_TOO_SHORT in [grey_masters 13]:
+        "a candidate waits for a vote for less time than slow disks need";
+    SLOW_ELECTION_BEGINS_ANEW in [grey_masters 78]:
+        "masters stand again while an election waits for their disks";
+    SLOW_SYNC_BLOCKS_MASTER in [grey_masters 39]:
+        "a master stands still during each sync of a slow disk";
+    BUSY_FOLLOWER_SEEMS_DEAD in [grey_masters 39]:
+        "a follower answers no heartbeat during a slow sync";
+    REPEAT_WAITS_FOR_COMMIT in [grey_masters 39]:
+        "a repeated call waits for a commit that outlasts the caller's deadline";
+    STATES_NOT_COMPARED in [grey_masters 5]:
+        "a master does not compare its state hash with the others";
+    TABLES_NOT_SCRUBBED in [grey_masters 78]:
+        "a master does not scrub its tables";
+    CORRUPT_MASTER_KEEPS_LEADING in [grey_masters 39]:
+        "a quarantined master stays the leader";
+    HELD_RULES_RAISED in [upgrade 2]:
+        "the leader raises the rules although the upgrade is held";
 };

@@ -1,9 +1,9 @@
 //! Masters are upgraded one at a time, under load: the seeds take turns to begin with the rules of
-//! each release, and with files that were written by these rules. After that one master is started
-//! with the old program again.
+//! each release, and with files that were written by these rules. In half of the seeds the upgrade
+//! is held, rolled back and repeated first. In the end one master is started with the old program again.
 //!
-//! Checked: the leader raises the rules when the last master knows them, and not before (invariant
-//! V1). All masters have the same tables after each log entry (O4). Every answer is the model's
+//! Checked: the leader raises the rules when the last master knows them, and neither before (invariant
+//! V1) nor during the hold (V5). All masters have the same tables after each log entry (O4). Every answer is the model's
 //! (O1). Files hold what was written (O3). The old program does not start with tables that follow
 //! the new rules, and the group goes on without it. Not checked: the old program itself, as the
 //! simulated one lacks only the knowledge of the rules; other faults meanwhile.
@@ -11,6 +11,7 @@
 use mooseng_client::Client;
 use mooseng_core::ids::ROOT;
 use mooseng_core::limits::RULES;
+use mooseng_core::pb::{MasterOrder, MastersRequest, admin_call::Call};
 use mooseng_core::posix::{RULES_0_2, RULES_0_3, RULES_0_4, RULES_0_5};
 use mooseng_sim_support::calm_day::{CalmDay, Day, Machine};
 use mooseng_sim_support::files::{calm, create, make, read};
@@ -38,6 +39,7 @@ pub const SCENARIO: Scenario = Scenario {
         "states compared",
         "files read again",
         "old programs refused",
+        "upgrades rolled back",
     ],
     run: |seed| Box::pin(run(seed)),
 };
@@ -70,7 +72,11 @@ async fn run(seed: u64) {
         day.program(number, move |machine| uses_files(machine, number, ended.clone()));
     }
     let mut rng = world.rng("order");
-    upgrade_all(&day, machines, old, &mut rng).await;
+    if seed % 2 == 1 {
+        hold_and_roll_back(&day, &machines, old, &mut rng).await;
+    } else {
+        upgrade_all(&day, machines, old, &mut rng).await;
+    }
     rules_are_raised(&day).await;
     tokio::time::sleep(Duration::from_millis(rng.range(500, 3_000))).await;
     goes_back(&day, old, &mut rng).await;
@@ -106,6 +112,36 @@ async fn upgrade_all(day: &Day, mut machines: Vec<String>, old: u32, rng: &mut R
                 day.cluster.converge(&day.world).await;
             }
         }
+    }
+}
+
+/// V5: upgrades all masters under a hold, takes all back, upgrades them again, and finalizes.
+async fn hold_and_roll_back(day: &Day, machines: &[String], old: u32, rng: &mut Rng) {
+    order(day, MasterOrder::Hold).await;
+    upgrade_all(day, machines.to_vec(), old, rng).await;
+    for known in [old, RULES] {
+        tokio::time::sleep(RAISED / 2).await;
+        if rules(day) > old {
+            violation(Oracle::RollingUpgrade, "the rules are raised during a hold".to_owned());
+        }
+        for name in machines {
+            restart(day, name, known).await;
+            day.cluster.converge(&day.world).await;
+        }
+    }
+    order(day, MasterOrder::Finalize).await;
+    stats::count("upgrades rolled back");
+}
+
+/// Gives an order to all masters, and repeats it while one of them is starting.
+async fn order(day: &Day, order: MasterOrder) {
+    let call = Call::Masters(MastersRequest { order: order.into() });
+    let give_up = mooseng_core::seam::now() + RAISED;
+    while let Err(why) = day.cluster.administer(&day.world, call.clone()).await {
+        if mooseng_core::seam::now() > give_up {
+            violation(Oracle::RollingUpgrade, format!("{order:?} is refused: {why}"));
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
 

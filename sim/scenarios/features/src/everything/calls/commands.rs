@@ -65,6 +65,7 @@ pub fn draw(rng: &mut Rng) -> Call {
         1 ListLocks(file),
         1 FileInfo(file),
         1 Scrub(pb::ScrubRequest { path: "/journal".into(), ..Default::default() }),
+        1 Masters(pb::MastersRequest { order: rng.below(4) as i32 }),
         1 ChangeDisk(pb::ChangeDiskRequest { server, change: scrub, ..Default::default() }),
         1 Maintain(pb::MaintainCmd { servers: vec![server], for_ms: 0 }),
         1 SetUpkeep(pb::UpkeepCmd { kind: Some(repair) }),

@@ -1,0 +1,492 @@
+//! Masters that are neither well nor dead: slow, full, corrupt or half connected.
+//!
+//! O7 while the fault lasts: a mount is served whenever a healthy quorum can reach it, no master ends,
+//! and the leadership settles on a master that is well. O21: the status names the fault. O4: a
+//! corrupt master repairs its tables under its old number. Not checked: two such faults at once.
+
+use crate::files::{calm, try_create};
+use mooseng_client::Client;
+use mooseng_core::errno::Errno;
+use mooseng_core::ids::ROOT;
+use mooseng_core::pb::{self, TablesState};
+use mooseng_core::seam::{self, Mutex};
+use mooseng_raft::{RESERVE, RaftNode, TABLES};
+use mooseng_sim_world::cluster::full::{Cluster, connect, errand};
+use mooseng_sim_world::disk::Faults;
+use mooseng_sim_world::failure::{Oracle, stuck, violation};
+use mooseng_sim_world::oracles::health::Administrator;
+use mooseng_sim_world::oracles::liveness::{CONVERGED, within};
+use mooseng_sim_world::rng::Rng;
+use mooseng_sim_world::world::{Role, World};
+use mooseng_sim_world::{stats, trace};
+use mooseng_tables::Table;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// Counts the faults that were struck and survived.
+pub const SURVIVED: &str = "grey faults survived";
+
+/// A mount is served within this time after a fault has begun, if the disks are fast.
+const SERVED: Duration = Duration::from_secs(20);
+/// A failover takes at most so many syncs until a mount is served.
+const FAILOVER_SYNCS: u32 = 25;
+/// What the disks of full followers have free at first, bytes.
+const ROOM_BYTES: u64 = 1 << 20;
+/// Most files that are made to fill that room.
+const FILLERS_MAX: usize = 3000;
+
+/// What is wrong with the masters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GreyFault {
+    /// The leader's syncs are slow.
+    SlowLeader,
+    /// The leader reaches only the other masters.
+    IsolatedLeader,
+    /// A master can open no file, while its log grows.
+    NoDescriptors,
+    /// A row changes in a master's memory.
+    FlippedRow,
+    /// A master's state differs from the others', as after a bug in `apply`.
+    DivergedState,
+    /// The table file of one master rots, or those of all but one.
+    RottenTables,
+    /// One master panics while it applies an entry.
+    PanickingEntry,
+    /// All masters' syncs are slow, and the leader restarts.
+    SlowDisks,
+    /// The followers' disks fill up.
+    FullFollowers,
+}
+
+impl GreyFault {
+    /// Those that other programs can work beside without errors.
+    pub const GENTLE: [GreyFault; 7] = [
+        GreyFault::SlowLeader,
+        GreyFault::IsolatedLeader,
+        GreyFault::NoDescriptors,
+        GreyFault::FlippedRow,
+        GreyFault::DivergedState,
+        GreyFault::RottenTables,
+        GreyFault::PanickingEntry,
+    ];
+    /// Those under which calls miss their deadlines, or get ENOSPC.
+    pub const HARSH: [GreyFault; 2] = [GreyFault::SlowDisks, GreyFault::FullFollowers];
+}
+
+/// A table that the product does not have, so that a row in it misleads no reader.
+pub struct Phantoms;
+
+impl Table for Phantoms {
+    const ID: u8 = 250;
+    const NAME: &'static str = "phantoms";
+    type Key = u64;
+    type Row = pb::RefRow;
+}
+
+/// A mount that stays connected through the faults, and shows whether the cluster serves.
+pub struct Witness {
+    pub machine: String,
+    world: Arc<World>,
+    cluster: Cluster,
+    client: Arc<Client>,
+}
+
+impl Witness {
+    /// Mounts the cluster on the new client machine `number`.
+    pub async fn add(world: &Arc<World>, cluster: &Cluster, number: u32) -> Witness {
+        let slot = Arc::new(Mutex::new(None));
+        let mounted = slot.clone();
+        let mount = move |context, config| {
+            let mounted = mounted.clone();
+            async move {
+                let client = Box::pin(connect(&context, &config)).await;
+                *mounted.lock() = Some((context.name, client));
+            }
+        };
+        errand(world, number, mount).ends(CONVERGED, "the witness has not mounted").await;
+
+        let (machine, client) = slot.lock().take().expect("the errand has ended");
+        Witness { machine, world: world.clone(), cluster: cluster.clone(), client }
+    }
+
+    /// Unmounts.
+    pub async fn leave(self) {
+        self.run(|client| async move { _ = client.shutdown().await }).await;
+    }
+
+    async fn run<F>(&self, program: impl FnOnce(Arc<Client>) -> F) -> F::Output
+    where
+        F: Future<Output: Send + 'static> + Send + 'static,
+    {
+        let program: seam::BoxFuture<'static, _> = Box::pin(program(self.client.clone()));
+        self.world.run_on(&self.machine, program).await.expect("the machine runs")
+    }
+
+    /// Makes one durable change of about so many bytes.
+    async fn commit(&self, bytes: usize) -> Result<(), Errno> {
+        let value = format!("{:bytes$}", trace::now_ns());
+        self.run(|client| async move {
+            client.setxattr(ROOT, b"user.witness", value.as_bytes(), 0).await?;
+            client.fsync_dir(ROOT).await
+        })
+        .await
+    }
+
+    /// O7: a change that begins from now on becomes durable within `bound`.
+    pub async fn is_served(&self, bound: Duration, when: &str) {
+        let began_ns = trace::now_ns();
+        let served = async {
+            while Box::pin(self.commit(1)).await.is_err() {
+                sleep(Duration::from_millis(50)).await;
+            }
+        };
+        if timeout(bound, served).await.is_err() {
+            stuck(Oracle::Availability, format!("{when}: a mount is not served within {bound:?}"));
+        }
+        stats::add("ms until served beside a grey fault", (trace::now_ns() - began_ns) / 1_000_000);
+    }
+
+    /// O7: keeps changing the filesystem until `done` returns `Ok`.
+    pub async fn works_until(&self, bound: Duration, done: impl Fn() -> Result<(), String>) {
+        let works = async {
+            loop {
+                self.is_served(SERVED, "beside an unfit master").await;
+                sleep(Duration::from_millis(100)).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = within("ms until a grey fault was handled", bound, trace::now_ns(), done) => {}
+            () = works => {}
+        }
+    }
+
+    /// O21: the status names a problem of this check soon.
+    pub async fn hears_of(&self, check: &str) {
+        let administrator = Administrator { world: &self.world, cluster: &self.cluster };
+        let give_up = seam::now() + SERVED;
+        while seam::now() < give_up {
+            let status =
+                Box::pin(administrator.asks()).await.map(|(status, _)| status).unwrap_or_default();
+            if status.problems.iter().any(|problem| problem.check == check) {
+                return;
+            }
+            sleep(Duration::from_millis(300)).await;
+        }
+        violation(Oracle::Monitoring, format!("the status does not name {check}"));
+    }
+
+    /// The machines of the voters.
+    pub fn voters(&self) -> Vec<String> {
+        let votes = |node: Arc<RaftNode>| {
+            node.members().iter().any(|it| it.voter && it.node == node.node())
+        };
+        let mut names = self.world.names(Role::Master);
+        names.retain(|name| self.world.runs(name) && self.cluster.get(name).is_some_and(votes));
+        names
+    }
+
+    fn node(&self, name: &str) -> Arc<RaftNode> {
+        self.cluster.get(name).expect("the master runs")
+    }
+
+    /// The leader's machine, as soon as there is one.
+    pub async fn leader(&self) -> String {
+        let leader = || self.cluster.leader_name(&self.world);
+        let leads = || leader().map(drop).ok_or("no master leads".to_owned());
+        within("ms until a master led", CONVERGED, trace::now_ns(), leads).await;
+        leader().expect("it has just led")
+    }
+
+    /// Changes the faults of a master's disk.
+    pub fn set_faults(&self, name: &str, change: impl FnOnce(&mut Faults)) {
+        self.world.disks(name)[0].set_faults(change);
+    }
+
+    /// Strikes a cluster that has no other fault, judges it, and ends the fault. Does nothing if the
+    /// cluster has too few masters to survive it.
+    pub async fn strike(&self, fault: GreyFault, rng: &mut Rng) {
+        let voters = self.voters();
+        let is_for_groups = !matches!(fault, GreyFault::SlowDisks | GreyFault::NoDescriptors);
+        if is_for_groups && voters.len() < 3 {
+            return;
+        }
+        self.is_served(CONVERGED, "before a grey fault").await;
+        self.all_are_sound().await;
+        let leader = self.leader().await;
+        let victim = if rng.chance(1, 2) { &leader } else { rng.pick(&voters) };
+        let starts = || Vec::from_iter(voters.iter().map(|name| self.world.incarnation(name)));
+        let starts_before = starts();
+        trace::line(
+            "world",
+            &format!("grey fault {fault:?}; {leader} leads, the victim is {victim}"),
+        );
+
+        match fault {
+            GreyFault::SlowLeader => self.slow_leader(&leader, rng).await,
+            GreyFault::IsolatedLeader => self.isolated_leader(&leader).await,
+            GreyFault::NoDescriptors => self.no_descriptors(victim).await,
+            GreyFault::FullFollowers => self.full_followers(&leader).await,
+            GreyFault::SlowDisks => self.slow_disks(&leader, rng).await,
+            GreyFault::RottenTables if rng.chance(1, 3) => {
+                let others = voters.iter().filter(|name| *name != victim);
+                self.corrupt(fault, &Vec::from_iter(others.cloned()), rng).await;
+            }
+            _ => self.corrupt(fault, std::slice::from_ref(victim), rng).await,
+        }
+
+        if fault != GreyFault::SlowDisks && starts() != starts_before {
+            violation(Oracle::Availability, format!("a master has ended under {fault:?}"));
+        }
+        self.is_served(CONVERGED, "after a grey fault").await;
+        stats::count(SURVIVED);
+    }
+
+    /// Waits until all voters have sound tables, and the entries that were applied anywhere by now.
+    async fn all_are_sound(&self) {
+        let nodes = Vec::from_iter(self.voters().iter().map(|name| self.node(name)));
+        let applied = nodes.iter().map(|node| node.applied()).max();
+        let is_behind = |node: &&Arc<RaftNode>| {
+            Some(node.applied()) < applied || node.fitness().tables() != TablesState::Sound
+        };
+        let done = || {
+            nodes
+                .iter()
+                .find(is_behind)
+                .map_or(Ok(()), |it| Err(format!("{} is behind", it.node())))
+        };
+        within("ms until all masters were sound", CONVERGED, trace::now_ns(), done).await;
+    }
+
+    /// O7: another master than `unfit` leads soon, and the leadership does not return to it.
+    async fn is_replaced(&self, unfit: &str) {
+        let other_leads = || match self.cluster.leader_name(&self.world) {
+            Some(leader) if leader != unfit => Ok(()),
+            _ => Err(format!("no other master than the unfit {unfit} leads")),
+        };
+        self.works_until(SERVED, other_leads).await;
+
+        let until = seam::now() + self.world.limits().server_dead * 2;
+        let stays_away = || {
+            if self.node(unfit).is_leader_ready() && self.node(unfit).lease().is_some() {
+                violation(Oracle::Availability, format!("the unfit {unfit} leads again"));
+            }
+            if seam::now() < until { Err(String::new()) } else { Ok(()) }
+        };
+        self.works_until(CONVERGED, stays_away).await;
+    }
+
+    async fn slow_leader(&self, leader: &str, rng: &mut Rng) {
+        let sync_ms = *rng.pick(&[100, 200, 400]);
+        self.set_faults(leader, |faults| faults.sync_ms = sync_ms);
+        self.is_replaced(leader).await;
+        self.hears_of("master_disk_slow").await;
+        self.set_faults(leader, |faults| faults.sync_ms = 0);
+    }
+
+    async fn isolated_leader(&self, leader: &str) {
+        let unfit = [leader.to_owned()];
+        let others = [self.world.names(Role::Chunkserver), self.world.names(Role::Client)].concat();
+        let sessions_lost = self.client.stats().sessions_lost;
+
+        self.world.cut(&unfit, &others);
+        self.is_served(SERVED, "beside an isolated leader").await;
+        self.is_replaced(leader).await;
+        if self.node(leader).fitness().callers.is_some_and(|callers| callers.is_complete) {
+            self.hears_of("master_isolated").await;
+        }
+        self.world.join(&unfit, &others);
+
+        if self.client.stats().sessions_lost != sessions_lost {
+            violation(Oracle::Availability, "an isolated leader has expired a session".to_owned());
+        }
+    }
+
+    async fn no_descriptors(&self, victim: &str) {
+        self.set_faults(victim, |faults| faults.next_emfile = u32::MAX);
+        let log_bytes = || self.node(victim).metrics().log_bytes;
+        let enough = log_bytes() + self.world.limits().wal_segment_bytes * 8;
+        let give_up = seam::now() + SERVED;
+        while log_bytes() < enough && seam::now() < give_up {
+            // A single master may have to wait until the fault is over.
+            let _ = timeout(Duration::from_secs(1), self.commit(3000)).await;
+        }
+        if self.voters().len() >= 3 {
+            self.is_served(SERVED, "beside a master without descriptors").await;
+        }
+        self.set_faults(victim, |faults| faults.next_emfile = 0);
+    }
+
+    async fn slow_disks(&self, leader: &str, rng: &mut Rng) {
+        let sync_ms = *rng.pick(&[160, 700, 2000]);
+        let bound = SERVED + Duration::from_millis(sync_ms) * FAILOVER_SYNCS;
+        let masters = self.world.names(Role::Master);
+        masters.iter().for_each(|name| self.set_faults(name, |faults| faults.sync_ms = sync_ms));
+        self.is_served(bound, "on slow disks").await;
+
+        self.world.kill(leader);
+        self.world.restart(leader).await;
+        self.is_served(bound, "after a restart of the leader on slow disks").await;
+
+        let reads = async {
+            loop {
+                self.cluster.has_quorum(&self.world, self.world.limits().election_max).await;
+                sleep(Duration::from_millis(100)).await;
+            }
+        };
+        let writes = async {
+            for _ in 0..3 {
+                self.is_served(bound, "on slow disks, beside reads").await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = writes => {}
+            () = reads => {}
+        }
+        self.hears_of("master_disk_slow").await;
+        masters.iter().for_each(|name| self.set_faults(name, |faults| faults.sync_ms = 0));
+    }
+
+    async fn full_followers(&self, leader: &str) {
+        let mut followers = self.voters();
+        followers.retain(|name| name != leader);
+        self.fill_and_free(&followers).await;
+    }
+
+    /// Makes enough rows for the masters to write a table file.
+    pub async fn fill_tables(&self) {
+        for number in FILLERS_MAX + 1..FILLERS_MAX + 20 {
+            calm(self.run(|client| fill(client, number)).await);
+        }
+    }
+
+    /// O7: makes files until the disks of these masters are full. That must end in ENOSPC, and files
+    /// can be removed then.
+    pub async fn fill_and_free(&self, masters: &[String]) {
+        let disks = Vec::from_iter(masters.iter().map(|name| self.world.disks(name)[0].clone()));
+        disks.iter().for_each(|disk| disk.leave_free(ROOM_BYTES, RESERVE));
+
+        let mut made = 0;
+        loop {
+            match timeout(SERVED, self.run(|client| fill(client, made))).await {
+                Ok(Ok(())) if made < FILLERS_MAX => made += 1,
+                Ok(Err(Errno::ENOSPC)) => break,
+                other => stuck(
+                    Oracle::Availability,
+                    format!("beside full masters, file {made} ends in {other:?} and not in ENOSPC"),
+                ),
+            }
+        }
+
+        let remove = move |client: Arc<Client>, numbers: std::ops::Range<usize>| async move {
+            for number in numbers {
+                match client.unlink(ROOT, filler(number).as_bytes()).await {
+                    Err(Errno::ENOENT) => {}
+                    removed => calm(removed),
+                }
+            }
+            calm(client.fsync_dir(ROOT).await);
+        };
+        let some = made.min(10);
+        if timeout(SERVED, self.run(|client| remove(client, 0..some))).await.is_err() {
+            stuck(Oracle::Availability, "beside full masters no file can be removed");
+        }
+        disks.iter().for_each(|disk| disk.relieve());
+        self.is_served(SERVED, "after the masters' disks have grown").await;
+        self.run(|client| remove(client, some..made + 1)).await;
+    }
+
+    async fn corrupt(&self, fault: GreyFault, victims: &[String], rng: &mut Rng) {
+        let repairs = |name: &str| self.node(name).report().repairs;
+        let struck = victims.iter().filter(|name| self.damage(fault, name));
+        let struck = Vec::from_iter(struck.map(|name| (name, repairs(name))));
+        if fault != GreyFault::RottenTables && rng.chance(1, 2) {
+            self.delay_repair(fault, &victims[0]).await;
+        }
+
+        let repaired = || {
+            let waits = |(name, before): &&(&String, u64)| {
+                repairs(name) == *before || self.node(name).fitness().tables() != TablesState::Sound
+            };
+            struck
+                .iter()
+                .find(waits)
+                .map_or(Ok(()), |(name, _)| Err(format!("{name} has not repaired {fault:?}")))
+        };
+        // In an idle cluster only the scrub reads the tables.
+        if fault == GreyFault::RottenTables && rng.chance(1, 2) {
+            within("ms until a scrub had found rot", CONVERGED, trace::now_ns(), repaired).await;
+        } else {
+            self.works_until(CONVERGED, repaired).await;
+        }
+
+        for (name, _) in struck {
+            let view = self.node(name).view();
+            if view.hash_of_rows().ok() != Some(view.hash()) {
+                violation(
+                    Oracle::StateAgreement,
+                    format!("{name} has wrong rows after its repair"),
+                );
+            }
+            self.hears_of("master_repaired").await;
+        }
+    }
+
+    /// Keeps a corrupt master from storing a copy for a while. The others must serve meanwhile.
+    async fn delay_repair(&self, fault: GreyFault, victim: &str) {
+        self.set_faults(victim, |faults| faults.next_emfile = u32::MAX);
+        let is_found = || match self.node(victim).is_quarantined() {
+            true => Ok(()),
+            false => Err(format!("{victim} has not found {fault:?}")),
+        };
+        self.works_until(SERVED, is_found).await;
+        self.is_served(SERVED, "beside a quarantined master").await;
+
+        let check =
+            if fault == GreyFault::PanickingEntry { "entry_failed" } else { "master_corrupt" };
+        self.hears_of(check).await;
+        self.set_faults(victim, |faults| faults.next_emfile = 0);
+    }
+
+    /// Returns `false` if the master has nothing to damage yet.
+    fn damage(&self, fault: GreyFault, name: &str) -> bool {
+        let row = pb::RefRow { len: 1, ..Default::default() };
+        match fault {
+            GreyFault::FlippedRow => {
+                self.node(name).tamper(|db| db.put_unnoticed::<Phantoms>(&1, &row))
+            }
+            GreyFault::DivergedState => {
+                self.cluster.appliers.expect_divergence(name);
+                self.node(name).tamper(|db| db.put::<Phantoms>(&1, &row)).expect("intact tables");
+            }
+            GreyFault::PanickingEntry => self.cluster.appliers.panic_once(name),
+            _ => {
+                const BLOCK: usize = 4096;
+                const FIRST_DATA_BLOCK: usize = 5;
+                let disk = &self.world.disks(name)[0];
+                let Some(file) = disk.written(TABLES) else { return false };
+                for at in (FIRST_DATA_BLOCK * BLOCK..file.len()).step_by(BLOCK) {
+                    disk.rot(TABLES, at as u64 + 100, 1);
+                }
+            }
+        }
+        true
+    }
+}
+
+fn filler(number: usize) -> String {
+    format!("filler-{number}")
+}
+
+/// Makes a file with a long attribute, durably.
+async fn fill(client: Arc<Client>, number: usize) -> Result<(), Errno> {
+    let (attr, handle) = try_create(&client, &filler(number)).await?;
+    let set = client
+        .setxattr(mooseng_core::ids::InodeId(attr.inode), b"user.preview", &[7; 3000], 0)
+        .await;
+    let synced = client.fsync_dir(ROOT).await;
+    client.release(handle).await;
+    set.and(synced)
+}

@@ -1,0 +1,141 @@
+//! The checks of masters that answer, but are not well. They read the same fitness as elections and
+//! handovers do (invariant L5).
+
+use super::checks::{Found, of_masters, span, whole};
+use mooseng_core::limits::Limits;
+use mooseng_core::pb::{self, MasterStatus, StatusReply, TablesState};
+use mooseng_raft::{ENTRY_REMEDY, has_slower_disk};
+
+/// A disk whose syncs take this long is slow, even if the others are no faster, microseconds.
+const SLOW_SYNC_US: u64 = 150_000;
+/// For how long a repair is shown, ms.
+const REPAIR_SHOWN_MS: u64 = 24 * 3600 * 1000;
+/// Longest finding that is shown, bytes.
+const FINDING_BYTES_MAX: usize = 512;
+
+fn fitness(master: &MasterStatus) -> Option<pb::Fitness> {
+    master.report.as_ref()?.fitness
+}
+
+/// What a master has found, if its tables are in this state.
+fn finding(master: &MasterStatus, state: TablesState) -> Option<String> {
+    let report = master
+        .report
+        .as_ref()
+        .filter(|_| fitness(master).is_some_and(|it| it.tables() == state))?;
+    Some(pb::clip(&report.finding, FINDING_BYTES_MAX))
+}
+
+fn has_sound_master(status: &StatusReply) -> bool {
+    status.masters.iter().any(|master| finding(master, TablesState::Sound).is_some())
+}
+
+pub(super) fn entry_failed(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    let remedy = if has_sound_master(status) {
+        "it rebuilds its tables from a master that has applied the entry; check its memory"
+    } else {
+        ENTRY_REMEDY
+    };
+    of_masters(status, |master| {
+        Some((format!("has stopped: {}", finding(master, TablesState::Halted)?), remedy.to_owned()))
+    })
+}
+
+pub(super) fn master_corrupt(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    let remedy = if has_sound_master(status) {
+        "it repairs them by itself if its disk has room for a second copy; check its memory and disk"
+    } else {
+        "start a master with sound tables; if there is none, restart the masters, which repairs \
+         damage in memory, or else restore a backup with `mooseng restore`"
+    };
+    of_masters(status, |master| {
+        let text = match finding(master, TablesState::Corrupt) {
+            Some(what) => format!("has corrupt tables, and does not serve: {what}"),
+            None => format!("has damaged tables: {}", finding(master, TablesState::Damaged)?),
+        };
+        Some((text, remedy.to_owned()))
+    })
+}
+
+pub(super) fn masters_disagree(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    let remedy = "nothing is replaced until a majority agrees: start the missing masters, or add \
+                  one; if all differ, copy their directories, and go on with the one that you trust \
+                  by `mooseng-master --alone`";
+    of_masters(status, |master| {
+        let what = finding(master, TablesState::Disputed)?;
+        Some((format!("has no majority for its state: {what}"), remedy.to_owned()))
+    })
+}
+
+/// Only processes that the leader hears right now are missed: each of the others may have ended.
+pub(super) fn master_isolated(status: &StatusReply, limits: &Limits) -> Vec<Found> {
+    let all = || status.masters.iter().filter_map(|master| fitness(master)?.callers);
+    let most_servers = all().map(|callers| callers.servers).max().unwrap_or(0);
+    let most_mounts = all().map(|callers| callers.mounts).max().unwrap_or(0);
+    let alive = status.servers.iter().filter(|server| server.alive).count() as u32;
+    let is_heard =
+        |mount: &pb::MountStatus| u128::from(mount.silent_ms) < limits.server_suspect.as_millis();
+    let has_mounts = status.mounts.iter().any(|mount| mount.report.is_some() && is_heard(mount));
+
+    of_masters(status, |master| {
+        let callers = fitness(master)?.callers.filter(|callers| callers.is_complete)?;
+        let servers = if master.leader { most_servers } else { most_servers.min(alive) };
+        let text = if callers.servers < servers {
+            format!("is reached by {} of {servers} chunkservers", callers.servers)
+        } else if callers.mounts == 0 && most_mounts > 1 && (master.leader || has_mounts) {
+            "is reached by no mount".to_owned()
+        } else {
+            return None;
+        };
+        Some((text, "check the routes and firewall rules of its machine".to_owned()))
+    })
+}
+
+pub(super) fn master_drops_packets(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    of_masters(status, |master| {
+        let text = "exchanges small packets with the other masters, but no large ones";
+        let remedy = "check the MTU of its machine and of its switch port";
+        fitness(master)?.drops_large_packets.then(|| (text.to_owned(), remedy.to_owned()))
+    })
+}
+
+pub(super) fn master_disk_slow(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    of_masters(status, |master| {
+        let own = fitness(master)?;
+        let mut others = status.masters.iter().filter_map(fitness);
+        let is_slow =
+            own.sync_us >= SLOW_SYNC_US || others.any(|other| has_slower_disk(&own, &other));
+        let text = format!("needs {} ms for a sync of its log", own.sync_us / 1000);
+        let remedy = "check its disk, and what else writes to it; a master with a much faster disk \
+                      leads if there is one";
+        is_slow.then(|| (text, remedy.to_owned()))
+    })
+}
+
+pub(super) fn master_out_of_files(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    of_masters(status, |master| {
+        let text = "has no file descriptor for a log segment";
+        let remedy = "raise its limit (LimitNOFILE= in a systemd unit, ulimit -Hn in a shell)";
+        fitness(master)?.lacks_descriptors.then(|| (text.to_owned(), remedy.to_owned()))
+    })
+}
+
+pub(super) fn master_repaired(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    of_masters(status, |master| {
+        let age_ms = master.report.as_ref()?.repaired_ms.filter(|ms| *ms < REPAIR_SHOWN_MS)?;
+        let what = finding(master, TablesState::Sound)?;
+        let text = format!("has repaired its tables {} ago; the fault was: {what}", span(age_ms));
+        Some((text, "check its memory and its disk".to_owned()))
+    })
+}
+
+pub(super) fn upgrade_held(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    let reports = status.masters.iter().filter_map(|master| master.report.as_ref());
+    let holders = Vec::from_iter(reports.filter(|report| report.holds_rules));
+    let text = if holders.iter().any(|report| report.rules_known > status.rules) {
+        "the upgrade is held: the old version can still be installed, and new features are off"
+    } else {
+        "the next upgrade will be held"
+    };
+    whole(!holders.is_empty(), text.to_owned(), "`mooseng upgrade finalize` ends that")
+}

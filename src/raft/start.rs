@@ -1,0 +1,220 @@
+//! The steps and checks of a node's start.
+
+use super::log::Log;
+use super::machine::{Applier, Shared};
+use super::quarantine::{self, Suspicion};
+use super::runtime::NO_DEADLINE_MS;
+use super::types::{self, Master};
+use super::{RaftConfig, StartError, TABLES, rebuild};
+use mooseng_core::ids::{LogIndex, NodeId, Term};
+use mooseng_core::{guard, mark, pb, seam};
+use mooseng_namespace::Namespace;
+use mooseng_tables::Db;
+use mooseng_wal::Wal;
+use mooseng_wire::Pool;
+use openraft::{Config, SnapshotPolicy};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The remedy for a master that may have lost votes or entries that it acknowledged.
+const REPLACE: &str = "remove this master from the group and start a new one in an empty \
+                       directory with --join; a single master can go on only with an earlier copy of \
+                       its whole directory, and loses all later changes";
+const ROLLED_BACK: &str = "an older copy of the log or the tables was restored";
+
+/// Invariant B4: an empty directory never starts under an existing id.
+pub fn check_present(config: &RaftConfig) -> Result<(), StartError> {
+    let found = mooseng_wal::inspect(&*config.disk)?;
+    if guard!(WIPED_MASTER_KEEPS_NUMBER, found.live.is_empty()) {
+        mark!("raft: empty directory refused");
+        return Err(StartError::Lost(format!(
+            "{} holds no log although it belongs to master {}: its votes and entries are lost; \
+             {REPLACE}",
+            config.disk.describe(),
+            config.node.0,
+        )));
+    }
+    Ok(())
+}
+
+/// The tables, and the description of their checkpoint.
+type Tables = (Namespace, Option<pb::CheckpointMeta>);
+
+/// Opens the tables. If they are damaged, or lack entries that the log no longer has, a copy from
+/// another master replaces them. Also returns what is left of the last process's findings.
+pub async fn open_tables(
+    config: &RaftConfig,
+    pool: &Arc<Pool>,
+    wal: &mut Wal,
+) -> Result<(Tables, Option<Suspicion>), StartError> {
+    let mut suspicion = Suspicion::examine(config).await;
+    let mut opened = open_fitting(config, wal);
+    seam::settle().await;
+
+    if let Some(error) = opened.as_ref().err().filter(|error| error.is_damage()) {
+        tracing::warn!("{error}");
+        match rebuild::at_start(config, pool, wal).await {
+            Ok(()) => {
+                tracing::warn!("the tables were rebuilt from those of another master");
+                quarantine::remove_marker(&*config.disk);
+                suspicion = None;
+                opened = open_fitting(config, wal);
+            }
+            Err(obstacle) => tracing::debug!(%obstacle, "the tables were not rebuilt"),
+        }
+    }
+    let (machine, checkpoint) = opened?;
+    check_log_not_rolled_back(config, wal, checkpoint.as_ref())?;
+    Ok(((machine, checkpoint), suspicion))
+}
+
+fn last_applied(checkpoint: Option<&pb::CheckpointMeta>) -> u64 {
+    checkpoint.and_then(|meta| meta.last_applied).map_or(0, |id| id.index)
+}
+
+fn index_of(id: Option<mooseng_wal::LogId>) -> u64 {
+    id.map_or(0, |id| id.index.0)
+}
+
+/// Invariant B4: the log must begin right after the checkpoint, or earlier.
+fn open_fitting(config: &RaftConfig, wal: &Wal) -> Result<Tables, StartError> {
+    let (db, checkpoint) = Db::open(config.disk.clone(), TABLES, &config.limits)?;
+    let machine = Namespace::new(db, config.limits.clone());
+    machine.rules()?;
+
+    let (applied, purged) = (last_applied(checkpoint.as_ref()), index_of(wal.purged()));
+    if applied < purged {
+        return Err(StartError::Lost(format!(
+            "{}: the tables are at {applied}, but the log begins after {purged}; {ROLLED_BACK}: \
+             {REPLACE}",
+            config.disk.describe(),
+        )));
+    }
+    Ok((machine, checkpoint))
+}
+
+/// Invariant B4: if the log ends before the checkpoint, an older copy of it was restored, unless it
+/// announces the snapshot that has replaced the tables. The log then goes on after that snapshot.
+fn check_log_not_rolled_back(
+    config: &RaftConfig,
+    wal: &mut Wal,
+    checkpoint: Option<&pb::CheckpointMeta>,
+) -> Result<(), StartError> {
+    let (applied, last) = (last_applied(checkpoint), index_of(wal.last()));
+    if applied <= last {
+        return Ok(());
+    }
+    if applied > index_of(wal.installing()) {
+        return Err(StartError::Lost(format!(
+            "{}: the log ends at {last}, before the checkpoint at {applied}; {ROLLED_BACK}: \
+             {REPLACE}",
+            config.disk.describe(),
+        )));
+    }
+
+    if let Some(pb::RaftLogId { term, node, index }) = checkpoint.and_then(|it| it.last_applied) {
+        wal.purge(mooseng_wal::LogId {
+            term: Term(term),
+            node: NodeId(node),
+            index: LogIndex(index),
+        })?;
+    }
+    Ok(())
+}
+
+/// Invariant B4: this must be the directory with which this node joined the group. A single voter
+/// may have got a new superblock, because no other master can give it back its state.
+pub async fn check_membership(
+    config: &RaftConfig,
+    raft: &openraft::Raft<types::Types>,
+) -> Result<(), StartError> {
+    let node = config.node.0;
+    let incarnation = config.incarnation;
+    // openraft's metrics show no members until its core runs, so the core is asked.
+    let asked = raft.with_raft_state(move |state| {
+        let members = state.membership_state.effective();
+        let joined_as = members.get_node(&node).map(|member| member.incarnation);
+        members.voter_ids().any(|id| id != node) && joined_as.is_some_and(|id| id != incarnation)
+    });
+    // If the core has ended, `core::watch` reports why.
+    let is_other_directory = asked.await.unwrap_or(false);
+    if !is_other_directory {
+        return Ok(());
+    }
+    let dir = config.disk.describe();
+    Err(StartError::Identity(format!(
+        "{dir} is not the directory with which master {node} joined; {REPLACE}"
+    )))
+}
+
+/// Whether the last membership in the tables or the log has other masters.
+pub async fn has_others(log: &Log, shared: &Arc<Shared>) -> Result<bool, StartError> {
+    let mut log = log.clone();
+    let mut applier =
+        Applier { shared: shared.clone(), log: log.clone(), rehearsal: Default::default() };
+    let members = openraft::StorageHelper::new(&mut log, &mut applier).get_membership().await;
+    let members = members.map_err(|error| start_error(shared, error.to_string()))?;
+    Ok(members.effective().nodes().count() > 1)
+}
+
+/// Whether this node led a group with other masters when it stopped. It must not go on in that term
+/// (invariant C1): its last entry may have been cut off as a torn tail, although it had rotted and
+/// others have it.
+pub async fn has_led_others(
+    config: &RaftConfig,
+    log: &Log,
+    shared: &Arc<Shared>,
+) -> Result<bool, StartError> {
+    let vote = log.with_wal(|wal| wal.vote());
+    let has_led = vote.is_some_and(|vote| vote.committed && vote.node == config.node);
+    Ok(has_led && has_others(log, shared).await?)
+}
+
+/// The error for a node whose openraft did not start because of `why`. Damage to the tables, if
+/// some was found, is the cause of that.
+pub fn start_error(shared: &Shared, why: String) -> StartError {
+    let corruption = shared.lock().machine.db().corruption();
+    corruption.map_or(StartError::Raft(why), |what| StartError::Lost(format!("{what}; {REPLACE}")))
+}
+
+/// Creates a group with this node as its only member, if that is configured and the log is empty.
+pub async fn create_group(
+    config: &RaftConfig,
+    raft: &openraft::Raft<types::Types>,
+) -> Result<(), StartError> {
+    let failed = |e: &dyn std::fmt::Display| StartError::Raft(e.to_string());
+    if !config.bootstrap || raft.is_initialized().await.map_err(|e| failed(&e))? {
+        return Ok(());
+    }
+    let master = Master { address: config.address.clone(), incarnation: config.incarnation };
+    let members = BTreeMap::from([(config.node.0, master)]);
+    raft.initialize(members).await.map_err(|e| failed(&e))
+}
+
+pub fn openraft_config(config: &RaftConfig) -> Result<Config, StartError> {
+    let limits = &config.limits;
+    let ms =
+        |duration: std::time::Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+    let validated = Config {
+        cluster_name: config.cluster.to_string(),
+        // openraft sends heartbeats only every one and a half intervals, when it checks its timers.
+        heartbeat_interval: (ms(limits.heartbeat) * 2 / 3).max(1),
+        enable_elect: false,
+        election_timeout_min: ms(limits.promise()).saturating_sub(1),
+        // For so long after a leader's call openraft refuses votes.
+        election_timeout_max: ms(limits.promise()),
+        install_snapshot_timeout: ms(limits.append_deadline),
+        max_payload_entries: 256,
+        snapshot_policy: SnapshotPolicy::Never,
+        // openraft must never purge the log by itself, because the module `purge` decides that.
+        max_in_snapshot_log_to_keep: u64::MAX,
+        purge_batch_size: 1,
+        ..Config::default()
+    }
+    .validate()
+    .map_err(|e| StartError::Raft(e.to_string()))?;
+
+    // Without its timer openraft uses this time only as the deadline of a vote, and demands that it
+    // is shorter than a promise. Slow disks need longer, so the call has a deadline of its own.
+    Ok(Config { election_timeout_min: NO_DEADLINE_MS, ..validated })
+}
