@@ -2,6 +2,21 @@
 groups:
   - name: mooseng
     rules:
+      - alert: MooseNGEntryFailed
+        expr: max without (instance) (mooseng_cluster_problems{check="entry_failed"}) > 0
+        for: 15s
+        labels: { severity: critical }
+        annotations: { summary: "A master cannot apply an entry of the log, and has stopped serving. `mooseng health` names the remedy." }
+      - alert: MooseNGMasterCorrupt
+        expr: max without (instance) (mooseng_cluster_problems{check="master_corrupt"}) > 0
+        for: 15s
+        labels: { severity: critical }
+        annotations: { summary: "The tables of a master are corrupt, and not repaired yet. `mooseng health` names the remedy." }
+      - alert: MooseNGMastersDisagree
+        expr: max without (instance) (mooseng_cluster_problems{check="masters_disagree"}) > 0
+        for: 15s
+        labels: { severity: critical }
+        annotations: { summary: "The tables of masters differ, and no majority agrees. `mooseng health` names the remedy." }
       - alert: MooseNGNoLeader
         expr: max without (instance) (mooseng_cluster_problems{check="no_leader"}) > 0
         for: 15s
@@ -37,6 +52,26 @@ groups:
         for: 15s
         labels: { severity: warning }
         annotations: { summary: "A master does not answer. `mooseng health` names the remedy." }
+      - alert: MooseNGMasterIsolated
+        expr: max without (instance) (mooseng_cluster_problems{check="master_isolated"}) > 0
+        for: 15s
+        labels: { severity: warning }
+        annotations: { summary: "Chunkservers or mounts reach other masters, but not this one. `mooseng health` names the remedy." }
+      - alert: MooseNGMasterDropsPackets
+        expr: max without (instance) (mooseng_cluster_problems{check="master_drops_packets"}) > 0
+        for: 15s
+        labels: { severity: warning }
+        annotations: { summary: "Only small packets pass between a master and the others. `mooseng health` names the remedy." }
+      - alert: MooseNGMasterDiskSlow
+        expr: max without (instance) (mooseng_cluster_problems{check="master_disk_slow"}) > 0
+        for: 15s
+        labels: { severity: warning }
+        annotations: { summary: "A master's disk syncs much more slowly than another's, or needs more than 150 ms. `mooseng health` names the remedy." }
+      - alert: MooseNGMasterOutOfFiles
+        expr: max without (instance) (mooseng_cluster_problems{check="master_out_of_files"}) > 0
+        for: 15s
+        labels: { severity: warning }
+        annotations: { summary: "A master has no file descriptor for a log segment. `mooseng health` names the remedy." }
       - alert: MooseNGMasterBehind
         expr: max without (instance) (mooseng_cluster_problems{check="master_behind"}) > 0
         for: 15s

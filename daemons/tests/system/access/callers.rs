@@ -278,6 +278,8 @@ fn calls_of_daemons(trial: &mut Trial) {
     trial.only::<calls::StandForElection>(master, Default::default());
     trial.only::<calls::Committed>(master, Default::default());
     trial.only::<calls::Meet>(master, Default::default());
+    trial.only::<calls::Inspect>(master, Default::default());
+    trial.only::<calls::CopyTables>(master, Default::default());
     trial.only::<calls::Join>(master, Default::default());
     trial.none_but::<calls::Join>(
         master,
