@@ -187,11 +187,18 @@ impl Log {
         loop {
             let Some(file) = self.state().wal.begin_sync()? else { return Ok(()) };
             mark!("raft: log synced by another thread");
+            let vote_file = self.state().wal.begin_vote_sync()?;
+            let files = Vec::from_iter([file].into_iter().chain(vote_file));
+            let sync = move || seam::concurrently(files.len(), files, |file| file.sync_data());
+
             self.pace.begin();
-            let (synced, took) =
-                seam::blocking(move || seam::cost::timed(|| file.sync_data())).await;
+            let (outcomes, took) = seam::blocking(move || seam::cost::timed(sync)).await;
             self.pace.end(Some(took));
-            self.state().wal.end_sync(synced)?;
+
+            let wal = &mut self.state().wal;
+            let mut outcomes = outcomes.into_iter();
+            outcomes.next().map(|synced| wal.end_sync(synced)).transpose()?;
+            outcomes.next().map(|synced| wal.end_vote_sync(synced)).transpose()?;
         }
     }
 

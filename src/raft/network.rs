@@ -47,7 +47,7 @@ const SNAPSHOT_RETRIES: u32 = 8;
 /// (invariant N2).
 const SNAPSHOT_PIECES_MAX: usize = 16;
 
-/// Longest wait for a vote, which takes two syncs and may wait behind another one. The election
+/// Longest wait for a vote, which may wait behind several syncs. The election
 /// does not depend on it: it begins anew as soon as no disk is at work for it.
 const VOTE_DEADLINE: Duration = Duration::from_secs(20);
 

@@ -3,6 +3,7 @@
 use super::ProposeError;
 use super::core::{Core, PROPOSE_DEADLINE};
 use super::types::{LogCommand, Types};
+use futures_util::future::join_all;
 use mooseng_core::ids::{LogIndex, Term};
 use mooseng_core::{fault, guard, invariant, mark, maybe, pb, seam};
 use openraft::error::ClientWriteError;
@@ -60,6 +61,9 @@ pub async fn run(core: Arc<Core>, mut queue: mpsc::Receiver<Waiting>) {
             bytes = grown;
             batch.push(waiting);
         }
+        if batch.iter().any(|waiting| core.may_be_repeat(&waiting.proposal)) {
+            batch = Box::pin(without_repeats(&core, batch)).await;
+        }
         wait_for_segment(&core, bytes).await;
         maybe!(batch.len() > 1, "raft: proposals packed");
         let (proposals, answers): (Vec<_>, Vec<_>) = batch
@@ -95,6 +99,23 @@ pub async fn run(core: Arc<Core>, mut queue: mpsc::Receiver<Waiting>) {
             Err(_) => answer(&core, None, answers),
         }
     }
+}
+
+/// Answers the proposals that repeat one of the entries for which they have waited, and returns the
+/// others.
+async fn without_repeats(core: &Core, batch: Vec<Waiting>) -> Vec<Waiting> {
+    let unless_repeat = |waiting: Waiting| async move {
+        let Some(done) = core.outcome_of_repeat(&waiting.proposal).await else {
+            return Some(waiting);
+        };
+        let _ = waiting.answer.send(Ok(done));
+        None
+    };
+    join_all(Vec::from_iter(batch.into_iter().map(unless_repeat)))
+        .await
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 /// Waits while the log has no room for an entry of about this length. A checkpoint frees a segment.

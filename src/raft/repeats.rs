@@ -13,25 +13,27 @@ use std::sync::atomic::Ordering;
 /// A commit that takes longer is slow, ms.
 const SLOW_COMMIT_MS: u64 = 500;
 
+/// Whether the proposal is for a caller that repeats it.
+fn is_of_caller(proposal: &pb::Proposal) -> bool {
+    matches!(
+        proposal.kind,
+        Some(Kind::Batch(_) | Kind::OpenSession(_) | Kind::OpenChunk(_) | Kind::RegisterServer(_))
+    )
+}
+
 impl Core {
     /// Whether [`Core::outcome_of_repeat`] is worth its cost for this proposal.
     pub(super) fn may_be_repeat(&self, proposal: &pb::Proposal) -> bool {
-        let is_of_caller = matches!(
-            proposal.kind,
-            Some(
-                Kind::Batch(_)
-                    | Kind::OpenSession(_)
-                    | Kind::OpenChunk(_)
-                    | Kind::RegisterServer(_)
-            )
-        );
         let is_slow = || self.last_commit_ms.load(Ordering::Relaxed) > SLOW_COMMIT_MS;
-        is_of_caller
+        is_of_caller(proposal)
             && (guard!(REPEAT_WAITS_FOR_COMMIT, is_slow()) || fault!("raft: commits seem slow"))
     }
 
     /// The outcome of a proposal that would succeed and change nothing, which makes it a read.
     pub(super) async fn outcome_of_repeat(&self, proposal: &pb::Proposal) -> Option<Done> {
+        if !is_of_caller(proposal) {
+            return None;
+        }
         let (term, _) = self.read_index().await.ok()?;
         let time = self.time();
         let empty = pb::Command {

@@ -412,6 +412,7 @@ impl Wal {
     pub fn begin_sync(&mut self) -> Result<Option<Arc<dyn DiskFile>>, WalError> {
         self.check_fence()?;
         if self.durable == self.sequence {
+            self.syncing = Syncing::VoteFile;
             return self.write_vote_file();
         }
         // A durable sector is never written again: the next record starts in a fresh one.
@@ -435,19 +436,32 @@ impl Wal {
         let written = self.vote_file.write(&self.vote.unwrap_or_default(), segment);
         let file = written.map_err(|e| self.fence(&VoteFile::path(), "write the vote to", &e))?;
         self.stats.fsyncs += 1;
-        self.syncing = Syncing::VoteFile;
         Ok(Some(file))
+    }
+
+    /// Returns the vote file if it can be synced at the same time as the segment, which halves the
+    /// time of a vote. The outcome goes to [`Wal::end_vote_sync`].
+    pub fn begin_vote_sync(&mut self) -> Result<Option<Arc<dyn DiskFile>>, WalError> {
+        let names_segment = self.vote_file_segment == self.segments.generation();
+        if names_segment && self.syncing != Syncing::VoteFile {
+            self.write_vote_file()
+        } else {
+            Ok(None)
+        }
+    }
+
+    /// Takes the outcome of a sync of the vote file.
+    pub fn end_vote_sync(&mut self, synced: io::Result<()>) -> Result<(), WalError> {
+        synced.map_err(|e| self.fence(&VoteFile::path(), "write the vote to", &e))?;
+        self.vote_file_segment = self.segments.generation();
+        self.is_vote_file_due = false;
+        Ok(())
     }
 
     /// Takes the outcome of the sync that [`Wal::begin_sync`] has asked for.
     pub fn end_sync(&mut self, synced: io::Result<()>) -> Result<(), WalError> {
         self.check_fence()?;
-        let Syncing::Segment(sequence) = self.syncing else {
-            synced.map_err(|e| self.fence(&VoteFile::path(), "write the vote to", &e))?;
-            self.vote_file_segment = self.segments.generation();
-            self.is_vote_file_due = false;
-            return Ok(());
-        };
+        let Syncing::Segment(sequence) = self.syncing else { return self.end_vote_sync(synced) };
 
         invariant!(sequence == self.sequence, "no record is added during a sync");
         if let Err(error) = synced {

@@ -175,7 +175,7 @@ fn no_leader(status: &StatusReply, limits: &Limits) -> Vec<Found> {
     let answer = voters().filter(|master| master.answers).count();
     let is_slow = !master_disk_slow(status, limits).is_empty();
     let remedy = if answer * 2 > all && is_slow {
-        "the masters' disks are slow, and an election takes about ten of their syncs"
+        "the masters' disks are slow, and an election takes about six of their syncs"
     } else if answer * 2 > all {
         "an election takes seconds; if this lasts, check the network between the masters and their logs"
     } else if limits.is_in_chart {
