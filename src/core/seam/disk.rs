@@ -94,7 +94,8 @@ pub trait Disk: Send + Sync + 'static {
     /// Renames a file and atomically replaces `to`.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     /// Makes the names in `dir` durable. If [`is_out_of_files`] holds for the error, the directory
-    /// could not be opened: nothing was synced, and the call may be repeated.
+    /// could not be opened: nothing was synced, and the call may be repeated. The root is always
+    /// open, so it needs no descriptor.
     fn sync_dir(&self, dir: &str) -> io::Result<()>;
     fn space(&self) -> io::Result<Space>;
     /// Takes the exclusive lock file `path` until the handle is dropped. Fails with `WouldBlock` if

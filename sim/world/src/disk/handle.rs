@@ -213,7 +213,9 @@ impl Disk for Handle {
             return Ok(());
         }
         self.change("sync_dir", dir, |state| {
-            state.admit_open()?;
+            if !dir.is_empty() {
+                state.admit_open()?;
+            }
             check_dir(state, dir)?;
             state.spend(100, 300);
             if state.strikes(Fault::Sync, Of::Dir(dir)) {

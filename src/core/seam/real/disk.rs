@@ -215,10 +215,10 @@ impl Disk for RealDisk {
 
     fn sync_dir(&self, dir: &str) -> io::Result<()> {
         check_dir(dir)?;
-        let open = self.open_dir(dir)?;
+        let opened = (!dir.is_empty()).then(|| self.open_dir(dir)).transpose()?;
         // Callers repeat a call that failed with ENOMEM, because then the directory was not opened
         // (`is_out_of_files`). A failed fsync must not be repeated, so it gives another error.
-        rustix::fs::fsync(open).map_err(|error| match error {
+        rustix::fs::fsync(opened.as_ref().unwrap_or(&self.root)).map_err(|error| match error {
             Errno::NOMEM => Errno::IO.into(),
             error => error.into(),
         })
