@@ -21,6 +21,7 @@ pub mod renewal;
 mod reserving;
 mod resuming;
 mod settling;
+mod streaming;
 pub mod waiting_renames;
 pub mod watch;
 
@@ -477,33 +478,6 @@ impl Session {
     }
 
     // ---- the stream ----
-
-    /// Starts the stream unless it is running. The stream begins on the caller's thread, so that a
-    /// new operation is sent without waiting for another thread to wake.
-    fn start_stream(self: &Arc<Session>) {
-        if !std::mem::replace(&mut self.state.lock().streaming, true) {
-            self.runtime.spawn_eager(self.clone().stream());
-        }
-    }
-
-    /// Sends batches until no caller waits for an operation in the queue.
-    async fn stream(self: Arc<Session>) {
-        loop {
-            self.gather().await;
-            if !self.state.lock().queue.is_empty() {
-                self.await_verdict().await;
-            }
-            match self.next() {
-                Next::Batch(batch) => self.send(batch).await,
-                Next::Resume => _ = Box::pin(self.resume(None)).await,
-                Next::Reopen if self.reopen().await => {}
-                Next::Reopen | Next::End => break,
-                Next::Rest => return,
-            }
-        }
-        let rest = self.state.lock().shut();
-        self.fail_unsent(rest);
-    }
 
     fn next(&self) -> Next {
         let mut abandoned = Vec::new();
