@@ -39,6 +39,10 @@ pub const ALL: &[Regression] = regressions! {
         Bug("REMOVAL_COUNTS_TWICE");
     the_kernel_counts_a_slow_removal_once in linked_after_unlink:
         Bug("SLOW_REMOVAL_COUNTS_TWICE");
+    the_kernel_counts_the_removal_of_an_evicted_name_once in linked_after_unlink:
+        Bug("FORGOTTEN_NAME_COUNTS_TWICE");
+    a_replaced_stand_in_lowers_the_link_count in linked_after_unlink:
+        Bug("STAND_IN_COUNTS_REMOVAL");
     a_truncated_file_lingers_after_its_removal in cut_then_removed:
         Bug("PURGE_OF_CUTS_ENDS_LINGERING");
     a_job_that_waits_for_the_majority_hides_no_outage in outage_during_job:

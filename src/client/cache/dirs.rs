@@ -126,6 +126,11 @@ impl Dir {
         self.entries.get(name)?.map(|entry| entry.target.inode)
     }
 
+    /// Whether `name` was absent when it was last seen.
+    pub fn was_absent(&self, name: &[u8]) -> bool {
+        matches!(self.entries.get(name), Some(None))
+    }
+
     /// Like [`Dir::hint`], but also tells the kind of the inode.
     pub fn target(&self, name: &[u8]) -> Option<Target> {
         self.entries.get(name)?.map(|entry| entry.target)

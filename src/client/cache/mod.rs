@@ -197,6 +197,13 @@ impl Cache {
         self.table.get(inode)
     }
 
+    /// Whether the name was absent when it was last seen; may be out of date.
+    pub fn was_absent(&self, parent: InodeId, name: &[u8]) -> bool {
+        let is_absent =
+            |inode: Arc<Inode>| inode.lock().dir.as_ref().is_some_and(|dir| dir.was_absent(name));
+        self.table.get(parent).is_some_and(is_absent)
+    }
+
     /// Records the answer to a lookup: the directory's attributes, and those of the inode if the
     /// name exists.
     pub fn looked_up(
@@ -280,7 +287,8 @@ impl Cache {
     /// first, because one of them would evict all others again and again. Then come those whose
     /// names expire first; the directory that got the new names comes last.
     pub fn bound_names(&self, added_to: InodeId, added: usize) {
-        let most = self.limits.inodes_cached_max * 2;
+        let is_pressed = fault!("client: names evicted");
+        let most = if is_pressed { 0 } else { self.limits.inodes_cached_max * 2 };
         if self.names.fetch_add(added, Ordering::Relaxed) + added <= most {
             return;
         }

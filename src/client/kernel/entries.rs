@@ -298,7 +298,7 @@ impl Frontend {
         self.check_whole_path(call)?;
         let _locked = self.revoker.lock(call.ino, true);
         self.listings.drop_listing(call.ino).await;
-        let _unlinking = self.files.unlinking(call.ino, name);
+        let _unlinking = self.files.unlinking(call.ino, name).await;
         self.settle_name(call, (call.ino, name), self.client.unlink(call.ino, name).await)
     }
 
@@ -331,7 +331,7 @@ impl Frontend {
         {
             self.listings.drop_listing(dir).await;
         }
-        let _unlinking = self.files.unlinking(new.0, &new.1);
+        let _unlinking = self.files.unlinking(new.0, &new.1).await;
         let renamed =
             self.client.rename_leaving(whiteout, (call.ino, &name), (new.0, &new.1), flags).await;
         if renamed.is_ok() {
@@ -352,8 +352,8 @@ impl Frontend {
         for (ino, (from, to)) in inodes.into_iter().zip(ways) {
             let Some(ino) = ino else { continue };
             let has_moved = self.view.moves(ino, (from.0, &from.1), to);
-            if !has_moved {
-                // The kernel has changed a stand-in instead, and keeps its name of a directory.
+            if !has_moved || to.is_none() && self.stand_ins.was_any_given() {
+                // The kernel may have changed a stand-in instead, and keeps its name of a directory.
                 self.cache.drop_attributes(ino);
             }
             let is_renamed_dir = self.view.name_of(ino).is_some_and(|it| has_moved || it == *from);

@@ -61,6 +61,8 @@ pub(super) struct Files {
     /// Each step that may wait for a request of the kernel has a reference.
     expecting: Arc<()>,
     uncounted: Mutex<unlinking::Uncounted>,
+    /// Whether the kernel may know a file with several names.
+    has_shown_links: AtomicBool,
 }
 
 /// Changes the record of a file when it is dropped, so that a task which is cancelled leaves no
@@ -80,9 +82,17 @@ impl Files {
         cache: Arc<dyn KernelCache>,
         view: Arc<KernelView>,
     ) -> Arc<Files> {
-        let (direct_io, changed, expecting, uncounted) = Default::default();
-        let files =
-            Arc::new(Files { client, cache, view, direct_io, changed, expecting, uncounted });
+        let (direct_io, changed, expecting, uncounted, has_shown_links) = Default::default();
+        let files = Arc::new(Files {
+            client,
+            cache,
+            view,
+            direct_io,
+            changed,
+            expecting,
+            uncounted,
+            has_shown_links,
+        });
         files.client.cache.shares.add_above(Arc::<Files>::downgrade(&files));
         let weak = Arc::downgrade(&files);
         files.client.runtime.spawn(mooseng_core::seam::keep_running("open files", move || {

@@ -41,6 +41,13 @@ pub(super) struct StandIns {
     expiries: watch::Sender<()>,
 }
 
+impl StandIns {
+    /// Whether the kernel has ever got one.
+    pub(super) fn was_any_given(&self) -> bool {
+        self.count.load(Relaxed) > 0
+    }
+}
+
 /// Whether this is the number of a stand-in.
 pub fn is_stand_in(ino: InodeId) -> bool {
     (FIRST_STAND_IN..2 * FIRST_STAND_IN).contains(&ino.get())

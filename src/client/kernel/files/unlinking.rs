@@ -4,11 +4,12 @@
 
 use super::Files;
 use crate::cache::truncated_tail::APPLIED_AFTER;
-use mooseng_core::guard;
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{Attr, FileKind};
+use mooseng_core::{guard, mark};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use tokio::sync::watch;
 
 /// The files of which the kernel has yet to count a removal, each with its former link count.
@@ -23,6 +24,10 @@ impl Drop for Unlinking {
         let files = self.0.clone();
         let ino = self.1;
         let own = self.2.clone();
+        // The kernel counts the removal on a stand-in, if it has got one for the name.
+        if guard!(STAND_IN_COUNTS_REMOVAL, true) {
+            files.cache.drop_attributes(ino);
+        }
         if let Some((_, answered)) =
             files.uncounted.lock().get(&ino).filter(|_| own.has_changed().is_ok())
         {
@@ -37,12 +42,26 @@ impl Drop for Unlinking {
     }
 }
 
+fn has_several_names(attr: &Attr) -> bool {
+    attr.nlink > 1 && attr.kind() != FileKind::Directory
+}
+
 impl Files {
     /// Must be called before this name is removed or replaced.
-    pub fn unlinking(self: &Arc<Self>, dir: InodeId, name: &[u8]) -> Option<Unlinking> {
-        let attr = self.client.cache.hint(dir, name)?.lock().attr?;
-        let has_others = attr.nlink > 1 && attr.kind() != FileKind::Directory;
-        guard!(REMOVAL_COUNTS_TWICE, has_others).then(|| {
+    pub async fn unlinking(self: &Arc<Self>, dir: InodeId, name: &[u8]) -> Option<Unlinking> {
+        let cache = &self.client.cache;
+        let has_shown_links = self.has_shown_links.load(Ordering::Relaxed);
+        let attr = match cache.hint(dir, name).and_then(|inode| inode.lock().attr) {
+            Some(attr) => attr,
+            None if !guard!(FORGOTTEN_NAME_COUNTS_TWICE, has_shown_links) => return None,
+            None if cache.was_absent(dir, name) => return None,
+            // The kernel may remember a name for longer than the client's cache does.
+            None => {
+                mark!("removed name looked up again");
+                Box::pin(self.client.lookup(dir, name)).await.ok()?
+            }
+        };
+        guard!(REMOVAL_COUNTS_TWICE, has_several_names(&attr)).then(|| {
             let (sender, own) = watch::channel(false);
             self.uncounted.lock().insert(InodeId(attr.inode), (attr.nlink, sender));
             Unlinking(self.clone(), InodeId(attr.inode), own)
@@ -55,8 +74,12 @@ impl Files {
         self.uncounted.lock().remove(&ino);
     }
 
-    /// The removal that these attributes show, and that the kernel has yet to count.
+    /// The removal that these attributes show, and that the kernel has yet to count. All attributes
+    /// pass here before the kernel gets them.
     pub(super) fn uncounted_in(&self, attr: &Attr) -> Option<watch::Receiver<bool>> {
+        if has_several_names(attr) {
+            self.has_shown_links.store(true, Ordering::Relaxed);
+        }
         let all = self.uncounted.lock();
         all.get(&InodeId(attr.inode)).filter(|it| attr.nlink < it.0).map(|it| it.1.subscribe())
     }

@@ -1,6 +1,6 @@
 //! A program gives a file a second name and removes or replaces that again, while another one on
 //! its mount looks at the file. With even seeds some removals wait for another mount, which knows
-//! the name and is stopped.
+//! the name and is stopped. In half of the seeds the client forgets names that the kernel still has.
 //!
 //! Checked (O20): the file can always be linked again, and has its true link count. Not checked:
 //! other faults.
@@ -9,15 +9,16 @@ use mooseng_sim_support::calm_day::{CalmDay, Machine};
 use mooseng_sim_support::files::calm;
 use mooseng_sim_world::failure::{Oracle, violation};
 use mooseng_sim_world::kernel::Kernel;
+use mooseng_sim_world::rng::Ratio;
 use mooseng_sim_world::scenario::Scenario;
-use mooseng_sim_world::stats;
+use mooseng_sim_world::{plan, stats};
 use std::time::Duration;
 use tokio::time::sleep;
 
 pub const SCENARIO: Scenario = Scenario {
     name: "linked_after_unlink",
     about: "a file loses one of two names while a program looks at the other",
-    seeds: 2,
+    seeds: 4,
     limit: Duration::from_secs(300),
     must_count: &[stats::OPERATIONS],
     run: |seed| Box::pin(run(seed)),
@@ -28,6 +29,9 @@ const STOP: Duration = Duration::from_millis(600);
 
 async fn run(seed: u64) {
     let day = CalmDay::new(seed).begin().await;
+    if seed % 4 >= 2 {
+        plan::choose_point("client: names evicted", Ratio::one_in(4));
+    }
     let has_neighbour = seed.is_multiple_of(2);
     if has_neighbour {
         day.program(2, neighbour);
