@@ -3,6 +3,7 @@
 use super::transport;
 use mooseng_core::seam::{self, Mono};
 use mooseng_core::trust::Trust;
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
@@ -54,7 +55,7 @@ pub struct Own {
     fixed: Vec<String>,
     local: SocketAddr,
     /// The machine's addresses at the last look.
-    interfaces: Vec<IpAddr>,
+    found: Found,
     /// The addresses of those peers that are known by a host name, and until when they are kept.
     named: (Vec<SocketAddr>, Mono),
 }
@@ -68,7 +69,7 @@ impl Own {
         if fixed.is_empty() && !local.ip().is_unspecified() {
             fixed.push(local.to_string());
         }
-        Own { fixed, local, interfaces: Vec::new(), named: Default::default() }
+        Own { fixed, local, found: Found::default(), named: Default::default() }
     }
 
     /// Whether the configuration names the addresses.
@@ -83,21 +84,30 @@ impl Own {
         if self.is_fixed() {
             return self.fixed.clone();
         }
-        let interfaces = transport::interfaces();
-        if interfaces != self.interfaces || seam::now() >= self.named.1 {
+        // A process without descriptors cannot ask. It must not drop its connections as if the
+        // machine had lost its network, because it could not make new ones.
+        match self.ask_kernel(peers).await {
+            Ok(found) => self.found = found,
+            Err(error) => tracing::debug!(%error, "the machine's addresses count as unchanged"),
+        }
+        let ips = self.found.in_order(kept, self.local.is_ipv6());
+        ips.into_iter().map(|ip| SocketAddr::new(ip, self.local.port()).to_string()).collect()
+    }
+
+    async fn ask_kernel(&mut self, peers: &[String]) -> io::Result<Found> {
+        let interfaces = transport::interfaces()?;
+        if interfaces != self.found.interfaces || seam::now() >= self.named.1 {
             self.named = (resolve(peers).await, seam::now() + NAMES_KEPT);
-            self.interfaces = interfaces;
         }
         let numeric = peers.iter().filter_map(|peer| peer.parse().ok());
         let to_peers = numeric.chain(self.named.0.iter().copied());
         let elsewhere = ELSEWHERE.into_iter().map(|ip| SocketAddr::new(ip, 9));
-        let found = Found {
-            to_peers: to_peers.filter_map(transport::source_towards).collect(),
-            by_default: elsewhere.filter_map(transport::source_towards).collect(),
-            interfaces: self.interfaces.clone(),
-        };
-        let ips = found.in_order(kept, self.local.is_ipv6());
-        ips.into_iter().map(|ip| SocketAddr::new(ip, self.local.port()).to_string()).collect()
+        let source = |target| transport::source_towards(target).transpose();
+        Ok(Found {
+            to_peers: to_peers.filter_map(source).collect::<io::Result<_>>()?,
+            by_default: elsewhere.filter_map(source).collect::<io::Result<_>>()?,
+            interfaces,
+        })
     }
 
     /// The address of a daemon whose machine has no network.

@@ -154,6 +154,7 @@ async fn accept(
 ) {
     let mut handshakes = Handshakes::new(HANDSHAKES_MAX);
     let mut backoff = Backoff::constant(Duration::from_millis(50));
+    let mut is_failing = false;
     loop {
         let accepted = tokio::select! {
             biased;
@@ -165,11 +166,14 @@ async fn accept(
             Err(error) => {
                 // Most likely the process has no file descriptors left. Some become free when
                 // connections end.
-                tracing::warn!(%error, "connection not accepted; tried again");
+                if !std::mem::replace(&mut is_failing, true) {
+                    tracing::warn!(%error, "connection not accepted; tried again");
+                }
                 backoff.wait().await;
                 continue;
             }
         };
+        is_failing = false;
         let Ok(permit) = room.clone().try_acquire_owned() else {
             tracing::warn!(%from, "too many connections; a new one is closed");
             continue;

@@ -114,10 +114,14 @@ pub use mooseng_core::seam::real::interfaces;
 
 /// The address from which this machine reaches `target`; `None` if it has no route there.
 #[expect(clippy::disallowed_types, reason = "the socket only asks the kernel for a route")]
-pub fn source_towards(target: SocketAddr) -> Option<IpAddr> {
+pub fn source_towards(target: SocketAddr) -> std::io::Result<Option<IpAddr>> {
     let any = if target.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
-    let socket = std::net::UdpSocket::bind(any).ok()?;
     // Connecting a UDP socket sends nothing.
-    socket.connect(target).ok()?;
-    Some(socket.local_addr().ok()?.ip().to_canonical()).filter(|ip| !ip.is_unspecified())
+    let source = std::net::UdpSocket::bind(any)
+        .and_then(|socket| socket.connect(target).and_then(|()| socket.local_addr()));
+    match source {
+        Ok(source) => Ok(Some(source.ip().to_canonical()).filter(|ip| !ip.is_unspecified())),
+        Err(error) if mooseng_core::seam::is_out_of_files(&error) => Err(error),
+        Err(_) => Ok(None),
+    }
 }

@@ -64,10 +64,10 @@ pub fn own_address() -> Option<IpAddr> {
     INTERFACE.get()?()
 }
 
-pub fn interfaces() -> Vec<IpAddr> {
-    own_address().into_iter().collect()
+pub fn interfaces() -> std::io::Result<Vec<IpAddr>> {
+    Ok(own_address().into_iter().collect())
 }
 
-pub fn source_towards(_: SocketAddr) -> Option<IpAddr> {
-    own_address()
+pub fn source_towards(_: SocketAddr) -> std::io::Result<Option<IpAddr>> {
+    Ok(own_address())
 }

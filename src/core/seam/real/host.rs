@@ -2,6 +2,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "the seam itself")]
 
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
@@ -83,12 +84,12 @@ fn parse(text: &str) -> Option<(IpAddr, u16)> {
 
 /// The addresses of this machine's network interfaces that are up. Those with a link come first,
 /// and IPv4 before IPv6.
-pub fn interfaces() -> Vec<IpAddr> {
+pub fn interfaces() -> io::Result<Vec<IpAddr>> {
     let mut list = std::ptr::null_mut();
     let mut found = Vec::new();
     // SAFETY: the call only stores a pointer in `list`.
     if unsafe { libc::getifaddrs(&mut list) } != 0 {
-        return Vec::new();
+        return Err(io::Error::last_os_error());
     }
     let mut next = list;
     // SAFETY: each link of the list is null or points to an entry, until the list is freed below.
@@ -115,7 +116,7 @@ pub fn interfaces() -> Vec<IpAddr> {
     // SAFETY: getifaddrs has made the list, and no reference into it is left.
     unsafe { libc::freeifaddrs(list) };
     found.sort_by_key(|(has_no_link, ip)| (*has_no_link, ip.is_ipv6()));
-    found.into_iter().map(|(_, ip)| ip).collect()
+    Ok(found.into_iter().map(|(_, ip)| ip).collect())
 }
 
 #[cfg(test)]
