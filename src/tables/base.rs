@@ -28,13 +28,14 @@ pub(super) struct Store {
 
 impl Store {
     /// Removes the file of this name, if there is one, and creates a new one. Nothing of it is
-    /// durable yet.
+    /// durable yet. Errors name it by `final_path`, which it has for most of its life.
     pub(super) fn create(
         disk: &dyn Disk,
         path: &str,
+        final_path: &str,
         cache_bytes: usize,
     ) -> Result<Arc<Store>, TableError> {
-        let fault = Arc::new(Fault::new(format!("{}/{path}", disk.describe())));
+        let fault = Arc::new(Fault::new(format!("{}/{final_path}", disk.describe())));
         // The file is not truncated, because another store may still have it open and write to it
         // while closing.
         disk.remove_if_present(path).map_err(|error| fault.error(StorageError::Io(error)))?;

@@ -98,7 +98,7 @@ impl Files {
 
     /// Creates a temporary file.
     pub(super) fn create(&self, suffix: &str) -> Result<Arc<Store>, TableError> {
-        Store::create(&*self.disk, &self.temporary(suffix), self.cache_bytes)
+        Store::create(&*self.disk, &self.temporary(suffix), &self.path, self.cache_bytes)
     }
 
     /// Reserves the temporary file for one snapshot.

@@ -458,7 +458,7 @@ fn a_row_that_has_changed_in_memory_is_found_and_never_written() {
 
 #[test]
 fn rot_below_the_cache_is_found_and_repaired_by_a_new_file() {
-    let (_scratch, disk, model) = filled("rot", 100);
+    let (_scratch, disk, model) = filled("rot-below-cache", 100);
     let limits = Limits { redb_cache_bytes: 16 << 20, ..Limits::tiny() };
     let (mut db, _) = Db::open(disk.clone(), "tables.redb", &limits).unwrap();
     scrub_rows(&mut db).unwrap();
