@@ -403,17 +403,21 @@ impl Master {
             let why = member.damage.clone();
             rejoin::rejoin(&disk, &mut member, &config, trust, &why, Duration::ZERO).await?;
         }
-        let shared = match Shared::start(&config, &disk, &member, &server, &pool).await {
-            Err(StartError::Raft(error)) if error.is_damage() => {
-                let why = error.to_string();
-                if !rejoin::rejoin(&disk, &mut member, &config, trust, &why, rejoin::PATIENCE)
-                    .await?
-                {
-                    return Err(error.into());
-                }
-                Shared::start(&config, &disk, &member, &server, &pool).await?
+        // A copy of the tables needs one sound master, and a new number needs a leader. The other
+        // masters may still be booting, so both are tried in turns.
+        let give_up = seam::now() + rejoin::PATIENCE;
+        let shared = loop {
+            let error = match Shared::start(&config, &disk, &member, &server, &pool).await {
+                Err(StartError::Raft(error)) if error.is_damage() => error,
+                started => break started?,
+            };
+            let why = error.to_string();
+            if rejoin::rejoin(&disk, &mut member, &config, trust, &why, rejoin::TURN).await? {
+                break Shared::start(&config, &disk, &member, &server, &pool).await?;
             }
-            started => started?,
+            if seam::now() >= give_up || rejoin::peers(&member, &config).is_empty() {
+                return Err(error.into());
+            }
         };
         shared.places.lock().own = moves::Presence::new(addresses);
         // If the tables cannot be read, `Shared::broken` has dealt with that.

@@ -4,7 +4,7 @@
 
 use super::contact::is_majority;
 use super::core::Core;
-use super::pace::is_much_slower;
+use super::pace::{HUNG_SYNC, is_much_slower};
 use super::types::Members;
 use mooseng_core::guard;
 use mooseng_core::ids::NodeId;
@@ -66,8 +66,8 @@ fn tables_rank(fitness: &pb::Fitness) -> u8 {
 fn is_reached_less(one: &pb::Fitness, other: &pb::Fitness) -> bool {
     let (Some(one), Some(other)) = (one.callers, other.callers) else { return false };
     let has_fewer_mounts = |one: u32, other: u32| u64::from(one) * 8 < u64::from(other) * 7;
-    let lacks = one.servers < other.servers || has_fewer_mounts(one.mounts, other.mounts);
-    let gains = other.servers < one.servers || has_fewer_mounts(other.mounts, one.mounts);
+    let lacks = one.servers < other.servers || has_fewer_mounts(one.mounts, other.lasting_mounts);
+    let gains = other.servers < one.servers || has_fewer_mounts(other.mounts, one.lasting_mounts);
     one.is_complete && lacks && !gains
 }
 
@@ -133,11 +133,14 @@ impl Core {
     /// The fitness of this master.
     pub fn fitness(&self) -> pb::Fitness {
         let shortage = self.log.with_wal(|wal| wal.shortage());
+        let pace = &self.log.pace;
+        // A sync that never ends has no time yet. In a shortage the log waits, and not the disk.
+        let hung = pace.busy_for().filter(|time| *time >= HUNG_SYNC && shortage.is_none());
         pb::Fitness {
             tables: self.shared.integrity.state().into(),
             room: self.space.room().into(),
             spare_bytes: self.space.spare_bytes(),
-            sync_us: u64::try_from(self.log.pace.usual().as_micros()).unwrap_or(u64::MAX),
+            sync_us: u64::try_from(hung.unwrap_or(pace.usual()).as_micros()).unwrap_or(u64::MAX),
             lacks_descriptors: shortage == Some(Shortage::Descriptors),
             drops_large_packets: self.peers.reach.is_unfit(),
             callers: Some(*self.peers.fitnesses.callers.lock()),
@@ -155,16 +158,18 @@ impl Core {
         *self.peers.fitnesses.rests_until.lock() = until;
     }
 
-    /// The voters that are better off than this master, those with the weightiest reason first.
+    /// The voters that are better off than this master, those with the weightiest reason first. One
+    /// that rests was unfit a moment ago, so it comes after its equals.
     pub fn fitter_masters(&self) -> Vec<(Aspect, NodeId)> {
         let own = self.fitness();
-        let better = |node: u64| match compare(&self.peers.fitnesses.of(node)?, &own)? {
-            (Ordering::Greater, aspect) => Some((aspect, NodeId(node))),
-            _ => None,
+        let better = |node: u64| {
+            let other = self.peers.fitnesses.of(node)?;
+            let (order, aspect) = compare(&other, &own)?;
+            order.is_gt().then_some((aspect, other.is_resting, NodeId(node)))
         };
         let mut all = Vec::from_iter(self.other_voters().into_iter().filter_map(better));
         all.sort_unstable();
-        all
+        all.into_iter().map(|(aspect, _, node)| (aspect, node)).collect()
     }
 
     /// The fitness of another master, if it has told it lately.
@@ -222,7 +227,8 @@ mod tests {
     use super::*;
 
     fn reached_by(servers: u32, mounts: u32) -> pb::Fitness {
-        let callers = Some(pb::Callers { servers, mounts, is_complete: true });
+        let callers =
+            Some(pb::Callers { servers, mounts, lasting_mounts: mounts, is_complete: true });
         pb::Fitness { callers, sync_us: 1000, ..Default::default() }
     }
 

@@ -4,14 +4,28 @@
 //! The hold is a file in each master's directory, and not a row: the old version may lead, and must
 //! understand every entry.
 
+use super::ProposeError;
 use super::core::Core;
+use mooseng_core::ids::NodeId;
 use mooseng_core::mark;
-use mooseng_core::seam::OpenMode;
+use mooseng_core::pb::{self, MasterOrder};
+use mooseng_core::seam::{Disk, OpenMode};
+use mooseng_wire::Refusal;
 use std::io;
 use std::sync::atomic::Ordering;
 
 /// The empty file that holds the upgrade.
 pub const HOLD: &str = "hold-upgrade";
+
+/// Creates or removes the file, durably. Blocks.
+pub fn store_hold(disk: &dyn Disk, is_held: bool) -> io::Result<()> {
+    if is_held {
+        disk.open(HOLD, OpenMode::Create)?;
+    } else {
+        disk.remove_if_present(HOLD)?;
+    }
+    disk.sync_dir("")
+}
 
 impl Core {
     /// Whether this master holds the upgrade. If its disk cannot tell, it does: only the other answer
@@ -25,19 +39,35 @@ impl Core {
         self.disk.exists(HOLD)
     }
 
-    /// Creates or removes the file, durably.
+    /// Holds the upgrade, or finalizes it.
     pub(super) async fn set_hold(&self, is_held: bool) -> io::Result<()> {
         self.is_finalized.store(!is_held, Ordering::Relaxed);
         let disk = self.disk.clone();
-        let store = move || {
-            if is_held {
-                disk.open(HOLD, OpenMode::Create)?;
-            } else {
-                disk.remove_if_present(HOLD)?;
-            }
-            disk.sync_dir("")
-        };
+        let store = move || store_hold(&*disk, is_held);
         self.shared.work.run(store).await.unwrap_or(Err(io::ErrorKind::Interrupted.into()))
+    }
+
+    /// Makes sure that the hold outlasts a master that is about to be removed. A new master may not
+    /// have adopted it yet.
+    pub(super) async fn pass_hold_on(&self, leaving: NodeId) -> Result<(), ProposeError> {
+        let refused = |refusal: Refusal| ProposeError::Refused(refusal.message);
+        let holders = |reply: pb::MastersReply| {
+            let holds =
+                |master: &pb::MasterAnswer| master.report.as_ref().is_some_and(|it| it.holds_rules);
+            Vec::from_iter(
+                reply.masters.into_iter().filter(holds).map(|master| NodeId(master.node)),
+            )
+        };
+        let before = holders(self.order_all(MasterOrder::Report).await.map_err(refused)?);
+        if before == [leaving]
+            && holders(self.order_all(MasterOrder::Hold).await.map_err(refused)?) == before
+        {
+            return Err(ProposeError::Refused(format!(
+                "only {leaving} holds the upgrade: start or upgrade another master first, or run \
+                 `mooseng upgrade finalize`"
+            )));
+        }
+        Ok(())
     }
 
     /// Another master holds the upgrade. This one does so too, so that the hold outlasts that one.

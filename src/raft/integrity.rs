@@ -119,6 +119,11 @@ impl Integrity {
         }
     }
 
+    /// The start has replaced tables with this fault.
+    pub fn note_repair(&self, what: String) {
+        self.notes.lock().note_repair(what);
+    }
+
     /// Records why the tables cannot be replaced yet.
     pub fn note_obstacle(&self, why: String) {
         let mut notes = self.notes.lock();

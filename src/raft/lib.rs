@@ -66,7 +66,7 @@ pub use self::core::FatalHook;
 pub use epoch::is_of_other_restore;
 pub use export::{ExportError, Exported, state_before};
 pub use fitness::{Aspect, has_slower_disk};
-pub use hold::HOLD;
+pub use hold::{HOLD, store_hold};
 pub use machine::{Applied, Observe, Taken};
 pub use members::{Joined, Member, NotJoined, join};
 pub use propose::Done;
@@ -225,7 +225,7 @@ impl RaftNode {
         let work = DiskWork::default();
         let space = Space::new(config.disk.clone(), &config.limits, work.clone());
         let mut wal = Wal::open(config.disk.clone(), &config.limits)?;
-        let ((machine, checkpoint), suspicion) =
+        let start::Opened { machine, checkpoint, suspicion, repaired } =
             start::open_tables(&config, &pool, &mut wal).await?;
         if config.began_epoch {
             epoch::begin(&config, &mut wal)?;
@@ -242,9 +242,13 @@ impl RaftNode {
         seam::settle().await;
         let has_led_others = start::has_led_others(&config, &log, &shared).await?;
         log.steps_down = guard!(RESTARTED_LEADER_KEEPS_TERM, has_led_others);
+        if let Some(what) = repaired {
+            shared.integrity.note_repair(what);
+        }
         let mut damaged_for_good = false;
         if let Some(suspicion) = suspicion {
-            let has_others = start::has_others(&log, &shared).await?;
+            let members = start::last_members(&log, &shared).await?;
+            let has_others = members.voter_ids().any(|id| id != config.node.0);
             damaged_for_good = suspicion.resume(&shared.integrity, &*config.disk, has_others);
         }
 

@@ -46,7 +46,7 @@ pub struct Log {
     /// When the last query arrived. Network threads set it, and they must not wait for `state`,
     /// which is locked during an inline sync.
     queried: Arc<Mutex<Option<Mono>>>,
-    /// Held by whoever adds records, until they are synced: no record may be added during a sync,
+    /// Held by the task that adds records, until they are synced: no record may be added during a sync,
     /// and of two syncs at once only one would get an error of the disk.
     turn: Arc<tokio::sync::Mutex<()>>,
     pub pace: Arc<Pace>,

@@ -202,6 +202,8 @@ pub async fn remove(core: &Core, node: NodeId) -> Result<(), ProposeError> {
     if member.voter {
         check_majorities(core, &members, node)?;
     }
+    core.pass_hold_on(node).await?;
+
     let ids = BTreeSet::from([node.0]);
     change(core, || {
         let removal = if member.voter {

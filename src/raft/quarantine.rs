@@ -1,8 +1,8 @@
 //! What a quarantined master does: it gives up the leadership, and rebuilds its tables. A marker file
 //! carries the finding over a restart.
 //!
-//! A single master has nobody to rebuild from. It ends, because a restart repairs damage in memory.
-//! If the next start finds the damage again, it serves what is still readable.
+//! A single voter may have no peer to rebuild from. It then ends, because a restart repairs damage in
+//! memory. If the next start finds the damage again, it serves what is still readable.
 
 use super::core::Core;
 use super::integrity::{Cause, Finding, Integrity};
@@ -25,6 +25,8 @@ const OUTVOTED: &str = "outvoted: ";
 const MARKER_BYTES_MAX: usize = 4096;
 /// Pause between two attempts to rebuild.
 const PAUSE: Duration = Duration::from_secs(1);
+/// The longest such pause while the disk has no room for a copy.
+const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// What an operator can do about an entry that no master can apply.
 pub const ENTRY_REMEDY: &str = "install a version that fixes this; or stop the masters, save the \
@@ -51,29 +53,35 @@ pub async fn run(core: Arc<Core>) {
 async fn repair(core: &Core) -> Result<(), String> {
     let integrity = &core.shared.integrity;
     let mut recorded = None;
+    let mut pause = PAUSE;
     while let Some(finding) = integrity.finding() {
         if recorded.replace(finding.clone()).as_ref() != Some(&finding) {
             record(core, &finding).await;
         }
 
         let Finding { cause, text } = finding;
-        if core.members().len() == 1 {
-            return Err(match cause {
-                Cause::Entry => format!("{text}; {ENTRY_REMEDY}"),
-                _ => format!(
-                    "{text}; start it again, which repairs damage in memory; if the damage stays, \
-                     go on from a backup with `mooseng restore`"
-                ),
-            });
-        }
         match rebuild::attempt(core).await {
             Ok(()) => continue,
+            // A learner that is down may never come back, and only a leader could remove it.
+            Err(Obstacle::NoSoundMaster) if core.other_voters().is_empty() => {
+                return Err(match cause {
+                    Cause::Entry => format!("{text}; {ENTRY_REMEDY}"),
+                    _ => format!(
+                        "{text}; start it again, which repairs damage in memory; if the damage \
+                         stays, go on from a backup with `mooseng restore`"
+                    ),
+                });
+            }
             // The next start joins the group under a new number, which older masters understand.
             Err(Obstacle::OnlyOlderMasters) if cause != Cause::Entry => return Err(text),
             Err(Obstacle::Failed(why)) => return Err(format!("{text}; {why}")),
-            Err(obstacle) => integrity.note_obstacle(obstacle.to_string()),
+            Err(obstacle) => {
+                // Such an attempt has loaded another master and filled this disk in vain.
+                pause = if obstacle.is_disk_full() { PAUSE_MAX.min(pause * 2) } else { PAUSE };
+                integrity.note_obstacle(obstacle.to_string());
+            }
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(pause).await;
     }
     Ok(())
 }
@@ -119,7 +127,7 @@ pub fn remove_marker(disk: &dyn Disk) {
 async fn stay_out_of_office(core: &Core) {
     loop {
         let is_unfit = guard!(CORRUPT_MASTER_KEEPS_LEADING, core.is_quarantined());
-        if is_unfit && core.is_leader() && core.members().len() > 1 {
+        if is_unfit && core.is_leader() && !core.other_voters().is_empty() {
             step_down(core).await;
         }
         tokio::time::sleep(core.limits.heartbeat).await;
@@ -133,7 +141,7 @@ async fn step_down(core: &Core) {
         return;
     }
 
-    // openraft has no call for this. A vote for nobody in the next term ends the present one.
+    // openraft has no call for this. A vote for no master in the next term ends the present one.
     let Some((vote, _)) = core.leadership() else { return };
     let term = vote.leader_id.term;
     core.peers.contact.renounce(term);

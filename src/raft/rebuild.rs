@@ -50,6 +50,13 @@ pub enum Obstacle {
     Failed(String),
 }
 
+impl Obstacle {
+    /// Whether this master's disk has no room for a copy.
+    pub fn is_disk_full(&self) -> bool {
+        matches!(self, Obstacle::Tables(error) if error.is_full())
+    }
+}
+
 fn failed(error: impl std::error::Error) -> Obstacle {
     Obstacle::Failed(error.to_string())
 }
@@ -88,6 +95,7 @@ async fn replace(core: &Core) -> Result<(), Obstacle> {
         match replace_from(core, &source, member.node).await {
             Ok(()) => return Ok(()),
             Err(fatal @ Obstacle::Failed(_)) => return Err(fatal),
+            Err(own) if own.is_disk_full() => return Err(own),
             Err(other) => obstacle = other,
         }
     }
@@ -216,9 +224,8 @@ pub async fn at_start(
             let Err(met) = install_at_start(config, &source, wal).await else { return Ok(()) };
             is_hopeless |= match &met {
                 Obstacle::Call(error) => error.code() == Some(RefusalCode::BadRequest),
-                Obstacle::Tables(error) => error.is_full(),
                 Obstacle::Failed(_) => return Err(met),
-                _ => false,
+                other => other.is_disk_full(),
             };
             obstacle = met;
         }

@@ -19,8 +19,7 @@ use std::sync::atomic::Ordering;
 const HEARTBEATS_PER_CHECK: u32 = 10;
 
 /// While this node leads, raises the number as soon as all members allow it, and none holds the
-/// upgrade. Ends when the group
-/// follows the highest rules that this program knows.
+/// upgrade. Ends when the group follows the highest rules that this program knows.
 pub async fn raise(core: Arc<Core>) {
     loop {
         let wanted = if core.is_leader() { known_by_all(&core).await } else { 0 };

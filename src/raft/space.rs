@@ -69,9 +69,10 @@ impl SpaceNeeds {
     }
 
     /// How many of the disk's `free` bytes new commands can use before space is low, even after the
-    /// checkpoint of the pending changes.
+    /// checkpoint of the pending changes. A segment always counts: the next command may use up the
+    /// free pages of the table file, and mounts rely on this number not to drop at once.
     fn spare_bytes(&self, free: u64, segment_bytes: u64) -> u64 {
-        free.saturating_sub(self.segment_and_checkpoint(segment_bytes) + self.pending_bytes)
+        free.saturating_sub(segment_bytes + self.checkpoint_bytes + self.pending_bytes)
     }
 }
 
@@ -232,6 +233,8 @@ mod tests {
         assert_eq!(needs.spare_bytes(100, 32), 100 - (32 + 16) - 30);
         assert_eq!(needs.spare_bytes(60, 32), 0, "space is not low yet, but will be soon");
         let in_file = SpaceNeeds { checkpoint_bytes: 0, ..needs };
-        assert_eq!(in_file.spare_bytes(100, 32), 70, "the table file has free pages inside");
+        assert_eq!(in_file.spare_bytes(100, 32), 38, "the table file has free pages inside");
+        let used_up = SpaceNeeds { checkpoint_bytes: 1, ..needs };
+        assert_eq!(used_up.spare_bytes(100, 32), 37, "their end is no cliff");
     }
 }

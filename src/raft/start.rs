@@ -12,7 +12,7 @@ use mooseng_namespace::Namespace;
 use mooseng_tables::Db;
 use mooseng_wal::Wal;
 use mooseng_wire::Pool;
-use openraft::{Config, SnapshotPolicy};
+use openraft::{Config, Membership, SnapshotPolicy};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -40,22 +40,37 @@ pub fn check_present(config: &RaftConfig) -> Result<(), StartError> {
 /// The tables, and the description of their checkpoint.
 type Tables = (Namespace, Option<pb::CheckpointMeta>);
 
+/// What [`open_tables`] has found.
+pub struct Opened {
+    pub machine: Namespace,
+    pub checkpoint: Option<pb::CheckpointMeta>,
+    /// What is left of the last process's findings.
+    pub suspicion: Option<Suspicion>,
+    /// The damage for which the tables were replaced.
+    pub repaired: Option<String>,
+}
+
 /// Opens the tables. If they are damaged, or lack entries that the log no longer has, a copy from
-/// another master replaces them. Also returns what is left of the last process's findings.
+/// another master replaces them.
 pub async fn open_tables(
     config: &RaftConfig,
     pool: &Arc<Pool>,
     wal: &mut Wal,
-) -> Result<(Tables, Option<Suspicion>), StartError> {
+) -> Result<Opened, StartError> {
     let mut suspicion = Suspicion::examine(config).await;
     let mut opened = open_fitting(config, wal);
     seam::settle().await;
 
+    let mut repaired = None;
     if let Some(error) = opened.as_ref().err().filter(|error| error.is_damage()) {
         tracing::warn!("{error}");
         match rebuild::at_start(config, pool, wal).await {
             Ok(()) => {
                 tracing::warn!("the tables were rebuilt from those of another master");
+                repaired = Some(match error {
+                    StartError::Tables(error) => error.finding(),
+                    _ => "the tables were older than the log".to_owned(),
+                });
                 quarantine::remove_marker(&*config.disk);
                 suspicion = None;
                 opened = open_fitting(config, wal);
@@ -65,7 +80,7 @@ pub async fn open_tables(
     }
     let (machine, checkpoint) = opened?;
     check_log_not_rolled_back(config, wal, checkpoint.as_ref())?;
-    Ok(((machine, checkpoint), suspicion))
+    Ok(Opened { machine, checkpoint, suspicion, repaired })
 }
 
 fn last_applied(checkpoint: Option<&pb::CheckpointMeta>) -> u64 {
@@ -147,14 +162,17 @@ pub async fn check_membership(
     )))
 }
 
-/// Whether the last membership in the tables or the log has other masters.
-pub async fn has_others(log: &Log, shared: &Arc<Shared>) -> Result<bool, StartError> {
+/// The last membership in the tables or the log.
+pub async fn last_members(
+    log: &Log,
+    shared: &Arc<Shared>,
+) -> Result<Membership<u64, Master>, StartError> {
     let mut log = log.clone();
     let mut applier =
         Applier { shared: shared.clone(), log: log.clone(), rehearsal: Default::default() };
     let members = openraft::StorageHelper::new(&mut log, &mut applier).get_membership().await;
     let members = members.map_err(|error| start_error(shared, error.to_string()))?;
-    Ok(members.effective().nodes().count() > 1)
+    Ok(members.effective().membership().clone())
 }
 
 /// Whether this node led a group with other masters when it stopped. It must not go on in that term
@@ -167,7 +185,7 @@ pub async fn has_led_others(
 ) -> Result<bool, StartError> {
     let vote = log.with_wal(|wal| wal.vote());
     let has_led = vote.is_some_and(|vote| vote.committed && vote.node == config.node);
-    Ok(has_led && has_others(log, shared).await?)
+    Ok(has_led && last_members(log, shared).await?.nodes().count() > 1)
 }
 
 /// The error for a node whose openraft did not start because of `why`. Damage to the tables, if

@@ -166,6 +166,9 @@ async fn found(place: &Place) -> Running {
     prepare(&place.disk(), &place.limits).expect("an empty log");
     let running = place.start(true).await.expect("starts");
     wait_until_leading(&running).await;
+    // The entry that raises the rules would otherwise come at any time during a test.
+    let shared = &running.node.core.shared;
+    eventually("the rules are raised", || shared.rules() == place.limits.rules_known).await;
     running.node.propose(init_cluster()).await.expect("initialised");
     running
 }

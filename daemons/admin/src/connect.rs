@@ -441,7 +441,7 @@ fn wrong_service(named: &str, as_master: bool, role: Role) -> Option<String> {
             Some(format!("{named} is a chunkserver's port, not a master's: {USUAL_PORT}"))
         }
         Role::Master if as_master => Some(format!(
-            "a master answers at {named}, but no gRPC service at {grpc}: name the service with --grpc"
+            "a master answers at {named}, but no gRPC service at {grpc}: name the service with --grpc; if the master is starting or rebuilding its tables, see its log"
         )),
         Role::Master => Some(format!(
             "{named} is a master's own port: name it with --masters, or its gRPC service, {grpc}, with --grpc"

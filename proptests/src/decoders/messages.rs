@@ -55,6 +55,8 @@ of_calls!(
     RaftPreVote,
     Committed,
     Meet,
+    Inspect,
+    CopyTables,
     Servers,
     Register,
     Heartbeat,

@@ -40,7 +40,7 @@ impl Session {
         self.fail_unsent(rest);
     }
 
-    /// Ends the session for good after a panic. The stream cannot start again, because nobody knows
+    /// Ends the session for good after a panic. The stream cannot start again, because it is unknown
     /// which operations were dropped with it.
     async fn abort(self: &Arc<Session>) {
         {

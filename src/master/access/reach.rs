@@ -4,6 +4,7 @@
 
 use super::gate;
 use crate::Shared;
+use mooseng_core::guard;
 use mooseng_core::limits::Limits;
 use mooseng_core::pb::{self, NodeRole};
 use mooseng_core::seam::{self, Mono, Mutex};
@@ -35,13 +36,20 @@ enum Process {
     Mount(u64),
 }
 
+/// The first and the last call of a process.
+#[derive(Clone, Copy)]
+struct Heard {
+    first: Mono,
+    last: Mono,
+}
+
 /// Who has called this master lately.
 #[derive(Default)]
 pub(crate) struct Reach(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    heard: BTreeMap<Process, Mono>,
+    heard: BTreeMap<Process, Heard>,
     /// When the counts were last published.
     published: Option<Mono>,
     /// Since when this master has run without a gap, and since when it has led.
@@ -68,12 +76,12 @@ pub(crate) fn note(shared: &Shared, peer: &Peer, method: u16) {
     };
 
     let now = seam::now();
-    let last = shared.reach.0.lock().heard.get(&process).copied();
-    let is_due = last.is_none_or(|at| now.since(at) >= NOTED_EVERY);
+    let before = shared.reach.0.lock().heard.get(&process).copied();
+    let is_due = before.is_none_or(|heard| now.since(heard.last) >= NOTED_EVERY);
     if is_due && !shared.raft.is_quarantined() && gate::known(shared, peer).is_ok() {
         let heard = &mut shared.reach.0.lock().heard;
-        if last.is_some() || heard.len() < COUNTED_MAX {
-            heard.insert(process, now);
+        if before.is_some() || heard.len() < COUNTED_MAX {
+            heard.insert(process, Heard { first: before.map_or(now, |it| it.first), last: now });
         }
     }
 }
@@ -92,14 +100,20 @@ pub(crate) fn publish(shared: &Shared) {
         state.leading_since = None;
     }
     state.leading_since = leads.then(|| state.leading_since.unwrap_or(now));
-    state.heard.retain(|_, at| now.since(*at) < window);
+    state.heard.retain(|_, heard| now.since(heard.last) < window);
 
     let is_asked_by_all = shared.pool.trust().is_enforced();
     let since = if is_asked_by_all { Some(state.running_since) } else { state.leading_since };
     let servers = state.heard.range(..Process::Mount(0)).count();
+    // A short-lived command ends before it has reached a far master, and proves nothing about it.
+    let has_lasted =
+        |heard: &Heard| heard.last.since(heard.first) >= shared.limits.vouch_period / 2;
+    let mounts = state.heard.range(Process::Mount(0)..).map(|(_, heard)| heard);
+    let lasting_mounts = mounts.filter(|heard| !guard!(COMMAND_DEPOSES_LEADER, !has_lasted(heard)));
     shared.raft.set_callers(pb::Callers {
         servers: servers as u32,
         mounts: (state.heard.len() - servers) as u32,
+        lasting_mounts: lasting_mounts.count() as u32,
         is_complete: since.is_some_and(|since| now.since(since) >= window),
     });
 }

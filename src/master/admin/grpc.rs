@@ -117,15 +117,19 @@ async fn accept(
 ) -> Infallible {
     let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut handshakes = Handshakes::new(CONNECTIONS_MAX);
+    let mut is_failing = false;
     loop {
         let (stream, from) = match listener.accept().await {
             Ok(new) => new,
             Err(error) => {
-                tracing::warn!(%error, "gRPC connection not accepted, trying again");
+                if !std::mem::replace(&mut is_failing, true) {
+                    tracing::warn!(%error, "gRPC connection not accepted, trying again");
+                }
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
             }
         };
+        is_failing = false;
         let displaced = handshakes.begin();
         let room = room.clone();
         let accepted = accepted.clone();

@@ -72,6 +72,7 @@ async fn begin(shared: &Arc<Shared>) -> Result<(u64, pb::BackupHead), Failure> {
         rules,
         inodes,
         bytes,
+        holds_upgrade: shared.raft.is_upgrade_held(),
     };
     let backup = seam::rng::random_u64() | 1;
     let mut all = shared.backups.0.lock();

@@ -62,6 +62,7 @@ pub async fn export(
         rules: counters.rules,
         inodes: counters.inodes,
         bytes: counters.bytes,
+        holds_upgrade: disk.exists(mooseng_raft::HOLD).unwrap_or(true),
     };
     let piece_after = |after: &[u8]| -> Result<pb::BackupPiece, TableError> {
         let (rows, last_key) = view.piece(after, PIECE_BYTES)?;

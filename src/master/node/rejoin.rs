@@ -35,8 +35,10 @@ use std::time::Duration;
 const ASIDE: &str = "damaged";
 /// The directory of the log.
 const LOG: &str = "wal";
-/// For how long a master that can not start with its files repeats its request to be admitted.
+/// For how long a master that cannot start with its files waits for the other masters.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+/// For how long it asks to be admitted, before it tries its files again.
+pub(crate) const TURN: Duration = Duration::from_secs(5);
 
 /// The other masters: those that the superblock names and those of `--join`.
 pub(crate) fn peers(member: &pb::MasterSuperblock, config: &MasterConfig) -> Vec<String> {

@@ -139,6 +139,10 @@ fn write(
         let failed = |error| IdentityError::Disk { dir: disk.describe(), error };
         Place::on(disk).store(credential).map_err(failed)?;
     }
+    if head.holds_upgrade {
+        let failed = |error| IdentityError::Disk { dir: disk.describe(), error };
+        mooseng_raft::store_hold(&**disk, true).map_err(failed)?;
+    }
     mooseng_raft::prepare_after(disk, limits, last)
         .map_err(|error| IdentityError::Log { dir: disk.describe(), what: error.to_string() })?;
     let epoch = plan.epoch.unwrap_or(head.epoch + 1);

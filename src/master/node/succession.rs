@@ -96,7 +96,7 @@ fn watch_fitness(shared: &Arc<Shared>) {
 fn is_far_ahead(shared: &Shared, node: NodeId) -> bool {
     let own = shared.raft.fitness().callers.unwrap_or_default();
     let other = shared.raft.fitness_of(node).and_then(|it| it.callers).unwrap_or_default();
-    own.is_complete && (other.servers > own.servers * 2 || other.mounts > own.mounts * 2)
+    own.is_complete && (other.servers > own.servers * 2 || other.lasting_mounts > own.mounts * 2)
 }
 
 async fn hand_over(shared: Arc<Shared>, fitter: Vec<(Aspect, NodeId)>) {

@@ -253,11 +253,20 @@ pub(crate) struct Superblock {
     pub(crate) directory: bytes::Bytes,
     disk: Arc<dyn Disk>,
     member: Mutex<pb::MasterSuperblock>,
+    /// Held during a change. `member` is not, because the main thread reads it and must not wait for
+    /// the disk.
+    changing: Mutex<()>,
 }
 
 impl Superblock {
     pub(crate) fn new(disk: Arc<dyn Disk>, member: pb::MasterSuperblock) -> Arc<Superblock> {
-        Arc::new(Superblock { directory: disk.location().into(), disk, member: Mutex::new(member) })
+        let directory = disk.location().into();
+        Arc::new(Superblock {
+            directory,
+            disk,
+            member: Mutex::new(member),
+            changing: Mutex::new(()),
+        })
     }
 
     pub(crate) fn member(&self) -> pb::MasterSuperblock {
@@ -266,11 +275,11 @@ impl Superblock {
 
     /// Writes the change durably, then makes it visible to this process.
     fn change(&self, how: impl FnOnce(&mut pb::MasterSuperblock)) -> Result<(), IdentityError> {
-        let mut member = self.member.lock();
-        let mut changed = member.clone();
+        let _changing = self.changing.lock();
+        let mut changed = self.member();
         how(&mut changed);
         store(&self.disk, &changed)?;
-        *member = changed;
+        *self.member.lock() = changed;
         Ok(())
     }
 

@@ -153,6 +153,7 @@ fn the_state_before_an_entry_is_exported_and_restored() {
     let mut cluster = Cluster::start("export", Options::new(1, 0));
     let masters = cluster.masters_flag();
     ok("mooseng", &["--masters", &masters, "class", "create", "earlier", "1+1"]);
+    ok("mooseng", &["--masters", &masters, "upgrade", "hold"]);
     let entry = cluster.status()["masters"][0]["last_index"].as_u64().unwrap() + 1;
     ok("mooseng", &["--masters", &masters, "class", "create", "later", "1+1"]);
 
@@ -184,4 +185,5 @@ fn the_state_before_an_entry_is_exported_and_restored() {
         listed.status.success().then(|| String::from_utf8(listed.stdout).unwrap())
     });
     assert!(classes.contains("earlier") && !classes.contains("later"), "{classes}");
+    assert!(dir.join("hold-upgrade").exists(), "the restore has ended the hold");
 }

@@ -35,6 +35,8 @@ const FAILOVER_SYNCS: u32 = 25;
 const ROOM_BYTES: u64 = 1 << 20;
 /// Most files that are made to fill that room.
 const FILLERS_MAX: usize = 3000;
+/// The byte that their attributes consist of.
+const FILLING: u8 = 7;
 
 /// What is wrong with the masters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -228,7 +230,7 @@ impl Witness {
             GreyFault::IsolatedLeader => self.isolated_leader(&leader).await,
             GreyFault::NoDescriptors => self.no_descriptors(victim).await,
             GreyFault::FullFollowers => self.full_followers(&leader).await,
-            GreyFault::SlowDisks => self.slow_disks(&leader, rng).await,
+            GreyFault::SlowDisks => self.slow_disks(rng).await,
             GreyFault::RottenTables if rng.chance(1, 3) => {
                 let others = voters.iter().filter(|name| *name != victim);
                 self.corrupt(fault, &Vec::from_iter(others.cloned()), rng).await;
@@ -318,17 +320,25 @@ impl Witness {
         self.set_faults(victim, |faults| faults.next_emfile = 0);
     }
 
-    async fn slow_disks(&self, leader: &str, rng: &mut Rng) {
+    async fn slow_disks(&self, rng: &mut Rng) {
         let sync_ms = *rng.pick(&[160, 700, 2000]);
         let bound = SERVED + Duration::from_millis(sync_ms) * FAILOVER_SYNCS;
         let masters = self.world.names(Role::Master);
         masters.iter().for_each(|name| self.set_faults(name, |faults| faults.sync_ms = sync_ms));
         self.is_served(bound, "on slow disks").await;
+        self.reads_beside_writes(bound).await;
 
-        self.world.kill(leader);
-        self.world.restart(leader).await;
+        let leader = self.leader().await;
+        self.world.kill(&leader);
+        self.world.restart(&leader).await;
         self.is_served(bound, "after a restart of the leader on slow disks").await;
 
+        self.hears_of("master_disk_slow").await;
+        masters.iter().for_each(|name| self.set_faults(name, |faults| faults.sync_ms = 0));
+    }
+
+    /// O7: the leader answers reads also while its followers wait for their disks.
+    async fn reads_beside_writes(&self, bound: Duration) {
         let reads = async {
             loop {
                 self.cluster.has_quorum(&self.world, self.world.limits().election_max).await;
@@ -345,8 +355,6 @@ impl Witness {
             () = writes => {}
             () = reads => {}
         }
-        self.hears_of("master_disk_slow").await;
-        masters.iter().for_each(|name| self.set_faults(name, |faults| faults.sync_ms = 0));
     }
 
     async fn full_followers(&self, leader: &str) {
@@ -400,7 +408,9 @@ impl Witness {
 
     async fn corrupt(&self, fault: GreyFault, victims: &[String], rng: &mut Rng) {
         let repairs = |name: &str| self.node(name).report().repairs;
-        let struck = victims.iter().filter(|name| self.damage(fault, name));
+        // Only the scrub reads the rows of the fillers.
+        let is_cold = fault == GreyFault::RottenTables && rng.chance(1, 2);
+        let struck = victims.iter().filter(|name| self.damage(fault, name, is_cold));
         let struck = Vec::from_iter(struck.map(|name| (name, repairs(name))));
         if fault != GreyFault::RottenTables && rng.chance(1, 2) {
             self.delay_repair(fault, &victims[0]).await;
@@ -415,8 +425,7 @@ impl Witness {
                 .find(waits)
                 .map_or(Ok(()), |(name, _)| Err(format!("{name} has not repaired {fault:?}")))
         };
-        // In an idle cluster only the scrub reads the tables.
-        if fault == GreyFault::RottenTables && rng.chance(1, 2) {
+        if is_cold {
             within("ms until a scrub had found rot", CONVERGED, trace::now_ns(), repaired).await;
         } else {
             self.works_until(CONVERGED, repaired).await;
@@ -451,7 +460,7 @@ impl Witness {
     }
 
     /// Returns `false` if the master has nothing to damage yet.
-    fn damage(&self, fault: GreyFault, name: &str) -> bool {
+    fn damage(&self, fault: GreyFault, name: &str, is_cold: bool) -> bool {
         let row = pb::RefRow { len: 1, ..Default::default() };
         match fault {
             GreyFault::FlippedRow => {
@@ -467,9 +476,13 @@ impl Witness {
                 const FIRST_DATA_BLOCK: usize = 5;
                 let disk = &self.world.disks(name)[0];
                 let Some(file) = disk.written(TABLES) else { return false };
-                for at in (FIRST_DATA_BLOCK * BLOCK..file.len()).step_by(BLOCK) {
-                    disk.rot(TABLES, at as u64 + 100, 1);
+                let is_filler = |block: &[u8]| block.windows(64).any(|run| run == [FILLING; 64]);
+                let blocks = file.chunks(BLOCK).enumerate().skip(FIRST_DATA_BLOCK);
+                let rotting = Vec::from_iter(blocks.filter(|(_, it)| !is_cold || is_filler(it)));
+                for (number, _) in &rotting {
+                    disk.rot(TABLES, (number * BLOCK + 100) as u64, 1);
                 }
+                return !rotting.is_empty();
             }
         }
         true
@@ -484,7 +497,7 @@ fn filler(number: usize) -> String {
 async fn fill(client: Arc<Client>, number: usize) -> Result<(), Errno> {
     let (attr, handle) = try_create(&client, &filler(number)).await?;
     let set = client
-        .setxattr(mooseng_core::ids::InodeId(attr.inode), b"user.preview", &[7; 3000], 0)
+        .setxattr(mooseng_core::ids::InodeId(attr.inode), b"user.preview", &[FILLING; 3000], 0)
         .await;
     let synced = client.fsync_dir(ROOT).await;
     client.release(handle).await;

@@ -35,6 +35,9 @@ pub struct Callers {
     /// every process that can reach this master has called it in that time
     #[prost(bool, tag = "3")]
     pub is_complete: bool,
+    /// the mounts that have called for long enough to try every master
+    #[prost(uint32, tag = "4")]
+    pub lasting_mounts: u32,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2570,6 +2573,9 @@ pub struct BackupHead {
     /// of all files
     #[prost(uint64, tag = "9")]
     pub bytes: u64,
+    /// a master that is restored from it does so too
+    #[prost(bool, tag = "10")]
+    pub holds_upgrade: bool,
 }
 #[allow(clippy::all)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -71,7 +71,7 @@ pub(super) fn masters_disagree(status: &StatusReply, _: &Limits) -> Vec<Found> {
 pub(super) fn master_isolated(status: &StatusReply, limits: &Limits) -> Vec<Found> {
     let all = || status.masters.iter().filter_map(|master| fitness(master)?.callers);
     let most_servers = all().map(|callers| callers.servers).max().unwrap_or(0);
-    let most_mounts = all().map(|callers| callers.mounts).max().unwrap_or(0);
+    let most_mounts = all().map(|callers| callers.lasting_mounts).max().unwrap_or(0);
     let alive = status.servers.iter().filter(|server| server.alive).count() as u32;
     let is_heard =
         |mount: &pb::MountStatus| u128::from(mount.silent_ms) < limits.server_suspect.as_millis();

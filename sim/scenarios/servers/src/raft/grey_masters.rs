@@ -1,6 +1,7 @@
 //! Masters that are neither well nor dead. The seeds take turns with the faults of
 //! [`mooseng_sim_support::grey_faults`], which says what is checked, and with these cases:
 //!
+//! - a client reaches only the followers, and is gone at once: the leader stays;
 //! - each master's disk is slow only while it leads: the leadership comes to rest;
 //! - three masters have three different states: none is replaced, and the status says so;
 //! - no master can apply an entry: all stop before it, an export has the state there, and a fixed
@@ -51,12 +52,44 @@ async fn run(seed: u64) {
 
     match GreyFault::GENTLE.into_iter().chain(GreyFault::HARSH).nth(case) {
         Some(fault) => witness.strike(fault, &mut day.world.rng("grey fault")).await,
-        None if case == FAULTS => slow_while_leading(&day, &witness).await,
+        None if case == FAULTS => {
+            short_visit(&day, &witness).await;
+            slow_while_leading(&day, &witness).await;
+        }
         None if case == FAULTS + 1 => return no_majority(&day, &witness).await,
         None if case == FAULTS + 2 => poison_entry(&day, &witness).await,
         None => full_beside_snapshot(&day, &witness).await,
     }
     day.cluster.converge(&day.world).await;
+}
+
+async fn short_visit(day: &Day, witness: &Witness) {
+    let world = &day.world;
+    let settled = world.limits().server_dead * 2;
+    let visitor = [witness.machine.clone()];
+    let masters = witness.voters();
+    world.cut(&visitor, &masters);
+    sleep(settled).await;
+
+    let leader = witness.leader().await;
+    let followers = day.followers();
+    let counts_visitor = |name: &String| {
+        let callers = day.cluster.get(name).and_then(|node| node.fitness().callers);
+        callers.is_some_and(|callers| callers.mounts > 0)
+    };
+    world.join(&visitor, &followers);
+    let give_up = seam::now() + settled;
+    while !followers.iter().any(counts_visitor) && seam::now() < give_up {
+        sleep(Duration::from_millis(10)).await;
+    }
+    world.cut(&visitor, &followers);
+
+    sleep(settled).await;
+    if witness.leader().await != leader {
+        violation(Oracle::Availability, format!("a short visit has deposed {leader}"));
+    }
+    world.join(&visitor, &masters);
+    witness.is_served(CONVERGED, "after a short visit").await;
 }
 
 async fn slow_while_leading(day: &Day, witness: &Witness) {

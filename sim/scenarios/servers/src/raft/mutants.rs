@@ -28,6 +28,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "a leader that is slow or cut off from its clients continues to lead";
     LEADERSHIP_FLAPS in [grey_masters 13]:
         "a master that has handed over does so again without a rest";
+    COMMAND_DEPOSES_LEADER in [grey_masters 13]:
+        "a command that ends before it has reached a far leader makes that one hand over";
     SHORTAGE_FENCES_LOG in [grey_masters 3]:
         "a master ends if it has no space or descriptor for a log segment";
     FULL_FOLLOWERS_IGNORED in [grey_masters 13]:
@@ -40,13 +42,13 @@ pub(super) const ALL: &[Planted] = planted! {
         "masters stand again while an election waits for their disks";
     SLOW_SYNC_BLOCKS_MASTER in [grey_masters 39]:
         "a master stands still during each sync of a slow disk";
-    BUSY_FOLLOWER_SEEMS_DEAD in [grey_masters 39]:
+    BUSY_FOLLOWER_SEEMS_DEAD in [grey_masters 130]:
         "a follower answers no heartbeat during a slow sync";
     REPEAT_WAITS_FOR_COMMIT in [grey_masters 39]:
         "a repeated call waits for a commit that outlasts the caller's deadline";
     STATES_NOT_COMPARED in [grey_masters 5]:
         "a master does not compare its state hash with the others";
-    TABLES_NOT_SCRUBBED in [grey_masters 78]:
+    TABLES_NOT_SCRUBBED in [grey_masters 130]:
         "a master does not scrub its tables";
     CORRUPT_MASTER_KEEPS_LEADING in [grey_masters 39]:
         "a quarantined master stays the leader";

@@ -1,0 +1,15 @@
+//! Masters are replaced while an upgrade is held.
+
+use crate::common::cluster::{Cluster, Options};
+use crate::common::{ok, turn};
+
+#[test]
+fn the_hold_outlasts_the_only_master_that_has_it() {
+    let _turn = turn();
+    let cluster = Cluster::start("held", Options::new(3, 0));
+    let hold = |index| cluster.master_dir(index).join("hold-upgrade");
+    std::fs::write(hold(0), "").unwrap();
+
+    ok("mooseng", &["--masters", &cluster.masters_flag(), "master", "remove", "1"]);
+    assert!(hold(1).exists() && hold(2).exists());
+}
