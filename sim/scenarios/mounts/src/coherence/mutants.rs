@@ -240,7 +240,7 @@ pub(super) const ALL: &[Planted] = planted! {
         "the kernel takes a file that has lost one of two names for one without a name";
     FORGOTTEN_NAME_COUNTS_TWICE in [linked_after_unlink 20]:
         "the kernel counts a removal twice if the client's cache has dropped the name";
-    STAND_IN_COUNTS_REMOVAL in [linked_after_unlink 200]:
+    STAND_IN_COUNTS_REMOVAL in [linked_after_unlink 20]:
         "a file keeps its link count if a rename has replaced a stand-in for one of its names";
     SLOW_REMOVAL_COUNTS_TWICE in [linked_after_unlink 6]:
         "the kernel counts the removal of a name twice if the removal waits for a stopped mount";
