@@ -15,7 +15,7 @@ const STEPS_PER_SECOND: u64 = 8;
 /// Least and most bytes that a step reads.
 const STEP_BYTES_MIN: u64 = 4 << 10;
 const STEP_BYTES_MAX: u64 = 1 << 20;
-/// Somebody waits for an ordered scrub, so it reads so many times as fast.
+/// An administrator waits for an ordered scrub, so it reads so many times as fast.
 const ORDERED_SPEEDUP: u32 = 8;
 /// For how long a scrub that has found rot tries to have the table file written anew.
 const REWRITE_DEADLINE: Duration = Duration::from_secs(60);
