@@ -145,6 +145,8 @@ pub(crate) struct Shared {
     encryption: pb::Encryption,
     steady: survey::Steady,
     reach: access::reach::Reach,
+    /// [`Server::is_refusing`]
+    is_refusing: Arc<std::sync::atomic::AtomicBool>,
     rest: Mutex<node::succession::Rest>,
     places: Mutex<moves::Places>,
     superblock: Arc<Superblock>,
@@ -302,6 +304,7 @@ impl Shared {
             encryption: disk.device().encryption,
             steady: survey::Steady::default(),
             reach: Default::default(),
+            is_refusing: server.is_refusing(),
             rest: Mutex::default(),
             places: Mutex::default(),
             superblock,

@@ -19,6 +19,9 @@ use std::time::Duration;
 /// What another master has said about itself counts for so long.
 const KNOWN_FOR: Duration = Duration::from_secs(3);
 
+/// A sync counts as stalled when it has taken so many times as long as those of other masters.
+const STALLED_AFTER_SYNCS: u32 = 3;
+
 /// The most important respect in which two masters differ. Each outweighs all later ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Aspect {
@@ -64,11 +67,28 @@ fn tables_rank(fitness: &pb::Fitness) -> u8 {
 /// Whether fewer processes reach `one` than `other`. Mounts come and go, so an eighth of them makes
 /// no difference.
 fn is_reached_less(one: &pb::Fitness, other: &pb::Fitness) -> bool {
+    one.callers.is_some_and(|callers| callers.is_complete) && has_fewer_callers(one, other)
+}
+
+/// The same for a master that has just started, and may not have heard from all processes yet.
+fn may_be_reached_less(one: &pb::Fitness, other: &pb::Fitness) -> bool {
+    one.callers.is_some_and(|callers| callers.is_asked_by_all) && has_fewer_callers(one, other)
+}
+
+fn has_fewer_callers(one: &pb::Fitness, other: &pb::Fitness) -> bool {
     let (Some(one), Some(other)) = (one.callers, other.callers) else { return false };
     let has_fewer_mounts = |one: u32, other: u32| u64::from(one) * 8 < u64::from(other) * 7;
     let lacks = one.servers < other.servers || has_fewer_mounts(one.mounts, other.lasting_mounts);
     let gains = other.servers < one.servers || has_fewer_mounts(other.mounts, one.lasting_mounts);
-    one.is_complete && lacks && !gains
+    lacks && !gains
+}
+
+/// In what `other` is known to be better off than `own`. A lesser advantage does not count while `other`
+/// may still turn out to be cut off.
+fn advantage(other: &pb::Fitness, own: &pb::Fitness) -> Option<Aspect> {
+    let (order, aspect) = compare(other, own)?;
+    let is_doubtful = aspect > Aspect::Reach && may_be_reached_less(other, own);
+    (order.is_gt() && !is_doubtful).then_some(aspect)
 }
 
 /// Whether the syncs of `one` are much slower than those of `other`.
@@ -88,6 +108,7 @@ pub struct Fitnesses {
     /// Whether one of them was short of room. That spares most operations a look at the others.
     is_any_short: AtomicBool,
     callers: Mutex<pb::Callers>,
+    refuses_connections: AtomicBool,
     rests_until: Mutex<Mono>,
 }
 
@@ -120,10 +141,18 @@ impl Fitnesses {
         self.of(node).as_ref().map_or(Duration::ZERO, sync_time)
     }
 
-    /// The least time in which a majority without the master `own` syncs; `None` if no such
-    /// majority answers.
-    pub fn sync_time_without(&self, own: u64, members: &Members) -> Option<Duration> {
-        let time = |id| self.answer_of(id).filter(|_| id != own).map(|_| self.sync_time_of(id));
+    /// The least time in which a majority without the master `own` gets through a sync, also on a bad
+    /// day of its disks; `None` if no such majority answers.
+    pub fn stall_time_without(&self, own: u64, members: &Members) -> Option<Duration> {
+        let stall_time = |fitness: Option<pb::Fitness>| {
+            let fitness = fitness.unwrap_or_default();
+            let worst = Duration::from_micros(fitness.worst_sync_us);
+            // A disk that has just stalled as long is no better than the leader's.
+            let worst =
+                if guard!(UNEVEN_SYNCS_DEPOSE_LEADER, true) { worst } else { Duration::ZERO };
+            (sync_time(&fitness) * STALLED_AFTER_SYNCS).max(worst * 3 / 2)
+        };
+        let time = |id| self.answer_of(id).filter(|_| id != own).map(stall_time);
         let within = |limit| is_majority(members, |id| time(id).is_some_and(|time| time <= limit));
         members.voter_ids().filter_map(time).filter(|limit| within(*limit)).min()
     }
@@ -141,7 +170,9 @@ impl Core {
             room: self.space.room().into(),
             spare_bytes: self.space.spare_bytes(),
             sync_us: u64::try_from(hung.unwrap_or(pace.usual()).as_micros()).unwrap_or(u64::MAX),
-            lacks_descriptors: shortage == Some(Shortage::Descriptors),
+            worst_sync_us: u64::try_from(pace.worst().as_micros()).unwrap_or(u64::MAX),
+            lacks_descriptors: shortage == Some(Shortage::Descriptors)
+                || self.peers.fitnesses.refuses_connections.load(atomic::Ordering::Relaxed),
             drops_large_packets: self.peers.reach.is_unfit(),
             callers: Some(*self.peers.fitnesses.callers.lock()),
             is_resting: seam::now() < *self.peers.fitnesses.rests_until.lock(),
@@ -151,6 +182,11 @@ impl Core {
     /// Records how many processes reach this master.
     pub fn set_callers(&self, callers: pb::Callers) {
         *self.peers.fitnesses.callers.lock() = callers;
+    }
+
+    /// Records whether this master lacks the descriptors for new connections.
+    pub fn set_refuses_connections(&self, refuses: bool) {
+        self.peers.fitnesses.refuses_connections.store(refuses, atomic::Ordering::Relaxed);
     }
 
     /// Records that this master has handed over because it was unfit, and rests until then.
@@ -164,8 +200,7 @@ impl Core {
         let own = self.fitness();
         let better = |node: u64| {
             let other = self.peers.fitnesses.of(node)?;
-            let (order, aspect) = compare(&other, &own)?;
-            order.is_gt().then_some((aspect, other.is_resting, NodeId(node)))
+            Some((advantage(&other, &own)?, other.is_resting, NodeId(node)))
         };
         let mut all = Vec::from_iter(self.other_voters().into_iter().filter_map(better));
         all.sort_unstable();
@@ -227,8 +262,13 @@ mod tests {
     use super::*;
 
     fn reached_by(servers: u32, mounts: u32) -> pb::Fitness {
-        let callers =
-            Some(pb::Callers { servers, mounts, lasting_mounts: mounts, is_complete: true });
+        let callers = Some(pb::Callers {
+            servers,
+            mounts,
+            lasting_mounts: mounts,
+            is_complete: true,
+            is_asked_by_all: true,
+        });
         pb::Fitness { callers, sync_us: 1000, ..Default::default() }
     }
 
@@ -241,6 +281,24 @@ mod tests {
         assert_eq!(
             compare(&usual, &pb::Fitness { callers: Some(Default::default()), ..usual }),
             None
+        );
+    }
+
+    #[test]
+    fn a_fast_disk_counts_only_when_its_master_is_known_to_be_reached() {
+        let slow = pb::Fitness { sync_us: 200_000, ..reached_by(2, 2) };
+        let starting = |servers, is_asked_by_all| {
+            let callers =
+                pb::Callers { servers, mounts: servers, is_asked_by_all, ..Default::default() };
+            pb::Fitness { callers: Some(callers), ..reached_by(0, 0) }
+        };
+
+        assert_eq!(advantage(&starting(0, true), &slow), None);
+        assert_eq!(advantage(&starting(2, true), &slow), Some(Aspect::Disk));
+        assert_eq!(
+            advantage(&starting(0, false), &slow),
+            Some(Aspect::Disk),
+            "none calls a follower"
         );
     }
 

@@ -72,8 +72,7 @@ impl Core {
 
     /// Another master holds the upgrade. This one does so too, so that the hold outlasts that one.
     pub(super) async fn adopt_hold(&self) {
-        let is_pending = (1..self.limits.rules_known).contains(&self.shared.rules());
-        if !is_pending || self.is_finalized.load(Ordering::Relaxed) || self.is_upgrade_held() {
+        if self.is_finalized.load(Ordering::Relaxed) || self.is_upgrade_held() {
             return;
         }
 

@@ -167,7 +167,7 @@ impl Log {
     async fn sync(&self) -> Result<(), WalError> {
         let began = seam::now();
         let queried = *self.queried.lock();
-        let is_slow = guard!(SLOW_SYNC_BLOCKS_MASTER, self.pace.latest() > SLOW_SYNC);
+        let is_slow = guard!(SLOW_SYNC_BLOCKS_MASTER, self.pace.may_stall());
         if !is_slow && self.state().syncs_inline(began, queried) {
             let (synced, took) = seam::cost::timed(|| self.state().wal.sync());
             self.pace.end(Some(took));

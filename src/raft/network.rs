@@ -51,9 +51,6 @@ const SNAPSHOT_PIECES_MAX: usize = 16;
 /// does not depend on it: it begins anew as soon as no disk is at work for it.
 const VOTE_DEADLINE: Duration = Duration::from_secs(20);
 
-/// A leader falls silent when its sync takes so many times as long as those of a majority without
-/// it.
-const SILENT_AFTER_SYNCS: u32 = 3;
 /// An append may wait for so many syncs of the follower.
 const APPEND_SYNCS: u32 = 4;
 
@@ -138,8 +135,8 @@ impl Peers {
         let waited = self.log.pace.busy_for().filter(|time| *time > self.limits.heartbeat);
         let (Some(waited), Some(raft)) = (waited, self.raft.get()) else { return false };
         let members = raft.metrics().borrow().membership_config.clone();
-        let others = self.fitnesses.sync_time_without(own, &members);
-        waited > others.map_or(HUNG_SYNC, |time| (time * SILENT_AFTER_SYNCS).min(HUNG_SYNC))
+        let others = self.fitnesses.stall_time_without(own, &members);
+        waited > others.map_or(HUNG_SYNC, |time| time.min(HUNG_SYNC))
     }
 
     /// Sends one append call to the master `target` and notes its answer. Sends nothing if the peer

@@ -27,6 +27,8 @@ const MARKER_BYTES_MAX: usize = 4096;
 const PAUSE: Duration = Duration::from_secs(1);
 /// The longest such pause while the disk has no room for a copy.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Sound masters that have neither caught up nor elected a leader for this long will not do so.
+const DEADLOCK: Duration = Duration::from_secs(5);
 
 /// What an operator can do about an entry that no master can apply.
 pub const ENTRY_REMEDY: &str = "install a version that fixes this; or stop the masters, save the \
@@ -36,32 +38,48 @@ pub const ENTRY_REMEDY: &str = "install a version that fixes this; or stop the m
 /// Runs for the life of the node.
 pub async fn run(core: Arc<Core>) {
     let integrity = &core.shared.integrity;
+    // What a start has found is on the disk.
+    let mut may_restart_help = integrity.finding().is_none();
     loop {
         integrity.quarantined.notified().await;
         tokio::select! {
             biased;
             () = stay_out_of_office(&core) => {}
-            outcome = repair(&core) => match outcome {
+            outcome = repair(&core, may_restart_help) => match outcome {
                 Ok(()) => forget(&core).await,
                 Err(why) => return core.fail(&why),
             },
         }
+        may_restart_help = true;
     }
 }
 
 /// Returns when the quarantine has ended. The error says why this process must end instead.
-async fn repair(core: &Core) -> Result<(), String> {
+async fn repair(core: &Core, may_restart_help: bool) -> Result<(), String> {
     let integrity = &core.shared.integrity;
     let mut recorded = None;
     let mut pause = PAUSE;
+    let mut behind_since = None;
     while let Some(finding) = integrity.finding() {
         if recorded.replace(finding.clone()).as_ref() != Some(&finding) {
             record(core, &finding).await;
         }
 
         let Finding { cause, text } = finding;
-        match rebuild::attempt(core).await {
+        let attempt = rebuild::attempt(core).await;
+        let is_behind = matches!(attempt, Err(Obstacle::Behind(_)));
+        let lacks_leader = core.peers.contact.silence() > core.limits.election_max;
+        behind_since = (is_behind && lacks_leader).then(|| behind_since.unwrap_or_else(seam::now));
+        let is_deadlocked = behind_since.is_some_and(|since| seam::now().since(since) >= DEADLOCK);
+        match attempt {
             Ok(()) => continue,
+            // The sound masters need entries that only this one has, and it cannot lead.
+            Err(_) if is_deadlocked && cause == Cause::Damage && may_restart_help => {
+                return Err(format!(
+                    "{text}; the sound masters are behind and have no leader; start it again, which \
+                     repairs damage in memory"
+                ));
+            }
             // A learner that is down may never come back, and only a leader could remove it.
             Err(Obstacle::NoSoundMaster) if core.other_voters().is_empty() => {
                 return Err(match cause {

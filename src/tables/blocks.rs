@@ -320,6 +320,13 @@ impl Blocks {
         drop(state);
 
         let next = Some(first + count as u64);
+        if blocks_of(group_of(first)).start == first {
+            match self.scrub_frame(first) {
+                Err(error) if seam::is_out_of_files(&error) => return Ok(Some(first)),
+                Err(error) => return Err(format!("{}: {error}", self.fault.file())),
+                Ok(()) => {}
+            }
+        }
         if !is_known.contains(&true) {
             return Ok(next);
         }
@@ -337,6 +344,40 @@ impl Blocks {
             }
         }
         Ok(next)
+    }
+
+    /// Checks what only the next start would read: the slots of the group that begins with this block, and
+    /// with the first group also the head of the file and the root slots.
+    fn scrub_frame(&self, first: u64) -> io::Result<()> {
+        let mut bytes = vec![0; BLOCK_BYTES];
+        if first == 1 {
+            self.file.read_uncached_at(0, &mut bytes)?;
+            if read_head(&bytes) != Ok(self.id) {
+                return Err(io::Error::other("its head is damaged"));
+            }
+        }
+
+        let places = [Some(Place::Group(group_of(first))), (first == 1).then_some(Place::Root)];
+        for place in places.into_iter().flatten() {
+            // A group without a written block has only zeros, which are no damage there.
+            let (current, has_twin, is_written) = {
+                let state = self.state.lock();
+                let crcs = state.crcs[first as usize..].iter().take(GROUP_BLOCKS as usize);
+                let is_written = place == Place::Root || crcs.copied().any(|crc| crc != 0);
+                let current = state.current.get(&place).filter(|_| !state.dirty.contains(&place));
+                (current.copied(), !state.unpaired.contains_key(&place), is_written)
+            };
+            let Some(current) = current.filter(|_| is_written) else { continue };
+
+            for copy in [Some(current), has_twin.then_some(1 - current)].into_iter().flatten() {
+                self.file.read_uncached_at(place.slot_offset(copy), &mut bytes)?;
+                if decode_slot(self.id, place, &bytes).is_none_or(|(generation, _)| generation == 0)
+                {
+                    return Err(io::Error::other(format!("{place:?}: slot {copy} is damaged")));
+                }
+            }
+        }
+        Ok(())
     }
 
     fn write_blocks(&self, first: u64, data: &[u8]) -> io::Result<()> {

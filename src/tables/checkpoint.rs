@@ -96,6 +96,12 @@ impl Files {
         Store::open(&*self.disk, &self.path, self.cache_bytes)
     }
 
+    /// Says so if the table file was deleted, which its open descriptor hides until the next start.
+    pub(super) fn lost_name(&self) -> Option<String> {
+        let is_gone = self.disk.exists(&self.path).is_ok_and(|exists| !exists);
+        is_gone.then(|| format!("{}/{} was deleted", self.disk.describe(), self.path))
+    }
+
     /// Creates a temporary file.
     pub(super) fn create(&self, suffix: &str) -> Result<Arc<Store>, TableError> {
         Store::create(&*self.disk, &self.temporary(suffix), &self.path, self.cache_bytes)

@@ -477,3 +477,30 @@ fn rot_below_the_cache_is_found_and_repaired_by_a_new_file() {
     drop(db);
     assert_eq!(read_all(&disk).unwrap(), (3, model));
 }
+
+#[test]
+fn damage_that_only_a_start_would_meet_is_found_and_repaired() {
+    // The head, the root slots and the slots of the first group; and then the name.
+    for block in (0..5).map(Some).chain([None]) {
+        let (_scratch, disk, model) = filled("rot-in-frame", 100);
+        let (mut db, _) = Db::open(disk.clone(), "tables.redb", &Limits::tiny()).unwrap();
+        let finished = db.begin_checkpoint(meta(3), false).unwrap().write().unwrap();
+        drop(db.finish_checkpoint(finished));
+        scrub_blocks(&db).unwrap();
+
+        match block {
+            Some(block) => {
+                let file = disk.open("tables.redb", mooseng_core::seam::OpenMode::Write).unwrap();
+                file.write_at(block * 4096 + 20, b"rot").unwrap();
+            }
+            None => disk.remove("tables.redb").unwrap(),
+        }
+        assert!(scrub_blocks(&db).is_err(), "{block:?}");
+
+        let finished = db.begin_checkpoint(meta(4), false).unwrap().write().unwrap();
+        drop(db.finish_checkpoint(finished));
+        scrub_blocks(&db).unwrap();
+        drop(db);
+        assert_eq!(read_all(&disk).unwrap(), (4, model));
+    }
+}

@@ -130,7 +130,10 @@ impl BlockScrub {
         let _no_checkpoint = self.files.epoch.lock();
         let Some(store) = self.store.upgrade() else { return Ok(false) };
 
-        let next = store.blocks.scrub(self.next, bytes.div_ceil(BLOCK_BYTES) as u64);
+        let next = match self.files.lost_name().filter(|_| self.next == 1) {
+            Some(loss) => Err(loss),
+            None => store.blocks.scrub(self.next, bytes.div_ceil(BLOCK_BYTES) as u64),
+        };
         let next = next.inspect_err(|_| {
             mark!("table scrub finds rot");
             self.files.has_rot.store(true, Ordering::Relaxed);

@@ -14,6 +14,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
@@ -70,6 +71,8 @@ pub(super) struct Shared {
     pub handler: Arc<dyn Handler>,
     /// Free bytes of the memory for long requests.
     pub receiving: Arc<Semaphore>,
+    /// The last attempt to accept a connection has failed.
+    is_refusing: Arc<AtomicBool>,
 }
 
 impl Shared {
@@ -103,7 +106,13 @@ impl Server {
         let local = listener.local_addr().map_err(context)?;
         let room = Arc::new(Semaphore::new(limits.connections_max));
         let receiving = Arc::new(Semaphore::new(limits.receive_bytes_max));
-        let shared = Shared { identity: Mutex::new(identity), limits, handler, receiving };
+        let shared = Shared {
+            identity: Mutex::new(identity),
+            limits,
+            handler,
+            receiving,
+            is_refusing: Arc::default(),
+        };
         let shared = Arc::new(shared);
         let (stop, stopped) = watch::channel(false);
         let accepting = seam::spawn(accept(listener, shared.clone(), room.clone(), stopped));
@@ -119,6 +128,11 @@ impl Server {
     /// cluster or number while it runs.
     pub fn set_identity(&self, identity: Identity) {
         *self.shared.identity.lock() = identity;
+    }
+
+    /// A flag that is set while connections wait and cannot be accepted, as without descriptors.
+    pub fn is_refusing(&self) -> Arc<AtomicBool> {
+        self.shared.is_refusing.clone()
     }
 
     /// Connections open now.
@@ -154,7 +168,6 @@ async fn accept(
 ) {
     let mut handshakes = Handshakes::new(HANDSHAKES_MAX);
     let mut backoff = Backoff::constant(Duration::from_millis(50));
-    let mut is_failing = false;
     loop {
         let accepted = tokio::select! {
             biased;
@@ -166,14 +179,14 @@ async fn accept(
             Err(error) => {
                 // Most likely the process has no file descriptors left. Some become free when
                 // connections end.
-                if !std::mem::replace(&mut is_failing, true) {
+                if !shared.is_refusing.swap(true, Ordering::Relaxed) {
                     tracing::warn!(%error, "connection not accepted; tried again");
                 }
                 backoff.wait().await;
                 continue;
             }
         };
-        is_failing = false;
+        shared.is_refusing.store(false, Ordering::Relaxed);
         let Ok(permit) = room.clone().try_acquire_owned() else {
             tracing::warn!(%from, "too many connections; a new one is closed");
             continue;

@@ -26,6 +26,17 @@ pub(super) async fn run(common: &Common, command: UpgradeCommand) -> Result<(), 
     let mut lines = vec![summary(&upgrade)];
     lines.extend(upgrade.masters.iter().map(describe));
     common.print(&upgrade, &lines.join("\n"));
+
+    let upgraded = Vec::from_iter(upgrade.masters.iter().filter(|it| it.rules_known.is_some()));
+    if let [only] = upgraded[..]
+        && upgrade.held
+        && upgrade.masters.len() > 1
+    {
+        eprintln!(
+            "mooseng: warning: only m{} is known to have the hold, because older masters cannot store it; if you lose or remove that master, run `mooseng upgrade hold` again",
+            only.node
+        );
+    }
     Ok(())
 }
 

@@ -10,6 +10,7 @@ use mooseng_core::pb::{self, NodeRole};
 use mooseng_core::seam::{self, Mono, Mutex};
 use mooseng_wire::{Call, Peer, Role, calls};
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// Most processes that are counted.
@@ -71,7 +72,10 @@ pub(crate) fn note(shared: &Shared, peer: &Peer, method: u16) {
     let is_master = peer.proof.as_ref().is_some_and(|proof| proof.role == NodeRole::Master);
     let process = match peer.identity.role {
         Role::Chunkserver if peer.identity.node > 0 => Process::Server(peer.identity.node),
-        Role::Client if !is_master => Process::Mount(peer.identity.incarnation),
+        // All commands with an export's credential have the number 0.
+        Role::Client if !is_master && peer.identity.incarnation != 0 => {
+            Process::Mount(peer.identity.incarnation)
+        }
         _ => return,
     };
 
@@ -88,6 +92,8 @@ pub(crate) fn note(shared: &Shared, peer: &Peer, method: u16) {
 
 /// Passes the counts to Raft. Call this several times a second.
 pub(crate) fn publish(shared: &Shared) {
+    shared.raft.set_refuses_connections(shared.is_refusing.load(Relaxed));
+
     let now = seam::now();
     let window = window(&shared.limits);
     let leads = shared.raft.is_leader_ready();
@@ -114,6 +120,7 @@ pub(crate) fn publish(shared: &Shared) {
         servers: servers as u32,
         mounts: (state.heard.len() - servers) as u32,
         lasting_mounts: lasting_mounts.count() as u32,
+        is_asked_by_all,
         is_complete: since.is_some_and(|since| now.since(since) >= window),
     });
 }

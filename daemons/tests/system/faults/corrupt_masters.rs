@@ -148,6 +148,40 @@ fn each_master_repairs_corruption_in_memory_and_on_disk_under_a_writer() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
+fn a_corrupt_master_restarts_if_its_only_peer_is_behind() {
+    let _turn = turn();
+    let options = Options::new(3, 0).limit("scrub_period_ms", SCRUB_PERIOD_MS);
+    let mut cluster = Cluster::start("behind", options.limit("overlay_bytes_checkpoint", 16 << 10));
+    let leader = cluster.leader();
+    let [behind, corrupt] = [1, 2].map(|step| (leader + step) % 3);
+    cluster.masters[behind].take().unwrap().stop();
+
+    // The other follower's checkpoint then has entries that the stopped one lacks.
+    let masters = cluster.masters_flag();
+    let create = |path: &str| ok("mooseng", &["--masters", &masters, "volume", "create", path]);
+    for number in 0..60 {
+        create(&format!("/{number}{}", "x".repeat(200)));
+    }
+    create("/pay-to-account");
+    pause(500);
+    cluster.masters[leader].take().unwrap().stop();
+    let master = cluster.masters[corrupt].as_ref().unwrap();
+    flip_in_memory(master.pid(), b"pay-to-account");
+    pause(3 * SCRUB_PERIOD_MS);
+
+    cluster.start_master(behind);
+    until("a leader is elected", 90, || {
+        if !cluster.masters[corrupt].as_mut().unwrap().running() {
+            cluster.masters[corrupt] = None;
+            cluster.start_master(corrupt);
+        }
+        let listed = cluster.tool("volume list");
+        String::from_utf8_lossy(&listed.stdout).contains("/pay-to-account").then_some(())
+    });
+}
+
+#[test]
 fn the_state_before_an_entry_is_exported_and_restored() {
     let _turn = turn();
     let mut cluster = Cluster::start("export", Options::new(1, 0));

@@ -13,7 +13,7 @@ pub struct Fitness {
     /// usual time of a sync of the log
     #[prost(uint64, tag = "4")]
     pub sync_us: u64,
-    /// it has no file descriptor for the next log segment
+    /// it has no file descriptor for the next log segment or connection
     #[prost(bool, tag = "5")]
     pub lacks_descriptors: bool,
     #[prost(bool, tag = "6")]
@@ -23,6 +23,9 @@ pub struct Fitness {
     /// it has lately handed over because it was unfit
     #[prost(bool, tag = "8")]
     pub is_resting: bool,
+    /// the longest sync of the last minute or two
+    #[prost(uint64, tag = "9")]
+    pub worst_sync_us: u64,
 }
 /// The processes that have reached a master in the last few seconds.
 #[allow(clippy::all)]
@@ -38,6 +41,9 @@ pub struct Callers {
     /// the mounts that have called for long enough to try every master
     #[prost(uint32, tag = "4")]
     pub lasting_mounts: u32,
+    /// processes call this master also while it does not lead
+    #[prost(bool, tag = "5")]
+    pub is_asked_by_all: bool,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

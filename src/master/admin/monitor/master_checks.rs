@@ -43,7 +43,8 @@ pub(super) fn entry_failed(status: &StatusReply, _: &Limits) -> Vec<Found> {
 
 pub(super) fn master_corrupt(status: &StatusReply, _: &Limits) -> Vec<Found> {
     let remedy = if has_sound_master(status) {
-        "it repairs them by itself if its disk has room for a second copy; check its memory and disk"
+        "it repairs them by itself if its disk has room for a second copy, and a sound master is up to \
+         date: start any missing master, and check this one's memory and disk"
     } else {
         "start a master with sound tables; if there is none, restart the masters, which repairs \
          damage in memory, or else restore a backup with `mooseng restore`"
@@ -75,15 +76,17 @@ pub(super) fn master_isolated(status: &StatusReply, limits: &Limits) -> Vec<Foun
     let alive = status.servers.iter().filter(|server| server.alive).count() as u32;
     let is_heard =
         |mount: &pb::MountStatus| u128::from(mount.silent_ms) < limits.server_suspect.as_millis();
-    let has_mounts = status.mounts.iter().any(|mount| mount.report.is_some() && is_heard(mount));
+    let heard = status.mounts.iter().filter(|mount| mount.report.is_some() && is_heard(mount));
+    let heard = heard.count() as u32;
 
     of_masters(status, |master| {
         let callers = fitness(master)?.callers.filter(|callers| callers.is_complete)?;
         let servers = if master.leader { most_servers } else { most_servers.min(alive) };
+        let mounts = if master.leader { most_mounts } else { most_mounts.min(heard) };
         let text = if callers.servers < servers {
             format!("is reached by {} of {servers} chunkservers", callers.servers)
-        } else if callers.mounts == 0 && most_mounts > 1 && (master.leader || has_mounts) {
-            "is reached by no mount".to_owned()
+        } else if most_mounts > 1 && callers.mounts * 8 < mounts * 7 {
+            format!("is reached by {} of {mounts} mounts", callers.mounts)
         } else {
             return None;
         };
@@ -114,7 +117,7 @@ pub(super) fn master_disk_slow(status: &StatusReply, _: &Limits) -> Vec<Found> {
 
 pub(super) fn master_out_of_files(status: &StatusReply, _: &Limits) -> Vec<Found> {
     of_masters(status, |master| {
-        let text = "has no file descriptor for a log segment";
+        let text = "has no file descriptor for a log segment or a connection";
         let remedy = "raise its limit (LimitNOFILE= in a systemd unit, ulimit -Hn in a shell)";
         fitness(master)?.lacks_descriptors.then(|| (text.to_owned(), remedy.to_owned()))
     })

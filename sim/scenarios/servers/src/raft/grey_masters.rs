@@ -3,6 +3,7 @@
 //!
 //! - a client reaches only the followers, and is gone at once: the leader stays;
 //! - each master's disk is slow only while it leads: the leadership comes to rest;
+//! - each disk stalls now and then: the leader soon stays;
 //! - three masters have three different states: none is replaced, and the status says so;
 //! - no master can apply an entry: all stop before it, an export has the state there, and a fixed
 //!   program goes on with nothing lost;
@@ -56,7 +57,10 @@ async fn run(seed: u64) {
             short_visit(&day, &witness).await;
             slow_while_leading(&day, &witness).await;
         }
-        None if case == FAULTS + 1 => return no_majority(&day, &witness).await,
+        None if case == FAULTS + 1 => {
+            uneven_syncs(&day, &witness).await;
+            return no_majority(&day, &witness).await;
+        }
         None if case == FAULTS + 2 => poison_entry(&day, &witness).await,
         None => full_beside_snapshot(&day, &witness).await,
     }
@@ -112,6 +116,36 @@ async fn slow_while_leading(day: &Day, witness: &Witness) {
     // Each master hands over once, and then rests.
     if leaders.len() > masters.len() + 1 {
         violation(Oracle::Availability, format!("the leadership flaps: {leaders:?}"));
+    }
+    masters.iter().for_each(|name| witness.set_faults(name, |faults| faults.sync_ms = 0));
+}
+
+async fn uneven_syncs(day: &Day, witness: &Witness) {
+    let masters = witness.voters();
+    let mut rng = day.world.rng("uneven syncs");
+    let mut terms = Vec::new();
+    let stall_at_random = async {
+        // In the first seconds the masters learn that no disk is better.
+        for second in 0..80 {
+            for name in &masters {
+                let sync_ms = if rng.chance(1, 4) { 1000 } else { 0 };
+                witness.set_faults(name, |faults| faults.sync_ms = sync_ms);
+            }
+            let nodes = masters.iter().filter_map(|name| day.cluster.get(name));
+            terms.extend(nodes.map(|node| node.term()).max().filter(|_| second >= 30));
+            sleep(Duration::from_secs(1)).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = stall_at_random => {}
+        () = witness.works_until(CONVERGED * 10, || Err(String::new())) => {}
+    }
+
+    // A disk that is slow for seconds in a row is a reason to hand over, after which its master rests.
+    terms.dedup();
+    if terms.len() > masters.len() + 1 {
+        violation(Oracle::Availability, format!("uneven syncs have cost the terms {terms:?}"));
     }
     masters.iter().for_each(|name| witness.set_faults(name, |faults| faults.sync_ms = 0));
 }

@@ -28,6 +28,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "a leader that is slow or cut off from its clients continues to lead";
     LEADERSHIP_FLAPS in [grey_masters 13]:
         "a master that has handed over does so again without a rest";
+    UNEVEN_SYNCS_DEPOSE_LEADER in [grey_masters 13]:
+        "a leader gives way at each slow sync, although the other disks stall as often";
     COMMAND_DEPOSES_LEADER in [grey_masters 13]:
         "a command that ends before it has reached a far leader makes that one hand over";
     SHORTAGE_FENCES_LOG in [grey_masters 3]:
