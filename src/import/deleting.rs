@@ -4,25 +4,21 @@ use crate::Import;
 use crate::attributes::{differs, is_moved};
 use crate::conflicts::Conflicts;
 use crate::excluded::Excluded;
+use crate::half_copies::part_of;
 use crate::ledger::{Key, Ledger};
-use crate::pass::{Copy, Pass, UNFINISHED};
+use crate::pass::{Copy, Pass};
 use crate::tally::{Progress, Tally};
 use mooseng_core::seam::Mutex;
 use mooseng_core::seam::paths::{Entered, system};
 use mooseng_trees::walk::{self, Dir, Entry, Visitor};
 use mooseng_trees::{hold, present};
 use std::collections::BTreeSet;
-use std::ffi::OsStr;
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 /// So many names of a source directory are taken from its listing. Others are looked up.
 const LISTED_MAX: usize = 10_000;
-
-fn begins(name: &OsStr, with: &str) -> bool {
-    name.as_bytes().starts_with(with.as_bytes())
-}
 
 impl Pass<'_> {
     /// Removes a name of the target with all below it, except for conflicts and excluded names.
@@ -46,7 +42,12 @@ impl Pass<'_> {
                 let deleted = self.delete(&path, &dir.join(name), device);
                 is_empty &= deleted.map_err(|error| self.failed(&path, error)).unwrap_or(false);
             }
-        } else if !begins(path.file_name().unwrap_or_default(), UNFINISHED) {
+        } else if path
+            .parent()
+            .zip(path.file_name())
+            .and_then(|(dir, name)| part_of(dir, name))
+            .is_none()
+        {
             self.conflicts.vet_with_bytes((target, &is), None)?;
         }
         if is_empty {
@@ -69,18 +70,19 @@ impl Pass<'_> {
         let listing = minds.then(|| system().open_listing(&source)).transpose()?;
         let listed = listing.into_iter().flatten().take(LISTED_MAX).map_while(Result::ok);
         let listed = BTreeSet::from_iter(listed.map(|it| it.name()));
-        let own_halves = if self.options.part.1 == 1 { UNFINISHED } else { &self.unfinished };
         for entry in system().open_listing(&copy.target)? {
             let entry = entry?;
             let name = entry.name();
-            let is_half = begins(&name, own_halves);
+            let maker = part_of(path, &name);
+            let is_half =
+                maker.is_some_and(|it| self.options.part.1 == 1 || it == self.options.part.0);
             let is_gone = || {
                 !listed.contains(&name)
                     && system()
                         .stat(&source.path.join(&name))
                         .is_err_and(|it| it.kind() == ErrorKind::NotFound)
             };
-            if !(is_half || minds && !begins(&name, UNFINISHED)) || !is_gone() {
+            if !(is_half || minds && maker.is_none()) || !is_gone() {
                 continue;
             }
             let target = copy.target.join(&name);
@@ -207,7 +209,7 @@ impl Visitor for Counter<'_> {
     fn batch(&self, dir: &Dir<Self::Own>, mut entries: Vec<Entry>) -> io::Result<Vec<Entry>> {
         entries.retain(|it| {
             it.found.dev == self.device
-                && !begins(&it.name, UNFINISHED)
+                && part_of(&dir.path, &it.name).is_none()
                 && !self.excluded.has(&dir.path, &it.name, it.found.is_dir())
         });
         for entry in entries.iter().filter(|it| !it.found.is_dir()) {

@@ -172,11 +172,9 @@ impl Pass<'_> {
         had_copy: bool,
         make: impl FnOnce(&Path) -> io::Result<T>,
     ) -> io::Result<T> {
-        let new = dir.own.target.path.join(format!(
-            "{}{:x}",
-            self.unfinished,
-            self.next_name.fetch_add(1, Relaxed)
-        ));
+        let serial = self.next_name.fetch_add(1, Relaxed);
+        let name = crate::half_copies::name(&dir.path, self.options.part.0, serial);
+        let new = dir.own.target.path.join(name);
         let target = dir.own.target.path.join(&entry.name);
         // A user may have made or changed the name while the bytes were copied.
         let rename = || {

@@ -21,8 +21,6 @@ use std::path::Path;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-/// How the names of half copies begin.
-pub const UNFINISHED: &str = ".mooseng-import-";
 /// A larger file does not wait for the others of its batch, bytes.
 const LARGE: u64 = 1 << 20;
 /// With `--move`, about so many bytes of small files lie on both sides for each thread.
@@ -46,8 +44,7 @@ pub struct Pass<'a> {
     pub turns: Turns,
     /// Turns of whole moves.
     pub moving: Turns,
-    /// [`UNFINISHED`] with this machine's part, and the number that follows.
-    pub unfinished: String,
+    /// The serial number in the name of the next half copy.
     pub next_name: AtomicU64,
     /// When the ledger was last written. The thread that writes it holds this lock.
     recorded: Mutex<Mono>,
@@ -94,7 +91,6 @@ impl Import<'_> {
             room: Room::default(),
             turns: Turns::default(),
             moving: Turns::default(),
-            unfinished: format!("{UNFINISHED}{}-", options.part.0),
             next_name: system().wall_ns().cast_unsigned().into(),
             recorded: Mutex::new(system().now()),
         };
