@@ -31,7 +31,7 @@ fi
 %preun
 if [ "$1" = 0 ]; then
     systemctl --no-reload disable mooseng-backup.timer %{units} || :
-    if [ -d /run/systemd/system ]; then systemctl stop mooseng-backup.timer %{units} || :; fi
+    if [ -d /run/systemd/system ]; then systemctl stop mooseng-backup.timer 'mooseng-send@*' 'mooseng-verify@*' 'mooseng-prune@*' %{units} || :; fi
 fi
 
 %postun

@@ -20,7 +20,7 @@ use mooseng_wire::{
     CROWDED_FOR, CallError, Direction, FIRST_PIECE_BYTES, PIECE_TIME, Pool, ROOMY_PIECE_BYTES,
     RefusalCode, SLOW_PIECE_BYTES, calls,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -90,6 +90,15 @@ impl Info {
         let sites = sites(info, chunk.stored());
         let chunk = ChunkId(id);
         Some((chunk, Arc::new(Info { chunk, layout, sites, dead, committed_len, opened_ns })))
+    }
+
+    /// The servers that are not alive, if the range cannot be read without one of them.
+    pub fn awaited_servers(&self, off: u64, len: u64) -> &[ServerId] {
+        let alive = self.sites.iter().filter(|site| !self.dead.contains(&site.server));
+        let shards = BTreeSet::from_iter(alive.map(|site| site.replica.shard as usize));
+        let is_readable = shards.len() >= self.layout.data()
+            || self.layout.pieces(off, len).all(|piece| shards.contains(&piece.shard));
+        if is_readable { &[] } else { &self.dead }
     }
 }
 

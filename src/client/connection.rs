@@ -17,19 +17,45 @@ use tokio::sync::mpsc;
 /// Most bytes of one read or write of the client.
 pub const PIECE_BYTES: usize = 1 << 20;
 
-/// Connects with a credential file.
+/// Connects with a credential file. The setting `survivor` comes from the environment.
 #[cfg(not(feature = "sim"))]
 pub async fn connect(
     credential: &std::path::Path,
     limits: mooseng_core::limits::Limits,
+) -> std::io::Result<Arc<Client>> {
+    let survivor = std::env::var("MOOSENG_CLUSTER__SURVIVOR").unwrap_or_default();
+    connect_after_restore(credential, limits, &survivor).await
+}
+
+/// The place of a credential file, which the client rewrites when the masters change. Root leaves the file
+/// to its owner if the directory is that user's too, as with the credential of a service.
+#[cfg(not(feature = "sim"))]
+fn place_of(
+    credential: &std::path::Path,
+) -> std::io::Result<mooseng_core::trust::credential::Place> {
+    let mut place = mooseng_core::trust::credential::Place::at(credential)?;
+    let file = seam::paths::system().real(credential);
+    let dir = file.with_file_name("");
+    let owner = |path| seam::paths::system().stat_target(path).map(|found| found.uid).ok();
+    if owner(&file).is_some_and(|uid| Some(uid) == owner(&dir)) {
+        place.disk = seam::real::RealDisk::open(&dir)?.for_its_owner(false)?;
+    }
+    Ok(place)
+}
+
+/// [`connect`] that also trusts the restored master with the key `survivor`, unless that is empty.
+#[cfg(not(feature = "sim"))]
+pub async fn connect_after_restore(
+    credential: &std::path::Path,
+    limits: mooseng_core::limits::Limits,
+    survivor: &str,
 ) -> std::io::Result<Arc<Client>> {
     use crate::{ClientConfig, ConnectError};
     use std::io::{Error, ErrorKind};
     let failed = |kind, why: &dyn std::fmt::Display| {
         Error::new(kind, format!("{}: {why}", credential.display()))
     };
-    let place = mooseng_core::trust::credential::Place::at(credential)
-        .map_err(|error| failed(error.kind(), &error))?;
+    let place = place_of(credential).map_err(|error| failed(error.kind(), &error))?;
     if place.load().map_err(|why| Error::new(ErrorKind::InvalidData, why))?.is_none() {
         return Err(failed(
             ErrorKind::NotFound,
@@ -39,7 +65,11 @@ pub async fn connect(
     let host = format!("{}:{}", seam::host_name(), std::process::id());
     let config =
         ClientConfig { masters: Vec::new(), cluster: None, host, limits: Arc::new(limits) };
-    let admission = mooseng_admission::Admission { credential: Some(place), ..Default::default() };
+    let admission = mooseng_admission::Admission {
+        credential: Some(place),
+        survivor: mooseng_admission::Survivor::new(survivor),
+        ..Default::default()
+    };
     Client::connect_with(config, Some(admission)).await.map_err(|error| match error {
         ConnectError::NoMasters => failed(ErrorKind::InvalidData, &error),
         ConnectError::Unreachable { .. } => failed(ErrorKind::TimedOut, &error),

@@ -16,6 +16,8 @@ use time::UtcDateTime;
 pub const PIECE_BYTES: usize = 1 << 20;
 /// Longest record, bytes.
 const RECORD_BYTES_MAX: usize = 4 * PIECE_BYTES;
+/// [`Backup::open`] reads no further than this many bytes.
+pub const HEAD_BYTES_MAX: u64 = RECORD_BYTES_MAX as u64 + 4096;
 
 /// How the names of backups in a directory end, and those of unfinished ones.
 const SUFFIX: &str = ".backup";

@@ -1,13 +1,16 @@
 //! Finds out which manifests of a store count.
 
-use crate::objects::{COPIES, Objects, PRUNES, PackName, number_in, numbered};
+use crate::ballots::{self, Ballots, Slot};
+use crate::damage::{Inventory, Suspect};
+use crate::objects::{COPIES, Folder, Objects, PRUNES, PackName, number_in, numbered};
 use crate::packs::Packs;
 use crate::store::Store;
 use crate::{Error, Harm, bearable, pb};
 use futures_util::{StreamExt, stream};
-use mooseng_core::guard;
 use mooseng_core::trust::sealing::{Key, Unsealed};
-use std::collections::{BTreeMap, BTreeSet};
+use mooseng_core::{guard, mark};
+use prost::Message;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// So many requests for small objects are under way at a time.
@@ -17,19 +20,26 @@ const LISTINGS_MAX: usize = 3;
 /// At most so many missing manifests are named.
 const MISSING_MAX: usize = 1000;
 
+/// The numbered objects of a folder with their lengths in bytes; `None` for one that only a ballot has.
+type Numbered = BTreeMap<u64, Option<u64>>;
+
 /// A store as it was listed.
+#[derive(Clone)]
 pub struct Archive {
     pub(crate) packs: Arc<Packs>,
     /// All generations of all packs with their lengths, bytes.
     pub(crate) listed_packs: Vec<(PackName, u64)>,
-    /// The manifests that count, by their numbers, with their lengths in bytes.
-    pub(crate) manifests: BTreeMap<u64, u64>,
+    pub(crate) suspects: Vec<Suspect>,
+    pub(crate) ballots: Ballots,
+    /// The manifests that count.
+    pub(crate) manifests: Numbered,
     /// The manifests that a pruning has dropped, and that are still there.
     pub(crate) dropped: Vec<u64>,
-    /// The numbers of the prunings.
-    pub(crate) prunings: BTreeSet<u64>,
+    pub(crate) prunings: Numbered,
     /// The highest number that a manifest has had.
     pub(crate) newest: u64,
+    /// The last pruning.
+    pruning: pb::Pruning,
     /// The manifests that are missing, and a pruning that cannot be read.
     losses: Vec<Error>,
 }
@@ -45,52 +55,145 @@ pub struct Copies {
     pub losses: Vec<Error>,
 }
 
-/// The lengths of the numbered objects in a folder.
-async fn list(objects: &Objects, folder: &str) -> Result<BTreeMap<u64, u64>, Error> {
+/// Whether a manifest or pruning counts that only a ballot has. The store may have lost the final
+/// object, but the value may also still be outbid.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Unsettled {
+    /// For readers: the value names a whole copy in both cases.
+    Counts,
+    /// For writers, which must not build on a value that may change.
+    IsIgnored,
+}
+
+async fn list(objects: &Objects, folder: &str) -> Result<Numbered, Error> {
     let listed = objects.list(folder).await?.into_iter();
-    Ok(listed.filter_map(|(name, size)| Some((number_in(&name)?, size))).collect())
+    Ok(listed.filter_map(|(name, size)| Some((number_in(&name)?, Some(size)))).collect())
 }
 
 impl Archive {
     /// Lists a store. Fails if the store does not answer.
     pub async fn open(store: Arc<dyn Store>, key: Key) -> Result<Archive, Error> {
-        let packs = Arc::new(Packs::new(Objects { store, key }));
-        for _ in 1..LISTINGS_MAX {
-            let archive = Archive::list(packs.clone()).await?;
-            if archive.losses.is_empty() {
-                return Ok(archive);
-            }
-        }
-        Archive::list(packs).await
+        Archive::list(Objects { store, key }, Unsettled::Counts).await
     }
 
-    async fn list(packs: Arc<Packs>) -> Result<Archive, Error> {
-        let objects = &packs.objects;
-        let mut manifests = list(objects, COPIES).await?;
-        let prunings = list(objects, PRUNES).await?;
-        let mut losses = Vec::new();
-        let mut pruning = pb::Pruning::default();
-        if let Some((number, size)) = prunings.last_key_value() {
-            match bearable(objects.head(&numbered(PRUNES, *number), *size).await)? {
-                Ok(head) => pruning = head.record,
-                Err(loss) => losses.push(loss),
+    /// The store as it is now.
+    pub(crate) async fn reopen(&self) -> Result<Archive, Error> {
+        Archive::list(self.packs.objects.clone(), Unsettled::Counts).await
+    }
+
+    /// The store for a writer: each manifest and the last pruning get their final object first.
+    pub(crate) async fn settled(&self) -> Result<Archive, Error> {
+        let manifests = self.manifests.iter().map(|entry| (COPIES, entry));
+        let all = manifests.chain(self.prunings.last_key_value().map(|entry| (PRUNES, entry)));
+        let unsettled = all.filter(|(_, (_, size))| size.is_none());
+        let slots = Vec::from_iter(unsettled.map(|(folder, (&number, _))| Slot { folder, number }));
+        if slots.is_empty() {
+            return Ok(self.clone());
+        }
+
+        for slot in slots {
+            ballots::settle(&self.packs.objects, slot).await?;
+        }
+        Archive::list(self.packs.objects.clone(), Unsettled::IsIgnored).await
+    }
+
+    async fn list(objects: Objects, unsettled: Unsettled) -> Result<Archive, Error> {
+        let packs = Arc::new(Packs::new(objects));
+        let mut archive = Archive::list_manifests(packs.clone(), unsettled).await?;
+        for _ in 1..LISTINGS_MAX {
+            if !archive.losses.is_empty() {
+                archive = Archive::list_manifests(packs.clone(), unsettled).await?;
             }
         }
-        let newest = manifests.keys().copied().fold(pruning.upto, u64::max);
-        let kept = BTreeSet::from_iter(pruning.kept);
-        // A sender that has slept for long may write a manifest whose number a pruning has freed.
-        let is_dropped = |number: &u64, _: &mut u64| {
-            guard!(LATE_MANIFEST_COUNTS, *number <= pruning.upto && !kept.contains(number))
-        };
-        let dropped = manifests.extract_if(.., is_dropped).map(|(number, _)| number).collect();
-        if losses.is_empty() {
-            let due = kept.iter().copied().chain(pruning.upto.saturating_add(1)..=newest);
-            let missing = due.filter(|number| !manifests.contains_key(number)).take(MISSING_MAX);
-            losses.extend(missing.map(|number| Harm::Missing.of(numbered(COPIES, number))));
+
+        for folder in Folder::ALL {
+            archive.listed_packs.extend(packs.list(folder).await?);
         }
-        let listed_packs = packs.list().await?;
-        let prunings = prunings.into_keys().collect();
-        Ok(Archive { packs, listed_packs, manifests, dropped, prunings, newest, losses })
+        archive.suspects = Suspect::list(&packs.objects).await?;
+        Ok(archive)
+    }
+
+    async fn list_manifests(packs: Arc<Packs>, unsettled: Unsettled) -> Result<Archive, Error> {
+        let mut manifests = list(&packs.objects, COPIES).await?;
+        let ballots = Ballots::list(&packs.objects).await?;
+        let mut prunings = list(&packs.objects, PRUNES).await?;
+        for ballot in ballots.names().filter(|it| it.has_value && unsettled == Unsettled::Counts) {
+            let numbered =
+                if ballot.slot.folder == COPIES { &mut manifests } else { &mut prunings };
+            numbered.entry(ballot.slot.number).or_default();
+        }
+
+        let mut archive = Archive {
+            packs,
+            listed_packs: Vec::new(),
+            suspects: Vec::new(),
+            ballots,
+            manifests,
+            dropped: Vec::new(),
+            prunings,
+            newest: 0,
+            pruning: pb::Pruning::default(),
+            losses: Vec::new(),
+        };
+        if let Some((&number, &size)) = archive.prunings.last_key_value() {
+            match bearable(archive.record(Slot { folder: PRUNES, number }, size).await)? {
+                Ok(record) => archive.pruning = record,
+                Err(loss) => archive.losses.push(loss),
+            }
+        }
+        archive.apply_pruning();
+        Ok(archive)
+    }
+
+    /// Sorts out the manifests that the last pruning has dropped, and notes those that are missing.
+    fn apply_pruning(&mut self) {
+        self.pruning.kept.sort_unstable();
+        let upto = self.pruning.upto;
+        self.newest = self.manifests.keys().copied().fold(upto, u64::max);
+        // A sender that has slept for long may write a manifest whose number a pruning has freed.
+        let is_dropped = |number: &u64| guard!(LATE_MANIFEST_COUNTS, self.has_dropped(*number));
+        self.dropped = self.manifests.keys().copied().filter(is_dropped).collect();
+        for number in &self.dropped {
+            self.manifests.remove(number);
+        }
+
+        if self.losses.is_empty() {
+            let kept = self.pruning.kept.iter().copied();
+            let due = kept.chain(upto.saturating_add(1)..=self.newest);
+            let missing = due.filter(|it| !self.manifests.contains_key(it)).take(MISSING_MAX);
+            self.losses = missing.map(|it| Harm::Missing.of(numbered(COPIES, it))).collect();
+        }
+    }
+
+    /// Whether a pruning has dropped the manifest with this number.
+    pub(crate) fn has_dropped(&self, number: u64) -> bool {
+        number <= self.pruning.upto && self.pruning.kept.binary_search(&number).is_err()
+    }
+
+    /// The record of a slot from its final object of `size` bytes, or else from its ballot.
+    async fn record<M: Message + Default>(
+        &self,
+        slot: Slot,
+        size: Option<u64>,
+    ) -> Result<M, Error> {
+        let objects = &self.packs.objects;
+        let name = slot.name();
+        let loss = match size {
+            None => Harm::Missing.of(&name),
+            Some(size) => match bearable(objects.head(&name, size).await)? {
+                Ok(head) => return Ok(head.record),
+                Err(loss) => loss,
+            },
+        };
+
+        match bearable(self.ballots.value(objects, slot).await)? {
+            Ok(Some(bytes)) => {
+                mark!("manifest or pruning read from its ballot");
+                Ok(objects.open(&name, &bytes).map_err(|harm| harm.of(&name))?.record)
+            }
+            Err(other) if size.is_none() || other.is_withheld() => Err(other),
+            _ => Err(loss),
+        }
     }
 
     /// The lengths of all packs, bytes.
@@ -98,15 +201,23 @@ impl Archive {
         self.listed_packs.iter().map(|(_, size)| size).sum()
     }
 
-    /// The highest number in a folder now.
-    pub(crate) async fn highest(&self, folder: &str) -> Result<u64, Error> {
-        Ok(list(&self.packs.objects, folder).await?.into_keys().max().unwrap_or(0))
+    pub(crate) fn inventory(&self) -> Inventory {
+        let mut inventory = Inventory::default();
+        self.listed_packs.iter().for_each(|(name, size)| inventory.add(&name.to_string(), *size));
+        self.suspects.iter().for_each(|suspect| inventory.add(&suspect.to_string(), 0));
+        inventory
+    }
+
+    /// Whether a folder now has an object with a higher number.
+    pub(crate) async fn has_later(&self, slot: Slot) -> Result<bool, Error> {
+        let listed = self.packs.objects.list_after(slot.folder, &slot.name()).await?;
+        Ok(listed.iter().any(|(name, _)| number_in(name).is_some_and(|it| it > slot.number)))
     }
 
     pub(crate) async fn manifest(&self, number: u64) -> Result<pb::Manifest, Error> {
-        let name = numbered(COPIES, number);
-        let size = self.manifests.get(&number).ok_or_else(|| Harm::Missing.of(&name))?;
-        Ok(self.packs.objects.head(&name, *size).await?.record)
+        let slot = Slot { folder: COPIES, number };
+        let size = self.manifests.get(&number).ok_or_else(|| Harm::Missing.of(slot.name()))?;
+        self.record(slot, *size).await
     }
 
     /// Reads all manifests. Fails if the key opens none of them.
@@ -122,7 +233,7 @@ impl Archive {
                     copies.latest = Some((number, manifest));
                 }
                 // It was listed a moment ago, so `prune` has just dropped it.
-                Err(Error::Lost { harm: Harm::Missing, .. }) => {}
+                Err(loss) if loss.is_missing() => {}
                 Err(loss) => copies.losses.push(loss),
             }
         }

@@ -15,7 +15,7 @@ pub struct Cache<K, V> {
 }
 
 impl<K: Ord, V: Clone> Cache<K, V> {
-    /// It holds at most so many values.
+    /// It holds at most so many values, besides those that are being fetched.
     pub fn new(most: usize) -> Self {
         Cache { generations: Mutex::default(), most }
     }
@@ -29,7 +29,9 @@ impl<K: Ord, V: Clone> Cache<K, V> {
         let cell = {
             let [new, old] = &mut *self.generations.lock();
             if new.len() >= self.most / 2 && !new.contains_key(&key) {
-                *old = std::mem::take(new);
+                let dropped = std::mem::replace(old, std::mem::take(new));
+                // The tasks that wait for a slow fetch will want the value again at once.
+                old.extend(dropped.into_iter().filter(|(_, cell)| Arc::strong_count(cell) > 1));
             }
             let known = old.remove(&key);
             new.entry(key).or_insert_with(|| known.unwrap_or_default()).clone()

@@ -15,15 +15,21 @@ extern crate madsim_tokio as tokio;
 mooseng_core::assert_same_world!();
 
 mod archive;
+mod ballots;
 mod cache;
+mod damage;
 mod live;
 mod objects;
 mod packs;
 pub mod pb;
 pub mod prune;
 pub mod receive;
+mod renumbering;
+mod reserve;
+pub mod retry;
 mod rows;
 pub mod send;
+pub mod settings;
 pub mod store;
 #[cfg(test)]
 mod tests;
@@ -44,6 +50,12 @@ pub enum Error {
     /// The store has refused a request, or does not answer. The command can be repeated.
     #[error("cannot {0}")]
     Store(String),
+    /// The store has no room for an object.
+    #[error("cannot {0}")]
+    Full(String),
+    /// The sender could not read some bytes of a file, so the store never had them.
+    #[error("the sender could not read them")]
+    NeverSent,
     /// An object is not as it was written. Only the files that need it are lost.
     #[error("the object {object} {harm}")]
     Lost { object: String, harm: Harm },
@@ -52,8 +64,19 @@ pub enum Error {
     Refused(String),
 }
 
+impl Error {
+    /// Whether the object may be intact, although the store does not hand it out now.
+    pub fn is_withheld(&self) -> bool {
+        matches!(self, Error::Lost { harm: Harm::Withheld(_), .. })
+    }
+
+    fn is_missing(&self) -> bool {
+        matches!(self, Error::Lost { harm: Harm::Missing, .. })
+    }
+}
+
 /// What has happened to an object.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Harm {
     /// The store does not have it.
     #[error("is missing")]
@@ -70,6 +93,12 @@ pub enum Harm {
     /// `prune` has dropped the wanted bytes from it.
     #[error("no longer has the bytes")]
     Pruned,
+    /// The store's medium cannot return its bytes.
+    #[error("cannot be read: {0}")]
+    Unreadable(String),
+    /// The store does not hand it out now.
+    #[error("is not available: {0}")]
+    Withheld(String),
 }
 
 impl Harm {
@@ -81,7 +110,7 @@ impl Harm {
 /// Separates the loss of an object, after which a command may go on, from errors that end it.
 fn bearable<T>(result: Result<T, Error>) -> Result<Result<T, Error>, Error> {
     match result {
-        Err(fatal @ (Error::Store(_) | Error::Refused(_))) => Err(fatal),
+        Err(fatal @ (Error::Store(_) | Error::Full(_) | Error::Refused(_))) => Err(fatal),
         other => Ok(other),
     }
 }

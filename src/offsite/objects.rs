@@ -12,7 +12,6 @@ use std::sync::Arc;
 
 /// The folders.
 pub const COPIES: &str = "copies";
-pub const PACKS: &str = "packs";
 pub const PRUNES: &str = "prunes";
 /// Most bytes of a frame, and of any other record, before compression.
 pub const FRAME_BYTES: usize = 1 << 20;
@@ -20,7 +19,7 @@ const RECORD_BYTES_MAX: usize = 16 << 20;
 /// The length of the first record follows the header.
 const LENGTH_BYTES: usize = 4;
 /// The first request for an object reads so many bytes.
-const HEAD_BYTES: u64 = 64 << 10;
+const HEAD_BYTES: u64 = 4 << 10;
 const ZSTD_LEVEL: i32 = 3;
 
 /// The name of a manifest or a pruning.
@@ -35,9 +34,30 @@ pub fn number_in(name: &str) -> Option<u64> {
     Some(number.into()).filter(|number| numbered(folder, *number) == name)
 }
 
+/// The two folders of packs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Folder {
+    /// The bytes of files, and the nodes of trees.
+    Packs,
+    /// The nodes once more, under the same ids and offsets.
+    Mirrors,
+}
+
+impl Folder {
+    pub const ALL: [Folder; 2] = [Folder::Packs, Folder::Mirrors];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Folder::Packs => "packs",
+            Folder::Mirrors => "mirrors",
+        }
+    }
+}
+
 /// The name of a pack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PackName {
+    pub folder: Folder,
     /// Random, and not 0.
     pub id: u64,
     /// The number of the pruning that has rewritten it; 0 as the sender has written it.
@@ -48,16 +68,19 @@ pub struct PackName {
 
 impl PackName {
     pub fn parse(name: &str) -> Option<PackName> {
-        let mut parts = name.split_once('/')?.1.split('-');
+        let (folder, rest) = name.split_once('/')?;
+        let folder = Folder::ALL.into_iter().find(|it| it.name() == folder)?;
+        let mut parts = rest.split('-');
         let mut next = |radix| u64::from_str_radix(parts.next()?, radix).ok();
-        let found = PackName { manifest: next(10)?, id: next(16)?, generation: next(10)? };
+        let found = PackName { folder, manifest: next(10)?, id: next(16)?, generation: next(10)? };
         (found.to_string() == name).then_some(found)
     }
 }
 
 impl fmt::Display for PackName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{PACKS}/{:010}-{:016x}-{}", self.manifest, self.id, self.generation)
+        let PackName { folder, id, generation, manifest } = self;
+        write!(f, "{}/{manifest:010}-{id:016x}-{generation}", folder.name())
     }
 }
 
@@ -152,13 +175,32 @@ fn failed(what: &str, name: &str, failure: Failure) -> Error {
     match failure {
         Failure::Missing => Harm::Missing.of(name),
         Failure::Exists => Error::Store(format!("{what} {name}: it exists")),
-        Failure::Other(why) => Error::Store(format!("{what} {name}: {why}")),
+        Failure::Full(why) => Error::Full(format!("{what} {name}: {why}")),
+        Failure::Unreadable(why)
+        | Failure::Withheld(why)
+        | Failure::Busy(why)
+        | Failure::Unreachable(why)
+        | Failure::Other(why) => Error::Store(format!("{what} {name}: {why}")),
+    }
+}
+
+/// A read that fails for one object must not end the command.
+fn read_failed(name: &str, failure: Failure) -> Error {
+    match failure {
+        Failure::Unreadable(why) => Harm::Unreadable(why).of(name),
+        Failure::Withheld(why) => Harm::Withheld(why).of(name),
+        other => failed("read", name, other),
     }
 }
 
 impl Objects {
     pub async fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, Error> {
-        self.store.list(folder).await.map_err(|why| failed("list", folder, why))
+        self.list_after(folder, "").await
+    }
+
+    /// The listing may lack the names up to `after`.
+    pub async fn list_after(&self, folder: &str, after: &str) -> Result<Vec<(String, u64)>, Error> {
+        self.store.list(folder, after).await.map_err(|why| failed("list", folder, why))
     }
 
     pub async fn delete(&self, name: &str) -> Result<(), Error> {
@@ -171,7 +213,7 @@ impl Objects {
             return Err(Harm::Short.of(name));
         }
         let read = self.store.read(name, range.clone()).await;
-        let bytes = read.map_err(|why| failed("read", name, why))?;
+        let bytes = read.map_err(|why| read_failed(name, why))?;
         if bytes.len() as u64 == range.end - range.start {
             Ok(bytes)
         } else {
@@ -186,48 +228,80 @@ impl Objects {
         size: u64,
     ) -> Result<Head<M>, Error> {
         let mut bytes = self.read((name, size), 0..size.min(HEAD_BYTES)).await?;
-        let start = HEADER_BYTES + LENGTH_BYTES;
-        let len = bytes.get(HEADER_BYTES..start).ok_or_else(|| Harm::Short.of(name))?;
-        let len = u32::from_be_bytes(len.try_into().expect("four bytes")) as usize;
-        let cipher = self.key.open(name, &bytes).map_err(|why| Harm::from(why).of(name))?;
-        let end = start + len.min(RECORD_BYTES_MAX);
-        if end > bytes.len() {
+        let end = first_record(&bytes).map_err(|harm| harm.of(name))?.end;
+        if end > bytes.len() && self.key.open(name, &bytes).is_ok() {
             bytes = self.read((name, size), 0..end as u64).await?;
         }
-        let plain = unseal(&cipher, 0, bytes.slice(start..end), RECORD_BYTES_MAX);
-        let record = plain.and_then(|it| M::decode(it).map_err(|_| Harm::Malformed));
-        Ok(Head { record: record.map_err(|harm| harm.of(name))?, cipher, end: end as u64 })
+        self.open(name, &bytes).map_err(|harm| harm.of(name))
     }
 
-    /// Writes an object. Returns false if another program has written one of this name.
-    pub async fn create(&self, name: &str, parts: Vec<Bytes>) -> Result<bool, Error> {
-        let header = parts[0].slice(..HEADER_BYTES);
+    /// The first record in the beginning of an object that was sealed under this name.
+    pub fn open<M: Message + Default>(&self, name: &str, bytes: &Bytes) -> Result<Head<M>, Harm> {
+        let range = first_record(bytes)?;
+        let cipher = self.key.open(name, bytes)?;
+        let end = range.end;
+        if end > bytes.len() {
+            return Err(Harm::Short);
+        }
+
+        let plain = unseal(&cipher, 0, bytes.slice(range), RECORD_BYTES_MAX)?;
+        let record = M::decode(plain).map_err(|_| Harm::Malformed)?;
+        Ok(Head { record, cipher, end: end as u64 })
+    }
+
+    /// All bytes of an object with one record, which has `size` bytes.
+    pub async fn read_whole(&self, name: &str, size: u64) -> Result<Bytes, Error> {
+        let most = HEADER_BYTES + LENGTH_BYTES + RECORD_BYTES_MAX;
+        self.read((name, size), 0..size.min(most as u64)).await
+    }
+
+    /// The header of an object, by whose random salt a writer knows its own. `None` if there is no such
+    /// object.
+    pub async fn header(&self, name: &str) -> Result<Option<Bytes>, Error> {
+        match self.store.read(name, 0..HEADER_BYTES as u64).await {
+            Ok(header) => Ok(Some(header)),
+            Err(Failure::Missing) => Ok(None),
+            Err(why) => Err(failed("read", name, why)),
+        }
+    }
+
+    /// Writes an object that all programs would write alike, if any other uses this name at all.
+    pub async fn put(&self, name: &str, parts: Vec<Bytes>) -> Result<(), Error> {
         match self.store.create(name, parts).await {
-            Ok(()) => Ok(true),
-            // The answer to an earlier attempt may have been lost. The random salt tells.
-            Err(Failure::Exists) => match self.store.read(name, 0..HEADER_BYTES as u64).await {
-                Ok(found) => {
-                    mark!("object exists already");
-                    Ok(found == header)
-                }
-                Err(Failure::Missing) => Ok(false),
-                Err(why) => Err(failed("read", name, why)),
-            },
+            Ok(()) => Ok(()),
+            Err(Failure::Exists) => {
+                mark!("object exists already");
+                Ok(())
+            }
             Err(Failure::Missing) => Err(Error::Store(format!("write {name}: the store is gone"))),
             Err(why) => Err(failed("write", name, why)),
         }
     }
 
-    /// [`Objects::create`] for an object with one record.
-    pub async fn create_record(&self, name: &str, record: &impl Message) -> Result<bool, Error> {
-        self.create(name, assemble(self.key.begin(name), record, Vec::new())).await
+    /// Writes an object whose name says all.
+    pub async fn put_marker(&self, name: &str) -> Result<(), Error> {
+        // Some servers take an empty object for a folder.
+        self.put(name, vec![Bytes::from_static(b"\n")]).await
     }
+
+    /// The bytes of an object with one record.
+    pub fn seal_record(&self, name: &str, record: &impl Message) -> Bytes {
+        assemble(self.key.begin(name), record, Vec::new()).concat().into()
+    }
+}
+
+/// The place of an object's first record.
+fn first_record(beginning: &[u8]) -> Result<Range<usize>, Harm> {
+    let start = HEADER_BYTES + LENGTH_BYTES;
+    let len = beginning.get(HEADER_BYTES..start).ok_or(Harm::Short)?;
+    let len = u32::from_be_bytes(len.try_into().expect("four bytes")) as usize;
+    Ok(start..start + len.min(RECORD_BYTES_MAX))
 }
 
 /// For fuzzers: a store with one copy, whose only pack has the id 1 and these bytes. The tree's root
 /// begins at the offset `root`, and ends with the pack.
 pub fn forge(key: &Key, pack: &[u8], root: u64) -> Memory {
-    let name = PackName { id: 1, generation: 0, manifest: 1 }.to_string();
+    let name = PackName { folder: Folder::Packs, id: 1, generation: 0, manifest: 1 }.to_string();
     let mut bytes = Unpacked::new();
     bytes.add(0, pack);
     let root = Some(pb::Span { pack: 1, offset: root, len: bytes.end().saturating_sub(root) });

@@ -1,8 +1,8 @@
 //! Reads spans of packs, also while `prune` rewrites them.
 
 use crate::cache::Cache;
-use crate::objects::{FRAME_BYTES, Head, Objects, PACKS, PackName, unseal};
-use crate::{Error, Harm, pb};
+use crate::objects::{FRAME_BYTES, Folder, Head, Objects, PackName, unseal};
+use crate::{Error, Harm, bearable, pb};
 use bytes::Bytes;
 use mooseng_core::seam::Mutex;
 use mooseng_core::trust::sealing::Cipher;
@@ -13,6 +13,8 @@ use std::sync::Arc;
 /// So many frames are kept, and the contents of so many packs.
 const FRAMES_CACHED: usize = 64;
 const PACKS_CACHED: usize = 256;
+/// A listing during the rewrite of a pack may miss both generations, but the next one finds the new one.
+const LISTINGS_TO_BE_SURE: usize = 2;
 
 /// A pack whose contents were read.
 pub struct Opened {
@@ -53,14 +55,25 @@ impl Opened {
         let skip = span.offset - range.offset;
         (skip.checked_add(span.len)? <= range.len).then_some(before + skip)
     }
+
+    /// The parts of a span that a pack of `size` bytes cannot have, and why.
+    fn lacks(&self, span: pb::Span, size: u64) -> Option<(pb::Span, Harm)> {
+        let Some(position) = self.position(span) else { return Some((span, Harm::Pruned)) };
+        let whole_frames = self.frames[1..].partition_point(|end| *end <= size) as u64;
+        let present = (whole_frames * self.frame_bytes).saturating_sub(position);
+        let len = span.len.checked_sub(present).filter(|len| *len > 0)?;
+        Some((pb::Span { offset: span.offset + present, len, ..span }, Harm::Short))
+    }
 }
 
 #[derive(Default)]
 struct Names {
     /// By their ids: the newest generation of each pack, and its length in bytes.
-    newest: BTreeMap<u64, (PackName, u64)>,
-    /// Packs that a second listing has lacked too.
-    missing: BTreeSet<u64>,
+    newest: BTreeMap<(Folder, u64), (PackName, u64)>,
+    /// Packs that have vanished after a listing.
+    missing: BTreeSet<(Folder, u64)>,
+    /// How often each folder was listed.
+    listings: BTreeMap<Folder, usize>,
 }
 
 /// The packs of a store.
@@ -89,26 +102,29 @@ impl Packs {
     /// Learns of a pack with this length, bytes.
     pub fn add(&self, name: PackName, size: u64) {
         let newest = &mut self.names.lock().newest;
-        let known = newest.entry(name.id).or_insert((name, size));
+        let known = newest.entry((name.folder, name.id)).or_insert((name, size));
         *known = (*known).max((name, size));
     }
 
-    /// Lists all packs, also older generations, each with its length in bytes.
-    pub async fn list(&self) -> Result<Vec<(PackName, u64)>, Error> {
-        let listed = self.objects.list(PACKS).await?.into_iter();
+    /// Lists the packs of a folder, also older generations, each with its length in bytes.
+    pub async fn list(&self, folder: Folder) -> Result<Vec<(PackName, u64)>, Error> {
+        let listed = self.objects.list(folder.name()).await?.into_iter();
         let all =
             Vec::from_iter(listed.filter_map(|(name, size)| Some((PackName::parse(&name)?, size))));
         all.iter().for_each(|(name, size)| self.add(*name, *size));
+        *self.names.lock().listings.entry(folder).or_default() += 1;
         Ok(all)
     }
 
-    fn newest(&self, id: u64) -> Option<(PackName, u64)> {
-        self.names.lock().newest.get(&id).copied()
+    /// The newest known generation of a pack, and its length in bytes.
+    pub fn newest(&self, folder: Folder, id: u64) -> Option<(PackName, u64)> {
+        self.names.lock().newest.get(&(folder, id)).copied()
     }
 
     /// The pack's name for messages.
-    pub fn name(&self, id: u64) -> String {
-        self.newest(id).map_or(format!("{PACKS}/*-{id:016x}-*"), |(name, _)| name.to_string())
+    pub fn name(&self, folder: Folder, id: u64) -> String {
+        let unknown = format!("{}/*-{id:016x}-*", folder.name());
+        self.newest(folder, id).map_or(unknown, |(name, _)| name.to_string())
     }
 
     pub async fn open(&self, (name, size): (PackName, u64)) -> Result<Arc<Opened>, Error> {
@@ -120,34 +136,93 @@ impl Packs {
     }
 
     /// The bytes of a span, which the caller has bounded.
-    pub async fn read(&self, span: pb::Span) -> Result<Bytes, Error> {
+    pub async fn read(&self, folder: Folder, span: pb::Span) -> Result<Bytes, Error> {
+        self.with_newest(folder, span.pack, |pack| self.read_from(pack, span)).await
+    }
+
+    /// The same for bytes of nodes, from whichever folder has them.
+    pub async fn read_nodes(&self, span: pb::Span) -> Result<Bytes, Error> {
+        // A frame of a mirror has only nodes, so fewer bytes are fetched in vain.
+        if self.newest(Folder::Mirrors, span.pack).is_some()
+            && let Ok(bytes) = bearable(self.read(Folder::Mirrors, span).await)?
+        {
+            return Ok(bytes);
+        }
+
+        let loss = match bearable(self.read(Folder::Packs, span).await)? {
+            Ok(bytes) => return Ok(bytes),
+            Err(loss) => loss,
+        };
+        let mirrored = bearable(self.read(Folder::Mirrors, span).await)?;
+        mirrored.map_err(|other| if other.is_withheld() { other } else { loss })
+    }
+
+    /// Those parts of these spans of one pack that are lost, as far as its length and its first record
+    /// tell.
+    pub async fn lacking(
+        &self,
+        folder: Folder,
+        spans: &[pb::Span],
+    ) -> Result<Vec<(pb::Span, Error)>, Error> {
+        let Some(first) = spans.first() else { return Ok(Vec::new()) };
+        let inspect = |pack @ (name, size)| async move {
+            let opened = self.open(pack).await?;
+            let lacking = spans.iter().filter_map(|span| opened.lacks(*span, size));
+            Ok(Vec::from_iter(lacking.map(|(span, harm)| (span, harm.of(name)))))
+        };
+        let found = bearable(self.with_newest(folder, first.pack, inspect).await)?;
+        Ok(found.unwrap_or_else(|loss| spans.iter().map(|span| (*span, loss.clone())).collect()))
+    }
+
+    /// Runs `read` on the newest generation of a pack, and again if `prune` has replaced that.
+    async fn with_newest<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        folder: Folder,
+        id: u64,
+        read: impl Fn((PackName, u64)) -> F,
+    ) -> Result<T, Error> {
         loop {
-            let known = self.newest(span.pack);
-            let read = match known {
-                Some(pack) => self.read_from(pack, span).await,
-                None => Err(Harm::Missing.of(self.name(span.pack))),
+            let known = self.newest(folder, id);
+            let result = match known {
+                Some(pack) => read(pack).await,
+                None => Err(Harm::Missing.of(self.name(folder, id))),
             };
-            let is_missing = matches!(read, Err(Error::Lost { harm: Harm::Missing, .. }));
+            let is_missing = result.as_ref().is_err_and(Error::is_missing);
             if !guard!(READER_MISSES_REWRITTEN_PACK, is_missing)
-                || !self.moved(span.pack, known).await?
+                || !self.moved(folder, id, known).await?
             {
-                return read;
+                return result;
             }
             mark!("pack rewritten under a reader");
         }
     }
 
     /// Whether the pack has a newer generation than the one that is missing.
-    async fn moved(&self, id: u64, missing: Option<(PackName, u64)>) -> Result<bool, Error> {
+    async fn moved(
+        &self,
+        folder: Folder,
+        id: u64,
+        missing: Option<(PackName, u64)>,
+    ) -> Result<bool, Error> {
         let _alone = self.listing.lock().await;
-        // A listing during the rewrite may miss both generations, but the next one finds the new one.
-        for _ in 0..2 {
-            if self.newest(id) == missing && !self.names.lock().missing.contains(&id) {
-                self.list().await?;
+        let listings = {
+            let names = self.names.lock();
+            let earlier = names.listings.get(&folder).copied().unwrap_or(0);
+            match missing {
+                // All listings so far have lacked it.
+                None => LISTINGS_TO_BE_SURE.saturating_sub(earlier),
+                Some(_) if names.missing.contains(&(folder, id)) => 0,
+                Some(_) => LISTINGS_TO_BE_SURE,
+            }
+        };
+        for _ in 0..listings {
+            if self.newest(folder, id) == missing {
+                self.list(folder).await?;
             }
         }
-        let has_moved = self.newest(id) != missing;
-        self.names.lock().missing.extend((!has_moved).then_some(id));
+
+        let has_moved = self.newest(folder, id) != missing;
+        self.names.lock().missing.extend((!has_moved).then_some((folder, id)));
         Ok(has_moved)
     }
 

@@ -19,6 +19,8 @@ pub enum Kind {
     Extent = 3,
     /// Only of inode 0. The rest is the number of a file that may have extents without bytes.
     Lacking = 4,
+    /// Only of inode 0. The rest is the masters' key for the value, which is a setting of a volume.
+    Setting = 5,
 }
 
 /// Stands for the pack of bytes that the sender could not read.
@@ -56,6 +58,16 @@ pub fn malformed() -> Error {
 /// A scan of an inode's rows of these kinds.
 pub fn scan(inode: u64, first: Kind, last: Kind) -> Scan {
     Scan::new((key(inode, first, &[]), after(inode, last)))
+}
+
+/// A scan of all rows.
+pub fn scan_all() -> Scan {
+    Scan::new((Bytes::new(), after(u64::MAX, Kind::Setting)))
+}
+
+/// The number of the inode to which a key belongs.
+pub fn inode_of(key: &Bytes) -> Result<u64, Error> {
+    Ok(u64::from_be_bytes(*key.first_chunk().ok_or_else(malformed)?))
 }
 
 fn after(inode: u64, kind: Kind) -> Bytes {

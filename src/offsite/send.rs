@@ -1,21 +1,29 @@
 //! Takes a snapshot, and sends its changes to a store (invariants X13 and X14).
 
 mod content;
+mod reader;
 mod run;
+mod settings;
+mod survey;
 
-use crate::objects::{COPIES, numbered};
+use crate::ballots::{self, Slot};
+use crate::damage::{Damage, Suspect};
+use crate::objects::COPIES;
+use crate::rows::NO_PACK;
 use crate::tree::Tree;
-use crate::verify::Damage;
+use crate::verify::next_harmed;
 use crate::walk::Walk;
 use crate::writer::Writer;
-use crate::{Archive, Error, bearable, pb};
+use crate::{Archive, Error, bearable, pb, reserve};
 use mooseng_client::Client;
 use mooseng_core::pb::{SendMark, SnapshotReply, SnapshotRow, SnapshotSent, snapshot_cmd::Kind};
 use mooseng_core::seam::rng::random_u64;
 use mooseng_core::{guard, mark};
+use reader::Reader;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use survey::Survey;
 
 /// What the user has asked for.
 #[derive(Clone, Debug, Default)]
@@ -28,6 +36,8 @@ pub struct Options {
     pub bytes_per_second: Option<u64>,
     /// All bytes are sent again, and nothing in the store is relied on.
     pub is_full: bool,
+    /// The volume goes on with a store that has the copies of another one, as after its cluster was rebuilt.
+    pub takes_over: bool,
 }
 
 /// How far a sender has come.
@@ -48,8 +58,10 @@ pub struct Report {
     pub volume: bytes::Bytes,
     /// The new copy.
     pub copy: pb::Copy,
-    /// The snapshot of the last copy was gone, so the sender has compared all files.
+    /// The snapshot or the tree of the last copy was gone, so the sender has compared all files.
     pub has_walked: bool,
+    /// The damaged objects that the last copy needs. The new copy needs none of them.
+    pub repaired: Vec<Error>,
     /// The masters know of a later copy than the newest one that the store had.
     pub is_rolled_back: bool,
     /// The lengths of the new packs.
@@ -68,6 +80,9 @@ struct Sender<'a> {
     /// The newest manifest in the store.
     manifest: pb::Manifest,
     writer: Writer,
+    reader: Arc<Reader>,
+    /// The damage to the copies of `manifest`, until a copy without it is finished.
+    survey: Arc<Survey>,
 }
 
 /// Finishes an interrupted copy, and then makes one of the present. It may stop at any point: the next
@@ -79,61 +94,28 @@ pub async fn send(
     progress: &Progress,
 ) -> Result<Report, Error> {
     let held = client.about_snapshots(None).await.map_err(Error::Refused)?;
+    let archive = &archive.settled().await?;
     let known = newest_manifest(archive, options).await?;
-    let is_new = known.is_none();
+    let source = |it: &pb::Manifest| (it.cluster.clone(), it.source_top);
+    let old_source = known.as_ref().map(source);
     let manifest = manifest_for(client, &held, known, options)?;
-    let last = manifest.finished.map_or(0, |copy| copy.snapshot);
-    let mut later =
-        held.snapshots.iter().filter(|one| one.id > last).filter_map(|one| one.send.as_ref());
-    let is_rolled_back = later.any(|mark| mark.is_sent && mark.store == manifest.store);
+    let is_new = old_source != Some(source(&manifest));
+    let survey = Arc::new(Survey::make(archive, &manifest, options).await?);
+
     let writer = Writer::new(archive.packs.clone(), archive.newest + 1, options.bytes_per_second);
-    let mut sender = Sender { client, archive, progress, manifest, writer };
+    let reader = Arc::new(Reader::new(client.clone()));
+    let mut sender = Sender { client, archive, progress, manifest, writer, reader, survey };
     if is_new {
         // The store must have its id before the masters hold a snapshot for it.
-        sender.write_manifest().await?;
+        sender.write_manifest(sender.manifest.clone()).await?;
     }
-    let row = |id| held.snapshots.iter().find(|one| one.id == id);
-    // A restored cluster may give a number again.
-    let is_held = |copy: &pb::Copy| row(copy.snapshot).is_some_and(|it| it.time_ns == copy.time_ns);
-    let mut base = sender.manifest.finished.filter(is_held);
-    if let Some(copy) = base
-        .filter(|it| row(it.snapshot).and_then(|it| it.send.as_ref()).is_some_and(|it| !it.is_sent))
-    {
-        mark!("masters hear late of a finished copy");
-        sender.tell_masters(&copy).await?;
+    reserve::keep(&archive.packs.objects).await?;
+
+    match sender.send_copies(held, options).await {
+        Err(Error::Full(why)) => Err(sender.stall(&why).await),
+        Err(loss @ Error::Lost { .. }) => Err(sender.report_loss(&loss).await),
+        other => other,
     }
-    let can_go_on = |copy: &pb::Copy| {
-        is_held(copy) && (copy.from == 0 || base.is_some()) && (copy.is_full || !options.is_full)
-    };
-    let mut is_full = options.is_full;
-    if let Some(copy) = sender.manifest.unfinished.filter(can_go_on) {
-        mark!("interrupted copy goes on");
-        is_full &= !copy.is_full;
-        base = Some(sender.finish(copy, row(copy.snapshot).map_or(0, |it| it.used_bytes)).await?);
-    }
-    let (new, silent) = sender.take_snapshot(options).await?;
-    let base = base.filter(|_| !is_full);
-    let has_walked = base.is_none() && sender.manifest.finished.is_some() && !is_full;
-    let copy = pb::Copy {
-        snapshot: new.id,
-        time_ns: new.time_ns,
-        root: base.and_then(|base| base.root),
-        from: base.map_or(0, |base| base.snapshot),
-        is_full,
-        ..Default::default()
-    };
-    let copy = sender.finish(copy, new.used_bytes).await?;
-    let lacking = sender.lacking_paths(&copy).await?;
-    let stored_bytes = sender.writer.stored;
-    Ok(Report {
-        volume: held.volume,
-        copy,
-        has_walked,
-        is_rolled_back,
-        stored_bytes,
-        lacking,
-        silent,
-    })
 }
 
 /// `None` if the store is empty.
@@ -150,19 +132,9 @@ async fn newest_manifest(
     };
     let latest = archive.copies().await?.latest;
     if !options.is_full {
-        return Err(needs_full(loss));
+        return Err(Error::Refused(format!("{loss}: put it back, or send all again with --full")));
     }
     Ok(latest.map(|(_, manifest)| pb::Manifest { unfinished: None, ..manifest }))
-}
-
-/// Adds the remedy to the loss of an object that a sender needs.
-fn needs_full(error: Error) -> Error {
-    match error {
-        Error::Lost { .. } => {
-            Error::Refused(format!("{error}: put it back, or send all again with --full"))
-        }
-        other => other,
-    }
 }
 
 /// The manifest from which this volume goes on.
@@ -177,11 +149,16 @@ fn manifest_for(
     let volume = held.volume.clone();
     let mut marks = held.snapshots.iter().filter_map(|one| one.send.as_ref());
     match known {
-        Some(known) if (&known.cluster, known.top) == (&cluster, top) => {
+        Some(known) if (&known.cluster, source_top(&known)) == (&cluster, top) => {
             Ok(pb::Manifest { volume, ..known })
         }
+        Some(other) if options.takes_over => {
+            mark!("store taken over");
+            // No snapshot of this volume has the time of the last copy, so the sender walks all files.
+            Ok(pb::Manifest { cluster, source_top: top, volume, unfinished: None, ..other })
+        }
         Some(other) => Err(Error::Refused(format!(
-            "the store has the copies of the volume {} of {} cluster: name another directory or prefix",
+            "the store has the copies of the volume {} of {} cluster: name another directory or prefix, or if this volume replaces that one add --take-over",
             String::from_utf8_lossy(&other.volume),
             if other.cluster == cluster { "this" } else { "another" },
         ))),
@@ -191,31 +168,120 @@ fn manifest_for(
         }
         None => {
             let store = format!("{:016x}", random_u64());
-            Ok(pb::Manifest { store, cluster, top, volume, finished: None, unfinished: None })
+            Ok(pb::Manifest { store, cluster, top, volume, ..Default::default() })
         }
     }
 }
 
+/// The inode of the volume's root in its cluster.
+fn source_top(manifest: &pb::Manifest) -> u64 {
+    if manifest.source_top == 0 { manifest.top } else { manifest.source_top }
+}
+
 fn rival() -> Error {
     Error::Refused(
-        "another `mooseng send` has written to the store meanwhile: run only one at a time"
+        "another `mooseng send` has written to the store meanwhile, or `mooseng prune` has dropped the unfinished copy: repeat the command, and run only one sender at a time"
             .to_owned(),
     )
 }
 
 impl Sender<'_> {
-    /// Stores the manifest under the next number, after all packs that it needs.
-    async fn write_manifest(&mut self) -> Result<(), Error> {
+    async fn send_copies(
+        &mut self,
+        held: SnapshotReply,
+        options: &Options,
+    ) -> Result<Report, Error> {
+        let last = self.manifest.finished.map_or(0, |copy| copy.snapshot);
+        let mut later =
+            held.snapshots.iter().filter(|one| one.id > last).filter_map(|one| one.send.as_ref());
+        let is_rolled_back = later.any(|mark| mark.is_sent && mark.store == self.manifest.store);
+
+        let row = |id| held.snapshots.iter().find(|one| one.id == id);
+        // A restored cluster may give a number again.
+        let is_held =
+            |copy: &pb::Copy| row(copy.snapshot).is_some_and(|it| it.time_ns == copy.time_ns);
+        let is_untold = |copy: &pb::Copy| {
+            row(copy.snapshot).and_then(|it| it.send.as_ref()).is_some_and(|it| !it.is_sent)
+        };
+        let mut base = self.manifest.finished.filter(is_held);
+        if let Some(copy) = base.filter(is_untold) {
+            mark!("masters hear late of a finished copy");
+            self.tell_masters(&copy).await?;
+        }
+
+        let survey = self.survey.clone();
+        let can_go_on = |copy: &pb::Copy| {
+            let has_base = copy.from == 0 || base.is_some();
+            is_held(copy) && survey.has_tree(copy) && has_base && (copy.is_full || !options.is_full)
+        };
+        let mut is_full = options.is_full;
+        if let Some(copy) = self.manifest.unfinished.filter(can_go_on) {
+            mark!("interrupted copy goes on");
+            is_full &= !copy.is_full;
+            base = Some(self.finish(copy, row(copy.snapshot).map_or(0, |it| it.used_bytes)).await?);
+        }
+
+        let (new, silent) = self.take_snapshot(options).await?;
+        let base = base.filter(|copy| !is_full && survey.has_tree(copy));
+        let has_walked = base.is_none() && self.manifest.finished.is_some() && !is_full;
+        let copy = pb::Copy {
+            snapshot: new.id,
+            time_ns: new.time_ns,
+            root: base.and_then(|base| base.root),
+            from: base.map_or(0, |base| base.snapshot),
+            is_full,
+            has_classes: base.is_none_or(|base| base.has_classes),
+            ..Default::default()
+        };
+        let copy = self.finish(copy, new.used_bytes).await?;
+        Ok(Report {
+            volume: held.volume,
+            copy,
+            has_walked,
+            repaired: survey.losses.clone(),
+            is_rolled_back,
+            stored_bytes: self.writer.stored,
+            lacking: self.lacking_paths(&copy).await?,
+            silent,
+        })
+    }
+
+    /// Stores a manifest under the next number, after all packs that it needs.
+    async fn write_manifest(&mut self, manifest: pb::Manifest) -> Result<Slot, Error> {
         if guard!(MANIFEST_BEFORE_PACKS, true) {
             self.writer.flush().await?;
         }
-        let name = numbered(COPIES, self.writer.manifest);
-        if !self.archive.packs.objects.create_record(&name, &self.manifest).await? {
+
+        let inventory = self.archive.inventory().0.wrapping_add(self.writer.inventory.0);
+        let inventory = self.survey.is_sound().then_some(inventory);
+        let manifest = pb::Manifest { inventory, ..manifest };
+        let slot = Slot { folder: COPIES, number: self.writer.manifest };
+        if !ballots::propose(&self.archive.packs.objects, slot, &manifest).await? {
             mark!("sender meets another one");
             return Err(rival());
         }
+
+        self.manifest = manifest;
         self.writer.manifest += 1;
-        Ok(())
+        Ok(slot)
+    }
+
+    /// Records that the store is full. Returns the error for the user.
+    async fn stall(&mut self, why: &str) -> Error {
+        mark!("sender finds the store full");
+        // An upload that is about to fail may hold the last room.
+        self.writer.drain().await;
+        // If not even this fits, `prune` finds the store full by itself.
+        let _ = reserve::report_full(&self.archive.packs.objects, self.writer.manifest).await;
+        Error::Full(format!("{why}, or run `mooseng prune`, which also drops the unfinished copy"))
+    }
+
+    /// Makes the next sender look for damage. Returns the error for the user.
+    async fn report_loss(&self, loss: &Error) -> Error {
+        match Suspect::report(&self.archive.packs.objects, NO_PACK).await {
+            Ok(()) => Error::Refused(format!("{loss}: repeat the command, which does without it")),
+            Err(error) => error,
+        }
     }
 
     /// Also returns the hosts of silent mounts.
@@ -236,12 +302,14 @@ impl Sender<'_> {
         let expected =
             if copy.from == 0 { self.progress.bytes.load(Relaxed) + used_bytes } else { 0 };
         self.progress.bytes_expected.store(expected, Relaxed);
-        let copy = run::Run::new(self, copy).finish().await.map_err(needs_full)?;
-        self.manifest.finished = Some(copy);
-        self.manifest.unfinished = None;
-        self.write_manifest().await?;
+        let copy = run::Run::new(self, copy).finish().await?;
+
+        self.survey = Arc::default();
+        let manifest =
+            pb::Manifest { finished: Some(copy), unfinished: None, ..self.manifest.clone() };
+        let slot = self.write_manifest(manifest).await?;
         // The number may have been free only because `prune` has deleted another sender's manifest.
-        if self.archive.highest(COPIES).await? != copy.number {
+        if self.archive.has_later(slot).await? {
             return Err(rival());
         }
         self.tell_masters(&copy).await?;
@@ -259,8 +327,10 @@ impl Sender<'_> {
         let mut paths = Vec::new();
         if copy.lacking_files > 0 {
             let tree = Tree::new(self.archive.packs.clone(), copy.root);
-            let walk = Walk::new(tree, self.manifest.top, Path::new(""));
-            Damage::default().name_files(walk, |path, _| paths.push(path.to_owned())).await?;
+            let mut walk = Walk::new(tree, self.manifest.top, Path::new(""));
+            while let Some((path, _)) = next_harmed(&mut walk, &Damage::default()).await? {
+                paths.push(path);
+            }
         }
         Ok(paths)
     }

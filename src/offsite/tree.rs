@@ -1,6 +1,7 @@
 //! An ordered map in packs: a B-tree whose nodes never change. Edits wait in memory, and a commit writes
 //! new nodes only along their paths.
 
+use crate::objects::Folder;
 use crate::packs::Packs;
 use crate::writer::Writer;
 use crate::{Error, Harm, pb};
@@ -8,7 +9,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use mooseng_core::{mark, shrunk};
 use prost::Message;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound::{Excluded, Included};
 use std::sync::Arc;
 
@@ -32,13 +33,13 @@ type Edit = (Bytes, Option<Bytes>);
 
 /// The node at this span. Its keys rise, and it lies below this level.
 pub async fn node(packs: &Packs, span: pb::Span, below: u32) -> Result<Arc<pb::Node>, Error> {
-    let malformed = || Harm::Malformed.of(packs.name(span.pack));
+    let malformed = || Harm::Malformed.of(packs.name(Folder::Packs, span.pack));
     let fetch = async {
         if span.len > NODE_BYTES_MAX {
             return Err(malformed());
         }
         // A copy, so that a cached node does not keep its whole frame.
-        let bytes = Bytes::copy_from_slice(&packs.read(span).await?);
+        let bytes = Bytes::copy_from_slice(&packs.read_nodes(span).await?);
         let node = pb::Node::decode(bytes).map_err(|_| malformed())?;
         let is_sorted = node.entries.is_sorted_by(|one, next| one.key < next.key);
         (is_sorted && !node.entries.is_empty()).then(|| Arc::new(node)).ok_or_else(malformed)
@@ -58,13 +59,25 @@ pub struct Tree {
     /// `None` while it is empty.
     root: Option<pb::Span>,
     edits: BTreeMap<Bytes, Option<Bytes>>,
+    /// The nodes that the next commit writes anew even if they have not changed, by pack and offset.
+    renewed: BTreeSet<(u64, u64)>,
     /// About the memory of the edits.
     pub edit_bytes: usize,
 }
 
 impl Tree {
     pub fn new(packs: Arc<Packs>, root: Option<pb::Span>) -> Tree {
-        Tree { packs, root, edits: BTreeMap::new(), edit_bytes: 0 }
+        Tree { packs, root, edits: BTreeMap::new(), renewed: BTreeSet::new(), edit_bytes: 0 }
+    }
+
+    /// Lets the next commit write this node anew, if the tree has it.
+    pub async fn renew(&mut self, span: pb::Span) -> Result<(), Error> {
+        // A commit visits only the paths to edited keys.
+        let key = node(&self.packs, span, u32::MAX).await?.entries[0].key.clone();
+        let value = self.get(&key).await?;
+        self.set(key, value);
+        self.renewed.insert((span.pack, span.offset));
+        Ok(())
     }
 
     /// Sets a value, or without one deletes the key.
@@ -113,9 +126,10 @@ impl Tree {
             Some(root) => node(&self.packs, root, u32::MAX).await?,
             None => Arc::default(),
         };
-        let Some(mut entries) = self.edited(&root, &edits, writer).await? else {
-            return Ok(self.root);
-        };
+        let edited = self.edited(&root, self.is_renewed(self.root), &edits, writer).await?;
+        self.renewed.clear();
+        let Some(mut entries) = edited else { return Ok(self.root) };
+
         let mut level = root.level;
         while entries.len() > 1 || (level == 0 && !entries.is_empty()) {
             entries = write_nodes(level, entries, writer).await?;
@@ -125,10 +139,15 @@ impl Tree {
         Ok(self.root)
     }
 
-    /// The entries of a node after these edits; `None` if they change nothing. Writes its new children.
+    fn is_renewed(&self, span: Option<pb::Span>) -> bool {
+        span.is_some_and(|span| self.renewed.contains(&(span.pack, span.offset)))
+    }
+
+    /// The entries of a node after these edits; `None` if the node stays. Writes its new children.
     fn edited<'a>(
         &'a self,
         old: &'a pb::Node,
+        is_renewed: bool,
         mut edits: &'a [Edit],
         writer: &'a mut Writer,
     ) -> BoxFuture<'a, Result<Option<Vec<pb::Entry>>, Error>> {
@@ -136,7 +155,7 @@ impl Tree {
             let mut entries = Vec::new();
             if old.level == 0 {
                 entries = merged(&old.entries, edits.iter().cloned());
-                return Ok((entries != old.entries).then_some(entries));
+                return Ok((is_renewed || entries != old.entries).then_some(entries));
             }
             // Changed neighbours are written together, so that small nodes merge.
             let mut run = Vec::new();
@@ -146,8 +165,9 @@ impl Tree {
                 let own = edits.split_off(..count).expect("the count is within the edits");
                 let mut changed = None;
                 if !own.is_empty() {
-                    let child = node(&self.packs, span_in(&child.value), old.level).await?;
-                    changed = self.edited(&child, own, writer).await?;
+                    let span = span_in(&child.value);
+                    let child = node(&self.packs, span, old.level).await?;
+                    changed = self.edited(&child, self.is_renewed(Some(span)), own, writer).await?;
                 }
                 let stays = changed.is_none();
                 run.extend(changed.into_iter().flatten());
@@ -158,7 +178,7 @@ impl Tree {
                 }
                 entries.extend(stays.then(|| child.clone()));
             }
-            Ok((entries != old.entries).then_some(entries))
+            Ok((is_renewed || entries != old.entries).then_some(entries))
         })
     }
 }
@@ -201,7 +221,7 @@ async fn write_nodes(
             bytes += entry.encoded_len();
             node.entries.push(entry);
         }
-        let span = writer.add(&[node.encode_to_vec()]).await?;
+        let span = writer.add_node(&node.encode_to_vec()).await?;
         above.push(pb::Entry { key, value: span.encode_to_vec().into() });
     }
     Ok(above)

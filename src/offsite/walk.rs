@@ -27,6 +27,11 @@ impl Entry {
     pub fn kind(&self) -> u32 {
         self.inode.mode & libc::S_IFMT
     }
+
+    /// The last name of its path; empty for the root.
+    pub fn name(&self) -> &Path {
+        self.path.file_name().unwrap_or_default().as_ref()
+    }
 }
 
 pub enum Visit {

@@ -1,10 +1,11 @@
 //! Fills packs, and uploads them while the next one is filled.
 
-use crate::objects::{PackName, Unpacked};
+use crate::damage::Inventory;
+use crate::objects::{Folder, PackName, Unpacked};
 use crate::packs::Packs;
 use crate::{Error, pb};
 use mooseng_core::seam::{self, Mono, Mutex};
-use mooseng_core::shrunk;
+use mooseng_core::{guard, shrunk};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,9 +30,7 @@ pub async fn store<W: Future>(
     let parts = seam::blocking(move || bytes.seal(&key, &name.to_string())).await;
     let size = parts.iter().map(|part| part.len() as u64).sum();
     wait(size).await;
-    if !packs.objects.create(&name.to_string(), parts).await? {
-        return Err(Error::Store(format!("write {name}: another program has written it")));
-    }
+    packs.objects.put(&name.to_string(), parts).await?;
     packs.add(name, size);
     Ok(size)
 }
@@ -58,6 +57,9 @@ impl Pace {
     }
 }
 
+/// Stores a pack and its mirror, and returns their names with their lengths in bytes.
+type Upload = JoinHandle<Result<Vec<(PackName, u64)>, Error>>;
+
 /// Writes the packs of a sender.
 pub struct Writer {
     packs: Arc<Packs>,
@@ -65,11 +67,15 @@ pub struct Writer {
     pub manifest: u64,
     id: u64,
     open: Unpacked,
+    /// The nodes among the bytes of the open pack.
+    mirror: Unpacked,
     pack_bytes: u64,
     pace: Arc<Pace>,
-    uploads: VecDeque<JoinHandle<Result<u64, Error>>>,
+    uploads: VecDeque<Upload>,
     /// The lengths of the packs that are stored, bytes.
     pub stored: u64,
+    /// The checksum of their names and lengths.
+    pub inventory: Inventory,
 }
 
 fn new_id() -> u64 {
@@ -84,10 +90,12 @@ impl Writer {
             manifest,
             id: new_id(),
             open: Unpacked::new(),
+            mirror: Unpacked::new(),
             pack_bytes: burst.max(LIMITED_BYTES_MIN).min(shrunk!(PACK_BYTES, 32 << 10)),
             pace: Arc::new(Pace { bytes_per_second, free_at: Mutex::default() }),
             uploads: VecDeque::new(),
             stored: 0,
+            inventory: Inventory::default(),
         }
     }
 
@@ -108,15 +116,34 @@ impl Writer {
         Ok(pb::Span { pack: self.id, offset, len: self.open.end() - offset })
     }
 
+    /// Adds a node of a tree, which is stored twice.
+    pub async fn add_node(&mut self, node: &[u8]) -> Result<pb::Span, Error> {
+        let span = self.add(&[node]).await?;
+        if guard!(NODES_NOT_MIRRORED, true) {
+            self.mirror.add(span.offset, node);
+        }
+        Ok(span)
+    }
+
     async fn close(&mut self) -> Result<(), Error> {
         self.wait_for_uploads(UPLOADS_MAX - 1).await?;
+
         let id = std::mem::replace(&mut self.id, new_id());
-        let name = PackName { id, generation: 0, manifest: self.manifest };
-        let bytes = std::mem::replace(&mut self.open, Unpacked::new());
+        let manifest = self.manifest;
+        let contents = [&mut self.open, &mut self.mirror];
+        let contents = contents.map(|bytes| std::mem::replace(bytes, Unpacked::new()));
         let packs = self.packs.clone();
         let pace = self.pace.clone();
-        let upload = async move { store(&packs, name, bytes, |size| pace.wait(size)).await };
-        self.uploads.push_back(seam::spawn(upload));
+        self.uploads.push_back(seam::spawn(async move {
+            let mut stored = Vec::new();
+            for (folder, bytes) in Folder::ALL.into_iter().zip(contents) {
+                if bytes.end() > 0 {
+                    let name = PackName { folder, id, generation: 0, manifest };
+                    stored.push((name, store(&packs, name, bytes, |size| pace.wait(size)).await?));
+                }
+            }
+            Ok(stored)
+        }));
         Ok(())
     }
 
@@ -124,9 +151,17 @@ impl Writer {
         while self.uploads.len() > left {
             let stored = (&mut self.uploads[0]).await.expect("an upload does not panic");
             self.uploads.pop_front();
-            self.stored += stored?;
+            for (name, size) in stored? {
+                self.stored += size;
+                self.inventory.add(&name.to_string(), size);
+            }
         }
         Ok(())
+    }
+
+    /// Waits until the uploads that are under way have ended, in whichever way.
+    pub async fn drain(&mut self) {
+        while self.wait_for_uploads(0).await.is_err() {}
     }
 
     /// Waits until the store has all bytes.

@@ -175,7 +175,8 @@ impl Masters {
         Ok(known.classes.iter().map(|class| Class::new(class, Some(class.id) == default)).collect())
     }
 
-    pub(super) async fn read_classes(&self) -> Result<pb::ListClassesReply, Fail> {
+    /// The same as the masters have them.
+    pub async fn read_classes(&self) -> Result<pb::ListClassesReply, Fail> {
         let request = pb::ListClassesRequest {};
         self.call(request, method!(list_classes)).await
     }

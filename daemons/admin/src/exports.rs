@@ -226,6 +226,11 @@ impl Masters {
 }
 
 impl Target {
+    /// Whether this is the top directory of its mount, which is always the root of a volume.
+    pub fn is_root_of_mount(&self) -> bool {
+        self.path.is_empty()
+    }
+
     /// Makes a volume of this new or empty directory.
     pub async fn create_volume(&self, owner: Option<Owner>) -> Result<Volume, Fail> {
         let request = pb::CreateVolumeRequest { path: self.path.clone(), base: self.base, owner };

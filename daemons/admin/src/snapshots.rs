@@ -78,7 +78,7 @@ impl Target {
             path: self.path.clone(),
             command,
             with_sizes: true,
-            flushes: false,
+            ..Default::default()
         };
         let reply = match listed {
             Some(reply) => reply,

@@ -177,6 +177,7 @@ impl Target {
         let command = Some(pb::SnapshotCmd { volume: 0, kind: Some(kind) });
         let request = pb::SnapshotRequest {
             flushes: false,
+            settings_after: None,
             base: self.base,
             path: self.path.clone(),
             command,

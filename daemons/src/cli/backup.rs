@@ -209,37 +209,63 @@ pub(super) fn scratch() -> Result<tempfile::TempDir, Fail> {
     tempfile::Builder::new().prefix("mooseng-backup-").tempdir().map_err(no_room)
 }
 
-/// The local file of the backup at this path, or of the `newest` one in it. One from a bucket is
-/// stored in `scratch`.
-pub(super) async fn find(path: &Path, newest: bool, scratch: &Path) -> Result<PathBuf, Fail> {
+/// The local file of the backup at this path. One from a bucket is stored in `scratch`.
+pub(super) async fn find(path: &Path, scratch: &Path) -> Result<PathBuf, Fail> {
     if !Bucket::is_named(path) {
-        if !newest {
-            return Ok(path.to_owned());
-        }
-        let names = RealDisk::open(path).and_then(|disk| disk.list(""));
-        return Ok(path.join(newest_of(path, names.map_err(|error| Fail::at(path, error))?)?));
+        return Ok(path.to_owned());
     }
+
     let url = path.to_string_lossy();
-    let (bucket, name) = if newest {
-        let bucket = Bucket::open(path)?;
-        let name = newest_of(path, bucket.names().await?)?;
-        (bucket, name)
-    } else {
-        let named = url.rsplit_once('/').filter(|(_, name)| name.ends_with(".backup"));
-        let (prefix, name) =
-            named.ok_or_else(|| Fail::usage(format!("{url}: name a backup in it")))?;
-        (Bucket::open(prefix.as_ref())?, name.to_owned())
-    };
-    let file = scratch.join(&name);
-    bucket.download(&name, &file).await.map(|()| file)
+    let named = url.rsplit_once('/').filter(|(_, name)| name.ends_with(".backup"));
+    let (prefix, name) = named.ok_or_else(|| Fail::usage(format!("{url}: name a backup in it")))?;
+    let file = scratch.join(name);
+    Bucket::open(prefix.as_ref())?.download(name, &file, u64::MAX).await.map(|()| file)
 }
 
-fn newest_of(path: &Path, mut names: Vec<String>) -> Result<String, Fail> {
+/// The path or URL of the backup with the latest state in a directory or bucket. The names do not tell,
+/// because they have the time of a clock that may have been wrong.
+pub(super) async fn newest(
+    path: &Path,
+    key: Option<&Key>,
+    scratch: &Path,
+) -> Result<PathBuf, Fail> {
+    let bucket = Bucket::is_named(path).then(|| Bucket::open(path)).transpose()?;
+    let names = match &bucket {
+        Some(bucket) => bucket.names().await?,
+        None => RealDisk::open(path).and_then(|it| it.list("")).map_err(|it| Fail::at(path, it))?,
+    };
+
+    let head_of = async |name: &str| {
+        let Some(bucket) = &bucket else { return Ok(open(&path.join(name), key)?.head) };
+        let file = scratch.join(name);
+        bucket.download(name, &file, backup::HEAD_BYTES_MAX).await?;
+        let opened = open(&file, key);
+        std::fs::remove_file(&file).map_err(|error| Fail::at(&file, error))?;
+        Ok::<_, Fail>(opened?.head)
+    };
+    let mut names = backups_among(path, names)?;
+    let mut newest = names.pop().expect("there is a backup");
+    let mut latest = head_of(&newest).await?;
+    for name in names.into_iter().rev() {
+        match head_of(&name).await {
+            Ok(head) if (head.epoch, head.index) > (latest.epoch, latest.index) => {
+                eprintln!("mooseng: {name} is newer than {newest}, whose time is wrong");
+                (newest, latest) = (name, head);
+            }
+            Ok(_) => {}
+            Err(fail) => eprintln!("mooseng: warning: an earlier backup is ignored: {fail}"),
+        }
+    }
+    Ok(path.join(newest))
+}
+
+/// The names of backups, in order. Fails unless there are some, and all of one cluster.
+fn backups_among(path: &Path, mut names: Vec<String>) -> Result<Vec<String>, Fail> {
     names.retain(|name| backup::cluster_in(name).is_some() && !name.contains('/'));
     names.sort();
     match (names.first(), names.last()) {
         (Some(first), Some(last)) if backup::cluster_in(first) == backup::cluster_in(last) => {
-            Ok(last.clone())
+            Ok(names)
         }
         (_, Some(last)) => Err(Fail::at(
             path,

@@ -41,7 +41,7 @@ async fn check(
 ) -> Result<(), Fail> {
     let mut scrubbed = None;
     let (file, masters) = match file {
-        Some(file) => (backup::find(file, false, &dir).await?, None),
+        Some(file) => (backup::find(file, &dir).await?, None),
         None => {
             let masters = common.connect()?;
             // First, because a corrupt leader could send no backup.
@@ -50,7 +50,8 @@ async fn check(
         }
     };
     let found = backup::open(&file, key)?;
-    let disk = nodes::open(&dir)?;
+    // The tables of an encrypted backup must not stay behind in the clear after a kill or a crash.
+    let disk = super::unnamed_files::UnnamedFiles::within(nodes::open(&dir)?);
     let limits = nodes::limits(&common.load()?)?;
     let head = found.head.clone();
     let violations = mooseng_core::seam::blocking(move || -> Result<_, BackupError> {

@@ -10,12 +10,19 @@ use std::path::Path;
 /// No more is read of a file that should have a key.
 const FILE_BYTES_MAX: u64 = 4096;
 
-/// Writes a new key into a new file that only its owner can read.
+/// `mooseng key`.
 pub(super) fn create(common: &Common, path: &Path) -> Result<(), Fail> {
+    write(path, &Key::draw())?;
+    common.print(&serde_json::json!({ "file": path.to_string_lossy() }), &reminder(path));
+    Ok(())
+}
+
+/// Writes a key into a new file that only its owner can read.
+pub(super) fn write(path: &Path, key: &Key) -> Result<(), Fail> {
     let write = || {
         let mut file =
             std::fs::File::options().write(true).create_new(true).mode(0o600).open(path)?;
-        file.write_all(Key::draw().text().as_bytes())?;
+        file.write_all(key.text().as_bytes())?;
         file.sync_all()?;
         std::fs::File::open(std::path::absolute(path)?.with_file_name("."))?.sync_all()
     };
@@ -24,13 +31,15 @@ pub(super) fn create(common: &Common, path: &Path) -> Result<(), Fail> {
             Fail::at(path, "the file exists, and is not replaced: choose another name")
         }
         _ => Fail::at(path, format!("{error}; check the path and its permissions")),
-    })?;
-    let text = format!(
+    })
+}
+
+/// What the user must know of a new key.
+pub(super) fn reminder(path: &Path) -> String {
+    format!(
         "{} has a new key; keep a copy away from the cluster, because nothing that it encrypts can be read without it",
         path.display()
-    );
-    common.print(&serde_json::json!({ "file": path.to_string_lossy() }), &text);
-    Ok(())
+    )
 }
 
 /// The key in this file.

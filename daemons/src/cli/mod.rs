@@ -23,6 +23,7 @@ pub(crate) mod status;
 mod top;
 mod trees;
 mod umount;
+mod unnamed_files;
 mod upgrade;
 mod usage;
 mod volume;
@@ -201,6 +202,9 @@ enum Command {
     /// Copy a tree of another filesystem in, with the classes, quotas and exports of MooseFS; a
     /// repetition follows the changes
     Import(crate::import::Args),
+    /// Schedule off-site backups of a volume with systemd: sending, verification and pruning
+    #[command(subcommand)]
+    Offsite(copies::offsite::Command),
     /// Copy a snapshot of a volume into a directory or an S3 bucket, encrypted; a repetition sends only the
     /// changes
     Send(copies::send::Args),
@@ -329,6 +333,7 @@ fn run(cli: Cli) -> Result<(), Fail> {
         Command::Master(command) => wait(admin::master(&common, command)),
         Command::Chunkserver(command) => wait(admin::chunkserver(&common, command)),
         Command::Snapshot(command) => wait(snapshot::run(&common, command)),
+        Command::Offsite(command) => copies::offsite::run(&common, command),
         Command::Send(args) => copies::send::run(&common, &args),
         Command::Receive(args) => copies::receive::run(&common, &args),
         Command::Prune(args) => copies::prune::run(&common, &args),

@@ -70,8 +70,12 @@ async fn restore(common: &Common, file: &Path, args: &RestoreArgs) -> Result<(),
     let key = args.key.as_deref().map(super::key::read).transpose()?;
     // A local backup needs no temporary directory, and a machine in trouble may have none.
     let scratch = Bucket::is_named(file).then(backup::scratch).transpose()?;
-    let file =
-        &backup::find(file, args.newest, scratch.as_ref().map_or(file, |it| it.path())).await?;
+    let scratch_dir = scratch.as_ref().map_or(file, |it| it.path());
+    let chosen = match args.newest {
+        true => backup::newest(file, key.as_ref(), scratch_dir).await?,
+        false => file.to_owned(),
+    };
+    let file = &backup::find(&chosen, scratch_dir).await?;
     let found = backup::open(file, key.as_ref())?;
     let revoke = args.revoke.iter().map(|key| key.trim().to_lowercase()).collect();
     let plan = RestorePlan { cluster: config.cluster_id()?, epoch: args.epoch, revoke };
@@ -82,6 +86,14 @@ async fn restore(common: &Common, file: &Path, args: &RestoreArgs) -> Result<(),
     mooseng_master::vet_restore(&found, &plan, &limits).await.map_err(failed)?;
     let done =
         mooseng_master::restore(&found, &nodes::create(&dir)?, &plan, &limits).map_err(failed)?;
+    let is_older = (1..mooseng_core::limits::RULES).contains(&found.head.rules);
+    if is_older && !found.head.holds_upgrade {
+        // Version 0.5.0 does not record a hold, even if one was in force.
+        eprintln!(
+            "mooseng: the backup is of an older version, and the master's first start makes the upgrade final; to keep a way back, first create the empty file {}",
+            dir.join("hold-upgrade").display()
+        );
+    }
     let keys = Key::list(done.parties);
     let dir = dir.to_string_lossy();
     if common.json {

@@ -12,7 +12,7 @@ mod preflight;
 mod report;
 mod settings;
 mod steps;
-mod systemd;
+pub(crate) mod systemd;
 mod wanted;
 
 pub(crate) use founding::usual_invitation;

@@ -130,6 +130,13 @@ pub fn failure_of(unit: &str) -> Option<Fail> {
     Some(Fail::new(format!("{unit} does not run: {line}; then repeat this command")))
 }
 
+/// The last error that `mooseng` has printed in a unit.
+pub fn last_error(unit: &str) -> Option<String> {
+    output("journalctl", &["--sync"]);
+    let said = output("journalctl", &["-q", "-o", "cat", "-n", "40", "-u", unit]);
+    said.lines().rev().find_map(|line| line.strip_prefix("mooseng: ")).map(str::to_owned)
+}
+
 /// Starts a daemon that is new to the cluster with its token.
 pub async fn start_with(token: &JoinToken) -> Result<(), Fail> {
     let unit = unit_of(token.role());

@@ -6,7 +6,8 @@
 use super::{split, with_first};
 use futures_util::{FutureExt, TryStreamExt};
 use mooseng_core::trust::sealing::Key;
-use mooseng_offsite::receive::{Presence, Step, steps};
+use mooseng_offsite::receive::presence::Presence;
+use mooseng_offsite::receive::{Step, steps};
 use mooseng_offsite::{Archive, Error, forge, pb, verify};
 use prost::Message;
 use std::path::{Component, Path};
@@ -29,9 +30,10 @@ fn restored_bytes(input: &[u8]) -> usize {
     let read = async {
         let archive = Archive::open(Arc::new(store), key()).await?;
         let copies = archive.copies().await?.finished;
-        verify::verify(&archive, (1, &copies), drop, |_, _, _| {}).await?;
-        let all = steps(&archive, (1, &copies[0]), Path::new(""), |_| Presence::Wanted);
-        all.try_fold(0, |sum, step| std::future::ready(Ok::<_, Error>(sum + vet(&step)))).await
+        verify::verify(&archive, 1, &copies, drop, |_, _, _| {}).await?;
+        let all = steps(&archive, 1, &copies[0], Path::new(""), |_| Presence::Wanted);
+        let bytes = all.map_ok(|batch| batch.iter().map(vet).sum::<usize>());
+        bytes.try_fold(0, |sum, bytes| std::future::ready(Ok::<_, Error>(sum + bytes))).await
     };
     // A cell of tokio's may make a reader wait for another one of the same task.
     let mut read = Box::pin(read);

@@ -336,6 +336,11 @@ impl Fetcher {
         }
     }
 
+    /// Where the chunk's replicas are, by a new answer of the masters.
+    pub async fn fresh_info(&self, chunk: ChunkId) -> Result<Arc<Info>, ReadError> {
+        self.info(chunk, true, self.now() + self.limits.operation_deadline).await
+    }
+
     /// Where the chunk's replicas are. With `fresh` the masters are asked even if the client
     /// remembers it.
     async fn info(&self, chunk: ChunkId, fresh: bool, until: Mono) -> Result<Arc<Info>, ReadError> {

@@ -7,11 +7,12 @@ use crate::chunks::fetch::ReadError;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use mooseng_core::errno::{Errno, refuse_if};
-use mooseng_core::ids::{ChunkId, InodeId};
+use mooseng_core::ids::{ChunkId, InodeId, ServerId};
 use mooseng_core::pb::{self, admin_answer::Answer, admin_call::Call, extent::Source};
 use mooseng_core::pb::{query::Query, query_result::Result as Found};
 use mooseng_core::posix::Feature;
 use prost::Message;
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::ops::Range;
 
 /// Two ranges of a chunk are fetched together if at most so many bytes lie between them.
@@ -35,12 +36,26 @@ impl Client {
         &self,
         kind: Option<pb::snapshot_cmd::Kind>,
     ) -> Result<pb::SnapshotReply, String> {
+        let command = kind.map(|kind| pb::SnapshotCmd { volume: 0, kind: Some(kind) });
+        self.snapshot_call(pb::SnapshotRequest { command, ..Default::default() }).await
+    }
+
+    /// The next settings of the export's volume and those inside it, behind this key. There are none
+    /// after the last one, and none from masters of version 0.5.0.
+    pub async fn settings_after(&self, key: Bytes) -> Result<Vec<pb::SettingRow>, String> {
+        let request = pb::SnapshotRequest { settings_after: Some(key), ..Default::default() };
+        Ok(self.snapshot_call(request).await?.settings.unwrap_or_default().rows)
+    }
+
+    async fn snapshot_call(
+        &self,
+        request: pb::SnapshotRequest,
+    ) -> Result<pb::SnapshotReply, String> {
         if !self.session.masters_have(Feature::Sending) {
             return Err("the masters are too old to send snapshots: upgrade them".to_owned());
         }
-        let command = kind.map(|kind| pb::SnapshotCmd { volume: 0, kind: Some(kind) });
-        let request =
-            pb::SnapshotRequest { base: self.root().get(), command, ..Default::default() };
+
+        let request = pb::SnapshotRequest { base: self.root().get(), ..request };
         match self.command(Call::Snapshot(request)).await {
             Ok(pb::AdminAnswer { answer: Some(Answer::Snapshots(reply)), .. }) => Ok(reply),
             Ok(refusal) => Err(refusal.message),
@@ -111,6 +126,26 @@ impl Client {
             }
         };
         join_all(extents.iter().map(read)).await
+    }
+
+    /// For each of these extents the chunkservers that the masters do not hear, if it cannot be read
+    /// until one of them is back.
+    pub async fn awaited_servers(&self, extents: &[pb::Extent]) -> Vec<Vec<ServerId>> {
+        let mut infos = BTreeMap::new();
+        let mut awaited = Vec::new();
+        for extent in extents {
+            let Some(Source::Chunk(at)) = &extent.source else {
+                awaited.push(Vec::new());
+                continue;
+            };
+            let info = match infos.entry(at.chunk) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(new) => new.insert(self.fetcher.fresh_info(ChunkId(at.chunk)).await),
+            };
+            let servers = info.as_ref().map(|info| info.awaited_servers(at.off, extent.len));
+            awaited.push(servers.unwrap_or_default().to_vec());
+        }
+        awaited
     }
 }
 

@@ -125,6 +125,8 @@ pub enum Feature {
     GuardedSettings,
     /// A new session can take the place of one whose client was only silent.
     Resumption,
+    /// The masters know whether the scheduled jobs of a store have failed.
+    JobReports,
 }
 
 impl Feature {
@@ -141,7 +143,7 @@ impl Feature {
             | DefaultMoveLimit | Disks | Clocks | Objects | WholeVolumes | OwnerQuotas => RULES_0_4,
             ObjectDeadlines | Invitations | Sending | BucketSettings | ManySubdirs | Feeds
             | Rates | Claims => RULES_0_5,
-            GuardedSettings | Resumption => RULES_0_6,
+            GuardedSettings | Resumption | JobReports => RULES_0_6,
         }
     }
 

@@ -112,6 +112,8 @@ pub enum Purpose {
     Create(u32),
     /// To write a file that exists, from empty.
     Overwrite,
+    /// To write a file that exists, and keep its other bytes.
+    Update,
 }
 
 /// An open file. Offsets and lengths are bytes.
@@ -138,6 +140,8 @@ pub trait OpenFile: Any {
     fn copy_to(&self, from: u64, target: &dyn OpenFile, to: u64, len: u64) -> io::Result<u64>;
     /// ftruncate(2).
     fn set_len(&self, len: u64) -> io::Result<()>;
+    /// fsync(2).
+    fn sync(&self) -> io::Result<()>;
     /// close(2), which reports a write-back that has failed. Dropping the file loses that error.
     fn close(self: Box<Self>) -> io::Result<()>;
 }

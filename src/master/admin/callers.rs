@@ -193,13 +193,17 @@ fn outlasts_enforcement(call: &Call) -> bool {
     }
 }
 
-/// Whether the call takes a snapshot of the export's volume for a store, or says that the store has it.
+/// Whether the call takes a snapshot of the export's volume for a store, asks for the volume's settings, or
+/// reports about the store.
 fn is_for_senders(grant: pb::Grant, request: &pb::SnapshotRequest) -> bool {
-    use pb::snapshot_cmd::Kind::{Sent, Take};
+    use pb::snapshot_cmd::Kind::{Report, Sent, Take};
     let kind = request.command.as_ref().and_then(|command| command.kind.as_ref());
     request.path.is_empty()
         && InodeId(request.base) == InodeId(grant.volume).max(ROOT)
-        && matches!(kind, Some(Take(pb::SnapshotRow { send: Some(_), .. }) | Sent(_)))
+        && matches!(
+            kind,
+            None | Some(Take(pb::SnapshotRow { send: Some(_), .. }) | Sent(_) | Report(_))
+        )
 }
 
 /// Whether this is a command on an inode that the export's mounts may use in this way.
@@ -221,7 +225,11 @@ fn is_for_mounts(shared: &Shared, export: &pb::ExportRow, call: &Call) -> Result
         Call::FileInfo(request) if request.path.is_empty() => (request.base, READ),
         // Questions about the inode's volume need no permission, like statfs(2).
         Call::Quota(it) if it.path.is_empty() && !it.is_change() => (it.base, 0),
-        Call::Snapshot(it) if it.path.is_empty() && it.command.is_none() => (it.base, 0),
+        Call::Snapshot(it)
+            if it.path.is_empty() && it.command.is_none() && it.settings_after.is_none() =>
+        {
+            (it.base, 0)
+        }
         Call::Snapshot(it) if export.sends => return Ok(is_for_senders(pass.grant, it)),
         Call::SetClass(request) if request.path.is_empty() && !pass.grant.read_only => {
             (request.base, WRITE)

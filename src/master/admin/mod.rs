@@ -29,6 +29,7 @@ mod quotas;
 mod regions;
 mod scrubs;
 mod service;
+mod settings;
 mod snapshots;
 #[cfg(test)]
 mod tests;

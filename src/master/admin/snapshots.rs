@@ -21,7 +21,9 @@ pub(super) fn describe(request: &pb::SnapshotRequest) -> Option<String> {
     let path = text(request.path.strip_prefix(b"/").unwrap_or(&request.path));
     Some(match request.command.as_ref()?.kind.as_ref()? {
         // An hourly sender would fill the list.
-        Kind::Take(pb::SnapshotRow { send: Some(_), .. }) | Kind::Sent(_) => return None,
+        Kind::Take(pb::SnapshotRow { send: Some(_), .. }) | Kind::Sent(_) | Kind::Report(_) => {
+            return None;
+        }
         Kind::Lock(lock) => {
             format!("locked the snapshot {} of /{path} for {}", text(&lock.name), span(lock.for_ms))
         }
@@ -46,6 +48,12 @@ pub(super) async fn carry_out(
         if request.flushes {
             reply.silent = snapshots::flush_mounts(shared, volume).await?;
         }
+        if let Some(after) = request.settings_after {
+            let view = shared.raft.view();
+            let classes = super::classes::list_classes(&view, shared)?;
+            let page = move || super::settings::page(&view, volume, &classes, &after);
+            reply.settings = Some(shared.aside(page).await?);
+        }
         let view = shared.raft.view();
         if request.with_sizes {
             reply = shared
@@ -69,6 +77,11 @@ pub(super) async fn carry_out(
             let send = send.map(|mark| copies::begin(shared, volume, &mark)).transpose()?;
             let new = pb::SnapshotRow { name, nonce, send, ..Default::default() };
             snapshots::take(shared, volume, new).await?
+        }
+        Kind::Report(report) => {
+            vet_rules(shared, Feature::JobReports)?;
+            let report = Kind::Report(copies::clipped(&report));
+            (snapshots::commit(shared, volume, report).await?, Vec::new())
         }
         other => (snapshots::commit(shared, volume, other).await?, Vec::new()),
     };
@@ -166,6 +179,7 @@ fn listed(shared: &Shared, volume: u64) -> Result<pb::SnapshotReply, TableError>
         history: history_of(view, volume)?.into(),
         trash_bytes: counters.trash_bytes,
         steady_ns: shared.raft.steady_ns(),
+        settings: None,
     })
 }
 

@@ -5,7 +5,7 @@ use super::{snapshots, volumes};
 use crate::Shared;
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{self, SendMark, SnapshotRow, snapshot_cmd::Kind};
-use mooseng_namespace::tables::{Snapshots, Volumes};
+use mooseng_namespace::tables::{Exports, Snapshots, Volumes};
 use mooseng_namespace::{is_replaced, snapshots_of};
 use mooseng_tables::{Read, TableError, View};
 use mooseng_wire::Refusal;
@@ -19,15 +19,23 @@ const TEXT_BYTES: usize = 256;
 pub(crate) fn begin(shared: &Shared, volume: u64, asked: &SendMark) -> Result<SendMark, Refusal> {
     let all = snapshots_of(&shared.raft.view(), volume).map_err(shared.stops())?;
     let store = pb::clip(&asked.store, TEXT_BYTES);
-    let mut marks = all.into_iter().filter_map(|one| one.send);
-    let unsent = marks.find(|mark| mark.store == store && !mark.is_sent);
+    let mut marks = Vec::from_iter(all.into_iter().filter_map(|one| one.send));
+    marks.retain(|mark| mark.store == store);
+    let unsent = marks.iter().find(|mark| !mark.is_sent);
     Ok(SendMark {
         store,
         place: pb::clip(&asked.place, TEXT_BYTES),
         age_max_ms: asked.age_max_ms,
         begun_ns: unsent.map_or(shared.raft.clock_ns().cast_signed(), |mark| mark.begun_ns),
+        failures: marks.last().map(|mark| mark.failures.clone()).unwrap_or_default(),
         ..SendMark::default()
     })
+}
+
+/// The report with texts of a bounded length.
+pub(crate) fn clipped(report: &pb::JobReport) -> pb::JobReport {
+    let [place, why] = [&report.place, &report.why].map(|text| pb::clip(text, TEXT_BYTES));
+    pb::JobReport { place, job: report.job, why }
 }
 
 /// Deletes the volume's snapshots that later ones of their stores have replaced. A snapshot that is
@@ -66,4 +74,17 @@ pub(super) fn status(shared: &Shared, view: &View) -> Result<Vec<pb::CopyStatus>
         }
     }
     Ok(copies.into_values().collect())
+}
+
+/// The exports for sending whose volume has no snapshot for any store.
+pub(super) fn idle_senders(view: &View) -> Result<Vec<String>, TableError> {
+    let mut idle = Vec::new();
+    for row in view.range::<Exports>(&Vec::new(), None) {
+        let (_, export) = row?;
+        let volume = export.grant.unwrap_or_default().volume;
+        if export.sends && snapshots_of(view, volume)?.iter().all(|one| one.send.is_none()) {
+            idle.push(export.name);
+        }
+    }
+    Ok(idle)
 }

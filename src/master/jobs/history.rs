@@ -37,6 +37,7 @@ pub(crate) fn status(shared: &Shared, view: &View) -> Result<pb::HistoryStatus, 
         gives_way: room::is_missing(shared)
             && settings(view)?.iter().any(|(_, history)| *history >= History::Removals),
         copies: super::copies::status(shared, view)?,
+        idle_senders: super::copies::idle_senders(view)?,
     })
 }
 

@@ -56,6 +56,7 @@ impl State<'_> {
             Kind::Release(name) => self.release_snapshot(cmd.volume, name),
             Kind::Lock(lock) => self.lock_snapshot(cmd.volume, lock),
             Kind::Sent(sent) => self.mark_sent(cmd.volume, *sent),
+            Kind::Report(report) => self.report_job(cmd.volume, report),
             Kind::Purge(id) => self.purge(*id),
             Kind::History(history) => self.set_history(cmd.volume, *history),
             Kind::Mark(_) => self.mark(false),
@@ -133,8 +134,23 @@ impl State<'_> {
         let mark = one.send.as_mut().ok_or(Errno::ENOENT)?;
         mark.is_sent = true;
         mark.lacking_files = sent.lacking_files;
+        mark.failures.retain(|failure| failure.job() != pb::StoreJob::Send);
         self.db.put::<Snapshots>(&(volume, one.id), &one)?;
         Ok(one.id)
+    }
+
+    /// Records the result of a job in all snapshots for its store, because either may be the one that stays.
+    fn report_job(&mut self, volume: u64, report: &pb::JobReport) -> Outcome<u64> {
+        refuse_if(!self.has(mooseng_core::posix::Feature::JobReports), Errno::EINVAL)?;
+        let failure = pb::JobFailure { job: report.job().into(), why: report.why.clone() };
+        for mut one in snapshots_of(self.db, volume)? {
+            if let Some(mark) = one.send.as_mut().filter(|mark| mark.place == report.place) {
+                mark.failures.retain(|old| old.job != failure.job);
+                mark.failures.extend((!failure.why.is_empty()).then(|| failure.clone()));
+                self.db.put::<Snapshots>(&(volume, one.id), &one)?;
+            }
+        }
+        Ok(0)
     }
 
     /// The later snapshot may have gone since the leader has seen it.

@@ -20,6 +20,12 @@ pub struct Manifest {
     /// an interrupted sender goes on with it
     #[prost(message, optional, tag = "6")]
     pub unfinished: ::core::option::Option<Copy>,
+    /// A checksum of the store's listing, if the sender knows that the copies above lack none of their objects.
+    #[prost(fixed64, optional, tag = "7")]
+    pub inventory: ::core::option::Option<u64>,
+    /// unless 0, the root's inode in `cluster`; it and `top` change places in all rows
+    #[prost(uint64, tag = "8")]
+    pub source_top: u64,
 }
 /// The files of a volume at one snapshot.
 #[allow(clippy::all)]
@@ -45,6 +51,9 @@ pub struct Copy {
     /// the sender takes no bytes from earlier copies
     #[prost(bool, tag = "7")]
     pub is_full: bool,
+    /// all its inodes have their storage class
+    #[prost(bool, tag = "8")]
+    pub has_classes: bool,
 }
 /// The object prunes/NUMBER. Of the manifests up to `upto` only those in `kept` count.
 #[allow(clippy::all)]
@@ -129,6 +138,9 @@ pub struct Inode {
     /// of a symbolic link
     #[prost(bytes = "bytes", tag = "9")]
     pub target: ::prost::bytes::Bytes,
+    /// the id of its storage class; 0 is the default class
+    #[prost(uint32, optional, tag = "14")]
+    pub class: ::core::option::Option<u32>,
     /// Only senders use the rest.
     #[prost(int64, tag = "10")]
     pub ctime_ns: i64,
@@ -140,4 +152,32 @@ pub struct Inode {
     /// in an unfinished copy: the bytes from this offset on are still the old ones
     #[prost(uint64, optional, tag = "13")]
     pub sent_to: ::core::option::Option<u64>,
+}
+/// What an unfinished `mooseng receive` keeps in its target directory. It is no object of the store.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Journal {
+    /// the id of the store
+    #[prost(string, tag = "1")]
+    pub store: ::prost::alloc::string::String,
+    /// the path that is restored
+    #[prost(bytes = "bytes", tag = "2")]
+    pub only: ::prost::bytes::Bytes,
+    /// the time by which the user has chosen the copy, as typed
+    #[prost(string, tag = "3")]
+    pub at: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub copy: u64,
+    /// a journal that was copied to another directory does not count
+    #[prost(uint64, tag = "5")]
+    pub target_inode: u64,
+    /// the boot id of the machine at the first attempt
+    #[prost(string, tag = "6")]
+    pub boot: ::prost::alloc::string::String,
+    /// the file of the copy that is being written
+    #[prost(uint64, tag = "7")]
+    pub partial_inode: u64,
+    /// so many of its bytes, in the order of the restore, are durable
+    #[prost(uint64, tag = "8")]
+    pub partial_bytes: u64,
 }

@@ -1,6 +1,6 @@
 //! Reads the bytes of files from the cluster, and puts them into packs and rows.
 
-use super::run::{Run, ask};
+use super::run::Run;
 use crate::rows::{self, Extent, Kind, NO_PACK};
 use crate::{Error, pb};
 use bytes::Bytes;
@@ -68,13 +68,13 @@ impl Run<'_, '_> {
             }
             Some(batch).filter(|batch| !batch.is_empty())
         });
-        let client = self.sender.client.clone();
+        let reader = self.sender.reader.clone();
         // Tasks go on reading while the sender waits for the store.
         let reads = batches.map(move |batch| {
-            let client = client.clone();
+            let reader = reader.clone();
             seam::spawn(async move {
                 let extents = Vec::from_iter(batch.iter().map(|piece| piece.extent.clone()));
-                Vec::from_iter(batch.into_iter().zip(client.read_extents(&extents).await))
+                Vec::from_iter(batch.into_iter().zip(reader.read(&extents).await))
             })
         });
         let mut reads = stream::iter(reads).boxed().buffered(BATCHES_AHEAD);
@@ -84,6 +84,7 @@ impl Run<'_, '_> {
                     Ok(bytes) => Some(bytes),
                     Err(_) => self.read_again(piece.file, &piece.extent).await?,
                 };
+                self.cut(piece.file, piece.extent.file_off, piece.end()).await?;
                 self.put(piece.file, &piece.extent, bytes).await?;
                 let mut row =
                     rows::inode(&self.tree, piece.file).await?.ok_or_else(rows::malformed)?;
@@ -95,7 +96,8 @@ impl Run<'_, '_> {
         Ok(())
     }
 
-    /// Gives the range of an extent these bytes. Without them it is recorded as lacking.
+    /// Gives the range of an extent, which is a hole now, these bytes. Without them it is recorded as
+    /// lacking.
     async fn put(
         &mut self,
         file: u64,
@@ -103,7 +105,6 @@ impl Run<'_, '_> {
         bytes: Option<Vec<Bytes>>,
     ) -> Result<(), Error> {
         let fs::Extent { file_off: at, len, .. } = *range;
-        self.cut(file, at, at + len).await?;
         let span = match bytes {
             Some(hole) if hole.is_empty() => return Ok(()),
             Some(bytes) => self.sender.writer.add(&bytes).await?,
@@ -113,7 +114,8 @@ impl Run<'_, '_> {
                 pb::Span { pack: NO_PACK, offset: 0, len }
             }
         };
-        self.unsaved += len;
+        // Lacking bytes take no room, and cost no time when they are tried again.
+        self.unsaved += if span.pack == NO_PACK { 0 } else { len };
         self.sender.progress.bytes.fetch_add(len, Relaxed);
         let mut extent = Extent { at, span };
         if at > 0
@@ -143,7 +145,7 @@ impl Run<'_, '_> {
                 break;
             }
             let read: Result<Vec<_>, Errno> =
-                self.sender.client.read_extents(&extents).await.into_iter().collect();
+                self.sender.reader.read(&extents).await.into_iter().collect();
             if let Ok(read) = read {
                 let mut bytes = vec![0; range.len as usize];
                 for (extent, parts) in extents.iter().zip(read) {
@@ -163,7 +165,7 @@ impl Run<'_, '_> {
         let mut next = Some(DeltaPlace { inode: file, goes_on: true, xattr: None, at: from });
         while let Some(place) = next.take().filter(|place| place.at < to) {
             let query = ChangesQuery { from: 0, wanted: vec![place], ..self.query() };
-            for delta in ask(self.sender.client, query).await?.deltas {
+            for delta in self.ask(query).await?.deltas {
                 let within = delta.extents.iter().filter(|extent| extent.file_off < to);
                 extents.extend(within.map(|extent| clip(extent, from, to)));
                 next = delta.next;
@@ -186,6 +188,7 @@ impl Run<'_, '_> {
                 if span.pack == NO_PACK {
                     let range = fs::Extent { file_off: at, len: span.len, source: None };
                     let bytes = self.read_again(file, &range).await?;
+                    self.cut_unsaved(file, at, at + span.len).await?;
                     self.put(file, &range, bytes).await?;
                     self.save_if_due().await?;
                 }

@@ -5,11 +5,12 @@
 
 use super::Sender;
 use super::content::Piece;
+use crate::packs::pieces;
+use crate::renumbering::Renumbering;
 use crate::rows::{self, Extent, Kind, NO_PACK};
 use crate::tree::{Scan, Tree};
-use crate::{Error, pb};
+use crate::{Error, bearable, pb};
 use bytes::Bytes;
-use mooseng_client::Client;
 use mooseng_core::errno::Errno;
 use mooseng_core::pb::{Attr, ChangesQuery, ChangesResult, Delta, DeltaPlace, FileKind, NewName};
 use mooseng_core::{guard, mark, shrunk};
@@ -18,7 +19,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// One query asks for the deltas of so many inodes.
-const BATCH_INODES: usize = 1024;
+pub(super) const BATCH_INODES: usize = 1024;
 /// The sender writes a manifest after so many bytes of files, or when its edits take so much memory.
 const CHECKPOINT_BYTES: u64 = 256 << 20;
 const CHECKPOINT_EDIT_BYTES: usize = 64 << 20;
@@ -36,16 +37,6 @@ pub struct Run<'a, 'b> {
     pub(super) unsaved: u64,
     /// The files with bytes that this run could not read.
     pub(super) unreadable: BTreeSet<u64>,
-}
-
-/// Asks the masters about a copy's snapshot.
-pub async fn ask(client: &Client, query: ChangesQuery) -> Result<ChangesResult, Error> {
-    client.changes(query).await.map_err(|errno| {
-        Error::Refused(match errno {
-            Errno::ESTALE => "the snapshot was deleted while it was sent: repeat the command".to_owned(),
-            _ => format!("the masters do not say what has changed ({errno}): see `mooseng status`, and repeat the command"),
-        })
-    })
 }
 
 fn row_of(attr: &Attr, target: Bytes, snapshot: u64) -> pb::Inode {
@@ -71,6 +62,7 @@ fn row_of(attr: &Attr, target: Bytes, snapshot: u64) -> pb::Inode {
         atime_ns,
         mtime_ns,
         target,
+        class: Some(attr.class),
         ctime_ns,
         change,
         snapshot,
@@ -99,14 +91,32 @@ impl<'a, 'b> Run<'a, 'b> {
         ChangesQuery { inode, from: self.copy.from, to: self.copy.snapshot, ..Default::default() }
     }
 
+    /// Asks the masters about the copy's snapshot. Inodes have the numbers of the store.
+    pub(super) async fn ask(&self, mut query: ChangesQuery) -> Result<ChangesResult, Error> {
+        let client = self.sender.client;
+        let renumbering =
+            Renumbering { top: self.sender.manifest.top, source_top: client.root().get() };
+        renumbering.query(&mut query);
+        let mut result = client.changes(query).await.map_err(|errno| {
+            Error::Refused(match errno {
+                Errno::ESTALE => "the snapshot was deleted while it was sent: repeat the command".to_owned(),
+                _ => format!("the masters do not say what has changed ({errno}): see `mooseng status`, and repeat the command"),
+            })
+        })?;
+        renumbering.result(&mut result);
+        Ok(result)
+    }
+
     /// Sends all changes. Returns the copy for the next manifest.
     pub async fn finish(mut self) -> Result<pb::Copy, Error> {
+        self.leave_damage().await?;
+        self.send_settings().await?;
         if self.copy.from == 0 {
             self.want(self.sender.manifest.top);
         }
         let mut next = None;
         loop {
-            let page = ask(self.sender.client, ChangesQuery { next, ..self.query() }).await?;
+            let page = self.ask(ChangesQuery { next, ..self.query() }).await?;
             page.inodes.into_iter().for_each(|inode| self.want(inode));
             for lost in page.names {
                 self.tree.set(rows::name_key(lost.dir, lost.was, &lost.name), None);
@@ -121,8 +131,44 @@ impl<'a, 'b> Run<'a, 'b> {
                 break;
             }
         }
+        self.add_classes().await?;
         self.copy.lacking_files = self.retry_lacking().await?;
         self.commit().await
+    }
+
+    /// Makes the tree independent of the store's damaged objects. Lost bytes of files become lacking ones,
+    /// which the sender reads again at the end.
+    async fn leave_damage(&mut self) -> Result<(), Error> {
+        let survey = self.sender.survey.clone();
+        if self.copy.root.is_none() || survey.is_sound() {
+            return Ok(());
+        }
+
+        mark!("sender repairs a copy");
+        for span in &survey.weak_nodes {
+            if bearable(self.tree.renew(*span).await)?.is_ok() {
+                self.save_if_due().await?;
+            }
+        }
+
+        let mut rows = rows::scan_all();
+        while let Some(row) = rows.next(&self.tree).await? {
+            if let Some(extent) = Extent::of(&row)? {
+                self.forget_lost_bytes(rows::inode_of(&row.key)?, extent).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Marks those parts of an extent of the tree as lacking that the store has lost.
+    async fn forget_lost_bytes(&mut self, file: u64, extent: Extent) -> Result<(), Error> {
+        let lost = Vec::from_iter(self.sender.survey.damage.within(extent.span).flat_map(pieces));
+        for pb::Span { offset, len, .. } in lost {
+            let at = extent.at + (offset - extent.span.offset);
+            self.cut_unsaved(file, at, at + len).await?;
+            self.set_extent(file, Extent { at, span: pb::Span { pack: NO_PACK, offset: 0, len } });
+        }
+        self.save_if_due().await
     }
 
     async fn commit(&mut self) -> Result<pb::Copy, Error> {
@@ -136,8 +182,9 @@ impl<'a, 'b> Run<'a, 'b> {
         if self.unsaved >= bytes || self.tree.edit_bytes >= shrunk!(CHECKPOINT_EDIT_BYTES, 4096) {
             mark!("unfinished copy saved");
             self.unsaved = 0;
-            self.sender.manifest.unfinished = Some(self.commit().await?);
-            self.sender.write_manifest().await?;
+            let unfinished = Some(self.commit().await?);
+            let manifest = pb::Manifest { unfinished, ..self.sender.manifest.clone() };
+            self.sender.write_manifest(manifest).await?;
         }
         Ok(())
     }
@@ -160,7 +207,7 @@ impl<'a, 'b> Run<'a, 'b> {
         wanted.sort_by_key(|place| (place.inode, place.goes_on));
         wanted.dedup();
         let query = ChangesQuery { wanted: wanted.clone(), ..self.query() };
-        let deltas = ask(self.sender.client, query).await?.deltas;
+        let deltas = self.ask(query).await?.deltas;
         let unanswered = wanted.split_off(deltas.len().min(wanted.len()));
         self.wanted.extend(unanswered);
         let mut pieces = Vec::new();
@@ -233,24 +280,41 @@ impl<'a, 'b> Run<'a, 'b> {
         if guard!(CUT_BYTES_STAY_IN_COPY, old.is_some_and(|old| old.size > row.size)) {
             self.cut(id, row.size, u64::MAX).await?;
         }
-        let Some(last) = &self.last else { return Ok(row) };
-        // A restored cluster may have counted other changes up to the same number.
-        let version = |it: &pb::Inode| (it.change, it.ctime_ns, it.mtime_ns, it.size);
-        if row.sent_to.is_some()
-            && rows::inode(last, id).await?.is_some_and(|it| version(&it) == version(&row))
-        {
-            mark!("file taken from the last copy");
-            let mut extents = rows::extents_after(id, 0);
-            while let Some(last) = &self.last
-                && let Some(extent) = Extent::next(&mut extents, last).await?
-            {
-                self.set_extent(id, extent);
-                self.save_if_due().await?;
+        if row.sent_to.is_some() {
+            match bearable(self.take_from_last(id, &row).await)? {
+                Ok(false) => {}
+                Ok(true) => {
+                    self.sender.progress.bytes.fetch_add(attr.allocated, Relaxed);
+                    row.sent_to = None;
+                }
+                // The rows of the last copy are lost, so the file is sent again.
+                Err(_) => self.cut(id, 0, u64::MAX).await?,
             }
-            self.sender.progress.bytes.fetch_add(attr.allocated, Relaxed);
-            row.sent_to = None;
         }
         Ok(row)
+    }
+
+    /// In a walk over all files, gives a file its extents of the last copy, unless it has changed.
+    /// Returns whether it has done so.
+    async fn take_from_last(&mut self, id: u64, row: &pb::Inode) -> Result<bool, Error> {
+        let Some(last) = &self.last else { return Ok(false) };
+        // A restored cluster may have counted other changes up to the same number.
+        let version = |it: &pb::Inode| (it.change, it.ctime_ns, it.mtime_ns, it.size);
+        if rows::inode(last, id).await?.is_none_or(|it| version(&it) != version(row)) {
+            return Ok(false);
+        }
+
+        mark!("file taken from the last copy");
+        // An interrupted sender may have split these extents at other damage.
+        self.cut(id, 0, u64::MAX).await?;
+        let mut extents = rows::extents_after(id, 0);
+        while let Some(last) = &self.last
+            && let Some(extent) = Extent::next(&mut extents, last).await?
+        {
+            self.set_extent(id, extent);
+            self.forget_lost_bytes(id, extent).await?;
+        }
+        Ok(true)
     }
 
     pub(super) fn set_inode(&mut self, id: u64, row: &pb::Inode) {
@@ -270,13 +334,28 @@ impl<'a, 'b> Run<'a, 'b> {
         let mut extents = rows::extents_after(file, from);
         while let Some(old) = Extent::next(&mut extents, &self.tree).await?.filter(|it| it.at < to)
         {
-            self.tree.set(old.key(file), None);
-            for rest in [old.within(0, from), old.within(to, u64::MAX)].into_iter().flatten() {
-                self.set_extent(file, rest);
-            }
+            self.cut_extent(file, old, from, to);
             self.save_if_due().await?;
         }
         Ok(())
+    }
+
+    /// [`Run::cut`] that writes no manifest, for a caller that fills the hole at once. A resumed sender
+    /// would not know of the hole, because the file has not changed.
+    pub(super) async fn cut_unsaved(&mut self, file: u64, from: u64, to: u64) -> Result<(), Error> {
+        let mut extents = rows::extents_after(file, from);
+        while let Some(old) = Extent::next(&mut extents, &self.tree).await?.filter(|it| it.at < to)
+        {
+            self.cut_extent(file, old, from, to);
+        }
+        Ok(())
+    }
+
+    fn cut_extent(&mut self, file: u64, old: Extent, from: u64, to: u64) {
+        self.tree.set(old.key(file), None);
+        for rest in [old.within(0, from), old.within(to, u64::MAX)].into_iter().flatten() {
+            self.set_extent(file, rest);
+        }
     }
 
     async fn delete_rows(&mut self, mut rows: Scan) -> Result<(), Error> {

@@ -232,6 +232,16 @@ groups:
         for: 15s
         labels: { severity: warning }
         annotations: { summary: "The newest copy of a volume in a store lacks bytes that could not be read. `mooseng health` names the remedy." }
+      - alert: MooseNGCopyMissing
+        expr: max without (instance) (mooseng_cluster_problems{check="copy_missing"}) > 0
+        for: 15s
+        labels: { severity: warning }
+        annotations: { summary: "An export for off-site backups exists, but its volume has none. `mooseng health` names the remedy." }
+      - alert: MooseNGCopyJobFailed
+        expr: max without (instance) (mooseng_cluster_problems{check="copy_job_failed"}) > 0
+        for: 15s
+        labels: { severity: warning }
+        annotations: { summary: "The last scheduled backup, verification or pruning of a store has failed. `mooseng health` names the remedy." }
       - alert: MooseNGDiskInClear
         expr: max without (instance) (mooseng_cluster_problems{check="disk_in_clear"}) > 0
         for: 15s

@@ -1,17 +1,19 @@
 //! `mooseng send`, `receive` and `prune`, and the bucket of `mooseng backup`.
 
 pub(crate) mod backups;
+pub(crate) mod offsite;
 pub(crate) mod prune;
 pub(crate) mod receive;
+mod restore;
 pub(crate) mod send;
 mod store;
+mod volumes;
 
 use indicatif::{ProgressBar, ProgressStyle};
 use mooseng_offsite::{Archive, Error, pb};
 use mooseng_process::fail::Fail;
 use serde::Serialize;
 use std::path::PathBuf;
-use std::sync::Arc;
 
 /// More threads would only wait for the store.
 const THREADS_MAX: usize = 4;
@@ -28,11 +30,11 @@ struct Place {
 }
 
 impl Place {
-    async fn open(&self) -> Result<(Arc<store::Outside>, Archive), Fail> {
+    async fn open(&self) -> Result<(store::Outside, Archive), Fail> {
         let key = crate::cli::key::read(&self.key)?;
-        let store = Arc::new(store::Outside::open(&self.store)?);
+        let store = store::Outside::open(&self.store)?;
         let archive =
-            Archive::open(store.clone(), key).await.map_err(|error| self.failed(&error))?;
+            Archive::open(store.objects.clone(), key).await.map_err(|error| self.failed(&error))?;
         Ok((store, archive))
     }
 

@@ -8,11 +8,11 @@ use mooseng_process::fail::Fail;
 use mooseng_process::out;
 use serde_json::json;
 
-#[derive(clap::Args)]
-#[command(group = clap::ArgGroup::new("schedule").required(true).multiple(true).args(["last", "hourly", "daily", "weekly", "monthly", "yearly"]))]
-pub(crate) struct Args {
-    #[command(flatten)]
-    place: Place,
+/// The flags of a retention schedule.
+pub(super) const RETENTION: [&str; 6] = ["last", "hourly", "daily", "weekly", "monthly", "yearly"];
+
+#[derive(clap::Args, Clone, Copy)]
+pub(super) struct Retention {
     /// Keep so many of the latest copies; the newest one always stays
     #[arg(long, value_name = "COUNT", default_value_t = 0, hide_default_value = true)]
     last: usize,
@@ -31,33 +31,62 @@ pub(crate) struct Args {
     /// The same for years
     #[arg(long, value_name = "COUNT", default_value_t = 0, hide_default_value = true)]
     yearly: usize,
+}
+
+impl Retention {
+    /// The flags that keep anything, as typed for `mooseng prune`.
+    pub(super) fn flags(self) -> Vec<String> {
+        let Retention { last, hourly, daily, weekly, monthly, yearly } = self;
+        let all = RETENTION.into_iter().zip([last, hourly, daily, weekly, monthly, yearly]);
+        all.filter(|(_, count)| *count > 0)
+            .map(|(flag, count)| format!("--{flag} {count}"))
+            .collect()
+    }
+}
+
+#[derive(clap::Args)]
+#[command(group = clap::ArgGroup::new("schedule").required(true).multiple(true).args(RETENTION))]
+pub(crate) struct Args {
+    #[command(flatten)]
+    place: Place,
+    #[command(flatten)]
+    retention: Retention,
     /// Show what would stay, and change nothing
     #[arg(long)]
     dry_run: bool,
     /// Give up the copies whose list of files is damaged
     #[arg(long)]
     drop_damaged: bool,
+    /// Give up the copies that have lost bytes of files, if a later copy is intact
+    #[arg(long)]
+    drop_incomplete: bool,
+    /// Give up what an interrupted sender has stored; a sender that is still running fails
+    #[arg(long)]
+    drop_unfinished: bool,
 }
 
 pub(crate) fn run(common: &Common, args: &Args) -> Result<(), Fail> {
-    let Args { last, hourly, daily, weekly, monthly, yearly, .. } = *args;
+    let Retention { last, hourly, daily, weekly, monthly, yearly } = args.retention;
     let schedule = Schedule { last, hourly, daily, weekly, monthly, yearly };
-    let options = Options { schedule, drops_damaged: args.drop_damaged, is_dry: args.dry_run };
+    let options = Options {
+        schedule,
+        drops_damaged: args.drop_damaged,
+        drops_incomplete: args.drop_incomplete,
+        drops_unfinished: args.drop_unfinished,
+        is_dry: args.dry_run,
+    };
     super::wait(async {
         let (store, archive) = args.place.open().await?;
         let report = prune(&archive, options).await.map_err(|error| args.place.failed(&error))?;
-        if !args.dry_run {
-            store.remove_unfinished(report.upto);
+        if let Some(directory) = store.directory.filter(|_| !args.dry_run) {
+            directory.remove_unfinished(report.upto);
         }
         tell(common, &report, args.dry_run)
     })
 }
 
-fn tell(
-    common: &Common,
-    Report { kept, dropped, freed_bytes, losses, .. }: &Report,
-    is_dry: bool,
-) -> Result<(), Fail> {
+fn tell(common: &Common, report: &Report, is_dry: bool) -> Result<(), Fail> {
+    let Report { kept, dropped, incomplete, freed_bytes, losses, .. } = report;
     if is_dry && !common.json {
         let mut all = Vec::from_iter(
             kept.iter().map(|it| (it, "stays")).chain(dropped.iter().map(|it| (it, "goes"))),
@@ -68,8 +97,12 @@ fn tell(
         };
         out::table(&["COPY", "TIME", ""], all.into_iter().map(row));
     }
-    let value =
-        json!({ "kept": listed(kept), "dropped": listed(dropped), "freed_bytes": freed_bytes });
+
+    let value = json!({
+        "kept": listed(kept), "dropped": listed(dropped), "freed_bytes": freed_bytes,
+        "incomplete": Vec::from_iter(incomplete.iter().map(|(number, _)| number)),
+        "dropped_unfinished": report.has_dropped_unfinished,
+    });
     let (kept, dropped, freed) = (kept.len(), dropped.len(), out::size(*freed_bytes));
     let text = match is_dry {
         true => format!(
@@ -78,7 +111,22 @@ fn tell(
         false => format!("{kept} copies stay, {dropped} are gone, and {freed} are freed"),
     };
     common.print(&value, &text);
-    losses.iter().for_each(|loss| eprintln!("lost: {loss}"));
+
+    if report.has_dropped_unfinished {
+        let verb = if is_dry { "would be" } else { "was" };
+        eprintln!(
+            "mooseng: the unfinished copy {verb} dropped; the next `mooseng send` begins a new one"
+        );
+    }
+    losses.iter().for_each(|loss| eprintln!("lost: {}", out::plain(&loss.to_string())));
+    for (number, loss) in incomplete {
+        eprintln!("copy {number} is incomplete: {}", out::plain(&loss.to_string()));
+    }
+    if !incomplete.is_empty() {
+        return Err(Fail::new(
+            "the store is damaged, and no intact copy was dropped in favour of an incomplete one: `mooseng receive --verify` names the files, `mooseng send` makes a whole copy, and then --drop-incomplete gives up the others",
+        ));
+    }
     if !losses.is_empty() {
         return Err(Fail::new("the store is damaged: `mooseng receive --verify` names the files"));
     }

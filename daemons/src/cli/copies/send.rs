@@ -3,6 +3,8 @@
 use super::{Copy, Place};
 use crate::cli::Common;
 use crate::nodes;
+use mooseng_client::Client;
+use mooseng_client::connection::connect_after_restore;
 use mooseng_offsite::send::{Options, Progress, Report, send};
 use mooseng_process::fail::Fail;
 use mooseng_process::{out, units};
@@ -10,7 +12,8 @@ use serde_json::json;
 use std::convert::Infallible;
 use std::fs::{File, TryLockError};
 use std::os::unix::ffi::OsStrExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -34,6 +37,9 @@ pub(crate) struct Args {
     /// Send all bytes again, and rely on nothing in the store
     #[arg(long)]
     full: bool,
+    /// Go on with a store that has the copies of another volume, which this one replaces
+    #[arg(long)]
+    take_over: bool,
 }
 
 pub(crate) fn run(common: &Common, args: &Args) -> Result<(), Fail> {
@@ -45,8 +51,6 @@ pub(crate) fn run(common: &Common, args: &Args) -> Result<(), Fail> {
     let age_max_ms = units::time_ms(&args.alert_after).filter(|ms| *ms > 0).ok_or_else(|| {
         Fail::usage(format!("--alert-after: `{}` is no time such as 36h or 7d", args.alert_after))
     })?;
-    let mut limits = std::sync::Arc::unwrap_or_clone(nodes::limits(&common.load()?)?);
-    limits.data_cache_bytes = CACHE_BYTES;
     // A second sender would harm no copy, but each would spoil the work of the other.
     let credential = File::open(&args.export);
     if credential.as_ref().is_ok_and(|it| matches!(it.try_lock(), Err(TryLockError::WouldBlock))) {
@@ -55,7 +59,7 @@ pub(crate) fn run(common: &Common, args: &Args) -> Result<(), Fail> {
     }
     super::wait(async {
         let (store, archive) = args.place.open().await?;
-        if store.dir.as_deref().is_some_and(mooseng_trees::is_on_mount) {
+        if store.directory.as_ref().is_some_and(|it| mooseng_trees::is_on_mount(&it.path)) {
             eprintln!(
                 "mooseng: the store lies on a MooseNG mount, and is lost together with that cluster"
             );
@@ -65,9 +69,9 @@ pub(crate) fn run(common: &Common, args: &Args) -> Result<(), Fail> {
             age_max_ms,
             bytes_per_second,
             is_full: args.full,
+            takes_over: args.take_over,
         };
-        let client =
-            mooseng_client::connection::connect(&args.export, limits).await.map_err(Fail::new)?;
+        let client = connect(common, &args.export).await?;
         let progress = Progress::default();
         let sent = tokio::select! {
             sent = send(&client, &archive, &options, &progress) => sent,
@@ -75,8 +79,19 @@ pub(crate) fn run(common: &Common, args: &Args) -> Result<(), Fail> {
         };
         // The session has changed nothing, so its end cannot lose anything.
         let _ = client.end().await;
-        tell(common, &sent.map_err(|error| args.place.failed(&error))?, &progress)
+        let mut report = sent.map_err(|error| args.place.failed(&error))?;
+        // The last copy is that of another volume, whose snapshot no user misses.
+        report.has_walked &= !args.take_over;
+        tell(common, &report, &progress)
     })
+}
+
+/// Connects with a sender's credential.
+pub(super) async fn connect(common: &Common, credential: &Path) -> Result<Arc<Client>, Fail> {
+    let config = common.load()?;
+    let mut limits = Arc::unwrap_or_clone(nodes::limits(&config)?);
+    limits.data_cache_bytes = CACHE_BYTES;
+    connect_after_restore(credential, limits, &config.cluster.survivor).await.map_err(Fail::new)
 }
 
 async fn show(progress: &Progress) -> Infallible {
@@ -103,6 +118,7 @@ fn tell(common: &Common, report: &Report, progress: &Progress) -> Result<(), Fai
     let value = json!({
         "volume": volume, "copy": Copy::from(&report.copy), "changed_inodes": inodes, "changed_bytes": bytes,
         "stored_bytes": report.stored_bytes, "lacking": lacking, "silent": report.silent,
+        "damaged_objects": report.repaired.len(),
     });
     let text = format!(
         "copy {} of volume {} is stored: {inodes} files and directories with {} of changes took {}",
@@ -113,7 +129,15 @@ fn tell(common: &Common, report: &Report, progress: &Progress) -> Result<(), Fai
     );
     common.print(&value, &text);
     if report.has_walked {
-        eprintln!("mooseng: the snapshot of the last copy was gone, so all files were compared");
+        eprintln!(
+            "mooseng: the snapshot of the last copy was gone, or its list of files, so all files were compared"
+        );
+    }
+    report.repaired.iter().for_each(|loss| eprintln!("lost: {}", out::plain(&loss.to_string())));
+    if !report.repaired.is_empty() {
+        eprintln!(
+            "mooseng: the new copy does not need the lost objects; `mooseng receive --verify` shows what older copies lack"
+        );
     }
     out::warn_of_silent("copy", &report.silent);
     for path in &report.lacking {

@@ -23,13 +23,13 @@ const CHANGES: &str = "
     mkdir pipe; truncate -s 100 moved/text; setfattr -x user.note empty; ln small again; chown 5 sparse";
 
 /// A shell in a directory of its own, whose `mooseng` is that of the tests.
-struct Shell {
-    temp: TempDir,
-    env: Vec<(&'static str, String)>,
+pub(super) struct Shell {
+    pub temp: TempDir,
+    pub env: Vec<(&'static str, String)>,
 }
 
 impl Shell {
-    fn new(name: &str) -> Shell {
+    pub fn new(name: &str) -> Shell {
         let programs = program("mooseng").with_file_name("");
         let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap());
         let shell =
@@ -39,7 +39,7 @@ impl Shell {
     }
 
     /// Starts a cluster whose root is `m`, and whose credential for senders is `$C`.
-    fn cluster(
+    pub fn cluster(
         &mut self,
         name: &str,
         options: Options,
@@ -53,17 +53,17 @@ impl Shell {
         (cluster, mount)
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub fn path(&self, name: &str) -> PathBuf {
         self.temp.path().join(name)
     }
 
-    fn command(&self, line: &str) -> Command {
+    pub fn command(&self, line: &str) -> Command {
         let mut sh = Command::new("sh");
         sh.args(["-ec", line]).envs(self.env.clone()).current_dir(self.temp.path());
         sh
     }
 
-    fn ok(&self, line: &str) -> String {
+    pub fn ok(&self, line: &str) -> String {
         let output = self.command(line).output().unwrap();
         assert!(
             output.status.success(),
@@ -74,12 +74,12 @@ impl Shell {
         text(&output.stdout)
     }
 
-    fn json(&self, line: &str) -> serde_json::Value {
+    pub fn json(&self, line: &str) -> serde_json::Value {
         serde_json::from_str(&self.ok(&format!("{line} --json"))).unwrap()
     }
 
     /// The line fails, and says all of these.
-    fn fails(&self, line: &str, words: &[&str]) {
+    pub fn fails(&self, line: &str, words: &[&str]) {
         let output = self.command(line).output().unwrap();
         let said = text(&output.stderr) + &text(&output.stdout);
         assert!(
@@ -88,7 +88,7 @@ impl Shell {
         );
     }
 
-    fn assert_same(&self, right: &str, found: &str) {
+    pub fn assert_same(&self, right: &str, found: &str) {
         assert_eq!(
             self.ok(&format!("rsync -niaHAXc --modify-window=-1 --delete {right}/ {found}/")),
             ""
@@ -96,7 +96,7 @@ impl Shell {
     }
 
     /// The packs of the directory `store`, smallest first.
-    fn packs(&self) -> Vec<PathBuf> {
+    pub fn packs(&self) -> Vec<PathBuf> {
         let mut all = Vec::from_iter(
             self.path("store/packs").read_dir().unwrap().map(|it| it.unwrap().path()),
         );
@@ -105,7 +105,7 @@ impl Shell {
     }
 }
 
-fn has_tools() -> bool {
+pub(super) fn has_tools() -> bool {
     is_installed(
         "rsync, setfacl and setfattr",
         "rsync --version && setfacl --version && setfattr --version",
@@ -236,6 +236,8 @@ fn damage_is_named_and_the_rest_is_restored() {
     shell.ok("mooseng send $C store --key key --full; mooseng receive store --key key back; cmp m/old back/old");
     shell.ok("mooseng prune store --key key --last 1; mooseng receive store --key key --verify");
     shell.ok("mooseng send $C store --key key; rm $(ls store/copies/* | tail -n 1)");
+    shell.ok("mooseng send $C store --key key");
+    shell.ok("n=$(ls store/copies | tail -n 1); rm store/copies/$n store/ballots/copies-$n-*");
     shell.fails("mooseng send $C store --key key", &["had lost the one before"]);
     shell.ok("mv store away; mkdir store");
     shell.fails("mooseng send $C store --key key", &["mount its disk"]);

@@ -4,6 +4,8 @@ pub mod backups;
 mod commands;
 mod containers;
 mod copies;
+mod copies_in_buckets;
+mod copies_on_bad_days;
 mod faults;
 mod moves;
 mod past;

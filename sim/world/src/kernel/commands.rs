@@ -280,6 +280,11 @@ impl OpenFile for Open {
         call(move |shell| Box::pin(shell.on(is_beside).ftruncate(fd, len)))
     }
 
+    fn sync(&self) -> io::Result<()> {
+        let Open(fd, is_beside) = *self;
+        call(move |shell| Box::pin(shell.on(is_beside).fsync(fd)))
+    }
+
     fn close(self: Box<Self>) -> io::Result<()> {
         let Open(fd, is_beside) = *std::mem::ManuallyDrop::new(*self);
         call(move |shell| Box::pin(shell.on(is_beside).close(fd)))
@@ -401,6 +406,7 @@ impl System for Model {
             Purpose::Read | Purpose::Peek => O_RDONLY,
             Purpose::Create(_) => O_WRONLY | O_CREAT | O_EXCL,
             Purpose::Overwrite => O_WRONLY | O_TRUNC,
+            Purpose::Update => O_WRONLY,
         };
         Ok(Box::new(Open(
             at!(p, path, p.open(&path, flags | O_NOFOLLOW).await)?,

@@ -241,17 +241,20 @@ impl MasterOrder {
 }
 /// A snapshot's id comes from the sequence of sessions and chunks. Volume 0 is the whole filesystem.
 #[allow(clippy::all)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SnapshotCmd {
     #[prost(uint64, tag = "1")]
     pub volume: u64,
-    #[prost(oneof = "snapshot_cmd::Kind", tags = "2, 3, 4, 5, 6, 10, 11, 12, 7, 8, 9")]
+    #[prost(
+        oneof = "snapshot_cmd::Kind",
+        tags = "2, 3, 4, 5, 6, 10, 11, 12, 13, 7, 8, 9"
+    )]
     pub kind: ::core::option::Option<snapshot_cmd::Kind>,
 }
 /// Nested message and enum types in `SnapshotCmd`.
 pub mod snapshot_cmd {
     #[allow(clippy::all)]
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Kind {
         /// Without id and time. EEXIST: the name is taken, unless by the same nonce. ENOSPC: the volume has too many.
         #[prost(message, tag = "2")]
@@ -273,6 +276,8 @@ pub mod snapshot_cmd {
         /// as delete. EBUSY unless a later snapshot for its store has replaced it
         #[prost(bytes, tag = "12")]
         Release(::prost::bytes::Bytes),
+        #[prost(message, tag = "13")]
+        Report(super::JobReport),
         /// The following concern the whole trash.
         ///
         /// another 24th of its time has passed
@@ -332,7 +337,7 @@ pub struct SnapshotSent {
 }
 /// Marks a snapshot that `mooseng send` has taken (invariant X13).
 #[allow(clippy::all)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SendMark {
     /// the id of the store
     #[prost(string, tag = "1")]
@@ -351,9 +356,31 @@ pub struct SendMark {
     /// time of the first attempt since the last one that has ended; the leader sets it
     #[prost(int64, tag = "6")]
     pub begun_ns: i64,
+    /// of the scheduled jobs whose last run has failed
+    #[prost(message, repeated, tag = "7")]
+    pub failures: ::prost::alloc::vec::Vec<JobFailure>,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JobFailure {
+    #[prost(enumeration = "StoreJob", tag = "1")]
+    pub job: i32,
+    #[prost(string, tag = "2")]
+    pub why: ::prost::alloc::string::String,
+}
+/// A run of a job on the store at this place has ended; with success if `why` is empty.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JobReport {
+    #[prost(string, tag = "1")]
+    pub place: ::prost::alloc::string::String,
+    #[prost(enumeration = "StoreJob", tag = "2")]
+    pub job: i32,
+    #[prost(string, tag = "3")]
+    pub why: ::prost::alloc::string::String,
+}
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SnapshotRow {
     #[prost(uint64, tag = "1")]
     pub id: u64,
@@ -524,7 +551,7 @@ pub struct ExpiryRow {
 }
 /// An administrator's call about the volume that has this path. Without a command it only lists.
 #[allow(clippy::all)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SnapshotRequest {
     #[prost(uint64, tag = "1")]
     pub base: u64,
@@ -538,6 +565,25 @@ pub struct SnapshotRequest {
     /// without a command: the volume's mounts first commit their changes, as for a snapshot
     #[prost(bool, tag = "5")]
     pub flushes: bool,
+    /// without a command: the reply has the next settings behind this key
+    #[prost(bytes = "bytes", optional, tag = "6")]
+    pub settings_after: ::core::option::Option<::prost::bytes::Bytes>,
+}
+/// The value is a `Setting`.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SettingRow {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub value: ::prost::bytes::Bytes,
+}
+/// In the order of their keys. The last page is empty.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SettingsPage {
+    #[prost(message, repeated, tag = "1")]
+    pub rows: ::prost::alloc::vec::Vec<SettingRow>,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -565,6 +611,9 @@ pub struct SnapshotReply {
     /// the present steady time
     #[prost(uint64, tag = "8")]
     pub steady_ns: u64,
+    /// of the volume and those inside it
+    #[prost(message, optional, tag = "9")]
+    pub settings: ::core::option::Option<SettingsPage>,
 }
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -581,10 +630,13 @@ pub struct HistoryStatus {
     pub gives_way: bool,
     #[prost(message, repeated, tag = "5")]
     pub copies: ::prost::alloc::vec::Vec<CopyStatus>,
+    /// the exports for sending whose volume has no copy
+    #[prost(string, repeated, tag = "6")]
+    pub idle_senders: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The copy of a volume in one store.
 #[allow(clippy::all)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CopyStatus {
     /// its path
     #[prost(bytes = "bytes", tag = "1")]
@@ -598,6 +650,40 @@ pub struct CopyStatus {
     /// its name
     #[prost(bytes = "bytes", tag = "4")]
     pub snapshot: ::prost::bytes::Bytes,
+}
+/// What a timer does with a store.
+#[allow(clippy::all)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum StoreJob {
+    Unspecified = 0,
+    Send = 1,
+    Verify = 2,
+    Prune = 3,
+}
+impl StoreJob {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "STORE_JOB_UNSPECIFIED",
+            Self::Send => "STORE_JOB_SEND",
+            Self::Verify => "STORE_JOB_VERIFY",
+            Self::Prune => "STORE_JOB_PRUNE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "STORE_JOB_UNSPECIFIED" => Some(Self::Unspecified),
+            "STORE_JOB_SEND" => Some(Self::Send),
+            "STORE_JOB_VERIFY" => Some(Self::Verify),
+            "STORE_JOB_PRUNE" => Some(Self::Prune),
+            _ => None,
+        }
+    }
 }
 /// What a volume keeps without being asked.
 #[allow(clippy::all)]
@@ -7884,6 +7970,57 @@ pub struct VolumeInfo {
     #[prost(string, repeated, tag = "6")]
     pub idle_exports: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+/// Something that an administrator has set for a volume. `mooseng send` keeps these in its store, so the numbers of the
+/// fields are part of that format. No setting has a secret.
+#[allow(clippy::all)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Setting {
+    /// the root directory of the volume
+    #[prost(uint64, tag = "1")]
+    pub root: u64,
+    #[prost(oneof = "setting::Kind", tags = "2, 3, 4, 5, 6, 7")]
+    pub kind: ::core::option::Option<setting::Kind>,
+}
+/// Nested message and enum types in `Setting`.
+pub mod setting {
+    #[allow(clippy::all)]
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Kind {
+        #[prost(message, tag = "2")]
+        Volume(super::VolumeSettings),
+        #[prost(message, tag = "3")]
+        OwnerLimit(super::OwnerLimit),
+        #[prost(message, tag = "4")]
+        Export(super::ExportRow),
+        #[prost(message, tag = "5")]
+        AccessKey(super::AccessKeyRow),
+        /// of the whole cluster, like the next one
+        #[prost(message, tag = "6")]
+        Class(super::StorageClass),
+        #[prost(message, tag = "7")]
+        DefaultClass(super::StorageClass),
+    }
+}
+#[allow(clippy::all)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeSettings {
+    /// the others lie inside this volume
+    #[prost(bool, tag = "1")]
+    pub is_top: bool,
+    #[prost(bool, tag = "2")]
+    pub allows_acls: bool,
+    #[prost(enumeration = "History", tag = "3")]
+    pub history: i32,
+    #[prost(message, optional, tag = "4")]
+    pub schedule: ::core::option::Option<ScheduleRow>,
+    #[prost(message, optional, tag = "5")]
+    pub limit: ::core::option::Option<Amount>,
+    #[prost(message, optional, tag = "6")]
+    pub rates: ::core::option::Option<Rates>,
+    /// 0: it has no feed
+    #[prost(uint64, tag = "7")]
+    pub feed_bytes_max: u64,
+}
 /// An enrolment, with what the master that took it knows of the connection.
 #[allow(clippy::all)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7899,7 +8036,7 @@ pub struct Enrolment {
 }
 /// From a follower to the leader, as a frame: a call that reached the follower.
 #[allow(clippy::all)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AdminCall {
     /// as the caller has named itself
     #[prost(string, tag = "32")]
@@ -7916,7 +8053,7 @@ pub struct AdminCall {
 /// Nested message and enum types in `AdminCall`.
 pub mod admin_call {
     #[allow(clippy::all)]
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Call {
         #[prost(message, tag = "1")]
         Status(super::StatusRequest),

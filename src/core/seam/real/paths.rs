@@ -204,6 +204,10 @@ impl OpenFile for File {
         File::set_len(self, len)
     }
 
+    fn sync(&self) -> io::Result<()> {
+        self.sync_all()
+    }
+
     fn close(self: Box<Self>) -> io::Result<()> {
         // SAFETY: the file has given up its descriptor, which is closed only here.
         let is_closed = unsafe { libc::close(self.into_raw_fd()) } == 0;
@@ -351,6 +355,7 @@ impl System for Linux {
             Purpose::Peek => open(OFlags::NOATIME, 0).or_else(|_| open(OFlags::RDONLY, 0)),
             Purpose::Create(mode) => open(OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL, mode),
             Purpose::Overwrite => open(OFlags::WRONLY | OFlags::TRUNC, 0),
+            Purpose::Update => open(OFlags::WRONLY, 0),
         };
         Ok(Box::new(File::from(file?)))
     }

@@ -90,6 +90,8 @@ checks! {
     backup_lacks_bytes, Warning, "Nearly full disks have freed bytes that the newest backup needs.";
     copy_old, Warning, "The copy of a volume in a store is older than its sender has promised, and its snapshot keeps space.";
     copy_lacks_files, Warning, "The newest copy of a volume in a store lacks bytes that could not be read.";
+    copy_missing, Warning, "An export for off-site backups exists, but its volume has none.";
+    copy_job_failed, Warning, "The last scheduled backup, verification or pruning of a store has failed.";
     disk_in_clear, Warning, "Encryption is required, and a daemon's directory is not known to be encrypted.";
     open_to_all, Warning, "The cluster answers processes that have no credential.";
     not_counted, Unknown, "A new leader does not know the state of all chunkservers and chunks yet.";

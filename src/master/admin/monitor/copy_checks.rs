@@ -2,7 +2,7 @@
 
 use super::checks::{Found, span};
 use mooseng_core::limits::Limits;
-use mooseng_core::pb::{CopyStatus, SendMark, StatusReply};
+use mooseng_core::pb::{CopyStatus, SendMark, StatusReply, StoreJob};
 
 /// `find` returns the end of a sentence that begins with the copy, and the remedy.
 fn of_copies(
@@ -41,5 +41,34 @@ pub(super) fn copy_lacks_files(status: &StatusReply, _: &Limits) -> Vec<Found> {
         let remedy =
             "`mooseng send` names the files, and tries them again; see also `mooseng file at-risk`";
         (mark.lacking_files > 0).then(|| (text, remedy.to_owned()))
+    })
+}
+
+pub(super) fn copy_missing(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    let found = |export: &String| {
+        let text = format!("the export {export} is for off-site backups, but its volume has none");
+        let remedy = format!(
+            "run `mooseng offsite setup` or `mooseng send`; if you want no backups, run `mooseng export remove {export}`"
+        );
+        [export.clone(), text, remedy]
+    };
+    status.history.iter().flat_map(|it| &it.idle_senders).map(found).collect()
+}
+
+pub(super) fn copy_job_failed(status: &StatusReply, _: &Limits) -> Vec<Found> {
+    of_copies(status, |_, mark| {
+        let describe = |failure: &mooseng_core::pb::JobFailure| {
+            let job = match failure.job() {
+                StoreJob::Send => "backup",
+                StoreJob::Verify => "verification",
+                StoreJob::Prune => "pruning",
+                StoreJob::Unspecified => "job",
+            };
+            format!("its last {job} has failed ({})", failure.why)
+        };
+        let failures = Vec::from_iter(mark.failures.iter().map(describe));
+        let remedy = "read the unit's log on that host with `journalctl -u`, fix the cause, and start the unit again";
+        let text = format!("needs attention: {}", failures.join(", and "));
+        (!failures.is_empty()).then(|| (text, remedy.to_owned()))
     })
 }

@@ -151,6 +151,7 @@ pub static SUBJECT: Subject = Subject {
         FEEDS,
         LOW_LIMITS,
         copies::many::SCENARIO,
+        copies::bad_days::SCENARIO,
         coincidences::SCENARIO,
         coincidences::RENAMES,
         coincidences::GIVEN_UP,

@@ -50,6 +50,26 @@ pub(super) const ALL: &[Planted] = planted! {
         "`prune` deletes the packs of a running sender";
     MANIFEST_BEFORE_PACKS in [copies 12]:
         "a sender writes its manifest before the store has its packs";
+    NODES_NOT_MIRRORED in [copies_on_bad_days 1]:
+        "one damaged object loses the names of intact files";
+    SENDER_IGNORES_LOST_PACK in [copies_on_bad_days 1]:
+        "a sender goes on referring to a pack that the store has lost";
+    FOUND_DAMAGE_FORGOTTEN in [copies_on_bad_days 1]:
+        "a sender does not repair the damage that a verification has found";
+    PRUNE_IGNORES_LOST_BYTES in [copies_on_bad_days 2]:
+        "`prune` drops an intact copy in favour of one that has lost a pack";
+    FULL_STORE_STAYS_FULL in [copies_on_bad_days 3]:
+        "an unfinished copy that can never fit keeps the store full";
+    EARLIER_BALLOT_IGNORED in [copies_on_bad_days 4]:
+        "a slow sender overwrites the manifest of a later one in a store that ignores conditions";
+    OUTAGE_ENDS_COMMAND in [copies_on_bad_days 5]:
+        "an outage of the store ends a command";
+    RESTORE_JUMPS_BETWEEN_PACKS in [copies_on_bad_days 6]:
+        "a restore downloads the frames of a much changed file again and again";
+    PRUNED_COPY_SEEMS_DAMAGED in [copies_on_bad_days 7]:
+        "a verification calls a copy damaged that `prune` has dropped meanwhile";
+    SENDER_WAITS_FOR_EACH_LOST_READ in [copies_on_bad_days 8]:
+        "a sender waits out a deadline for each read from a dead chunkserver";
     DONOR_COUNTS_IN_QUOTA in [everything 4]:
         "the mover's copy of some bytes counts in the quota of their volume";
     RUNNING_LOG_SYNC_COUNTS in [everything 10]:

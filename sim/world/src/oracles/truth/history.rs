@@ -180,7 +180,7 @@ impl History {
             Some(Kind::Mark(_)) => self.marks += 1,
             Some(Kind::EmptyTrash(_)) => self.empty(usize::MAX),
             Some(Kind::Expire(_)) => (0..outcome).for_each(|_| self.expire()),
-            Some(Kind::Purge(_)) | None => {}
+            Some(Kind::Purge(_) | Kind::Report(_)) | None => {}
         }
     }
 

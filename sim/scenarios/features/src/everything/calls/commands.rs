@@ -153,6 +153,7 @@ fn snapshot(rng: &mut Rng) -> pb::SnapshotRequest {
         3 Schedule(pb::ScheduleRow { hourly: rng.below(3) as u32, ..Default::default() }),
         1 History(pb::History::Off.into()),
         1 EmptyTrash(true),
+        1 Report(pb::JobReport { place: name(rng), job: pb::StoreJob::Verify.into(), why: name(rng) }),
         // The programs of `copies` give the first two, and only the leader gives the others.
         never Lock | Sent | Release | Purge | Mark | Expire
     };

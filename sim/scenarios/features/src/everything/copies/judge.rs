@@ -1,21 +1,35 @@
 //! O29: each finished copy in a store equals the model's snapshot, and `prune` keeps what it says.
 
 use crate::everything::XATTR;
+use bytes::Bytes;
 use futures_util::TryStreamExt;
 use mooseng_core::trust::sealing::Key;
 use mooseng_offsite::prune::{self, Schedule};
-use mooseng_offsite::receive::{NEVER_SENT, Presence, Step, steps};
+use mooseng_offsite::receive::presence::Presence;
+use mooseng_offsite::receive::{Step, steps};
 use mooseng_offsite::store::Memory;
 use mooseng_offsite::{Archive, Entry, Error, pb, verify};
 use mooseng_sim_world::failure::{Oracle, violation};
 use mooseng_sim_world::oracles::truth::{ACLS, Tree, Truth};
 use mooseng_sim_world::stats;
+use prost::Message;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
 /// The counter of copies that equal their snapshots.
 pub const COMPARED: &str = "O29 copies compared";
+
+/// Stands for the snapshot of a copy that no volume of this cluster has made.
+const FOREIGN_SNAPSHOT: u64 = 0;
+
+/// The objects of a store with one copy of an empty volume of another cluster.
+pub fn foreign_store(key: &Key) -> BTreeMap<String, Bytes> {
+    let root = pb::Inode { mode: libc::S_IFDIR, ..Default::default() }.encode_to_vec().into();
+    let key_of_root = [&1_u64.to_be_bytes()[..], &[0]].concat().into();
+    let node = pb::Node { level: 0, entries: vec![pb::Entry { key: key_of_root, value: root }] };
+    mooseng_offsite::forge(key, &node.encode_to_vec(), 0).0.into_inner()
+}
 
 /// A store without its faults, and what it must hold.
 #[derive(Clone)]
@@ -29,6 +43,11 @@ pub fn sound<T>(result: Result<T, Error>) -> T {
     result.unwrap_or_else(|error| {
         violation(Oracle::OffsiteBackups, format!("without any fault: {error}"))
     })
+}
+
+/// All steps of a restore.
+pub async fn restore(archive: &Archive, top: u64, copy: &pb::Copy) -> Result<Vec<Step>, Error> {
+    steps(archive, top, copy, Path::new(""), |_| Presence::Wanted).try_concat().await
 }
 
 impl Judge {
@@ -47,8 +66,12 @@ impl Judge {
 
     /// Restores a copy in memory, and compares it. Fails only if the store does.
     pub async fn compare(&self, archive: &Archive, top: u64, copy: &pb::Copy) -> Result<(), Error> {
-        let all: Vec<Step> =
-            steps(archive, (top, copy), Path::new(""), |_| Presence::Wanted).try_collect().await?;
+        if copy.snapshot == FOREIGN_SNAPSHOT {
+            return Ok(());
+        }
+
+        let mut all = restore(archive, top, copy).await?;
+        let top = self.renumber(top, &mut all).await;
         let tree = self.truth.model().now.history.sent[&copy.snapshot].clone();
         match differs(&tree, top, all, copy.lacking_files > 0) {
             Ok(()) => stats::count(COMPARED),
@@ -61,6 +84,45 @@ impl Judge {
             ),
         }
         Ok(())
+    }
+
+    /// Gives the steps the numbers of the cluster, and returns that of the volume's root.
+    async fn renumber(&self, top: u64, all: &mut [Step]) -> u64 {
+        let latest = sound(self.open().await.copies().await).latest;
+        let source_top = latest.map(|(_, it)| it.source_top).filter(|it| *it != 0).unwrap_or(top);
+        for step in all {
+            if let Step::Enter(entry) | Step::Begin(entry) | Step::Link(entry, _) = step {
+                entry.id = match entry.id {
+                    id if id == top => source_top,
+                    id if id == source_top => top,
+                    id => id,
+                };
+            }
+        }
+        source_top
+    }
+
+    /// Compares the steps of a restore from a damaged store, which may report lost bytes, but has all names
+    /// and no wrong byte. Returns how many files lack bytes.
+    pub fn compare_rest(&self, top: u64, copy: &pb::Copy, mut all: Vec<Step>) -> usize {
+        let mut lacking = 0;
+        let mut is_counted = false;
+        for step in &mut all {
+            match step {
+                Step::Lacks(loss) => {
+                    *loss = Error::NeverSent;
+                    lacking += usize::from(!std::mem::replace(&mut is_counted, true));
+                }
+                Step::End => is_counted = false,
+                _ => {}
+            }
+        }
+
+        let tree = self.truth.model().now.history.sent[&copy.snapshot].clone();
+        if let Err(Fault::Loss(why) | Fault::Wrong(why)) = differs(&tree, top, all, true) {
+            violation(Oracle::OffsiteBackups, format!("damaged copy {}: {why}", copy.number));
+        }
+        lacking
     }
 
     /// Compares all copies.
@@ -85,9 +147,11 @@ impl Judge {
         let harmed = |_: &pb::Copy, path: &Path, why| {
             violation(Oracle::OffsiteBackups, format!("{path:?}: {why}"))
         };
-        sound(verify::verify(&archive, (top, &copies), |bytes| needed += bytes, harmed).await);
+        sound(verify::verify(&archive, top, &copies, |bytes| needed += bytes, harmed).await);
         // A pack of a few bytes is mostly its header.
-        let stored = archive.stored_bytes().saturating_sub(128 * self.store.0.lock().len() as u64);
+        let is_pack = |name: &&String| name.starts_with("packs/") || name.starts_with("mirrors/");
+        let packs = self.store.0.lock().keys().filter(is_pack).count() as u64;
+        let stored = archive.stored_bytes().saturating_sub(128 * packs);
         if copies != report.kept || copies.len() > last || stored > 2 * needed {
             violation(
                 Oracle::OffsiteBackups,
@@ -118,8 +182,8 @@ fn differs(tree: &Tree, top: u64, all: Vec<Step>, may_lack: bool) -> Result<(), 
             Step::Bytes(at, bytes) => open
                 .iter_mut()
                 .for_each(|it| it.0[at as usize..][..bytes.len()].copy_from_slice(&bytes)),
-            Step::Lacks(why) if why == NEVER_SENT && may_lack => open = None,
-            Step::Lacks(why) => return Err(Fault::Loss(why)),
+            Step::Lacks(Error::NeverSent) if may_lack => open = None,
+            Step::Lacks(loss) => return Err(Fault::Loss(loss.to_string())),
             Step::Lost(path, loss) => return Err(Fault::Loss(format!("{path:?}: {loss}"))),
             Step::End => {
                 if let Some((bytes, entry)) = open.take()

@@ -1,8 +1,10 @@
 //! Senders, receivers and `prune` work on one store at the same time, and die at any point. An
 //! administrator locks snapshots. O29 judges the copies, and O23 the snapshots.
 
+pub mod bad_days;
 mod judge;
 pub mod many;
+mod scripted_store;
 mod store;
 
 pub use judge::COMPARED;
@@ -12,10 +14,12 @@ use super::features::Feature;
 use judge::{Judge, sound};
 use mooseng_client::{Client, ClientConfig};
 use mooseng_core::pb::{self, access_request, snapshot_cmd::Kind};
+use mooseng_core::seam::Mutex;
 use mooseng_core::trust::sealing::Key;
 use mooseng_offsite::prune::{self, Schedule};
+use mooseng_offsite::retry::Retrying;
 use mooseng_offsite::send::{self, Progress};
-use mooseng_offsite::{Archive, Error};
+use mooseng_offsite::{Archive, Error, verify};
 use mooseng_sim_support::admin_calls::about_history;
 use mooseng_sim_world::cluster::client_ip;
 use mooseng_sim_world::cluster::full::{connect_to, errand, mount};
@@ -23,6 +27,8 @@ use mooseng_sim_world::failure::{Oracle, violation};
 use mooseng_sim_world::rng::Rng;
 use mooseng_sim_world::trace;
 use mooseng_sim_world::world::NodeContext;
+use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -40,14 +46,17 @@ pub struct Copies {
     volume: &'static str,
     store: Arc<Shaky>,
     judge: Judge,
+    /// The copies that senders have reported, by their numbers.
+    reported: Mutex<BTreeMap<u64, mooseng_offsite::pb::Copy>>,
 }
 
 fn options(is_full: bool) -> send::Options {
     send::Options {
         place: "store".to_owned(),
         age_max_ms: u64::MAX,
-        bytes_per_second: None,
         is_full,
+        takes_over: true,
+        ..Default::default()
     }
 }
 
@@ -68,7 +77,16 @@ impl Copies {
         let store = Arc::new(Shaky::new(rng.fork("store")));
         let judge =
             Judge { store: store.sound.clone(), key: Key::draw(), truth: stage.truth.clone() };
-        let copies = Arc::new(Copies { stage: stage.clone(), volume, store, judge });
+        if rng.chance(1, 2) {
+            store.sound.0.lock().extend(judge::foreign_store(&judge.key));
+        }
+        let copies = Arc::new(Copies {
+            stage: stage.clone(),
+            volume,
+            store,
+            judge,
+            reported: Mutex::default(),
+        });
         let shared = copies.clone();
         mount(&stage.world, MACHINE, move |context, config| {
             Box::pin(shared.clone().run(context, config))
@@ -95,6 +113,7 @@ impl Copies {
             () = self.repeat(rng.fork("prune"), 1_500, async |it, rng| self.prune(it, rng).await) => {}
             () = self.repeat(rng.fork("rival prune"), rival_ms, async |it, rng| self.prune(it, rng).await) => {}
             () = self.repeat(rng.fork("receive"), 500, async |it, rng| self.receive(it, rng).await) => {}
+            () = self.repeat(rng.fork("verify"), 3_000, async |it, rng| self.verify(it, rng).await) => {}
             () = self.lock_snapshots(rng.fork("locks")) => {}
         }
         let _ = client.shutdown().await;
@@ -114,8 +133,8 @@ impl Copies {
             let life_ms = if rng.chance(1, 4) { rng.below(400) } else { 60_000 };
             let own = Rng::new(rng.u64());
             let run = async {
-                command(&Archive::open(self.store.clone(), self.judge.key.clone()).await?, own)
-                    .await
+                let store = Arc::new(Retrying::new(self.store.clone(), |_| {}));
+                command(&Archive::open(store, self.judge.key.clone()).await?, own).await
             };
             let Ok(Err(error)) = timeout(Duration::from_millis(life_ms), Box::pin(run)).await
             else {
@@ -140,14 +159,45 @@ impl Copies {
                 format!("the store lacks the copy {:?}, which a sender has reported", report.copy),
             );
         }
+        self.check_none_is_replaced(&[report.copy]);
+        self.reported.lock().insert(report.copy.number, report.copy);
+        self.check_none_is_replaced(&copies);
         sound(self.judge.compare(&self.judge.open().await, top, &report.copy).await);
         Feature::Copies.took_effect();
         Ok(())
     }
 
+    fn check_none_is_replaced(&self, copies: &[mooseng_offsite::pb::Copy]) {
+        for copy in copies {
+            if let Some(reported) = self.reported.lock().get(&copy.number).filter(|it| *it != copy)
+            {
+                violation(Oracle::OffsiteBackups, format!("{copy:?} has replaced {reported:?}"));
+            }
+        }
+    }
+
     async fn prune(&self, archive: &Archive, mut rng: Rng) -> Result<(), Error> {
-        let schedule = Schedule { last: rng.index(4), ..Default::default() };
-        prune::prune(archive, prune::Options { schedule, ..Default::default() }).await.map(drop)
+        let options = prune::Options {
+            schedule: Schedule { last: rng.index(4), ..Default::default() },
+            drops_unfinished: rng.chance(1, 10),
+            ..Default::default()
+        };
+        prune::prune(archive, options).await.map(drop)
+    }
+
+    /// No bytes of files are lost here, so a verification may name only those that were never sent.
+    async fn verify(&self, archive: &Archive, mut rng: Rng) -> Result<(), Error> {
+        let copies = archive.copies().await?;
+        let Some((_, latest)) = copies.latest else { return Ok(()) };
+        sleep(Duration::from_millis(rng.below(1_500))).await;
+
+        let harmed = |copy: &mooseng_offsite::pb::Copy, path: &Path, why: String| {
+            if copy.lacking_files == 0 {
+                let text = format!("a verification finds {path:?} of {copy:?} harmed: {why}");
+                violation(Oracle::OffsiteBackups, text);
+            }
+        };
+        verify::verify(archive, latest.top, &copies.finished, drop, harmed).await.map(drop)
     }
 
     async fn receive(&self, archive: &Archive, mut rng: Rng) -> Result<(), Error> {

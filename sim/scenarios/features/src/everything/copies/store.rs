@@ -1,4 +1,5 @@
-//! A store that fails, delays, and loses its answers.
+//! A store that fails, delays, loses its answers and its redundant objects, and is full at times. In some
+//! runs it ignores the condition of a write.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -22,11 +23,40 @@ pub struct Shaky {
     pub sound: Arc<Memory>,
     rng: Mutex<Rng>,
     late: Mutex<Vec<Late>>,
+    is_careless: bool,
+    /// It refuses all requests until then.
+    busy_until_ns: Mutex<u64>,
 }
 
 impl Shaky {
-    pub fn new(rng: Rng) -> Shaky {
-        Shaky { sound: Arc::default(), rng: Mutex::new(rng), late: Mutex::default() }
+    pub fn new(mut rng: Rng) -> Shaky {
+        Shaky {
+            sound: Arc::default(),
+            is_careless: rng.chance(1, 2),
+            rng: Mutex::new(rng),
+            late: Mutex::default(),
+            busy_until_ns: Mutex::default(),
+        }
+    }
+
+    async fn write(&self, name: &str, parts: Vec<Bytes>) -> Result<(), Failure> {
+        if self.is_careless && self.sound.0.lock().remove(name).is_some() {
+            stats::count("objects of the store overwritten");
+        }
+        self.sound.create(name, parts).await
+    }
+
+    /// Deletes a mirror, a manifest or a pruning, all of which the store has twice.
+    fn lose_object(&self) {
+        let mut all = self.sound.0.lock();
+        let has_twin = |name: &&String| {
+            ["mirrors/", "copies/", "prunes/"].iter().any(|it| name.starts_with(it))
+        };
+        let names = Vec::from_iter(all.keys().filter(has_twin).cloned());
+        if !names.is_empty() {
+            stats::count("objects of the store lost");
+            all.remove(self.rng.lock().pick(&names));
+        }
     }
 
     fn happens(&self, one_in: u32) -> bool {
@@ -42,14 +72,26 @@ impl Shaky {
             Vec::from_iter(self.late.lock().extract_if(.., |it| it.due_ns <= trace::now_ns()));
         for Late { name, parts, .. } in due {
             stats::count("late writes to the store");
-            let _ = self.sound.create(&name, parts).await;
+            let _ = self.write(&name, parts).await;
         }
-        if self.happens(one_in) { Err(lost()) } else { Ok(()) }
-    }
-}
 
-fn lost() -> Failure {
-    Failure::Other("the store does not answer".to_owned())
+        if self.happens(1_500) {
+            self.lose_object();
+        }
+        if self.happens(4_000) {
+            *self.busy_until_ns.lock() = trace::now_ns() + self.rng.lock().below(2_000_000_000);
+        }
+        if trace::now_ns() < *self.busy_until_ns.lock() {
+            return Err(Failure::Busy("the store is overloaded".to_owned()));
+        }
+        if self.happens(one_in) { Err(self.lost()) } else { Ok(()) }
+    }
+
+    /// Some failures end the command, and it repeats the request after the others.
+    fn lost(&self) -> Failure {
+        let why = "the store does not answer".to_owned();
+        if self.happens(4) { Failure::Other(why) } else { Failure::Unreachable(why) }
+    }
 }
 
 #[async_trait]
@@ -59,9 +101,13 @@ impl Store for Shaky {
         if self.happens(80) {
             let due_ns = trace::now_ns() + self.rng.lock().below(6_000_000_000);
             self.late.lock().push(Late { due_ns, name: name.to_owned(), parts });
-            return Err(lost());
+            return Err(self.lost());
         }
-        let created = self.sound.create(name, parts).await;
+        if self.happens(200) {
+            return Err(Failure::Full("the store is full".to_owned()));
+        }
+
+        let created = self.write(name, parts).await;
         self.travel(150).await?;
         // A library repeats a request whose answer was lost.
         if self.happens(20) { Err(Failure::Exists) } else { created }
@@ -73,12 +119,12 @@ impl Store for Shaky {
     }
 
     /// The two pages of a listing are from different times.
-    async fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, Failure> {
+    async fn list(&self, folder: &str, after: &str) -> Result<Vec<(String, u64)>, Failure> {
         self.travel(200).await?;
-        let mut listed = self.sound.list(folder).await?;
+        let mut listed = self.sound.list(folder, after).await?;
         listed.truncate(self.rng.lock().index(listed.len() + 1));
         self.travel(200).await?;
-        let mut rest = self.sound.list(folder).await?;
+        let mut rest = self.sound.list(folder, after).await?;
         rest.retain(|(name, _)| listed.last().is_none_or(|(last, _)| name > last));
         Ok([listed, rest].concat())
     }

@@ -1,0 +1,264 @@
+//! The restore of `mooseng receive`.
+
+use super::Copy;
+use super::receive::{Args, choose, complain};
+use super::volumes::{self, Volumes};
+use crate::cli::Common;
+use futures_util::StreamExt;
+use mooseng_core::seam::paths::Entered;
+use mooseng_offsite::receive::journal::Journal;
+use mooseng_offsite::receive::presence::{Replacing, presence};
+use mooseng_offsite::receive::target::{Counts, Options, Target};
+use mooseng_offsite::receive::{Step, may_have, steps};
+use mooseng_offsite::{Archive, Copies, pb};
+use mooseng_process::fail::Fail;
+use mooseng_process::out;
+use mooseng_trees::{date, hold};
+use serde_json::json;
+use std::fs::{File, TryLockError};
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Component, Path, PathBuf};
+use tokio::sync::mpsc::{Receiver, channel};
+
+/// The plain names of `--only`.
+fn names_of(only: &Path) -> Result<PathBuf, Fail> {
+    if only.components().any(|part| part == Component::ParentDir) {
+        return Err(Fail::usage(format!(
+            "--only: name {} from the volume's root, without `..`",
+            only.display()
+        )));
+    }
+    Ok(only.components().filter(|part| matches!(part, Component::Normal(_))).collect())
+}
+
+/// Opens or makes the target. Also returns whether it is new, or empty and to get the whole volume.
+fn open_target(target: &Path, is_whole: bool) -> io::Result<(Entered, bool)> {
+    let is_missing = !target.try_exists()?;
+    std::fs::create_dir_all(target)?;
+    let is_new = is_missing || (is_whole && target.read_dir()?.next().is_none());
+    Ok((hold(&target.join("."))?, is_new))
+}
+
+/// Changes with each start of the machine.
+fn boot_id() -> String {
+    std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default()
+}
+
+/// The copy with which an interrupted restore goes on, unless the user now asks for another one.
+fn resumed_copy<'a>(
+    args: &Args,
+    copies: &'a Copies,
+    journal: &Journal,
+    target: &Path,
+) -> Result<Option<&'a pb::Copy>, Fail> {
+    // A time such as `3d` means a later copy with each attempt.
+    let is_same_time = args.at.as_ref().is_none_or(|at| *at == journal.state.at);
+    if !journal.is_resumed || args.copy.is_some() || !is_same_time {
+        return Ok(None);
+    }
+
+    let number = journal.state.copy;
+    let Some(copy) = copies.finished.iter().find(|copy| copy.number == number) else {
+        return Err(Fail::at(
+            target,
+            format!(
+                "the directory has an interrupted restore of copy {number}, which the store no longer has: name an empty directory, or mix another copy into it with --copy"
+            ),
+        ));
+    };
+    eprintln!("mooseng: resuming the interrupted restore of copy {number}");
+    Ok(Some(copy))
+}
+
+/// Restores a copy of the store whose newest manifest is `latest`.
+pub(super) async fn restore(
+    common: &Common,
+    args: &Args,
+    archive: &Archive,
+    copies: &Copies,
+    latest: &pb::Manifest,
+    target: &Path,
+) -> Result<(), Fail> {
+    let only = names_of(args.only.as_deref().unwrap_or(Path::new("")))?;
+    let failed = |error| args.place.failed(&error);
+    let unwritable = |error: io::Error| {
+        Fail::at(target, format!("{error}; fix that and repeat the command, which resumes"))
+    };
+
+    let new = pb::Journal {
+        store: latest.store.clone(),
+        only: only.as_os_str().as_bytes().to_vec().into(),
+        boot: boot_id(),
+        ..Default::default()
+    };
+    let earlier = hold(&target.join(".")).and_then(|dir| Journal::find(&dir, new.clone())).ok();
+    let resumed = earlier.as_ref().map(|it| resumed_copy(args, copies, it, target)).transpose()?;
+    let copy = resumed.flatten().map_or_else(|| choose(args, copies), Ok)?;
+    if !may_have(archive, latest.top, copy, &only).await.map_err(failed)? {
+        let why = "name a path from the volume's root, or another copy";
+        return Err(Fail::new(format!("copy {} has no /{}: {why}", copy.number, only.display())));
+    }
+
+    let mut cluster = None;
+    let mut volumes = None;
+    if args.volumes {
+        let settings = mooseng_offsite::settings::read(archive, latest.top, copy).await;
+        let prepared =
+            Volumes::prepare(common, settings.map_err(failed)?, latest.top, target).await?;
+        (volumes, cluster) = (Some(prepared.0), Some(prepared.1));
+    }
+
+    let (dir, is_new) = open_target(target, args.only.is_none()).map_err(unwritable)?;
+    let mut journal = earlier.map_or_else(|| Journal::find(&dir, new), Ok).map_err(unwritable)?;
+    let _lock = lock(&journal, target)?;
+    switch_to(&mut journal, copy, args);
+
+    let replacing = match args.overwrite {
+        true => Replacing::Everything,
+        false if journal.state.boot != boot_id() => Replacing::Restored,
+        false => Replacing::Nothing,
+    };
+    let presence = presence(dir.clone(), replacing, journal.clone());
+    let mut batches = std::pin::pin!(steps(archive, latest.top, copy, &only, presence));
+
+    let (queue, queued) = channel(1);
+    let options = Options { only: only.clone(), is_new, replacing, cluster };
+    let written = tokio::task::spawn_blocking(move || write(dir, options, journal, queued));
+    let mut read = Ok(());
+    while let Some(batch) = batches.next().await {
+        let Ok(batch) = batch.map_err(|error| read = Err(failed(error))) else { break };
+        if queue.send(batch).await.is_err() {
+            break;
+        }
+    }
+    drop(queue);
+    let mut counts = written.await.expect("the writer does not panic").map_err(unwritable)?;
+    read?;
+
+    let real = target.canonicalize().unwrap_or_default();
+    let above = real.ancestors().skip(1).filter(|dir| mooseng_trees::is_public_bucket(dir));
+    counts.public_buckets += above.count() as u64;
+    let volumes = match volumes {
+        Some(volumes) => Some(volumes.finish().await),
+        None => None,
+    };
+    tell(common, copy, counts, volumes.as_ref())
+}
+
+/// Two commands with one journal would finish each other's files. `None` if the journal has no file.
+fn lock(journal: &Journal, target: &Path) -> Result<Option<File>, Fail> {
+    let file = File::options().write(true).open(journal.path()).ok();
+    if file.as_ref().is_some_and(|it| matches!(it.try_lock(), Err(TryLockError::WouldBlock))) {
+        let why =
+            "another `mooseng receive` is restoring into this directory: wait until it has ended";
+        return Err(Fail::at(target, why));
+    }
+    Ok(file)
+}
+
+fn switch_to(journal: &mut Journal, copy: &pb::Copy, args: &Args) {
+    let state = &mut journal.state;
+    if state.copy == copy.number {
+        return;
+    }
+
+    if journal.is_resumed {
+        eprintln!(
+            "mooseng: the directory has an interrupted restore of copy {}, whose files stay beside those of copy {}",
+            state.copy, copy.number
+        );
+    }
+    state.copy = copy.number;
+    state.at = args.at.clone().unwrap_or_default();
+    state.partial_inode = 0;
+}
+
+/// Carries out the steps, and then syncs the filesystem.
+fn write(
+    dir: Entered,
+    options: Options,
+    journal: Journal,
+    mut batches: Receiver<Vec<Step>>,
+) -> io::Result<Counts> {
+    let bar = super::bar();
+    let synced = File::open(dir.join("."))?;
+    let tell = |path: &Path, why: &str| complain(&bar, "not restored", path, why);
+    let mut target = Target::new(dir, options, journal.clone(), tell);
+    // A new journal has its file only now.
+    let _lock = (!journal.is_resumed).then(|| lock(&journal, &journal.path()));
+
+    while let Some(batch) = batches.blocking_recv() {
+        for step in batch {
+            target.apply(step)?;
+            bar.set_position(target.counts.bytes);
+        }
+    }
+
+    // A file is still open only if the store has failed.
+    target.checkpoint()?;
+    rustix::fs::syncfs(synced)?;
+    Ok(target.counts)
+}
+
+fn tell(
+    common: &Common,
+    copy: &pb::Copy,
+    counts: Counts,
+    volumes: Option<&volumes::Report>,
+) -> Result<(), Fail> {
+    let Counts {
+        names,
+        bytes,
+        present,
+        taken,
+        failed,
+        reduced,
+        without_s3_settings,
+        public_buckets,
+    } = counts;
+    let value = json!({
+        "copy": Copy::from(copy), "names": names, "bytes": bytes, "present": present, "taken": taken,
+        "failed": failed, "reduced": reduced, "without_s3_settings": without_s3_settings,
+        "settings": volumes,
+    });
+    let there = if present > 0 { format!("; {present} were there already") } else { String::new() };
+    let text = format!(
+        "{names} names with {} are restored from copy {} of {}{there}",
+        out::size(bytes),
+        copy.number,
+        date(copy.time_ns)
+    );
+    common.print(&value, &text);
+    volumes.filter(|_| !common.json).inspect(|report| report.print());
+    let failures = volumes.map_or(&[][..], |report| &report.failures);
+    failures.iter().for_each(|why| eprintln!("not restored: {}", out::plain(why)));
+    if reduced > 0 {
+        eprintln!(
+            "mooseng: {reduced} names lack their owner or an extended attribute; these need root, and a filesystem that has them"
+        );
+    }
+    if without_s3_settings > 0 {
+        eprintln!(
+            "mooseng: {without_s3_settings} S3 buckets or objects are restored without their settings (public ACL, policy, CORS and lifecycle rules); store those again through a gateway"
+        );
+    }
+    if public_buckets > 0 {
+        eprintln!(
+            "mooseng: the target is, has or lies in a public S3 bucket, so anonymous clients may read restored files"
+        );
+    }
+    match (failed, taken) {
+        (0, 0) if failures.is_empty() => Ok(()),
+        (0, 0) => Err(Fail::new(
+            "the files are restored, but not all settings: fix the causes above and repeat the command",
+        )),
+        (0, _) => Err(Fail::new(format!(
+            "the target has other or unreadable files under {taken} names: replace them with --overwrite, or name an empty directory"
+        ))),
+        _ => Err(Fail::new(format!(
+            "{failed} names are not restored whole: fix the causes above and repeat the command with --copy {}, or try another copy",
+            copy.number
+        ))),
+    }
+}

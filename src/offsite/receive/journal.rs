@@ -1,0 +1,97 @@
+//! A small file at the top of a target that lets an interrupted restore go on with the same copy, and in
+//! the middle of a large file. It is removed when the restore ends.
+
+use crate::pb;
+use mooseng_core::seam::paths::{Entered, Purpose, system};
+use mooseng_core::seam::rng::random_u64;
+use prost::Message;
+use std::ffi::OsStr;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+/// How the names of journals and of unfinished files begin. A random number follows, so that no file of a
+/// user or of the copy has such a name.
+const PREFIX: &str = ".mooseng-receiving-";
+const SUFFIX: &str = ".journal";
+/// A path has at most 4,096 bytes.
+const JOURNAL_BYTES_MAX: u64 = 16 << 10;
+
+/// The state of one restore.
+#[derive(Clone)]
+pub struct Journal {
+    top: Entered,
+    nonce: u64,
+    /// What the file has.
+    pub state: pb::Journal,
+    /// An earlier attempt has begun it.
+    pub is_resumed: bool,
+}
+
+impl Journal {
+    /// The caller's journal in `top` for the same store and path as in `new`. Otherwise one with that state,
+    /// which [`Journal::save`] then creates.
+    pub fn find(top: &Entered, new: pb::Journal) -> io::Result<Journal> {
+        let target_inode = system().stat(&top.join("."))?.ino;
+        let new = pb::Journal { target_inode, ..new };
+        let key = |it: &pb::Journal| (it.store.clone(), it.only.clone(), it.target_inode);
+        for entry in system().open_listing(&top.join("."))? {
+            let name = entry?.name();
+            if let Some(nonce) = nonce_in(&name)
+                && let Some(state) = read(&top.join(&name)).filter(|old| key(old) == key(&new))
+            {
+                return Ok(Journal { top: top.clone(), nonce, state, is_resumed: true });
+            }
+        }
+        Ok(Journal { top: top.clone(), nonce: random_u64(), state: new, is_resumed: false })
+    }
+
+    /// The path of the file.
+    pub fn path(&self) -> PathBuf {
+        self.top.join(format!("{PREFIX}{:016x}{SUFFIX}", self.nonce))
+    }
+
+    /// Writes the state durably. Bytes of a longer state may stay behind it.
+    pub fn save(&self) -> io::Result<()> {
+        let file =
+            system().open(&self.path(), Purpose::Update).or_else(|error| match error.kind() {
+                io::ErrorKind::NotFound => system().open(&self.path(), Purpose::Create(0o600)),
+                _ => Err(error),
+            })?;
+        file.write(0, &self.state.encode_length_delimited_to_vec())?;
+        file.sync()
+    }
+
+    /// Removes the file, if there is one.
+    pub(super) fn remove(&self) -> io::Result<()> {
+        let removed = system().remove(&self.path(), false);
+        removed
+            .or_else(|error| if system().stat(&self.path()).is_ok() { Err(error) } else { Ok(()) })
+    }
+
+    /// The name of this inode of the copy while it is being written.
+    pub(super) fn unfinished_name(&self, inode: u64) -> PathBuf {
+        format!("{}{inode:x}", self.unfinished_prefix()).into()
+    }
+
+    /// Whether this restore has given the name to an unfinished inode.
+    pub(super) fn is_unfinished(&self, name: &OsStr) -> bool {
+        name.as_bytes().starts_with(self.unfinished_prefix().as_bytes())
+    }
+
+    fn unfinished_prefix(&self) -> String {
+        format!("{PREFIX}{:016x}-", self.nonce)
+    }
+}
+
+fn nonce_in(name: &OsStr) -> Option<u64> {
+    u64::from_str_radix(name.to_str()?.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?, 16).ok()
+}
+
+/// Another user of a shared directory must not choose the copy for the caller.
+fn read(path: &Path) -> Option<pb::Journal> {
+    let file = system().open(path, Purpose::Read).ok()?;
+    let found = file.stat().ok().filter(|it| it.is_file() && it.uid == system().user())?;
+    let bytes = file.read(0, found.size.min(JOURNAL_BYTES_MAX) as usize).ok()?;
+    pb::Journal::decode_length_delimited(&bytes[..]).ok()
+}

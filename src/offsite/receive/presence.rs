@@ -1,0 +1,120 @@
+//! Finds out what the target has under a name of the copy.
+
+use super::journal::Journal;
+use crate::Entry;
+use mooseng_core::seam::paths::{Entered, Purpose, Stat, system};
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// A present file is read in parts of so many bytes.
+const READ_BYTES: u64 = 1 << 20;
+
+/// What the target has under the name of an inode that is no directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Presence {
+    /// Nothing, or something that is to be replaced.
+    Wanted,
+    /// The same, but an earlier attempt has written so many bytes under a temporary name.
+    Partial(u64),
+    /// This inode, from an earlier attempt.
+    Same,
+    /// Something else, which stays.
+    Other,
+}
+
+/// Which names of the target a restore replaces.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Replacing {
+    /// None.
+    Nothing,
+    /// Those with the size and the mtime of the copy, because the machine has restarted since an earlier
+    /// attempt, and may have lost their bytes.
+    Restored,
+    /// All.
+    Everything,
+}
+
+impl Replacing {
+    /// Whether the inode of the copy replaces this one.
+    pub(super) fn covers(self, entry: &Entry, found: &Stat) -> bool {
+        self == Replacing::Everything || (self == Replacing::Restored && is_same(entry, found))
+    }
+}
+
+fn is_same(entry: &Entry, found: &Stat) -> bool {
+    let version = (found.mode & libc::S_IFMT, found.size, found.mtime_ns);
+    version == (entry.kind(), entry.inode.size, entry.inode.mtime_ns)
+}
+
+/// Whether this may be the unfinished file of an earlier attempt.
+pub(super) fn is_own_file(found: &Stat) -> bool {
+    found.is_file() && found.nlink == 1 && found.uid == system().user()
+}
+
+/// Tells what lies under each name of a copy below `top`.
+pub fn presence(
+    top: Entered,
+    replacing: Replacing,
+    journal: Journal,
+) -> impl FnMut(&Entry) -> Presence {
+    let mut last: Option<(PathBuf, Option<Entered>)> = None;
+    move |entry| {
+        let Some(parent) = entry.path.parent() else { return Presence::Wanted };
+        last.take_if(|(path, _)| path != parent);
+        let (_, dir) =
+            last.get_or_insert_with(|| (parent.into(), system().hold(&top.join("."), parent).ok()));
+        let Some(dir) = dir else { return Presence::Wanted };
+
+        let found = system().stat(&dir.join(entry.name())).ok();
+        if let Some(found) = found.filter(|found| !replacing.covers(entry, found)) {
+            return if is_same(entry, &found) { Presence::Same } else { Presence::Other };
+        }
+
+        let unfinished = || system().stat(&dir.join(journal.unfinished_name(entry.id)));
+        if journal.state.partial_inode == entry.id && unfinished().is_ok_and(|it| is_own_file(&it))
+        {
+            return Presence::Partial(journal.state.partial_bytes);
+        }
+        Presence::Wanted
+    }
+}
+
+/// Checks a file that has the size and the mtime of the copy. It may still have lost its bytes, as after
+/// the failure that has led to this restore, or lack an attribute that an earlier attempt could not set.
+pub(super) fn check_present(entry: &Entry, place: &Path) -> Result<(), String> {
+    if entry.kind() != libc::S_IFREG {
+        return Ok(());
+    }
+
+    // An ordinary user cannot read a file that the copy closes to its owner.
+    let is_closed = |error: &io::Error| {
+        error.kind() == io::ErrorKind::PermissionDenied && entry.inode.mode & libc::S_IRUSR == 0
+    };
+    if let Some(error) = read_through(place).err().filter(|error| !is_closed(error)) {
+        return Err(format!("the target's file cannot be read: {error}"));
+    }
+
+    let is_absent = |name: &&Vec<u8>| {
+        system().xattr(place, name).is_err_and(|error| error.raw_os_error() == Some(libc::ENODATA))
+    };
+    let wanted = super::attributes::wanted_xattrs(entry);
+    match wanted.keys().filter(|name| name.starts_with(b"user.")).find(is_absent) {
+        Some(name) => Err(format!("the target's file lacks the attribute {}", name.escape_ascii())),
+        None => Ok(()),
+    }
+}
+
+fn read_through(place: &Path) -> io::Result<()> {
+    let file = system().open(place, Purpose::Peek)?;
+    // Cached pages would hide lost bytes.
+    file.forget_cached()?;
+
+    let mut at = 0;
+    while let Some(start) = file.next_data(at)? {
+        at = file.next_hole(start)?.max(start + 1);
+        for from in (start..at).step_by(READ_BYTES as usize) {
+            file.read(from, READ_BYTES.min(at - from) as usize)?;
+        }
+    }
+    Ok(())
+}
