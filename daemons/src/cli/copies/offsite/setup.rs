@@ -7,6 +7,7 @@ use crate::cli::copies::store::Outside;
 use crate::cli::{Common, key};
 use crate::setup::systemd;
 use mooseng_admin::exports::RightsChange;
+use mooseng_core::pb::{JobReport, StoreJob};
 use mooseng_core::trust::sealing::Key;
 use mooseng_offsite::Archive;
 use mooseng_process::fail::Fail;
@@ -148,6 +149,12 @@ pub async fn run(common: &Common, args: &Args) -> Result<(), Fail> {
         (Job::Prune, (!retention.is_empty()).then(|| "OnCalendar=daily".to_owned())),
     ];
     let enabled = schedule(&files, name, &timers).await?;
+    for (job, _) in timers.iter().filter(|(_, times)| times.is_none() && args.volume.is_some()) {
+        // No later run would end the warning about a failure of this job. Older masters know none.
+        let job = StoreJob::from(*job).into();
+        let report = JobReport { place: store.place.clone(), job, why: String::new() };
+        let _ = super::send_report(common, &files.credential(), report).await;
+    }
 
     let first = if args.volume.is_some() { Job::Send } else { Job::Prune };
     run_now(common, &first.unit(name, "service"))?;

@@ -325,9 +325,9 @@ impl Site {
         self.write("/first", 0, FILE_BYTES).await;
         let mut copy = self.send_and_compare().await.copy;
         for _ in 0..8 {
-            for _ in 0..7 {
-                let at = self.rng.below(FILE_BYTES as u64 - 500);
-                self.write("/first", at, 500).await;
+            for _ in 0..14 {
+                let at = self.rng.below(FILE_BYTES as u64 - 250);
+                self.write("/first", at, 250).await;
             }
             copy = self.send_and_compare().await.copy;
         }
@@ -336,9 +336,8 @@ impl Site {
         self.store.script.lock().read_bytes = 0;
         sound(self.judge.compare(&archive, ROOT, &copy).await);
         let read = self.store.script.lock().read_bytes;
-        mooseng_sim_world::trace::line("world", &format!("the restore has read {read} bytes"));
-        // The first request for a pack reads up to 64 KiB, and so all of these tiny packs once more.
-        require(read < 4 * FILE_BYTES, || format!("{FILE_BYTES} bytes are restored from {read}"));
+        // The first request for a pack reads 4 KiB, which is a large part of these tiny ones.
+        require(read < 3 * FILE_BYTES, || format!("{FILE_BYTES} bytes are restored from {read}"));
     }
 
     async fn verify_beside_prune(&mut self) {

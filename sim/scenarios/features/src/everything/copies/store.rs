@@ -49,9 +49,12 @@ impl Shaky {
     /// Deletes a mirror, a manifest or a pruning, all of which the store has twice.
     fn lose_object(&self) {
         let mut all = self.sound.0.lock();
-        let has_twin = |name: &&String| {
-            ["mirrors/", "copies/", "prunes/"].iter().any(|it| name.starts_with(it))
+        // The manifest of a foreign store has no ballot, like those of version 0.5.0.
+        let has_ballot = |name: &str| {
+            let prefix = format!("ballots/{}-", name.replace('/', "-"));
+            all.keys().any(|other| other.starts_with(&prefix) && other.ends_with("-value"))
         };
+        let has_twin = |name: &&String| name.starts_with("mirrors/") || has_ballot(name);
         let names = Vec::from_iter(all.keys().filter(has_twin).cloned());
         if !names.is_empty() {
             stats::count("objects of the store lost");
