@@ -79,10 +79,22 @@ pub(super) fn master_isolated(status: &StatusReply, limits: &Limits) -> Vec<Foun
     let heard = status.mounts.iter().filter(|mount| mount.report.is_some() && is_heard(mount));
     let heard = heard.count() as u32;
 
+    // The leader may forget a server that has just died before the other masters do.
+    let forgotten_by_all = limits.vouch_period + limits.keepalive + limits.server_suspect * 2;
+    let has_just_died = |server: &&pb::ServerStatus| {
+        !server.alive && u128::from(server.silent_ms) < forgotten_by_all.as_millis()
+    };
+    let just_died = status.servers.iter().filter(has_just_died).count() as u32;
+
     of_masters(status, |master| {
         let callers = fitness(master)?.callers.filter(|callers| callers.is_complete)?;
-        let servers = if master.leader { most_servers } else { most_servers.min(alive) };
-        let mounts = if master.leader { most_mounts } else { most_mounts.min(heard) };
+        let servers = if master.leader {
+            most_servers.saturating_sub(just_died)
+        } else {
+            most_servers.min(alive)
+        };
+        let mounts =
+            if master.leader && callers.mounts == 0 { most_mounts } else { most_mounts.min(heard) };
         let text = if callers.servers < servers {
             format!("is reached by {} of {servers} chunkservers", callers.servers)
         } else if most_mounts > 1 && callers.mounts * 8 < mounts * 7 {
