@@ -10,8 +10,11 @@ use mooseng_core::{guard, mark, shrunk};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// So many frames are kept, and the contents of so many packs.
-const FRAMES_CACHED: usize = 64;
+/// So many frames of packs are kept. A restore of many small files returns to a frame of each incremental
+/// run again and again.
+const FRAMES_CACHED: usize = 256;
+/// The same for mirrors, and for the contents of packs.
+const MIRROR_FRAMES_CACHED: usize = 32;
 const PACKS_CACHED: usize = 256;
 /// A listing during the rewrite of a pack may miss both generations, but the next one finds the new one.
 const LISTINGS_TO_BE_SURE: usize = 2;
@@ -84,6 +87,7 @@ pub struct Packs {
     listing: tokio::sync::Mutex<()>,
     opened: Cache<PackName, Arc<Opened>>,
     frames: Cache<(PackName, u64), Bytes>,
+    mirror_frames: Cache<(PackName, u64), Bytes>,
     pub nodes: Cache<(u64, u64, u64), Arc<pb::Node>>,
 }
 
@@ -95,6 +99,7 @@ impl Packs {
             listing: Default::default(),
             opened: Cache::new(shrunk!(PACKS_CACHED, 2)),
             frames: Cache::new(shrunk!(FRAMES_CACHED, 2)),
+            mirror_frames: Cache::new(shrunk!(MIRROR_FRAMES_CACHED, 2)),
             nodes: Cache::new(crate::tree::nodes_cached()),
         }
     }
@@ -233,9 +238,14 @@ impl Packs {
         let mut parts = Vec::new();
         while at < end {
             let number = at / opened.frame_bytes;
-            let frame =
-                self.frames.get((pack.0, number), self.frame(pack, &opened, number)).await?;
             let skip = (at % opened.frame_bytes) as usize;
+            let fetch = self.frame(pack, &opened, number);
+            let frame = match pack.0.folder {
+                Folder::Mirrors => self.mirror_frames.get((pack.0, number), fetch).await?,
+                // A frame that is read whole, as by a large file, would only displace others.
+                Folder::Packs if skip == 0 && end - at >= opened.frame_bytes => fetch.await?,
+                Folder::Packs => self.frames.get((pack.0, number), fetch).await?,
+            };
             let len = (frame.len() - skip).min((end - at) as usize);
             parts.push(frame.slice(skip..skip + len));
             at += len as u64;

@@ -130,6 +130,13 @@ async fn newest_manifest(
         Ok(manifest) => return Ok(Some(manifest)),
         Err(loss) => loss,
     };
+    // `prune` drops a manifest only after a later one was written.
+    if loss.is_missing()
+        && archive.has_later(Slot { folder: COPIES, number: archive.newest }).await?
+    {
+        return Err(rival());
+    }
+
     let latest = archive.copies().await?.latest;
     if !options.is_full {
         return Err(Error::Refused(format!("{loss}: put it back, or send all again with --full")));

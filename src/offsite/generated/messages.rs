@@ -180,4 +180,13 @@ pub struct Journal {
     /// so many of its bytes, in the order of the restore, are durable
     #[prost(uint64, tag = "8")]
     pub partial_bytes: u64,
+    /// the target was empty at the first attempt, so all its directories are the restore's
+    #[prost(bool, tag = "9")]
+    pub owns_all: bool,
+    /// the directory of the copy that is being made or finished
+    #[prost(uint64, tag = "10")]
+    pub changed_dir: u64,
+    /// the last attempt has reached the end, but a later one may restore more
+    #[prost(bool, tag = "11")]
+    pub has_ended: bool,
 }

@@ -19,7 +19,7 @@ pub struct Schedule {
 
 impl Schedule {
     /// The numbers of those of these copies that stay. The newest one always does, and so does the newest
-    /// one that lacks nothing.
+    /// one of those whose sender could not read the fewest files.
     pub fn kept(&self, copies: &[pb::Copy]) -> BTreeSet<u64> {
         fn at(copy: &pb::Copy) -> UtcDateTime {
             UtcDateTime::from_unix_timestamp_nanos(copy.time_ns.into())
@@ -39,7 +39,7 @@ impl Schedule {
             let alike = copies.chunk_by(move |one, next| period(one) == period(next));
             alike.rev().take(count).filter_map(<[_]>::last)
         };
-        let whole = copies.iter().rfind(|copy| copy.lacking_files == 0);
+        let whole = copies.iter().rev().min_by_key(|copy| copy.lacking_files);
         periods.into_iter().flat_map(lasts).chain(whole).map(|copy| copy.number).collect()
     }
 }

@@ -64,3 +64,17 @@ pub fn give(entry: &Entry, place: &Path) -> io::Result<bool> {
     let text = format!("the target has no room for {} ({error})", refused.join(", "));
     Err(io::Error::new(error.kind(), text))
 }
+
+/// Gives a directory that had the mode and the mtime of the copy those again.
+pub fn put_back(dir: &Entry, place: &Path) -> io::Result<()> {
+    let found = system().stat(place)?;
+    if found.mtime_ns != dir.inode.mtime_ns {
+        system().set_times(place, &stat_of(dir))?;
+    }
+    // Only the owner's bits were opened. The others may be narrower than in the copy on purpose.
+    let mode = found.mode & !0o700 | dir.inode.mode & 0o700;
+    if mode != found.mode {
+        system().chmod(place, mode & 0o7777)?;
+    }
+    Ok(())
+}

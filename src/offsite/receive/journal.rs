@@ -2,7 +2,7 @@
 //! the middle of a large file. It is removed when the restore ends.
 
 use crate::pb;
-use mooseng_core::seam::paths::{Entered, Purpose, system};
+use mooseng_core::seam::paths::{Entered, OpenFile, Purpose, system};
 use mooseng_core::seam::rng::random_u64;
 use prost::Message;
 use std::ffi::OsStr;
@@ -53,13 +53,18 @@ impl Journal {
 
     /// Writes the state durably. Bytes of a longer state may stay behind it.
     pub fn save(&self) -> io::Result<()> {
+        self.write()?.sync()
+    }
+
+    /// Writes the state so that it outlasts a kill.
+    pub(super) fn write(&self) -> io::Result<Box<dyn OpenFile>> {
         let file =
             system().open(&self.path(), Purpose::Update).or_else(|error| match error.kind() {
                 io::ErrorKind::NotFound => system().open(&self.path(), Purpose::Create(0o600)),
                 _ => Err(error),
             })?;
         file.write(0, &self.state.encode_length_delimited_to_vec())?;
-        file.sync()
+        Ok(file)
     }
 
     /// Removes the file, if there is one.

@@ -2,7 +2,11 @@
 
 use super::journal::Journal;
 use crate::Entry;
+use mooseng_core::pb::{AdminAnswer, ChunkInfo, admin_answer::Answer};
+use mooseng_core::posix::xattrs::EXTENTS;
 use mooseng_core::seam::paths::{Entered, Purpose, Stat, system};
+use prost::Message;
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -90,6 +94,9 @@ pub(super) fn check_present(entry: &Entry, place: &Path) -> Result<(), String> {
     let is_closed = |error: &io::Error| {
         error.kind() == io::ErrorKind::PermissionDenied && entry.inode.mode & libc::S_IRUSR == 0
     };
+    if awaits_chunkservers(place) {
+        return Err("the target's file cannot be read: its chunkservers are down".to_owned());
+    }
     if let Some(error) = read_through(place).err().filter(|error| !is_closed(error)) {
         return Err(format!("the target's file cannot be read: {error}"));
     }
@@ -101,6 +108,31 @@ pub(super) fn check_present(entry: &Entry, place: &Path) -> Result<(), String> {
     match wanted.keys().filter(|name| name.starts_with(b"user.")).find(is_absent) {
         Some(name) => Err(format!("the target's file lacks the attribute {}", name.escape_ascii())),
         None => Ok(()),
+    }
+}
+
+/// Whether a MooseNG mount says that the file has bytes without enough live replicas. A read would wait
+/// for minutes before it fails.
+fn awaits_chunkservers(place: &Path) -> bool {
+    let is_unreadable = |info: &ChunkInfo| {
+        let Some(chunk) = &info.chunk else { return false };
+        let is_alive = |server| info.servers.iter().any(|it| it.server == server && it.alive);
+        let alive = chunk.stored().filter(|replica| is_alive(replica.server));
+        let shards = BTreeSet::from_iter(alive.map(|replica| replica.shard));
+        shards.len() < chunk.layout.map_or(0, |layout| layout.data as usize)
+    };
+
+    let mut from = 0;
+    loop {
+        let value = system().xattr(place, format!("{EXTENTS}{from}").as_bytes());
+        let answer = value.ok().and_then(|value| AdminAnswer::decode(&value[..]).ok()?.answer);
+        let Some(Answer::File(page)) = answer else { return false };
+        let end = page.extents.last().map(|last| last.file_off + last.len);
+        match end.filter(|end| *end > from) {
+            _ if page.chunks.iter().any(is_unreadable) => return true,
+            Some(end) => from = end,
+            None => return false,
+        }
     }
 }
 

@@ -9,7 +9,7 @@ use super::journal::Journal;
 use super::presence::{Presence, Replacing, check_present, is_own_file};
 use crate::{Entry, Error, Harm};
 use mooseng_core::posix::xattrs::CLASS;
-use mooseng_core::seam::paths::{Entered, OpenFile, Purpose, system};
+use mooseng_core::seam::paths::{Entered, OpenFile, Purpose, Stat, system};
 use mooseng_trees::{is_private_object, is_public_bucket, mark_private, reach};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -56,10 +56,22 @@ struct Unnamed {
     recorded: u64,
 }
 
+/// What becomes of a directory's attributes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fate {
+    /// It gets those of the copy.
+    Restored,
+    /// It has those of the copy already, and keeps them although names are added to it.
+    Kept,
+    /// It is a user's, and stays as it is.
+    Untouched,
+}
+
 /// A directory that a restore has entered.
 struct OpenDir {
-    /// It gets the copy's attributes.
-    is_own: bool,
+    fate: Fate,
+    /// The files that lack bytes. They get their names last, because the copy may have such names too.
+    partial: Vec<Unnamed>,
     /// The storage class that its new files inherit, by the id in the copy.
     class: u32,
 }
@@ -76,7 +88,7 @@ pub struct Options {
     pub cluster: Option<Cluster>,
 }
 
-/// If a directory is the root of a volume, makes that volume, and returns whether it is still empty.
+/// If a directory is the root of a volume, makes that volume unless it exists, and returns true.
 pub type MakeVolume = Box<dyn FnMut(&Entry) -> io::Result<bool> + Send>;
 
 /// What a restore needs to make volumes and to choose storage classes.
@@ -92,7 +104,7 @@ pub struct Target<T> {
     top: Entered,
     options: Options,
     journal: Journal,
-    /// The store has not handed out some object, so a later attempt may restore more of this copy.
+    /// An object was not available or a quota was reached, so a later attempt may restore more of this copy.
     is_worth_repeating: bool,
     /// Is told each name that is not restored, and why.
     tell: T,
@@ -101,22 +113,26 @@ pub struct Target<T> {
     open: Vec<OpenDir>,
     /// The directories that will shut the caller out. They wait, because a later hard link may lead
     /// into them.
-    closed: Vec<Entry>,
+    closed: Vec<(Entry, Fate)>,
     /// The depth of the steps in a directory that could not be entered.
     skipped: usize,
     unnamed: Option<Unnamed>,
     /// The inodes with several names whose latest attempt has failed.
     broken: BTreeSet<u64>,
+    /// For those and the others with several names, the number of the target's inode.
+    linked: BTreeMap<u64, u64>,
     pub counts: Counts,
 }
 
 impl<T: FnMut(&Path, &str)> Target<T> {
     /// `top` is held by a descriptor. Saves the journal.
-    pub fn new(top: Entered, options: Options, journal: Journal, tell: T) -> Target<T> {
+    pub fn new(top: Entered, options: Options, mut journal: Journal, tell: T) -> Target<T> {
         if options.is_new {
             // Without the mark the directory keeps its attributes, which is safe.
             let _ = system().chmod(&top.join("."), UNFINISHED);
         }
+        journal.state.owns_all |= options.is_new;
+        journal.state.has_ended = false;
         // A user may restore a subdirectory without the right to write to the top.
         let _ = journal.save();
         Target {
@@ -131,6 +147,7 @@ impl<T: FnMut(&Path, &str)> Target<T> {
             skipped: 0,
             unnamed: None,
             broken: BTreeSet::new(),
+            linked: BTreeMap::new(),
             counts: Counts::default(),
         }
     }
@@ -200,7 +217,10 @@ impl<T: FnMut(&Path, &str)> Target<T> {
 
     fn present(&mut self, entry: &Entry, presence: Presence) {
         let checked = match presence {
-            Presence::Same => check_present(entry, &self.dir.join(entry.name())),
+            Presence::Same => {
+                let place = self.dir.join(entry.name());
+                check_present(entry, &place).and_then(|()| self.note_link(entry, &place))
+            }
             _ => Err("the target has another file of this name".to_owned()),
         };
         match checked {
@@ -212,6 +232,17 @@ impl<T: FnMut(&Path, &str)> Target<T> {
                 self.counts.taken += 1;
                 (self.tell)(&entry.path, &why);
             }
+        }
+    }
+
+    /// Fails if another name of the copy's inode leads to another inode of the target.
+    fn note_link(&mut self, entry: &Entry, place: &Path) -> Result<(), String> {
+        let found = (entry.inode.nlink > 1).then(|| system().stat(place).ok()).flatten();
+        match found {
+            Some(found) if *self.linked.entry(entry.id).or_insert(found.ino) != found.ino => {
+                Err("it is a hard link in the copy, but a separate file in the target".to_owned())
+            }
+            _ => Ok(()),
         }
     }
 
@@ -228,7 +259,17 @@ impl<T: FnMut(&Path, &str)> Target<T> {
     fn refused(&mut self, entry: &Entry, error: io::Error) -> io::Result<()> {
         use ErrorKind::{AlreadyExists, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
         match error.kind() {
-            StorageFull | QuotaExceeded | ReadOnlyFilesystem => return Err(error),
+            StorageFull | ReadOnlyFilesystem => {
+                return Err(io::Error::new(
+                    error.kind(),
+                    format!("/{}: {error}", entry.path.display()),
+                ));
+            }
+            // Other volumes and other users may have room.
+            QuotaExceeded => {
+                self.is_worth_repeating = true;
+                self.fail(&entry.path, &error.to_string());
+            }
             AlreadyExists => self.present(entry, Presence::Other),
             _ => self.fail(&entry.path, &error.to_string()),
         }
@@ -238,40 +279,75 @@ impl<T: FnMut(&Path, &str)> Target<T> {
     fn enter(&mut self, dir: &Entry) -> io::Result<()> {
         let name = dir.name();
         let place = self.dir.join(if self.open.is_empty() { ".".as_ref() } else { name });
-        if let Some(cluster) = self.options.cluster.as_mut().filter(|_| !self.open.is_empty())
-            && (cluster.make_volume)(dir)?
-        {
-            system().chmod(&place, UNFINISHED)?;
-            self.counts.names += 1;
-        }
-
         let overwrites = self.options.replacing == Replacing::Everything
             && dir.path.starts_with(&self.options.only);
-        let is_own = match system().stat(&place) {
+        let found = system().stat(&place);
+        let fate = match &found {
+            Ok(found) if found.is_dir() => self.fate_of(dir, found, overwrites),
+            _ => Fate::Restored,
+        };
+
+        match found {
             Ok(found) if found.is_dir() => {
-                if overwrites && found.mode & 0o700 != 0o700 {
+                self.make_volume(dir)?;
+                if self.journal.state.changed_dir == dir.id && fate == Fate::Restored {
+                    // The journal is about to name another directory.
+                    let _ = system().chmod(&place, UNFINISHED);
+                } else if fate != Fate::Untouched && found.mode & 0o700 != 0o700 {
                     system().chmod(&place, found.mode | 0o700)?;
                 }
-                overwrites || (found.mode & 0o5777, found.uid) == (UNFINISHED, system().user())
             }
             found => {
                 if found.is_ok() && overwrites {
                     system().remove(&place, false)?;
                 }
-                system().mkdir(&place)?;
+                self.announce_change(dir);
+                if !self.make_volume(dir)? {
+                    system().mkdir(&place)?;
+                }
                 // Some filesystems have no modes.
                 let _ = system().chmod(&place, UNFINISHED);
                 self.counts.names += 1;
-                true
             }
-        };
+        }
+
         self.counts.public_buckets += u64::from(is_public_bucket(&place));
         self.dir = system().hold(&self.dir.join("."), name)?;
-        if is_own {
+        if fate == Fate::Restored {
             self.choose_class(dir, &self.dir.join("."));
         }
-        self.open.push(OpenDir { is_own, class: dir.inode.class.unwrap_or(0) });
+        self.open.push(OpenDir { fate, partial: Vec::new(), class: dir.inode.class.unwrap_or(0) });
         Ok(())
+    }
+
+    fn fate_of(&self, dir: &Entry, found: &Stat, overwrites: bool) -> Fate {
+        let state = &self.journal.state;
+        let is_marked = found.mode & 0o5777 == UNFINISHED
+            && (found.uid == system().user()
+                || (self.journal.is_resumed && found.uid == dir.inode.uid));
+        let is_as_in_copy = (found.mode, found.mtime_ns) == (dir.inode.mode, dir.inode.mtime_ns);
+        if overwrites || is_marked || state.owns_all || state.changed_dir == dir.id {
+            Fate::Restored
+        } else if is_as_in_copy && [0, found.uid].contains(&system().user()) {
+            Fate::Kept
+        } else {
+            Fate::Untouched
+        }
+    }
+
+    /// Several system calls make or finish a directory. After a kill between them, only the journal tells
+    /// that it is not a user's.
+    fn announce_change(&mut self, dir: &Entry) {
+        if !self.journal.state.owns_all {
+            self.journal.state.changed_dir = dir.id;
+            let _ = self.journal.write();
+        }
+    }
+
+    /// Returns whether the directory is the root of a volume now.
+    fn make_volume(&mut self, dir: &Entry) -> io::Result<bool> {
+        let cluster = self.options.cluster.as_mut().filter(|_| !self.open.is_empty());
+        cluster.map_or(Ok(false), |cluster| (cluster.make_volume)(dir))
     }
 
     /// Gives a new inode its storage class before it gets any bytes, unless it inherits the right one.
@@ -291,31 +367,76 @@ impl<T: FnMut(&Path, &str)> Target<T> {
     }
 
     fn leave(&mut self, dir: &Entry) -> io::Result<()> {
-        let is_own = self.open.pop().is_some_and(|dir| dir.is_own);
+        let OpenDir { fate, partial, .. } = self.open.pop().expect("a directory is open");
+        partial.into_iter().for_each(|file| self.name_partial(file));
         if self.journal.is_resumed {
             self.remove_leftovers();
         }
 
-        let Some(parent) = dir.path.parent() else {
-            if !self.is_worth_repeating {
-                self.journal.remove()?;
-            }
-            for closed in std::mem::take(&mut self.closed) {
-                self.give(&closed, &reach(&self.top.join("."), &closed.path)?);
-            }
-            // With the journal in it, the top is finished by the attempt that removes that.
-            if is_own && !self.is_worth_repeating {
-                self.give(dir, &self.top.join("."));
-            }
-            return Ok(());
-        };
+        let Some(parent) = dir.path.parent() else { return self.leave_top(dir, fate) };
         self.dir = system().hold(&self.top.join("."), parent)?;
-        if is_own && dir.inode.mode & 0o100 == 0 && system().user() != 0 {
-            self.closed.push(dir.clone());
-        } else if is_own {
-            self.give(dir, &self.dir.join(dir.name()));
+        if dir.inode.mode & 0o100 == 0 && system().user() != 0 {
+            self.closed.push((dir.clone(), fate));
+        } else {
+            self.finish_dir(dir, &self.dir.join(dir.name()), fate);
         }
         Ok(())
+    }
+
+    fn leave_top(&mut self, top: &Entry, fate: Fate) -> io::Result<()> {
+        for (dir, fate) in std::mem::take(&mut self.closed) {
+            self.finish_dir(&dir, &reach(&self.top.join("."), &dir.path)?, fate);
+        }
+
+        // The top is finished before the journal goes, so that a kill leaves only its mtime wrong.
+        let place = self.top.join(".");
+        self.finish_dir(top, &place, fate);
+        let state = &mut self.journal.state;
+        (state.has_ended, state.owns_all, state.changed_dir) = (true, false, 0);
+        if self.is_worth_repeating {
+            let _ = self.journal.save();
+            return Ok(());
+        }
+
+        let is_closed = fate != Fate::Untouched && top.inode.mode & 0o300 != 0o300;
+        if is_closed && system().user() != 0 {
+            system().chmod(&place, top.inode.mode | 0o700)?;
+        }
+        self.journal.remove()?;
+        if fate != Fate::Untouched {
+            self.finish_dir(top, &place, Fate::Kept);
+        }
+        Ok(())
+    }
+
+    fn finish_dir(&mut self, dir: &Entry, place: &Path, fate: Fate) {
+        match fate {
+            Fate::Restored => {
+                self.announce_change(dir);
+                self.give(dir, place);
+            }
+            Fate::Kept => {
+                if let Err(error) = attributes::put_back(dir, place) {
+                    self.fail(&dir.path, &format!("its attributes cannot be set: {error}"));
+                }
+            }
+            Fate::Untouched => {}
+        }
+    }
+
+    /// The file keeps mode 600 and gets another name, so that no program takes it for the whole one.
+    fn name_partial(&mut self, Unnamed { entry, place, loss, .. }: Unnamed) {
+        let mut partial = self.dir.join(entry.name()).into_os_string();
+        partial.push(PARTIAL);
+        let rest = match system().rename(&place, partial.as_ref(), false) {
+            Ok(()) => format!("the rest is in the file with {PARTIAL} behind its name"),
+            Err(error) => {
+                let _ = system().remove(&place, false);
+                format!("the rest cannot be saved with {PARTIAL} behind its name: {error}")
+            }
+        };
+        let loss = loss.expect("the file lacks bytes");
+        self.fail(&entry.path, &format!("it lacks bytes: {loss}; {rest}"));
     }
 
     /// Removes the unfinished files that an earlier attempt has left in the open directory.
@@ -417,10 +538,17 @@ impl<T: FnMut(&Path, &str)> Target<T> {
 
     fn end(&mut self) -> io::Result<()> {
         let Some(mut unnamed) = self.unnamed.take() else { return Ok(()) };
-        self.complete(&mut unnamed).or_else(|error| {
-            let _ = system().remove(&unnamed.place, false);
-            self.refused(&unnamed.entry, error)
-        })
+        match self.complete(&mut unnamed) {
+            Ok(()) => {
+                let dir = self.open.last_mut().expect("a directory is open");
+                dir.partial.extend(unnamed.loss.is_some().then_some(unnamed));
+                Ok(())
+            }
+            Err(error) => {
+                let _ = system().remove(&unnamed.place, false);
+                self.refused(&unnamed.entry, error)
+            }
+        }
     }
 
     fn complete(&mut self, unnamed: &mut Unnamed) -> io::Result<()> {
@@ -429,19 +557,11 @@ impl<T: FnMut(&Path, &str)> Target<T> {
             file.set_len(entry.inode.size)?;
             file.close()?;
         }
-        let name = self.dir.join(entry.name());
-        if let Some(loss) = loss {
-            // The file keeps mode 600 and gets another name, so that no program takes it for the whole one.
-            let mut partial = name.into_os_string();
-            partial.push(PARTIAL);
-            let rest = match system().rename(place, partial.as_ref(), false) {
-                Ok(()) => format!("; the rest is in the file with {PARTIAL} behind its name"),
-                Err(_) => system().remove(place, false).map(|()| String::new())?,
-            };
-            self.fail(&entry.path, &format!("it lacks bytes: {loss}{rest}"));
+        if loss.is_some() {
             return Ok(());
         }
 
+        let name = self.dir.join(entry.name());
         let replaces = self.replaces(entry, &name);
         let stays_private = replaces && is_private_object(&name);
         if stays_private {
@@ -453,6 +573,8 @@ impl<T: FnMut(&Path, &str)> Target<T> {
         }
         system().rename(place, &name, replaces)?;
         self.broken.remove(&entry.id);
+        self.linked.remove(&entry.id);
+        let _ = self.note_link(entry, &name);
         self.counts.names += 1;
         Ok(())
     }

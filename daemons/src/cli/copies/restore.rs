@@ -59,6 +59,19 @@ fn resumed_copy<'a>(
     }
 
     let number = journal.state.copy;
+    if journal.state.has_ended {
+        let chosen = choose(args, copies)?.number;
+        if chosen == number || args.overwrite {
+            return Ok(None);
+        }
+        return Err(Fail::at(
+            target,
+            format!(
+                "the directory has an incomplete restore of copy {number}: complete it with --copy {number}, or replace its files with --copy {chosen} --overwrite"
+            ),
+        ));
+    }
+
     let Some(copy) = copies.finished.iter().find(|copy| copy.number == number) else {
         return Err(Fail::at(
             target,
@@ -116,9 +129,12 @@ pub(super) async fn restore(
 
     let replacing = match args.overwrite {
         true => Replacing::Everything,
-        false if journal.state.boot != boot_id() => Replacing::Restored,
+        false if journal.state.boot != boot_id() && !journal.state.has_ended => Replacing::Restored,
         false => Replacing::Nothing,
     };
+    if journal.state.has_ended {
+        journal.state.boot = boot_id();
+    }
     let presence = presence(dir.clone(), replacing, journal.clone());
     let mut batches = std::pin::pin!(steps(archive, latest.top, copy, &only, presence));
 
@@ -172,6 +188,7 @@ fn switch_to(journal: &mut Journal, copy: &pb::Copy, args: &Args) {
     state.copy = copy.number;
     state.at = args.at.clone().unwrap_or_default();
     state.partial_inode = 0;
+    state.changed_dir = 0;
 }
 
 /// Carries out the steps, and then syncs the filesystem.

@@ -56,7 +56,7 @@ impl Volumes {
         }
         let Some(own) = volumes.get(&top) else {
             return Err(Fail::new(
-                "the copy has no settings, because version 0.5.0 has made it: leave --volumes out",
+                "the copy has no settings, because its sender or the masters ran version 0.5.0: leave --volumes out",
             ));
         };
 
@@ -76,7 +76,7 @@ impl Volumes {
             let made = runtime.block_on(make_volume(&locator, &path, own));
             made.map_err(|fail| io::Error::other(format!("it cannot become a volume: {fail}")))?;
             dirs.lock().insert(dir.id, path.clone());
-            Ok(path.read_dir()?.next().is_none())
+            Ok(true)
         });
         Ok((restored, Cluster { make_volume, classes }))
     }

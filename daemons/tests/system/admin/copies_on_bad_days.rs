@@ -199,3 +199,49 @@ fn a_repeated_move_spares_a_file_that_is_named_like_a_half_copy() {
     }
     assert_eq!(shell.ok("cat m/to/.mooseng-import-*"), "b\na\n");
 }
+
+#[test]
+fn a_restore_that_is_killed_at_any_step_of_a_directory_is_completed() {
+    if !has_tools() || !is_installed("strace", "strace -V") {
+        return;
+    }
+    let _turn = turn();
+    let mut shell = Shell::new("killed-shell");
+    let (_cluster, _mount) = shell.cluster("killed", Options::new(1, 2));
+    shell.ok(&format!(
+        "mkdir -p m/a/b m/c; echo x > m/a/b/x; chown -R 7:7 m/a m/c; cp -a m/. old; {SEND}"
+    ));
+
+    // The target is new, or has a user's file.
+    for prepare in ["true", "mkdir back; touch back/mine"] {
+        for call in ["fchmodat,fchmodat2,chmod", "fchownat,lchown", "utimensat"] {
+            for nth in 1..8 {
+                let kill = format!(
+                    "strace -fo calls -e inject='?{}':signal=KILL:when={nth}",
+                    call.replace(',', ",?")
+                );
+                shell.ok(&format!(
+                    "rm -rf back; {prepare}; {kill} {RECEIVE} back || true; {RECEIVE} back"
+                ));
+                shell.assert_same("old/a", "back/a");
+                shell.assert_same("old/c", "back/c");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_repeated_restore_tells_of_split_links_and_keeps_the_times_of_directories() {
+    let _turn = turn();
+    let mut shell = Shell::new("links-shell");
+    let (_cluster, _mount) = shell.cluster("links", Options::new(1, 2));
+    shell.ok(&format!("mkdir m/dir; echo x > m/dir/x; ln m/dir/x m/dir/z; {SEND}"));
+
+    shell.ok(&format!("{RECEIVE} back --only dir/z"));
+    shell.fails(&format!("{RECEIVE} back"), &["/dir/z", "hard link"]);
+    assert_eq!(shell.ok("stat -c %y back/dir"), shell.ok("stat -c %y m/dir"));
+    assert_eq!(
+        shell.ok(&format!("{RECEIVE} back --overwrite > /dev/null; stat -c %h back/dir/z")),
+        "2\n"
+    );
+}

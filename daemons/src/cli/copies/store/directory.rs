@@ -32,11 +32,15 @@ impl Directory {
 
     /// Removes the files that killed commands have left, for manifests up to this number.
     pub fn remove_unfinished(&self, upto: u64) {
-        for folder in ["packs", "mirrors", "copies"] {
+        for folder in ["packs", "mirrors", "copies", "prunes", "ballots"] {
             let Ok(dir) = self.folder(folder) else { continue };
             for name in names_in(&dir).unwrap_or_default() {
-                let number = name.get(..10).and_then(|digits| digits.parse::<u64>().ok());
-                if name.contains(UNFINISHED) && number.is_some_and(|number| number <= upto) {
+                // Only a rival of this `prune` could still be writing a pruning.
+                let is_pruning = folder == "prunes" || name.starts_with("prunes-");
+                let digits = name.trim_start_matches("copies-").get(..10);
+                let number = digits.and_then(|digits| digits.parse::<u64>().ok());
+                if name.contains(UNFINISHED) && (is_pruning || number.is_some_and(|it| it <= upto))
+                {
                     let _ = rustix::fs::unlinkat(&dir, name, AtFlags::empty());
                 }
             }
