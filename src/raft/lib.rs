@@ -352,6 +352,12 @@ impl RaftNode {
         handover::attempt(&self.core, &self.core.clocks.near(&[to.0])).await
     }
 
+    /// [`RaftNode::hand_over`] for a leader that serves badly, which is worse than a successor's wrong
+    /// clock.
+    pub async fn hand_over_at_any_clock(&self, to: NodeId) -> Option<bool> {
+        handover::attempt(&self.core, &[to.0]).await
+    }
+
     /// On the leader: the usual time of a heartbeat to another master and back.
     pub fn round_trip(&self, node: NodeId) -> Option<std::time::Duration> {
         self.core.peers.contact.round_trip(node.0)

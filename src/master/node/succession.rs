@@ -100,8 +100,14 @@ fn is_far_ahead(shared: &Shared, node: NodeId) -> bool {
 }
 
 async fn hand_over(shared: Arc<Shared>, fitter: Vec<(Aspect, NodeId)>) {
-    for (aspect, node) in fitter {
-        let Some(done) = shared.raft.hand_over(node).await else { continue };
+    // Those with a right clock are asked first.
+    let rounds = [false, true].into_iter().flat_map(|any| fitter.iter().map(move |it| (any, *it)));
+    for (takes_any_clock, (aspect, node)) in Vec::from_iter(rounds) {
+        let asked = match guard!(WRONG_CLOCKS_KEEP_UNFIT_LEADER, takes_any_clock) {
+            true => shared.raft.hand_over_at_any_clock(node).await,
+            false => shared.raft.hand_over(node).await,
+        };
+        let Some(done) = asked else { continue };
         tracing::warn!(%node, ?aspect, done, "a master that is better off than this leader is asked to lead");
         if done {
             mark!("master: an unfit leader hands over");

@@ -381,6 +381,8 @@ impl Witness {
             match timeout(SERVED, self.run(|client| fill(client, made))).await {
                 Ok(Ok(())) if made < FILLERS_MAX => made += 1,
                 Ok(Err(Errno::ENOSPC)) => break,
+                // The tenants' administrator may have left a quota that is reached first.
+                Ok(Err(Errno::EDQUOT)) => break,
                 other => stuck(
                     Oracle::Availability,
                     format!("beside full masters, file {made} ends in {other:?} and not in ENOSPC"),

@@ -51,6 +51,13 @@ async fn run(seed: u64) {
     let witness = Witness::add(&day.world, &day.cluster, 1).await;
     witness.fill_tables().await;
 
+    // Only the leader's clock is then near the median.
+    if round % 4 == 1 && case < 2 {
+        for (follower, by_ms) in day.followers().iter().zip([-3_600_000, 3_600_000]) {
+            day.world.step_clock(follower, by_ms);
+        }
+    }
+
     match GreyFault::GENTLE.into_iter().chain(GreyFault::HARSH).nth(case) {
         Some(fault) => witness.strike(fault, &mut day.world.rng("grey fault")).await,
         None if case == FAULTS => {

@@ -30,6 +30,8 @@ pub(super) const ALL: &[Planted] = planted! {
         "a master that has handed over does so again without a rest";
     UNEVEN_SYNCS_DEPOSE_LEADER in [grey_masters 13]:
         "a leader gives way at each slow sync, although the other disks stall as often";
+    WRONG_CLOCKS_KEEP_UNFIT_LEADER in [grey_masters 15]:
+        "an unfit leader stays, because the clocks of the other masters are wrong";
     COMMAND_DEPOSES_LEADER in [grey_masters 13]:
         "a command that ends before it has reached a far leader makes that one hand over";
     SHORTAGE_FENCES_LOG in [grey_masters 3]:
