@@ -211,7 +211,14 @@ impl Archive {
     /// Whether a folder now has an object with a higher number.
     pub(crate) async fn has_later(&self, slot: Slot) -> Result<bool, Error> {
         let listed = self.packs.objects.list_after(slot.folder, &slot.name()).await?;
-        Ok(listed.iter().any(|(name, _)| number_in(name).is_some_and(|it| it > slot.number)))
+        if listed.iter().any(|(name, _)| number_in(name).is_some_and(|it| it > slot.number)) {
+            return Ok(true);
+        }
+
+        // The store may have lost that object.
+        let ballots = Ballots::list_after(&self.packs.objects, &slot.prefix()).await?;
+        let mut values = ballots.names().filter(|it| it.has_value && it.slot.folder == slot.folder);
+        Ok(values.any(|ballot| ballot.slot.number > slot.number))
     }
 
     pub(crate) async fn manifest(&self, number: u64) -> Result<pb::Manifest, Error> {

@@ -33,7 +33,7 @@ impl Slot {
     }
 
     /// How the names of its ballots begin.
-    fn prefix(self) -> String {
+    pub fn prefix(self) -> String {
         format!("{BALLOTS}/{}-{:010}", self.folder, self.number)
     }
 }
@@ -85,7 +85,8 @@ impl Ballots {
         Ballots::list_after(objects, "").await
     }
 
-    async fn list_after(objects: &Objects, after: &str) -> Result<Ballots, Error> {
+    /// The listing may lack the ballots up to this name.
+    pub async fn list_after(objects: &Objects, after: &str) -> Result<Ballots, Error> {
         let listed = objects.list_after(BALLOTS, after).await?.into_iter();
         let mut all =
             Vec::from_iter(listed.filter_map(|(name, size)| Some((Ballot::parse(&name)?, size))));

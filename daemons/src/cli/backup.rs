@@ -253,6 +253,8 @@ pub(super) async fn newest(
                 (newest, latest) = (name, head);
             }
             Ok(_) => {}
+            // It may be the newest one, since the time of the best one so far is wrong.
+            Err(fail) if latest.time_ns > mooseng_core::seam::wall_ns() => return Err(fail),
             Err(fail) => eprintln!("mooseng: warning: an earlier backup is ignored: {fail}"),
         }
     }

@@ -180,9 +180,9 @@ pub struct Journal {
     /// so many of its bytes, in the order of the restore, are durable
     #[prost(uint64, tag = "8")]
     pub partial_bytes: u64,
-    /// the target was empty at the first attempt, so all its directories are the restore's
-    #[prost(bool, tag = "9")]
-    pub owns_all: bool,
+    /// by the target's clock; a file with an earlier ctime is not the restore's
+    #[prost(int64, tag = "9")]
+    pub began_ns: i64,
     /// the directory of the copy that is being made or finished
     #[prost(uint64, tag = "10")]
     pub changed_dir: u64,

@@ -31,9 +31,9 @@ pub enum Presence {
 pub enum Replacing {
     /// None.
     Nothing,
-    /// Those with the size and the mtime of the copy, because the machine has restarted since an earlier
-    /// attempt, and may have lost their bytes.
-    Restored,
+    /// Those with the size and the mtime of the copy that were made since this time, because the machine
+    /// has restarted after an earlier attempt, and may have lost their bytes.
+    RestoredSince(i64),
     /// All.
     Everything,
 }
@@ -41,7 +41,13 @@ pub enum Replacing {
 impl Replacing {
     /// Whether the inode of the copy replaces this one.
     pub(super) fn covers(self, entry: &Entry, found: &Stat) -> bool {
-        self == Replacing::Everything || (self == Replacing::Restored && is_same(entry, found))
+        match self {
+            Replacing::Nothing => false,
+            Replacing::RestoredSince(began_ns) => {
+                is_same(entry, found) && found.born_ns.unwrap_or(found.ctime_ns) >= began_ns
+            }
+            Replacing::Everything => true,
+        }
     }
 }
 

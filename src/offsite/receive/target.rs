@@ -102,6 +102,8 @@ pub struct Cluster {
 /// The directory that gets a copy.
 pub struct Target<T> {
     top: Entered,
+    /// The top before the journal has changed its mtime, until it is entered.
+    top_before: Option<Stat>,
     options: Options,
     journal: Journal,
     /// An object was not available or a quota was reached, so a later attempt may restore more of this copy.
@@ -131,11 +133,18 @@ impl<T: FnMut(&Path, &str)> Target<T> {
             // Without the mark the directory keeps its attributes, which is safe.
             let _ = system().chmod(&top.join("."), UNFINISHED);
         }
-        journal.state.owns_all |= options.is_new;
+        let top_before = system().stat(&top.join(".")).ok();
         journal.state.has_ended = false;
         // A user may restore a subdirectory without the right to write to the top.
-        let _ = journal.save();
+        if journal.save().is_ok()
+            && !journal.is_resumed
+            && let Ok(found) = system().stat(&journal.path())
+        {
+            journal.state.began_ns = found.ctime_ns;
+            let _ = journal.save();
+        }
         Target {
+            top_before,
             dir: top.clone(),
             top,
             options,
@@ -281,7 +290,7 @@ impl<T: FnMut(&Path, &str)> Target<T> {
         let place = self.dir.join(if self.open.is_empty() { ".".as_ref() } else { name });
         let overwrites = self.options.replacing == Replacing::Everything
             && dir.path.starts_with(&self.options.only);
-        let found = system().stat(&place);
+        let found = self.top_before.take().map_or_else(|| system().stat(&place), Ok);
         let fate = match &found {
             Ok(found) if found.is_dir() => self.fate_of(dir, found, overwrites),
             _ => Fate::Restored,
@@ -293,8 +302,12 @@ impl<T: FnMut(&Path, &str)> Target<T> {
                 if self.journal.state.changed_dir == dir.id && fate == Fate::Restored {
                     // The journal is about to name another directory.
                     let _ = system().chmod(&place, UNFINISHED);
-                } else if fate != Fate::Untouched && found.mode & 0o700 != 0o700 {
-                    system().chmod(&place, found.mode | 0o700)?;
+                } else if fate != Fate::Untouched
+                    && found.mode & 0o700 != 0o700
+                    && system().user() != 0
+                {
+                    // If this fails, so does each name that is missing in the directory.
+                    let _ = system().chmod(&place, found.mode | 0o700);
                 }
             }
             found => {
@@ -326,9 +339,12 @@ impl<T: FnMut(&Path, &str)> Target<T> {
             && (found.uid == system().user()
                 || (self.journal.is_resumed && found.uid == dir.inode.uid));
         let is_as_in_copy = (found.mode, found.mtime_ns) == (dir.inode.mode, dir.inode.mtime_ns);
-        if overwrites || is_marked || state.owns_all || state.changed_dir == dir.id {
+        if overwrites || is_marked || state.changed_dir == dir.id {
             Fate::Restored
-        } else if is_as_in_copy && [0, found.uid].contains(&system().user()) {
+        } else if is_as_in_copy
+            && dir.path.starts_with(&self.options.only)
+            && [0, found.uid].contains(&system().user())
+        {
             Fate::Kept
         } else {
             Fate::Untouched
@@ -338,10 +354,8 @@ impl<T: FnMut(&Path, &str)> Target<T> {
     /// Several system calls make or finish a directory. After a kill between them, only the journal tells
     /// that it is not a user's.
     fn announce_change(&mut self, dir: &Entry) {
-        if !self.journal.state.owns_all {
-            self.journal.state.changed_dir = dir.id;
-            let _ = self.journal.write();
-        }
+        self.journal.state.changed_dir = dir.id;
+        let _ = self.journal.write();
     }
 
     /// Returns whether the directory is the root of a volume now.
@@ -392,7 +406,7 @@ impl<T: FnMut(&Path, &str)> Target<T> {
         let place = self.top.join(".");
         self.finish_dir(top, &place, fate);
         let state = &mut self.journal.state;
-        (state.has_ended, state.owns_all, state.changed_dir) = (true, false, 0);
+        (state.has_ended, state.changed_dir) = (true, 0);
         if self.is_worth_repeating {
             let _ = self.journal.save();
             return Ok(());
@@ -414,6 +428,9 @@ impl<T: FnMut(&Path, &str)> Target<T> {
             Fate::Restored => {
                 self.announce_change(dir);
                 self.give(dir, place);
+                // A user may change the directory from now on.
+                self.journal.state.changed_dir = 0;
+                let _ = self.journal.write();
             }
             Fate::Kept => {
                 if let Err(error) = attributes::put_back(dir, place) {

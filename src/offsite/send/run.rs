@@ -13,6 +13,7 @@ use crate::{Error, bearable, pb};
 use bytes::Bytes;
 use mooseng_core::errno::Errno;
 use mooseng_core::pb::{Attr, ChangesQuery, ChangesResult, Delta, DeltaPlace, FileKind, NewName};
+use mooseng_core::posix::acl::{self, Acl};
 use mooseng_core::{guard, mark, shrunk};
 use prost::Message;
 use std::collections::BTreeSet;
@@ -232,7 +233,13 @@ impl<'a, 'b> Run<'a, 'b> {
         if !place.goes_on && old.is_some() {
             self.delete_rows(rows::scan(id, Kind::Xattr, Kind::Xattr)).await?;
         }
-        for xattr in delta.xattrs {
+        for mut xattr in delta.xattrs {
+            // The masters keep an ACL as it was set, and a later chmod changes only the mode.
+            if xattr.name == acl::ACCESS
+                && let Ok(Some(set)) = Acl::parse(&xattr.value)
+            {
+                xattr.value = set.with_mode(attr.mode).value();
+            }
             self.tree
                 .set(rows::key(id, Kind::Xattr, &xattr.name), Some(xattr.value.to_vec().into()));
         }

@@ -129,7 +129,9 @@ pub(super) async fn restore(
 
     let replacing = match args.overwrite {
         true => Replacing::Everything,
-        false if journal.state.boot != boot_id() && !journal.state.has_ended => Replacing::Restored,
+        false if journal.state.boot != boot_id() && !journal.state.has_ended => {
+            Replacing::RestoredSince(journal.state.began_ns)
+        }
         false => Replacing::Nothing,
     };
     if journal.state.has_ended {
@@ -207,6 +209,10 @@ fn write(
 
     while let Some(batch) = batches.blocking_recv() {
         for step in batch {
+            // The journal goes with the last step, and must outlast a power cut until all files are durable.
+            if matches!(&step, Step::Leave(dir) if dir.path.parent().is_none()) {
+                rustix::fs::syncfs(&synced)?;
+            }
             target.apply(step)?;
             bar.set_position(target.counts.bytes);
         }

@@ -245,3 +245,33 @@ fn a_repeated_restore_tells_of_split_links_and_keeps_the_times_of_directories() 
         "2\n"
     );
 }
+
+#[test]
+fn a_resumed_restore_leaves_alone_what_a_user_has_made_or_closed_meanwhile() {
+    let _turn = turn();
+    let mut shell = Shell::new("meanwhile-shell");
+    let (_cluster, _mount) = shell.cluster("meanwhile", Options::new(1, 2));
+    shell.ok(&format!("mkdir m/ann; head -c 3000000 /dev/urandom > m/large; mkdir m/zoe; {SEND}"));
+
+    let image = Image::in_memory(&shell.path("small"), "size=1m");
+    shell.fails(&format!("{RECEIVE} small/back"), &["No space left"]);
+    image.remount("size=16m");
+    shell.ok(&format!(
+        "chmod 700 small/back/ann; mkdir -m 700 small/back/zoe; {RECEIVE} small/back"
+    ));
+    assert_eq!(shell.ok("stat -c %a small/back/ann small/back/zoe"), "700\n700\n");
+}
+
+#[test]
+fn the_journal_of_a_restore_goes_only_after_the_files_are_durable() {
+    if !is_installed("strace", "strace -V") {
+        return;
+    }
+    let _turn = turn();
+    let mut shell = Shell::new("durable-shell");
+    let (_cluster, _mount) = shell.cluster("durable", Options::new(1, 2));
+    shell.ok(&format!(
+        "echo x > m/file; {SEND}; strace -fo calls -e trace=syncfs,unlinkat,?unlink {RECEIVE} back"
+    ));
+    assert_eq!(shell.ok("grep -om 2 'syncfs(\\|[.]journal' calls"), "syncfs(\n.journal\n");
+}
