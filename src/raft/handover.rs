@@ -66,7 +66,9 @@ impl Rounds {
         if !is_due {
             return;
         }
-        let near = core.clocks.near(&core.other_voters());
+        let mut near = core.clocks.near(&core.other_voters());
+        // A master that rests has just given the lead up for a worse fault than a wrong clock.
+        near.retain(|id| core.peers.fitnesses.of(*id).is_none_or(|fitness| !fitness.is_resting));
         if !std::mem::replace(&mut self.warned, true) {
             tracing::warn!(
                 off_ms,
