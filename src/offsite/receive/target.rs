@@ -339,7 +339,11 @@ impl<T: FnMut(&Path, &str)> Target<T> {
             && (found.uid == system().user()
                 || (self.journal.is_resumed && found.uid == dir.inode.uid));
         let is_as_in_copy = (found.mode, found.mtime_ns) == (dir.inode.mode, dir.inode.mtime_ns);
-        if overwrites || is_marked || state.changed_dir == dir.id {
+        // A power cut may have come between mkdir(2) and the mark, and taken the journal's note with it.
+        let is_just_made = matches!(self.options.replacing, Replacing::RestoredSince(began_ns)
+                if found.born_ns.is_some_and(|born_ns| born_ns >= began_ns && born_ns == found.mtime_ns))
+            && (found.mode & 0o5777, found.uid) == (0o700, system().user());
+        if overwrites || is_marked || is_just_made || state.changed_dir == dir.id {
             Fate::Restored
         } else if is_as_in_copy
             && dir.path.starts_with(&self.options.only)
