@@ -417,7 +417,7 @@ fn add_programs(stage: &Arc<Stage>) -> Arc<Users> {
     if stage.features.has(Feature::Claims) {
         stage.claims.add(world.options.clients + 3);
     }
-    calls::add_programs(stage, world.options.clients + 4);
+    calls::add_programs(stage, first_program(world));
     users
 }
 
@@ -505,13 +505,27 @@ async fn stop_tenants(stage: &Stage, users: &Users) {
     users.stops.store(true, Ordering::Relaxed);
     stage.claims.stops.store(true, Ordering::Relaxed);
     let tenants = stage.world.names(Role::Client);
-    within("ms until the tenants had stopped", CONVERGED, trace::now_ns(), || {
+    let have_stopped = |except: Option<&String>| {
         let stopped =
             &(&*stage.stopped.lock() | &*users.stopped.lock()) | &*stage.claims.stopped.lock();
         tenants
             .iter()
-            .find(|name| !stopped.contains(*name))
+            .find(|name| !stopped.contains(*name) && Some(*name) != except)
             .map_or(Ok(()), |name| Err(format!("{name} is not served")))
-    })
-    .await;
+    };
+
+    // The mount that misses deadlines has files to rescue. If a quota refuses them, its unmount
+    // waits a minute for room before it gives up.
+    let may_wait = stage.features.has(Feature::Quotas);
+    let waiting = may_wait.then(|| calls::impatient_machine(first_program(&stage.world)));
+    let began_ns = trace::now_ns();
+    let others = || have_stopped(waiting.as_ref());
+    within("ms until the tenants had stopped", CONVERGED, began_ns, others).await;
+    let bound = CONVERGED + Duration::from_secs(60);
+    within("ms until all rescues had ended", bound, began_ns, || have_stopped(None)).await;
+}
+
+/// The number of the first machine whose program draws calls.
+fn first_program(world: &World) -> u32 {
+    world.options.clients + 4
 }

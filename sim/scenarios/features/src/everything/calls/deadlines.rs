@@ -50,6 +50,8 @@ pub struct Impatient {
     program: kernel::Process,
     top: String,
     closed: Vec<InodeId>,
+    /// It ends the client when it is dropped, so it stays for the life of the process.
+    store: Option<Store>,
 }
 
 impl Generator for Impatient {
@@ -72,6 +74,7 @@ impl Generator for Impatient {
             program: kernel.process(),
             top: format!("/{name}"),
             closed: Vec::new(),
+            store: None,
         })
     }
 
@@ -119,9 +122,10 @@ impl Generator for Impatient {
 
 impl Impatient {
     /// A put that has lost its answer must not take its own object for another one's.
-    async fn put(&self, mut rng: Rng) -> Step {
-        let store =
-            Store::over(self.client.clone(), "simulated").expect("the masters know objects");
+    async fn put(&mut self, mut rng: Rng) -> Step {
+        let store = self.store.get_or_insert_with(|| {
+            Store::over(self.client.clone(), "simulated").expect("the masters know objects")
+        });
         let Ok(bucket) =
             store.create_bucket(&self.top[1..], &mooseng_objects::Rights::Export).await
         else {
