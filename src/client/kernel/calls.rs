@@ -141,15 +141,21 @@ impl Frontend {
             Some((dir, name)) => self.path_for_log(dir, name),
             None => format!("{} ({})", self.path_for_log(call.ino, b""), call.ino),
         };
-        // The kernel also repeats a call whose lookup in a stand-in has failed.
-        let way = if super::is_stand_in(call.ino) { Way::Inode } else { way(call.kind) };
-        let answer = call.attempt.answer(way, error);
+        let answer = match error {
+            // The name of a stand-in exists, so ENOENT would be wrong in any attempt.
+            Errno::ESTALE if super::is_stand_in(call.ino) => error,
+            _ => call.attempt.answer(way(call.kind), error),
+        };
         let thread = call.caller.thread;
         tracing::trace!(?call, %error, %answer, "request of the kernel failed");
         self.client.log_error(answer, call.kind.name(), file);
         match answer {
             Errno::ESTALE if thread == 0 => self.callers.unnumbered.expect_repeat(call.ino),
-            Errno::ESTALE => self.callers.expect_repeat(thread, call.kind),
+            Errno::ESTALE => {
+                let is_repeated = call.attempt == Attempt::First && call.handle.is_none();
+                let name = self.view.latest_name(call.ino).filter(|_| is_repeated);
+                self.callers.expect_repeat(thread, call.kind, name.map(|(_, name)| name));
+            }
             Errno::ENOENT if call.kind == Kind::Lookup => {
                 self.callers.found_nothing(thread, call.ino, name.map_or(b"", |(_, name)| name));
             }
@@ -226,13 +232,34 @@ fn accepts_absent_name(kind: Kind) -> bool {
 struct Retry {
     /// The request that got ESTALE.
     kind: Kind,
+    /// The name that led to that request's inode, until the thread looks it up again.
+    stale_name: Option<Bytes>,
+    /// If the thread is in a rename, it has got the source since then.
     began: Mono,
-    /// The same, or the end of the latest wait for the masters.
+    /// When the request got ESTALE, or the end of the latest wait for the masters.
     since: Mono,
     /// The name of the latest lookup, if that found nothing.
     absent: Option<Absent>,
     /// When the latest request of the second attempt arrived.
     asked: Mono,
+}
+
+/// The lookup by which the kernel repeats a call: the thread's first one, after ESTALE, of the name
+/// that led to the stale inode.
+#[derive(Clone, Copy)]
+pub(super) struct Repeat {
+    /// The request that got ESTALE.
+    after: Kind,
+    began: Mono,
+}
+
+impl Repeat {
+    /// Whether the call may be a rename that holds an inode of this kind by a name given at this
+    /// time. A second attempt uses no cached name, and a rename checks permissions only of directories.
+    pub(super) fn may_hold(self, kind: FileKind, given: Mono) -> bool {
+        let checks_directory = self.after == Kind::Getattr && kind == FileKind::Directory;
+        (self.after == Kind::Rename || checks_directory) && given >= self.began
+    }
 }
 
 /// A name that a lookup has not found.
@@ -278,6 +305,21 @@ impl Callers {
         let retry = retries.get(&call.caller.thread)?;
         // A stand-in harms a rename only as a directory in its paths.
         (retry.kind != Kind::Rename || kind == FileKind::Directory).then_some(retry.began)
+    }
+
+    /// Whether this lookup repeats a call. Only one lookup of a call does.
+    pub(super) fn take_repeat(&self, call: Call, name: &[u8]) -> Option<Repeat> {
+        let mut retries = (call.attempt == Attempt::Second).then(|| self.retries.lock())?;
+        let retry = retries.get_mut(&call.caller.thread)?;
+        retry.stale_name.take_if(|stale| stale == name)?;
+        Some(Repeat { after: retry.kind, began: retry.began })
+    }
+
+    /// Records that the thread is known not to be between the two lookups of a rename.
+    pub(super) fn has_not_renamed(&self, thread: u32) {
+        if let Some(retry) = self.retries.lock().get_mut(&thread) {
+            retry.began = now();
+        }
     }
 
     /// Corrects the attempt of a lookup by its name. If the kernel has cached a name and a lookup
@@ -326,7 +368,7 @@ impl Callers {
     }
 
     /// A request of the caller gets ESTALE, so the kernel will repeat its system call.
-    fn expect_repeat(&self, caller: u32, kind: Kind) {
+    fn expect_repeat(&self, caller: u32, kind: Kind, stale_name: Option<Bytes>) {
         if precedes_call(kind) {
             self.fresh_paths.begin(caller);
         }
@@ -335,7 +377,9 @@ impl Callers {
         if all.len() >= shrunk!(ENTRIES_BEFORE_CLEANUP) {
             all.retain(|_, retry| retry.is_recent());
         }
-        all.insert(caller, Retry { kind, began: now(), since: now(), absent: None, asked: now() });
+        let now = now();
+        let retry = Retry { kind, stale_name, began: now, since: now, absent: None, asked: now };
+        all.insert(caller, retry);
         self.count.store(all.len(), Relaxed);
     }
 
@@ -390,7 +434,7 @@ mod tests {
     fn a_lookup_after_an_absent_name_begins_the_next_call() {
         for (misses, next) in [(1, &b"other"[..]), (2, b"other"), (2, b"name")] {
             let callers = Callers::default();
-            callers.expect_repeat(7, Kind::Rename);
+            callers.expect_repeat(7, Kind::Rename, None);
             for _ in 0..misses {
                 assert_eq!(look_up(&callers, b"name"), Attempt::Second);
                 callers.found_nothing(7, InodeId(1), b"name");
@@ -402,7 +446,7 @@ mod tests {
     #[test]
     fn an_open_whose_truncation_has_failed_is_repeated() {
         let callers = Callers::default();
-        callers.expect_repeat(7, Kind::Setattr);
+        callers.expect_repeat(7, Kind::Setattr, None);
         callers.found_nothing(7, InodeId(1), b"name");
         assert_eq!(callers.attempt(7, Kind::Create), Attempt::Second);
     }
@@ -411,7 +455,7 @@ mod tests {
     fn only_requests_of_the_repeated_call_are_a_second_attempt() {
         let callers = Callers::default();
         let is_second = |caller, kind| callers.attempt(caller, kind) == Attempt::Second;
-        callers.expect_repeat(7, Kind::Open);
+        callers.expect_repeat(7, Kind::Open, None);
         assert!(!is_second(8, Kind::Open), "another thread");
         assert!(is_second(7, Kind::Lookup) && is_second(7, Kind::Getattr));
         assert!(is_second(7, Kind::Open));
@@ -419,7 +463,7 @@ mod tests {
         assert!(is_second(7, Kind::Create), "the name is gone, so the same open(2) creates it");
         callers.ended(7, Kind::Create);
         assert!(!is_second(7, Kind::Open), "the next call");
-        callers.expect_repeat(7, Kind::Unlink);
+        callers.expect_repeat(7, Kind::Unlink, None);
         assert!(!is_second(7, Kind::Mkdir), "a mkdir begins only after the unlink has ended");
         assert!(!is_second(7, Kind::Unlink));
     }
@@ -428,7 +472,7 @@ mod tests {
     fn the_release_of_an_earlier_file_does_not_end_a_call() {
         let callers = Callers::default();
         let attempt = |caller, kind| callers.attempt(caller, kind);
-        callers.expect_repeat(7, Kind::Open);
+        callers.expect_repeat(7, Kind::Open, None);
         assert_eq!(attempt(7, Kind::Release), Attempt::First);
         callers.ended(7, Kind::Release);
         assert_eq!(attempt(7, Kind::Open), Attempt::Second);
@@ -445,13 +489,13 @@ mod tests {
             (Kind::Mkdir, Kind::Mkdir, Attempt::Second),
             (Kind::Rmdir, Kind::Rmdir, Attempt::First),
         ] {
-            callers.expect_repeat(7, kind);
+            callers.expect_repeat(7, kind, None);
             callers.found_nothing(7, InodeId(1), b"name");
             assert_eq!(callers.attempt(7, then), attempt, "{kind:?} {then:?}");
             callers.ended(7, kind);
         }
         assert!(!callers.any_retries());
-        callers.expect_repeat(7, Kind::Setattr);
+        callers.expect_repeat(7, Kind::Setattr, None);
         callers.found_nothing(7, InodeId(1), b"name");
         assert_eq!(look_up(&callers, b"name"), Attempt::Second);
         callers.ended(7, Kind::Lookup);

@@ -63,6 +63,7 @@ impl Frontend {
     /// Finds a name in a directory.
     pub async fn lookup(&self, call: Call, name: &[u8]) -> Result<Cacheable, Errno> {
         let call = self.callers.for_lookup(call, name);
+        let repeat = self.callers.take_repeat(call, name);
         let _doubt = self.revoker.keep_doubt(call.ino);
         self.await_old_names().await;
         self.await_expiries(call.ino).await;
@@ -85,7 +86,8 @@ impl Frontend {
         if let Some(attr) = found.as_ref().ok().filter(|_| !export::is_dots(name)) {
             let former = self.former_names(call, name, attr, Mono(0));
             if !former.is_empty()
-                && let Some(stand_in) = Box::pin(self.stand_in_for(call, name, attr, former)).await
+                && let Some(stand_in) =
+                    Box::pin(self.stand_in_for(call, name, attr, former, repeat)).await
             {
                 return self.settle(call, Ok(stand_in));
             }

@@ -9,15 +9,17 @@
 //! A lookup does not say what it is for. If the mount cannot see the caller's system call, it first
 //! has the kernel expire the former name. That needs the directory's lock, and so proves that no
 //! rename is between its two lookups. Otherwise the caller gets the stand-in. Any other use of
-//! that fails with ESTALE, and the kernel repeats the call.
+//! that fails with ESTALE, and the kernel repeats the call. It does so only once, so the lookup that
+//! is known to repeat a call gets the real inode.
 
+use super::calls::Repeat;
 use super::promises::Name;
 use super::{Cacheable, Call, Frontend};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::Attr;
-use mooseng_core::seam::Mono;
+use mooseng_core::seam::{Mono, now};
 use mooseng_core::{guard, mark};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -32,6 +34,8 @@ const RENAME_TTL: Duration = Duration::from_secs(60);
 const FIRST_WAIT: Duration = Duration::from_millis(10);
 /// The wait of a second attempt, and of a request about a stand-in.
 const LAST_WAIT: Duration = Duration::from_millis(500);
+/// A lookup that repeats a call waits at most so long for the time to live of a former name to end.
+const LAPSE_WAIT: Duration = Duration::from_secs(2);
 
 /// The stand-ins of one mount.
 #[derive(Default)]
@@ -76,6 +80,7 @@ impl Frontend {
         name: &[u8],
         attr: &Attr,
         mut former: Vec<Name>,
+        repeat: Option<Repeat>,
     ) -> Option<Cacheable> {
         let is_target = self.cache.is_rename_target(call.caller.thread, name).await;
         let mut wait = FIRST_WAIT;
@@ -98,7 +103,19 @@ impl Frontend {
             return None;
         }
 
-        let expired = self.expire_names(InodeId(attr.inode), former, is_target.is_none());
+        let times = self.view.times_of(InodeId(attr.inode), &former);
+        let expired = self.expire_names(attr, former, is_target);
+        let is_repeat = repeat.is_some_and(|it| !it.may_hold(attr.kind(), times.given));
+        if is_target.is_none() && guard!(REPEATED_CALL_GETS_STAND_IN, is_repeat) {
+            mark!("repeated call finds a renamed inode");
+            // If the kernel had cached the name, it asks again, which looks like the thread's next
+            // call. So no call may use the former names by then.
+            let lapse = times.timed_until.since(now()) + Duration::from_millis(1);
+            _ = timeout(lapse.min(LAPSE_WAIT), expired).await;
+            self.callers.has_not_renamed(call.caller.thread);
+            return None;
+        }
+
         let ttl = match is_target {
             Some(false) => return None,
             Some(true) => RENAME_TTL,
@@ -110,6 +127,8 @@ impl Frontend {
         mark!("lookup answered with a stand-in");
         let inode = FIRST_STAND_IN + self.stand_ins.count.fetch_add(1, Relaxed);
         let attr = Attr { inode, has_acl: None, ..*attr };
+        self.names(InodeId(inode));
+        self.view.gives(&attr, (call.ino, name));
         Some(Cacheable { attr, ttl, name_ttl: Duration::ZERO })
     }
 
@@ -131,21 +150,27 @@ impl Frontend {
         former
     }
 
-    /// Begins to expire names of an inode, and returns the wait for that. Unless the caller
-    /// `must_wait`, this skips the names whose expiry has begun.
+    /// Begins to expire names of an inode, and returns the wait for that. If the system call
+    /// is known, no caller waits, and this skips the names whose expiry has begun.
     fn expire_names(
         &self,
-        ino: InodeId,
+        attr: &Attr,
         mut names: Vec<Name>,
-        must_wait: bool,
+        is_target: Option<bool>,
     ) -> impl Future<Output = ()> + use<> {
-        names.retain(|name| self.view.begin_expiry(ino, name) || must_wait);
+        let ino = InodeId(attr.inode);
+        let may_be_links = attr.has_hard_links() && is_target == Some(false);
+        names.retain(|name| self.view.begin_expiry(ino, name) || is_target.is_none());
         let tasks = Vec::from_iter(names.into_iter().map(|name| {
+            let is_replaced = self.client.cache.hint(name.0, &name.1).is_some_and(|other| {
+                other.id != ino && self.view.latest_name(other.id).as_ref() == Some(&name)
+            });
             let (view, revoker) = (self.view.clone(), self.revoker.clone());
             let under_way = self.stand_ins.expiries.subscribe();
             self.client.runtime.spawn(async move {
-                revoker.expire(&name).await;
-                view.end_expiry(ino, &name);
+                if revoker.expire(&name, !may_be_links && !is_replaced).await || is_replaced {
+                    view.end_expiry(ino, &name);
+                }
                 drop(under_way);
             })
         }));

@@ -1,6 +1,6 @@
 //! Opening files, and what the kernel keeps of its caches at an open.
 
-use super::{Cacheable, Call, Frontend};
+use super::{Cacheable, Call, Frontend, is_stand_in};
 use crate::cause::Cause;
 use crate::handles::bypasses_pages;
 use crate::{Attempt, Handle, NewFile};
@@ -49,7 +49,8 @@ impl Frontend {
         self.await_expiries(call.ino).await;
         self.check_path(call)?;
         let mut opened = self.client.open_by_path(call.ino, flags, call.attempt).await;
-        if opened == Err(Errno::ESTALE) && call.attempt == Attempt::Second {
+        let is_last = call.attempt == Attempt::Second && !is_stand_in(call.ino);
+        if opened == Err(Errno::ESTALE) && is_last {
             opened = Err(Box::pin(self.error_of_deleted(call.ino)).await);
         }
         let handle = self.settle(call, opened)?;

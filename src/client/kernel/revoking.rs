@@ -293,11 +293,13 @@ impl Revoker {
         _ = Box::pin(tokio::time::timeout(APPLIED_AFTER, task)).await;
     }
 
-    /// Expires one name, whether or not it has a promise.
-    pub async fn expire(&self, (dir, name): &Name) {
-        // A kernel without expiry has the name for a second at most, and would unmount what lies below.
-        let names = self.expiry().map(|change| (name.clone(), change));
-        self.drop_names(*dir, Vec::from_iter(names)).await;
+    /// Expires one name, whether or not it has a promise. A kernel without expiry can only drop it with
+    /// all that is mounted below, and does so if it `is_gone`. Returns whether the kernel was told.
+    pub async fn expire(&self, (dir, name): &Name, is_gone: bool) -> bool {
+        let drops = guard!(OLD_KERNEL_KEEPS_FORMER_NAME, is_gone);
+        let change = self.expiry().or(drops.then_some(NameChange::Gone));
+        self.drop_names(*dir, Vec::from_iter(change.map(|change| (name.clone(), change)))).await;
+        change.is_some() || is_gone
     }
 
     async fn drop_names(&self, dir: InodeId, names: Vec<(Bytes, NameChange)>) {

@@ -10,6 +10,7 @@
 use super::file::{FileState, Present, Shown, Version};
 use super::promises::Name;
 use crate::Handle;
+use crate::cache::truncated_tail::APPLIED_AFTER;
 use bytes::Bytes;
 use mooseng_core::ids::InodeId;
 use mooseng_core::pb::{Attr, KernelRecord};
@@ -60,6 +61,15 @@ impl GivenName {
     fn may_be_stale(&self, attr: &Attr) -> bool {
         !attr.has_hard_links() || self.change != attr.change
     }
+}
+
+/// The latest times among some names of an inode.
+#[derive(Default)]
+pub struct NameTimes {
+    /// When the kernel has last got one of them.
+    pub given: Mono,
+    /// Until when it may use one by its time to live.
+    pub timed_until: Mono,
 }
 
 /// What the kernel has of an inode.
@@ -246,7 +256,8 @@ impl KernelView {
         let mut shard = self.shard(ino);
         let given = shard.records.get_mut(&ino).map(|known| &mut known.given);
         if let Some(found) = given.and_then(|given| given.iter_mut().find(|it| it.is(name))) {
-            found.timed_until = now() + ttl;
+            // The time begins only when the kernel applies the answer.
+            found.timed_until = now() + if ttl.is_zero() { ttl } else { ttl + APPLIED_AFTER };
         }
     }
 
@@ -260,6 +271,18 @@ impl KernelView {
         let former =
             given.iter().filter(|it| !it.is(name) && is_recent(it) && it.may_be_stale(attr));
         former.map(|it| it.name.clone()).collect()
+    }
+
+    /// The times of these names of an inode.
+    pub fn times_of(&self, ino: InodeId, names: &[Name]) -> NameTimes {
+        let shard = self.shard(ino);
+        let given = shard.records.get(&ino).map_or(&[][..], |known| &known.given);
+        let mut times = NameTimes::default();
+        for it in given.iter().filter(|it| names.contains(&it.name)) {
+            times.given = times.given.max(it.at);
+            times.timed_until = times.timed_until.max(it.timed_until);
+        }
+        times
     }
 
     /// The name that the kernel has got last for this inode.

@@ -280,7 +280,8 @@ impl KernelCache for Cache {
 
     fn is_rename_target(&self, thread: u32, name: &[u8]) -> BoxFuture<'static, Option<bool>> {
         let kernel = self.kernel.get().and_then(Weak::upgrade);
-        let targets = kernel.as_ref().and_then(|kernel| kernel.rename_targets.as_ref());
+        let kernel = kernel.filter(|kernel| kernel.shows_calls.load(Ordering::Relaxed));
+        let targets = kernel.as_ref().map(|kernel| &kernel.rename_targets);
         let has_name = |names: &Vec<String>| names.iter().any(|it| it.as_bytes() == name);
         Box::pin(std::future::ready(
             targets.map(|all| all.lock().get(&thread).is_some_and(has_name)),

@@ -92,9 +92,10 @@ pub struct Kernel {
     threads: AtomicU32,
     /// Threads of users other than root.
     users: Mutex<BTreeSet<u32>>,
-    /// The names that each thread is renaming something to; `None` if the mount cannot see system
-    /// calls, as in a container.
-    rename_targets: Option<Mutex<BTreeMap<u32, Vec<String>>>>,
+    /// The names that each thread is renaming something to.
+    rename_targets: Mutex<BTreeMap<u32, Vec<String>>>,
+    /// The mount can see the system calls of programs. In a container it cannot.
+    pub shows_calls: AtomicBool,
     /// System calls so far.
     calls: AtomicU64,
     watch: OnceLock<Watch>,
@@ -126,7 +127,8 @@ impl Kernel {
             connection: Connection::new(client, ttl, &cache, is_old),
             cache,
             between_directories: tokio::sync::Mutex::new(()),
-            rename_targets: rng.fork("traced").chance(2, 3).then(Mutex::default),
+            rename_targets: Mutex::default(),
+            shows_calls: AtomicBool::new(rng.fork("traced").chance(2, 3)),
             rng: Mutex::new(rng),
             threads: AtomicU32::new(0),
             users: Mutex::default(),

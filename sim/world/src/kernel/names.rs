@@ -135,9 +135,9 @@ impl Kernel {
     ) -> Result<(), Errno> {
         let paths = [to].into_iter().chain((flags & RENAME_EXCHANGE != 0).then_some(from));
         let names = paths.map(|path| path.rsplit('/').next().unwrap_or(path).to_owned()).collect();
-        self.rename_targets.as_ref().map(|all| all.lock().insert(attempt.thread, names));
+        self.rename_targets.lock().insert(attempt.thread, names);
         let outcome = self.move_name((from, to), flags, attempt).await;
-        self.rename_targets.as_ref().map(|all| all.lock().remove(&attempt.thread));
+        self.rename_targets.lock().remove(&attempt.thread);
         outcome
     }
 

@@ -18,6 +18,7 @@ mod programs;
 mod racing_programs;
 mod removed_elsewhere;
 mod replaced_under_open;
+mod replaced_unseen;
 mod share_races;
 mod takeovers;
 mod truncate_under_reader;
@@ -34,6 +35,7 @@ pub static SUBJECT: Subject = Subject {
         appends::PARTS,
         removed_elsewhere::SCENARIO,
         replaced_under_open::SCENARIO,
+        replaced_unseen::SCENARIO,
         attribute_age::SCENARIO,
         truncate_under_reader::SCENARIO,
         listed_while_renamed::SCENARIO,

@@ -248,6 +248,10 @@ pub(super) const ALL: &[Planted] = planted! {
         "after a takeover a descriptor writes although its lock was lost";
     RENAME_WINS_TWICE in [racing_programs 4]:
         "a rename succeeds without the mount, because the kernel has found one inode under both names";
+    REPEATED_CALL_GETS_STAND_IN in [replaced_unseen 4]:
+        "a call fails on a file that another mount has replaced, if the mount cannot see system calls";
+    OLD_KERNEL_KEEPS_FORMER_NAME in [replaced_unseen 4]:
+        "a rename succeeds twice on a kernel that cannot expire names";
     OPEN_PASSES_REPLACED_DIR in [racing_programs 8]:
         "an open passes a replaced directory whose name the kernel has not dropped yet";
 };

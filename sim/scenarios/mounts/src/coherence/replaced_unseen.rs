@@ -1,0 +1,107 @@
+//! A mount cannot see its programs' system calls. Its kernel has cached both names when another mount
+//! renames one over the other. With even seeds other programs keep the directory busy, so the former
+//! name cannot be expired.
+//!
+//! Checked: calls on the replaced name succeed (O7), and the same rename cannot succeed again (O1). Not
+//! checked: a second replacement during one call.
+
+use mooseng_core::errno::Errno;
+use mooseng_sim_support::calm_day::{CalmDay, Machine};
+use mooseng_sim_support::files::calm;
+use mooseng_sim_world::failure::{Oracle, violation};
+use mooseng_sim_world::kernel::{Kernel, O_CREAT, O_RDWR, Process};
+use mooseng_sim_world::scenario::Scenario;
+use mooseng_sim_world::stats;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+pub const SCENARIO: Scenario = Scenario {
+    name: "replaced_unseen",
+    about: "a mount that cannot see system calls has cached both names of another mount's rename",
+    seeds: 4,
+    limit: Duration::from_secs(600),
+    must_count: &[stats::OPERATIONS],
+    run: |seed| Box::pin(run(seed)),
+};
+
+const ROUNDS: u32 = 24;
+
+async fn run(seed: u64) {
+    let day = CalmDay::new(seed).shares(seed % 4 == 3).latency_us(2_000, 5_000).begin().await;
+    let program =
+        day.program(1, move |machine| work(machine, seed % 3 == 1, seed.is_multiple_of(2)));
+    program.ends(Duration::from_secs(500), "the programs do not end").await;
+}
+
+async fn work(machine: Machine, is_old: bool, is_busy: bool) {
+    let ttl = machine.config.limits.attr_ttl;
+    let renaming = Kernel::new(machine.mount().await, ttl, machine.rng("renaming"));
+    let using = Kernel::with_version(machine.mount().await, ttl, machine.rng("using"), is_old);
+    using.shows_calls.store(false, Relaxed);
+
+    let mut renamer = renaming.process();
+    calm(renamer.mkdir("drafts").await);
+    for path in (0..ROUNDS).flat_map(paths) {
+        let file = calm(renamer.open(&path, O_CREAT | O_RDWR).await);
+        calm(renamer.close(file).await);
+    }
+    sync_names(&mut renamer).await;
+
+    let rounds = async {
+        let mut user = using.process();
+        for round in 0..ROUNDS {
+            replace_and_use(&mut renamer, &mut user, round).await;
+            stats::count(stats::OPERATIONS);
+        }
+    };
+    tokio::select! {
+        biased;
+        () = rounds => {}
+        () = keep_busy(&using, "one"), if is_busy => {}
+        () = keep_busy(&using, "other"), if is_busy => {}
+    }
+}
+
+/// The two files of a round.
+fn paths(round: u32) -> [String; 2] {
+    let dir = if round.is_multiple_of(2) { "" } else { "drafts/" };
+    [format!("file{round}"), format!("{dir}draft{round}")]
+}
+
+async fn keep_busy(kernel: &Arc<Kernel>, prefix: &str) {
+    let process = kernel.process();
+    for number in 0.. {
+        let _ = process.stat(&format!("{prefix}{number}")).await;
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+}
+
+async fn sync_names(process: &mut Process) {
+    let dir = calm(process.opendir("").await);
+    calm(process.fsync(dir).await);
+    calm(process.close(dir).await);
+}
+
+async fn replace_and_use(renamer: &mut Process, user: &mut Process, round: u32) {
+    let [name, draft] = paths(round);
+    for path in [&name, &draft] {
+        calm(user.stat(path).await);
+    }
+    calm(renamer.rename(&draft, &name).await);
+    sync_names(renamer).await;
+
+    match round % 3 {
+        0 => {
+            let file = calm(user.open(&name, O_RDWR).await);
+            calm(user.close(file).await);
+        }
+        1 => calm(user.chmod(&name, 0o600).await),
+        _ => _ = calm(user.stat(&name).await),
+    }
+
+    let again = user.rename(&draft, &name).await;
+    if again != Err(Errno::ENOENT) {
+        violation(Oracle::Linearizability, format!("a second rename of {draft} gives {again:?}"));
+    }
+}
